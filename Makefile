@@ -17,7 +17,7 @@ TARGET_DIRECTORY = $(shell $(CARGO) metadata --no-deps --format-version 1 | sed 
 # One invocation builds through Cargo's own parallelism; make must not start verbs side by side.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build package test tools lint unit test-shipping loom sim sim-fleets sim-sentinels sim-large fuzz manual bench compare compare-sync compare-types compare-cluster compare-sentinel compare-proxy compare-cores compare-aof compare-tls compare-tracking compare-metrics compare-cache instructions flamegraph clean
+.PHONY: help run cluster build package test tools lint unit test-shipping loom sim sim-fleets sim-sentinels sim-large fuzz manual bench compare instructions flamegraph clean
 
 help: ## list the verbs
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -78,46 +78,30 @@ manual: ## write the manual's tables anew, from the tables of commands and direc
 bench: ## criterion benches of the parts; ARGS='filter'
 	$(CARGO) bench -p ringfort-bench -- $(ARGS)
 
-compare: build ## measure against the peers found, results under perf/results; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare $(ARGS)
+compare: build ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
+	$(CARGO) run --release -p ringfort-perf -- compare $(WHAT) $(ARGS)
 
-compare-sync: build ## measure full syncs and live replicas beside the peers; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare-sync $(ARGS)
+compare-%: build
+	$(CARGO) run --release -p ringfort-perf -- compare $* $(ARGS)
 
-compare-types: build ## measure commands on collections and their memory beside the peers; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare-types $(ARGS)
+# These lines only list the scenarios in `make help`. They must not be .PHONY, or make skips the pattern rule.
+compare-basic: ## WHAT=basic: GET and SET throughput, latency, memory per key
+compare-workers: ## WHAT=workers: CPU per request on 1 to 16 workers
+compare-cache: ## WHAT=cache: hit rate, bytes per key, RSS under maxmemory
+compare-types: ## WHAT=types: collections and scripts
+compare-sync: ## WHAT=sync: full sync and live replicas
+compare-aof: ## WHAT=aof: AOF writes, startup and rewrites
+compare-cluster: ## WHAT=cluster: failover, cost of cluster mode, slot migration
+compare-sentinel: ## WHAT=sentinel: failover and monitoring cost
+compare-proxy: ## WHAT=proxy: the proxy compared with nutcracker
+compare-tls: ## WHAT=tls: GETs, handshakes and a full sync over TLS
+compare-tracking: ## WHAT=tracking: client-side caching
+compare-metrics: ## WHAT=metrics: command latency while metrics are scraped
 
-compare-cluster: build ## measure failovers, and what cluster mode costs, beside the peers; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare-cluster $(ARGS)
-
-compare-sentinel: build ## measure failovers by sentinels, and their CPU, beside the peers; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare-sentinel $(ARGS)
-
-compare-proxy: build ## measure what a proxy costs a request, beside nutcracker; ARGS='--nutcracker COMMAND --quick'
-	$(CARGO) run --release -p ringfort-perf -- compare-proxy $(ARGS)
-
-compare-cores: build ## measure what a request costs a node on 2 to 16 cores, beside one core; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare-cores $(ARGS)
-
-compare-aof: build ## measure what an append-only file costs, beside the peers; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare-aof $(ARGS)
-
-compare-tls: build ## measure GETs, new connections and full syncs over TLS, beside the peers; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare-tls $(ARGS)
-
-compare-tracking: build ## measure the CPU and the memory of client-side caching, beside the peers; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare-tracking $(ARGS)
-
-compare-metrics: build ## measure how long commands wait while metrics are fetched, beside the peers; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare-metrics $(ARGS)
-
-compare-cache: build ## measure a cache's hit rate, bytes per key and RSS, compared with the peers; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare-cache $(ARGS)
-
-instructions: build ## count the instructions of a GET by the rules of its user; ARGS='OTHER_BINARY'
+instructions: build ## count the instructions of a GET under different ACL rules; ARGS='OTHER_BINARY'
 	perf/instructions.sh target/release/ringfort $(ARGS)
 
-# Frame pointers are for the profiler alone, in a build of its own: they cost the node a register.
+# Frame pointers cost a register, so the profiler gets a separate build.
 flamegraph: ## profile a node under load into perf/flamegraph-*.svg; ARGS='--verb set --pipeline 1'
 	RUSTFLAGS="$(RUSTFLAGS) -C force-frame-pointers=yes" $(CARGO) build --release -p ringfort-node --target-dir "$(TARGET_DIRECTORY)/flamegraph"
 	$(CARGO) run --release -p ringfort-perf -- flamegraph --ringfort "$(TARGET_DIRECTORY)/flamegraph/release/ringfort" $(ARGS)

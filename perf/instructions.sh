@@ -1,23 +1,27 @@
 #!/bin/bash
-# Counts the instructions of a GET with callgrind, for users with more and more rules: instructions.sh BINARY [OTHER_BINARY ...]
+# Counts the instructions of a GET with callgrind, under increasingly complex ACL rules.
 #
-# Counted is the way from the received bytes to the reply. The loop around it is not: how many rounds a request takes varies from run to
-# run by more than what is looked for. A count is the difference between two runs, one twice as long, so the filling drops out.
+# Usage: instructions.sh BINARY [OTHER_BINARY ...]
 #
-# Of other binaries, which may have no ACL, only the default user is counted. Valgrind 3.19 hangs in io_uring; 3.27 works.
+# Only the path from the received bytes to the reply is counted. The event loop is excluded, because
+# its iterations per request vary between runs by more than the effect being measured. Each count is
+# the difference between two runs, one twice as long as the other, which cancels out the setup.
+#
+# Other binaries may lack ACL support, so they are measured with the default user only.
+# Valgrind 3.19 hangs in io_uring; 3.27 works.
 set -euo pipefail
 
 port=${PORT:-7390}
 requests=${REQUESTS:-16000}
-folder=$(mktemp -d)
-trap 'rm -rf "$folder"' EXIT
+directory=$(mktemp -d)
+trap 'rm -rf "$directory"' EXIT
 
-# The instructions of a node that serves so many GETs: binary, pipeline, rules, requests.
+# Prints the instruction count of one run. Arguments: binary, pipeline depth, ACL rules, GETs.
 run() {
-    timeout -s KILL 300 valgrind --tool=callgrind --toggle-collect='*::run_input' --callgrind-out-file="$folder/counts" \
-        "$1" --port "$port" --bind 127.0.0.1 --dir "$folder" --save '' --shards 1 > "$folder/log" 2>&1 &
-    until grep -qs 'Ready to accept' "$folder/log"; do
-        kill -0 $! 2> /dev/null || { cat "$folder/log" >&2; exit 1; }
+    timeout -s KILL 300 valgrind --tool=callgrind --toggle-collect='*::run_input' --callgrind-out-file="$directory/counts" \
+        "$1" --port "$port" --bind 127.0.0.1 --dir "$directory" --save '' --shards 1 > "$directory/log" 2>&1 &
+    until grep -qs 'Ready to accept' "$directory/log"; do
+        kill -0 $! 2> /dev/null || { cat "$directory/log" >&2; exit 1; }
         sleep 0.1
     done
     seq -f 'SET key:%012g value' 0 999 | redis-cli -p "$port" > /dev/null
@@ -31,9 +35,9 @@ run() {
     stats=$(redis-cli -p "$port" info stats)
     redis-cli -p "$port" shutdown
     wait
-    rm "$folder/log"
-    grep -qw "keyspace_hits:$4" <<< "$stats" || { echo "Not all GETs have found their key" >&2; exit 1; }
-    awk '/^summary:/ { print $2 }' "$folder/counts"
+    rm "$directory/log"
+    grep -qw "keyspace_hits:$4" <<< "$stats" || { echo "Some GETs missed their key" >&2; exit 1; }
+    awk '/^summary:/ { print $2 }' "$directory/counts"
 }
 
 row() {

@@ -1,5 +1,5 @@
-//! A small blocking RESP2 client: enough to ask a server who it is, fill it with keys, and time round trips.
-//! Not for load: `generator.rs` is.
+//! A small blocking RESP2 client for setting up servers and timing round trips. To generate load,
+//! use `generator.rs`.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use crate::error::Failure;
 
-/// Nothing a measurement waits for takes longer; a server that is silent for so long is broken.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// A server that does not respond within this time is considered broken.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, PartialEq)]
 pub enum Reply {
@@ -16,7 +16,7 @@ pub enum Reply {
     Error(String),
     Integer(i64),
     Bulk(Option<Vec<u8>>),
-    /// Empty where the server says that there is none.
+    /// A null array is represented as an empty one.
     Array(Vec<Reply>),
 }
 
@@ -31,13 +31,13 @@ impl Client {
         Ok(Client { reader: BufReader::with_capacity(16 * 1024, stream), request: Vec::new() })
     }
 
-    /// A connection to the server of that port on this machine.
+    /// Opens a TCP connection to `port` on the loopback interface, with timeouts and `TCP_NODELAY`.
     pub fn open(port: u16) -> std::io::Result<TcpStream> {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
-        let stream = TcpStream::connect_timeout(&address, SILENCE_MAX)?;
+        let stream = TcpStream::connect_timeout(&address, REPLY_TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(SILENCE_MAX))?;
-        stream.set_write_timeout(Some(SILENCE_MAX))?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
         Ok(stream)
     }
 
@@ -59,12 +59,12 @@ impl Client {
         read_reply(&mut self.reader)
     }
 
-    /// Reads until the connection ends.
+    /// Reads and discards input until the connection closes.
     pub fn discard_all(&mut self) -> std::io::Result<u64> {
         std::io::copy(&mut self.reader, &mut std::io::sink())
     }
 
-    /// The text of `INFO section`.
+    /// Returns the reply to `INFO section`.
     pub fn info(&mut self, section: &str) -> Result<String, Failure> {
         text(self, &["INFO", section])
     }
@@ -78,14 +78,14 @@ pub fn ask(client: &mut Client, words: &[&str]) -> Result<Reply, Failure> {
 pub fn expect_ok(client: &mut Client, words: &[&str]) -> Result<(), Failure> {
     match ask(client, words)? {
         Reply::Simple(ok) if ok == "OK" => Ok(()),
-        other => Err(Failure::Setup(format!("{} answered {other:?}", words.join(" ")))),
+        other => Err(Failure::Setup(format!("{} returned {other:?}", words.join(" ")))),
     }
 }
 
 pub fn text(client: &mut Client, words: &[&str]) -> Result<String, Failure> {
     match ask(client, words)? {
         Reply::Bulk(Some(text)) => Ok(String::from_utf8_lossy(&text).into_owned()),
-        other => Err(Failure::Setup(format!("{} answered {other:?}", words.join(" ")))),
+        other => Err(Failure::Setup(format!("{} returned {other:?}", words.join(" ")))),
     }
 }
 
@@ -100,23 +100,23 @@ pub fn encode_command(out: &mut Vec<u8>, arguments: &[&[u8]]) {
     }
 }
 
-/// The value of `field:value` in the text of INFO.
+/// Returns the value of `field` in an INFO reply.
 pub fn info_field<'a>(info: &'a str, field: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::trim)
 }
 
 fn read_reply(reader: &mut impl BufRead) -> std::io::Result<Reply> {
     let invalid =
-        |what: &str| std::io::Error::new(std::io::ErrorKind::InvalidData, what.to_owned());
+        |reason: &str| std::io::Error::new(std::io::ErrorKind::InvalidData, reason.to_owned());
     let mut line = Vec::new();
     reader.by_ref().take(64 * 1024).read_until(b'\n', &mut line)?;
     if line.is_empty() {
         return Err(std::io::ErrorKind::UnexpectedEof.into());
     }
-    let body = line.strip_suffix(b"\r\n").ok_or_else(|| invalid("reply line without an end"))?;
+    let body = line.strip_suffix(b"\r\n").ok_or_else(|| invalid("unterminated reply line"))?;
     let (kind, text) = body.split_first().ok_or_else(|| invalid("empty reply line"))?;
     let text = String::from_utf8_lossy(text);
-    let number = || text.parse::<i64>().map_err(|_| invalid("number expected in a reply"));
+    let number = || text.parse::<i64>().map_err(|_| invalid("invalid number in a reply"));
     Ok(match kind {
         b'+' => Reply::Simple(text.into_owned()),
         b'-' => Reply::Error(text.into_owned()),
@@ -134,7 +134,7 @@ fn read_reply(reader: &mut impl BufRead) -> std::io::Result<Reply> {
             let members = 0..number()?;
             Reply::Array(members.map(|_| read_reply(reader)).collect::<Result<_, _>>()?)
         }
-        _ => return Err(invalid("reply of an unexpected type")),
+        _ => return Err(invalid("unexpected reply type")),
     })
 }
 
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_or_wrong_replies_are_errors() {
+    fn truncated_or_invalid_replies_are_errors() {
         for bytes in [&b""[..], b"+PO", b"$5\r\nab", b"*2\r\n:1\r\n", b"!x\r\n", b":x\r\n", b"\r\n"]
         {
             assert!(read_reply(&mut &bytes[..]).is_err(), "{bytes:?}");

@@ -1,30 +1,30 @@
-//! Why a measurement could not be made. Nothing is retried and nothing is guessed: a failed measurement is
-//! either said in the report's notes or ends the run.
+//! The crate's error type. A failed measurement is never retried or estimated: it is either listed
+//! in the report or ends the run.
 
 use std::fmt;
 use std::io;
 use std::path::Path;
 
-/// What went wrong, in words for the person at the terminal.
+/// The reason why a measurement failed, with a message for the user.
 #[derive(Debug)]
 pub enum Failure {
-    /// A server did not start, died, or answered something unexpected.
-    Server { name: String, what: String },
+    /// A server did not start, exited, or sent an unexpected reply.
+    Server { name: String, reason: String },
     /// A load tool could not run or reported an error.
-    Tool { name: String, what: String },
-    /// The machine or the command line does not allow the measurement.
+    Tool { name: String, reason: String },
+    /// Any other failure, such as an invalid option or an unmet precondition.
     Setup(String),
-    /// A call of the operating system failed.
+    /// A system call failed.
     Io { doing: String, error: io::Error },
 }
 
 impl Failure {
-    pub fn server(name: &str, what: impl Into<String>) -> Self {
-        Failure::Server { name: name.to_owned(), what: what.into() }
+    pub fn server(name: &str, reason: impl Into<String>) -> Self {
+        Failure::Server { name: name.to_owned(), reason: reason.into() }
     }
 
-    pub fn tool(name: &str, what: impl Into<String>) -> Self {
-        Failure::Tool { name: name.to_owned(), what: what.into() }
+    pub fn tool(name: &str, reason: impl Into<String>) -> Self {
+        Failure::Tool { name: name.to_owned(), reason: reason.into() }
     }
 
     pub fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
@@ -40,9 +40,9 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Server { name, what } => write!(f, "server {name}: {what}"),
-            Failure::Tool { name, what } => write!(f, "{name}: {what}"),
-            Failure::Setup(what) => f.write_str(what),
+            Failure::Server { name, reason } => write!(f, "server {name}: {reason}"),
+            Failure::Tool { name, reason } => write!(f, "{name}: {reason}"),
+            Failure::Setup(reason) => f.write_str(reason),
             Failure::Io { doing, error } => write!(f, "{doing}: {error}"),
         }
     }

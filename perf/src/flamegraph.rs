@@ -1,8 +1,9 @@
-//! A profile of the node under load as a flame graph: `perf record` samples the server process while our own
-//! load runs against it, `perf script` prints the stacks, inferno folds and draws them.
+//! Draws a flame graph of a node under load. `perf record` samples the server while the built-in
+//! generator loads it, `perf script` prints the stacks, and inferno folds and draws them.
 //!
-//! Stacks are walked by frame pointers, so the node must be built with them
-//! (`RUSTFLAGS="-C force-frame-pointers=yes"`). The load runs on another CPU and is not in the picture.
+//! Stacks are unwound with frame pointers, so the node must be built with
+//! `RUSTFLAGS="-C force-frame-pointers=yes"`. The load generator runs on another CPU and is not
+//! sampled.
 
 use std::fs;
 use std::io::BufReader;
@@ -15,64 +16,71 @@ use inferno::collapse::perf::{Folder, Options as FoldOptions};
 use inferno::flamegraph::color::{MultiPalette, Palette};
 use inferno::flamegraph::{self, Options as DrawOptions};
 
+use crate::compare::{SCRATCH_DIRECTORY, SubjectArgs};
 use crate::error::Failure;
 use crate::generator;
-use crate::inlined::Inlined;
+use crate::inlined::InlineResolver;
 use crate::keys::{KeyShape, fill};
 use crate::machine;
-use crate::server::{Program, Server, find_on_path};
+use crate::server::{Server, find_on_path};
 use crate::tools::Load;
 
-/// What to profile.
-pub struct Plan {
-    pub load: Load,
-    pub seconds: f64,
-    pub server_cpu: usize,
-    pub load_cpu: usize,
-    pub ringfort_arguments: Vec<String>,
-    /// Where intermediate files go.
-    pub work_folder: PathBuf,
-    pub out: PathBuf,
+#[derive(clap::Args)]
+pub struct FlamegraphArgs {
+    #[command(flatten)]
+    subject: SubjectArgs,
+    #[command(flatten)]
+    load: Load,
+    /// Duration of the recording.
+    #[arg(long, default_value_t = 5.0)]
+    seconds: f64,
+    /// Output file [default: perf/flamegraph-VERB-pPIPELINE.svg].
+    #[arg(long)]
+    out: Option<PathBuf>,
 }
 
-/// Profiles and draws; returns how many samples the picture is made of.
-pub fn run(plan: &Plan, program: &Program) -> Result<u64, Failure> {
+/// Profiles a single-worker node under load and writes the flame graph.
+pub fn run(args: FlamegraphArgs) -> Result<(), Failure> {
     if find_on_path("perf").is_none() {
         return Err(Failure::Setup("perf is not on PATH (Debian: linux-perf)".to_owned()));
     }
-    machine::pin_to(&[plan.load_cpu])?;
-    let mut arguments: Vec<&str> = Vec::new();
-    if program.is_ringfort {
-        arguments.extend(["--shards", "1"]);
-    }
-    arguments.extend(plan.ringfort_arguments.iter().map(String::as_str));
-    let server = Server::start(program, &[plan.server_cpu], &arguments)?;
-    fill(&mut server.client()?, KeyShape::Benchmark, plan.load.keys, plan.load.value_bytes)?;
+    let (server_cpu, load_cpu) = args.subject.cpus()?;
+    let (program, load) = (args.subject.program()?, args.load.clamped());
+    machine::pin_to(&[load_cpu])?;
+    let extra = args.subject.ringfort_options();
+    let mut options = if program.is_ringfort { vec!["--shards", "1"] } else { Vec::new() };
+    options.extend(extra.iter().map(String::as_str));
+    let server = Server::start(&program, &[server_cpu], &options)?;
+    fill(&mut server.client()?, KeyShape::Benchmark, load.keys, load.value_bytes)?;
 
-    fs::create_dir_all(&plan.work_folder).map_err(Failure::path("creating", &plan.work_folder))?;
-    let data = plan.work_folder.join("perf.data");
-    let recording = record(server.pid, &data, plan.seconds)?;
-    // perf needs a moment to attach; the load lasts longer than the recording at both ends.
-    let load_for = Duration::from_secs_f64(plan.seconds + 1.0);
-    let measured =
-        generator::run(&plan.load, server.port, Some(server.pid), Duration::ZERO, load_for);
+    let scratch = Path::new(SCRATCH_DIRECTORY);
+    fs::create_dir_all(scratch).map_err(Failure::path("creating", scratch))?;
+    let data = scratch.join("perf.data");
+    let recording = record(server.pid, &data, args.seconds)?;
+    // perf needs time to attach, so the load runs longer than the recording.
+    let load_for = Duration::from_secs_f64(args.seconds + 1.0);
+    let measured = generator::run(&load, server.port, Some(server.pid), Duration::ZERO, load_for);
     wait(recording, "perf record")?;
     let measured = measured?;
     let title = format!(
         "{} {}, {} pipeline {}, {} connections: {:.0} requests/s, {:.2} µs CPU per request",
         server.name,
         server.version,
-        plan.load.verb.name(),
-        plan.load.pipeline,
-        plan.load.connections,
+        load.operation.name(),
+        load.pipeline,
+        load.connections,
         measured.requests_per_second,
         measured.cpu_us_per_request.unwrap_or(f64::NAN),
     );
     drop(server);
 
-    let folded = fold(&data, &plan.work_folder, Path::new(&program.command[0]))?;
-    let samples = draw(&folded, &title, &plan.out)?;
-    Ok(samples)
+    let out = args.out.unwrap_or_else(|| {
+        let name = load.operation.name().to_lowercase();
+        format!("perf/flamegraph-{name}-p{}.svg", load.pipeline).into()
+    });
+    let samples = draw(&fold(&data, scratch, Path::new(&program.command[0]))?, &title, &out)?;
+    println!("wrote {} ({samples} samples)", out.display());
+    Ok(())
 }
 
 fn record(pid: u32, data: &Path, seconds: f64) -> Result<Child, Failure> {
@@ -90,12 +98,16 @@ fn record(pid: u32, data: &Path, seconds: f64) -> Result<Child, Failure> {
 
 fn wait(mut child: Child, name: &str) -> Result<(), Failure> {
     let status = child.wait().map_err(Failure::io(format!("waiting for {name}")))?;
-    if status.success() { Ok(()) } else { Err(Failure::tool(name, format!("ended with {status}"))) }
+    if status.success() {
+        Ok(())
+    } else {
+        Err(Failure::tool(name, format!("failed with {status}")))
+    }
 }
 
-/// Stacks, one per line with its count, from recorded data.
-fn fold(data: &Path, work_folder: &Path, program: &Path) -> Result<Vec<u8>, Failure> {
-    let stacks_path = work_folder.join("perf.stacks");
+/// Converts a perf recording to folded stacks: one line per stack, ending with its sample count.
+fn fold(data: &Path, scratch: &Path, program: &Path) -> Result<Vec<u8>, Failure> {
+    let stacks_path = scratch.join("perf.stacks");
     let stacks = fs::File::create(&stacks_path).map_err(Failure::path("creating", &stacks_path))?;
     let script = Command::new("perf")
         .args(["script", "--fields", "comm,pid,tid,time,event,ip,sym,dso", "--input"])
@@ -108,7 +120,7 @@ fn fold(data: &Path, work_folder: &Path, program: &Path) -> Result<Vec<u8>, Fail
     wait(script, "perf script")?;
     let stacks = fs::File::open(&stacks_path).map_err(Failure::path("opening", &stacks_path))?;
     let mut expanded = Vec::new();
-    Inlined::open(program)?
+    InlineResolver::open(program)?
         .expand(BufReader::new(stacks), &mut expanded)
         .map_err(Failure::path("reading", &stacks_path))?;
     fold_stacks(&*expanded)
@@ -132,7 +144,7 @@ fn draw(folded: &[u8], title: &str, out: &Path) -> Result<u64, Failure> {
     }
     let mut options = DrawOptions::default();
     options.title = title.to_owned();
-    // Kernel functions orange, Rust's yellow, others red.
+    // This palette draws kernel functions in orange, Rust functions in yellow and others in red.
     options.colors = Palette::Multi(MultiPalette::Java);
     options.count_name = "samples".to_owned();
     options.notes = format!("{}, kernel {}", machine::today(), machine::Machine::describe().kernel);
@@ -143,7 +155,7 @@ fn draw(folded: &[u8], title: &str, out: &Path) -> Result<u64, Failure> {
     Ok(samples)
 }
 
-/// Sum of the counts at the ends of folded lines.
+/// Sums the sample counts of folded stacks.
 fn count_samples(folded: &str) -> u64 {
     folded.lines().filter_map(|line| line.rsplit_once(' ')?.1.parse::<u64>().ok()).sum()
 }
@@ -175,7 +187,7 @@ ringfort 4242/4242 12.501000: cycles:
     }
 
     #[test]
-    fn nothing_recorded_is_an_error_and_writes_no_picture() {
+    fn empty_recording_is_an_error_and_writes_no_file() {
         let out = std::env::temp_dir().join("ringfort-perf-no-picture.svg");
         assert!(draw(b"", "title", &out).is_err());
         assert!(!out.exists());

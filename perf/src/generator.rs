@@ -1,9 +1,11 @@
-//! Our own load: one thread, many connections, a closed loop of pipelined batches. It spends much less per
-//! request than redis-benchmark (no timing of single requests, replies counted rather than parsed), so with
-//! one core to itself it is the server that becomes the limit, not the load.
+//! The built-in load generator: one thread drives many connections in a closed loop of pipelined
+//! batches.
 //!
-//! A connection has one batch of `pipeline` requests under way; when all its replies are there, it sends the
-//! next one. Keys are drawn from a fixed-seed sequence.
+//! It uses much less CPU per request than redis-benchmark, because it does not time individual
+//! requests and only counts replies. With a dedicated CPU it can therefore saturate the server.
+//!
+//! Each connection has one batch in flight, and sends the next when all replies have arrived. Keys
+//! come from a random sequence with a fixed seed.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -17,36 +19,45 @@ use crate::error::Failure;
 use crate::keys::BENCHMARK_KEY_DIGITS;
 use crate::process::cpu_ns;
 use crate::replies::ReplyCounter;
-use crate::tools::{Load, Verb};
+use crate::server::Server;
+use crate::tools::{Load, Operation};
 
-/// How long a server may leave all connections without a reply before the run is given up.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The run fails if no connection receives a reply for this long.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Requests pass at most this many at a time between two looks at the clock.
+/// The maximum number of socket events handled between two deadline checks.
 const EVENTS_MAX: usize = 256;
 
-/// What one run measured, over the window after the warm-up.
+/// The result of one load run, excluding its warm-up.
 #[derive(Clone, Copy, Debug)]
-pub struct Measured {
+pub struct LoadResult {
     pub requests: u64,
     pub requests_per_second: f64,
-    /// CPU time of the server process per request; `None` when no process was given.
+    /// The server's CPU time per request. `None` if no process ID was given or no request
+    /// completed.
     pub cpu_us_per_request: Option<f64>,
 }
 
-/// Runs `load` for `warm_up` and then `window`, against the server on `port` whose process is `pid`.
-/// A reply that is an error, and a GET that finds no value, end the run as failures.
+impl LoadResult {
+    /// The server's CPU time per request in µs. Fails if no request completed.
+    pub fn cpu_us(&self) -> Result<f64, Failure> {
+        self.cpu_us_per_request.ok_or_else(|| Failure::Setup("no request completed".to_owned()))
+    }
+}
+
+/// Sends `load` to the server on `port` for `warm_up`, then measures for `window`. `pid` is the
+/// process whose CPU time is measured. Fails on an error reply or a null reply.
 pub fn run(
     load: &Load,
     port: u16,
     pid: Option<u32>,
     warm_up: Duration,
     window: Duration,
-) -> Result<Measured, Failure> {
+) -> Result<LoadResult, Failure> {
     run_requests(&Requests::of_load(load), load.connections, port, pid, warm_up, window)
 }
 
-/// As [`run`], for requests of any kind.
+/// Like [`run`], for arbitrary requests.
 pub fn run_requests(
     requests: &Requests,
     connections: usize,
@@ -54,7 +65,7 @@ pub fn run_requests(
     pid: Option<u32>,
     warm_up: Duration,
     window: Duration,
-) -> Result<Measured, Failure> {
+) -> Result<LoadResult, Failure> {
     let mut generator = Generator::connect(requests, connections, port)?;
     generator.run_until(Instant::now() + warm_up)?;
 
@@ -72,42 +83,43 @@ pub fn run_requests(
         }
         _ => None,
     };
-    Ok(Measured {
+    Ok(LoadResult {
         requests,
         requests_per_second: requests as f64 / elapsed.as_secs_f64(),
         cpu_us_per_request,
     })
 }
 
-/// A batch of requests that is sent over and over, with other numbers in it each time.
+/// A batch of requests that is sent repeatedly, with new random numbers in it each time.
 #[derive(Clone, Debug)]
 pub struct Requests {
     batch: Vec<u8>,
-    /// Where in it random numbers go, each of [`BENCHMARK_KEY_DIGITS`] digits.
+    /// The offsets of the random numbers in `batch`. Each has [`BENCHMARK_KEY_DIGITS`] digits.
     digits_at: Vec<usize>,
     count: usize,
-    /// The numbers are below this.
+    /// The exclusive upper bound of the random numbers.
     numbers: u64,
-    /// What each connection sends once, before all.
+    /// A command that each connection sends once, before its first batch. May be empty.
     greeting: Vec<u8>,
 }
 
 impl Requests {
     fn of_load(load: &Load) -> Requests {
         let value = vec![b'x'; load.value_bytes];
-        let words: &[&[u8]] = match load.verb {
-            Verb::Get => &[b"GET", b"key:#"],
-            Verb::Set => &[b"SET", b"key:#", &value],
+        let words: &[&[u8]] = match load.operation {
+            Operation::Get => &[b"GET", b"key:#"],
+            Operation::Set => &[b"SET", b"key:#", &value],
         };
         Requests::of_words(words, load.pipeline, load.keys)
     }
 
-    /// A pipeline of one command, in whose words each `#` stands for a random number.
+    /// Builds a batch that repeats one command `pipeline` times. Each `#` in `words` becomes a
+    /// random number below `numbers`.
     pub fn of_words(words: &[&[u8]], pipeline: usize, numbers: u64) -> Requests {
         Requests::of_commands(&vec![words; pipeline], numbers)
     }
 
-    /// The same of several.
+    /// Builds a batch from several commands. Each `#` becomes a random number below `numbers`.
     pub fn of_commands(commands: &[&[&[u8]]], numbers: u64) -> Requests {
         let placeholder = [b'0'; BENCHMARK_KEY_DIGITS];
         let mut batch = Vec::new();
@@ -122,7 +134,7 @@ impl Requests {
                 .collect();
             let start = batch.len();
             encode_command(&mut batch, &filled.iter().map(Vec::as_slice).collect::<Vec<_>>());
-            // Each word stands behind its length line and ends with a line end.
+            // In RESP, each argument follows its length line and ends with CRLF.
             let mut at = start + format!("*{}\r\n", words.len()).len();
             for (word, filled) in words.iter().zip(&filled) {
                 at += format!("${}\r\n", filled.len()).len();
@@ -141,8 +153,8 @@ impl Requests {
         Requests { batch, digits_at, count: commands.len(), numbers, greeting: Vec::new() }
     }
 
-    /// Each connection begins with this command, whose reply must be OK.
-    pub fn after(mut self, words: &[&str]) -> Requests {
+    /// Makes each connection send this command first. The reply must be OK.
+    pub fn with_greeting(mut self, words: &[&str]) -> Requests {
         encode_command(
             &mut self.greeting,
             &words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>(),
@@ -150,18 +162,29 @@ impl Requests {
         self
     }
 
+    /// Sends these requests to `server` for `warm_up`, then measures for `window`.
+    pub fn run(
+        &self,
+        server: &Server,
+        connections: usize,
+        warm_up: Duration,
+        window: Duration,
+    ) -> Result<LoadResult, Failure> {
+        run_requests(self, connections, server.port, Some(server.pid), warm_up, window)
+    }
+
     fn greet(&self, mut stream: &std::net::TcpStream) -> io::Result<()> {
         if self.greeting.is_empty() {
             return Ok(());
         }
         let mut reply = [0; 5];
-        stream.set_read_timeout(Some(SILENCE_MAX))?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
         stream.write_all(&self.greeting)?;
         stream.read_exact(&mut reply)?;
         if &reply == b"+OK\r\n" {
             Ok(())
         } else {
-            Err(io::Error::other("the first command was refused"))
+            Err(io::Error::other("the connection's setup command was rejected"))
         }
     }
 }
@@ -177,8 +200,8 @@ struct Generator<'a> {
 
 struct Connection {
     stream: TcpStream,
-    /// The batch under way, and how much of it was sent. It is made once; from then on only the digits of
-    /// its keys change.
+    /// The batch in flight, of which `sent` bytes have been written. The buffer is built once;
+    /// after that only its random numbers change.
     batch: Vec<u8>,
     sent: usize,
     replies_due: u64,
@@ -191,7 +214,7 @@ impl<'a> Generator<'a> {
         connections: usize,
         port: u16,
     ) -> Result<Generator<'a>, Failure> {
-        let poll = Poll::new().map_err(Failure::io("creating an epoll"))?;
+        let poll = Poll::new().map_err(Failure::io("creating an epoll instance"))?;
         let mut generator = Generator {
             requests,
             poll,
@@ -202,7 +225,7 @@ impl<'a> Generator<'a> {
         };
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         for index in 0..connections {
-            // Connected while still blocking: a refused connection is then an error here and now.
+            // Connect in blocking mode, so that a refused connection fails immediately.
             let stream = std::net::TcpStream::connect(address)
                 .and_then(|stream| {
                     stream.set_nodelay(true)?;
@@ -234,12 +257,12 @@ impl<'a> Generator<'a> {
     fn run_until(&mut self, deadline: Instant) -> Result<(), Failure> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         while Instant::now() < deadline {
-            match self.poll.poll(&mut events, Some(SILENCE_MAX)) {
+            match self.poll.poll(&mut events, Some(REPLY_TIMEOUT)) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 other => other.map_err(Failure::io("waiting for replies"))?,
             }
             if events.is_empty() {
-                return Err(Failure::Setup(format!("no reply for {} s", SILENCE_MAX.as_secs())));
+                return Err(Failure::Setup(format!("no reply for {} s", REPLY_TIMEOUT.as_secs())));
             }
             for event in &events {
                 let index = event.token().0;
@@ -266,11 +289,12 @@ impl<'a> Generator<'a> {
             };
             let counts = connection.counter.take(&self.buffer[..count]).map_err(Failure::Setup)?;
             if let Some(error) = &connection.counter.first_error {
-                return Err(Failure::Setup(format!("the server answered {error}")));
+                return Err(Failure::Setup(format!("the server returned {error}")));
             }
             if counts.nulls > 0 {
                 return Err(Failure::Setup(
-                    "a request found nothing: fill the server first, or with more".to_owned(),
+                    "a request returned null: the server is missing data (see --fill and --keys)"
+                        .to_owned(),
                 ));
             }
             self.answered += counts.replies;
@@ -281,8 +305,8 @@ impl<'a> Generator<'a> {
             if connection.replies_due == 0 {
                 self.next_batch(index)?;
             }
-            // A short read has drained the socket: what comes later makes a new event (epoll(7)). The read
-            // that would only say so costs as much as one that brings a reply.
+            // A short read has drained the socket, and later data triggers a new event (epoll(7)).
+            // Skip the read that would return `WouldBlock`: it costs as much as a useful one.
             if count < self.buffer.len() {
                 return Ok(());
             }
@@ -309,7 +333,7 @@ fn write_digits(mut number: u64, digits: &mut [u8]) {
 }
 
 impl Connection {
-    /// Sends what is left of the batch, as far as the socket takes it.
+    /// Writes as much of the remaining batch as the socket accepts.
     fn send(&mut self) -> Result<(), Failure> {
         while self.sent < self.batch.len() {
             match self.stream.write(&self.batch[self.sent..]) {
@@ -323,16 +347,16 @@ impl Connection {
     }
 }
 
-/// xorshift64*: quick, and random enough to spread keys over a table.
+/// An xorshift64* generator: fast, and random enough to pick keys.
 pub struct Random(u64);
 
 impl Random {
-    /// `seed` must not be zero.
+    /// A zero seed is replaced by 1, because xorshift would only produce zeros from it.
     pub fn new(seed: u64) -> Random {
         Random(seed.max(1))
     }
 
-    /// A number from 0 to `bound`, exclusive. The bias of the multiplication is below 2⁻³² for our bounds.
+    /// Returns a number in `0..bound`. `bound` must not exceed 2³².
     pub fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -348,7 +372,8 @@ mod tests {
     use std::io::{BufRead, BufReader};
     use std::net::TcpListener;
 
-    /// A server that answers every request of three or five lines (GET, SET) with what `reply` says.
+    /// Starts a fake server that sends `reply` after every `lines_per_request` lines. Returns its
+    /// port.
     fn serve(lines_per_request: usize, reply: &'static [u8]) -> u16 {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -370,34 +395,35 @@ mod tests {
         port
     }
 
-    fn load(verb: Verb, pipeline: usize) -> Load {
-        Load { verb, pipeline, connections: 3, value_bytes: 8, keys: 1000 }
+    fn load(operation: Operation, pipeline: usize) -> Load {
+        Load { operation, pipeline, connections: 3, value_bytes: 8, keys: 1000 }
     }
 
-    fn run_briefly(load: &Load, port: u16) -> Result<Measured, Failure> {
+    fn run_briefly(load: &Load, port: u16) -> Result<LoadResult, Failure> {
         let pid = Some(std::process::id());
         run(load, port, pid, Duration::from_millis(10), Duration::from_millis(50))
     }
 
     #[test]
     fn replies_are_counted_against_a_plain_server() {
-        let measured = run_briefly(&load(Verb::Get, 7), serve(5, b"$8\r\nxxxxxxxx\r\n")).unwrap();
+        let measured =
+            run_briefly(&load(Operation::Get, 7), serve(5, b"$8\r\nxxxxxxxx\r\n")).unwrap();
         assert!(measured.requests > 0);
         assert!(measured.cpu_us_per_request.is_some());
-        let measured = run_briefly(&load(Verb::Set, 1), serve(7, b"+OK\r\n")).unwrap();
+        let measured = run_briefly(&load(Operation::Set, 1), serve(7, b"+OK\r\n")).unwrap();
         assert!(measured.requests > 0);
     }
 
     #[test]
     fn errors_and_missing_values_end_the_run() {
-        assert!(run_briefly(&load(Verb::Get, 2), serve(5, b"-ERR no\r\n")).is_err());
-        assert!(run_briefly(&load(Verb::Get, 2), serve(5, b"$-1\r\n")).is_err());
-        assert!(run_briefly(&load(Verb::Get, 2), serve(5, b"+OK\r\n+OK\r\n+OK\r\n")).is_err());
+        assert!(run_briefly(&load(Operation::Get, 2), serve(5, b"-ERR no\r\n")).is_err());
+        assert!(run_briefly(&load(Operation::Get, 2), serve(5, b"$-1\r\n")).is_err());
+        assert!(run_briefly(&load(Operation::Get, 2), serve(5, b"+OK\r\n+OK\r\n+OK\r\n")).is_err());
     }
 
     #[test]
     fn a_batch_changes_only_in_the_digits_of_its_keys() {
-        let Requests { mut batch, digits_at, .. } = Requests::of_load(&load(Verb::Set, 2));
+        let Requests { mut batch, digits_at, .. } = Requests::of_load(&load(Operation::Set, 2));
         assert_eq!(digits_at.len(), 2);
         write_digits(42, &mut batch[digits_at[1]..][..BENCHMARK_KEY_DIGITS]);
         let mut expected = Vec::new();
@@ -407,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_go_where_the_words_say() {
+    fn numbers_replace_the_placeholders() {
         let Requests { mut batch, digits_at, .. } =
             Requests::of_words(&[b"ZADD", b"z", b"#", b"m:#:x"], 1, 10);
         assert_eq!(digits_at.len(), 2);
@@ -420,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn random_numbers_stay_below_their_bound_and_reach_all_of_a_small_one() {
+    fn random_numbers_cover_exactly_their_range() {
         let mut random = Random::new(7);
         let mut seen = [false; 10];
         for _ in 0..1000 {

@@ -1,6 +1,7 @@
-//! Gives functions that the compiler inlined their places in recorded stacks. An optimised node is a few large
-//! functions; `perf script` (as Debian builds it) names only those. The debug information of the release
-//! profile, line tables, knows what was inlined where, and that is read here.
+//! Adds inlined functions to recorded stacks.
+//!
+//! An optimized node consists of a few large functions, and Debian's `perf script` names only
+//! those. The line tables of the release profile record what was inlined where.
 
 use std::fs;
 use std::io::{self, BufRead, Write};
@@ -11,23 +12,23 @@ use object::{Object, ObjectSegment};
 
 use crate::error::Failure;
 
-/// The debug information of one program.
-pub struct Inlined {
+/// Resolves addresses in one program to inlined frames, using its debug information.
+pub struct InlineResolver {
     loader: Loader,
-    /// The program's path as it ends a line of a stack, in brackets.
-    place: String,
+    /// The program's path in parentheses, as it appears at the end of a `perf script` frame line.
+    path_suffix: String,
     segments: Vec<Segment>,
 }
 
-/// Where a piece of the file is mapped. `perf script` prints offsets in the file.
+/// Maps a range of the program file to virtual addresses. `perf script` prints file offsets.
 struct Segment {
     file_offset: u64,
     file_bytes: u64,
     address: u64,
 }
 
-impl Inlined {
-    pub fn open(program: &Path) -> Result<Inlined, Failure> {
+impl InlineResolver {
+    pub fn open(program: &Path) -> Result<InlineResolver, Failure> {
         let unreadable = |error: String| Failure::Setup(format!("{}: {error}", program.display()));
         let program = program.canonicalize().map_err(Failure::path("finding", program))?;
         let bytes = fs::read(&program).map_err(Failure::path("reading", &program))?;
@@ -40,12 +41,12 @@ impl Inlined {
             })
             .collect();
         let loader = Loader::new(&program).map_err(|error| unreadable(error.to_string()))?;
-        Ok(Inlined { loader, place: format!("({})", program.display()), segments })
+        Ok(InlineResolver { loader, path_suffix: format!("({})", program.display()), segments })
     }
 
-    /// Copies the output of `perf script`, every line of this program replaced by one line for each function
-    /// that stands there, the innermost first, as stacks have it. What a stack has below the outermost
-    /// function of our own (thread start, executor: the same two dozen frames in each) is left out.
+    /// Copies `perf script` output, replacing each frame of this program with one line per inlined
+    /// function, innermost first. Drops the frames outside the outermost Ringfort function (thread
+    /// startup and the executor), which are the same in every stack.
     pub fn expand(&self, recorded: impl BufRead, out: &mut impl Write) -> io::Result<()> {
         let mut stack: Vec<Frame> = Vec::new();
         for line in recorded.lines() {
@@ -66,17 +67,18 @@ impl Inlined {
         write_stack(&mut stack, out)
     }
 
-    /// The functions at one line of a stack; none if it is of another program or not known.
+    /// Returns the functions at one frame line, innermost first. The result is empty if the frame
+    /// belongs to another program or cannot be resolved.
     fn frames(&self, line: &str, innermost: bool) -> Vec<Frame> {
         let Some(offset) = line
             .trim()
-            .strip_suffix(self.place.as_str())
+            .strip_suffix(self.path_suffix.as_str())
             .and_then(|rest| rest.split_whitespace().next())
             .and_then(|text| u64::from_str_radix(text, 16).ok())
         else {
             return Vec::new();
         };
-        // All but the innermost are return addresses: the call is just before them.
+        // Outer frames hold return addresses, which point just past the call instruction.
         let offset = if innermost { offset } else { offset.saturating_sub(1) };
         let Some(address) = address_of(&self.segments, offset) else {
             return Vec::new();
@@ -88,9 +90,9 @@ impl Inlined {
                 else {
                     continue;
                 };
-                let file = frame.location.and_then(|place| place.file);
+                let file = frame.location.and_then(|location| location.file);
                 frames.push(Frame {
-                    line: format!("\t1 {} {}", short_name(&name, file), self.place),
+                    line: format!("\t1 {} {}", short_name(&name, file), self.path_suffix),
                     is_ours: file.is_some_and(is_our_source),
                 });
             }
@@ -99,7 +101,7 @@ impl Inlined {
     }
 }
 
-/// One function of a stack, as a line of `perf script`.
+/// One stack frame, formatted as a `perf script` line.
 struct Frame {
     line: String,
     is_ours: bool,
@@ -115,7 +117,7 @@ fn write_stack(stack: &mut Vec<Frame>, out: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Neither the standard library's nor a dependency's.
+/// Returns whether `file` belongs to Ringfort, not to the standard library or a dependency.
 fn is_our_source(file: &str) -> bool {
     !["/rustc/", "/library/", "/registry/", "/rustlib/"].iter().any(|part| file.contains(part))
 }
@@ -129,8 +131,8 @@ fn address_of(segments: &[Segment], offset: u64) -> Option<u64> {
         .map(|segment| offset - segment.file_offset + segment.address)
 }
 
-/// Without what it is generic over, which can fill a screen. Line tables give inlined functions without their
-/// module; the file's name stands in for it.
+/// Strips generic arguments from a function name. Line tables omit the module of an inlined
+/// function, so the file name is used as its prefix instead.
 fn short_name(name: &str, file: Option<&str>) -> String {
     let name = match name.find('<') {
         None | Some(0) => name,
@@ -143,11 +145,11 @@ fn short_name(name: &str, file: Option<&str>) -> String {
     let stem = path.and_then(|path| path.file_stem()).map(|stem| stem.to_string_lossy());
     match stem.as_deref() {
         None => name.to_owned(),
-        // `mod.rs` and `lib.rs` are named by their folder.
+        // For `mod.rs` and `lib.rs`, use the directory name.
         Some(stem @ ("mod" | "lib")) => {
-            let folder = path.and_then(Path::parent).and_then(|folder| folder.file_name());
-            let folder = folder.map_or(stem.into(), |folder| folder.to_string_lossy());
-            format!("{folder}::{name}")
+            let directory = path.and_then(Path::parent).and_then(|directory| directory.file_name());
+            let directory = directory.map_or(stem.into(), |directory| directory.to_string_lossy());
+            format!("{directory}::{name}")
         }
         Some(stem) => format!("{stem}::{name}"),
     }
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_short_and_say_their_file() {
+    fn names_lose_generics_and_gain_a_module_prefix() {
         for (name, file, expected) in [
             ("a::b", Some("/x/y.rs"), "a::b"),
             ("b", Some("/x/y.rs"), "y::b"),
@@ -201,7 +203,7 @@ mod tests {
 
     #[test]
     fn lines_of_other_programs_and_headers_are_kept() {
-        let inlined = Inlined::open(&std::env::current_exe().unwrap()).unwrap();
+        let inlined = InlineResolver::open(&std::env::current_exe().unwrap()).unwrap();
         let stacks = "x 1/1 2.0: cycles:\n\tffff f ([kernel.kallsyms])\n\t zz g (/other)\n\n";
         let mut out = Vec::new();
         inlined.expand(stacks.as_bytes(), &mut out).unwrap();

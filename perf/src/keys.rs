@@ -1,23 +1,22 @@
-//! Which keys a load uses, and filling a server with all of them.
+//! Key names for loads, and filling a server with them.
 
 use std::io::Write;
 
 use crate::client::{Client, Reply, encode_command};
 use crate::error::Failure;
 
-/// Commands sent before their replies are read. Small enough that neither side's socket buffers fill with
-/// the other not reading.
+/// Commands per pipelined batch. It is small enough to avoid a deadlock on full socket buffers.
 const BATCH: u64 = 500;
 
-/// Digits at the end of a key of redis-benchmark.
+/// The number of digits at the end of a redis-benchmark key.
 pub const BENCHMARK_KEY_DIGITS: usize = 12;
 
-/// How a key is made of its number.
+/// The format of a numbered key.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum KeyShape {
-    /// `key:000000000042`: the keys of redis-benchmark -r.
+    /// `key:000000000042`, as used by `redis-benchmark -r`.
     Benchmark,
-    /// `key:0000042`: 11 bytes, the keys of the memory figure.
+    /// `key:0000042` (11 bytes), used to measure memory per key.
     Short,
 }
 
@@ -31,7 +30,7 @@ impl KeyShape {
     }
 }
 
-/// Sets every key from 0 to `count` to a value of `value_bytes`, and checks that all of them are there.
+/// Sets the keys numbered `0..count` to values of `value_bytes`, and checks the result with DBSIZE.
 pub fn fill(
     client: &mut Client,
     shape: KeyShape,
@@ -55,7 +54,7 @@ pub fn fill(
         for _ in next..end {
             match client.reply().map_err(failed())? {
                 Reply::Simple(text) if text == "OK" => {}
-                other => return Err(Failure::Setup(format!("SET answered {other:?}"))),
+                other => return Err(Failure::Setup(format!("SET returned {other:?}"))),
             }
         }
         next = end;
@@ -63,12 +62,12 @@ pub fn fill(
     match client.command(&[b"DBSIZE"]).map_err(failed())? {
         Reply::Integer(size) if size == count as i64 => Ok(()),
         other => {
-            Err(Failure::Setup(format!("DBSIZE after setting {count} keys answered {other:?}")))
+            Err(Failure::Setup(format!("DBSIZE after setting {count} keys returned {other:?}")))
         }
     }
 }
 
-/// Gets every key from 0 to `count`, and checks that each has a value of `value_bytes`.
+/// Reads the keys numbered `0..count`, and checks that each value is `value_bytes` long.
 pub fn read_back(
     client: &mut Client,
     shape: KeyShape,
@@ -91,7 +90,7 @@ pub fn read_back(
         for _ in next..end {
             match client.reply().map_err(failed())? {
                 Reply::Bulk(Some(value)) if value.len() == value_bytes => {}
-                other => return Err(Failure::Setup(format!("GET answered {other:?}"))),
+                other => return Err(Failure::Setup(format!("GET returned {other:?}"))),
             }
         }
         next = end;
@@ -111,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_have_the_lengths_their_users_count_on() {
+    fn key_numbers_are_padded_to_a_fixed_length() {
         check(KeyShape::Benchmark, 42, "key:000000000042");
         check(KeyShape::Short, 999_999, "key:0999999");
     }

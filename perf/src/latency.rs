@@ -1,4 +1,4 @@
-//! One connection, one request at a time: the round trip that an application without a pipeline sees.
+//! Measures the round-trip time of a client with one connection and no pipelining.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ pub struct RoundTrips {
     pub p99_us: f64,
 }
 
-/// GETs of random keys out of `keys`, all of them present, for `warm_up` and then `window`.
+/// Sends GETs of random existing keys in `0..keys` for `warm_up`, then times them for `window`.
 pub fn probe(
     client: &mut Client,
     keys: u64,
@@ -34,18 +34,18 @@ pub fn probe(
         if sent >= end {
             break;
         }
-        match client.command(&[b"GET", &key]).map_err(Failure::io("probing the latency"))? {
+        match client.command(&[b"GET", &key]).map_err(Failure::io("measuring latency"))? {
             Reply::Bulk(Some(_)) => {}
-            other => return Err(Failure::Setup(format!("GET answered {other:?}"))),
+            other => return Err(Failure::Setup(format!("GET returned {other:?}"))),
         }
         if sent >= measure_from {
             nanoseconds.push(sent.elapsed().as_nanos() as u64);
         }
     }
-    summarise(&mut nanoseconds).ok_or_else(|| Failure::Setup("no round trip measured".to_owned()))
+    summarize(&mut nanoseconds).ok_or_else(|| Failure::Setup("no round trip measured".to_owned()))
 }
 
-fn summarise(nanoseconds: &mut [u64]) -> Option<RoundTrips> {
+fn summarize(nanoseconds: &mut [u64]) -> Option<RoundTrips> {
     if nanoseconds.is_empty() {
         return None;
     }
@@ -64,8 +64,8 @@ mod tests {
     #[test]
     fn percentiles_of_round_trips() {
         let mut times: Vec<u64> = (1..=101).rev().map(|value| value * 1_000).collect();
-        let trips = summarise(&mut times).unwrap();
+        let trips = summarize(&mut times).unwrap();
         assert_eq!((trips.median_us, trips.p99_us), (51.0, 100.0));
-        assert!(summarise(&mut []).is_none());
+        assert!(summarize(&mut []).is_none());
     }
 }

@@ -1,5 +1,5 @@
-//! What a recorded result is worth nothing without: the machine, the kernel, the revision and the date. And
-//! the two things we ask of the machine before measuring: a CPU for us, enough file descriptors.
+//! Describes the machine, revision and date for reports, and adjusts this process's CPU affinity,
+//! priority and open file limit.
 
 use std::fmt;
 use std::fs;
@@ -11,7 +11,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::error::Failure;
 
-/// Facts that head a report.
+/// The machine and source revision, as shown at the top of a report.
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub cpu: String,
@@ -66,7 +66,8 @@ fn os_name(release: &str) -> String {
         .to_owned()
 }
 
-/// Short revision of the working tree, with `+` when it has changes that are not committed.
+/// Returns the short commit hash, followed by `+` if there are uncommitted changes. Changes to
+/// recorded results are ignored, because the previous run may have made them.
 fn git_revision() -> String {
     let git = |arguments: &[&str]| -> Option<String> {
         let output = Command::new("git").args(arguments).output().ok()?;
@@ -75,14 +76,20 @@ fn git_revision() -> String {
     };
     match git(&["rev-parse", "--short", "HEAD"]) {
         None => "unknown".to_owned(),
-        Some(revision) => match git(&["status", "--porcelain", "--untracked-files=no"]) {
+        Some(revision) => match git(&[
+            "status",
+            "--porcelain",
+            "--untracked-files=no",
+            ":/",
+            ":(top,exclude)perf/results",
+        ]) {
             Some(changes) if !changes.is_empty() => format!("{revision}+"),
             _ => revision,
         },
     }
 }
 
-/// First line of what `program --version` (or the flag given) prints.
+/// Returns the first output line of `program flag`, or "unknown" if the program cannot run.
 pub fn tool_version(program: &str, flag: &str) -> String {
     Command::new(program)
         .arg(flag)
@@ -95,16 +102,17 @@ pub fn tool_version(program: &str, flag: &str) -> String {
         .unwrap_or_else(|| "unknown".to_owned())
 }
 
-/// CPUs this process may run on, in order.
+/// Returns the CPUs that this process may run on, in ascending order.
 pub fn allowed_cpus() -> Result<Vec<usize>, Failure> {
     let set = sched_getaffinity(None).map_err(|error| Failure::Io {
-        doing: "reading the CPUs allowed".to_owned(),
+        doing: "reading the CPU affinity".to_owned(),
         error: error.into(),
     })?;
     Ok((0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect())
 }
 
-/// Pins the calling thread; threads and processes started by it afterwards inherit that.
+/// Pins the calling thread to `cpus`. Threads and processes that it starts later inherit the
+/// affinity.
 pub fn pin_to(cpus: &[usize]) -> Result<(), Failure> {
     let mut set = CpuSet::new();
     for cpu in cpus {
@@ -116,16 +124,16 @@ pub fn pin_to(cpus: &[usize]) -> Result<(), Failure> {
     })
 }
 
-/// Has the calling thread run as soon as it can (SCHED_FIFO, by util-linux's chrt), where that is allowed: for
-/// a thread that measures time on a CPU that it shares. A better nice value would not do: the scheduler may
-/// still let another thread finish its slice of milliseconds.
-pub fn prefer_this_thread() {
+/// Gives the calling thread real-time priority (`SCHED_FIFO`, through `chrt`) if permitted, so that
+/// it can measure time on a shared CPU. A lower nice value is not enough: the scheduler may still
+/// let another thread finish a time slice of several milliseconds.
+pub fn set_realtime_priority() {
     let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
     let _ = Command::new("chrt").args(["--fifo", "--pid", "1", &thread]).output();
 }
 
-/// Lets this process, and servers started by it, have `count` open files, as far as the hard limit permits
-/// (which root may raise). Returns the limit now in force.
+/// Raises the open file limit of this process and its future children to `count`. Without root, it
+/// stops at the hard limit. Returns the resulting limit.
 pub fn raise_open_files(count: u64) -> u64 {
     let now = getrlimit(Resource::Nofile);
     let wanted = Rlimit { current: Some(count), maximum: now.maximum.map(|hard| hard.max(count)) };
@@ -136,15 +144,15 @@ pub fn raise_open_files(count: u64) -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Today in UTC, as `YYYY-MM-DD`.
+/// Returns the current UTC date as `YYYY-MM-DD`.
 pub fn today() -> String {
     let seconds =
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_secs());
     date_of_day(seconds / 86_400)
 }
 
-/// Gregorian date of a day counted from 1970-01-01. Years are taken to start in March, so that the leap day
-/// is their last and the months' lengths follow one formula.
+/// Formats a number of days since 1970-01-01 as a Gregorian date. The calculation starts each year
+/// in March, so that the leap day comes last and month lengths follow one formula.
 fn date_of_day(day: u64) -> String {
     let shifted = day + 719_468;
     let era = shifted / 146_097;
@@ -164,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_around_leap_days_and_ends_of_years() {
+    fn dates_are_correct_around_leap_days_and_year_ends() {
         for (day, date) in [
             (0, "1970-01-01"),
             (59, "1970-03-01"),
@@ -190,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_may_run_somewhere() {
+    fn at_least_one_cpu_is_allowed() {
         assert!(!allowed_cpus().unwrap().is_empty());
     }
 }

@@ -1,13 +1,14 @@
-//! A GET every millisecond, to see how long a server keeps its clients waiting while something else goes on.
+//! A latency probe: sends a GET every millisecond while the server is busy with other work.
 //!
-//! The probe shares its CPU with whatever else loads the server, and a kernel that does not preempt system calls runs
-//! it late even in real time. So each GET is timed twice: until the client has the reply, and until the reply reached
-//! the client's socket, by the kernel's own stamp (SO_TIMESTAMPNS, socket(7)). Over loopback the sender's CPU takes that
-//! stamp, so the second time is the server's alone.
+//! The probe shares its CPU with the load, and even a real-time thread runs late on a kernel that
+//! does not preempt system calls. Each GET is therefore timed twice: until the client has read the
+//! reply, and until the reply reached its socket according to the kernel's timestamp
+//! (`SO_TIMESTAMPNS`, socket(7)). On loopback the sender's CPU takes that timestamp, so the second
+//! time depends only on the server.
 //!
-//! Both begin when the GET was due, not when it could be sent: a server that stands still for 100 ms is late for a
-//! hundred GETs, not for one. But where the probe itself came late, the GETs after that are due later by as much, and
-//! the second time does not count it.
+//! Both times start when the GET was due, not when it was sent, to avoid coordinated omission: a
+//! 100 ms stall delays a hundred GETs, not one. If the probe itself is late, the schedule shifts by
+//! that delay, and the second time excludes it.
 
 use std::io::{self, ErrorKind, IoSliceMut, Write};
 use std::net::TcpStream;
@@ -21,33 +22,33 @@ use nix::sys::socket::sockopt::ReceiveTimestampns;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt};
 use nix::sys::time::TimeSpec;
 
+use crate::background::BackgroundTask;
 use crate::client::{Client, encode_command};
 use crate::error::Failure;
 use crate::generator::Random;
 use crate::keys::KeyShape;
 use crate::machine;
 use crate::server::Server;
-use crate::worker::Worker;
 
-const EVERY: Duration = Duration::from_millis(1);
+const INTERVAL: Duration = Duration::from_millis(1);
 
-/// Microseconds of each GET.
+/// The latency of each GET, in microseconds from when it was due.
 #[derive(Debug, Default)]
-pub struct Times {
-    /// Until its reply reached the client's socket.
-    pub in_socket: Vec<f64>,
-    /// Until the client had it, from when it was due.
-    pub in_hand: Vec<f64>,
+pub struct ProbeSamples {
+    /// Times until the reply reached the client's socket.
+    pub at_socket: Vec<f64>,
+    /// Times until the client had read the reply.
+    pub at_client: Vec<f64>,
 }
 
 pub struct Probe {
-    worker: Worker<()>,
-    /// Since the last look.
-    times: Arc<Mutex<Times>>,
+    task: BackgroundTask<()>,
+    /// The samples collected since the last [`Probe::take`].
+    times: Arc<Mutex<ProbeSamples>>,
 }
 
 impl Probe {
-    /// GETs of random keys out of `keys`, all of which must be there.
+    /// Starts probing with random keys in `0..keys`, which must all exist.
     pub fn start(server: &Server, keys: u64) -> Result<Probe, Failure> {
         let random_key = move |random: &mut Random, key: &mut Vec<u8>| {
             KeyShape::Benchmark.write(random.below(keys), key);
@@ -55,22 +56,22 @@ impl Probe {
         Probe::start_with(server, random_key)
     }
 
-    /// GETs of the keys that are written into its buffer.
+    /// Starts probing with the keys that `next_key` writes into the buffer it is given.
     pub fn start_with(
         server: &Server,
         next_key: impl Fn(&mut Random, &mut Vec<u8>) + Send + 'static,
     ) -> Result<Probe, Failure> {
-        let mut socket = StampedSocket::connect(server.port).map_err(probing())?;
-        let times = Arc::new(Mutex::new(Times::default()));
+        let mut socket = TimestampedSocket::connect(server.port).map_err(probing())?;
+        let times = Arc::new(Mutex::new(ProbeSamples::default()));
         let found = Arc::clone(&times);
-        let worker = Worker::start(move |stop| {
-            machine::prefer_this_thread();
+        let task = BackgroundTask::start(move |stop| {
+            machine::set_realtime_priority();
             let mut random = Random::new(19);
             let (mut key, mut request) = (Vec::new(), Vec::new());
             let mut due = SystemTime::now();
             let mut last_arrived = due;
             while !stop.load(Ordering::Relaxed) {
-                due += EVERY;
+                due += INTERVAL;
                 thread::sleep(since(SystemTime::now(), due));
                 key.clear();
                 next_key(&mut random, &mut key);
@@ -78,60 +79,60 @@ impl Probe {
                 encode_command(&mut request, &[b"GET", &key]);
                 let sent = SystemTime::now();
                 let arrived = socket.ask(&request).map_err(probing())?;
-                let in_hand = since(due, SystemTime::now());
-                // What the probe itself was late, the server is not to blame for, now or later.
+                let at_client = since(due, SystemTime::now());
+                // Shift the schedule by the probe's own delay, which is not the server's fault.
                 due += since(due.max(last_arrived), sent);
-                let in_socket = since(due, arrived);
+                let at_socket = since(due, arrived);
                 last_arrived = arrived;
                 let mut found = found.lock().unwrap_or_else(|poison| poison.into_inner());
-                found.in_socket.push(in_socket.as_secs_f64() * 1e6);
-                found.in_hand.push(in_hand.as_secs_f64() * 1e6);
+                found.at_socket.push(at_socket.as_secs_f64() * 1e6);
+                found.at_client.push(at_client.as_secs_f64() * 1e6);
             }
             Ok(())
         });
-        Ok(Probe { worker, times })
+        Ok(Probe { task, times })
     }
 
-    /// What was measured since the last time.
-    pub fn take(&self) -> Times {
+    /// Removes and returns the samples collected so far.
+    pub fn take(&self) -> ProbeSamples {
         let mut times = self.times.lock().unwrap_or_else(|poison| poison.into_inner());
         std::mem::take(&mut *times)
     }
 
     pub fn stop(self) -> Result<(), Failure> {
-        self.worker.finish()
+        self.task.finish()
     }
 }
 
 fn probing() -> impl FnOnce(io::Error) -> Failure {
-    Failure::io("probing the latency")
+    Failure::io("measuring latency")
 }
 
 fn since(from: SystemTime, to: SystemTime) -> Duration {
     to.duration_since(from).unwrap_or_default()
 }
 
-/// A connection whose replies are values, and which knows when they arrived.
-struct StampedSocket {
+/// A connection that reads bulk string replies together with their kernel receive timestamps.
+struct TimestampedSocket {
     stream: TcpStream,
     reply: Vec<u8>,
 }
 
-impl StampedSocket {
-    fn connect(port: u16) -> io::Result<StampedSocket> {
+impl TimestampedSocket {
+    fn connect(port: u16) -> io::Result<TimestampedSocket> {
         let stream = Client::open(port)?;
         setsockopt(&stream, ReceiveTimestampns, &true)?;
-        Ok(StampedSocket { stream, reply: Vec::new() })
+        Ok(TimestampedSocket { stream, reply: Vec::new() })
     }
 
-    /// Sends a request and reads its reply, a value. Returns when the last of it arrived.
+    /// Sends a request and reads its bulk string reply. Returns when the last byte arrived.
     fn ask(&mut self, request: &[u8]) -> io::Result<SystemTime> {
         self.stream.write_all(request)?;
         self.reply.clear();
         loop {
             let stamp = self.receive()?;
-            if is_whole_value(&self.reply)? {
-                // The kernel begins to stamp some time after it was asked to.
+            if is_complete_bulk_string(&self.reply)? {
+                // Timestamps only start some time after the socket option is set.
                 return Ok(stamp.unwrap_or_else(SystemTime::now));
             }
         }
@@ -162,20 +163,21 @@ impl StampedSocket {
     }
 }
 
-/// Whether all of a bulk string is there. Error: it is none, or more follows it.
-fn is_whole_value(reply: &[u8]) -> io::Result<bool> {
+/// Returns whether `reply` is a complete bulk string. Fails if it is another type of reply or has
+/// trailing data.
+fn is_complete_bulk_string(reply: &[u8]) -> io::Result<bool> {
     let Some(line) = reply.windows(2).position(|end| end == b"\r\n") else { return Ok(false) };
     let length = reply[..line]
         .strip_prefix(b"$")
         .and_then(|digits| std::str::from_utf8(digits).ok()?.parse::<usize>().ok());
     let Some(length) = length else {
         let text = String::from_utf8_lossy(&reply[..line]).into_owned();
-        return Err(invalid(&format!("GET answered {text}")));
+        return Err(invalid(&format!("GET returned {text}")));
     };
     match reply.len().cmp(&(line + 2 + length + 2)) {
         std::cmp::Ordering::Less => Ok(false),
         std::cmp::Ordering::Equal => Ok(true),
-        std::cmp::Ordering::Greater => Err(invalid("more than a reply")),
+        std::cmp::Ordering::Greater => Err(invalid("unexpected data after the reply")),
     }
 }
 
@@ -192,12 +194,14 @@ pub struct Latencies {
 }
 
 impl Latencies {
-    pub fn of(mut microseconds: Vec<f64>) -> Option<Latencies> {
+    /// Computes the percentiles of latency samples. Fails if there are none.
+    pub fn of(mut microseconds: Vec<f64>) -> Result<Latencies, Failure> {
         microseconds.sort_by(f64::total_cmp);
-        let last = microseconds.len().checked_sub(1)?;
+        let last = microseconds.len().checked_sub(1);
+        let last = last.ok_or_else(|| Failure::Setup("the probe received no reply".to_owned()))?;
         let at = |per_mille: usize| microseconds[last * per_mille / 1000];
         let (p50_us, p99_us, p999_us) = (at(500), at(990), at(999));
-        Some(Latencies { p50_us, p99_us, p999_us, max_us: microseconds[last] })
+        Ok(Latencies { p50_us, p99_us, p999_us, max_us: microseconds[last] })
     }
 }
 
@@ -208,36 +212,36 @@ mod tests {
     use std::time::Instant;
 
     #[test]
-    fn latencies_are_taken_from_the_sorted_times() {
+    fn percentiles_use_sorted_samples() {
         let times: Vec<f64> = (1..=101).rev().map(f64::from).collect();
         let latencies = Latencies::of(times).unwrap();
         let expected = Latencies { p50_us: 51.0, p99_us: 100.0, p999_us: 100.0, max_us: 101.0 };
         assert_eq!(latencies, expected);
-        assert_eq!(Latencies::of(Vec::new()), None);
+        assert!(Latencies::of(Vec::new()).is_err());
     }
 
     #[test]
-    fn a_value_is_whole_with_its_last_byte() {
+    fn bulk_string_is_complete_only_with_its_last_byte() {
         let reply = b"$3\r\na\r\n\r\n";
         for cut in 0..reply.len() {
-            assert!(!is_whole_value(&reply[..cut]).unwrap(), "{cut}");
+            assert!(!is_complete_bulk_string(&reply[..cut]).unwrap(), "{cut}");
         }
-        assert!(is_whole_value(reply).unwrap());
+        assert!(is_complete_bulk_string(reply).unwrap());
         for wrong in [&b"$-1\r\n"[..], b"-ERR no\r\n", b"$1\r\na\r\n+"] {
-            assert!(is_whole_value(wrong).is_err());
+            assert!(is_complete_bulk_string(wrong).is_err());
         }
     }
 
-    /// Until the kernel begins to stamp, the time of reading is said. After a socket has asked for stamps that takes some
-    /// milliseconds, and now and then it does not happen until another one asks: so there are several. Where the clock is
-    /// set meanwhile, a time says nothing.
+    /// Timestamps start a few milliseconds after a socket requests them, and sometimes only after
+    /// another socket does too. Until then the read time is reported, and a clock adjustment also
+    /// invalidates an attempt. The test therefore retries with new sockets.
     #[test]
-    fn a_reply_is_stamped_when_it_arrives_not_when_it_is_read() {
+    fn reply_timestamp_is_arrival_time_not_read_time() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let begun = Instant::now();
         loop {
-            let mut socket = StampedSocket::connect(port).unwrap();
+            let mut socket = TimestampedSocket::connect(port).unwrap();
             let (mut server, _) = listener.accept().unwrap();
             let connected = Instant::now();
             while connected.elapsed() < Duration::from_millis(100) {
@@ -251,7 +255,7 @@ mod tests {
                     return;
                 }
             }
-            assert!(begun.elapsed() < Duration::from_secs(20), "no reply was stamped");
+            assert!(begun.elapsed() < Duration::from_secs(20), "no reply had a kernel timestamp");
         }
     }
 }

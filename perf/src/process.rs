@@ -1,10 +1,9 @@
-//! What a server process has used: CPU time and memory, read from /proc. The parsers take text, so that they
-//! can be tested without a process.
+//! Reads a process's CPU time and memory usage from /proc.
 //!
-//! CPU time is the sum over all threads of `/proc/PID/task/*/schedstat` (nanoseconds on a CPU, user and kernel,
-//! spinning included, io_uring's kernel workers included); where the kernel does not keep it, user and system
-//! time of `/proc/PID/stat` in clock ticks. Memory is the proportional set size: pages shared with other
-//! processes count by share. Neither counts what the kernel holds for sockets.
+//! CPU time is the sum of `/proc/PID/task/*/schedstat` over all threads. It includes user and
+//! kernel time, spinning and io_uring's kernel workers. Without `schedstat`, it falls back to the
+//! clock ticks in `/proc/PID/stat`. Memory is usually the proportional set size (PSS), which
+//! divides shared pages among their users. It excludes kernel memory for sockets.
 
 use std::fs;
 use std::io;
@@ -12,7 +11,12 @@ use std::time::{Duration, Instant};
 
 use crate::error::Failure;
 
-/// CPU nanoseconds that the process `pid` has used so far, over all its threads.
+/// The usual `quiet` period of [`settled`]. Servers rehash and trim several times per second.
+pub const SETTLE_QUIET: Duration = Duration::from_millis(800);
+/// The usual `timeout` of [`settled`].
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// Returns the CPU time that all threads of process `pid` have used, in nanoseconds.
 pub fn cpu_ns(pid: u32) -> Result<u64, Failure> {
     match cpu_ns_of_threads(pid) {
         Ok(total_ns) => Ok(total_ns),
@@ -20,7 +24,7 @@ pub fn cpu_ns(pid: u32) -> Result<u64, Failure> {
             let path = format!("/proc/{pid}/stat");
             let text = fs::read_to_string(&path).map_err(Failure::io(format!("reading {path}")))?;
             let ticks = parse_stat_ticks(&text)
-                .ok_or_else(|| Failure::Setup(format!("cannot read {path}")))?;
+                .ok_or_else(|| Failure::Setup(format!("cannot parse {path}")))?;
             Ok(ticks * (1_000_000_000 / rustix::param::clock_ticks_per_second()))
         }
     }
@@ -36,13 +40,13 @@ fn cpu_ns_of_threads(pid: u32) -> io::Result<u64> {
     Ok(total_ns)
 }
 
-/// First field of a `schedstat` file: nanoseconds spent on a CPU.
+/// Parses the first field of a `schedstat` file: nanoseconds spent on a CPU.
 pub fn parse_schedstat_ns(text: &str) -> Option<u64> {
     text.split_ascii_whitespace().next()?.parse().ok()
 }
 
-/// User plus system time of a `stat` file, in clock ticks. The process name may hold blanks and brackets, so
-/// fields are counted from its last closing bracket.
+/// Parses user plus system time from a `stat` file, in clock ticks. The process name may contain
+/// spaces and parentheses, so fields are counted from the last closing parenthesis.
 pub fn parse_stat_ticks(text: &str) -> Option<u64> {
     let after_name = &text[text.rfind(')')? + 1..];
     let mut fields = after_name.split_ascii_whitespace().skip(11);
@@ -51,7 +55,7 @@ pub fn parse_stat_ticks(text: &str) -> Option<u64> {
     Some(user + system)
 }
 
-/// The same for the children that have ended.
+/// Parses the user plus system time of exited children from a `stat` file, in clock ticks.
 pub fn parse_stat_children_ticks(text: &str) -> Option<u64> {
     let after_name = &text[text.rfind(')')? + 1..];
     let mut fields = after_name.split_ascii_whitespace().skip(13);
@@ -81,27 +85,27 @@ fn read_kib_field(pid: u32, file: &str, name: &str) -> Result<u64, Failure> {
     parse_kib_field(&text, name).ok_or_else(|| Failure::Setup(format!("no '{name}' in {path}")))
 }
 
-/// A `Name:   123 kB` line of a /proc file, in bytes.
+/// Parses a `Name: 123 kB` line of a /proc file, and returns bytes.
 pub fn parse_kib_field(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find(|line| line.starts_with(name))?;
     let kib: u64 = line.split_ascii_whitespace().nth(1)?.parse().ok()?;
     Some(kib * 1024)
 }
 
-/// Proportional set size once it stands still: unchanged (to 0.1 %) for `quiet`, or after `patience`.
-/// Servers tidy up behind a load (rehash a table, shrink idle clients' buffers), and what they hold after
-/// that is the figure.
-pub fn settled_pss_bytes(pid: u32, quiet: Duration, patience: Duration) -> Result<u64, Failure> {
-    settled(|| pss_bytes(pid), quiet, patience)
+/// Returns the proportional set size once it has [`settled`]. Servers clean up after a load
+/// (rehashing, shrinking client buffers), and only the memory in use after that counts.
+pub fn settled_pss_bytes(pid: u32, quiet: Duration, timeout: Duration) -> Result<u64, Failure> {
+    settled(|| pss_bytes(pid), quiet, timeout)
 }
 
-/// The same for any figure that `read` returns.
+/// Polls `read` until its value stays within 0.1% for `quiet`, or until `timeout`. Returns the last
+/// value.
 pub fn settled(
     read: impl Fn() -> Result<u64, Failure>,
     quiet: Duration,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<u64, Failure> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     let mut last = read()?;
     let mut unchanged_since = Instant::now();
     loop {
@@ -117,20 +121,20 @@ pub fn settled(
     }
 }
 
-/// Proportional set size of a process and its descendants (a fork that writes a snapshot), in bytes. What they
-/// share counts once.
+/// Returns the proportional set size of a process and its descendants (such as a snapshot fork), in
+/// bytes. Pages that they share count once.
 pub fn tree_pss_bytes(pid: u32) -> Result<u64, Failure> {
     let children = children(pid).into_iter().map(|child| tree_pss_bytes(child).unwrap_or(0));
     Ok(pss_bytes(pid)? + children.sum::<u64>())
 }
 
-/// CPU nanoseconds of a process and of its children: those that run, and those that have ended and were
-/// waited for. The latter are counted by the kernel in clock ticks.
+/// Returns the CPU time of a process and its running or reaped children, in nanoseconds. The time
+/// of reaped children only has clock tick resolution.
 pub fn tree_cpu_ns(pid: u32) -> Result<u64, Failure> {
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path).map_err(Failure::io(format!("reading {path}")))?;
     let ticks = parse_stat_children_ticks(&text)
-        .ok_or_else(|| Failure::Setup(format!("cannot read {path}")))?;
+        .ok_or_else(|| Failure::Setup(format!("cannot parse {path}")))?;
     let ended_ns = ticks * (1_000_000_000 / rustix::param::clock_ticks_per_second());
     let running = children(pid).into_iter().map(|child| tree_cpu_ns(child).unwrap_or(0));
     Ok(cpu_ns(pid)? + ended_ns + running.sum::<u64>())
@@ -144,7 +148,7 @@ fn children(pid: u32) -> Vec<u32> {
         .collect()
 }
 
-/// Parent of a process, from the `PPid:` line of its status; `None` when the process is gone.
+/// Returns the parent's process ID, or `None` if process `pid` no longer exists.
 pub fn parent_pid(pid: u32) -> Option<u32> {
     let text = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     parse_parent_pid(&text)
@@ -167,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn stat_with_brackets_in_the_name_is_read() {
+    fn stat_with_parentheses_in_the_name_is_parsed() {
         let text = "4242 (io) server (x) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20 0 4";
         assert_eq!(parse_stat_ticks(text), Some(300));
         assert_eq!(parse_stat_ticks("4242 no name"), None);
@@ -175,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn time_of_ended_children_is_read_and_children_are_found() {
+    fn children_and_their_cpu_time_are_found() {
         let text = "4242 (io) server (x) S 1 2 3 4 5 6 7 8 9 10 250 50 7 5 20 0 4";
         assert_eq!(parse_stat_children_ticks(text), Some(12));
         assert_eq!(parse_stat_children_ticks("4242 (x) S 1 2 3 4 5 6 7 8 9 10 250 50"), None);
@@ -185,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn smaps_rollup_pss_is_bytes_and_not_a_field_that_starts_alike() {
+    fn pss_is_parsed_in_bytes_by_exact_field_name() {
         let text = "00400000-7fff r-xp 00000000 00:00 0 [rollup]\nRss:  5000 kB\nPss:  1234 kB\nPss_Anon: 1 kB\n";
         assert_eq!(parse_kib_field(text, "Pss:"), Some(1234 * 1024));
         assert_eq!(parse_kib_field(text, "Swap:"), None);
@@ -198,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn own_process_has_figures() {
+    fn own_process_has_cpu_time_and_memory() {
         let pid = std::process::id();
         assert!(cpu_ns(pid).unwrap() > 0);
         assert!(pss_bytes(pid).unwrap() > 100_000);

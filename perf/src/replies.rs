@@ -1,33 +1,33 @@
-//! Counts the replies in a stream of RESP2 or RESP3 bytes that arrives in arbitrary pieces, without keeping
-//! them: what a load generator needs of a parser. An array counts as one reply, an empty one as a null reply.
+//! Counts the replies in a RESP2 or RESP3 stream that arrives in arbitrary chunks, without storing
+//! them. An array counts as one reply, and an empty array as a null reply.
 
-/// Longest reply line; a longer one is not a reply to what we ask.
+/// The maximum length of a reply line. The benchmarks never receive longer ones.
 const LINE_BYTES_MAX: usize = 512;
 
-/// What was seen in one piece, or since the counter was made.
+/// The replies that were completed in one chunk of the stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Counts {
+pub struct ReplyCounts {
     pub replies: u64,
-    /// Null replies: a GET of a key that is not there.
+    /// Null replies, such as from a GET of a missing key.
     pub nulls: u64,
     pub errors: u64,
 }
 
 #[derive(Default)]
 pub struct ReplyCounter {
-    /// Bytes of a bulk value and its line end that are still to come.
+    /// The remaining bytes of the current bulk string, including its CRLF.
     value_bytes_left: usize,
-    /// Elements of arrays that are still to come.
+    /// The remaining elements of the current reply's arrays.
     elements_left: u64,
-    /// A reply line that was cut; empty most of the time.
+    /// The start of a line that was split across chunks. Usually empty.
     line: Vec<u8>,
     pub first_error: Option<String>,
 }
 
 impl ReplyCounter {
-    /// Takes the next bytes of the stream. `Err` says what was not a reply.
-    pub fn take(&mut self, mut bytes: &[u8]) -> Result<Counts, String> {
-        let mut counts = Counts::default();
+    /// Consumes the next chunk of the stream. Fails with a description if it is not valid RESP.
+    pub fn take(&mut self, mut bytes: &[u8]) -> Result<ReplyCounts, String> {
+        let mut counts = ReplyCounts::default();
         while !bytes.is_empty() {
             if self.value_bytes_left > 0 {
                 let part = self.value_bytes_left.min(bytes.len());
@@ -58,7 +58,7 @@ impl ReplyCounter {
         Ok(counts)
     }
 
-    fn take_line(&mut self, line: &[u8], counts: &mut Counts) -> Result<(), String> {
+    fn take_line(&mut self, line: &[u8], counts: &mut ReplyCounts) -> Result<(), String> {
         match line[0] {
             b'+' | b':' => self.finish_one(counts),
             b'_' => self.finish_null(counts),
@@ -73,25 +73,28 @@ impl ReplyCounter {
             b'$' => self.value_bytes_left = length(line).saturating_add(2),
             b'*' => match length(line) as u64 {
                 0 => self.finish_null(counts),
-                // The array itself was one of those to come, if it is in another.
+                // A nested array replaces one pending element of its parent.
                 elements => {
                     self.elements_left = self.elements_left.saturating_sub(1) + elements;
                 }
             },
             _ => {
-                return Err(format!("not a reply: {}", String::from_utf8_lossy(line).trim()));
+                return Err(format!(
+                    "invalid RESP reply: {}",
+                    String::from_utf8_lossy(line).trim()
+                ));
             }
         }
         Ok(())
     }
 
-    /// Something that is a reply, or the last element of one, or neither.
-    fn finish_one(&mut self, counts: &mut Counts) {
+    /// Accounts for one complete value, and counts a reply if no array elements remain.
+    fn finish_one(&mut self, counts: &mut ReplyCounts) {
         self.elements_left = self.elements_left.saturating_sub(1);
         counts.replies += u64::from(self.elements_left == 0);
     }
 
-    fn finish_null(&mut self, counts: &mut Counts) {
+    fn finish_null(&mut self, counts: &mut ReplyCounts) {
         counts.nulls += u64::from(self.elements_left == 0);
         self.finish_one(counts);
     }
@@ -113,24 +116,24 @@ mod tests {
         *2\r\n*2\r\n:1\r\n$-1\r\n$1\r\na\r\n*-1\r\n";
 
     #[test]
-    fn replies_are_counted_however_the_stream_is_cut() {
-        let expected = Counts { replies: 11, nulls: 4, errors: 1 };
+    fn replies_are_counted_for_any_chunk_size() {
+        let expected = ReplyCounts { replies: 11, nulls: 4, errors: 1 };
         for piece in 1..STREAM.len() {
             let mut counter = ReplyCounter::default();
-            let mut total = Counts::default();
+            let mut total = ReplyCounts::default();
             for bytes in STREAM.chunks(piece) {
                 let counts = counter.take(bytes).unwrap();
                 total.replies += counts.replies;
                 total.nulls += counts.nulls;
                 total.errors += counts.errors;
             }
-            assert_eq!(total, expected, "pieces of {piece}");
+            assert_eq!(total, expected, "chunks of {piece} bytes");
             assert_eq!(counter.first_error.as_deref(), Some("-ERR x"));
         }
     }
 
     #[test]
-    fn other_bytes_are_refused() {
+    fn invalid_resp_is_rejected() {
         assert!(ReplyCounter::default().take(b"!1\r\n").is_err());
         assert!(ReplyCounter::default().take(b"\n").is_err());
         assert!(ReplyCounter::default().take(&[b'+'; 1000]).is_err());

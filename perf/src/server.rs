@@ -1,6 +1,5 @@
-//! Starting and stopping the servers that are measured. A server started here is stopped here: by SHUTDOWN,
-//! by a signal if that does not help, and in any case when the handle is dropped. Each listens on a free
-//! loopback port, in a folder that goes with it.
+//! Starts and stops the servers under test. Each gets a free port and a temporary directory.
+//! Dropping its handle sends SHUTDOWN, kills the process if that fails, and removes the directory.
 
 use std::env;
 use std::fs;
@@ -13,29 +12,29 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::client::{Client, Reply, info_field};
 use crate::error::Failure;
-use crate::process::parent_pid;
+use crate::process::{cpu_ns, parent_pid};
 
-/// Some start from a lot of data.
+/// The startup timeout. It is long because some servers load a large AOF.
 const START_MAX: Duration = Duration::from_secs(120);
 const STOP_MAX: Duration = Duration::from_secs(10);
 
-/// The name of a sentinel's configuration file, in its folder.
-pub const SENTINEL_FILE: &str = "sentinel.conf";
+/// The name of a sentinel's configuration file, in its directory.
+const SENTINEL_FILE: &str = "sentinel.conf";
 
-/// A server program: its name in the report and how its command line begins.
+/// A server program: its name in reports, and the command that starts it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Program {
     pub name: String,
     pub command: Vec<String>,
-    /// Understands ringfort's own options (`--shards`, `--io-spin-us`).
+    /// Whether it accepts Ringfort's own options (`--shards`, `--io-spin-us`).
     pub is_ringfort: bool,
 }
 
 impl Program {
-    /// The program under test. Another server may stand in for it while the tool itself is worked on; then
-    /// options that only ringfort knows are left out.
+    /// Describes the program under test at `path`. If `--version` shows that it is another server,
+    /// Ringfort's own options are not passed to it.
     pub fn ringfort(path: &Path) -> Result<Program, Failure> {
-        // Servers are started in a folder of their own, where a relative path leads nowhere.
+        // Servers run in their own directory, where a relative path would not resolve.
         let path = std::path::absolute(path).map_err(Failure::path("finding", path))?;
         let output = Command::new(&path)
             .arg("--version")
@@ -50,7 +49,7 @@ impl Program {
         })
     }
 
-    /// `NAME=command line prefix`, split at blanks.
+    /// Parses `NAME=COMMAND`. The command is split at whitespace.
     pub fn parse_peer(text: &str) -> Result<Program, String> {
         let (name, command) =
             text.split_once('=').ok_or_else(|| format!("'{text}' is not NAME=COMMAND"))?;
@@ -60,18 +59,10 @@ impl Program {
         }
         Ok(Program { name: name.trim().to_owned(), command, is_ringfort: false })
     }
-
-    /// Options for a node of one shard, which a peer has anyway, and those that ringfort is to have besides.
-    pub fn one_shard<'a>(&self, ringfort_arguments: &'a [String]) -> Vec<&'a str> {
-        if !self.is_ringfort {
-            return Vec::new();
-        }
-        let more = ringfort_arguments.iter().map(String::as_str);
-        ["--shards", "1"].into_iter().chain(more).collect()
-    }
 }
 
-/// The peers to measure against: those named, and whichever known servers are on PATH under other names.
+/// Returns the `named` peers, plus valkey-server and redis-server from PATH unless those names are
+/// already used.
 pub fn find_peers(named: &[Program]) -> Vec<Program> {
     let mut peers = named.to_vec();
     for name in ["valkey-server", "redis-server"] {
@@ -90,7 +81,7 @@ pub fn find_peers(named: &[Program]) -> Vec<Program> {
 
 pub fn find_on_path(name: &str) -> Option<PathBuf> {
     env::split_paths(&env::var_os("PATH")?)
-        .map(|folder| folder.join(name))
+        .map(|directory| directory.join(name))
         .find(|path| path.is_file())
 }
 
@@ -98,49 +89,50 @@ pub fn find_on_path(name: &str) -> Option<PathBuf> {
 pub struct Server {
     pub name: String,
     pub port: u16,
-    /// The process that serves, which need not be the child if the command is a wrapper.
+    /// The server's process ID. It differs from the child's if the command is a wrapper.
     pub pid: u32,
-    /// What was run, for the report: the serving program without its path or a wrapper around it, which are
-    /// this machine's own, and `PORT` for the port.
+    /// The command line for reports, with `PORT` for the port. It omits the program's path and any
+    /// wrapper, which are specific to this machine.
     pub command_line: String,
     pub version: String,
     child: Child,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Server {
-    /// Starts `program` on the CPUs given, and returns once it answers PING.
+    /// Starts `program` pinned to `cpus`, and returns once it answers PING.
     pub fn start(program: &Program, cpus: &[usize], arguments: &[&str]) -> Result<Server, Failure> {
         Server::start_prepared(program, cpus, arguments, |_| Ok(()))
     }
 
-    /// The same in a folder in which something has been put before.
+    /// Like [`Server::start`], but first lets `prepare` put files in the server's directory.
     pub fn start_prepared(
         program: &Program,
         cpus: &[usize],
         arguments: &[&str],
         prepare: impl FnOnce(&Path) -> Result<(), Failure>,
     ) -> Result<Server, Failure> {
-        let (port, folder) = place()?;
-        prepare(&folder)?;
-        Server::launch(program, cpus, port, folder, |port| {
+        let (port, directory) = allocate_port_and_directory()?;
+        prepare(&directory)?;
+        Server::launch(program, cpus, port, directory, |port| {
             let mut words = ["--port", port, "--save", ""].map(str::to_owned).to_vec();
             words.extend(arguments.iter().map(|word| (*word).to_owned()));
             words
         })
     }
 
-    /// Starts `program` as a sentinel, with a configuration file to which its port is added.
+    /// Starts `program` as a sentinel, with `configuration` and a `port` line as its configuration
+    /// file.
     pub fn start_sentinel(
         program: &Program,
         cpus: &[usize],
         configuration: &str,
     ) -> Result<Server, Failure> {
-        let (port, folder) = place()?;
-        let path = folder.join(SENTINEL_FILE);
+        let (port, directory) = allocate_port_and_directory()?;
+        let path = directory.join(SENTINEL_FILE);
         fs::write(&path, format!("port {port}\n{configuration}"))
             .map_err(Failure::path("writing", &path))?;
-        Server::launch(program, cpus, port, folder, |_| {
+        Server::launch(program, cpus, port, directory, |_| {
             [SENTINEL_FILE, "--sentinel"].map(str::to_owned).to_vec()
         })
     }
@@ -149,7 +141,7 @@ impl Server {
         program: &Program,
         cpus: &[usize],
         port: u16,
-        folder: PathBuf,
+        directory: PathBuf,
         options: impl Fn(&str) -> Vec<String>,
     ) -> Result<Server, Failure> {
         let cpu_list = cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(",");
@@ -159,14 +151,14 @@ impl Server {
             display_command(&words)
         };
 
-        let log_path = folder.join("log");
+        let log_path = directory.join("log");
         let log = fs::File::create(&log_path).map_err(Failure::path("creating", &log_path))?;
         let log_too = log.try_clone().map_err(Failure::path("opening", &log_path))?;
         let child = Command::new("taskset")
             .args(["-c", &cpu_list])
             .args(&program.command)
             .args(options(&port.to_string()))
-            .current_dir(&folder)
+            .current_dir(&directory)
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(log_too)
@@ -180,9 +172,9 @@ impl Server {
             command_line: shown(&program.name),
             version: String::new(),
             child,
-            folder,
+            directory,
         };
-        let info = server.wait_until_it_answers()?;
+        let info = server.wait_until_ready()?;
         if let Some(pid) = info_field(&info, "process_id").and_then(|text| text.parse().ok())
             && descends_from(pid, server.child.id())
         {
@@ -195,7 +187,7 @@ impl Server {
         Ok(server)
     }
 
-    fn wait_until_it_answers(&mut self) -> Result<String, Failure> {
+    fn wait_until_ready(&mut self) -> Result<String, Failure> {
         let deadline = Instant::now() + START_MAX;
         loop {
             let ready = Client::connect(self.port).ok().and_then(|mut client| {
@@ -207,33 +199,43 @@ impl Server {
             }
             let gone = self.child.try_wait().map_err(Failure::io("waiting for a server"))?;
             if gone.is_some() || Instant::now() >= deadline {
-                let log = fs::read_to_string(self.folder.join("log")).unwrap_or_default();
+                let log = fs::read_to_string(self.directory.join("log")).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().rev().take(5).collect();
                 let tail: Vec<&str> = lines.into_iter().rev().collect();
                 return Err(Failure::server(
                     &self.name,
-                    format!("'{}' does not answer: {}", self.command_line, tail.join(" | ")),
+                    format!("'{}' is not responding: {}", self.command_line, tail.join(" | ")),
                 ));
             }
-            // The start of a process has no event that an outsider could wait for.
+            // A process does not signal readiness, so poll.
             std::thread::sleep(Duration::from_millis(10));
         }
+    }
+
+    /// The name and version, as reports show them.
+    pub fn label(&self) -> String {
+        format!("{} {}", self.name, self.version)
+    }
+
+    /// The CPU time that the server has used so far, in nanoseconds.
+    pub fn cpu_ns(&self) -> Result<u64, Failure> {
+        cpu_ns(self.pid)
     }
 
     pub fn client(&self) -> Result<Client, Failure> {
         Client::connect(self.port).map_err(Failure::io(format!("connecting to {}", self.name)))
     }
 
-    /// Ends it as a crash would: nobody is told.
+    /// Kills the server with SIGKILL, to simulate a crash.
     pub fn kill(&self) -> Result<(), Failure> {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
-        let pid = pid.ok_or_else(|| Failure::server(&self.name, "has no pid"))?;
+        let pid = pid.ok_or_else(|| Failure::server(&self.name, "invalid process ID"))?;
         kill_process(pid, Signal::KILL)
             .map_err(|error| Failure::io(format!("killing {}", self.name))(error.into()))
     }
 
-    fn wait_until_gone(&mut self, patience: Duration) -> bool {
-        let deadline = Instant::now() + patience;
+    fn wait_for_exit(&mut self, timeout: Duration) -> bool {
+        let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             if !matches!(self.child.try_wait(), Ok(None)) {
                 return true;
@@ -247,19 +249,19 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if let Ok(mut client) = Client::connect(self.port) {
-            // No answer comes when it works: the connection closes.
+            // A successful SHUTDOWN closes the connection without a reply.
             let _ = client.command(&[b"SHUTDOWN", b"NOSAVE"]);
         }
-        if !self.wait_until_gone(STOP_MAX) {
+        if !self.wait_for_exit(STOP_MAX) {
             let _ = self.kill();
             let _ = self.child.kill();
             let _ = self.child.wait();
         }
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = fs::remove_dir_all(&self.directory);
     }
 }
 
-/// A command line as one would type it: words with blanks, and empty ones, in quotes.
+/// Formats a command line for display, quoting empty arguments and those with whitespace.
 pub fn display_command(words: &[String]) -> String {
     let quoted: Vec<String> = words
         .iter()
@@ -282,7 +284,7 @@ fn version_of(info: &str) -> String {
         .to_owned()
 }
 
-/// The program as INFO names it, without the path.
+/// Returns the file name of INFO's `executable` field.
 fn program_name(info: &str) -> Option<&str> {
     info_field(info, "executable")?.rsplit('/').next().filter(|name| !name.is_empty())
 }
@@ -300,12 +302,13 @@ fn descends_from(mut pid: u32, ancestor: u32) -> bool {
     false
 }
 
-/// A port, and a folder of the server's own: no dump.rdb of anybody else is found in it.
-fn place() -> Result<(u16, PathBuf), Failure> {
+/// Picks a free port and creates an empty directory, so that the server cannot load a stray
+/// dump.rdb.
+fn allocate_port_and_directory() -> Result<(u16, PathBuf), Failure> {
     let port = free_port()?;
-    let folder = env::temp_dir().join(format!("ringfort-perf-{}-{port}", std::process::id()));
-    fs::create_dir_all(&folder).map_err(Failure::path("creating", &folder))?;
-    Ok((port, folder))
+    let directory = env::temp_dir().join(format!("ringfort-perf-{}-{port}", std::process::id()));
+    fs::create_dir_all(&directory).map_err(Failure::path("creating", &directory))?;
+    Ok((port, directory))
 }
 
 pub fn free_port() -> Result<u16, Failure> {
@@ -330,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_words_stay_visible_in_a_command_line() {
+    fn empty_arguments_are_quoted() {
         let words = ["a", "--save", "", "b c"].map(str::to_owned);
         assert_eq!(display_command(&words), "a --save '' 'b c'");
     }
@@ -342,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fork_s_own_version_goes_before_the_one_it_mimics() {
+    fn own_version_takes_precedence_over_redis_version() {
         assert_eq!(version_of("redis_version:7.2.4\r\nvalkey_version:9.1.2\r\n"), "9.1.2");
         assert_eq!(version_of("redis_version:7.0.15\r\n"), "7.0.15");
         assert_eq!(version_of(""), "unknown");

@@ -1,8 +1,8 @@
-//! The load tools of the field: redis-benchmark, always, and memtier_benchmark where it is on PATH. Here are
-//! their command lines, and the reading of what they print.
+//! Runs the external load generators and parses their output: redis-benchmark, and
+//! memtier_benchmark if it is on PATH.
 //!
-//! Both use the keys that `keys.rs` filled in, so that every GET finds its value. memtier does not pad the
-//! numbers of its keys; the prefix `key:000000` with six-digit numbers gives nine tenths of the same keys.
+//! Both use the keys from `keys.rs`, so that every GET is a hit. memtier does not pad key numbers,
+//! but the prefix `key:000000` with six-digit numbers covers 90% of those keys.
 
 use std::io::Read;
 use std::process::{Command, Stdio};
@@ -11,33 +11,72 @@ use std::time::{Duration, Instant};
 use crate::error::Failure;
 use crate::server::{display_command, find_on_path};
 
-/// No single run takes longer; a tool that does is stopped and the run has failed.
+/// A tool that runs for longer than this is killed, and the measurement fails.
 const RUN_MAX: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Verb {
+#[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
+pub enum Operation {
     Get,
     Set,
 }
 
-impl Verb {
+impl Operation {
+    pub const ALL: [Operation; 2] = [Operation::Get, Operation::Set];
+
     pub fn name(self) -> &'static str {
         match self {
-            Verb::Get => "GET",
-            Verb::Set => "SET",
+            Operation::Get => "GET",
+            Operation::Set => "SET",
         }
     }
 }
 
-/// One load, whatever tool makes it.
-#[derive(Clone, Copy, Debug)]
+/// A GET or SET workload, independent of the tool that generates it.
+#[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Load {
-    pub verb: Verb,
+    /// The command to send.
+    #[arg(long = "verb", value_enum, default_value = "get")]
+    pub operation: Operation,
+    /// Pipeline depth.
+    #[arg(long, default_value_t = 16)]
     pub pipeline: usize,
+    /// Number of connections.
+    #[arg(long, default_value_t = 50)]
     pub connections: usize,
+    /// Size of each value.
+    #[arg(long, default_value_t = 64)]
     pub value_bytes: usize,
-    /// Size of the key space, all of it present.
+    /// Size of the key space. For GETs, all keys must exist.
+    #[arg(long, default_value_t = 1_000_000)]
     pub keys: u64,
+}
+
+impl Load {
+    /// SETs of 64-byte values to a million keys, over 50 connections.
+    pub const fn standard_set(pipeline: usize) -> Load {
+        Load {
+            operation: Operation::Set,
+            pipeline,
+            connections: 50,
+            value_bytes: 64,
+            keys: 1_000_000,
+        }
+    }
+
+    /// Raises the pipeline depth, the connections and the key count to at least 1.
+    pub fn clamped(self) -> Load {
+        let Load { pipeline, connections, keys, .. } = self;
+        Load {
+            pipeline: pipeline.max(1),
+            connections: connections.max(1),
+            keys: keys.max(1),
+            ..self
+        }
+    }
+
+    pub fn label(&self) -> String {
+        format!("{}, pipeline {}", self.operation.name(), self.pipeline)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -54,7 +93,7 @@ impl Tool {
         }
     }
 
-    /// The tools found on PATH. Without redis-benchmark there is no comparison.
+    /// Returns the tools on PATH. Fails if redis-benchmark is missing.
     pub fn find() -> Result<Vec<Tool>, Failure> {
         if find_on_path(Tool::RedisBenchmark.name()).is_none() {
             return Err(Failure::Setup(
@@ -65,8 +104,9 @@ impl Tool {
         Ok([Some(Tool::RedisBenchmark), memtier].into_iter().flatten().collect())
     }
 
-    /// How many requests this tool really makes when asked for `requests`: memtier counts by connection.
-    pub fn whole_requests(self, load: &Load, requests: u64) -> u64 {
+    /// Returns how many requests the tool sends when asked for `requests`. memtier takes a count
+    /// per connection, which rounds the total.
+    pub fn actual_requests(self, load: &Load, requests: u64) -> u64 {
         match self {
             Tool::RedisBenchmark => requests,
             Tool::Memtier => {
@@ -80,7 +120,7 @@ impl Tool {
         let text = match self {
             Tool::RedisBenchmark => format!(
                 "redis-benchmark -p {port} -t {} -d {} -r {} -c {} -P {} -n {requests} --csv",
-                load.verb.name().to_lowercase(),
+                load.operation.name().to_lowercase(),
                 load.value_bytes,
                 load.keys,
                 load.connections,
@@ -92,11 +132,11 @@ impl Tool {
                  --key-pattern=R:R --hide-histogram",
                 load.connections,
                 load.pipeline,
-                self.whole_requests(load, requests) / load.connections as u64,
+                self.actual_requests(load, requests) / load.connections as u64,
                 load.value_bytes,
-                match load.verb {
-                    Verb::Get => "0:1",
-                    Verb::Set => "1:0",
+                match load.operation {
+                    Operation::Get => "0:1",
+                    Operation::Set => "1:0",
                 },
                 load.keys / 10,
                 load.keys - 1,
@@ -105,8 +145,7 @@ impl Tool {
         text.split_whitespace().map(str::to_owned).collect()
     }
 
-    /// Runs the load against the server on `port` from `cpus`, and returns requests per second as the tool
-    /// counted them.
+    /// Runs the tool on `cpus` against `port`, and returns the requests per second that it reports.
     pub fn run(
         self,
         load: &Load,
@@ -117,7 +156,7 @@ impl Tool {
         self.run_with(&[], load, requests, port, cpus)
     }
 
-    /// The same with more options.
+    /// Like [`Tool::run`], with extra command-line options.
     pub fn run_with(
         self,
         options: &[&str],
@@ -130,7 +169,7 @@ impl Tool {
         words.extend(options.iter().map(|word| (*word).to_owned()));
         let output = run_bounded(&words, cpus, RUN_MAX)?;
         let parsed = match self {
-            Tool::RedisBenchmark => parse_redis_benchmark_csv(&output, load.verb.name()),
+            Tool::RedisBenchmark => parse_redis_benchmark_csv(&output, load.operation.name()),
             Tool::Memtier => parse_memtier_totals(&output),
         };
         parsed.ok_or_else(|| {
@@ -140,7 +179,8 @@ impl Tool {
     }
 }
 
-/// Runs a command pinned to `cpus` and returns what it printed; stops it when it takes longer than `limit`.
+/// Runs a command pinned to `cpus` and returns its standard output. Kills it and fails after
+/// `limit`.
 fn run_bounded(words: &[String], cpus: &[usize], limit: Duration) -> Result<String, Failure> {
     let cpu_list: Vec<String> = cpus.iter().map(usize::to_string).collect();
     let shown = display_command(words);
@@ -179,12 +219,12 @@ fn run_bounded(words: &[String], cpus: &[usize], limit: Duration) -> Result<Stri
     if status.success() {
         Ok(text)
     } else {
-        Err(Failure::tool(&words[0], format!("'{shown}' ended with {status}: {text}")))
+        Err(Failure::tool(&words[0], format!("'{shown}' failed with {status}: {text}")))
     }
 }
 
-/// Requests per second of one test in the output of `redis-benchmark --csv`, whose first line names the
-/// columns. Test names may carry more than the command ("MSET (10 keys)").
+/// Parses the requests per second of `test` from `redis-benchmark --csv` output. The first line
+/// names the columns.
 pub fn parse_redis_benchmark_csv(text: &str, test: &str) -> Option<f64> {
     let mut lines = text.lines().filter(|line| line.starts_with('"'));
     let column = csv_fields(lines.next()?).position(|name| name == "rps")?;
@@ -193,18 +233,18 @@ pub fn parse_redis_benchmark_csv(text: &str, test: &str) -> Option<f64> {
         if fields.next()? != test {
             return None;
         }
-        // `next` above has eaten the first column.
+        // The `next` call above has consumed the first column.
         let value: f64 = fields.nth(column.checked_sub(1)?)?.parse().ok()?;
         (value > 0.0).then_some(value)
     })
 }
 
-/// Fields of a line in which every field is quoted and none holds a quote.
+/// Splits a CSV line in which every field is quoted and contains no quotes.
 fn csv_fields(line: &str) -> impl Iterator<Item = &str> {
     line.trim().trim_matches('"').split("\",\"")
 }
 
-/// Operations per second from the `Totals` line of memtier's summary.
+/// Parses the operations per second from the `Totals` line of memtier's summary.
 pub fn parse_memtier_totals(text: &str) -> Option<f64> {
     let line = text.lines().find(|line| line.trim_start().starts_with("Totals"))?;
     let value: f64 = line.split_whitespace().nth(1)?.parse().ok()?;
@@ -215,8 +255,13 @@ pub fn parse_memtier_totals(text: &str) -> Option<f64> {
 mod tests {
     use super::*;
 
-    const LOAD: Load =
-        Load { verb: Verb::Get, pipeline: 16, connections: 50, value_bytes: 64, keys: 1_000_000 };
+    const LOAD: Load = Load {
+        operation: Operation::Get,
+        pipeline: 16,
+        connections: 50,
+        value_bytes: 64,
+        keys: 1_000_000,
+    };
 
     #[test]
     fn redis_benchmark_csv_is_read_by_column_name() {
@@ -229,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn redis_benchmark_output_that_is_no_result_is_refused() {
+    fn invalid_redis_benchmark_output_is_rejected() {
         for text in [
             "",
             "Error from server: ERR unknown command",
@@ -257,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn command_lines_say_the_load() {
+    fn command_lines_match_the_load() {
         assert_eq!(
             Tool::RedisBenchmark.command_line(&LOAD, 1000, "PORT").join(" "),
             "redis-benchmark -p PORT -t get -d 64 -r 1000000 -c 50 -P 16 -n 1000 --csv"
@@ -267,8 +312,8 @@ mod tests {
             "--ratio=0:1 --key-prefix=key:000000 --key-minimum=100000 --key-maximum=999999"
         ));
         assert!(memtier.contains("-n 20 "));
-        assert_eq!(Tool::Memtier.whole_requests(&LOAD, 1030), 1000);
-        assert_eq!(Tool::RedisBenchmark.whole_requests(&LOAD, 1030), 1030);
+        assert_eq!(Tool::Memtier.actual_requests(&LOAD, 1030), 1000);
+        assert_eq!(Tool::RedisBenchmark.actual_requests(&LOAD, 1030), 1030);
     }
 
     #[test]
@@ -280,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tool_that_fails_says_so() {
+    fn a_failing_tool_is_an_error() {
         let words = ["false"].map(str::to_owned);
         let cpus = crate::machine::allowed_cpus().unwrap();
         assert!(run_bounded(&words, &cpus, Duration::from_secs(20)).is_err());

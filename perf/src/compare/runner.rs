@@ -1,0 +1,138 @@
+//! One round of a comparison: interleaves the servers and records their figures.
+
+use super::report::{Report, Sample};
+use crate::error::Failure;
+use crate::server::Program;
+
+/// The figures from one measurement of one server.
+pub type Measurement = Result<Vec<Figure>, Failure>;
+
+/// A measured value. Figures with the same name form one row of the report.
+#[derive(Clone, Debug)]
+pub struct Figure {
+    /// The row label, including the unit.
+    pub name: String,
+    /// Decimal places in the report.
+    pub digits: usize,
+    pub better: Better,
+    pub value: f64,
+}
+
+/// Which direction of a figure is better. The report lists losses by it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Better {
+    Lower,
+    Higher,
+    Neither,
+}
+
+impl Figure {
+    /// A figure where lower is better.
+    pub fn cost(name: impl Into<String>, digits: usize, value: f64) -> Figure {
+        Figure { name: name.into(), digits, better: Better::Lower, value }
+    }
+
+    /// A figure where higher is better.
+    pub fn rate(name: impl Into<String>, digits: usize, value: f64) -> Figure {
+        Figure { better: Better::Higher, ..Figure::cost(name, digits, value) }
+    }
+
+    /// A figure that only gives context, and never counts as a loss.
+    pub fn context(name: impl Into<String>, digits: usize, value: f64) -> Figure {
+        Figure { better: Better::Neither, ..Figure::cost(name, digits, value) }
+    }
+
+    /// The two figures of a load: its throughput, and the server's CPU time per request.
+    pub fn of_load(load: &str, requests_per_second: f64, cpu_us: f64) -> Vec<Figure> {
+        vec![
+            Figure::rate(Figure::throughput_name(load), 0, requests_per_second),
+            Figure::cost(Figure::cpu_name(load), 3, cpu_us),
+        ]
+    }
+
+    pub fn throughput_name(load: &str) -> String {
+        format!("{load}: requests per second")
+    }
+
+    pub fn cpu_name(load: &str) -> String {
+        format!("{load}: CPU per request, µs")
+    }
+}
+
+/// The current round. Each `section` argument is the heading of a table in the report.
+pub struct Round<'a> {
+    /// The number of this round, starting at 0.
+    pub index: usize,
+    programs: &'a [Program],
+    report: &'a mut Report,
+}
+
+impl<'a> Round<'a> {
+    pub(super) fn new(index: usize, programs: &'a [Program], report: &'a mut Report) -> Self {
+        Round { index, programs, report }
+    }
+
+    /// Yields `0..count` in this round's order, which rotates by one with each round.
+    pub fn order(&self, count: usize) -> impl Iterator<Item = usize> + use<> {
+        let first = self.index;
+        (0..count).map(move |step| (first + step) % count)
+    }
+
+    /// Measures every program, in this round's order, and records the results.
+    pub fn interleave(&mut self, section: &str, mut measure: impl FnMut(&Program) -> Measurement) {
+        let programs = self.programs;
+        self.interleave_columns(section, programs.len(), |column| measure(&programs[column]));
+    }
+
+    /// Like [`Round::interleave`], for the first `count` columns of the report, by index.
+    pub fn interleave_columns(
+        &mut self,
+        section: &str,
+        count: usize,
+        mut measure: impl FnMut(usize) -> Measurement,
+    ) {
+        for column in self.order(count) {
+            self.record(section, column, measure(column));
+        }
+    }
+
+    /// Adds the figures, or the failure, to the report and prints them as progress.
+    pub fn record(&mut self, section: &str, column: usize, measurement: Measurement) {
+        let round = self.index;
+        let context = format!("round {}, {section}, {}", round + 1, self.report.columns[column]);
+        match measurement {
+            Ok(figures) => {
+                for figure in figures {
+                    eprintln!("  {context}: {} = {:.3}", figure.name, figure.value);
+                    self.report.samples.push(Sample {
+                        section: section.into(),
+                        column,
+                        round,
+                        figure,
+                    });
+                }
+            }
+            Err(failure) => {
+                eprintln!("  FAILED {context}: {failure}");
+                self.report.failures.push(format!("{context}: {failure}"));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn order_rotates_and_a_failure_does_not_end_the_round() {
+        let mut report =
+            Report { columns: ["a", "b", "c"].map(Into::into).into(), ..Report::default() };
+        Round::new(1, &[], &mut report).interleave_columns("Part", 3, |column| match column {
+            2 => Err(Failure::Setup("crashed".into())),
+            _ => Ok(vec![Figure::cost("time", 0, 1.0)]),
+        });
+        assert_eq!(report.samples.iter().map(|sample| sample.column).collect::<Vec<_>>(), [1, 0]);
+        assert_eq!(report.failures, ["round 2, Part, c: crashed"]);
+    }
+}

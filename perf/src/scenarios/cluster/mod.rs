@@ -1,0 +1,231 @@
+//! Redis Cluster: failover time, the CPU cost of cluster mode, and slot migration speed.
+
+mod migration;
+mod worker_ports;
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use crate::client::{Client, Reply, ask, expect_ok, text};
+use crate::compare::{Figure, Measurement, Round, Scenario, Setup, Spread};
+use crate::error::Failure;
+use crate::generator;
+use crate::keys::{self, KeyShape};
+use crate::server::{Program, Server, free_port};
+use crate::tools::{Load, Operation};
+use crate::wait::wait_until;
+
+/// The first and last slot of each of the three primaries.
+const RANGES: [(u16, u16); 3] = [(0, 5460), (5461, 10922), (10923, 16383)];
+/// How many short measurements [`alternate`] takes from each node.
+const REPEATS: u32 = 5;
+
+/// Cluster: failover time, the cost of cluster mode and slot migration.
+#[derive(clap::Args)]
+pub struct Cluster {
+    /// Pipeline depth of the GET loads.
+    #[arg(long, default_value_t = 16)]
+    pipeline: usize,
+    /// The cluster-node-timeout of all nodes, in milliseconds.
+    #[arg(long, default_value_t = 2_000)]
+    cluster_node_timeout: u64,
+}
+
+impl Scenario for Cluster {
+    const NAME: &str = "cluster";
+    const TITLE: &str = "Cluster";
+    const ROUNDS: (usize, usize) = (10, 2);
+    const SECONDS: (f64, f64) = (1.5, 1.5);
+    const PARTS: &[&str] = &["failover", "get", "worker-ports", "migrate", "reshard"];
+    const PINS_LOAD: bool = false;
+
+    fn method(&self, setup: &Setup) -> String {
+        let Setup { server_cpu, load_cpu, seconds, .. } = setup;
+        format!(
+            "- Failover: three primaries with one replica each share both CPUs, with \
+             `cluster-node-timeout {}`. The time runs from `kill -9` of a primary until its replica \
+             accepts a write.\n\
+             - GET: a standalone node and a single-node cluster run on CPU {server_cpu}. The load is \
+             not pinned (50 connections, pipeline {}, {seconds} s).\n\
+             - Worker ports (`cluster-shard-ports`): each GET goes to the port of the worker that \
+             owns its key. The node and the load share both CPUs.\n\
+             - Slot migration: the source runs on CPU {server_cpu} with a million 64-byte values, \
+             and the target on CPU {load_cpu}. CLUSTER MIGRATESLOTS moves half of the slots, while \
+             a probe reads from the source. `redis-cli --cluster reshard` moves 100 slots.",
+            self.cluster_node_timeout, self.pipeline,
+        )
+    }
+
+    fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure> {
+        let measurements = [
+            ("Failover", failover as fn(&Trial) -> Measurement),
+            ("CPU per GET", cluster_mode_cost),
+            ("CPU per GET", worker_ports::cost),
+            ("Slot migration", migration::migrate_slots),
+            ("Slot migration", migration::reshard),
+        ];
+        let index = round.index;
+        for (part, (section, measure)) in Self::PARTS.iter().zip(measurements) {
+            if setup.includes(part) {
+                round.interleave(section, |program| {
+                    measure(&Trial { options: self, setup, program, round: index })
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The context of one measurement: one program in one round.
+struct Trial<'a> {
+    options: &'a Cluster,
+    setup: &'a Setup,
+    program: &'a Program,
+    round: usize,
+}
+
+impl Trial<'_> {
+    /// Starts a node in cluster mode, without slots.
+    fn start(&self, cpus: &[usize], workers: usize, extra: &[&str]) -> Result<Server, Failure> {
+        let (bus, timeout) =
+            (free_port()?.to_string(), self.options.cluster_node_timeout.to_string());
+        let mut options = vec!["--cluster-enabled", "yes", "--cluster-port", &bus];
+        options.extend(["--cluster-node-timeout", &timeout].iter().chain(extra));
+        self.setup.start_on(self.program, cpus, workers, &options)
+    }
+
+    /// Measures nodes 0 and 1 alternately for short windows, and returns each node's median.
+    fn alternate(
+        &self,
+        measure: impl Fn(usize, Duration) -> Result<f64, Failure>,
+    ) -> Result<[f64; 2], Failure> {
+        let mut values = [Vec::new(), Vec::new()];
+        for step in 0..2 * REPEATS as usize {
+            let node = (step + self.round) % 2;
+            values[node].push(measure(node, self.setup.window() / REPEATS)?);
+        }
+        Ok(values.map(|values| Spread::of(&values).map_or(f64::NAN, |spread| spread.median)))
+    }
+}
+
+fn failover(trial: &Trial) -> Measurement {
+    let nodes = (0..2 * RANGES.len()).map(|_| trial.start(&trial.setup.both_cpus(), 1, &[]));
+    let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+    form_cluster(&nodes)?;
+    // Wait for the extra gossip of a newly formed cluster to subside.
+    sleep(Duration::from_millis(trial.options.cluster_node_timeout));
+
+    let victim = trial.round % RANGES.len();
+    let mut replica = nodes[RANGES.len() + victim].client()?;
+    let key = key_within(&mut replica, RANGES[victim])?;
+    expect_ok(&mut nodes[victim].client()?, &["SET", &key, "before"])?;
+    expect_ok(&mut replica, &["READONLY"])?;
+    wait_until("the replica has the key", || {
+        Ok(ask(&mut replica, &["GET", &key])? == Reply::Bulk(Some(b"before".to_vec())))
+    })?;
+    let killed = Instant::now();
+    nodes[victim].kill()?;
+    wait_until("the replica accepts writes", || {
+        Ok(ask(&mut replica, &["SET", &key, "value"])? == Reply::Simple("OK".to_owned()))
+    })?;
+
+    Ok(vec![Figure::cost("write outage, s", 2, killed.elapsed().as_secs_f64())])
+}
+
+/// Makes the first half of `nodes` primaries, and the second half their replicas in the same order.
+fn form_cluster(nodes: &[Server]) -> Result<(), Failure> {
+    let mut clients = nodes.iter().map(Server::client).collect::<Result<Vec<_>, _>>()?;
+    let (port, bus) = (nodes[0].port.to_string(), bus_port(&mut clients[0])?);
+    for (index, client) in clients.iter_mut().enumerate() {
+        let epoch = (index + 1).to_string();
+        expect_ok(client, &["CLUSTER", "SET-CONFIG-EPOCH", &epoch])?;
+        if let Some((first, last)) = RANGES.get(index) {
+            let (first, last) = (first.to_string(), last.to_string());
+            expect_ok(client, &["CLUSTER", "ADDSLOTSRANGE", &first, &last])?;
+        }
+        if index > 0 {
+            expect_ok(client, &["CLUSTER", "MEET", "127.0.0.1", &port, &bus])?;
+        }
+    }
+    for client in &mut clients {
+        wait_until("the nodes know each other", || {
+            let info = text(client, &["CLUSTER", "INFO"])?;
+            Ok(info.contains(&format!("cluster_known_nodes:{}\r", nodes.len()))
+                && info.contains("cluster_state:ok"))
+        })?;
+    }
+    for index in RANGES.len()..nodes.len() {
+        let primary = text(&mut clients[index - RANGES.len()], &["CLUSTER", "MYID"])?;
+        // This fails until the handshake is complete and the real node ID is known.
+        wait_until("a node becomes a replica", || {
+            let reply = ask(&mut clients[index], &["CLUSTER", "REPLICATE", &primary])?;
+            Ok(reply == Reply::Simple("OK".to_owned()))
+        })?;
+    }
+    for client in &mut clients[RANGES.len()..] {
+        wait_until("a replica is in sync", || {
+            Ok(client.info("replication")?.contains("master_link_status:up"))
+        })?;
+    }
+    for client in &mut clients {
+        wait_until("all nodes know the replicas", || {
+            let nodes = text(client, &["CLUSTER", "NODES"])?;
+            Ok(nodes.matches("slave ").count() == RANGES.len())
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns the cluster bus port of a node that has not met any other node yet.
+fn bus_port(client: &mut Client) -> Result<String, Failure> {
+    let nodes = text(client, &["CLUSTER", "NODES"])?;
+    let address = nodes.split(' ').nth(1).unwrap_or_default();
+    let port = address.split('@').nth(1).and_then(|rest| rest.split(',').next());
+    port.map(str::to_owned)
+        .ok_or_else(|| Failure::Setup(format!("no cluster bus port in '{nodes}'")))
+}
+
+/// Returns a key whose slot is in `first..=last`.
+fn key_within(client: &mut Client, (first, last): (u16, u16)) -> Result<String, Failure> {
+    for number in 0.. {
+        let key = format!("key:{number}");
+        if let Reply::Integer(slot) = ask(client, &["CLUSTER", "KEYSLOT", &key])?
+            && (i64::from(first)..=i64::from(last)).contains(&slot)
+        {
+            return Ok(key);
+        }
+    }
+    unreachable!("the range is unbounded")
+}
+
+/// Makes `node` a single-node cluster.
+fn assign_all_slots(node: Server) -> Result<Server, Failure> {
+    let mut client = node.client()?;
+    expect_ok(&mut client, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
+    wait_until("the single-node cluster is up", || {
+        Ok(text(&mut client, &["CLUSTER", "INFO"])?.contains("cluster_state:ok"))
+    })?;
+    Ok(node)
+}
+
+/// Compares a GET on a standalone node with a GET on a single-node cluster.
+fn cluster_mode_cost(trial: &Trial) -> Measurement {
+    let pipeline = trial.options.pipeline.max(1);
+    let load = Load { operation: Operation::Get, keys: 100_000, ..Load::standard_set(pipeline) };
+    let nodes = [
+        trial.setup.start(trial.program, &[])?,
+        assign_all_slots(trial.start(&[trial.setup.server_cpu], 1, &[])?)?,
+    ];
+    for node in &nodes {
+        keys::fill(&mut node.client()?, KeyShape::Benchmark, load.keys, load.value_bytes)?;
+    }
+    let [standalone, cluster] = trial.alternate(|index, window| {
+        let node = &nodes[index];
+        generator::run(&load, node.port, Some(node.pid), window / 8, window)?.cpu_us()
+    })?;
+    Ok(vec![
+        Figure::cost("standalone, µs", 2, standalone),
+        Figure::cost("cluster mode, µs", 2, cluster),
+        Figure::cost("cluster mode / standalone", 2, cluster / standalone),
+    ])
+}
