@@ -45,7 +45,9 @@ impl Report {
         blocks.extend(chart.map(|file| format!("![Chart of the comparison]({file})")));
         let sections = distinct(self.samples.iter(), |sample| &sample.section);
         blocks.extend(sections.iter().map(|first| self.table(&first.section)));
-        if matches!(self.baseline, Some(Baseline::Peers | Baseline::OtherProgram)) {
+        let is_against_peers =
+            matches!(self.baseline, Some(Baseline::Peers | Baseline::OtherProgram));
+        if is_against_peers && self.columns.len() > 1 {
             blocks.push(list("Where a peer was better", &self.losses()));
         }
         if !self.failures.is_empty() {

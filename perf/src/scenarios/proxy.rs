@@ -63,7 +63,7 @@ impl Scenario for Proxy {
     fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure> {
         for (part, backends) in Self::PARTS.iter().zip([1, 3]) {
             if setup.includes(part) {
-                round.interleave_columns("Results", 2, |column| {
+                round.interleave_columns("Requests", 2, |column| {
                     measure(setup, (column == 1).then_some(&*self.nutcracker), backends)
                 });
             }
