@@ -66,7 +66,7 @@ impl Locked {
 
 impl Append for Locked {
     fn append(&self, number: u64, commands: usize) {
-        self.0.append_effects((0..commands).map(|_| (0, black_box(COMMAND))));
+        self.0.append_propagated((0..commands).map(|_| (0, black_box(COMMAND))));
         if number.is_multiple_of(APPENDS_PER_TRIM) {
             self.0.trim(BACKLOG_BYTES);
         }

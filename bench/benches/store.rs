@@ -95,8 +95,8 @@ fn lookups(criterion: &mut Criterion) {
                     key
                 });
                 batch.iter().for_each(|key| database.prefetch_bucket(key));
-                let (bytes, look) = (database.prefetch_bytes(), database.look());
-                batch.iter().for_each(|key| database.prefetch_entry(key, bytes, &look));
+                let (bytes, epoch_guard) = (database.prefetch_bytes(), database.epoch_guard());
+                batch.iter().for_each(|key| database.prefetch_entry(key, bytes, &epoch_guard));
                 batch.iter().for_each(check);
             })
         });
@@ -129,8 +129,8 @@ fn writes(criterion: &mut Criterion) {
                     key
                 });
                 batch.iter().for_each(|key| database.prefetch_bucket(key));
-                let (bytes, look) = (database.prefetch_bytes(), database.look());
-                batch.iter().for_each(|key| database.prefetch_entry(key, bytes, &look));
+                let (bytes, epoch_guard) = (database.prefetch_bytes(), database.epoch_guard());
+                batch.iter().for_each(|key| database.prefetch_entry(key, bytes, &epoch_guard));
                 for key in &batch {
                     length ^= 1;
                     database.set_string(

@@ -93,26 +93,26 @@ impl Ports {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardPorts {
     first: u16,
-    shards: u16,
+    workers: u16,
 }
 
 impl ShardPorts {
-    /// Returns `None` if `first` or `shards` is 0, or if the range extends past port 65535.
-    pub fn new(first: u16, shards: u16) -> Option<ShardPorts> {
-        (first > 0 && first.checked_add(shards.checked_sub(1)?).is_some())
-            .then_some(ShardPorts { first, shards })
+    /// Returns `None` if `first` or `workers` is 0, or if the range extends past port 65535.
+    pub fn new(first: u16, workers: u16) -> Option<ShardPorts> {
+        (first > 0 && first.checked_add(workers.checked_sub(1)?).is_some())
+            .then_some(ShardPorts { first, workers })
     }
 
     pub fn first(self) -> u16 {
         self.first
     }
 
-    pub fn shards(self) -> u16 {
-        self.shards
+    pub fn workers(self) -> u16 {
+        self.workers
     }
 
     pub fn of(self, slot: Slot) -> u16 {
-        self.first + slot.shard(self.shards.into()) as u16
+        self.first + slot.worker(self.workers.into()) as u16
     }
 }
 

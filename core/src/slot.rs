@@ -3,7 +3,7 @@
 //! These are pure functions. A key's slot is defined by the cluster specification ("Key
 //! distribution model"): the CRC16-XMODEM of the key, or of its hash tag if it has one.
 //!
-//! The mapping to workers is specific to Ringfort. Stripes of [`BLOCK_SLOTS`] slots are assigned
+//! The mapping to workers is specific to Ringfort. Stripes of [`STRIPE_SLOTS`] slots are assigned
 //! round-robin, so that a contiguous range of slots spreads over the workers. Any worker can run
 //! commands on any slot. The owner does the maintenance, such as active expiry.
 
@@ -11,10 +11,10 @@
 pub const SLOTS: usize = 16_384;
 
 /// The number of consecutive slots in a stripe. They share one lock.
-pub const BLOCK_SLOTS: usize = 64;
+pub const STRIPE_SLOTS: usize = 64;
 
 /// The number of stripes.
-pub const BLOCKS: usize = SLOTS / BLOCK_SLOTS;
+pub const STRIPES: usize = SLOTS / STRIPE_SLOTS;
 
 /// One of the 16,384 hash slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,9 +33,9 @@ impl Slot {
     }
 
     /// Returns the slots of one stripe in ascending order.
-    pub fn all_of(block: usize) -> impl Iterator<Item = Slot> + Clone {
-        let first = (block * BLOCK_SLOTS) as u16;
-        (first..first + BLOCK_SLOTS as u16).map(Slot)
+    pub fn all_of(stripe: usize) -> impl Iterator<Item = Slot> + Clone {
+        let first = (stripe * STRIPE_SLOTS) as u16;
+        (first..first + STRIPE_SLOTS as u16).map(Slot)
     }
 
     #[inline]
@@ -45,14 +45,14 @@ impl Slot {
 
     /// Returns the index of the slot's stripe, below [`BLOCKS`].
     #[inline]
-    pub const fn block(self) -> usize {
-        self.0 as usize / BLOCK_SLOTS
+    pub const fn stripe(self) -> usize {
+        self.0 as usize / STRIPE_SLOTS
     }
 
-    /// Returns the slot's index within its stripe, below [`BLOCK_SLOTS`].
+    /// Returns the slot's index within its stripe, below [`STRIPE_SLOTS`].
     #[inline]
-    pub const fn place_in_block(self) -> usize {
-        self.0 as usize % BLOCK_SLOTS
+    pub const fn place_in_stripe(self) -> usize {
+        self.0 as usize % STRIPE_SLOTS
     }
 
     /// Returns the index of the worker that owns this slot, given the number of workers.
@@ -60,8 +60,8 @@ impl Slot {
     /// # Panics
     /// Panics if the number of workers is 0.
     #[inline]
-    pub const fn shard(self, shards: usize) -> usize {
-        self.block() % shards
+    pub const fn worker(self, workers: usize) -> usize {
+        self.stripe() % workers
     }
 }
 
@@ -73,8 +73,8 @@ pub fn slot_of(key: &[u8]) -> Slot {
 
 /// Returns the index of the worker that owns `slot`, given the number of workers.
 #[inline]
-pub const fn shard_of(slot: Slot, shards: usize) -> usize {
-    slot.shard(shards)
+pub const fn owner_of(slot: Slot, workers: usize) -> usize {
+    slot.worker(workers)
 }
 
 /// Returns the part of a key that determines its slot: the text between the first `{` and the next
@@ -201,15 +201,15 @@ mod tests {
 
     #[test]
     fn slots_are_spread_evenly_over_workers() {
-        for shards in 1..=17 {
-            let mut owned = vec![0; shards];
+        for workers in 1..=17 {
+            let mut owned = vec![0; workers];
             for number in 0..SLOTS as u16 {
-                owned[shard_of(Slot::new(number).unwrap(), shards)] += 1;
+                owned[owner_of(Slot::new(number).unwrap(), workers)] += 1;
             }
             let (least, most) = (owned.iter().min().unwrap(), owned.iter().max().unwrap());
             assert!(
-                most - least <= BLOCK_SLOTS,
-                "slots per worker with {shards} workers: {owned:?}"
+                most - least <= STRIPE_SLOTS,
+                "slots per worker with {workers} workers: {owned:?}"
             );
         }
         assert_eq!(Slot::new(SLOTS as u16), None);

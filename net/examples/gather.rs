@@ -177,7 +177,7 @@ fn sent(ring: &mut Ring) -> Vec<u8> {
             }
             Some(other) => panic!("{other:?}"),
             None => {
-                ring.round_waiting().expect("the ring works");
+                ring.iterate_waiting().expect("the ring works");
             }
         }
     }

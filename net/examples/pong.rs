@@ -15,7 +15,7 @@
 
 use std::collections::HashSet;
 
-use ringfort_net::cpu::spawn_cores;
+use ringfort_net::cpu::spawn_workers;
 use ringfort_net::listen::{configure_connection, listen_tcp};
 use ringfort_net::{ConnectionSlot, Event, Ring, RingOptions, Spin, Token};
 use std::os::fd::AsRawFd;
@@ -42,7 +42,7 @@ fn main() {
     };
     ringfort_net::system::check().unwrap_or_else(|error| fail(&error));
     let start = move || serve(port as u16, u64::from(spin_us), options);
-    spawn_cores("pong", &[], vec![start]).unwrap_or_else(|error| fail(&error)).join();
+    spawn_workers("pong", &[], vec![start]).unwrap_or_else(|error| fail(&error)).join();
 }
 
 fn fail(error: &dyn std::error::Error) -> ! {
@@ -59,7 +59,7 @@ fn serve(port: u16, spin_us: u64, options: RingOptions) {
     // Connections with pending output.
     let mut speaking: Vec<usize> = Vec::new();
     loop {
-        ring.round().expect("a working ring");
+        ring.iterate().expect("a working ring");
         while let Some(event) = ring.next_event() {
             match event {
                 Event::Accepted { socket, .. } => {

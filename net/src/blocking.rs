@@ -94,7 +94,7 @@ fn awaited<R: Send + 'static>(
 ) -> (Pending<R>, impl FnOnce() + Send + 'static) {
     let slot = Arc::new(ResultSlot { state: Mutex::new(JobState::Running(None)) });
     let finish =
-        CompletionGuard { slot: slot.clone(), core: waker.clone(), outcome: JobState::Panicked };
+        CompletionGuard { slot: slot.clone(), worker: waker.clone(), outcome: JobState::Panicked };
     (Pending { slot }, move || finish.with(work()))
 }
 
@@ -108,7 +108,7 @@ impl<R> ResultSlot<R> {
 /// Delivers the outcome when it is dropped, so that a panic is reported too.
 struct CompletionGuard<R> {
     slot: Arc<ResultSlot<R>>,
-    core: Waker,
+    worker: Waker,
     outcome: JobState<R>,
 }
 
@@ -125,7 +125,7 @@ impl<R> Drop for CompletionGuard<R> {
         if let JobState::Running(Some(waiting)) = before {
             waiting.wake();
         }
-        self.core.wake();
+        self.worker.wake();
     }
 }
 
@@ -251,16 +251,16 @@ mod tests {
     #[test]
     fn job_does_not_inherit_the_workers_cpu_affinity() {
         let cpus = cpu::allowed_cpus().unwrap();
-        let core = || {
+        let worker = || {
             let waker = Waker::new().unwrap();
             let (told, heard) = channel();
             let tell = told.clone();
             let _pending = run(&waker, "blocked", move || tell.send(cpu::allowed_cpus().unwrap()));
-            let worker = BackgroundThread::start("works").unwrap();
-            let _pending = worker.run(&waker, move || told.send(cpu::allowed_cpus().unwrap()));
+            let background = BackgroundThread::start("works").unwrap();
+            let _pending = background.run(&waker, move || told.send(cpu::allowed_cpus().unwrap()));
             heard.iter().take(2).collect::<Vec<_>>()
         };
-        let cores = cpu::spawn_cores("pinned", &cpus[..1], vec![core]).unwrap();
-        assert_eq!(cores.join(), [Some(vec![cpus.clone(); 2])]);
+        let workers = cpu::spawn_workers("pinned", &cpus[..1], vec![worker]).unwrap();
+        assert_eq!(workers.join(), [Some(vec![cpus.clone(); 2])]);
     }
 }

@@ -15,11 +15,11 @@ pub fn allowed_cpus() -> io::Result<Vec<usize>> {
 }
 
 /// The join handles of running worker threads.
-pub struct Cores<T> {
+pub struct Workers<T> {
     threads: Vec<JoinHandle<T>>,
 }
 
-impl<T> Cores<T> {
+impl<T> Workers<T> {
     /// Waits for all workers to exit, and returns their results in worker order. A worker that
     /// panicked gives `None`.
     pub fn join(self) -> Vec<Option<T>> {
@@ -31,15 +31,15 @@ impl<T> Cores<T> {
 /// pinned to `cpus[n]`, if that exists.
 ///
 /// Fails if a thread cannot be created.
-pub fn spawn_cores<S, T>(name: &str, cpus: &[usize], starts: Vec<S>) -> io::Result<Cores<T>>
+pub fn spawn_workers<S, T>(name: &str, cpus: &[usize], starts: Vec<S>) -> io::Result<Workers<T>>
 where
     S: FnOnce() -> T + Send + 'static,
     T: Send + 'static,
 {
     let mut threads = Vec::with_capacity(starts.len());
-    for (core, start) in starts.into_iter().enumerate() {
-        let cpu = cpus.get(core).copied();
-        let thread = std::thread::Builder::new().name(format!("{name}-{core}"));
+    for (worker, start) in starts.into_iter().enumerate() {
+        let cpu = cpus.get(worker).copied();
+        let thread = std::thread::Builder::new().name(format!("{name}-{worker}"));
         let thread = thread.spawn(move || {
             if let Some(cpu) = cpu {
                 pin(cpu);
@@ -48,7 +48,7 @@ where
         });
         threads.push(thread?);
     }
-    Ok(Cores { threads })
+    Ok(Workers { threads })
 }
 
 /// Pins this thread to one CPU. If that fails (the CPU may have just become unavailable), the
@@ -75,10 +75,10 @@ mod tests {
     fn workers_are_pinned_and_return_results() {
         let cpus = allowed_cpus().unwrap();
         let starts: Vec<_> =
-            (0..cpus.len()).map(|core| move || (core, allowed_cpus().unwrap())).collect();
-        let cores = spawn_cores("test", &cpus, starts).unwrap();
-        for (core, result) in cores.join().into_iter().enumerate() {
-            assert_eq!(result, Some((core, vec![cpus[core]])));
+            (0..cpus.len()).map(|worker| move || (worker, allowed_cpus().unwrap())).collect();
+        let workers = spawn_workers("test", &cpus, starts).unwrap();
+        for (worker, result) in workers.join().into_iter().enumerate() {
+            assert_eq!(result, Some((worker, vec![cpus[worker]])));
         }
     }
 
@@ -86,7 +86,7 @@ mod tests {
     fn workers_without_a_cpu_are_unpinned() {
         let cpus = allowed_cpus().unwrap();
         let starts = vec![|| allowed_cpus().unwrap(); 2];
-        for result in spawn_cores("test", &[], starts).unwrap().join() {
+        for result in spawn_workers("test", &[], starts).unwrap().join() {
             assert_eq!(result.as_ref(), Some(&cpus));
         }
     }

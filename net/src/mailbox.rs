@@ -64,49 +64,49 @@ impl Peer {
 
 /// One worker's end of the mesh.
 pub struct Mailbox<T> {
-    core: usize,
+    worker: usize,
     window: u32,
     inboxes: Arc<[Inbox<T>]>,
     peers: Box<[Peer]>,
 }
 
-/// Creates connected mailboxes for `cores` workers. Each worker may have `window` unreceived
+/// Creates connected mailboxes for `workers` workers. Each worker may have `window` unreceived
 /// messages at another before [`Mailbox::overflow_len`] counts them.
 ///
 /// Fails if the process is out of file descriptors: each mailbox needs an eventfd.
-pub fn mesh<T: Send>(cores: usize, window: u32) -> io::Result<Vec<Mailbox<T>>> {
+pub fn mesh<T: Send>(workers: usize, window: u32) -> io::Result<Vec<Mailbox<T>>> {
     let inbox = |_| {
-        let flows = (0..cores).map(|_| FlowControl::default()).collect();
+        let flows = (0..workers).map(|_| FlowControl::default()).collect();
         Ok(Inbox { queue: SegQueue::new(), flows, waker: Waker::new()? })
     };
-    let inboxes: Arc<[Inbox<T>]> = (0..cores).map(inbox).collect::<io::Result<_>>()?;
-    let mailbox = |core| Mailbox {
-        core,
+    let inboxes: Arc<[Inbox<T>]> = (0..workers).map(inbox).collect::<io::Result<_>>()?;
+    let mailbox = |worker| Mailbox {
+        worker,
         window,
         inboxes: Arc::clone(&inboxes),
-        peers: vec![Peer::default(); cores].into(),
+        peers: vec![Peer::default(); workers].into(),
     };
-    Ok((0..cores).map(mailbox).collect())
+    Ok((0..workers).map(mailbox).collect())
 }
 
 impl<T: Send> Mailbox<T> {
     /// Returns this worker's index in the mesh.
-    pub fn core(&self) -> usize {
-        self.core
+    pub fn worker(&self) -> usize {
+        self.worker
     }
 
     /// Returns the number of workers in the mesh.
-    pub fn cores(&self) -> usize {
+    pub fn workers(&self) -> usize {
         self.peers.len()
     }
 
     /// Returns this worker's waker, for its ring and for threads outside the mesh.
     pub fn waker(&self) -> &Waker {
-        self.waker_of(self.core)
+        self.waker_of(self.worker)
     }
 
-    pub fn waker_of(&self, core: usize) -> &Waker {
-        &self.inboxes[core].waker
+    pub fn waker_of(&self, worker: usize) -> &Waker {
+        &self.inboxes[worker].waker
     }
 
     /// Sends without waiting. The receiver can see the message at once; it is woken at
@@ -114,13 +114,13 @@ impl<T: Send> Mailbox<T> {
     ///
     /// Panics if `to` is this worker or is not in the mesh.
     pub fn send(&mut self, to: usize, message: T) {
-        assert_ne!(to, self.core, "a worker sends only to others");
+        assert_ne!(to, self.worker, "a worker sends only to others");
         let (inbox, peer) = (&self.inboxes[to], &mut self.peers[to]);
-        inbox.queue.push((self.core, message));
+        inbox.queue.push((self.worker, message));
         peer.sent = peer.sent.wrapping_add(1);
         peer.sent_since_flush = true;
         if peer.overflow_len(self.window) == 1 {
-            peer.synchronize(&inbox.flows[self.core], self.window);
+            peer.synchronize(&inbox.flows[self.worker], self.window);
         }
     }
 
@@ -133,7 +133,7 @@ impl<T: Send> Mailbox<T> {
 
     /// Takes the oldest message, and returns it with its sender's index.
     pub fn receive_one(&mut self) -> Option<(usize, T)> {
-        let inbox = &self.inboxes[self.core];
+        let inbox = &self.inboxes[self.worker];
         let (from, message) = inbox.queue.pop()?;
         let received = &inbox.flows[from].received;
         received.store(received.load(Relaxed).wrapping_add(1), Relaxed);
@@ -156,10 +156,10 @@ impl<T: Send> Mailbox<T> {
     /// Ends an event loop iteration: updates [`Mailbox::overflow_len`] and wakes the sleeping
     /// workers for which this iteration made work.
     pub fn flush(&mut self) {
-        let own_flows = &self.inboxes[self.core].flows;
+        let own_flows = &self.inboxes[self.worker].flows;
         for ((peer, inbox), incoming) in self.peers.iter_mut().zip(&*self.inboxes).zip(own_flows) {
             if peer.overflow_len(self.window) > 0 {
-                peer.synchronize(&inbox.flows[self.core], self.window);
+                peer.synchronize(&inbox.flows[self.worker], self.window);
             }
             let mut wake = std::mem::take(&mut peer.sent_since_flush);
             if std::mem::take(&mut peer.received_since_flush) && !wake {
@@ -178,10 +178,10 @@ impl<T: Send> Mailbox<T> {
     /// Whether a message is waiting, or a flush would lower an overflow. Check this before
     /// sleeping.
     pub fn has_work(&self) -> bool {
-        !self.inboxes[self.core].queue.is_empty()
+        !self.inboxes[self.worker].queue.is_empty()
             || self.peers.iter().zip(&*self.inboxes).any(|(peer, inbox)| {
                 peer.overflow_len(self.window) > 0
-                    && inbox.flows[self.core].received.load(Relaxed) != peer.acknowledged
+                    && inbox.flows[self.worker].received.load(Relaxed) != peer.acknowledged
             })
     }
 }
@@ -291,7 +291,7 @@ mod tests {
             .map(|mut mailbox| {
                 std::thread::spawn(move || {
                     let mut ring = ring_for(&mailbox);
-                    let to = 1 - mailbox.core();
+                    let to = 1 - mailbox.worker();
                     let (mut sent, mut received) = (0, 0);
                     while sent < MESSAGES || received < MESSAGES || mailbox.overflow_len(to) > 0 {
                         while sent < MESSAGES && mailbox.overflow_len(to) < 4 {

@@ -1,6 +1,6 @@
 //! A worker's socket ring: accepts, receives and sends through the worker's own io_uring.
 //!
-//! In each event loop iteration, the caller queues sends and other operations. [`Ring::round`]
+//! In each event loop iteration, the caller queues sends and other operations. [`Ring::iteration`]
 //! submits them all and reaps all completions in one system call. [`Ring::next_event`] then returns
 //! the events one by one, and the caller may call any method in between. Receives are multishot,
 //! into the worker's provided buffers ([`crate::buffers`]). A connection has at most one send in
@@ -323,7 +323,7 @@ impl Ring {
     /// of completions and events that [`Ring::next_event`] has to process.
     ///
     /// Fails only if the ring itself is broken.
-    pub fn round(&mut self) -> io::Result<usize> {
+    pub fn iterate(&mut self) -> io::Result<usize> {
         self.prepare_receives();
         // A preceding wait has already reaped the completions, so another system call would gain
         // nothing.
@@ -333,16 +333,16 @@ impl Ring {
         Ok(self.events_in_hand())
     }
 
-    /// Like [`Ring::round`], but blocks until there is a completion or other work. Meant for
+    /// Like [`Ring::iteration`], but blocks until there is a completion or other work. Meant for
     /// threads without a waker (tests, tools); workers use [`Ring::wait`].
-    pub fn round_waiting(&mut self) -> io::Result<usize> {
+    pub fn iterate_waiting(&mut self) -> io::Result<usize> {
         let all_armed = self.prepare_receives();
         let wait = if all_armed && self.events_in_hand() == 0 { Wait::One } else { Wait::No };
         self.enter(wait)?;
         Ok(self.events_in_hand())
     }
 
-    /// Whether [`Ring::round`] would do anything. Makes no system call.
+    /// Whether [`Ring::iteration`] would do anything. Makes no system call.
     pub fn has_work(&mut self) -> bool {
         if self.events_in_hand() > 0 || !self.backlog.is_empty() || !self.rearm.is_empty() {
             return true;

@@ -23,7 +23,7 @@ fn next(ring: &mut Ring) -> Event {
         if let Some(event) = ring.next_event() {
             return event;
         }
-        ring.round_waiting().unwrap();
+        ring.iterate_waiting().unwrap();
     }
 }
 
@@ -88,7 +88,7 @@ fn attach_with_unread(ring: &mut Ring) -> (ConnectionSlot, UnixStream) {
 fn data_read_with_the_handshake_is_delivered_until_close() {
     let mut ring = Ring::new(RingOptions::default()).unwrap();
     let (slot, _peer) = attach_with_unread(&mut ring);
-    assert_eq!(ring.round_waiting().unwrap(), 2);
+    assert_eq!(ring.iterate_waiting().unwrap(), 2);
     assert!(
         ring.has_work()
             && matches!(next(&mut ring), Event::Received { buffer, .. } if *buffer == *b"PING")
@@ -103,7 +103,7 @@ fn long_send_fails_when_the_peer_closes_and_returns_its_buffer() {
     let (slot, mut peer) = attach_with_unread(&mut ring);
     while ring.next_event().is_some() {}
     ring.send(slot, vec![7; 5 << 20]);
-    ring.round().unwrap();
+    ring.iterate().unwrap();
     peer.read_exact(&mut [0; 100]).unwrap();
     drop(peer);
     assert!(

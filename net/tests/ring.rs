@@ -65,8 +65,8 @@ impl Echo {
         (self.attach(ours.into()), theirs)
     }
 
-    fn round(&mut self) {
-        self.ring.round_waiting().unwrap();
+    fn iterate(&mut self) {
+        self.ring.iterate_waiting().unwrap();
         while let Some(event) = self.ring.next_event() {
             self.handle(event);
         }
@@ -153,7 +153,7 @@ fn echoes_frames_larger_than_its_buffers_over_tcp() {
     let address = server.listen();
     let join = echo_through(TcpStream::connect(address).unwrap(), 300_000);
     while server.ended.is_empty() {
-        server.round();
+        server.iterate();
     }
     join();
     assert_eq!(server.received_bytes, 300_000);
@@ -167,7 +167,7 @@ fn echoes_over_a_unix_socket() {
     server.ring.listen(7, listen_unix(&path, 0, 16).unwrap());
     let join = echo_through(UnixStream::connect(&path).unwrap(), 100_000);
     while server.ended.is_empty() {
-        server.round();
+        server.iterate();
     }
     join();
     std::fs::remove_file(&path).unwrap();
@@ -194,7 +194,7 @@ fn serves_a_thousand_connections() {
         }
     });
     while server.ended.len() < CONNECTIONS {
-        server.round();
+        server.iterate();
     }
     clients.join().unwrap();
     assert_eq!(server.received_bytes, CONNECTIONS * 3 * 16);
@@ -206,12 +206,12 @@ fn reset_connection_ends_once_with_its_errno() {
     let address = server.listen();
     let stream = TcpStream::connect(address).unwrap();
     while server.connections.is_empty() {
-        server.round();
+        server.iterate();
     }
     socket2::SockRef::from(&stream).set_linger(Some(std::time::Duration::ZERO)).unwrap();
     drop(stream);
     while server.ended.is_empty() {
-        server.round();
+        server.iterate();
     }
     assert_eq!(server.ended, [(Token(0), EndReason::Errno(libc::ECONNRESET))]);
 }
@@ -231,7 +231,7 @@ fn exhausted_buffers_delay_but_lose_nothing() {
     // Hold every buffer while more data arrives. Receiving must stop, and resume afterwards.
     let mut held = Vec::new();
     while held.len() < 2 {
-        server.ring.round_waiting().unwrap();
+        server.ring.iterate_waiting().unwrap();
         while let Some(event) = server.ring.next_event() {
             if let Event::Received { token, buffer } = event {
                 held.push((token, buffer));
@@ -239,17 +239,17 @@ fn exhausted_buffers_delay_but_lose_nothing() {
         }
     }
     for _ in 0..3 {
-        server.ring.round().unwrap();
+        server.ring.iterate().unwrap();
         assert!(server.ring.next_event().is_none(), "no buffer is free");
     }
     for (token, buffer) in held {
         server.handle(Event::Received { token, buffer });
     }
     while server.received_bytes < 8000 {
-        server.round();
+        server.iterate();
     }
     while server.connections.values().any(|c| c.sending || !c.output.is_empty()) {
-        server.round();
+        server.iterate();
     }
     for (stream, bytes) in [(&mut one, 5000), (&mut two, 3000)] {
         let mut echoed = vec![0; bytes];
@@ -265,24 +265,24 @@ fn paused_connection_receives_nothing_until_resumed() {
     let (other, mut other_peer) = server.pair();
     peer.write_all(b"one").unwrap();
     while server.received_bytes < 3 {
-        server.round();
+        server.iterate();
     }
     server.ring.pause(server.slot(token));
     // Resume before the cancellation has completed, and pause again.
     server.ring.resume(server.slot(token));
     server.ring.pause(server.slot(token));
-    server.ring.round().unwrap();
+    server.ring.iterate().unwrap();
     while server.ring.next_event().is_some() {}
     peer.write_all(b"two").unwrap();
     // A round trip on another connection shows that the ring runs on without the paused one.
     other_peer.write_all(b"other").unwrap();
     while server.received_bytes < 8 {
-        server.round();
+        server.iterate();
     }
     assert_eq!(server.received_bytes, 8);
     server.ring.resume(server.slot(token));
     while server.received_bytes < 11 {
-        server.round();
+        server.iterate();
     }
     server.close(other);
     // A pause and resume within one event loop iteration have no effect.
@@ -290,7 +290,7 @@ fn paused_connection_receives_nothing_until_resumed() {
     server.ring.resume(server.slot(token));
     peer.write_all(b"three").unwrap();
     while server.received_bytes < 16 {
-        server.round();
+        server.iterate();
     }
 }
 
@@ -302,17 +302,17 @@ fn stalled_reader_blocks_no_other_connection_and_can_be_closed() {
     let (_, mut peer) = server.pair();
     peer.write_all(b"ping").unwrap();
     while server.received_bytes < 4 {
-        server.round();
+        server.iterate();
     }
     let mut echoed = [0; 4];
-    server.ring.round().unwrap();
+    server.ring.iterate().unwrap();
     peer.read_exact(&mut echoed).unwrap();
     let slot = server.slot(stuck);
     assert!(server.ring.is_sending(slot));
     server.close(stuck);
     assert_eq!(server.ring.fd_of(slot), None);
     while server.ring.attached() > 1 {
-        server.round();
+        server.iterate();
     }
     // Using the stale slot must not affect the new connection with the same index.
     let (token, mut heir) = server.pair();
@@ -321,11 +321,11 @@ fn stalled_reader_blocks_no_other_connection_and_can_be_closed() {
     server.ring.close(slot);
     heir.write_all(b"heir").unwrap();
     while server.received_bytes < 8 {
-        server.round();
+        server.iterate();
     }
     heir.shutdown(Shutdown::Write).unwrap();
     while server.connections.contains_key(&token) || server.ring.attached() > 1 {
-        server.round();
+        server.iterate();
     }
     let mut all = Vec::new();
     heir.read_to_end(&mut all).unwrap();
@@ -341,7 +341,7 @@ fn closed_connection_gives_no_more_events_even_with_completions_waiting() {
     // Several completions of the connection are already reaped. Close it on the first.
     let mut events = 0;
     while events == 0 {
-        server.ring.round_waiting().unwrap();
+        server.ring.iterate_waiting().unwrap();
         while let Some(event) = server.ring.next_event() {
             events += 1;
             assert!(matches!(event, Event::Received { .. }));
@@ -352,7 +352,7 @@ fn closed_connection_gives_no_more_events_even_with_completions_waiting() {
     }
     assert_eq!(events, 1);
     while server.ring.attached() > 0 {
-        server.ring.round_waiting().unwrap();
+        server.ring.iterate_waiting().unwrap();
         assert!(server.ring.next_event().is_none());
     }
     let mut rest = Vec::new();
@@ -374,7 +374,7 @@ fn large_send_arrives_whole_while_the_peer_reads_slowly() {
         all
     });
     while server.ring.is_sending(server.slot(token)) {
-        server.ring.round_waiting().unwrap();
+        server.ring.iterate_waiting().unwrap();
         while let Some(event) = server.ring.next_event() {
             match event {
                 Event::Sent { buffer, result, .. } => {
@@ -397,7 +397,7 @@ fn send_to_a_closed_peer_fails_and_returns_the_buffer() {
     server.ring.send(server.slot(token), b"anyone?".to_vec());
     let mut failed = false;
     while !failed {
-        server.ring.round_waiting().unwrap();
+        server.ring.iterate_waiting().unwrap();
         while let Some(event) = server.ring.next_event() {
             if let Event::Sent { buffer, result, .. } = event {
                 assert_eq!(result.unwrap_err().raw_os_error(), Some(libc::EPIPE));
@@ -414,10 +414,10 @@ fn non_blocking_sockets_can_be_attached() {
     let (ours, mut peer) = UnixStream::pair().unwrap();
     ours.set_nonblocking(true).unwrap();
     server.attach(ours.into());
-    server.ring.round().unwrap();
+    server.ring.iterate().unwrap();
     peer.write_all(b"hello").unwrap();
     while server.received_bytes < 5 {
-        server.round();
+        server.iterate();
     }
     assert!(server.ended.is_empty());
 }
@@ -428,11 +428,11 @@ fn unlistened_port_refuses_connections() {
     let address = server.listen();
     let _kept = TcpStream::connect(&address).unwrap();
     while server.connections.is_empty() {
-        server.round();
+        server.iterate();
     }
     server.ring.unlisten_all();
     while TcpStream::connect(&address).is_ok() {
-        server.ring.round().unwrap();
+        server.ring.iterate().unwrap();
         while server.ring.next_event().is_some() {}
     }
     assert_eq!(server.ring.attached(), 1);
@@ -443,7 +443,7 @@ fn dropped_ring_closes_its_connections_at_once() {
     let mut server = Echo::new(SMALL);
     let (token, mut peer) = server.pair();
     server.ring.send(server.slot(token), pattern(16 << 20));
-    server.ring.round().unwrap();
+    server.ring.iterate().unwrap();
     drop(server);
     // The peer reads the bytes that the kernel had accepted, then EOF.
     let mut rest = Vec::new();
@@ -456,12 +456,12 @@ fn has_work_reports_queued_operations_and_arrived_data() {
     let mut server = Echo::new(SMALL);
     let (_, mut peer) = server.pair();
     assert!(server.ring.has_work(), "an armed receive is waiting to be submitted");
-    server.ring.round().unwrap();
+    server.ring.iterate().unwrap();
     assert!(server.ring.next_event().is_none());
     assert!(!server.ring.has_work());
     peer.write_all(b"hello").unwrap();
     assert!(server.ring.has_work(), "bytes arrived");
-    server.round();
+    server.iterate();
     assert_eq!(server.received_bytes, 5);
 }
 
@@ -489,7 +489,7 @@ fn wait_ends_on_timeout_data_and_wake() {
     }
     assert_eq!(server.received_bytes, 5);
     while server.connections.values().any(|c| c.sending) {
-        server.round();
+        server.iterate();
     }
     // Another thread sends each wake-up after the previous one was seen.
     const WAKES: u32 = 1000;
@@ -524,12 +524,12 @@ fn sleeping_worker_wakes_for_data_and_for_wakers() {
     let asked = Arc::new(AtomicU32::new(0));
     let seen = Arc::new(AtomicU32::new(0));
     let (their_waker, their_asked, their_seen) = (waker.clone(), asked.clone(), seen.clone());
-    let core = std::thread::spawn(move || {
+    let worker = std::thread::spawn(move || {
         let mut server = Echo::new(SMALL);
         server.ring.set_waker(&their_waker);
         server.attach(ours.into());
         while server.ended.is_empty() {
-            server.ring.round().unwrap();
+            server.ring.iterate().unwrap();
             while let Some(event) = server.ring.next_event() {
                 server.handle(event);
             }
@@ -552,7 +552,7 @@ fn sleeping_worker_wakes_for_data_and_for_wakers() {
         }
     }
     drop(peer);
-    core.join().unwrap();
+    worker.join().unwrap();
 }
 
 /// Makes every peer send `bytes` before the ring runs, and receives them all.
@@ -562,14 +562,14 @@ fn receive_burst(server: &mut Echo, peers: &mut [UnixStream], bytes: usize) {
         peer.write_all(&pattern(bytes)).unwrap();
     }
     while server.received_bytes < expected {
-        server.round();
+        server.iterate();
     }
 }
 
 /// Trims the receive buffers and returns how many remain.
 fn trim(server: &mut Echo) -> usize {
     server.ring.trim_receive_buffers();
-    server.ring.round().unwrap();
+    server.ring.iterate().unwrap();
     while let Some(event) = server.ring.next_event() {
         server.handle(event);
     }
@@ -623,7 +623,7 @@ fn trimming_under_load_loses_nothing() {
             // The second call finds every buffer unneeded.
             server.ring.trim_receive_buffers();
             server.ring.trim_receive_buffers();
-            server.round();
+            server.iterate();
         }
         let mut echoed = vec![0; bytes];
         peer.read_exact(&mut echoed).unwrap();
@@ -640,7 +640,7 @@ fn a_streaming_connection_does_not_starve_others_of_buffers() {
     }
     let mut received: HashMap<Token, usize> = HashMap::new();
     while received.len() < peers.len() {
-        server.ring.round_waiting().unwrap();
+        server.ring.iterate_waiting().unwrap();
         while let Some(event) = server.ring.next_event() {
             let Event::Received { token, buffer } = event else { panic!("{event:?}") };
             *received.entry(token).or_default() += buffer.len();
@@ -659,7 +659,7 @@ fn resuming_more_connections_than_buffers_reaches_the_last() {
     let slots: Vec<_> = pairs.iter().map(|(token, _)| server.slot(*token)).collect();
     slots.iter().for_each(|slot| server.ring.pause(*slot));
     while server.ring.has_work() {
-        server.ring.round().unwrap();
+        server.ring.iterate().unwrap();
         assert!(server.ring.next_event().is_none());
     }
     slots.iter().for_each(|slot| server.ring.resume(*slot));

@@ -107,7 +107,7 @@ impl Sender {
         ring.listen(0, listener);
         let peer = TcpStream::connect(address).unwrap();
         let socket = loop {
-            ring.round_waiting().unwrap();
+            ring.iterate_waiting().unwrap();
             if let Some(Event::Accepted { socket, .. }) = ring.next_event() {
                 break socket;
             }
@@ -128,7 +128,7 @@ impl Sender {
             if let Some(event) = self.ring.next_event() {
                 return event;
             }
-            self.ring.round_waiting().unwrap();
+            self.ring.iterate_waiting().unwrap();
         }
     }
 
@@ -159,7 +159,7 @@ impl Sender {
     fn close_and_wait(&mut self) {
         self.close();
         while self.ring.attached() > 0 {
-            self.ring.round_waiting().unwrap();
+            self.ring.iterate_waiting().unwrap();
             if let Some(event) = self.ring.next_event() {
                 panic!("{event:?} after closing");
             }
@@ -197,9 +197,9 @@ fn sends_large_pieces_to_a_slow_reader() {
 fn order_is_kept_between_buffers_and_pieces() {
     let (mut sender, peer) = Sender::connected(COPYING);
     let reader = read_pattern(peer, 1 << 16);
-    for round in 0..200 {
-        sender.send([round, 100_000 / (round + 1), 3]);
-        let buffer = sender.source.bytes(round * 50);
+    for iteration in 0..200 {
+        sender.send([iteration, 100_000 / (iteration + 1), 3]);
+        let buffer = sender.source.bytes(iteration * 50);
         sender.ring.send(sender.slot, buffer);
         assert!(sender.ring.is_sending(sender.slot));
         match sender.next_event() {
@@ -236,7 +236,7 @@ fn second_send_of_the_other_kind_is_refused() {
 fn closing_aborts_the_send_and_frees_the_pieces() {
     let (mut sender, _peer) = Sender::connected(COPYING);
     sender.start((0..2000).map(|_| 10_000));
-    sender.ring.round().unwrap();
+    sender.ring.iterate().unwrap();
     assert!(sender.ring.next_event().is_none(), "the peer does not read");
     sender.close_and_wait();
     assert_eq!(sender.source.alive(), 0);
@@ -248,7 +248,7 @@ fn closing_aborts_the_send_and_frees_the_pieces() {
     assert_eq!(sender.source.alive(), 0);
     let (mut sender, _peer) = Sender::connected(ZERO_COPY);
     sender.start([1 << 20; 10]);
-    sender.ring.round().unwrap();
+    sender.ring.iterate().unwrap();
     let source = sender.source;
     drop(sender.ring);
     assert_eq!(source.alive(), 0);
@@ -267,7 +267,7 @@ fn closing_frees_unacknowledged_zero_copy_pieces() {
     socket2::SockRef::from(&socket).set_send_buffer_size(8 << 20).unwrap();
     sender.start([100_000; 2]);
     for _ in 0..3 {
-        sender.ring.round().unwrap();
+        sender.ring.iterate().unwrap();
         assert!(sender.ring.next_event().is_none(), "the notification is still to come");
     }
     sender.close_and_wait();
@@ -309,7 +309,7 @@ fn refused_zero_copy_falls_back() {
 fn broken_connection_ends_the_send_with_an_error() {
     let (mut sender, peer) = Sender::connected(COPYING);
     sender.start([1 << 20; 30]);
-    sender.ring.round().unwrap();
+    sender.ring.iterate().unwrap();
     socket2::SockRef::from(&peer).set_linger(Some(std::time::Duration::ZERO)).unwrap();
     drop(peer);
     loop {

@@ -28,7 +28,7 @@ pub async fn run<R: Reconfigure>(
 ) -> Option<Answer> {
     use NodeCommand::*;
     let args = &args.args();
-    let users = || client.core.borrow().server().settings.users.clone();
+    let users = || client.worker.borrow().server().settings.users.clone();
     Some(match which {
         AclCat | AclGenpass | AclLog if args.len() > 3 => {
             Err(Error::subcommand_arity("ACL", args.at(1)))
@@ -95,7 +95,7 @@ async fn delete_users<R: Reconfigure>(client: &Client<R>, names: &Args<'_>) -> A
 async fn load<R: Reconfigure>(client: &Client<R>) -> Answer {
     let change = begin_change(client).await;
     let config = Some(change.current()).filter(|config| config.has_acl_file()).ok_or(NO_FILE)?;
-    let read = blocking_io(&client.core, move || Ok(config.read_acl_file())).await;
+    let read = blocking_io(&client.worker, move || Ok(config.read_acl_file())).await;
     let users = read.and_then(|read| read).map_err(|faults| {
         Error::text(format!("ERR {faults} WARNING: ACL errors detected, no change to the previously active ACL rules was performed"))
     })?;
@@ -107,7 +107,7 @@ async fn save<R: Reconfigure>(client: &Client<R>) -> Answer {
     // Take the configuration lock so that two commands cannot write the file concurrently.
     let change = begin_change(client).await;
     let config = Some(change.current()).filter(|config| config.has_acl_file()).ok_or(NO_FILE)?;
-    blocking_io(&client.core, move || config.write_acl_file()).await.map_err(|error| {
+    blocking_io(&client.worker, move || config.write_acl_file()).await.map_err(|error| {
         crate::warning!("Writing ACL file for ACL SAVE: {error}");
         Error::new("ERR There was an error trying to save the ACLs. Please check the server logs for more information")
     })?;
@@ -150,8 +150,8 @@ fn password<R: Role>(client: &Client<R>, bits: Option<&[u8]>) -> Answer {
 }
 
 fn log<R: Role>(client: &Client<R>, args: &Args) -> Answer {
-    let core = client.core.borrow();
-    let mut log = lock(&core.server().shared.refusals);
+    let worker = client.worker.borrow();
+    let mut log = lock(&worker.server().shared.refusals);
     if args.is(2, "reset") {
         log.reset();
         return Ok(client.reply(|reply| reply.ok()));
@@ -161,8 +161,8 @@ fn log<R: Role>(client: &Client<R>, args: &Args) -> Answer {
 }
 
 fn dry_run<R: Role>(client: &Client<R>, name: &[u8], given: Args) -> Answer {
-    let core = client.core.borrow();
-    let server = core.server();
+    let worker = client.worker.borrow();
+    let server = worker.server();
     let not_found = |what, name| {
         Error::text(format!("ERR {what} '{}' not found", String::from_utf8_lossy(name)))
     };
@@ -173,7 +173,7 @@ fn dry_run<R: Role>(client: &Client<R>, name: &[u8], given: Args) -> Answer {
     if !command.spec.takes(given.len()) {
         return Err(Error::arity(command.spec.name));
     }
-    Ok(client.reply(|reply| match server.check_rights(user, &command, client.database) {
+    Ok(client.reply(|reply| match server.check_permissions(user, &command, client.database) {
         Ok(()) => reply.ok(),
         Err(denial) => reply.text(&denial.explanation(user, &command)),
     }))

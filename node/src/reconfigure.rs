@@ -7,7 +7,7 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::facts::{self, Fact, Version};
 use ringfort_server::listeners::{self, CannotListen};
-use ringfort_server::tasks::{blocking, blocking_io, on_all_cores, on_core};
+use ringfort_server::tasks::{blocking, blocking_io, on_all_workers, on_worker};
 use ringfort_server::{Client, Role, access};
 use ringfort_tls::Context;
 
@@ -53,14 +53,14 @@ pub async fn run<R: Reconfigure>(
         NodeCommand::ConfigGet => Ok(get(client, args)),
         NodeCommand::ConfigSet => set(client, args).await,
         NodeCommand::ConfigResetstat => {
-            on_all_cores(&client.core, |core| core.reset_statistics()).await;
+            on_all_workers(&client.worker, |worker| worker.reset_statistics()).await;
             Ok(client.reply(|reply| reply.ok()))
         }
         NodeCommand::ConfigRewrite => {
             // Take the configuration lock so that two commands cannot write the file concurrently.
             let change = begin_change(client).await;
             let config = change.current();
-            let written = blocking(&client.core, move || config.rewrite()).await;
+            let written = blocking(&client.worker, move || config.rewrite()).await;
             let written = written.unwrap_or_else(|error| Err(RewriteError::Io(error)));
             written.map_err(|error| Error::text(error.reply()))?;
             crate::notice!("CONFIG REWRITE executed with success.");
@@ -73,8 +73,8 @@ pub async fn run<R: Reconfigure>(
 /// Waits for exclusive access to change the configuration. Changes are serialized across workers,
 /// so each one sees the result of the previous one.
 pub async fn begin_change<R: Reconfigure>(client: &Client<R>) -> facts::Change<Config> {
-    let fact = client.core.borrow().config();
-    facts::begin(&client.core, &fact).await
+    let fact = client.worker.borrow().config();
+    facts::begin(&client.worker, &fact).await
 }
 
 /// Publishes `config`. Returns once every worker has applied it and rechecked its connections
@@ -89,7 +89,7 @@ pub async fn put_change<R: Reconfigure>(
         role.configure(config);
         access::review(role, by);
     };
-    change.put(&client.core, config, put).await;
+    change.put(&client.worker, config, put).await;
 }
 
 /// Reopens the TCP listeners for `config`. Runs on worker 0, which accepts connections.
@@ -98,15 +98,15 @@ async fn reopen_listeners<R: Role>(
     config: &Config,
 ) -> Result<(), CannotListen> {
     let (plain, tls) = (config.network.listen(), config.listen_for_tls());
-    on_core(&client.core, 0, move |core| {
-        listeners::reopen_listeners(&mut core.server_mut().ring, &plain, &tls)
+    on_worker(&client.worker, 0, move |worker| {
+        listeners::reopen_listeners(&mut worker.server_mut().ring, &plain, &tls)
     })
     .await
 }
 
 fn get<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     let patterns: Vec<&[u8]> = args.args().from(2).iter().collect();
-    let found = client.core.borrow().config().current().get(&patterns);
+    let found = client.worker.borrow().config().current().get(&patterns);
     client.reply(|reply| {
         reply.map(found.len());
         for (name, value) in &found {
@@ -123,15 +123,15 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
         return Err(Error::SYNTAX);
     }
     let pairs: Vec<(&[u8], &[u8])> = words.chunks(2).map(|pair| (pair[0], pair[1])).collect();
-    let rights = SetContext {
+    let permissions = SetContext {
         local_client: client
             .with_connection(|_, connection| connection.is_local())
             .unwrap_or(false),
-        loading: client.core.borrow().is_loading(),
+        loading: client.worker.borrow().is_loading(),
     };
     let begun = begin_change(client).await;
     let old = begun.current();
-    let change = old.prepare(&pairs, rights).map_err(refused)?;
+    let change = old.prepare(&pairs, permissions).map_err(refused)?;
     let moves = ["port", "bind", "tls-port"].into_iter().find(|name| change.touches(name));
     if let Some(name) = moves.filter(|name| *name != "tls-port" && old.cluster.cluster_shard_ports)
     {
@@ -156,7 +156,7 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
     }
     if let Some(context) = tls {
         let reload_s = change.config.tls.tls_auto_reload_interval_seconds;
-        client.core.borrow().server().shared.certificates.put(context, reload_s);
+        client.worker.borrow().server().shared.certificates.put(context, reload_s);
     }
     // The limit on clients may be a percentage of `maxmemory`.
     let limits_clients = change.touches("maxmemory-clients") || change.touches("maxmemory");
@@ -175,7 +175,7 @@ async fn load_tls<R: Role>(
 ) -> Result<Option<Context>, Error> {
     let config = config.clone();
     let loaded =
-        blocking_io(&client.core, move || config.load_tls().map_err(std::io::Error::other));
+        blocking_io(&client.worker, move || config.load_tls().map_err(std::io::Error::other));
     loaded.await.map_err(|error| {
         // As in Redis, only the log has the details, so that the reply does not reveal which files
         // exist.

@@ -133,11 +133,11 @@ impl Log {
     /// Atomically appends encoded commands, each run with its database, and inserts SELECT wherever
     /// the database changes. Returns the new end offset. `runs` is consumed under the lock, so it
     /// must be cheap to iterate.
-    pub fn append_effects<'b>(&self, runs: impl Iterator<Item = (usize, &'b [u8])>) -> u64 {
-        self.append(|piece| runs.for_each(|(database, bytes)| piece.effect(database, bytes)))
+    pub fn append_propagated<'b>(&self, runs: impl Iterator<Item = (usize, &'b [u8])>) -> u64 {
+        self.append(|piece| runs.for_each(|(database, bytes)| piece.propagate(database, bytes)))
     }
 
-    /// Like [`Log::append_effects`], for a transaction of `commands` commands. Wraps them in MULTI
+    /// Like [`Log::append_propagated`], for a transaction of `commands` commands. Wraps them in MULTI
     /// and EXEC if there is more than one.
     pub fn append_transaction<'b>(
         &self,
@@ -145,14 +145,14 @@ impl Log {
         runs: impl Iterator<Item = (usize, &'b [u8])>,
     ) -> u64 {
         if commands <= 1 {
-            return self.append_effects(runs);
+            return self.append_propagated(runs);
         }
         self.append(|piece| {
             let mut runs = runs.peekable();
             let Some(&(database, _)) = runs.peek() else { return };
             piece.select(database);
             piece.chain.write(MULTI);
-            runs.for_each(|(database, bytes)| piece.effect(database, bytes));
+            runs.for_each(|(database, bytes)| piece.propagate(database, bytes));
             piece.chain.write(EXEC);
         })
     }
@@ -259,7 +259,7 @@ struct AtomicAppend<'c> {
 }
 
 impl AtomicAppend<'_> {
-    fn effect(&mut self, database: usize, bytes: &[u8]) {
+    fn propagate(&mut self, database: usize, bytes: &[u8]) {
         self.select(database);
         self.chain.write(bytes);
     }

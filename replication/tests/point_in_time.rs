@@ -37,7 +37,7 @@ type Streams = BTreeMap<(usize, Vec<u8>), Vec<u8>>;
 
 struct Node {
     /// Each worker's view of the key space.
-    shards: Vec<Keyspace>,
+    keyspaces: Vec<Keyspace>,
     now: i64,
     /// The commands propagated by all workers since the snapshot point, in order, including
     /// node-wide ones such as FLUSHALL.
@@ -47,41 +47,42 @@ struct Node {
 }
 
 impl Node {
-    fn new(shards: usize) -> Node {
+    fn new(keyspaces: usize) -> Node {
         let databases = Databases::new(DATABASES);
-        let shard = |core| {
-            let (hasher, own) = (Hasher::new([1, 2, 3, 4]), OwnedStripes::of_core(core, shards));
-            let mut shard = Keyspace::of_core(hasher, &databases, own, core as u64 + 1);
-            shard.effects.enabled = true;
-            shard.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysRandom;
+        let keyspace = |worker| {
+            let (hasher, own) =
+                (Hasher::new([1, 2, 3, 4]), OwnedStripes::of_worker(worker, keyspaces));
+            let mut keyspace = Keyspace::of_worker(hasher, &databases, own, worker as u64 + 1);
+            keyspace.propagated.enabled = true;
+            keyspace.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysRandom;
             // Use low limits, so that a few elements make a large collection, and a few dozen need
             // several nodes.
-            let limits = &mut shard.settings.limits;
+            let limits = &mut keyspace.settings.limits;
             limits.list_max_listpack_size = 4;
             limits.hash_max_listpack_entries = 4;
             limits.set_max_listpack_entries = 4;
             limits.set_max_intset_entries = 4;
             limits.zset_max_listpack_entries = 4;
             limits.stream_node_max_entries = 3;
-            shard
+            keyspace
         };
-        let shards = (0..shards).map(shard).collect();
-        Node { shards, now: START_MS, log: Vec::new(), next: 0 }
+        let keyspaces = (0..keyspaces).map(keyspace).collect();
+        Node { keyspaces, now: START_MS, log: Vec::new(), next: 0 }
     }
 
     /// Runs `work` on each worker in turn, with all the stripes that it owns locked.
     fn on_all(&mut self, mut work: impl FnMut(&mut Keyspace)) {
-        for shard in &mut self.shards {
-            assert!(shard.hold().try_lock_all(&shard.own.iter().collect()));
-            work(shard);
-            shard.unlock_all();
+        for keyspace in &mut self.keyspaces {
+            assert!(keyspace.lock_set().try_lock_all(&keyspace.own.iter().collect()));
+            work(keyspace);
+            keyspace.unlock_all();
         }
     }
 
     fn contents(&mut self) -> Contents {
         let mut contents = Contents::new();
-        self.on_all(|shard| {
-            for (number, database) in shard.databases.iter().enumerate() {
+        self.on_all(|keyspace| {
+            for (number, database) in keyspace.databases.iter().enumerate() {
                 database.for_each(|entry| {
                     let value = (digest::of_value(Some(entry)), entry.expire_at());
                     contents.insert((number, entry.key().to_vec()), value);
@@ -93,8 +94,8 @@ impl Node {
 
     fn streams(&mut self) -> Streams {
         let mut streams = Streams::new();
-        self.on_all(|shard| {
-            for (number, database) in shard.databases.iter().enumerate() {
+        self.on_all(|keyspace| {
+            for (number, database) in keyspace.databases.iter().enumerate() {
                 database.for_each(|entry| {
                     if let value @ Value::Stream(_) = entry.value() {
                         let mut bytes = Vec::new();
@@ -113,31 +114,31 @@ impl Node {
         let spec = command.spec;
         let Handler::Keys(handler) = spec.handler else { panic!("{}: no keys", spec.name) };
         self.next += 1;
-        let core = self.next % self.shards.len();
-        let blocks = command.keys().map(|key| slot_of(key).block());
-        let shard = &mut self.shards[core];
-        assert!(shard.hold().try_lock_all(&blocks.collect()));
-        let keys = Keys { shard, database, now: self.now, caller, first: None };
+        let worker = self.next % self.keyspaces.len();
+        let stripes = command.keys().map(|key| slot_of(key).stripe());
+        let keyspace = &mut self.keyspaces[worker];
+        assert!(keyspace.lock_set().try_lock_all(&stripes.collect()));
+        let keys = Keys { keyspace, database, now: self.now, caller, first: None };
         let mut out = Vec::new();
         let mut cx = Cx::new(keys, Reply::new(&mut out, Protocol::Resp2));
         let _ = handler(&mut cx, args);
-        self.collect(core);
+        self.collect(worker);
     }
 
-    fn collect(&mut self, shard: usize) {
-        self.shards[shard].unlock_all();
-        let effects = self.shards[shard].effects.take();
-        self.log.extend(effects.iter().map(|(database, bytes)| (database, bytes.to_vec())));
+    fn collect(&mut self, keyspace: usize) {
+        self.keyspaces[keyspace].unlock_all();
+        let propagated = self.keyspaces[keyspace].propagated.take();
+        self.log.extend(propagated.iter().map(|(database, bytes)| (database, bytes.to_vec())));
     }
 
     fn flush_all(&mut self) {
         let now = self.now;
-        self.on_all(|shard| drop(flush::flush_all(shard, now)));
+        self.on_all(|keyspace| drop(flush::flush_all(keyspace, now)));
     }
 
     fn swap(&mut self, one: usize, other: usize) {
         let now = self.now;
-        self.on_all(|shard| flush::swap_databases(shard, one, other, now));
+        self.on_all(|keyspace| flush::swap_databases(keyspace, one, other, now));
     }
 }
 
@@ -181,7 +182,7 @@ enum Step {
         after_ms: i64,
     },
     Evict {
-        shard: usize,
+        keyspace: usize,
     },
     /// Adds many keys at once, so that tables grow. `Depopulate` makes them shrink.
     Populate {
@@ -195,7 +196,7 @@ enum Step {
         count: u32,
     },
     Snapshot {
-        shard: usize,
+        keyspace: usize,
         entries: usize,
     },
 }
@@ -277,15 +278,15 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::FlushAll),
         1 => (database(), database()).prop_map(|(one, other)| Step::Swap(one, other)),
         2 => (0i64..3000).prop_map(|after_ms| Step::Expire { after_ms }),
-        1 => (0usize..4).prop_map(|shard| Step::Evict { shard }),
+        1 => (0usize..4).prop_map(|keyspace| Step::Evict { keyspace }),
         1 => (database(), 0u32..3, 1u32..600).prop_map(|(database, first, count)| {
             Step::Populate { database, first: first * 200, count }
         }),
         1 => (database(), 0u32..3, 1u32..600).prop_map(|(database, first, count)| {
             Step::Depopulate { database, first: first * 200, count }
         }),
-        16 => (0usize..4, 1usize..100).prop_map(|(shard, entries)| {
-            Step::Snapshot { shard, entries }
+        16 => (0usize..4, 1usize..100).prop_map(|(keyspace, entries)| {
+            Step::Snapshot { keyspace, entries }
         }),
     ]
 }
@@ -308,12 +309,14 @@ impl Stream {
         self.bytes.extend_from_slice(frame);
     }
 
-    fn part(&mut self, shard: usize, captured: SnapshotPart) {
-        self.waiting.push((shard, captured));
-        let fits = |open: Option<usize>, shard| open.is_none_or(|open| open == shard);
-        while let Some(at) = self.waiting.iter().position(|(shard, _)| fits(self.open, *shard)) {
-            let (shard, captured) = self.waiting.remove(at);
-            self.open = captured.is_open.then_some(shard);
+    fn part(&mut self, keyspace: usize, captured: SnapshotPart) {
+        self.waiting.push((keyspace, captured));
+        let fits = |open: Option<usize>, keyspace| open.is_none_or(|open| open == keyspace);
+        while let Some(at) =
+            self.waiting.iter().position(|(keyspace, _)| fits(self.open, *keyspace))
+        {
+            let (keyspace, captured) = self.waiting.remove(at);
+            self.open = captured.is_open.then_some(keyspace);
             self.write(captured);
         }
     }
@@ -335,7 +338,7 @@ impl Stream {
 }
 
 fn take_step(node: &mut Node, step: &Step, stream: &mut Option<Stream>) {
-    let shards = node.shards.len();
+    let keyspaces = node.keyspaces.len();
     match step {
         Step::Command { database, line } => {
             let args = OwnedArgs::new(line.split(' ').map(str::as_bytes));
@@ -369,15 +372,17 @@ fn take_step(node: &mut Node, step: &Step, stream: &mut Option<Stream>) {
         }
         Step::Expire { after_ms } => {
             node.now += after_ms;
-            for shard in 0..shards {
-                while !active_expiry::step(&mut node.shards[shard], node.now, 50).finished_round {}
-                node.collect(shard);
+            for keyspace in 0..keyspaces {
+                while !active_expiry::step(&mut node.keyspaces[keyspace], node.now, 50)
+                    .finished_pass
+                {}
+                node.collect(keyspace);
             }
         }
-        Step::Evict { shard } => {
-            let shard = shard % shards;
-            eviction::evict_some(&mut node.shards[shard], node.now, 2, usize::MAX);
-            node.collect(shard);
+        Step::Evict { keyspace } => {
+            let keyspace = keyspace % keyspaces;
+            eviction::evict_some(&mut node.keyspaces[keyspace], node.now, 2, usize::MAX);
+            node.collect(keyspace);
         }
         Step::Populate { database, first, count } => {
             for number in *first..first + count {
@@ -396,13 +401,13 @@ fn take_step(node: &mut Node, step: &Step, stream: &mut Option<Stream>) {
                 node.run(*database, &args.args(), Caller::default());
             }
         }
-        Step::Snapshot { shard, entries } => {
+        Step::Snapshot { keyspace, entries } => {
             let Some(stream) = stream else { return };
-            let shard = shard % shards;
-            let part = snapshot::step(&mut node.shards[shard], *entries, &mut Vec::new());
-            node.shards[shard].unlock_all();
+            let keyspace = keyspace % keyspaces;
+            let part = snapshot::step(&mut node.keyspaces[keyspace], *entries, &mut Vec::new());
+            node.keyspaces[keyspace].unlock_all();
             if let Some(captured) = part {
-                stream.part(shard, captured);
+                stream.part(keyspace, captured);
             }
         }
     }
@@ -416,8 +421,8 @@ fn cut(node: &mut Node, reference_bytes_min: usize, part_bytes: usize, compress:
         part_bytes,
         now: node.now,
     };
-    node.on_all(|shard| {
-        snapshot::begin(shard, options);
+    node.on_all(|keyspace| {
+        snapshot::begin(keyspace, options);
     });
     node.log.clear();
     let mut stream = Stream::default();
@@ -428,13 +433,13 @@ fn cut(node: &mut Node, reference_bytes_min: usize, part_bytes: usize, compress:
 }
 
 fn finish(node: &mut Node, mut stream: Stream) -> Vec<u8> {
-    for (number, shard) in node.shards.iter_mut().enumerate() {
-        while let Some(captured) = snapshot::step(shard, 50, &mut Vec::new()) {
+    for (number, keyspace) in node.keyspaces.iter_mut().enumerate() {
+        while let Some(captured) = snapshot::step(keyspace, 50, &mut Vec::new()) {
             stream.part(number, captured);
-            shard.unlock_all();
+            keyspace.unlock_all();
         }
-        shard.unlock_all();
-        assert!(!snapshot::is_under_way(shard));
+        keyspace.unlock_all();
+        assert!(!snapshot::is_under_way(keyspace));
     }
     assert!(stream.open.is_none() && stream.waiting.is_empty());
     writer::write_end(&mut stream.bytes, Some(stream.crc));
@@ -442,10 +447,10 @@ fn finish(node: &mut Node, mut stream: Stream) -> Vec<u8> {
 }
 
 /// Loads an RDB into a new node.
-fn load(bytes: &[u8], shards: usize, now: i64) -> Node {
-    let mut node = Node::new(shards);
+fn load(bytes: &[u8], keyspaces: usize, now: i64) -> Node {
+    let mut node = Node::new(keyspaces);
     node.now = now;
-    let mut reader = Reader::new(node.shards[0].builder());
+    let mut reader = Reader::new(node.keyspaces[0].builder());
     let mut database = 0;
     reader.push(bytes);
     while let Some(item) = reader.next().expect("the RDB is valid") {
@@ -460,12 +465,12 @@ fn load(bytes: &[u8], shards: usize, now: i64) -> Node {
                         OwnedEntry::collection(key, collection, expire_at, 0)
                     }
                 };
-                let shard = &mut node.shards[0];
-                assert!(shard.hold().try_take(slot_of(&entry.key).block()));
-                let target = &mut shard.databases[database];
+                let keyspace = &mut node.keyspaces[0];
+                assert!(keyspace.lock_set().try_lock(slot_of(&entry.key).stripe()));
+                let target = &mut keyspace.databases[database];
                 let key = target.hasher().key(&entry.key);
                 assert!(target.insert(&key, new).is_none(), "duplicate key {:?}", entry.key);
-                shard.unlock_all();
+                keyspace.unlock_all();
             }
             _ => {}
         }
@@ -476,8 +481,8 @@ fn load(bytes: &[u8], shards: usize, now: i64) -> Node {
 
 fn replay(node: &mut Node, log: &[(usize, Vec<u8>)]) {
     let caller = Caller { is_primary: true, ..Caller::default() };
-    for shard in &mut node.shards {
-        shard.settings.is_replica = true;
+    for keyspace in &mut node.keyspaces {
+        keyspace.settings.is_replica = true;
     }
     for (database, bytes) in log {
         let words = words(bytes);
@@ -496,14 +501,14 @@ fn replay(node: &mut Node, log: &[(usize, Vec<u8>)]) {
 }
 
 fn check(
-    shards: usize,
+    keyspaces: usize,
     before: &[Step],
     during: &[Step],
     reference: usize,
     part_bytes: usize,
     compress: bool,
 ) {
-    let mut node = Node::new(shards);
+    let mut node = Node::new(keyspaces);
     let mut stream = None;
     before.iter().for_each(|step| take_step(&mut node, step, &mut stream));
     // Run twice, so that the second snapshot starts with entries of the other phase.
@@ -535,14 +540,14 @@ fn aborted_snapshot_does_not_affect_the_next_one() {
     let populate = Step::Populate { database: 1, first: 0, count: 500 };
     take_step(&mut node, &populate, &mut None);
     let mut stream = Some(cut(&mut node, 0, 1000, false));
-    let some = Step::Snapshot { shard: 0, entries: 20 };
+    let some = Step::Snapshot { keyspace: 0, entries: 20 };
     take_step(&mut node, &some, &mut stream);
-    node.shards.iter_mut().for_each(snapshot::give_up);
-    for shard in &mut node.shards {
-        while let Some(rest) = snapshot::step(shard, 50, &mut Vec::new()) {
+    node.keyspaces.iter_mut().for_each(snapshot::give_up);
+    for keyspace in &mut node.keyspaces {
+        while let Some(rest) = snapshot::step(keyspace, 50, &mut Vec::new()) {
             assert!(rest.bytes.is_empty(), "an aborted snapshot returns no data");
         }
-        shard.unlock_all();
+        keyspace.unlock_all();
     }
     let at_snapshot_point = node.contents();
     let stream = cut(&mut node, 0, 1000, false);
@@ -557,7 +562,7 @@ fn value_sent_by_reference_is_unaffected_by_later_writes() {
     node.run(0, &set.args(), Caller::default());
     let at_snapshot_point = node.contents();
     let mut stream = cut(&mut node, 100, 1, false);
-    let captured = snapshot::step(&mut node.shards[0], 1, &mut Vec::new()).unwrap();
+    let captured = snapshot::step(&mut node.keyspaces[0], 1, &mut Vec::new()).unwrap();
     // The part still refers to the value's bytes when SETRANGE modifies the value.
     let append = OwnedArgs::new([b"SETRANGE".as_slice(), b"big", b"0", b"zzzz"]);
     node.run(0, &append.args(), Caller::default());
@@ -572,13 +577,13 @@ proptest! {
 
     #[test]
     fn snapshot_equals_the_state_at_the_snapshot_point(
-        shards in 1usize..5,
+        keyspaces in 1usize..5,
         before in prop::collection::vec(step(), 0..60),
         during in prop::collection::vec(step(), 0..120),
         reference in prop_oneof![Just(0usize), Just(1 << 20)],
         part_bytes in prop_oneof![1usize..100, 1usize..5000],
         compress: bool,
     ) {
-        check(shards, &before, &during, reference, part_bytes, compress);
+        check(keyspaces, &before, &during, reference, part_bytes, compress);
     }
 }

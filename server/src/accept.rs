@@ -25,12 +25,12 @@ pub fn came<R: Role>(role: &mut R, listener: usize, socket: OwnedFd) {
 /// Assigns a new connection to the worker with the fewest connections.
 pub fn deal<R: Role>(role: &mut R, stream: Stream) {
     let server = role.server_mut();
-    let load = |core: &usize| server.shared.cores[*core].connections.load(Relaxed);
+    let load = |worker: &usize| server.shared.workers[*worker].connections.load(Relaxed);
     // Break ties round-robin, so that short-lived connections are spread too.
-    let (next, cores) = (server.next_worker, server.cores);
-    let to = (0..cores).map(|step| (next + step) % cores).min_by_key(load).expect("one worker");
-    server.next_worker = (to + 1) % cores;
-    server.shared.cores[to].connections.fetch_add(1, Relaxed);
+    let (next, workers) = (server.next_worker, server.workers);
+    let to = (0..workers).map(|step| (next + step) % workers).min_by_key(load).expect("one worker");
+    server.next_worker = (to + 1) % workers;
+    server.shared.workers[to].connections.fetch_add(1, Relaxed);
     if to == server.id {
         server.admit_connection(stream);
     } else {
@@ -41,7 +41,7 @@ pub fn deal<R: Role>(role: &mut R, stream: Stream) {
 impl<R: Role> Server<R> {
     /// Admits a new connection on this worker, without load balancing.
     pub fn keep_connection(&mut self, stream: Stream) {
-        self.shared.cores[self.id].connections.fetch_add(1, Relaxed);
+        self.shared.workers[self.id].connections.fetch_add(1, Relaxed);
         self.admit_connection(stream);
     }
 
@@ -59,7 +59,7 @@ impl<R: Role> Server<R> {
         };
         if let Some(text) = refusal {
             self.stats.connections_rejected += 1;
-            self.shared.cores[self.id].connections.fetch_sub(1, Relaxed);
+            self.shared.workers[self.id].connections.fetch_sub(1, Relaxed);
             return stream.refuse(text);
         }
         self.stats.connections_received += 1;
@@ -82,7 +82,7 @@ impl<R: Role> Server<R> {
         purpose: ConnectionKind<R>,
     ) -> (u32, Box<Connection<R>>) {
         self.shared.clients.fetch_add(1, Relaxed);
-        self.shared.cores[self.id].connections.fetch_add(1, Relaxed);
+        self.shared.workers[self.id].connections.fetch_add(1, Relaxed);
         self.attach(stream, session, purpose)
     }
 

@@ -19,7 +19,7 @@ use crate::tasks::Handle;
 /// A connection whose command runs as a task.
 pub struct Client<R: Role> {
     /// The worker that owns the connection.
-    pub core: Handle<R>,
+    pub worker: Handle<R>,
     pub index: u32,
     pub generation: u32,
     /// The client ID.
@@ -38,14 +38,14 @@ pub struct Client<R: Role> {
 
 impl<R: Role> Clone for Client<R> {
     fn clone(&self) -> Self {
-        Client { core: Rc::clone(&self.core), user: self.user.clone(), ..*self }
+        Client { worker: Rc::clone(&self.worker), user: self.user.clone(), ..*self }
     }
 }
 
 impl<R: Role> Client<R> {
     /// Evicts clients until the rest fit `maxmemory-clients`. This client may be one of them.
     pub async fn enforce_client_limit(&self) {
-        eviction::enforce_client_limit(&self.core).await;
+        eviction::enforce_client_limit(&self.worker).await;
     }
 
     /// Returns the client's user, or `None` if it is unrestricted.
@@ -56,9 +56,9 @@ impl<R: Role> Client<R> {
     /// Reloads the client's user, to pick up AUTH and ACL changes.
     pub fn renew_user(&mut self) {
         let of_session = self.with_connection(|_, connection| connection.session.user().cloned());
-        let core = self.core.borrow();
+        let worker = self.worker.borrow();
         self.user = of_session
-            .unwrap_or_else(|| self.user.as_ref().map(|user| core.server().current_user(user)));
+            .unwrap_or_else(|| self.user.as_ref().map(|user| worker.server().current_user(user)));
     }
 
     /// Encodes a reply in this client's protocol version.
@@ -69,7 +69,7 @@ impl<R: Role> Client<R> {
     }
 
     pub fn error(&self, error: Error) -> Vec<u8> {
-        self.core.borrow_mut().server_mut().command_stats.error(error.0.as_bytes());
+        self.worker.borrow_mut().server_mut().command_stats.error(error.0.as_bytes());
         self.reply(|reply| reply.error(&error))
     }
 
@@ -78,11 +78,11 @@ impl<R: Role> Client<R> {
         &self,
         work: impl FnOnce(&mut R, &mut Connection<R>) -> T,
     ) -> Option<T> {
-        let mut core = self.core.borrow_mut();
-        core.server_mut().connection_of(self.index, self.generation)?;
-        let mut connection = core.server_mut().take_connection(self.index)?;
-        let result = work(&mut core, &mut connection);
-        core.server_mut().put_connection(self.index, connection);
+        let mut worker = self.worker.borrow_mut();
+        worker.server_mut().connection_of(self.index, self.generation)?;
+        let mut connection = worker.server_mut().take_connection(self.index)?;
+        let result = work(&mut worker, &mut connection);
+        worker.server_mut().put_connection(self.index, connection);
         Some(result)
     }
 
@@ -90,7 +90,7 @@ impl<R: Role> Client<R> {
     /// later commands never run. Call this before a wait that may never end.
     pub fn close_if_ended(&self) {
         if self.with_connection(|_, connection| connection.ended) == Some(true) {
-            self.core.borrow_mut().close_connection(self.index);
+            self.worker.borrow_mut().close_connection(self.index);
         }
     }
 }
@@ -110,9 +110,9 @@ where
     let server = role.server_mut();
     // INFO reports this figure, which does not include its own task.
     server.publish_memory();
-    let (core, generation) = (server.handle(), server.generation(index));
+    let (worker, generation) = (server.handle(), server.generation(index));
     let future = task(Client {
-        core: Rc::clone(&core),
+        worker: Rc::clone(&worker),
         index,
         generation,
         id: connection.id,
@@ -124,8 +124,9 @@ where
         inside: false,
     });
     // An async block would hold the future twice: as a capture, and while it awaits it.
-    server
-        .spawn(future.map(move |reply| finish(&mut *core.borrow_mut(), index, generation, &reply)));
+    server.spawn(
+        future.map(move |reply| finish(&mut *worker.borrow_mut(), index, generation, &reply)),
+    );
     Flow::Taken(Wait::Task)
 }
 

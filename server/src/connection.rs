@@ -23,7 +23,7 @@ pub enum Wait {
     /// Its remote commands must be answered first.
     Remote,
     /// Its next command needs a stripe lock that is not available.
-    Blocks,
+    Stripes,
     /// A task is running its last command.
     Task,
     /// Clients are paused, for example by CLIENT PAUSE.

@@ -222,7 +222,7 @@ pub(crate) fn close<R: Role>(role: &mut R, index: u32) {
     place.generation = place.generation.wrapping_add(1) & GENERATION_MASK;
     free.push(index);
     server.shared.clients.fetch_sub(1, Relaxed);
-    server.shared.cores[server.id].connections.fetch_sub(1, Relaxed);
+    server.shared.workers[server.id].connections.fetch_sub(1, Relaxed);
 }
 
 /// Releases the session's state outside the connection: watches, subscriptions, tracking and

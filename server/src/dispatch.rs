@@ -61,7 +61,7 @@ pub(crate) fn dispatch<R: Role>(
     connection.last_command = spec.name;
     let (server, session) = (role.server(), &connection.session);
     let is_forbidden =
-        |user: &Arc<User>| server.check_rights(user, command, session.database).is_err();
+        |user: &Arc<User>| server.check_permissions(user, command, session.database).is_err();
     if !session.is_plain()
         || server.pause.is_active()
         || role.may_refuse(spec)

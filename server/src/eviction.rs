@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::connection::Connection;
 use crate::role::Role;
 use crate::server::Server;
-use crate::tasks::{Handle, on_all_cores, on_core};
+use crate::tasks::{Handle, on_all_workers, on_worker};
 
 /// A client with fewer buffered bytes than this is measured only during periodic maintenance.
 const LARGE_BYTES: usize = 1 << 16;
@@ -25,12 +25,12 @@ pub fn evict_clients<R: Role>(role: &mut R) {
 }
 
 /// Evicts clients on all workers, and returns once the rest fit `maxmemory-clients`.
-pub async fn enforce_client_limit<R: Role>(core: &Handle<R>) {
+pub async fn enforce_client_limit<R: Role>(worker: &Handle<R>) {
     // Workers publish nothing while there is no limit.
-    on_all_cores(core, |role| drop(measure_and_publish(role.server_mut()))).await;
-    let mut next = Some(core.borrow().server().id);
-    while let Some(worker) = next {
-        next = on_core(core, worker, evict_own_clients).await;
+    on_all_workers(worker, |role| drop(measure_and_publish(role.server_mut()))).await;
+    let mut next = Some(worker.borrow().server().id);
+    while let Some(id) = next {
+        next = on_worker(worker, id, evict_own_clients).await;
     }
 }
 
@@ -43,7 +43,7 @@ fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
     if limit == 0 {
         return None;
     }
-    let others = || server.shared.cores.iter().enumerate().filter(|(worker, _)| *worker != own);
+    let others = || server.shared.workers.iter().enumerate().filter(|(worker, _)| *worker != own);
     // The worker's number breaks ties.
     let rival = others().map(|(worker, it)| (it.largest_client_bytes.load(Acquire), worker)).max();
     let elsewhere: u64 = others().map(|(_, it)| it.clients_bytes.load(Relaxed)).sum();
@@ -109,7 +109,7 @@ pub fn may_exceed_client_limit<R: Role>(
     if limit == 0 || bytes < LARGE_BYTES || !may_be_evicted(connection) {
         return false;
     }
-    let weighed = server.shared.cores.iter().map(|core| core.clients_bytes.load(Relaxed));
+    let weighed = server.shared.workers.iter().map(|worker| worker.clients_bytes.load(Relaxed));
     let grown = connection.memory_bytes().saturating_sub(connection.measured_bytes);
     weighed.sum::<u64>() + grown as u64 > limit
 }
@@ -126,7 +126,7 @@ pub fn count_output<R: Role>(server: &Server<R>, connection: &mut Connection<R>)
     }
     let grown = connection.memory_bytes().saturating_sub(connection.measured_bytes);
     connection.measured_bytes += grown;
-    let workers = &server.shared.cores;
+    let workers = &server.shared.workers;
     workers[server.id].clients_bytes.fetch_add(grown as u64, Relaxed);
     // Otherwise another worker would mistake one of its own clients for the largest.
     workers[server.id].largest_client_bytes.fetch_max(connection.measured_bytes as u64, Release);
@@ -135,7 +135,7 @@ pub fn count_output<R: Role>(server: &Server<R>, connection: &mut Connection<R>)
 
 impl<R: Role> Server<R> {
     fn publish_client_bytes(&self, all: usize, largest: usize) {
-        let counters = &self.shared.cores[self.id];
+        let counters = &self.shared.workers[self.id];
         counters.clients_bytes.store(all as u64, Relaxed);
         // A worker that sees the new largest client may start evicting, so it must see the new sum.
         counters.largest_client_bytes.store(largest as u64, Release);

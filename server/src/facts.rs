@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::role::Role;
 use crate::shared::lock;
-use crate::tasks::{AsyncMutex, AsyncMutexGuard, Handle, alone, on_all_cores};
+use crate::tasks::{AsyncMutex, AsyncMutexGuard, Handle, alone, on_all_workers};
 
 /// One version of a process-wide value. `number` counts the changes so far.
 #[derive(Debug)]
@@ -53,8 +53,8 @@ pub struct Change<T> {
 }
 
 /// Starts a change, after waiting for any other change to this value on any worker.
-pub async fn begin<R: Role, T>(core: &Handle<R>, fact: &Arc<Fact<T>>) -> Change<T> {
-    let _alone = alone(core, Arc::clone(fact), |fact| &fact.changes).await;
+pub async fn begin<R: Role, T>(worker: &Handle<R>, fact: &Arc<Fact<T>>) -> Change<T> {
+    let _alone = alone(worker, Arc::clone(fact), |fact| &fact.changes).await;
     Change { fact: Arc::clone(fact), _alone }
 }
 
@@ -67,12 +67,12 @@ impl<T: Send + Sync + 'static> Change<T> {
     /// Stores `value` as the new version. Returns once `put` has applied it on every worker.
     pub async fn put<R: Role>(
         &self,
-        core: &Handle<R>,
+        worker: &Handle<R>,
         value: T,
         put: impl Fn(&mut R, Arc<Version<T>>) + Send + Clone + 'static,
     ) {
         let version = Arc::new(Version { number: self.fact.current().number + 1, value });
         *lock(&self.fact.current) = Arc::clone(&version);
-        on_all_cores(core, move |role| put(role, Arc::clone(&version))).await;
+        on_all_workers(worker, move |role| put(role, Arc::clone(&version))).await;
     }
 }

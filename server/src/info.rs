@@ -32,9 +32,9 @@ pub fn write_field(text: &mut String, name: &str, value: &dyn Display) {
 }
 
 /// Appends the counters of ACL denials, summed over all workers.
-pub fn write_denied<'s>(text: &mut String, cores: impl Iterator<Item = &'s ServerStats> + Clone) {
+pub fn write_denied<'s>(text: &mut String, workers: impl Iterator<Item = &'s ServerStats> + Clone) {
     for (at, name) in Denied::FIELDS.into_iter().enumerate() {
-        write_field(text, name, &cores.clone().map(|core| core.denied[at]).sum::<u64>());
+        write_field(text, name, &workers.clone().map(|worker| worker.denied[at]).sum::<u64>());
     }
 }
 
@@ -80,7 +80,7 @@ pub struct ProcessInfo<'a> {
     pub hz: i32,
     /// The path of the configuration file.
     pub file: Option<&'a Path>,
-    pub has_several_cores: bool,
+    pub has_several_workers: bool,
 }
 
 /// Appends the common fields of the `server` section, without its title.
@@ -113,7 +113,7 @@ pub fn write_process(text: &mut String, about: &ProcessInfo) {
         "lru_clock": (wall_ms / 1000) & 0xff_ffff,
         "executable": executable.unwrap_or_default(),
         "config_file": file.unwrap_or_default(),
-        "io_threads_active": u8::from(about.has_several_cores),
+        "io_threads_active": u8::from(about.has_several_workers),
     );
 }
 

@@ -19,7 +19,7 @@ pub type Start = Box<dyn FnOnce(Ring, Mailbox<Message>) -> io::Result<()> + Send
 
 /// A handle to the running workers of the process.
 pub struct Running {
-    cores: cpu::Cores<Result<(), String>>,
+    workers: cpu::Workers<Result<(), String>>,
     wakers: Arc<[Waker]>,
 }
 
@@ -61,11 +61,11 @@ pub fn launch(
             })
         }
     });
-    let cores = cpu::spawn_cores(name, cpus, starts.collect())
+    let workers = cpu::spawn_workers(name, cpus, starts.collect())
         .map_err(|error| format!("Can't create the worker threads: {error}"))?;
     drop(begins);
     let _ = begun.recv();
-    Ok(Running { cores, wakers })
+    Ok(Running { workers, wakers })
 }
 
 impl Running {
@@ -77,12 +77,12 @@ impl Running {
 
     /// Waits for all workers to stop. Returns the number and error of each one that failed.
     pub fn join(self) -> Vec<(usize, String)> {
-        let results = self.cores.join().into_iter().enumerate();
+        let results = self.workers.join().into_iter().enumerate();
         results
-            .filter_map(|(core, result)| match result {
+            .filter_map(|(worker, result)| match result {
                 Some(Ok(())) => None,
-                Some(Err(error)) => Some((core, error)),
-                None => Some((core, "the thread panicked".to_owned())),
+                Some(Err(error)) => Some((worker, error)),
+                None => Some((worker, "the thread panicked".to_owned())),
             })
             .collect()
     }

@@ -27,6 +27,7 @@ mod input_buffer;
 pub mod launch;
 pub mod listeners;
 pub mod log;
+pub mod maintenance;
 pub mod memory;
 mod message;
 pub mod monitor;
@@ -47,20 +48,19 @@ pub mod subscribe;
 pub mod tasks;
 pub mod tls;
 mod tracking;
-pub mod upkeep;
 
 pub use accept::deal;
 pub use client::{Client, start_task};
 pub use connection::{Connection, ConnectionKind, OutputDelay, QueuedReply, Unblock, Wait};
 pub use dispatch::{Flow, abort_exec, reply_to};
 pub use input::OUTPUT_PAUSE_BYTES;
-pub use message::{BACKLOG_MESSAGES_MAX, CoreId, Message};
+pub use message::{BACKLOG_MESSAGES_MAX, Message, WorkerId};
 pub use output::{OUTPUT_UNLIMITED_BYTES, close_on_output_limit};
 pub use push::Push;
 pub use role::Role;
 pub use server::{Now, Server, ServerStats};
 pub use settings::{OutputLimit, Settings};
-pub use shared::{CoreCounters, Shared, lock};
+pub use shared::{Shared, WorkerCounters, lock};
 pub use tasks::Handle;
 
 /// The Redis version that is reported to clients and whose behaviour is implemented. redis-py

@@ -3,10 +3,10 @@
 
 use ringfort_heap as heap;
 
+use crate::maintenance::trim_buffers;
 use crate::role::Role;
 use crate::server::Server;
-use crate::tasks::{Handle, on_all_cores, sleep_ms};
-use crate::upkeep::trim_buffers;
+use crate::tasks::{Handle, on_all_workers, sleep_ms};
 
 /// Free pages return to the kernel when they have been unused for a whole period.
 const PERIOD_MS: u64 = 500;
@@ -27,10 +27,10 @@ impl<R: Role> Server<R> {
     pub(crate) fn maintain_heaps(&mut self) {
         heap::flush_cache();
         let now_ms = self.now.mono_ms();
-        if now_ms < self.upkeep.heaps.due_ms {
+        if now_ms < self.maintenance.heaps.due_ms {
             return;
         }
-        self.upkeep.heaps.due_ms = now_ms + PERIOD_MS;
+        self.maintenance.heaps.due_ms = now_ms + PERIOD_MS;
         heap::collect_general();
         if self.id == 0 {
             heap::schedule_idle_pages();
@@ -44,14 +44,14 @@ impl<R: Role> Server<R> {
 
 /// MEMORY PURGE: frees spare buffers and returns all free pages to the kernel.
 pub async fn purge<R: Role>(worker: &Handle<R>) {
-    on_all_cores(worker, |role| {
+    on_all_workers(worker, |role| {
         role.server_mut().ring.forget_receive_demand();
         trim_buffers(role);
     })
     .await;
     // The ring frees receive buffers in its next iteration.
     sleep_ms(worker, 1).await;
-    on_all_cores(worker, |_| {
+    on_all_workers(worker, |_| {
         heap::flush_cache();
         heap::collect_general();
     })

@@ -3,7 +3,7 @@
 //!
 //! Threads may have different roles, such as the data workers and the control thread of a cluster
 //! node. They share one mesh, so a [`Message`] does not have the receiver's role in its type. A job
-//! checks the role when it runs, and panics on a mismatch. [`CoreId`] has the role in its type, so
+//! checks the role when it runs, and panics on a mismatch. [`WorkerId`] has the role in its type, so
 //! that the compiler catches such mistakes.
 
 use std::any::Any;
@@ -44,25 +44,25 @@ fn expected<R: 'static>(role: &mut dyn Any) -> &mut R {
 }
 
 /// The index of a worker, typed with its role.
-pub struct CoreId<R> {
-    pub core: usize,
+pub struct WorkerId<R> {
+    pub worker: usize,
     role: PhantomData<fn(&mut R)>,
 }
 
-impl<R> CoreId<R> {
+impl<R> WorkerId<R> {
     /// Creates the ID of worker `core`. The caller must know that this worker has role `R`.
-    pub fn new(core: usize) -> Self {
-        CoreId { core, role: PhantomData }
+    pub fn new(worker: usize) -> Self {
+        WorkerId { worker, role: PhantomData }
     }
 }
 
-impl<R> Clone for CoreId<R> {
+impl<R> Clone for WorkerId<R> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<R> Copy for CoreId<R> {}
+impl<R> Copy for WorkerId<R> {}
 
 /// Backpressure: with this many messages to a worker beyond the mailbox's window, connections that
 /// need that worker have to wait.

@@ -32,8 +32,8 @@ pub struct Monitors {
 }
 
 impl Monitors {
-    pub fn new(cores: usize) -> Self {
-        Monitors { untold: vec![false; cores], ..Monitors::default() }
+    pub fn new(workers: usize) -> Self {
+        Monitors { untold: vec![false; workers], ..Monitors::default() }
     }
 
     #[inline]
@@ -80,8 +80,8 @@ impl<R: Role> Server<R> {
         if lines.is_empty() {
             return;
         }
-        for to in 0..self.cores {
-            if self.shared.cores[to].monitors.load(Relaxed) > 0 {
+        for to in 0..self.workers {
+            if self.shared.workers[to].monitors.load(Relaxed) > 0 {
                 lock(&self.shared.monitor_lines[to]).extend_from_slice(lines);
                 self.monitors.untold[to] = true;
                 self.monitors.has_lines = true;
@@ -94,7 +94,7 @@ impl<R: Role> Server<R> {
         connection.session.monitor = false;
         let place = connection.token.0 as u32;
         self.monitors.connections.retain(|index| *index != place);
-        self.shared.cores[self.id].monitors.fetch_sub(1, Relaxed);
+        self.shared.workers[self.id].monitors.fetch_sub(1, Relaxed);
         self.shared.monitors.fetch_sub(1, Relaxed);
     }
 }
@@ -103,9 +103,9 @@ impl<R: Role> Server<R> {
 /// iteration.
 #[cold]
 pub(crate) fn send_lines<R: Role>(role: &mut R) {
-    let (id, cores) = (role.server().id, role.server().cores);
+    let (id, workers) = (role.server().id, role.server().workers);
     role.server_mut().monitors.has_lines = false;
-    for to in 0..cores {
+    for to in 0..workers {
         let server = role.server_mut();
         if to == id || server.mailbox.overflow_len(to) <= BACKLOG_MESSAGES_MAX {
             send_lines_to(role, to);
@@ -150,43 +150,43 @@ pub(crate) fn begin<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     connection.session.monitor = true;
     let server = role.server_mut();
     server.monitors.connections.push(connection.token.0 as u32);
-    server.shared.cores[server.id].monitors.fetch_add(1, Relaxed);
+    server.shared.workers[server.id].monitors.fetch_add(1, Relaxed);
     server.shared.monitors.fetch_add(1, Relaxed);
 }
 
-/// Sends `lines` to the monitors after all earlier lines of the workers in `cores` and before their
+/// Sends `lines` to the monitors after all earlier lines of the workers in `workers` and before their
 /// later ones. Those workers must run no commands meanwhile.
 pub async fn feed_alone<R: Role>(
-    core: &Handle<R>,
-    cores: impl Iterator<Item = usize>,
+    worker: &Handle<R>,
+    workers: impl Iterator<Item = usize>,
     lines: &[u8],
 ) {
-    settle(core, cores).await;
+    settle(worker, workers).await;
     let here = {
-        let mut core = core.borrow_mut();
-        core.server_mut().tell_monitors(lines);
-        core.server().id
+        let mut worker = worker.borrow_mut();
+        worker.server_mut().tell_monitors(lines);
+        worker.server().id
     };
-    settle(core, std::iter::once(here)).await;
+    settle(worker, std::iter::once(here)).await;
 }
 
-/// Waits until the lines written so far by the workers in `cores` have reached all monitors.
-async fn settle<R: Role>(core: &Handle<R>, cores: impl Iterator<Item = usize>) {
+/// Waits until the lines written so far by the workers in `workers` have reached all monitors.
+async fn settle<R: Role>(worker: &Handle<R>, workers: impl Iterator<Item = usize>) {
     let mut arrivals = Vec::new();
     {
-        let mut core = core.borrow_mut();
-        let here = core.server().id;
-        let shared = std::sync::Arc::clone(&core.server().shared);
-        let has_monitors = |to: &usize| shared.cores[*to].monitors.load(Relaxed) > 0;
-        let monitoring: Vec<usize> = (0..core.server().cores).filter(has_monitors).collect();
-        for from in cores {
+        let mut worker = worker.borrow_mut();
+        let here = worker.server().id;
+        let shared = std::sync::Arc::clone(&worker.server().shared);
+        let has_monitors = |to: &usize| shared.workers[*to].monitors.load(Relaxed) > 0;
+        let monitoring: Vec<usize> = (0..worker.server().workers).filter(has_monitors).collect();
+        for from in workers {
             for &to in &monitoring {
-                let (number, answer) = core.server_mut().calls.expect();
-                core.post(from, move |core| {
-                    send_lines_to(core, to);
-                    core.post(to, move |core| {
-                        core.post(here, move |core| {
-                            core.server_mut().calls.finish(number, Box::new(()))
+                let (number, answer) = worker.server_mut().calls.expect();
+                worker.post(from, move |worker| {
+                    send_lines_to(worker, to);
+                    worker.post(to, move |worker| {
+                        worker.post(here, move |worker| {
+                            worker.server_mut().calls.finish(number, Box::new(()))
                         });
                     });
                 });

@@ -110,7 +110,7 @@ impl Default for Backoff {
 /// block. Connecting and the handshake may each take `timeout`. `source` is the local address to
 /// bind, if any.
 pub async fn open<R: Role>(
-    core: &Handle<R>,
+    worker: &Handle<R>,
     host: &str,
     port: u16,
     is_tls: bool,
@@ -118,9 +118,9 @@ pub async fn open<R: Role>(
     timeout: Duration,
 ) -> io::Result<Stream> {
     let context =
-        is_tls.then(|| core.borrow().server().shared.certificates.current()).transpose()?;
+        is_tls.then(|| worker.borrow().server().shared.certificates.current()).transpose()?;
     let name = host.to_owned();
-    let opened = blocking(core, move || {
+    let opened = blocking(worker, move || {
         connect::connect(&name, port, source, timeout).map(|socket| match context {
             Some(context) => connect::perform_handshake(socket, context.connect(&name)?, timeout),
             None => Ok(socket.into()),
@@ -129,7 +129,7 @@ pub async fn open<R: Role>(
     opened.await??.map_err(|fault| {
         // Log TLS errors here, because most callers silently treat a failure as a node that is
         // down.
-        core.borrow_mut().server_mut().log_tls_failure(&format!("{host}:{port}"), &fault);
+        worker.borrow_mut().server_mut().log_tls_failure(&format!("{host}:{port}"), &fault);
         io::Error::other(format!("TLS: {fault}"))
     })
 }
@@ -183,14 +183,14 @@ type Answered = Result<Value, OutgoingError>;
 /// Sends a command to `target` and waits at most `timeout_ms` for its reply. An error reply from
 /// the target is returned as a normal value.
 pub async fn ask<'a, R: Role>(
-    core: &Handle<R>,
+    worker: &Handle<R>,
     target: &Target,
     command: impl IntoIterator<Item = &'a [u8]>,
     timeout_ms: u64,
 ) -> Answered {
     let bytes = encoded(command);
     let (number, answer, connects) = {
-        let mut role = core.borrow_mut();
+        let mut role = worker.borrow_mut();
         let server = role.server_mut();
         let (number, answer) = server.calls.expect();
         let limit_us = ringfort_net::clock::monotonic_us() + timeout_ms * 1000;
@@ -204,14 +204,14 @@ pub async fn ask<'a, R: Role>(
         }
     };
     if connects {
-        let (handle, target) = (core.clone(), target.clone());
-        core.borrow_mut().server_mut().spawn(connect_target(handle, target, timeout_ms));
+        let (handle, target) = (worker.clone(), target.clone());
+        worker.borrow_mut().server_mut().spawn(connect_target(handle, target, timeout_ms));
     }
     match answer.await.downcast::<Answered>() {
         Ok(answered) => *answered,
         // The call timed out.
         Err(_) => {
-            let mut role = core.borrow_mut();
+            let mut role = worker.borrow_mut();
             let (error, hung) = role.server_mut().handle_call_timeout(target, number);
             if let Some(index) = hung {
                 role.close_connection(index);
@@ -233,10 +233,10 @@ pub fn encoded<'a>(command: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
 }
 
 /// Connects and authenticates to `target`, then sends the queued commands.
-async fn connect_target<R: Role>(core: Handle<R>, target: Target, timeout_ms: u64) {
+async fn connect_target<R: Role>(worker: Handle<R>, target: Target, timeout_ms: u64) {
     let timeout = Duration::from_millis(timeout_ms);
-    let opened = open(&core, &target.host, target.port, target.is_tls, None, timeout).await;
-    let mut role = core.borrow_mut();
+    let opened = open(&worker, &target.host, target.port, target.is_tls, None, timeout).await;
+    let mut role = worker.borrow_mut();
     let server = role.server_mut();
     match opened {
         Ok(stream) => server.target_connected(target, stream),

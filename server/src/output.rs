@@ -40,7 +40,7 @@ pub fn flush<R: Role>(role: &mut R) -> std::io::Result<()> {
     role.before_leaving();
     role.before_flush();
     if tracking::has_work(role) {
-        tracking::end_round(role);
+        tracking::end_iteration(role);
     }
     if role.server().monitors.has_lines() {
         monitor::send_lines(role);
@@ -237,7 +237,7 @@ impl<R: Role> Server<R> {
     }
 
     fn holds_output(&mut self, index: u32, connection: &mut Connection<R>) -> bool {
-        if self.cores == 1 {
+        if self.workers == 1 {
             return false;
         }
         let was_held = connection.held.is_some();

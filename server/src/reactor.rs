@@ -14,10 +14,10 @@ use crate::connection::Wait;
 use crate::message::Message;
 use crate::role::Role;
 use crate::tasks::{Handle, Tasks};
-use crate::{accept, input, output, tracking, upkeep};
+use crate::{accept, input, maintenance, output, tracking};
 
 /// The maximum number of messages handled per iteration, so that sockets are not starved.
-const MESSAGES_PER_ROUND: usize = 256;
+const MESSAGES_PER_ITERATION: usize = 256;
 
 /// Runs the worker until the process shuts down. Fails if its ring breaks.
 pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
@@ -36,13 +36,13 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
             let role = &mut *handle.borrow_mut();
             let server = role.server_mut();
             server.tick();
-            server.stats.rounds += 1;
-            server.ring.round()?;
-            upkeep::note_stand_still(role);
+            server.stats.iterations += 1;
+            server.ring.iterate()?;
+            maintenance::note_stand_still(role);
             serve_ring(role);
             output::close_truncated_clients(role);
             let drained = serve_mailbox(role);
-            upkeep::run_if_due(role);
+            maintenance::run_if_due(role);
             role.server_mut().finish_due_calls();
             role.work(drained);
         }
@@ -84,7 +84,7 @@ fn sleep_if_idle<R: Role>(role: &mut R, tasks: &Tasks, spin: &mut Spin) -> std::
     }
     let server = role.server_mut();
     let times = [server.calls.next_limit_us(), server.next_held_us()];
-    let until_us = times.into_iter().flatten().fold(server.upkeep.due_us(), u64::min);
+    let until_us = times.into_iter().flatten().fold(server.maintenance.due_us(), u64::min);
     server.stats.sleeps += 1;
     role.sleep(until_us, tasks)?;
     spin.woke();
@@ -144,7 +144,7 @@ fn serve_ring<R: Role>(role: &mut R) {
 /// Handles a bounded number of messages from other workers. Returns whether the mailbox was
 /// emptied.
 fn serve_mailbox<R: Role>(role: &mut R) -> bool {
-    for _ in 0..MESSAGES_PER_ROUND {
+    for _ in 0..MESSAGES_PER_ITERATION {
         let Some((from, message)) = role.server_mut().mailbox.receive_one() else {
             return true;
         };

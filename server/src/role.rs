@@ -15,7 +15,7 @@ use ringfort_tls::PeerKind;
 
 use crate::connection::Connection;
 use crate::dispatch::Flow;
-use crate::http::{Description, Visitor};
+use crate::http::{Description, HttpClient};
 use crate::message::Message;
 use crate::server::Server;
 use crate::tasks::Tasks;
@@ -106,7 +106,7 @@ pub trait Role: Sized + 'static {
 
     /// Returns the role's status for metrics and the dashboard. It must not block a worker for
     /// long; see [`Steps`](crate::tasks::Steps).
-    fn describe(_visitor: &Visitor<Self>) -> impl Future<Output = Description> {
+    fn describe(_http_client: &HttpClient<Self>) -> impl Future<Output = Description> {
         std::future::ready(Description::default())
     }
 
@@ -294,7 +294,7 @@ pub trait Role: Sized + 'static {
 
     /// Runs `job` on every worker that serves clients, including this one.
     fn post_all(&mut self, job: impl Fn(&mut Self) + Send + Clone + 'static) {
-        for to in 0..self.server().cores {
+        for to in 0..self.server().workers {
             let job = job.clone();
             self.post(to, move |role| job(role));
         }

@@ -17,6 +17,7 @@ use crate::buffer_pool::BufferPool;
 use crate::command_stats::CommandStats;
 use crate::connection::Wait;
 use crate::connections::Connections;
+use crate::maintenance::Maintenance;
 use crate::message::Message;
 use crate::monitor::Monitors;
 use crate::outgoing::Outgoing;
@@ -29,7 +30,6 @@ use crate::slow::{LatencyMonitor, SlowLog};
 use crate::stalled::StalledClients;
 use crate::tasks::{Calls, Handle, Task, Tasks};
 use crate::tls::{Handshakes, WarningLimiter};
-use crate::upkeep::Upkeep;
 
 /// A worker's cached time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,7 +56,7 @@ pub struct ServerStats {
     pub connections_rejected: u64,
     pub input_bytes: u64,
     pub output_bytes: u64,
-    pub rounds: u64,
+    pub iterations: u64,
     /// The number of times the worker went to sleep.
     pub sleeps: u64,
     /// The number of spins before sleeping. The next fields count those that found work, and their
@@ -78,7 +78,7 @@ pub struct Server<R: Role> {
     /// This worker's index.
     pub id: usize,
     /// The number of workers that serve clients. They have the lowest indexes.
-    pub cores: usize,
+    pub workers: usize,
     pub shared: Arc<Shared>,
     pub settings: Settings,
     pub now: Now,
@@ -105,7 +105,7 @@ pub struct Server<R: Role> {
     pub slow: SlowLog,
     pub latency: LatencyMonitor,
     pub stats: ServerStats,
-    pub upkeep: Upkeep,
+    pub maintenance: Maintenance,
     /// When the last timed command ended.
     pub timed_until: Ticks,
     pub(crate) activity: Activity,
@@ -119,18 +119,18 @@ pub struct Server<R: Role> {
 }
 
 impl<R: Role> Server<R> {
-    /// Creates a worker's server. `cores` is the number of workers that serve clients; the mesh may
+    /// Creates a worker's server. `workers` is the number of workers that serve clients; the mesh may
     /// have further threads after them.
     pub fn new(
-        cores: usize,
+        workers: usize,
         shared: Arc<Shared>,
         settings: Settings,
         ring: Ring,
         mailbox: Mailbox<Message>,
     ) -> Self {
         Server {
-            id: mailbox.core(),
-            cores,
+            id: mailbox.worker(),
+            workers,
             settings,
             now: Now::default(),
             wall_clock_due: Ticks::now(),
@@ -147,12 +147,12 @@ impl<R: Role> Server<R> {
             new_tasks: Vec::new(),
             handle: Weak::new(),
             pause: Pause::default(),
-            monitors: Monitors::new(shared.cores.len()),
+            monitors: Monitors::new(shared.workers.len()),
             command_stats: CommandStats::new(),
             slow: SlowLog::default(),
             latency: LatencyMonitor::default(),
             stats: ServerStats::default(),
-            upkeep: Upkeep::default(),
+            maintenance: Maintenance::default(),
             timed_until: Ticks::now(),
             activity: Activity::default(),
             next_worker: 0,
@@ -252,7 +252,7 @@ impl<R: Role> Server<R> {
     /// Publishes this worker's allocated bytes to the other workers.
     pub fn publish_memory(&self) {
         use std::sync::atomic::Ordering::Relaxed;
-        self.shared.cores[self.id]
+        self.shared.workers[self.id]
             .memory_bytes
             .store(ringfort_heap::thread_bytes() as i64, Relaxed);
     }

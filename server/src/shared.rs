@@ -10,7 +10,7 @@ use crate::tls::Certificates;
 /// The counters that one worker publishes and all workers read. Aligned to avoid false sharing.
 #[repr(align(128))]
 #[derive(Debug, Default)]
-pub struct CoreCounters {
+pub struct WorkerCounters {
     /// Bytes allocated minus bytes freed by the worker's thread.
     pub memory_bytes: AtomicI64,
     /// The value of `memory_bytes` just after the worker started.
@@ -27,7 +27,7 @@ pub struct CoreCounters {
 
 #[derive(Debug)]
 pub struct Shared {
-    pub cores: Vec<CoreCounters>,
+    pub workers: Vec<WorkerCounters>,
     /// The bytes allocated by non-worker threads before the workers started.
     pub base_memory_bytes: AtomicI64,
     pub next_client: AtomicU64,
@@ -57,11 +57,11 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Creates the shared state. `cores` counts all event loop threads, including those without
+    /// Creates the shared state. `workers` counts all event loop threads, including those without
     /// clients.
-    pub fn new(cores: usize, run_id: String) -> Self {
+    pub fn new(workers: usize, run_id: String) -> Self {
         Shared {
-            cores: (0..cores).map(|_| CoreCounters::default()).collect(),
+            workers: (0..workers).map(|_| WorkerCounters::default()).collect(),
             base_memory_bytes: AtomicI64::new(0),
             next_client: AtomicU64::new(1),
             next_slow_entry: AtomicU64::new(0),
@@ -69,7 +69,7 @@ impl Shared {
             handshakes: AtomicUsize::new(0),
             certificates: Certificates::default(),
             monitors: AtomicUsize::new(0),
-            monitor_lines: (0..cores).map(|_| Mutex::default()).collect(),
+            monitor_lines: (0..workers).map(|_| Mutex::default()).collect(),
             refusals: Mutex::default(),
             requests: Default::default(),
             shutting_down: AtomicBool::new(false),
@@ -101,16 +101,16 @@ impl Shared {
 
     /// Returns the bytes allocated by the process, as of each worker's last iteration.
     pub fn memory_bytes(&self) -> u64 {
-        self.sum_of(|core| &core.memory_bytes, ringfort_heap::bytes_of_other_threads() as i64)
+        self.sum_of(|worker| &worker.memory_bytes, ringfort_heap::bytes_of_other_threads() as i64)
     }
 
     /// Returns the bytes that were allocated just after the workers started.
     pub fn startup_bytes(&self) -> u64 {
-        self.sum_of(|core| &core.startup_bytes, self.base_memory_bytes.load(Relaxed))
+        self.sum_of(|worker| &worker.startup_bytes, self.base_memory_bytes.load(Relaxed))
     }
 
-    fn sum_of(&self, counter: impl Fn(&CoreCounters) -> &AtomicI64, beside: i64) -> u64 {
-        let sum: i64 = self.cores.iter().map(|core| counter(core).load(Relaxed)).sum();
+    fn sum_of(&self, counter: impl Fn(&WorkerCounters) -> &AtomicI64, beside: i64) -> u64 {
+        let sum: i64 = self.workers.iter().map(|worker| counter(worker).load(Relaxed)).sum();
         (sum + beside).max(0) as u64
     }
 }

@@ -154,8 +154,8 @@ pub fn note<R: Role>(role: &mut R, command: &Command, client: u64, ns: u64) {
     match server.slow.serving {
         Some(home) => ask_name(role, home, client, id),
         None => {
-            let (own, cores) = (server.id, server.cores);
-            for home in (0..cores).filter(|home| *home != own) {
+            let (own, workers) = (server.id, server.workers);
+            for home in (0..workers).filter(|home| *home != own) {
                 ask_name(role, home, client, id);
             }
         }

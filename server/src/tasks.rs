@@ -2,7 +2,7 @@
 //! loop.
 //!
 //! A task reaches its worker through a [`Handle`], which it borrows between awaits, never across
-//! one. Calls to other workers ([`on_core`], [`on_cores`]) are messages, whose futures complete
+//! one. Calls to other workers ([`on_worker`], [`on_workers`]) are messages, whose futures complete
 //! when the result arrives.
 
 use std::any::Any;
@@ -21,7 +21,7 @@ use futures_util::stream::{FuturesUnordered, Stream};
 use ringfort_net::Ticks;
 
 use crate::connection::Connection;
-use crate::message::{CoreId, Message};
+use crate::message::{Message, WorkerId};
 use crate::role::Role;
 
 /// A handle to the worker that a task runs on.
@@ -38,7 +38,7 @@ pub struct Tasks {
 
 /// Wakes the worker's event loop, which polls its tasks in every iteration.
 struct LoopWaker {
-    core: ringfort_net::Waker,
+    worker: ringfort_net::Waker,
     /// A task was woken since the last poll. The worker's own waker does nothing while it is awake,
     /// so this flag keeps it from sleeping.
     woken: AtomicBool,
@@ -47,13 +47,13 @@ struct LoopWaker {
 impl Wake for LoopWaker {
     fn wake(self: Arc<Self>) {
         self.woken.store(true, Release);
-        self.core.wake();
+        self.worker.wake();
     }
 }
 
 impl Tasks {
     pub fn new(waker: ringfort_net::Waker) -> Self {
-        let woken = Arc::new(LoopWaker { core: waker, woken: AtomicBool::new(false) });
+        let woken = Arc::new(LoopWaker { worker: waker, woken: AtomicBool::new(false) });
         Tasks { running: FuturesUnordered::new(), waker: Arc::clone(&woken).into(), woken }
     }
 
@@ -100,7 +100,7 @@ struct Call {
     limit_us: Option<u64>,
 }
 
-/// A future for the result of a call; see [`on_core`].
+/// A future for the result of a call; see [`on_worker`].
 pub struct Answer(Rc<RefCell<Call>>);
 
 impl Calls {
@@ -182,7 +182,7 @@ impl Future for Answer {
 }
 
 /// Yields to the event loop for one iteration.
-pub async fn next_round() {
+pub async fn next_iteration() {
     let mut waited = false;
     poll_fn(|context| {
         if std::mem::replace(&mut waited, true) {
@@ -217,7 +217,7 @@ impl Steps {
     /// Yields to the event loop if the time slice is used up. Await this between steps.
     pub async fn next(&mut self) {
         if self.since.is_some_and(|since| Ticks::now().since_ns(since) >= Self::TURN_NS) {
-            next_round().await;
+            next_iteration().await;
             *self = Steps::begin();
         }
     }
@@ -226,16 +226,16 @@ impl Steps {
     /// open or close meanwhile may be missed.
     pub async fn each_connection<R: Role>(
         &mut self,
-        core: &Handle<R>,
+        worker: &Handle<R>,
         mut look: impl FnMut(&Connection<R>),
     ) {
         const PER_STEP: u32 = 64;
-        let places = core.borrow().server().connection_places();
+        let places = worker.borrow().server().connection_places();
         for index in 0..places {
             if index % PER_STEP == 0 {
                 self.next().await;
             }
-            if let Some(connection) = core.borrow_mut().server_mut().connection(index) {
+            if let Some(connection) = worker.borrow_mut().server_mut().connection(index) {
                 look(connection);
             }
         }
@@ -243,10 +243,10 @@ impl Steps {
 }
 
 /// Suspends the task for `ms` milliseconds.
-pub async fn sleep_ms<R: Role>(core: &Handle<R>, ms: u64) {
+pub async fn sleep_ms<R: Role>(worker: &Handle<R>, ms: u64) {
     let answer = {
-        let mut core = core.borrow_mut();
-        let calls = &mut core.server_mut().calls;
+        let mut worker = worker.borrow_mut();
+        let calls = &mut worker.server_mut().calls;
         let (number, answer) = calls.expect();
         calls.limit(number, ringfort_net::clock::monotonic_us() + ms * 1000);
         answer
@@ -266,12 +266,12 @@ pub struct AsyncMutexGuard<S> {
 
 /// Waits for and locks the async mutex that `turn` selects in `owner`.
 pub async fn alone<R: Role, S>(
-    core: &Handle<R>,
+    worker: &Handle<R>,
     owner: Arc<S>,
     turn: fn(&S) -> &AsyncMutex,
 ) -> AsyncMutexGuard<S> {
     while turn(&owner).0.swap(true, Acquire) {
-        sleep_ms(core, 1).await;
+        sleep_ms(worker, 1).await;
     }
     AsyncMutexGuard { owner, turn }
 }
@@ -285,45 +285,45 @@ impl<S> Drop for AsyncMutexGuard<S> {
 /// Runs blocking work, such as a file system call, on a separate thread. Fails if no thread can be
 /// spawned.
 pub async fn blocking<R: Role, T: Send + 'static>(
-    core: &Handle<R>,
+    worker: &Handle<R>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<T> {
-    let waker = core.borrow().server().mailbox.waker().clone();
+    let waker = worker.borrow().server().mailbox.waker().clone();
     Ok(ringfort_net::blocking::run(&waker, "ringfort-blocks", work)?.await)
 }
 
 /// Runs blocking I/O on a separate thread. An error is returned as the operating system's message,
 /// without its number, as Redis shows it.
 pub async fn blocking_io<R: Role, T: Send + 'static>(
-    core: &Handle<R>,
+    worker: &Handle<R>,
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, String> {
-    let done = blocking(core, work).await.and_then(|done| done);
+    let done = blocking(worker, work).await.and_then(|done| done);
     done.map_err(|error| crate::os_error_text(&error))
 }
 
 /// Runs `job` on worker `to` and returns its result. If that is this worker, it runs immediately.
-pub async fn on_core<R: Role, T: Send + 'static>(
-    core: &Handle<R>,
+pub async fn on_worker<R: Role, T: Send + 'static>(
+    worker: &Handle<R>,
     to: usize,
     job: impl FnOnce(&mut R) -> T + Send + 'static,
 ) -> T {
-    if core.borrow().server().id == to {
-        return job(&mut core.borrow_mut());
+    if worker.borrow().server().id == to {
+        return job(&mut worker.borrow_mut());
     }
-    call_on(core, CoreId::new(to), job).await
+    call_on(worker, WorkerId::new(to), job).await
 }
 
 /// Runs `job` on another worker, which may have a different role, and returns its result.
 pub async fn call_on<R: Role, P: Role, T: Send + 'static>(
-    core: &Handle<R>,
-    place: CoreId<P>,
+    worker: &Handle<R>,
+    place: WorkerId<P>,
     job: impl FnOnce(&mut P) -> T + Send + 'static,
 ) -> T {
     let answer = {
-        let mut core = core.borrow_mut();
-        let (number, answer) = core.server_mut().calls.start();
-        core.send(place.core, Message::call(number, job));
+        let mut worker = worker.borrow_mut();
+        let (number, answer) = worker.server_mut().calls.start();
+        worker.send(place.worker, Message::call(number, job));
         answer
     };
     *answer.await.downcast().expect("a call's result has the type of its job")
@@ -331,17 +331,17 @@ pub async fn call_on<R: Role, P: Role, T: Send + 'static>(
 
 /// Runs a task on another worker, which may have a different role, and returns its result.
 pub async fn task_at<R: Role, P: Role, T: Send + 'static, F>(
-    core: &Handle<R>,
-    place: CoreId<P>,
+    worker: &Handle<R>,
+    place: WorkerId<P>,
     task: impl FnOnce(Handle<P>) -> F + Send + 'static,
 ) -> T
 where
     F: Future<Output = T> + 'static,
 {
     let answer = {
-        let mut core = core.borrow_mut();
-        let here = core.server().id;
-        let (number, answer) = core.server_mut().calls.start();
+        let mut worker = worker.borrow_mut();
+        let here = worker.server().id;
+        let (number, answer) = worker.server_mut().calls.start();
         let start = move |role: &mut P| {
             let handle = role.server().handle();
             let task = task(Rc::clone(&handle));
@@ -350,43 +350,43 @@ where
                 handle.borrow_mut().send(here, Message::Result(number, Box::new(result)));
             });
         };
-        core.send(place.core, Message::post(start));
+        worker.send(place.worker, Message::post(start));
         answer
     };
     *answer.await.downcast().expect("a call's result has the type of its task")
 }
 
-/// Runs `job` concurrently on each worker in `cores`, and returns the results in that order.
-pub async fn on_cores<R: Role, T: Send + 'static>(
-    core: &Handle<R>,
-    cores: impl IntoIterator<Item = usize>,
+/// Runs `job` concurrently on each worker in `workers`, and returns the results in that order.
+pub async fn on_workers<R: Role, T: Send + 'static>(
+    worker: &Handle<R>,
+    workers: impl IntoIterator<Item = usize>,
     job: impl Fn(&mut R) -> T + Send + Clone + 'static,
 ) -> Vec<T> {
-    join_all(cores.into_iter().map(|to| on_core(core, to, job.clone()))).await
+    join_all(workers.into_iter().map(|to| on_worker(worker, to, job.clone()))).await
 }
 
 /// Runs `job` concurrently on every worker that serves clients, and returns the results in worker
 /// order.
-pub async fn on_all_cores<R: Role, T: Send + 'static>(
-    core: &Handle<R>,
+pub async fn on_all_workers<R: Role, T: Send + 'static>(
+    worker: &Handle<R>,
     job: impl Fn(&mut R) -> T + Send + Clone + 'static,
 ) -> Vec<T> {
-    let cores = core.borrow().server().cores;
-    on_cores(core, 0..cores, job).await
+    let workers = worker.borrow().server().workers;
+    on_workers(worker, 0..workers, job).await
 }
 
 /// Runs `task` concurrently on every worker that serves clients, and returns the results in worker
 /// order.
-pub async fn tasks_on_all_cores<R: Role, T: Send + 'static, F: Future<Output = T> + 'static>(
-    core: &Handle<R>,
+pub async fn tasks_on_all_workers<R: Role, T: Send + 'static, F: Future<Output = T> + 'static>(
+    worker: &Handle<R>,
     task: impl FnOnce(Handle<R>) -> F + Send + Copy + 'static,
 ) -> Vec<T> {
-    let (here, cores) = (core.borrow().server().id, core.borrow().server().cores);
+    let (here, workers) = (worker.borrow().server().id, worker.borrow().server().workers);
     let run = async |to| match to == here {
-        true => task(Rc::clone(core)).await,
-        false => task_at(core, CoreId::new(to), task).await,
+        true => task(Rc::clone(worker)).await,
+        false => task_at(worker, WorkerId::new(to), task).await,
     };
-    join_all((0..cores).map(run)).await
+    join_all((0..workers).map(run)).await
 }
 
 #[cfg(test)]
@@ -400,8 +400,8 @@ mod tests {
         let mut tasks = Tasks::new(ringfort_net::Waker::new().unwrap());
         assert!(!tasks.are_woken());
         tasks.push(Box::pin(async {
-            next_round().await;
-            next_round().await;
+            next_iteration().await;
+            next_iteration().await;
         }));
         for _ in 0..2 {
             assert!(!tasks.poll());

@@ -19,20 +19,20 @@ use common::Tiny;
 const PATIENCE_MS: u64 = 60_000;
 
 /// Runs `test` on a worker, and stops the event loop when it finishes.
-fn on_a_core<T: Future<Output = ()> + 'static>(
+fn on_a_worker<T: Future<Output = ()> + 'static>(
     test: impl FnOnce(Handle<Tiny>) -> T + Send + 'static,
 ) {
-    on_a_core_with(Settings::default(), test);
+    on_a_worker_with(Settings::default(), test);
 }
 
-fn on_a_core_with<T: Future<Output = ()> + 'static>(
+fn on_a_worker_with<T: Future<Output = ()> + 'static>(
     settings: Settings,
     test: impl FnOnce(Handle<Tiny>) -> T + Send + 'static,
 ) {
     let (done, through) = mpsc::channel();
-    let (_, shared, running) = common::start(1, settings, move |core: Handle<Tiny>| async move {
-        test(core.clone()).await;
-        core.borrow_mut().server_mut().stopped = true;
+    let (_, shared, running) = common::start(1, settings, move |worker: Handle<Tiny>| async move {
+        test(worker.clone()).await;
+        worker.borrow_mut().server_mut().stopped = true;
         done.send(()).unwrap();
     });
     let ended = through.recv();
@@ -62,19 +62,19 @@ fn read_pings(socket: &mut TcpStream, count: usize) {
 }
 
 async fn ping(
-    core: &Handle<Tiny>,
+    worker: &Handle<Tiny>,
     target: &Target,
     timeout_ms: u64,
 ) -> Result<Value, OutgoingError> {
-    ask(core, target, [&b"PING"[..]], timeout_ms).await
+    ask(worker, target, [&b"PING"[..]], timeout_ms).await
 }
 
 /// Pings until the target replies, retrying while it is in backoff.
-async fn ping_until_answered(core: &Handle<Tiny>, target: &Target) -> Value {
+async fn ping_until_answered(worker: &Handle<Tiny>, target: &Target) -> Value {
     loop {
-        match ping(core, target, PATIENCE_MS).await {
+        match ping(worker, target, PATIENCE_MS).await {
             Ok(value) => return value,
-            Err(OutgoingError::Unreachable(_)) => sleep_ms(core, 5).await,
+            Err(OutgoingError::Unreachable(_)) => sleep_ms(worker, 5).await,
             Err(error) => panic!("{error}"),
         }
     }
@@ -94,8 +94,8 @@ fn commands_share_a_connection_and_get_replies_in_order() {
         }
         let _ = socket.read(&mut [0]);
     }]);
-    on_a_core(|core| async move {
-        let asked = || ping(&core, &target, PATIENCE_MS);
+    on_a_worker(|worker| async move {
+        let asked = || ping(&worker, &target, PATIENCE_MS);
         let (one, two, three) = futures_util::future::join3(asked(), asked(), asked()).await;
         assert_eq!((one, two), (Ok(Value::Integer(1)), Ok(Value::Bulk(b"two".to_vec()))));
         assert_eq!(three, Ok(Value::Array(vec![Value::Error(b"ERR three".to_vec())])));
@@ -122,8 +122,8 @@ fn disconnect_or_invalid_reply_fails_callers_and_is_retried() {
             let _ = socket.read(&mut [0]);
         },
     ]);
-    on_a_core(|core| async move {
-        let asked = || ping(&core, &target, PATIENCE_MS);
+    on_a_worker(|worker| async move {
+        let asked = || ping(&worker, &target, PATIENCE_MS);
         let (one, two) = futures_util::future::join(asked(), asked()).await;
         let cut = OutgoingError::Lost("the server closed the connection".to_owned());
         assert_eq!((one, two), (Err(cut.clone()), Err(cut)));
@@ -132,7 +132,7 @@ fn disconnect_or_invalid_reply_fails_callers_and_is_retried() {
         let value = loop {
             match asked().await {
                 Ok(value) => break value,
-                Err(OutgoingError::Unreachable(_)) => sleep_ms(&core, 5).await,
+                Err(OutgoingError::Unreachable(_)) => sleep_ms(&worker, 5).await,
                 Err(error) => faults.push(error.to_string()),
             }
         };
@@ -161,9 +161,9 @@ fn hung_peer_times_out_and_is_reconnected() {
             let _ = socket.read(&mut [0]);
         },
     ]);
-    on_a_core(|core| async move {
-        assert_eq!(ping(&core, &target, 50).await, Err(OutgoingError::TimedOut));
-        assert_eq!(ping_until_answered(&core, &target).await, pong());
+    on_a_worker(|worker| async move {
+        assert_eq!(ping(&worker, &target, 50).await, Err(OutgoingError::TimedOut));
+        assert_eq!(ping_until_answered(&worker, &target).await, pong());
     });
 }
 
@@ -173,10 +173,10 @@ fn unreachable_target_fails_fast_and_is_used_once_it_listens() {
     let port = listener.local_addr().unwrap().port();
     drop(listener);
     let target = Target { host: "127.0.0.1".to_owned(), port, ..Target::default() };
-    on_a_core(move |core| async move {
+    on_a_worker(move |worker| async move {
         let refused = OutgoingError::Unreachable("Connection refused".to_owned());
-        assert_eq!(ping(&core, &target, PATIENCE_MS).await, Err(refused.clone()));
-        assert_eq!(ping(&core, &target, PATIENCE_MS).await, Err(refused));
+        assert_eq!(ping(&worker, &target, PATIENCE_MS).await, Err(refused.clone()));
+        assert_eq!(ping(&worker, &target, PATIENCE_MS).await, Err(refused));
         let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
         std::thread::spawn(move || {
             let mut socket = listener.accept().unwrap().0;
@@ -184,7 +184,7 @@ fn unreachable_target_fails_fast_and_is_used_once_it_listens() {
             socket.write_all(b"+PONG\r\n").unwrap();
             let _ = socket.read(&mut [0]);
         });
-        assert_eq!(ping_until_answered(&core, &target).await, pong());
+        assert_eq!(ping_until_answered(&worker, &target).await, pong());
     });
 }
 
@@ -211,14 +211,14 @@ fn auth_completes_before_any_command_is_sent() {
     ]);
     let (user, password) = (Some(b"bob".to_vec()), Some(b"pw".to_vec()));
     let target = Target { user, password, ..target };
-    on_a_core(|core| async move {
-        assert_eq!(ping(&core, &target, PATIENCE_MS).await, Ok(pong()));
-        assert_eq!(ping(&core, &target, PATIENCE_MS).await, Ok(pong()));
+    on_a_worker(|worker| async move {
+        assert_eq!(ping(&worker, &target, PATIENCE_MS).await, Ok(pong()));
+        assert_eq!(ping(&worker, &target, PATIENCE_MS).await, Ok(pong()));
         // The peer has closed the first connection by now, or does so at the next request.
         let refused = loop {
-            match ping(&core, &target, PATIENCE_MS).await {
+            match ping(&worker, &target, PATIENCE_MS).await {
                 Err(OutgoingError::Refused(reason)) => break reason,
-                _ => sleep_ms(&core, 5).await,
+                _ => sleep_ms(&worker, 5).await,
             }
         };
         assert_eq!(refused, "WRONGPASS no");
@@ -238,11 +238,11 @@ fn idle_connection_is_closed() {
     }
     let target = peer(vec![answer_until_closed; 2]);
     let settings = Settings { outgoing_timeout_ms: 1, ..Settings::default() };
-    on_a_core_with(settings, |core| async move {
+    on_a_worker_with(settings, |worker| async move {
         for _ in 0..2 {
-            assert_eq!(ping_until_answered(&core, &target).await, pong());
-            while core.borrow().server().connections().next().is_some() {
-                sleep_ms(&core, 1).await;
+            assert_eq!(ping_until_answered(&worker, &target).await, pong());
+            while worker.borrow().server().connections().next().is_some() {
+                sleep_ms(&worker, 1).await;
             }
         }
     });

@@ -15,7 +15,7 @@ use ringfort_core::command_table::{Command, Spec};
 use ringfort_core::resp::{Batch, ReplyLimits, ReplyParser, Value};
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::tasks::{call_on, sleep_ms};
-use ringfort_server::{Connection, CoreId, Flow, Role, Server, Settings, Shared, reactor};
+use ringfort_server::{Connection, Flow, Role, Server, Settings, Shared, WorkerId, reactor};
 
 use common::Tiny;
 
@@ -122,29 +122,29 @@ impl Role for Counter {
 #[test]
 fn worker_without_clients_runs_while_another_is_busy() {
     let shared = Arc::new(Shared::new(2, "f".repeat(40)));
-    let counter = CoreId::<Counter>::new(1);
+    let counter = WorkerId::<Counter>::new(1);
     let (counted, hears) = mpsc::channel();
     let (told, outcome) = mpsc::channel();
     let of_tiny = Arc::clone(&shared);
     let tiny: Start = Box::new(move |ring, mailbox| {
         let server = Server::new(1, of_tiny, Settings::default(), ring, mailbox);
-        let core = Rc::new(RefCell::new(Tiny { server }));
-        let handle = Rc::clone(&core);
-        core.borrow_mut().server.spawn(async move {
+        let worker = Rc::new(RefCell::new(Tiny { server }));
+        let handle = Rc::clone(&worker);
+        worker.borrow_mut().server.spawn(async move {
             let before = call_on(&handle, counter, |counter| counter.count).await;
             // Simulate a slow command: block this worker until the other one has counted further.
             let during: u32 = hears.iter().find(|count| *count >= before + 3).unwrap();
             let after = call_on(&handle, counter, |counter| counter.count).await;
             told.send((before < during, during <= after)).unwrap();
         });
-        reactor::run(&core)
+        reactor::run(&worker)
     });
     let of_counter = Arc::clone(&shared);
     let counter: Start = Box::new(move |ring, mailbox| {
         let server = Server::new(1, of_counter, Settings::default(), ring, mailbox);
-        let core = Rc::new(RefCell::new(Counter { server, count: 0 }));
-        let handle = Rc::clone(&core);
-        core.borrow_mut().server.spawn(async move {
+        let worker = Rc::new(RefCell::new(Counter { server, count: 0 }));
+        let handle = Rc::clone(&worker);
+        worker.borrow_mut().server.spawn(async move {
             loop {
                 sleep_ms(&handle, 1).await;
                 handle.borrow_mut().count += 1;
@@ -152,7 +152,7 @@ fn worker_without_clients_runs_while_another_is_busy() {
                 let _ = counted.send(handle.borrow().count);
             }
         });
-        reactor::run(&core)
+        reactor::run(&worker)
     });
     let running = launch("roles", &[], &shared, vec![tiny, counter]).unwrap();
     assert_eq!(outcome.recv(), Ok((true, true)));
@@ -167,12 +167,12 @@ fn worker_without_clients_runs_while_another_is_busy() {
 fn kept_resource_is_released_before_connections_close() {
     let (kept, gone) = mpsc::channel::<()>();
     let shared = Arc::new(Shared::new(1, "f".repeat(40)));
-    let of_core = Arc::clone(&shared);
+    let of_worker = Arc::clone(&shared);
     let (told, outcome) = mpsc::channel();
     let start: Start = Box::new(move |ring, mailbox| {
-        let server = Server::new(1, of_core, Settings::default(), ring, mailbox);
-        let core = Rc::new(RefCell::new(Tiny { server }));
-        let ran = reactor::run(&core);
+        let server = Server::new(1, of_worker, Settings::default(), ring, mailbox);
+        let worker = Rc::new(RefCell::new(Tiny { server }));
+        let ran = reactor::run(&worker);
         told.send(gone.try_recv()).unwrap();
         ran
     });

@@ -22,7 +22,7 @@ use std::net::IpAddr;
 pub use info::{BusStats, info};
 pub use links::{Link, write_links};
 
-use ringfort_core::slot::{BLOCK_SLOTS, Slot};
+use ringfort_core::slot::{STRIPE_SLOTS, Slot};
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
@@ -100,8 +100,8 @@ impl View<'_> {
     /// one of its replicas.
     fn port_of(&self, slot: Slot, owner: &Node, node: &Node) -> u16 {
         // A replica with a different number of workers divides the slots differently.
-        let shards = owner.announced.shard_ports.map(ShardPorts::shards);
-        let ports = node.announced.shard_ports.filter(|it| Some(it.shards()) == shards);
+        let shards = owner.announced.shard_ports.map(ShardPorts::workers);
+        let ports = node.announced.shard_ports.filter(|it| Some(it.workers()) == shards);
         ports.filter(|_| !self.client.is_tls).map_or_else(|| self.port(node), |it| it.of(slot))
     }
 
@@ -109,19 +109,19 @@ impl View<'_> {
     /// ranges are split at stripe boundaries.
     fn stretches(&self, node: &Node) -> Vec<(Slot, Slot)> {
         let ranges = node.slots().ranges();
-        let shards = node.announced.shard_ports.map_or(1, ShardPorts::shards);
+        let shards = node.announced.shard_ports.map_or(1, ShardPorts::workers);
         if shards == 1 || self.client.is_tls {
             return ranges.collect();
         }
-        let in_blocks = ranges.flat_map(|(first, last)| {
+        let in_stripes = ranges.flat_map(|(first, last)| {
             let (first, last) = (usize::from(first.number()), usize::from(last.number()));
-            (first / BLOCK_SLOTS..=last / BLOCK_SLOTS).map(move |block| {
-                let (start, end) = (block * BLOCK_SLOTS, (block + 1) * BLOCK_SLOTS - 1);
+            (first / STRIPE_SLOTS..=last / STRIPE_SLOTS).map(move |stripe| {
+                let (start, end) = (stripe * STRIPE_SLOTS, (stripe + 1) * STRIPE_SLOTS - 1);
                 let slot = |number: usize| Slot::new(number as u16).expect("of a range");
                 (slot(start.max(first)), slot(end.min(last)))
             })
         });
-        in_blocks.collect()
+        in_stripes.collect()
     }
 
     /// Returns the node's replication offset.

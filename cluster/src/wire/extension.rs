@@ -65,7 +65,7 @@ pub fn write(out: &mut Writer, extension: &Extension) {
         Extension::ClientPort(port) | Extension::ClientTlsPort(port) => out.u16(*port),
         Extension::ShardPorts(ports) => {
             out.u16(ports.first());
-            out.u16(ports.shards());
+            out.u16(ports.workers());
         }
         Extension::Unknown { body, .. } => out.bytes(body),
     }

@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::clients::waiters::{WaitedKey, Waiter, Waiters};
 use crate::clients::watch::{Presence, Watcher, Watches};
-use crate::slot::{BLOCKS, slot_of};
+use crate::slot::{STRIPES, slot_of};
 use crate::store::Key;
 use crate::store::number_set::NumberSet;
 
@@ -19,7 +19,7 @@ use crate::store::number_set::NumberSet;
 pub struct KeyObservers {
     /// The number of stripes that have watches or blocked clients.
     followed: AtomicUsize,
-    blocks: Box<[Mutex<StripeObservers>]>,
+    stripes: Box<[Mutex<StripeObservers>]>,
 }
 
 #[derive(Debug, Default)]
@@ -36,8 +36,8 @@ impl StripeObservers {
 
 impl Default for KeyObservers {
     fn default() -> KeyObservers {
-        let blocks = (0..BLOCKS).map(|_| Mutex::default()).collect();
-        KeyObservers { followed: AtomicUsize::new(0), blocks }
+        let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
+        KeyObservers { followed: AtomicUsize::new(0), stripes }
     }
 }
 
@@ -49,15 +49,15 @@ impl KeyObservers {
         self.followed.load(Relaxed) > 0
     }
 
-    fn lock(&self, block: usize) -> MutexGuard<'_, StripeObservers> {
-        self.blocks[block].lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self, stripe: usize) -> MutexGuard<'_, StripeObservers> {
+        self.stripes[stripe].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change<R>(&self, block: usize, change: impl FnOnce(&mut StripeObservers) -> R) -> R {
-        let mut of_block = self.lock(block);
-        let was_empty = of_block.is_empty();
-        let result = change(&mut of_block);
-        match (was_empty, of_block.is_empty()) {
+    fn change<R>(&self, stripe: usize, change: impl FnOnce(&mut StripeObservers) -> R) -> R {
+        let mut of_stripe = self.lock(stripe);
+        let was_empty = of_stripe.is_empty();
+        let result = change(&mut of_stripe);
+        match (was_empty, of_stripe.is_empty()) {
             (true, false) => _ = self.followed.fetch_add(1, Relaxed),
             (false, true) => _ = self.followed.fetch_sub(1, Relaxed),
             _ => {}
@@ -69,11 +69,11 @@ impl KeyObservers {
     /// whether a client is blocked on the key.
     #[cold]
     pub fn touch(&self, database: usize, key: &Key, now: Presence) -> bool {
-        let mut of_block = self.lock(key.slot.block());
-        if !of_block.watches.is_empty() {
-            of_block.watches.touch(database, key.bytes, now);
+        let mut of_stripe = self.lock(key.slot.stripe());
+        if !of_stripe.watches.is_empty() {
+            of_stripe.watches.touch(database, key.bytes, now);
         }
-        of_block.waiters.has(database, key.bytes)
+        of_stripe.waiters.has(database, key.bytes)
     }
 
     /// Records that a whole database changed within one stripe (FLUSHDB, SWAPDB). `change` returns
@@ -81,24 +81,26 @@ impl KeyObservers {
     pub fn touch_all(
         &self,
         database: usize,
-        block: usize,
+        stripe: usize,
         change: impl Fn(&[u8]) -> (Presence, Presence),
     ) -> Vec<WaitedKey> {
-        let mut of_block = self.lock(block);
-        of_block.watches.touch_all(database, change);
-        of_block.waiters.keys_of(database)
+        let mut of_stripe = self.lock(stripe);
+        of_stripe.watches.touch_all(database, change);
+        of_stripe.waiters.keys_of(database)
     }
 
     // --- Watches ------------------------------------------------------------------------------------------------
 
     /// Adds a watch on `key`. `expired` means that the key exists but has already expired.
     pub fn watch(&self, watcher: Watcher, database: usize, key: &Key, expired: bool) {
-        self.change(key.slot.block(), |it| it.watches.watch(watcher, database, key.bytes, expired));
+        self.change(key.slot.stripe(), |it| {
+            it.watches.watch(watcher, database, key.bytes, expired)
+        });
     }
 
     /// Removes all watches of `watcher` in the given stripes.
-    pub fn unwatch(&self, watcher: Watcher, blocks: &NumberSet) {
-        blocks.iter().for_each(|block| self.change(block, |it| it.watches.unwatch(watcher)));
+    pub fn unwatch(&self, watcher: Watcher, stripes: &NumberSet) {
+        stripes.iter().for_each(|stripe| self.change(stripe, |it| it.watches.unwatch(watcher)));
     }
 
     /// Returns whether all keys that `watcher` watches in the given stripes are unchanged. See
@@ -106,33 +108,33 @@ impl KeyObservers {
     pub fn is_clean(
         &self,
         watcher: Watcher,
-        blocks: &NumberSet,
+        stripes: &NumberSet,
         mut is_expired: impl FnMut(usize, &[u8]) -> bool,
     ) -> bool {
-        let is_clean = |block| self.lock(block).watches.is_clean(watcher, &mut is_expired);
-        blocks.iter().all(is_clean)
+        let is_clean = |stripe| self.lock(stripe).watches.is_clean(watcher, &mut is_expired);
+        stripes.iter().all(is_clean)
     }
 
     // --- Blocked clients -------------------------------------------------------------------------
 
     /// See [`Waiters::add`].
     pub fn add_waiter(&self, database: usize, key: &[u8], waiter: Waiter) {
-        self.change(slot_of(key).block(), |it| it.waiters.add(database, key, waiter));
+        self.change(slot_of(key).stripe(), |it| it.waiters.add(database, key, waiter));
     }
 
     pub fn remove_waiter(&self, database: usize, key: &[u8], waiter: Waiter) {
-        self.change(slot_of(key).block(), |it| it.waiters.remove(database, key, waiter));
+        self.change(slot_of(key).stripe(), |it| it.waiters.remove(database, key, waiter));
     }
 
     /// Returns the clients blocked on `key`, in arrival order.
     pub fn waiters_of(&self, database: usize, key: &[u8]) -> Vec<Waiter> {
-        self.lock(slot_of(key).block()).waiters.of_key(database, key)
+        self.lock(slot_of(key).stripe()).waiters.of_key(database, key)
     }
 
     /// Returns the number of keys that have blocked clients.
     pub fn waited_keys(&self) -> usize {
         match self.are_there() {
-            true => (0..BLOCKS).map(|block| self.lock(block).waiters.keys()).sum(),
+            true => (0..STRIPES).map(|stripe| self.lock(stripe).waiters.keys()).sum(),
             false => 0,
         }
     }
@@ -147,7 +149,7 @@ mod tests {
     fn write_affects_only_watchers_and_waiters_of_its_key() {
         let (followers, hasher) = (KeyObservers::default(), Hasher::new([1, 2, 3, 4]));
         let [watched, waited, other] = [b"a", b"b", b"c"].map(|key| hasher.key(key));
-        let all = NumberSet::all(BLOCKS);
+        let all = NumberSet::all(STRIPES);
         assert!(!followers.are_there());
         followers.watch(Watcher(1), 0, &watched, false);
         followers.add_waiter(2, waited.bytes, Waiter(7));

@@ -55,31 +55,31 @@ pub struct MessageReceivers {
     /// matching patterns.
     pub receivers: usize,
     /// The workers that have receivers.
-    pub cores: NumberSet,
+    pub workers: NumberSet,
 }
 
 impl ChannelDirectory {
     /// Counts one more subscriber to `name` on the given worker.
-    pub fn add(&mut self, kind: SubscriptionKind, name: &[u8], core: usize) {
+    pub fn add(&mut self, kind: SubscriptionKind, name: &[u8], worker: usize) {
         let names = &mut self.names[kind as usize];
         let counts = match names.get_mut(name) {
             Some(counts) => counts,
             None => names.entry(name.into()).or_default(),
         };
-        match counts.0.iter_mut().find(|(at, _)| usize::from(*at) == core) {
+        match counts.0.iter_mut().find(|(at, _)| usize::from(*at) == worker) {
             Some((_, count)) => *count += 1,
-            None => counts.0.push((core as u16, 1)),
+            None => counts.0.push((worker as u16, 1)),
         }
     }
 
     /// Counts one subscriber fewer to `name` on the given worker.
-    pub fn remove(&mut self, kind: SubscriptionKind, name: &[u8], core: usize) {
+    pub fn remove(&mut self, kind: SubscriptionKind, name: &[u8], worker: usize) {
         let names = &mut self.names[kind as usize];
         let Some(counts) = names.get_mut(name) else {
             debug_assert!(false, "removed a subscription that was never added");
             return;
         };
-        if let Some(place) = counts.0.iter().position(|(at, _)| usize::from(*at) == core) {
+        if let Some(place) = counts.0.iter().position(|(at, _)| usize::from(*at) == worker) {
             counts.0[place].1 -= 1;
             if counts.0[place].1 == 0 {
                 counts.0.swap_remove(place);
@@ -95,9 +95,9 @@ impl ChannelDirectory {
     pub fn audience(&self, kind: SubscriptionKind, channel: &[u8]) -> MessageReceivers {
         let mut audience = MessageReceivers::default();
         let mut invite = |counts: &Counts| {
-            for &(core, count) in &counts.0 {
+            for &(worker, count) in &counts.0 {
                 audience.receivers += count as usize;
-                audience.cores.insert(core.into());
+                audience.workers.insert(worker.into());
             }
         };
         if let Some(counts) = self.names[kind as usize].get(channel) {
@@ -327,8 +327,8 @@ mod tests {
     const ANNA: Subscriber = Subscriber(1);
     const BERT: Subscriber = Subscriber(2);
 
-    fn cores(cores: &[usize]) -> NumberSet {
-        cores.iter().copied().collect()
+    fn workers(workers: &[usize]) -> NumberSet {
+        workers.iter().copied().collect()
     }
 
     /// Subscribes `client` and acknowledges the subscription from all homes.
@@ -338,7 +338,7 @@ mod tests {
         kind: SubscriptionKind,
         name: &str,
     ) {
-        let homes = if kind == Pattern { cores(&[0, 1]) } else { cores(&[0]) };
+        let homes = if kind == Pattern { workers(&[0, 1]) } else { workers(&[0]) };
         assert!(subscribers.join(client, kind, name.as_bytes(), homes));
         homes.iter().for_each(|home| subscribers.hear(client, kind, name.as_bytes(), home));
     }
@@ -358,7 +358,7 @@ mod tests {
 
     #[track_caller]
     fn check_audience(directory: &ChannelDirectory, channel: &str, receivers: usize, on: &[usize]) {
-        let expected = MessageReceivers { receivers, cores: cores(on) };
+        let expected = MessageReceivers { receivers, workers: workers(on) };
         assert_eq!(directory.audience(Channel, channel.as_bytes()), expected, "{channel}");
     }
 
@@ -375,15 +375,15 @@ mod tests {
         check_audience(&directory, "news", 5, &[0, 1, 2]);
         check_audience(&directory, "nothing", 1, &[1]);
         let sharded = directory.audience(ShardChannel, b"news");
-        assert_eq!(sharded, MessageReceivers { receivers: 1, cores: cores(&[3]) });
+        assert_eq!(sharded, MessageReceivers { receivers: 1, workers: workers(&[3]) });
         assert_eq!((directory.listeners(Channel, b"news"), directory.len(Pattern)), (3, 2));
     }
 
     #[test]
     fn channel_without_subscribers_is_removed() {
         let mut directory = ChannelDirectory::default();
-        for core in [0, 1, 1] {
-            directory.add(Channel, b"a", core);
+        for worker in [0, 1, 1] {
+            directory.add(Channel, b"a", worker);
         }
         directory.remove(Channel, b"a", 1);
         check_audience(&directory, "a", 2, &[0, 1]);
@@ -396,7 +396,7 @@ mod tests {
     #[test]
     fn client_receives_only_while_the_home_counts_it() {
         let mut subscribers = Subscribers::default();
-        let homes = cores(&[0, 1]);
+        let homes = workers(&[0, 1]);
         assert!(subscribers.join(ANNA, Pattern, b"a*", homes));
         assert!(heard(&subscribers, "abc", 0).is_empty());
         subscribers.hear(ANNA, Pattern, b"a*", 1);
@@ -422,7 +422,7 @@ mod tests {
     fn redundant_subscribe_and_unsubscribe_have_no_effect() {
         let mut subscribers = Subscribers::default();
         subscribe(&mut subscribers, ANNA, Channel, "a");
-        assert!(!subscribers.join(ANNA, Channel, b"a", cores(&[0])));
+        assert!(!subscribers.join(ANNA, Channel, b"a", workers(&[0])));
         assert_eq!(heard(&subscribers, "a", 0), ["1"]);
         assert!(!subscribers.leave(ANNA, Channel, b"b"));
         assert!(!subscribers.leave(BERT, Channel, b"a"));
@@ -453,7 +453,7 @@ mod tests {
         subscribe(&mut subscribers, BERT, Channel, "a");
         // The client disconnects before this subscription is acknowledged. The home must still be
         // told to remove it.
-        assert!(subscribers.join(ANNA, Channel, b"b", cores(&[0])));
+        assert!(subscribers.join(ANNA, Channel, b"b", workers(&[0])));
         let mut told = subscribers.forget(ANNA);
         told.iter_mut().for_each(|(_, names)| names.sort());
         let name = |name: &str| Name::from(name.as_bytes());

@@ -3,7 +3,7 @@
 //! Valkey 9.1 differs: it counts two accesses if a command looks up its key twice (GETSET, SET GET,
 //! PFMERGE, XREADGROUP), and it resets the counter in RENAME and MOVE.
 
-use super::testing::TestShard;
+use super::testing::TestKeyspace;
 use crate::keyspace::view::MaxmemoryPolicy;
 use crate::maintenance::eviction::restored_access;
 use crate::rdb::AccessHint;
@@ -122,20 +122,20 @@ const CREATIONS: &[&str] = &[
 
 /// Runs `setup`, then gives `k` an LFU counter of 100 or an idle time of 100 seconds. The log
 /// factor is 0, so every access increments the counter.
-fn prepared(policy: MaxmemoryPolicy, setup: &str) -> TestShard {
-    let mut test = TestShard::default();
-    test.shard.settings.maxmemory_policy = policy;
-    test.shard.settings.lfu_log_factor = 0;
+fn prepared(policy: MaxmemoryPolicy, setup: &str) -> TestKeyspace {
+    let mut test = TestKeyspace::default();
+    test.keyspace.settings.maxmemory_policy = policy;
+    test.keyspace.settings.lfu_log_factor = 0;
     setup.split_terminator(';').for_each(|line| run(&mut test, line));
     let hint =
         if policy.is_lfu() { AccessHint::Frequency(100) } else { AccessHint::IdleSeconds(100) };
-    if let Some(entry) = test.shard.databases[0].get(&test.shard.hasher.key(b"k")) {
-        entry.set_access(restored_access(hint, &test.shard.settings, test.now));
+    if let Some(entry) = test.keyspace.databases[0].get(&test.keyspace.hasher.key(b"k")) {
+        entry.set_access(restored_access(hint, &test.keyspace.settings, test.now));
     }
     test
 }
 
-fn run(test: &mut TestShard, line: &str) {
+fn run(test: &mut TestKeyspace, line: &str) {
     let reply = test.run(line);
     assert!(!reply.starts_with("-ERR") && !reply.starts_with("-WRONG"), "{line}: {reply}");
 }
@@ -201,8 +201,8 @@ fn copy_and_restore_create_new_keys() {
     let mut test = prepared(MaxmemoryPolicy::AllKeysLfu, "MSET k 1 j 2");
     test.check(&[("COPY j k REPLACE", "1"), ("OBJECT FREQ k", "5")]);
     let mut test = prepared(MaxmemoryPolicy::AllKeysLfu, "SET k 1");
-    let entry = test.shard.databases[0].get(&test.shard.hasher.key(b"k")).unwrap();
-    let payload = dump(&entry, test.shard.settings.dump_format());
+    let entry = test.keyspace.databases[0].get(&test.keyspace.hasher.key(b"k")).unwrap();
+    let payload = dump(&entry, test.keyspace.settings.dump_format());
     assert_eq!(test.run_words(&[&b"RESTORE"[..], b"k", b"0", &payload, b"REPLACE"]), "OK");
     test.check(&[("OBJECT FREQ k", "5")]);
 }

@@ -6,7 +6,7 @@
 use proptest::prelude::*;
 
 use super::replay::{self, Step, filled, groups};
-use super::testing::{TestShard, words};
+use super::testing::{TestKeyspace, words};
 use crate::command_table::Command;
 use crate::keyspace::view::Keyspace;
 use crate::resp::args::OwnedArgs;
@@ -15,49 +15,52 @@ use crate::store::number_set::NumberSet;
 use crate::store::{Databases, Hasher, OwnedStripes};
 
 /// Creates `count` workers that share four databases.
-fn cores(count: usize) -> Vec<TestShard> {
+fn workers(count: usize) -> Vec<TestKeyspace> {
     let databases = Databases::new(4);
-    let core = |core| {
+    let worker = |worker| {
         let hasher = Hasher::new([1, 2, 3, 4]);
-        let own = OwnedStripes::of_core(core, count);
-        let mut test = TestShard {
-            shard: Keyspace::of_core(hasher, &databases, own, core as u64 + 1),
-            ..TestShard::default()
+        let own = OwnedStripes::of_worker(worker, count);
+        let mut test = TestKeyspace {
+            keyspace: Keyspace::of_worker(hasher, &databases, own, worker as u64 + 1),
+            ..TestKeyspace::default()
         };
-        test.shard.effects.enabled = true;
+        test.keyspace.propagated.enabled = true;
         test
     };
-    (0..count).map(core).collect()
+    (0..count).map(worker).collect()
 }
 
 /// Returns the stripes of the keys of the command in `line`.
-fn blocks_of(line: &str) -> NumberSet {
+fn stripes_of(line: &str) -> NumberSet {
     let args = OwnedArgs::new(words(line).iter().map(Vec::as_slice));
     let command = Command::of(args.args()).expect("a known command");
-    command.keys().map(|key| slot_of(key).block()).collect()
+    command.keys().map(|key| slot_of(key).stripe()).collect()
 }
 
 fn check(templates: &[&[&str]], steps: &[(usize, Step)], count: usize) {
     let templates = templates.concat();
-    let (mut cores, mut alone) = (cores(count), TestShard::default());
+    let (mut workers, mut alone) = (workers(count), TestKeyspace::default());
     for (at, (template, draws, database, elapsed_ms)) in steps {
         let line = filled(templates[template.index(templates.len())], draws);
         alone.now += elapsed_ms;
         alone.database = *database;
-        let core = &mut cores[at % count];
-        (core.now, core.database) = (alone.now, *database);
-        alone.shard.random = core.shard.random;
-        assert!(core.shard.hold().try_lock_all(&blocks_of(&line)), "no other worker holds a lock");
-        assert_eq!(core.run(&line), alone.run(&line), "{line}");
-        assert_eq!(core.take_effects(), alone.take_effects(), "{line}");
-        core.shard.unlock_all();
+        let worker = &mut workers[at % count];
+        (worker.now, worker.database) = (alone.now, *database);
+        alone.keyspace.random = worker.keyspace.random;
+        assert!(
+            worker.keyspace.lock_set().try_lock_all(&stripes_of(&line)),
+            "no other worker holds a lock"
+        );
+        assert_eq!(worker.run(&line), alone.run(&line), "{line}");
+        assert_eq!(worker.take_propagated(), alone.take_propagated(), "{line}");
+        worker.keyspace.unlock_all();
     }
     let (mut contents, mut all_groups) = (Vec::new(), Vec::new());
-    for core in &mut cores {
-        assert!(core.shard.hold().try_lock_all(&core.shard.own.iter().collect()));
-        contents.extend(core.contents());
-        all_groups.extend(groups(core));
-        core.shard.unlock_all();
+    for worker in &mut workers {
+        assert!(worker.keyspace.lock_set().try_lock_all(&worker.keyspace.own.iter().collect()));
+        contents.extend(worker.contents());
+        all_groups.extend(groups(worker));
+        worker.keyspace.unlock_all();
     }
     contents.sort();
     all_groups.sort();

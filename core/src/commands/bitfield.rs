@@ -208,14 +208,14 @@ fn write(cx: &mut Cx, args: &Args, operations: &[Operation]) -> CommandResult {
     if changes > 0 {
         cx.keys.changed(&key, EventClasses::STRING, "setbit");
         // Each modified field counts as one change.
-        cx.keys.shard.stats.dirty += changes - 1;
-        cx.keys.effect_verbatim(args);
+        cx.keys.keyspace.stats.dirty += changes - 1;
+        cx.keys.propagate_verbatim(args);
     } else if grown {
         // Every write failed, but the string grew. Redis does not propagate this, so its replicas
         // diverge. Propagate it here.
         cx.keys.touch(&key);
-        cx.keys.shard.stats.dirty += 1;
-        cx.keys.effect_verbatim(args);
+        cx.keys.keyspace.stats.dirty += 1;
+        cx.keys.propagate_verbatim(args);
     }
     Ok(())
 }
@@ -259,7 +259,7 @@ fn store(bytes: &mut [u8], offset: u64, field: Type, number: i64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
     use proptest::prelude::*;
 
     const BAD_TYPE: &str = "-ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported \
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn fields_are_read_and_written() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("BITFIELD k", "[]"),
             ("BITFIELD k GET u8 0 GET i64 1000", "[0 0]"),
             ("GET k", "nil"),
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn overflow_wraps_saturates_or_fails() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("BITFIELD k SET u8 0 255 INCRBY u8 0 1 INCRBY u8 0 -1", "[0 0 255]"),
             ("BITFIELD k OVERFLOW SAT INCRBY u8 0 10 INCRBY u8 0 -300", "[255 0]"),
             ("BITFIELD k OVERFLOW FAIL INCRBY u8 0 -1 SET u8 0 256 GET u8 0", "[nil nil 0]"),
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn invalid_operations_are_rejected() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("BITFIELD k GET u64 0", BAD_TYPE),
             ("BITFIELD k GET i65 0", BAD_TYPE),
             ("BITFIELD k GET u0 0", BAD_TYPE),
@@ -328,22 +328,22 @@ mod tests {
 
     #[test]
     fn only_modifications_are_propagated() {
-        let mut test = TestShard::default();
-        test.check_effects("BITFIELD k GET u8 0", &[]);
-        test.check_effects("BITFIELD k SET u8 0 0", &["BITFIELD k SET u8 0 0"]);
-        test.check_effects("BITFIELD k SET u8 0 0", &[]);
-        test.check_effects("BITFIELD k OVERFLOW FAIL INCRBY u8 0 -1", &[]);
-        test.check_effects(
+        let mut test = TestKeyspace::default();
+        test.check_propagated("BITFIELD k GET u8 0", &[]);
+        test.check_propagated("BITFIELD k SET u8 0 0", &["BITFIELD k SET u8 0 0"]);
+        test.check_propagated("BITFIELD k SET u8 0 0", &[]);
+        test.check_propagated("BITFIELD k OVERFLOW FAIL INCRBY u8 0 -1", &[]);
+        test.check_propagated(
             "BITFIELD new OVERFLOW FAIL INCRBY u8 0 -1",
             &["BITFIELD new OVERFLOW FAIL INCRBY u8 0 -1"],
         );
-        let dirty = test.shard.stats.dirty;
-        test.check_effects(
+        let dirty = test.keyspace.stats.dirty;
+        test.check_propagated(
             "BITFIELD k SET u8 0 1 SET u8 8 1",
             &["BITFIELD k SET u8 0 1 SET u8 8 1"],
         );
-        assert_eq!(test.shard.stats.dirty, dirty + 2);
-        let mut test = TestShard::with_events("KEAn");
+        assert_eq!(test.keyspace.stats.dirty, dirty + 2);
+        let mut test = TestKeyspace::with_events("KEAn");
         test.check_events("BITFIELD k SET u8 0 0 SET u8 8 0", &["new k", "setbit k"]);
         test.check_events("BITFIELD k SET u8 0 0", &[]);
     }

@@ -74,8 +74,8 @@ pub fn bitop(cx: &mut Cx, args: &Args) -> CommandResult {
         return Ok(());
     }
     match operation {
-        And | Or | Xor | Not => cx.keys.effect_verbatim(args),
-        Diff | Diff1 | AndOr | One => cx.keys.effect_of_value(&target),
+        And | Or | Xor | Not => cx.keys.propagate_verbatim(args),
+        Diff | Diff1 | AndOr | One => cx.keys.propagate_value(&target),
     }
     cx.reply.int(result.len() as i64);
     Ok(())
@@ -144,10 +144,10 @@ fn pairwise(result: &mut [u8], source: &[u8], operation: impl Fn(u8, u8) -> u8) 
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
 
-    fn example() -> TestShard {
-        let mut test = TestShard::with_events("KEA");
+    fn example() -> TestKeyspace {
+        let mut test = TestKeyspace::with_events("KEA");
         test.run(r#"MSET a "\x0f\xff\x55" b "\x3c\x0f" e """#);
         test
     }
@@ -187,17 +187,17 @@ mod tests {
     fn an_empty_result_removes_the_destination() {
         let mut test = example();
         test.check(&[("BITOP OR b none e", "0"), ("GET b", "nil")]);
-        test.check_effects("BITOP OR a none", &["BITOP OR a none"]);
-        test.check_effects("BITOP OR a none", &[]);
+        test.check_propagated("BITOP OR a none", &["BITOP OR a none"]);
+        test.check_propagated("BITOP OR a none", &[]);
     }
 
     #[test]
     fn newer_operations_are_propagated_as_their_result() {
         let mut test = example();
         test.run("MSET x ac y ab");
-        test.check_effects("BITOP ANDOR k x y", &["SET k ab"]);
-        test.check_effects("BITOP DIFF k none e", &["DEL k"]);
-        test.check_effects("BITOP DIFF k none e", &[]);
+        test.check_propagated("BITOP ANDOR k x y", &["SET k ab"]);
+        test.check_propagated("BITOP DIFF k none e", &["DEL k"]);
+        test.check_propagated("BITOP DIFF k none e", &[]);
     }
 
     #[test]

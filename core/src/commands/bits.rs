@@ -34,7 +34,7 @@ pub fn setbit(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     if was_on != on || old_len != Some(len) {
         cx.keys.changed(&key, EventClasses::STRING, "setbit");
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(was_on.into());
     Ok(())
@@ -180,7 +180,7 @@ fn find_bit(bytes: &[u8], bits: Range<usize>, wanted: bool) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
     use proptest::prelude::*;
 
     const BAD_OFFSET: &str = "-ERR bit offset is not an integer or out of range";
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn setbit_and_getbit_round_trip() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("GETBIT k 7", "0"),
             ("SETBIT k 7 1", "0"),
             ("SETBIT k 7 1", "1"),
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn bit_values_and_offsets_are_validated() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("SETBIT k -1 1", BAD_OFFSET),
             ("SETBIT k x 1", BAD_OFFSET),
             ("SETBIT k 4294967296 1", BAD_OFFSET),
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn bits_are_counted_in_ranges() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("SET k foobar", "OK"),
             ("BITCOUNT k", "26"),
             ("BITCOUNT k 0 0", "4"),
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn bits_are_found_in_ranges() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             (r#"SET k "\xff\xf0\x00""#, "OK"),
             ("BITPOS k 0", "12"),
             ("BITPOS k 1", "0"),
@@ -266,11 +266,11 @@ mod tests {
 
     #[test]
     fn setting_a_bit_to_its_current_value_is_not_a_change() {
-        let mut test = TestShard::default();
-        test.check_effects("SETBIT k 9 0", &["SETBIT k 9 0"]);
-        test.check_effects("SETBIT k 9 0", &[]);
-        test.check_effects("SETBIT k 9 1", &["SETBIT k 9 1"]);
-        let mut test = TestShard::with_events("KEAn");
+        let mut test = TestKeyspace::default();
+        test.check_propagated("SETBIT k 9 0", &["SETBIT k 9 0"]);
+        test.check_propagated("SETBIT k 9 0", &[]);
+        test.check_propagated("SETBIT k 9 1", &["SETBIT k 9 1"]);
+        let mut test = TestKeyspace::with_events("KEAn");
         test.check_events("SETBIT k 9 0", &["new k", "setbit k"]);
         test.check_events("SETBIT k 9 0", &[]);
         test.check_events("SETBIT k 9 1", &["setbit k"]);

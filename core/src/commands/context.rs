@@ -36,9 +36,9 @@ impl<'a> Cx<'a> {
         const SCRIPT_REPLY_BYTES_MAX: usize = 1 << 30;
         let bytes_max = match keys.caller.is_script {
             true => SCRIPT_REPLY_BYTES_MAX,
-            false => keys.shard.settings.reply_bytes_max,
+            false => keys.keyspace.settings.reply_bytes_max,
         };
-        keys.shard.counted_uses = CountedUses::default();
+        keys.keyspace.counted_uses = CountedUses::default();
         Cx { keys, reply: reply.limited(bytes_max), wait: None }
     }
 

@@ -41,7 +41,7 @@ fn add(cx: &mut Cx, args: &Args, increment: i64) -> CommandResult {
     let new = old.checked_add(increment).ok_or(Error::OVERFLOW)?;
     cx.keys.set_integer(&key, new);
     cx.keys.changed(&key, EventClasses::STRING, "incrby");
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.int(new);
     Ok(())
 }
@@ -62,14 +62,14 @@ pub fn incrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
         .to_decimal();
     cx.keys.set_text(&key, new.as_bytes(), Expiry::Keep);
     cx.keys.changed(&key, EventClasses::STRING, "incrbyfloat");
-    cx.keys.effect(&[b"SET", key.bytes, new.as_bytes(), b"KEEPTTL"]);
+    cx.keys.propagate(&[b"SET", key.bytes, new.as_bytes(), b"KEEPTTL"]);
     cx.reply.text(&new);
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
 
     const NOT_INTEGER: &str = "-ERR value is not an integer or out of range";
     const NOT_FLOAT: &str = "-ERR value is not a valid float";
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn counters_increment_and_decrement() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("INCR k", "1"),
             ("INCRBY k 41", "42"),
             ("DECR k", "41"),
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn non_integers_and_overflow_are_rejected() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("SET k abc", "OK"),
             ("INCR k", NOT_INTEGER),
             ("SET k 1.5", "OK"),
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn floats_are_written_without_exponents_or_trailing_zeros() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("SET k 10.50", "OK"),
             ("INCRBYFLOAT k 0.1", "\"10.6\""),
             ("INCRBYFLOAT k -5", "\"5.6\""),
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_counter_keeps_its_expiry() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.check(&[
             ("SET a 1 PX 10", "OK"),
             ("INCR a", "2"),
@@ -141,16 +141,16 @@ mod tests {
 
     #[test]
     fn sums_of_floats_are_replicated_as_values() {
-        let mut test = TestShard::default();
-        test.check_effects("INCR k", &["INCR k"]);
-        test.check_effects("decrby k 5", &["decrby k 5"]);
-        test.check_effects("INCRBYFLOAT k 0.5", &["SET k -3.5 KEEPTTL"]);
-        test.check_effects("INCR k", &[]);
+        let mut test = TestKeyspace::default();
+        test.check_propagated("INCR k", &["INCR k"]);
+        test.check_propagated("decrby k 5", &["decrby k 5"]);
+        test.check_propagated("INCRBYFLOAT k 0.5", &["SET k -3.5 KEEPTTL"]);
+        test.check_propagated("INCR k", &[]);
     }
 
     #[test]
     fn counters_emit_incrby_and_incrbyfloat_events() {
-        let mut test = TestShard::with_events("KEAn");
+        let mut test = TestKeyspace::with_events("KEAn");
         test.check_events("INCR k", &["new k", "incrby k"]);
         test.check_events("DECRBY k 2", &["incrby k"]);
         test.check_events("INCRBYFLOAT k 2", &["incrbyfloat k"]);

@@ -17,16 +17,16 @@ use crate::store::Hasher;
 
 /// An empty key space, reused from one command to the next.
 pub struct DryRun {
-    shard: Keyspace,
+    keyspace: Keyspace,
     reply: Vec<u8>,
 }
 
 impl Default for DryRun {
     fn default() -> DryRun {
-        let mut shard = Keyspace::new(Hasher::new([1, 2, 3, 4]), 1, 1);
+        let mut keyspace = Keyspace::new(Hasher::new([1, 2, 3, 4]), 1, 1);
         // SETRANGE and SETBIT would otherwise allocate up to their offset.
-        shard.settings.string_bytes_max = 1 << 12;
-        DryRun { shard, reply: Vec::new() }
+        keyspace.settings.string_bytes_max = 1 << 12;
+        DryRun { keyspace, reply: Vec::new() }
     }
 }
 
@@ -45,16 +45,16 @@ impl DryRun {
         }
         let result = self.run(command);
         for name in command.keys() {
-            let key = self.shard.hasher.key(name);
-            self.shard.databases[0].remove(&key);
+            let key = self.keyspace.hasher.key(name);
+            self.keyspace.databases[0].remove(&key);
         }
         result.or_else(|error| if depends_on_node(&error) { Ok(()) } else { Err(error) })
     }
 
     fn run(&mut self, command: &Command) -> Result<(), Error> {
         let Handler::Keys(handler) = command.spec.handler else { return Ok(()) };
-        let (shard, caller) = (&mut self.shard, Caller::default());
-        let keys = Keys { shard, database: 0, now: 0, caller, first: None };
+        let (keyspace, caller) = (&mut self.keyspace, Caller::default());
+        let keys = Keys { keyspace, database: 0, now: 0, caller, first: None };
         self.reply.clear();
         handler(&mut Cx::new(keys, Reply::new(&mut self.reply, Protocol::Resp2)), &command.args)
     }
@@ -152,7 +152,7 @@ mod tests {
             "BLPOP l 0",
         ] {
             assert_eq!(with_command(line, |command| dry_run.check(command)), Ok(()), "{line}");
-            assert!(dry_run.shard.is_empty(), "{line}");
+            assert!(dry_run.keyspace.is_empty(), "{line}");
         }
     }
 

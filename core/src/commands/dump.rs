@@ -17,7 +17,7 @@ use crate::text::number;
 /// Implements `DUMP key`.
 pub fn dump(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let format = cx.keys.shard.settings.dump_format();
+    let format = cx.keys.keyspace.settings.dump_format();
     match cx.keys.read(&key) {
         None => cx.reply.null(),
         Some(entry) => cx.reply.bulk(&dump::dump(&entry, format)),
@@ -43,19 +43,19 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     };
     let payload = args.at(3);
     let LoadedPayload { value, version } =
-        dump::load(payload, &keys.shard.builder()).map_err(refusal)?;
+        dump::load(payload, &keys.keyspace.builder()).map_err(refusal)?;
 
     let replaced = options.replace && keys.remove(&key);
     // On a replica this is never true: as with any expired key, it waits for the primary's DEL.
     if expire_at.is_some_and(|at| keys.is_past(at)) {
         if replaced {
             keys.changed(&key, EventClasses::GENERIC, "del");
-            keys.effect_removed(&key, false);
+            keys.propagate_removal(&key, false);
         }
         cx.reply.ok();
         return Ok(());
     }
-    let access = eviction::restored_access(options.access, &keys.shard.settings, keys.now);
+    let access = eviction::restored_access(options.access, &keys.keyspace.settings, keys.now);
     let entry = match value {
         StoredValue::String(bytes) => OwnedEntry::string(key.bytes, &bytes, expire_at, access),
         StoredValue::Integer(number) => OwnedEntry::integer(key.bytes, number, expire_at, access),
@@ -64,20 +64,20 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
         }
     };
     // Re-encode a payload of a newer RDB version, because replicas may not understand it.
-    let own = keys.shard.settings.dump_format();
-    let rewritten = version > own.version && keys.shard.effects.enabled;
+    let own = keys.keyspace.settings.dump_format();
+    let rewritten = version > own.version && keys.keyspace.propagated.enabled;
     let rewritten = rewritten.then(|| dump::dump(&entry.get(), own));
     keys.put(&key, entry);
     keys.notify(&key, EventClasses::NEW, "new");
     keys.changed(&key, EventClasses::GENERIC, "restore");
-    effect(keys, &key, expire_at, rewritten.as_deref().unwrap_or(payload), args);
+    propagate(keys, &key, expire_at, rewritten.as_deref().unwrap_or(payload), args);
     cx.reply.ok();
     Ok(())
 }
 
 /// Propagates the RESTORE command, with the TTL converted to an absolute time.
-fn effect(keys: &mut Keys, key: &Key, expire_at: Option<i64>, payload: &[u8], args: &Args) {
-    if !keys.shard.effects.enabled {
+fn propagate(keys: &mut Keys, key: &Key, expire_at: Option<i64>, payload: &[u8], args: &Args) {
+    if !keys.keyspace.propagated.enabled {
         return;
     }
     let mut digits = itoa::Buffer::new();
@@ -88,7 +88,7 @@ fn effect(keys: &mut Keys, key: &Key, expire_at: Option<i64>, payload: &[u8], ar
     if expire_at.is_some() && !(0..options.len()).any(|index| options.is(index, "absttl")) {
         parts.push(b"ABSTTL");
     }
-    keys.effect(&parts);
+    keys.propagate(&parts);
 }
 
 struct RestoreOptions {
@@ -146,7 +146,7 @@ fn refusal(error: LoadError) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::{NOW, TestShard};
+    use crate::commands::testing::{NOW, TestKeyspace};
     use crate::keyspace::view::MaxmemoryPolicy;
     use crate::rdb::dump::sealed;
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     /// Runs the RESTORE command in `line`, with `payload` substituted for `$`.
-    fn restore(test: &mut TestShard, line: &str, payload: &[u8]) -> String {
+    fn restore(test: &mut TestKeyspace, line: &str, payload: &[u8]) -> String {
         let words: Vec<&[u8]> = line
             .split(' ')
             .map(|word| if word == "$" { payload } else { word.as_bytes() })
@@ -164,15 +164,15 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(test: &mut TestShard, line: &str, reply: &str) {
+    fn check(test: &mut TestKeyspace, line: &str, reply: &str) {
         assert_eq!(restore(test, line, &payload(10)), reply, "{line}");
     }
 
     /// Takes the single propagated command. Returns its text without the payload, and the payload.
-    fn effect(test: &mut TestShard) -> (String, Vec<u8>) {
-        let mut effects = test.take_effects();
-        assert_eq!(effects.len(), 1, "{effects:?}");
-        let mut words = effects.remove(0).1;
+    fn propagate(test: &mut TestKeyspace) -> (String, Vec<u8>) {
+        let mut propagated = test.take_propagated();
+        assert_eq!(propagated.len(), 1, "{propagated:?}");
+        let mut words = propagated.remove(0).1;
         let payload = if words.len() > 3 { words.remove(3) } else { Vec::new() };
         let line = words.join(&b' ');
         (String::from_utf8(line).expect("arguments are valid UTF-8"), payload)
@@ -180,24 +180,27 @@ mod tests {
 
     #[test]
     fn dump_round_trips_and_is_null_for_a_missing_key() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.check(&[("DUMP a", "nil"), ("SET a 12", "OK")]);
-        assert_eq!((test.shard.stats.keyspace_hits, test.shard.stats.keyspace_misses), (0, 1));
+        assert_eq!(
+            (test.keyspace.stats.keyspace_hits, test.keyspace.stats.keyspace_misses),
+            (0, 1)
+        );
         let dumped = test.run("DUMP a");
-        assert_eq!(test.shard.stats.keyspace_hits, 1);
+        assert_eq!(test.keyspace.stats.keyspace_hits, 1);
         assert_eq!(test.run(&format!("RESTORE b 0 {dumped}").replace("\\n", "\\x0a")), "OK");
         test.check(&[("GET b", "\"12\""), ("OBJECT ENCODING b", "\"int\""), ("TTL b", "-1")]);
-        test.shard.settings.dump_version = 9;
+        test.keyspace.settings.dump_version = 9;
         assert!(test.run("DUMP a").starts_with("\"\\x00\\xc0\\x0c\\t\\x00"));
         test.run(&format!("SET a {}", "a".repeat(30)));
         assert!(test.run("DUMP a").starts_with("\"\\x00\\xc3"));
-        test.shard.settings.dump_compress = false;
+        test.keyspace.settings.dump_compress = false;
         assert!(test.run("DUMP a").starts_with("\"\\x00\\x1eaaa"));
     }
 
     #[test]
     fn options_and_time_are_checked_before_the_payload() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.run("SET a 1");
         for (line, reply) in [
             ("RESTORE a 0", "-ERR wrong number of arguments for 'restore' command"),
@@ -240,14 +243,14 @@ mod tests {
 
     #[test]
     fn restore_honours_replace_and_ttl() {
-        let mut test = TestShard::with_events("KEAn");
+        let mut test = TestKeyspace::with_events("KEAn");
         check(&mut test, "RESTORE a 0 $", "OK");
         test.check(&[("GET a", "\"hello\""), ("PTTL a", "-1")]);
         check(&mut test, "RESTORE a 5000 $ REPLACE", "OK");
         test.check(&[("PTTL a", "5000")]);
-        test.shard.events.list.clear();
+        test.keyspace.events.list.clear();
         check(&mut test, &format!("RESTORE a {} $ replace ABSTTL", NOW + 7), "OK");
-        let events: Vec<_> = test.shard.events.list.iter().map(|event| event.name).collect();
+        let events: Vec<_> = test.keyspace.events.list.iter().map(|event| event.name).collect();
         assert_eq!(events, ["new", "restore"]);
         test.check(&[("PTTL a", "7")]);
         check(&mut test, &format!("RESTORE b {} $", i64::MAX), "OK");
@@ -256,20 +259,20 @@ mod tests {
 
     #[test]
     fn past_expiry_creates_no_key_and_deletes_the_replaced_one() {
-        let mut test = TestShard::with_events("KEA");
+        let mut test = TestKeyspace::with_events("KEA");
         check(&mut test, "RESTORE a 1 $ ABSTTL", "OK");
         test.check(&[("EXISTS a", "0")]);
-        assert!(test.take_effects().is_empty());
+        assert!(test.take_propagated().is_empty());
         test.run("SET a 1");
-        test.take_effects();
-        test.shard.events.list.clear();
-        let dirty = test.shard.stats.dirty;
+        test.take_propagated();
+        test.keyspace.events.list.clear();
+        let dirty = test.keyspace.stats.dirty;
         check(&mut test, "RESTORE a 1 $ ABSTTL REPLACE", "OK");
         test.check(&[("EXISTS a", "0")]);
-        assert_eq!(test.shard.stats.dirty, dirty + 1);
-        assert_eq!(test.shard.events.list[0].name, "del");
-        assert_eq!(effect(&mut test).0, "DEL a");
-        test.shard.settings.is_replica = true;
+        assert_eq!(test.keyspace.stats.dirty, dirty + 1);
+        assert_eq!(test.keyspace.events.list[0].name, "del");
+        assert_eq!(propagate(&mut test).0, "DEL a");
+        test.keyspace.settings.is_replica = true;
         test.caller.is_primary = true;
         check(&mut test, "RESTORE a 1 $ ABSTTL", "OK");
         test.check(&[("EXISTS a", "1")]);
@@ -277,7 +280,7 @@ mod tests {
 
     #[test]
     fn restore_propagates_an_absolute_ttl_and_a_compatible_version() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         let at = NOW + 5000;
         for (line, expected) in [
             ("RESTORE a 0 $", "RESTORE a 0".to_owned()),
@@ -286,17 +289,17 @@ mod tests {
         ] {
             for version in [9, 10, 11, 80] {
                 test.run("DEL a b");
-                test.take_effects();
+                test.take_propagated();
                 assert_eq!(restore(&mut test, line, &payload(version)), "OK");
                 let expected = (expected.clone(), payload(version.min(10)));
-                assert_eq!(effect(&mut test), expected);
+                assert_eq!(propagate(&mut test), expected);
             }
         }
     }
 
     #[test]
     fn idletime_and_freq_apply_only_under_the_matching_policy() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         check(&mut test, "RESTORE a 0 $ IDLETIME 1000", "OK");
         test.check(&[("OBJECT IDLETIME a", "1000")]);
         check(&mut test, "RESTORE a 0 $ REPLACE FREQ 77", "OK");
@@ -304,7 +307,7 @@ mod tests {
         let longest = (1 << 21) - 1;
         check(&mut test, &format!("RESTORE a 0 $ REPLACE IDLETIME {}", i64::MAX), "OK");
         test.check(&[("OBJECT IDLETIME a", &longest.to_string())]);
-        test.shard.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLfu;
+        test.keyspace.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLfu;
         check(&mut test, "RESTORE a 0 $ REPLACE FREQ 77", "OK");
         test.check(&[("OBJECT FREQ a", "77")]);
         check(&mut test, "RESTORE a 0 $ REPLACE IDLETIME 1000", "OK");

@@ -100,12 +100,12 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
     if keys.is_past(at) {
         keys.remove(&key);
         keys.changed(&key, EventClasses::GENERIC, "del");
-        let lazy = keys.shard.settings.lazyfree_lazy_expire;
-        keys.effect_removed(&key, lazy);
+        let lazy = keys.keyspace.settings.lazyfree_lazy_expire;
+        keys.propagate_removal(&key, lazy);
     } else {
         keys.set_expiry(&key, Some(at));
         keys.changed(&key, EventClasses::GENERIC, "expire");
-        keys.effect(&[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(at).as_bytes()]);
+        keys.propagate(&[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(at).as_bytes()]);
     }
     cx.reply.int(1);
     Ok(())
@@ -162,7 +162,7 @@ pub fn persist(cx: &mut Cx, args: &Args) -> CommandResult {
     if expires {
         keys.set_expiry(&key, None);
         keys.changed(&key, EventClasses::GENERIC, "persist");
-        keys.effect_verbatim(args);
+        keys.propagate_verbatim(args);
     }
     cx.reply.int(expires.into());
     Ok(())
@@ -170,10 +170,10 @@ pub fn persist(cx: &mut Cx, args: &Args) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::{NOW, TestShard};
+    use crate::commands::testing::{NOW, TestKeyspace};
 
-    fn shard_with(lines: &[&str]) -> TestShard {
-        let mut test = TestShard::with_events("KEAnm");
+    fn keyspace_with(lines: &[&str]) -> TestKeyspace {
+        let mut test = TestKeyspace::with_events("KEAnm");
         for line in lines {
             assert!(!test.run(line).starts_with('-'), "{line}");
         }
@@ -182,34 +182,34 @@ mod tests {
 
     #[test]
     fn an_expiry_is_replicated_as_an_absolute_time_without_options() {
-        let mut test = shard_with(&["SET a 1"]);
-        test.check_effects("EXPIRE a 100", &[&format!("PEXPIREAT a {}", NOW + 100_000)]);
-        test.check_effects("PEXPIRE a 1 lt", &[&format!("PEXPIREAT a {}", NOW + 1)]);
-        test.check_effects("EXPIREAT a 1800000000", &["PEXPIREAT a 1800000000000"]);
-        test.check_effects("PEXPIREAT a 1800000000001 GT XX", &["PEXPIREAT a 1800000000001"]);
-        test.check_effects("PEXPIREAT x 1800000000001", &[]);
+        let mut test = keyspace_with(&["SET a 1"]);
+        test.check_propagated("EXPIRE a 100", &[&format!("PEXPIREAT a {}", NOW + 100_000)]);
+        test.check_propagated("PEXPIRE a 1 lt", &[&format!("PEXPIREAT a {}", NOW + 1)]);
+        test.check_propagated("EXPIREAT a 1800000000", &["PEXPIREAT a 1800000000000"]);
+        test.check_propagated("PEXPIREAT a 1800000000001 GT XX", &["PEXPIREAT a 1800000000001"]);
+        test.check_propagated("PEXPIREAT x 1800000000001", &[]);
         test.check_events("EXPIRE a 7", &["expire a"]);
     }
 
     #[test]
     fn past_expiry_deletes_the_key() {
         for line in ["EXPIRE a 0", "PEXPIRE a -1", "EXPIREAT a 1", "PEXPIREAT a 1700000000000"] {
-            let mut test = shard_with(&["SET a 1"]);
-            test.check_effects(line, &["DEL a"]);
+            let mut test = keyspace_with(&["SET a 1"]);
+            test.check_propagated(line, &["DEL a"]);
             test.check(&[("EXISTS a", "0"), (line, "0")]);
             test.run("SET a 1");
             test.check_events(line, &["del a"]);
-            assert_eq!(test.shard.stats.expired_keys, 0);
+            assert_eq!(test.keyspace.stats.expired_keys, 0);
             test.run("SET a 1");
-            test.shard.settings.lazyfree_lazy_expire = true;
-            test.check_effects(line, &["UNLINK a"]);
+            test.keyspace.settings.lazyfree_lazy_expire = true;
+            test.check_propagated(line, &["UNLINK a"]);
         }
     }
 
     #[test]
     fn replica_stores_a_past_expiry_without_deleting() {
-        let mut test = shard_with(&["SET a 1"]);
-        test.shard.settings.is_replica = true;
+        let mut test = keyspace_with(&["SET a 1"]);
+        test.keyspace.settings.is_replica = true;
         test.check(&[("PEXPIREAT a 1000", "1"), ("EXISTS a", "0")]);
         assert_eq!(test.contents()[0].expire_at, Some(1000));
     }
@@ -235,7 +235,7 @@ mod tests {
             (Some(50), "GT", -100, false),
             (Some(50), "LT", -100, true),
         ] {
-            let mut test = shard_with(&["SET a 1"]);
+            let mut test = keyspace_with(&["SET a 1"]);
             if let Some(before) = before {
                 test.run(&format!("EXPIRE a {before}"));
             }
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn invalid_options_and_times_are_rejected() {
-        let mut test = shard_with(&["SET a 1"]);
+        let mut test = keyspace_with(&["SET a 1"]);
         let incompatible = "-ERR NX and XX, GT or LT options at the same time are not compatible";
         test.check(&[
             ("EXPIRE a 10 zz", "-ERR Unsupported option zz"),
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn times_to_live_are_shown_in_both_units() {
-        let mut test = shard_with(&["SET a 1 PX 1499", "SET b 1 PX 1500", "SET c 1"]);
+        let mut test = keyspace_with(&["SET a 1 PX 1499", "SET b 1 PX 1500", "SET c 1"]);
         test.check(&[
             ("TTL a", "1"),
             ("TTL b", "2"),
@@ -295,16 +295,16 @@ mod tests {
         test.now = NOW + 1499;
         test.check(&[("PTTL a", "0"), ("GET a", "\"1\"")]);
         test.now = NOW + 1500;
-        test.check_effects("PTTL a", &["DEL a"]);
-        assert_eq!(test.shard.stats.expired_keys, 1);
+        test.check_propagated("PTTL a", &["DEL a"]);
+        assert_eq!(test.keyspace.stats.expired_keys, 1);
     }
 
     #[test]
     fn persist_removes_an_expiry() {
-        let mut test = shard_with(&["SET a 1 PX 1499", "SET b 1"]);
-        test.check_effects("PERSIST a", &["PERSIST a"]);
+        let mut test = keyspace_with(&["SET a 1 PX 1499", "SET b 1"]);
+        test.check_propagated("PERSIST a", &["PERSIST a"]);
         test.check(&[("TTL a", "-1"), ("PERSIST a", "0"), ("PERSIST b", "0"), ("PERSIST x", "0")]);
-        test.check_effects("PERSIST a", &[]);
+        test.check_propagated("PERSIST a", &[]);
         test.run("EXPIRE a 5");
         test.check_events("PERSIST a", &["persist a"]);
     }

@@ -27,7 +27,7 @@ fn corrupt(_: Corrupt) -> Error {
 /// Implements `PFADD key [element ...]`.
 pub fn pfadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let sparse_max = cx.keys.shard.settings.limits.hll_sparse_max_bytes;
+    let sparse_max = cx.keys.keyspace.settings.limits.hll_sparse_max_bytes;
     let elements = args.from(2);
     let found = cx.keys.write_string(&key)?;
     let is_new = found.is_none();
@@ -78,7 +78,7 @@ fn raise_in_place(bytes: &mut [u8], elements: &Args) -> Result<u64, Error> {
 
 fn added(cx: &mut Cx, key: &Key, args: &Args, raised: u64) -> CommandResult {
     cx.keys.changed_many(key, EventClasses::STRING, "pfadd", raised);
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.int(1);
     Ok(())
 }
@@ -112,12 +112,12 @@ pub fn pfcount(cx: &mut Cx, args: &Args) -> CommandResult {
         return Ok(());
     }
     let estimate = log.estimate().map_err(corrupt)?;
-    let settings = &cx.keys.shard.settings;
+    let settings = &cx.keys.keyspace.settings;
     if !settings.writes_held && (!settings.is_replica || cx.keys.caller.is_primary) {
         hyperloglog::store_estimate(cx.keys.string_mut(&key, len), estimate);
         cx.keys.touch(&key);
-        cx.keys.shard.stats.dirty += 1;
-        cx.keys.effect_verbatim(args);
+        cx.keys.keyspace.stats.dirty += 1;
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(estimate as i64);
     Ok(())
@@ -125,7 +125,7 @@ pub fn pfcount(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `PFMERGE destkey [sourcekey ...]`.
 pub fn pfmerge(cx: &mut Cx, args: &Args) -> CommandResult {
-    let sparse_max = cx.keys.shard.settings.limits.hll_sparse_max_bytes;
+    let sparse_max = cx.keys.keyspace.settings.limits.hll_sparse_max_bytes;
     let mut registers: Registers = [0; REGISTERS];
     let mut is_dense = false;
     for name in args.from(1).iter() {
@@ -148,7 +148,7 @@ pub fn pfmerge(cx: &mut Cx, args: &Args) -> CommandResult {
     hyperloglog::set_out_of_date(&mut bytes);
     write(&mut cx.keys, &key, &bytes);
     cx.keys.changed(&key, EventClasses::STRING, "pfadd");
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.ok();
     Ok(())
 }
@@ -201,8 +201,8 @@ fn to_dense(cx: &mut Cx, key: &Key, args: &Args) -> Result<bool, Error> {
     let mut bytes = bytes_of(value)?.to_vec();
     hyperloglog::make_dense(&mut bytes).map_err(corrupt)?;
     write(&mut cx.keys, key, &bytes);
-    cx.keys.shard.stats.dirty += 1;
-    cx.keys.effect_verbatim(args);
+    cx.keys.keyspace.stats.dirty += 1;
+    cx.keys.propagate_verbatim(args);
     Ok(true)
 }
 
@@ -234,11 +234,11 @@ fn write(keys: &mut Keys, key: &Key, bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::TestShard;
+    use super::super::testing::TestKeyspace;
 
     #[test]
     fn elements_are_counted_once() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.check(&[
             ("PFADD a", "1"),
             ("PFADD a", "0"),
@@ -269,7 +269,7 @@ mod tests {
         const NOT_ONE: &str = "-WRONGTYPE Key is not a valid HyperLogLog string value.";
         const WRONG_TYPE: &str =
             "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.check(&[("SET s text", "OK"), ("SET n 7", "OK"), ("SADD set x", "1")]);
         for key in ["s", "n"] {
             for command in ["PFADD # x", "PFCOUNT #", "PFCOUNT # none", "PFMERGE # none"] {
@@ -292,13 +292,13 @@ mod tests {
 
     #[test]
     fn caching_the_estimate_is_propagated() {
-        let mut test = TestShard::with_events("KEA");
-        test.check_effects("PFADD a x", &["PFADD a x"]);
-        test.check_effects("PFADD a x", &[]);
-        test.check_effects("PFCOUNT a", &["PFCOUNT a"]);
-        test.check_effects("PFCOUNT a", &[]);
-        test.check_effects("PFCOUNT a b", &[]);
-        test.check_effects("PFMERGE b a", &["PFMERGE b a"]);
+        let mut test = TestKeyspace::with_events("KEA");
+        test.check_propagated("PFADD a x", &["PFADD a x"]);
+        test.check_propagated("PFADD a x", &[]);
+        test.check_propagated("PFCOUNT a", &["PFCOUNT a"]);
+        test.check_propagated("PFCOUNT a", &[]);
+        test.check_propagated("PFCOUNT a b", &[]);
+        test.check_propagated("PFMERGE b a", &["PFMERGE b a"]);
         test.check_events("PFADD a y", &["pfadd a"]);
         test.check_events("PFMERGE b a", &["pfadd b"]);
     }

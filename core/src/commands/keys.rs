@@ -38,7 +38,7 @@ fn remove_all(cx: &mut Cx, args: &Args) -> CommandResult {
         }
     }
     if removed > 0 {
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(removed);
     Ok(())
@@ -109,8 +109,8 @@ fn rename_key(cx: &mut Cx, args: &Args, overwrite: bool) -> Result<bool, Error> 
     keys.touch(&target);
     keys.notify(&source, EventClasses::GENERIC, "rename_from");
     keys.notify(&target, EventClasses::GENERIC, "rename_to");
-    keys.shard.stats.dirty += 1;
-    keys.effect_verbatim(args);
+    keys.keyspace.stats.dirty += 1;
+    keys.propagate_verbatim(args);
     Ok(true)
 }
 
@@ -139,7 +139,7 @@ pub fn copy(cx: &mut Cx, args: &Args) -> CommandResult {
         && (keys.in_database(target_database).write(&target).is_none() || replace)
         && duplicate(keys, &source, target_database, &target);
     if copied {
-        keys.effect_verbatim(args);
+        keys.propagate_verbatim(args);
     }
     cx.reply.int(copied.into());
     Ok(())
@@ -148,7 +148,7 @@ pub fn copy(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Copies the entry at `source` to `target` in `database`. Returns `false` if the source does not
 /// exist.
 fn duplicate(keys: &mut Keys, source: &Key, database: usize, target: &Key) -> bool {
-    let access = eviction::first_access(&keys.shard.settings, keys.now);
+    let access = eviction::first_access(&keys.keyspace.settings, keys.now);
     let Some(entry) = keys.peek(source).map(|entry| entry.copy_as(target.bytes)) else {
         return false;
     };
@@ -179,8 +179,8 @@ pub fn move_key(cx: &mut Cx, args: &Args) -> CommandResult {
     keys.in_database(target_database).touch(&key);
     keys.notify(&key, EventClasses::GENERIC, "move_from");
     keys.in_database(target_database).notify(&key, EventClasses::GENERIC, "move_to");
-    keys.shard.stats.dirty += 1;
-    keys.effect_verbatim(args);
+    keys.keyspace.stats.dirty += 1;
+    keys.propagate_verbatim(args);
     cx.reply.int(1);
     Ok(())
 }
@@ -196,51 +196,51 @@ fn database_argument(keys: &Keys, text: &[u8]) -> Result<usize, Error> {
     let number = number::int32(text)?;
     usize::try_from(number)
         .ok()
-        .filter(|&number| number < keys.shard.databases.len())
+        .filter(|&number| number < keys.keyspace.databases.len())
         .ok_or(Error::DB_OUT_OF_RANGE)
 }
 
 #[cfg(test)]
 mod tests {
     use crate::clients::watch::Watcher;
-    use crate::commands::testing::{NOW, TestShard};
-    use crate::slot::BLOCKS;
+    use crate::commands::testing::{NOW, TestKeyspace};
+    use crate::slot::STRIPES;
     use crate::store::number_set::NumberSet;
 
-    fn shard_with(lines: &[&str]) -> TestShard {
-        let mut test = TestShard::with_events("KEAnm");
+    fn keyspace_with(lines: &[&str]) -> TestKeyspace {
+        let mut test = TestKeyspace::with_events("KEAnm");
         for line in lines {
             assert!(!test.run(line).starts_with('-'), "{line}");
         }
-        test.shard.stats = Default::default();
+        test.keyspace.stats = Default::default();
         test
     }
 
     #[test]
     fn del_and_unlink_count_existing_keys() {
         for command in ["DEL", "UNLINK"] {
-            let mut test = shard_with(&["SET a 1", "SET b 2"]);
+            let mut test = keyspace_with(&["SET a 1", "SET b 2"]);
             test.check(&[
                 (&format!("{command} a b c a"), "2"),
                 (&format!("{command} a"), "0"),
                 ("EXISTS a b", "0"),
             ]);
-            assert_eq!(test.shard.stats.dirty, 2);
+            assert_eq!(test.keyspace.stats.dirty, 2);
         }
     }
 
     #[test]
     fn a_removal_is_replicated_as_sent_if_anything_was_removed() {
-        let mut test = shard_with(&["SET a 1"]);
-        test.check_effects("DEL x a y", &["DEL x a y"]);
-        test.check_effects("DEL x a y", &[]);
+        let mut test = keyspace_with(&["SET a 1"]);
+        test.check_propagated("DEL x a y", &["DEL x a y"]);
+        test.check_propagated("DEL x a y", &[]);
         test.run("SET a 1");
         test.check_events("UNLINK x a", &["del a"]);
     }
 
     #[test]
     fn lookups_count_hits_and_misses_and_emit_keymiss() {
-        let mut test = shard_with(&["SET a 1"]);
+        let mut test = keyspace_with(&["SET a 1"]);
         for (line, events, hits, misses) in [
             ("EXISTS a x a", &["keymiss x"][..], 2, 1),
             ("TYPE a", &[], 3, 1),
@@ -251,20 +251,20 @@ mod tests {
             ("MOVE x 1", &[], 4, 4),
         ] {
             test.check_events(line, events);
-            let stats = &test.shard.stats;
+            let stats = &test.keyspace.stats;
             assert_eq!((stats.keyspace_hits, stats.keyspace_misses), (hits, misses), "{line}");
         }
     }
 
     #[test]
     fn type_returns_the_type_name() {
-        let mut test = shard_with(&["SET a 1"]);
+        let mut test = keyspace_with(&["SET a 1"]);
         test.check(&[("TYPE a", "string"), ("TYPE x", "none"), ("EXISTS a a x", "2")]);
     }
 
     #[test]
     fn touch_updates_the_access_time_and_metadata_lookups_do_not() {
-        let mut test = shard_with(&["SET a 1"]);
+        let mut test = keyspace_with(&["SET a 1"]);
         test.now += 100_000;
         test.check(&[("EXISTS a", "1"), ("TYPE a", "string"), ("TTL a", "-1")]);
         test.check(&[("OBJECT IDLETIME a", "100")]);
@@ -275,8 +275,8 @@ mod tests {
 
     #[test]
     fn a_renamed_key_keeps_value_and_expiry() {
-        let mut test = shard_with(&["SET a 1 PX 5000", "SET b 2"]);
-        test.check_effects("RENAME a b", &["RENAME a b"]);
+        let mut test = keyspace_with(&["SET a 1 PX 5000", "SET b 2"]);
+        test.check_propagated("RENAME a b", &["RENAME a b"]);
         test.check(&[
             ("GET b", "\"1\""),
             ("PTTL b", "5000"),
@@ -287,12 +287,12 @@ mod tests {
         ]);
         test.run("SET c 3");
         test.check_events("RENAME b c", &["new c", "rename_from b", "rename_to c"]);
-        test.check_effects("RENAME c c", &[]);
+        test.check_propagated("RENAME c c", &[]);
     }
 
     #[test]
     fn renamenx_does_not_overwrite() {
-        let mut test = shard_with(&["SET a 1", "SET b 2"]);
+        let mut test = keyspace_with(&["SET a 1", "SET b 2"]);
         test.check(&[
             ("RENAMENX a b", "0"),
             ("GET b", "\"2\""),
@@ -301,23 +301,23 @@ mod tests {
             ("RENAMENX a c", "1"),
             ("GET c", "\"1\""),
         ]);
-        assert_eq!(test.shard.stats.dirty, 1);
-        test.check_effects("RENAMENX c b", &[]);
-        test.check_effects("RENAMENX c d", &["RENAMENX c d"]);
+        assert_eq!(test.keyspace.stats.dirty, 1);
+        test.check_propagated("RENAMENX c b", &[]);
+        test.check_propagated("RENAMENX c d", &["RENAMENX c d"]);
     }
 
     #[test]
     fn an_expired_target_is_removed_first() {
-        let mut test = shard_with(&["SET a 1", "SET b 2 PX 10"]);
+        let mut test = keyspace_with(&["SET a 1", "SET b 2 PX 10"]);
         test.now = NOW + 11;
-        test.check_effects("RENAMENX a b", &["DEL b", "RENAMENX a b"]);
+        test.check_propagated("RENAMENX a b", &["DEL b", "RENAMENX a b"]);
     }
 
     #[test]
     fn a_copy_has_value_and_expiry_and_its_own_access_time() {
-        let mut test = shard_with(&["SET a 1 PX 500000", "SET taken 2"]);
+        let mut test = keyspace_with(&["SET a 1 PX 500000", "SET taken 2"]);
         test.now += 60_000;
-        test.check_effects("COPY a b", &["COPY a b"]);
+        test.check_propagated("COPY a b", &["COPY a b"]);
         test.check(&[
             ("GET b", "\"1\""),
             ("PTTL b", "440000"),
@@ -330,12 +330,12 @@ mod tests {
         ]);
         test.check_events("COPY a c", &["new c", "copy_to c"]);
         test.check_events("COPY a c REPLACE", &["new c", "copy_to c"]);
-        test.check_effects("COPY a c", &[]);
+        test.check_propagated("COPY a c", &[]);
     }
 
     #[test]
     fn a_copy_can_go_to_another_database() {
-        let mut test = shard_with(&["SET a 1"]);
+        let mut test = keyspace_with(&["SET a 1"]);
         test.check(&[
             ("COPY a a DB 2", "1"),
             ("COPY a a db 2", "0"),
@@ -360,8 +360,8 @@ mod tests {
 
     #[test]
     fn a_moved_key_keeps_value_and_expiry() {
-        let mut test = shard_with(&["SET a 1 PX 5000", "SET b 2"]);
-        test.check_effects("MOVE a 2", &["MOVE a 2"]);
+        let mut test = keyspace_with(&["SET a 1 PX 5000", "SET b 2"]);
+        test.check_propagated("MOVE a 2", &["MOVE a 2"]);
         test.check(&[
             ("EXISTS a", "0"),
             ("MOVE a 2", "0"),
@@ -378,10 +378,10 @@ mod tests {
 
     #[test]
     fn watches_of_modified_keys_are_invalidated() {
-        let watcher = |test: &mut TestShard, database: usize, key: &str| {
+        let watcher = |test: &mut TestKeyspace, database: usize, key: &str| {
             let watcher = Watcher(7);
-            let key = test.shard.hasher.key(key.as_bytes());
-            test.shard.followers.watch(watcher, database, &key, false);
+            let key = test.keyspace.hasher.key(key.as_bytes());
+            test.keyspace.followers.watch(watcher, database, &key, false);
         };
         for (line, watched, spoiled) in [
             ("RENAME a b", (0, "a"), true),
@@ -397,11 +397,11 @@ mod tests {
             ("DEL x", (0, "x"), false),
             ("TOUCH a", (0, "a"), false),
         ] {
-            let mut test = shard_with(&["SET a 1"]);
+            let mut test = keyspace_with(&["SET a 1"]);
             watcher(&mut test, watched.0, watched.1);
             test.run(line);
-            let all = NumberSet::all(BLOCKS);
-            let clean = test.shard.followers.is_clean(Watcher(7), &all, |_, _| false);
+            let all = NumberSet::all(STRIPES);
+            let clean = test.keyspace.followers.is_clean(Watcher(7), &all, |_, _| false);
             assert_eq!(!clean, spoiled, "{line} {watched:?}");
         }
     }

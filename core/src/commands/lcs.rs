@@ -63,7 +63,7 @@ pub fn lcs(cx: &mut Cx, args: &Args) -> CommandResult {
     let cells = (left.len() as u64 + 1) * (right.len() as u64 + 1);
     if cells
         .checked_mul(4)
-        .is_none_or(|bytes| bytes > cx.keys.shard.settings.string_bytes_max as u64)
+        .is_none_or(|bytes| bytes > cx.keys.keyspace.settings.string_bytes_max as u64)
     {
         return Err(Error::new(
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
@@ -179,11 +179,11 @@ impl<'a> Table<'a> {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
     use crate::resp::Protocol;
 
-    fn example() -> TestShard {
-        let mut test = TestShard::default();
+    fn example() -> TestKeyspace {
+        let mut test = TestKeyspace::default();
         test.run("MSET a ohmytext b mynewtext e \"\" n 12345");
         test
     }
@@ -204,7 +204,7 @@ mod tests {
             ("LCS a none IDX", r#"["matches" [] "len" 0]"#),
             ("LCS n n IDX", r#"["matches" [[[0 4] [0 4]]] "len" 5]"#),
         ]);
-        let mut test = TestShard { protocol: Protocol::Resp3, ..example() };
+        let mut test = TestKeyspace { protocol: Protocol::Resp3, ..example() };
         test.check(&[("LCS n n IDX", r#"{"matches" [[[0 4] [0 4]]] "len" 5}"#)]);
     }
 
@@ -224,12 +224,12 @@ mod tests {
     #[test]
     fn table_size_is_limited_by_proto_max_bulk_len() {
         let mut test = example();
-        test.shard.settings.string_bytes_max = 359;
+        test.keyspace.settings.string_bytes_max = 359;
         test.check(&[(
             "LCS a b",
             "-ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         )]);
-        test.shard.settings.string_bytes_max = 360;
+        test.keyspace.settings.string_bytes_max = 360;
         test.check(&[("LCS a b", "\"mytext\"")]);
     }
 }

@@ -1,13 +1,13 @@
 //! Options that Redis 8 and Valkey 9 add to older commands. The expected replies were taken from
 //! Redis 8.8 and Valkey 9.1.
 
-use super::testing::TestShard;
+use super::testing::TestKeyspace;
 
 const SYNTAX: &str = "-ERR syntax error";
 
 #[test]
 fn set_compares_values_and_digests() {
-    let mut test = TestShard::default();
+    let mut test = TestKeyspace::default();
     test.check(&[
         ("SET k abc IFNE other", "OK"),
         ("SET k new IFNE abc", "nil"),
@@ -23,14 +23,14 @@ fn set_compares_values_and_digests() {
         ("RPUSH list a", "1"),
         ("SET list v IFNE a", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
     ]);
-    test.check_effects("SET k v IFNE other KEEPTTL", &["SET k v KEEPTTL"]);
+    test.check_propagated("SET k v IFNE other KEEPTTL", &["SET k v KEEPTTL"]);
 }
 
 #[test]
 fn options_may_follow_the_fields_of_a_hash() {
     const WRONG_NUMBER: &str =
         "-ERR numfields should be greater than 0 and match the provided number of fields";
-    TestShard::default().check(&[
+    TestKeyspace::default().check(&[
         ("HSETEX h FIELDS 2 a 1 EX 2 EX 100", "1"),
         ("HTTL h FIELDS 2 a EX", "[100 100]"),
         ("HSETEX h KEEPTTL FIELDS 1 a 2 FNX", "0"),
@@ -47,7 +47,7 @@ fn options_may_follow_the_fields_of_a_hash() {
 
 #[test]
 fn aggregate_count_adds_the_weights() {
-    let mut test = TestShard::default();
+    let mut test = TestKeyspace::default();
     test.check(&[
         ("ZADD one 5 a 6 b", "2"),
         ("ZADD two inf a 0 c", "2"),
@@ -55,15 +55,15 @@ fn aggregate_count_adds_the_weights() {
         ("ZINTER 2 one two WEIGHTS 2 3 AGGREGATE COUNT WITHSCORES", r#"["a" "5"]"#),
     ]);
     let store = "ZUNIONSTORE d 2 one two WEIGHTS 2 3 AGGREGATE COUNT";
-    test.check_effects(store, &["DEL d", "ZADD d 2 b 3 c 5 a"]);
-    test.check_effects("ZINTERSTORE d 2 one none AGGREGATE COUNT", &["DEL d"]);
+    test.check_propagated(store, &["DEL d", "ZADD d 2 b 3 c 5 a"]);
+    test.check_propagated("ZINTERSTORE d 2 one none AGGREGATE COUNT", &["DEL d"]);
 }
 
 #[test]
 fn geosearch_finds_members_in_a_polygon() {
     const TOO_FEW: &str = "-ERR GEOSEARCH BYPOLYGON must have at least 3 vertices";
     let triangle = "BYPOLYGON 3 10 30 20 30 14 45";
-    let mut test = TestShard::default();
+    let mut test = TestKeyspace::default();
     test.check(&[
         ("GEOADD g 13 38 a 15 37 b 19 44 outside", "3"),
         (
@@ -77,7 +77,7 @@ fn geosearch_finds_members_in_a_polygon() {
         (&format!("GEOSEARCH g FROMMEMBER a {triangle}"), SYNTAX),
         (&format!("GEOSEARCH g {triangle} BYRADIUS 1 m"), SYNTAX),
     ]);
-    test.check_effects(
+    test.check_propagated(
         &format!("GEOSEARCHSTORE d g {triangle} STOREDIST COUNT 1"),
         &["DEL d", "ZADD d 2.172527880085546e+5 b"],
     );

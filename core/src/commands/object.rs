@@ -54,7 +54,7 @@ pub fn idletime(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.null();
         return Ok(());
     };
-    if cx.keys.shard.settings.maxmemory_policy.is_lfu() {
+    if cx.keys.keyspace.settings.maxmemory_policy.is_lfu() {
         return Err(Error::IDLE_TIME_NOT_TRACKED);
     }
     cx.reply.int(eviction::idle_seconds(access, now) as i64);
@@ -68,7 +68,7 @@ pub fn freq(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.null();
         return Ok(());
     };
-    let settings = &cx.keys.shard.settings;
+    let settings = &cx.keys.keyspace.settings;
     if !settings.maxmemory_policy.is_lfu() {
         return Err(Error::FREQUENCY_NOT_TRACKED);
     }
@@ -90,7 +90,7 @@ pub fn memory_usage(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let key = cx.keys.key(args.at(2));
     // Bypass the expiry check: an expired key uses memory until it is deleted.
-    match cx.keys.shard.databases[cx.keys.database].get(&key) {
+    match cx.keys.keyspace.databases[cx.keys.database].get(&key) {
         None => cx.reply.null(),
         Some(entry) => cx.reply.int((entry.memory_bytes() + size_of::<usize>()) as i64),
     }
@@ -99,12 +99,12 @@ pub fn memory_usage(cx: &mut Cx, args: &Args) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
     use crate::keyspace::view::MaxmemoryPolicy;
 
     #[test]
     fn encodings_and_reference_counts_match_redis() {
-        let mut test = TestShard::with_events("KEAm");
+        let mut test = TestKeyspace::with_events("KEAm");
         test.run("SET int 9999");
         test.run("SET large 10000");
         test.run("SET short hello");
@@ -121,19 +121,22 @@ mod tests {
             ("OBJECT IDLETIME x", "nil"),
             ("OBJECT FREQ x", "nil"),
         ]);
-        assert_eq!((test.shard.stats.keyspace_hits, test.shard.stats.keyspace_misses), (6, 4));
+        assert_eq!(
+            (test.keyspace.stats.keyspace_hits, test.keyspace.stats.keyspace_misses),
+            (6, 4)
+        );
         test.check_events("OBJECT ENCODING x", &[]);
     }
 
     #[test]
     fn idle_time_and_frequency_exclude_each_other() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.run("SET a 1");
         test.now += 7_000;
         test.check(&[("OBJECT IDLETIME a", "7")]);
         let refused = test.run("OBJECT FREQ a");
         assert!(refused.starts_with("-ERR An LFU maxmemory policy is not selected, access"));
-        test.shard.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLfu;
+        test.keyspace.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLfu;
         // Recreate the key, because a write keeps an existing key's counter.
         test.run("DEL a");
         test.run("SET a 1");
@@ -144,7 +147,7 @@ mod tests {
 
     #[test]
     fn memory_usage_grows_with_the_value() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.run("SET small x");
         test.run(&format!("SET large {}", "x".repeat(100_000)));
         let small: usize = test.run("MEMORY USAGE small").parse().unwrap();

@@ -12,7 +12,7 @@
 //! - `$s` and `$ms` time to live, `$at` and `$atms` Unix time
 //! - `$sid` stream entry ID, `$g` group or consumer name
 
-use super::testing::{NOW, TestShard};
+use super::testing::{NOW, TestKeyspace};
 use crate::collections::stream::StreamId;
 use crate::rdb::dump;
 use crate::store::Value;
@@ -323,32 +323,34 @@ fn check(templates: &[&[&str]], steps: &[Step]) {
 
 fn check_on(is_replica: bool, templates: &[&[&str]], steps: &[Step]) {
     let templates = templates.concat();
-    let mut primary = TestShard::default();
-    let mut replica = TestShard::default();
-    let cache = Cache::new(&primary.shard.tracking);
+    let mut primary = TestKeyspace::default();
+    let mut replica = TestKeyspace::default();
+    let cache = Cache::new(&primary.keyspace.tracking);
     replica.caller.is_primary = true;
-    replica.shard.settings.is_replica = is_replica;
+    replica.keyspace.settings.is_replica = is_replica;
     for (template, draws, database, elapsed_ms) in steps {
         let line = filled(templates[template.index(templates.len())], draws);
         primary.database = *database;
         primary.now += elapsed_ms;
-        let changes = |shard: &TestShard| shard.shard.stats.dirty + shard.shard.stats.expired_keys;
-        let expired_fields = |shard: &TestShard| shard.shard.stats.expired_fields;
+        let changes = |keyspace: &TestKeyspace| {
+            keyspace.keyspace.stats.dirty + keyspace.keyspace.stats.expired_keys
+        };
+        let expired_fields = |keyspace: &TestKeyspace| keyspace.keyspace.stats.expired_fields;
         let before = (changes(&primary), expired_fields(&primary));
         match is_replica {
             true => run_cached(&mut primary, &cache, &line),
             false => drop(primary.run(&line)),
         }
-        let effects = primary.take_effects();
+        let propagated = primary.take_propagated();
         let has_changed = changes(&primary) != before.0;
         // HSETEX with a past expiry counts its fields as expired, even if none of them existed.
         let has_fields_expired = expired_fields(&primary) != before.1;
-        match effects.is_empty() {
+        match propagated.is_empty() {
             true => assert!(!has_changed, "{line}: data changed but nothing was propagated"),
-            false => assert!(has_changed || has_fields_expired, "{line}: {effects:?}"),
+            false => assert!(has_changed || has_fields_expired, "{line}: {propagated:?}"),
         }
         replica.now = primary.now + 10_000;
-        for (database, words) in effects {
+        for (database, words) in propagated {
             replica.database = database;
             let reply = replica.run_words(&words);
             let refused = reply.starts_with("-ERR") || reply.starts_with("-WRONGTYPE");
@@ -360,8 +362,8 @@ fn check_on(is_replica: bool, templates: &[&[&str]], steps: &[Step]) {
 }
 
 /// Runs a command while a client tracks all keys, and checks that every changed key is invalidated.
-fn run_cached(test: &mut TestShard, cache: &Cache, line: &str) {
-    let state = |test: &TestShard| -> BTreeSet<_> {
+fn run_cached(test: &mut TestKeyspace, cache: &Cache, line: &str) {
+    let state = |test: &TestKeyspace| -> BTreeSet<_> {
         let values = test
             .contents()
             .into_iter()
@@ -371,7 +373,7 @@ fn run_cached(test: &mut TestShard, cache: &Cache, line: &str) {
             .map(|it| (it.split(' ').nth(1).unwrap().to_owned(), None, Some(it)));
         values.chain(groups).collect()
     };
-    test.shard.tracking.add_prefix(cache.id, b"");
+    test.keyspace.tracking.add_prefix(cache.id, b"");
     let before = state(test);
     test.run(line);
     let told = cache.told();
@@ -382,9 +384,9 @@ fn run_cached(test: &mut TestShard, cache: &Cache, line: &str) {
 
 /// Describes the consumer groups of all streams, which data digests ignore. Omits the times at
 /// which consumers were last seen.
-pub fn groups(test: &TestShard) -> Vec<String> {
+pub fn groups(test: &TestKeyspace) -> Vec<String> {
     let mut list = Vec::new();
-    for (number, database) in test.shard.databases.iter().enumerate() {
+    for (number, database) in test.keyspace.databases.iter().enumerate() {
         database.for_each(|entry| {
             let Value::Stream(stream) = entry.value() else { return };
             for (name, group) in stream.groups.iter() {

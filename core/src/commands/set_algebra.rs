@@ -80,7 +80,7 @@ pub fn sintercard(cx: &mut Cx, args: &Args) -> CommandResult {
         };
         at += 2;
     }
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let sets = read_all(&mut cx.keys, args.iter().skip(2).take(count))?;
     let mut found = 0;
     each_in_all(&sets, &hasher, |_| {
@@ -92,8 +92,8 @@ pub fn sintercard(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 fn answer(cx: &mut Cx, names: &Args, operation: Operation) -> CommandResult {
-    let hasher = cx.keys.shard.hasher.clone();
-    let limits = cx.keys.shard.settings.limits;
+    let hasher = cx.keys.keyspace.hasher.clone();
+    let limits = cx.keys.keyspace.settings.limits;
     let sets = read_all(&mut cx.keys, names.iter())?;
     let (reply, mut count) = (&mut cx.reply, 0);
     if operation == Operation::Intersection {
@@ -115,8 +115,8 @@ fn answer(cx: &mut Cx, names: &Args, operation: Operation) -> CommandResult {
 
 fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) -> CommandResult {
     let destination = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
-    let limits = cx.keys.shard.settings.limits;
+    let hasher = cx.keys.keyspace.hasher.clone();
+    let limits = cx.keys.keyspace.settings.limits;
     let mut found = SetBuilder::new(&hasher, limits);
     {
         let names = args.from(2);
@@ -140,10 +140,10 @@ fn put(keys: &mut Keys, key: &Key, set: Collection, args: &Args, event: &'static
         }
         keys.put(key, OwnedEntry::collection(key.bytes, set, None, access));
         keys.changed(key, EventClasses::SET, event);
-        keys.effect_verbatim(args);
+        keys.propagate_verbatim(args);
     } else if was_there {
         keys.changed(key, EventClasses::GENERIC, "del");
-        keys.effect_verbatim(args);
+        keys.propagate_verbatim(args);
     }
 }
 
@@ -160,7 +160,7 @@ fn read_all<'k, 'n>(
         let key = keys.key(name);
         there.push(keys.read_collection(&key, Type::Set)?.is_some());
     }
-    let database = &keys.shard.databases[keys.database];
+    let database = &keys.keyspace.databases[keys.database];
     let views = names.zip(there).map(|(name, is_there)| {
         let entry = is_there.then(|| database.get(&database.hasher().key(name)))??;
         Some(SetView::of(entry.value()))

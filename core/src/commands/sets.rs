@@ -27,7 +27,7 @@ pub fn sadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let added = add_all(&mut cx.keys, &key, &args.from(2))?;
     if added > 0 {
         cx.keys.changed_many(&key, EventClasses::SET, "sadd", added);
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(added as i64);
     Ok(())
@@ -36,7 +36,7 @@ pub fn sadd(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Adds `members` to the set at `key`, creating it if needed. Returns the number of new members.
 #[inline]
 fn add_all(keys: &mut Keys, key: &Key, members: &Args) -> Result<u64, Error> {
-    let limits = keys.shard.settings.limits;
+    let limits = keys.keyspace.settings.limits;
     let new = NewCollection::Packed(set::packing_for(members.at(0)));
     let edited = keys.edit_or_create(key, new, Growth::of_args(members), |entry, hasher| {
         if members.len() > 1 {
@@ -62,7 +62,7 @@ pub fn srem(cx: &mut Cx, args: &Args) -> CommandResult {
         if edited.removed {
             cx.keys.notify(&key, EventClasses::GENERIC, "del");
         }
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(removed as i64);
     Ok(())
@@ -72,7 +72,7 @@ pub fn srem(cx: &mut Cx, args: &Args) -> CommandResult {
 pub fn smove(cx: &mut Cx, args: &Args) -> CommandResult {
     let (source, destination) = (cx.keys.key(args.at(1)), cx.keys.key(args.at(2)));
     let member = args.at(3);
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let Some(there) = cx.keys.write_collection(&source, Type::Set)? else {
         cx.reply.int(0);
         return Ok(());
@@ -84,7 +84,7 @@ pub fn smove(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.int(is_there.into());
         return Ok(());
     }
-    cx.keys.shard.settings.limits.check_room(target_bytes, Growth::of_args(&args.from(3)))?;
+    cx.keys.keyspace.settings.limits.check_room(target_bytes, Growth::of_args(&args.from(3)))?;
     let edited = cx.keys.edit(&source, Type::Set, |entry, hasher| {
         set::remove(entry, hasher, member);
     })?;
@@ -95,7 +95,7 @@ pub fn smove(cx: &mut Cx, args: &Args) -> CommandResult {
     if add_all(&mut cx.keys, &destination, &args.from(3))? > 0 {
         cx.keys.changed(&destination, EventClasses::SET, "sadd");
     }
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.int(1);
     Ok(())
 }
@@ -111,7 +111,7 @@ pub fn scard(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `SISMEMBER key member`.
 pub fn sismember(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let found = cx.keys.read_collection(&key, Type::Set)?;
     let is_there = found.is_some_and(|value| SetView::of(value).contains(&hasher, args.at(2)));
     cx.reply.int(is_there.into());
@@ -121,7 +121,7 @@ pub fn sismember(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `SMISMEMBER key member [member ...]`.
 pub fn smismember(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let found = cx.keys.read_collection(&key, Type::Set)?.map(SetView::of);
     let members = args.from(2);
     cx.reply.array(members.len());
@@ -154,7 +154,7 @@ pub fn spop(cx: &mut Cx, args: &Args) -> CommandResult {
 
 fn spop_one(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let random = cx.keys.shard.next_random();
+    let random = cx.keys.keyspace.next_random();
     let mut digits = itoa::Buffer::new();
     let mut member = Vec::new();
     let edited = cx.keys.edit(&key, Type::Set, |entry, hasher| {
@@ -170,7 +170,7 @@ fn spop_one(cx: &mut Cx, args: &Args) -> CommandResult {
     if edited.removed {
         cx.keys.notify(&key, EventClasses::GENERIC, "del");
     }
-    cx.keys.effect(&[b"SREM", key.bytes, &member]);
+    cx.keys.propagate(&[b"SREM", key.bytes, &member]);
     cx.reply.bulk(&member);
     Ok(())
 }
@@ -196,10 +196,10 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.keys.remove(&key);
         cx.keys.changed_many(&key, EventClasses::SET, "spop", len as u64);
         cx.keys.notify(&key, EventClasses::GENERIC, "del");
-        cx.keys.effect_removed(&key, false);
+        cx.keys.propagate_removal(&key, false);
         return Ok(());
     }
-    let mut state = cx.keys.shard.next_random() | 1;
+    let mut state = cx.keys.keyspace.next_random() | 1;
     let mut chosen: Vec<Vec<u8>> = Vec::new();
     cx.keys.edit(&key, Type::Set, |entry, hasher| {
         let view = SetView::of(entry.get().value());
@@ -217,17 +217,17 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
         }
     })?;
     cx.keys.changed_many(&key, EventClasses::SET, "spop", count as u64);
-    if cx.keys.shard.effects.enabled {
+    if cx.keys.keyspace.propagated.enabled {
         /// Members per propagated SREM. A replica rejects a command that exceeds its
         /// `client-query-buffer-limit`.
         const MEMBERS_MAX: usize = 1024;
-        let first_effect = cx.keys.shard.effects.len();
+        let first_propagated = cx.keys.keyspace.propagated.len();
         for members in chosen.chunks(MEMBERS_MAX) {
             let parts = [&b"SREM"[..], key.bytes].into_iter();
             let parts: Vec<&[u8]> = parts.chain(members.iter().map(|member| &member[..])).collect();
-            cx.keys.effect(&parts);
+            cx.keys.propagate(&parts);
         }
-        cx.keys.shard.effects.join_from(first_effect);
+        cx.keys.keyspace.propagated.join_from(first_propagated);
     }
     cx.reply.set(count);
     for member in &chosen {
@@ -244,7 +244,7 @@ pub fn srandmember(cx: &mut Cx, args: &Args) -> CommandResult {
         _ => return Err(Error::SYNTAX),
     }
     let key = cx.keys.key(args.at(1));
-    let random = cx.keys.shard.next_random();
+    let random = cx.keys.keyspace.next_random();
     let found = cx.keys.read_collection(&key, Type::Set)?;
     match found.and_then(|value| SetView::of(value).random(random)) {
         Some(member) => write_member(&mut cx.reply, member),
@@ -264,8 +264,8 @@ fn srandmember_many(cx: &mut Cx, args: &Args) -> CommandResult {
         )));
     }
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
-    let mut state = cx.keys.shard.next_random() | 1;
+    let hasher = cx.keys.keyspace.hasher.clone();
+    let mut state = cx.keys.keyspace.next_random() | 1;
     let Some(value) = cx.keys.read_collection(&key, Type::Set)? else {
         cx.reply.array(0);
         return Ok(());

@@ -1,7 +1,7 @@
 //! Tests that every command that grows or builds a set, hash or sorted set respects the collection
 //! size limit. The tests lower the limit from 16 GiB.
 
-use super::testing::TestShard;
+use super::testing::TestKeyspace;
 use crate::error::Error;
 
 const LIMIT_BYTES: usize = 256 << 10;
@@ -13,9 +13,9 @@ fn members(range: std::ops::Range<usize>, before: &str, after: &str) -> String {
 
 /// Creates the sets `s1` and `s2`, the sorted sets `z1` and `z2`, the hash `h` and the geospatial
 /// index `g`, of 150 KB each.
-fn shard() -> TestShard {
-    let mut test = TestShard::with_events("KEA");
-    test.shard.settings.limits.collection_bytes_max = LIMIT_BYTES;
+fn keyspace() -> TestKeyspace {
+    let mut test = TestKeyspace::with_events("KEA");
+    test.keyspace.settings.limits.collection_bytes_max = LIMIT_BYTES;
     for line in [
         format!("SADD s1 {}", members(0..150, "", "")),
         format!("SADD s2 {}", members(150..300, "", "")),
@@ -31,23 +31,23 @@ fn shard() -> TestShard {
 }
 
 #[track_caller]
-fn assert_refused(test: &mut TestShard, line: &str) {
-    let dump = |test: &mut TestShard| {
+fn assert_refused(test: &mut TestKeyspace, line: &str) {
+    let dump = |test: &mut TestKeyspace| {
         let keys = ["s1", "s2", "z1", "z2", "h", "g", "destination", "new"];
         keys.map(|key| test.run(&format!("DUMP {key}")))
     };
     let (before, name) = (dump(test), &line[..line.len().min(40)]);
-    test.shard.effects.clear();
-    test.shard.events.list.clear();
+    test.keyspace.propagated.clear();
+    test.keyspace.events.list.clear();
     assert_eq!(test.run(line), format!("-{}", Error::COLLECTION_FULL.0), "{name}");
-    assert!(test.shard.effects.is_empty() && test.shard.events.list.is_empty(), "{name}");
+    assert!(test.keyspace.propagated.is_empty() && test.keyspace.events.list.is_empty(), "{name}");
     assert!(dump(test) == before, "{name} changed a key");
 }
 
 /// Regression: a result or an addition that exceeds the limit is an error and changes nothing.
 #[test]
 fn a_command_that_would_exceed_the_limit_changes_nothing() {
-    let mut test = shard();
+    let mut test = keyspace();
     for line in [
         "SUNION s1 s2".to_owned(),
         "SUNIONSTORE destination s1 s2".to_owned(),
@@ -70,8 +70,8 @@ fn a_command_that_would_exceed_the_limit_changes_nothing() {
 
 #[test]
 fn full_collection_rejects_additions_but_allows_removals() {
-    let mut test = shard();
-    test.shard.settings.limits.collection_bytes_max = LIMIT_BYTES / 2;
+    let mut test = keyspace();
+    test.keyspace.settings.limits.collection_bytes_max = LIMIT_BYTES / 2;
     let member = members(0..1, "", "");
     for line in [
         "SINTERSTORE destination s1 s1",

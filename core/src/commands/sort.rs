@@ -23,7 +23,7 @@ use crate::values::sorted_set;
 use std::ops::Range;
 
 /// Maximum number of elements per RPUSH when the result of STORE is propagated.
-const ELEMENTS_PER_EFFECT: usize = 4096;
+const ELEMENTS_PER_COMMAND: usize = 4096;
 
 /// Implements `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA]
 /// [STORE destination]`.
@@ -116,7 +116,7 @@ impl<'a> Pattern<'a> {
         };
         let key = keys.key(&name);
         let seen_from = super::hashes::seen_from(keys);
-        let hasher = keys.shard.hasher.clone();
+        let hasher = keys.keyspace.hasher.clone();
         match (keys.read(&key)?.value(), field) {
             (Value::String(string), None) => Some(string.to_vec()),
             (value, Some(field)) => {
@@ -342,7 +342,7 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Patt
     let access = keys.access_of_replacement(&key);
     let replaced = keys.remove(&key);
     if replaced {
-        keys.effect_removed(&key, false);
+        keys.propagate_removal(&key, false);
     }
     if elements.is_empty() {
         if replaced {
@@ -350,18 +350,19 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Patt
         }
         return 0;
     }
-    let limit = list::Limit::of_setting(keys.shard.settings.limits.list_max_listpack_size.into());
+    let limit =
+        list::Limit::of_setting(keys.keyspace.settings.limits.list_max_listpack_size.into());
     let texts = elements.iter().map(Vec::as_slice);
     let list = list::created(End::Right, texts, limit);
     keys.put(&key, OwnedEntry::collection(key.bytes, list, None, access));
     keys.notify(&key, EventClasses::NEW, "new");
     keys.changed_many(&key, EventClasses::LIST, "sortstore", elements.len() as u64);
-    if keys.shard.effects.enabled {
-        for part in elements.chunks(ELEMENTS_PER_EFFECT) {
+    if keys.keyspace.propagated.enabled {
+        for part in elements.chunks(ELEMENTS_PER_COMMAND) {
             let front = [&b"RPUSH"[..], key.bytes];
             let parts: Vec<&[u8]> =
                 front.into_iter().chain(part.iter().map(Vec::as_slice)).collect();
-            keys.effect(&parts);
+            keys.propagate(&parts);
         }
     }
     elements.len()
@@ -370,7 +371,7 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Patt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::testing::{TestShard, words};
+    use crate::commands::testing::{TestKeyspace, words};
     use crate::resp::args::OwnedArgs;
 
     const SYNTAX: &str = "-ERR syntax error";
@@ -379,7 +380,7 @@ mod tests {
     /// The expected replies are from redis-server 7.0.15.
     #[test]
     fn elements_are_sorted_as_in_redis() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("RPUSH l 3 1 2 10 x", "5"),
             ("SORT l", NO_NUMBER),
             ("SORT l ALPHA", r#"["1" "10" "2" "3" "x"]"#),
@@ -414,7 +415,7 @@ mod tests {
 
     #[test]
     fn sets_and_sorted_sets_can_be_sorted() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("ZADD z 3 a 1 b 2 c", "3"),
             ("SORT z ALPHA", r#"["a" "b" "c"]"#),
             ("SORT z BY nosort", r#"["b" "c" "a"]"#),
@@ -433,7 +434,7 @@ mod tests {
     /// Scripts and stored results must not depend on a node's set iteration order.
     #[test]
     fn script_gets_set_members_in_deterministic_order() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.run("SADD s c b d a e 10 9");
         test.caller.is_script = true;
         test.check(&[
@@ -444,7 +445,7 @@ mod tests {
 
     #[test]
     fn patterns_read_other_keys() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("RPUSH l 3 1 2 10", "4"),
             ("MSET w_1 5 w_2 4 w_3 3 w_10 x", "OK"),
             ("SORT l BY w_*", NO_NUMBER),
@@ -471,13 +472,13 @@ mod tests {
 
     #[test]
     fn store_is_propagated_as_its_result() {
-        let mut test = TestShard::with_events("KEA");
+        let mut test = TestKeyspace::with_events("KEA");
         test.run("RPUSH l 3 1 2");
-        test.check_effects("SORT l", &[]);
-        test.check_effects("SORT l STORE d", &["RPUSH d 1 2 3"]);
-        test.check_effects("SORT l DESC STORE d", &["DEL d", "RPUSH d 3 2 1"]);
-        test.check_effects("SORT none STORE d", &["DEL d"]);
-        test.check_effects("SORT none STORE d", &[]);
+        test.check_propagated("SORT l", &[]);
+        test.check_propagated("SORT l STORE d", &["RPUSH d 1 2 3"]);
+        test.check_propagated("SORT l DESC STORE d", &["DEL d", "RPUSH d 3 2 1"]);
+        test.check_propagated("SORT none STORE d", &["DEL d"]);
+        test.check_propagated("SORT none STORE d", &[]);
         test.check_events("SORT l STORE d", &["sortstore d"]);
         test.check_events("SORT none STORE d", &["del d"]);
     }

@@ -61,7 +61,7 @@ pub fn setrange(cx: &mut Cx, args: &Args) -> CommandResult {
     let len = old_len.max(end);
     cx.keys.string_mut(&key, len)[offset..end].copy_from_slice(value);
     cx.keys.changed(&key, EventClasses::STRING, "setrange");
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.int(len as i64);
     Ok(())
 }
@@ -83,7 +83,7 @@ pub fn append(cx: &mut Cx, args: &Args) -> CommandResult {
         }
     };
     cx.keys.changed(&key, EventClasses::STRING, "append");
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.int(len as i64);
     Ok(())
 }
@@ -98,14 +98,14 @@ fn check_length(cx: &Cx, len: usize, more: usize) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
     use crate::keyspace::keys::Caller;
 
     const TOO_LONG: &str = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
     #[test]
     fn ranges_count_from_both_ends() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.check(&[("SET k abcdef", "OK"), ("SET n 12345", "OK")]);
         for (range, part) in [
             ("0 2", "abc"),
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn setrange_pads_with_zeros() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("SETRANGE k 3 ab", "5"),
             ("GET k", r#""\x00\x00\x00ab""#),
             ("SETRANGE k 0 xyz", "5"),
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn append_creates_and_grows() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("APPEND k 12", "2"),
             ("APPEND k 34", "4"),
             ("GET k", "\"1234\""),
@@ -161,8 +161,8 @@ mod tests {
 
     #[test]
     fn strings_stay_within_their_limit() {
-        let mut test = TestShard::default();
-        test.shard.settings.string_bytes_max = 5;
+        let mut test = TestKeyspace::default();
+        test.keyspace.settings.string_bytes_max = 5;
         test.check(&[
             ("SETRANGE k 3 ab", "5"),
             ("SETRANGE k 4 ab", TOO_LONG),
@@ -178,16 +178,16 @@ mod tests {
 
     #[test]
     fn append_and_setrange_are_propagated_verbatim() {
-        let mut test = TestShard::default();
-        test.check_effects("APPEND k ab", &["APPEND k ab"]);
-        test.check_effects("SETRANGE k 1 x", &["SETRANGE k 1 x"]);
-        test.check_effects("SETRANGE k 1 \"\"", &[]);
-        test.check_effects("GETRANGE k 0 1", &[]);
+        let mut test = TestKeyspace::default();
+        test.check_propagated("APPEND k ab", &["APPEND k ab"]);
+        test.check_propagated("SETRANGE k 1 x", &["SETRANGE k 1 x"]);
+        test.check_propagated("SETRANGE k 1 \"\"", &[]);
+        test.check_propagated("GETRANGE k 0 1", &[]);
     }
 
     #[test]
     fn events_name_the_command() {
-        let mut test = TestShard::with_events("KEAn");
+        let mut test = TestKeyspace::with_events("KEAn");
         test.check_events("APPEND k ab", &["new k", "append k"]);
         test.check_events("APPEND k ab", &["append k"]);
         test.check_events("SETRANGE k 1 x", &["setrange k"]);

@@ -28,7 +28,7 @@ pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
     if args.len() == 3 {
         cx.keys.set(&key, args.at(2), Expiry::Clear);
         cx.keys.changed(&key, EventClasses::STRING, "set");
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
         cx.reply.ok();
         return Ok(());
     }
@@ -69,7 +69,7 @@ fn set_until(cx: &mut Cx, key: &Key, value: &[u8], expire_at: Option<i64>, keep_
         None if keep_ttl => {
             cx.keys.set(key, value, Expiry::Keep);
             cx.keys.changed(key, EventClasses::STRING, "set");
-            cx.keys.effect(&[b"SET", key.bytes, value, b"KEEPTTL"]);
+            cx.keys.propagate(&[b"SET", key.bytes, value, b"KEEPTTL"]);
         }
         None => set_plain(cx, key, value),
     }
@@ -79,7 +79,7 @@ fn set_until(cx: &mut Cx, key: &Key, value: &[u8], expire_at: Option<i64>, keep_
 fn set_plain(cx: &mut Cx, key: &Key, value: &[u8]) {
     cx.keys.set(key, value, Expiry::Clear);
     cx.keys.changed(key, EventClasses::STRING, "set");
-    cx.keys.effect(&[b"SET", key.bytes, value]);
+    cx.keys.propagate(&[b"SET", key.bytes, value]);
 }
 
 /// Sets a value that expires at `expire_at`, in Unix milliseconds. The key is stored even if that
@@ -90,7 +90,7 @@ fn set_expiring(cx: &mut Cx, key: &Key, value: &[u8], expire_at: i64) {
     cx.keys.notify(key, EventClasses::GENERIC, "expire");
     let mut digits = itoa::Buffer::new();
     let digits = digits.format(expire_at).as_bytes();
-    cx.keys.effect(&[b"SET", key.bytes, value, b"PXAT", digits]);
+    cx.keys.propagate(&[b"SET", key.bytes, value, b"PXAT", digits]);
 }
 
 /// Implements `SETNX key value`.
@@ -137,7 +137,7 @@ pub fn getdel(cx: &mut Cx, args: &Args) -> CommandResult {
     if reply_current(cx, &key)? {
         cx.keys.remove(&key);
         cx.keys.changed(&key, EventClasses::GENERIC, "del");
-        cx.keys.effect_removed(&key, false);
+        cx.keys.propagate_removal(&key, false);
     }
     Ok(())
 }
@@ -160,24 +160,24 @@ pub fn getex(cx: &mut Cx, args: &Args) -> CommandResult {
     match expire_at {
         // Only an absolute time can be in the past.
         Some(at) if cx.keys.is_past(at) => {
-            let lazy = cx.keys.shard.settings.lazyfree_lazy_expire;
+            let lazy = cx.keys.keyspace.settings.lazyfree_lazy_expire;
             cx.keys.remove(&key);
             cx.keys.changed(&key, EventClasses::GENERIC, "del");
-            cx.keys.effect_removed(&key, lazy);
+            cx.keys.propagate_removal(&key, lazy);
         }
         Some(at) => {
             cx.keys.set_expiry(&key, Some(at));
             cx.keys.changed(&key, EventClasses::GENERIC, "expire");
             let mut digits = itoa::Buffer::new();
             let digits = digits.format(at).as_bytes();
-            cx.keys.effect(&[b"PEXPIREAT", key.bytes, digits]);
+            cx.keys.propagate(&[b"PEXPIREAT", key.bytes, digits]);
         }
         None if options.persist => {
             let expires = cx.keys.peek(&key).is_some_and(|entry| entry.expire_at().is_some());
             if expires {
                 cx.keys.set_expiry(&key, None);
                 cx.keys.changed(&key, EventClasses::GENERIC, "persist");
-                cx.keys.effect(&[b"PERSIST", key.bytes]);
+                cx.keys.propagate(&[b"PERSIST", key.bytes]);
             }
         }
         None => {}
@@ -263,12 +263,12 @@ pub fn msetex(cx: &mut Cx, args: &Args) -> CommandResult {
             return Ok(());
         }
     }
-    let first_effect = cx.keys.shard.effects.len();
+    let first_propagated = cx.keys.keyspace.propagated.len();
     for at in pairs {
         let key = cx.keys.key(args.at(at));
         set_until(cx, &key, args.at(at + 1), expire_at, options.keep_ttl);
     }
-    cx.keys.shard.effects.join_from(first_effect);
+    cx.keys.keyspace.propagated.join_from(first_propagated);
     cx.reply.int(1);
     Ok(())
 }
@@ -280,7 +280,7 @@ pub fn delifeq(cx: &mut Cx, args: &Args) -> CommandResult {
     if holds {
         cx.keys.remove(&key);
         cx.keys.changed(&key, EventClasses::GENERIC, "del");
-        cx.keys.effect_removed(&key, false);
+        cx.keys.propagate_removal(&key, false);
     }
     cx.reply.int(holds.into());
     Ok(())
@@ -292,7 +292,7 @@ fn set_pairs(cx: &mut Cx, args: &Args) {
         cx.keys.set(&key, args.at(at + 1), Expiry::Clear);
         cx.keys.changed(&key, EventClasses::STRING, "set");
     }
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
 }
 
 /// Replies with the string at `key`, or with null. Returns whether the key exists.
@@ -320,12 +320,12 @@ fn reply_value(reply: &mut Reply, value: StringValue) {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::{NOW, TestShard};
+    use crate::commands::testing::{NOW, TestKeyspace};
     use crate::resp::Protocol;
 
     #[track_caller]
     fn check(lines: &[(&str, &str)]) {
-        TestShard::default().check(lines);
+        TestKeyspace::default().check(lines);
     }
 
     const SYNTAX: &str = "-ERR syntax error";
@@ -411,16 +411,16 @@ mod tests {
     /// exposes only some of the keys.
     #[test]
     fn msetex_is_propagated_atomically() {
-        let mut test = TestShard::with_events("KEA");
+        let mut test = TestKeyspace::with_events("KEA");
         test.run("SET z 0");
         test.run("MSETEX 2 a 1 b 2 PX 5");
         test.run("MSETEX 1 c 1");
         test.run("MSETEX 3 a 1 b 2 c 3 XX KEEPTTL");
-        assert_eq!(test.shard.effects.joined(), [1..3, 4..7]);
+        assert_eq!(test.keyspace.propagated.joined(), [1..3, 4..7]);
         let (set, at) = (|key: &str| format!("SET {key} PXAT"), NOW + 5);
-        let effects = [format!("{} {at}", set("a 1")), format!("{} {at}", set("b 2"))];
-        let effects: Vec<&str> = effects.iter().map(String::as_str).collect();
-        test.check_effects("MSETEX 2 a 1 b 2 PX 5", &effects);
+        let propagated = [format!("{} {at}", set("a 1")), format!("{} {at}", set("b 2"))];
+        let propagated: Vec<&str> = propagated.iter().map(String::as_str).collect();
+        test.check_propagated("MSETEX 2 a 1 b 2 PX 5", &propagated);
         let events = ["set a", "expire a", "set b", "expire b"];
         test.check_events("MSETEX 2 a 1 b 2 PX 5", &events);
     }
@@ -472,7 +472,7 @@ mod tests {
 
     #[test]
     fn values_expire_after_their_ttl() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         for line in ["SET a v EX 1", "SET b v PX 1000", "SETEX c 1 v", "PSETEX d 1000 v"] {
             test.run(line);
         }
@@ -490,7 +490,7 @@ mod tests {
 
     #[test]
     fn getex_changes_the_expiry() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.check(&[
             ("GETEX k EX 5", "nil"),
             ("SET k v", "OK"),
@@ -535,43 +535,43 @@ mod tests {
 
     #[test]
     fn missing_values_are_null_in_resp3() {
-        let mut test = TestShard { protocol: Protocol::Resp3, ..TestShard::default() };
+        let mut test = TestKeyspace { protocol: Protocol::Resp3, ..TestKeyspace::default() };
         test.check(&[("GET k", "nil"), ("MGET k", "[nil]"), ("SET k v XX", "nil")]);
     }
 
     #[test]
     fn writes_propagate_without_conditions_and_with_absolute_times() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         let at = |ms: i64| format!("SET k v PXAT {}", NOW + ms);
-        test.check_effects("SET k v", &["SET k v"]);
-        test.check_effects("SET k v NX", &[]);
-        test.check_effects("SET k v XX GET", &["SET k v"]);
-        test.check_effects("SET k v EX 5", &[&at(5000)]);
-        test.check_effects("SET k v GET PX 7 XX", &[&at(7)]);
-        test.check_effects("SET k v EXAT 1", &["SET k v PXAT 1000"]);
-        test.check_effects("SET k v KEEPTTL", &["DEL k", "SET k v KEEPTTL"]);
-        test.check_effects("SETEX k 5 v", &[&at(5000)]);
-        test.check_effects("PSETEX k 5 v", &[&at(5)]);
-        test.check_effects("SETNX k v", &[]);
-        test.check_effects("SETNX n v", &["SET n v"]);
-        test.check_effects("GETSET k w", &["SET k w"]);
-        test.check_effects("GETDEL k", &["DEL k"]);
-        test.check_effects("GETDEL k", &[]);
-        test.check_effects("MSET a 1 b 2", &["MSET a 1 b 2"]);
-        test.check_effects("MSETNX a 1 c 2", &[]);
-        test.check_effects("MSETNX c 1 d 2", &["MSETNX c 1 d 2"]);
-        test.check_effects("GETEX a EX 5", &[&format!("PEXPIREAT a {}", NOW + 5000)]);
-        test.check_effects("GETEX a PERSIST", &["PERSIST a"]);
-        test.check_effects("GETEX a PERSIST", &[]);
-        test.check_effects("GETEX a", &[]);
-        test.check_effects("GETEX a PXAT 1", &["DEL a"]);
-        test.shard.settings.lazyfree_lazy_expire = true;
-        test.check_effects("GETEX b PXAT 1", &["UNLINK b"]);
+        test.check_propagated("SET k v", &["SET k v"]);
+        test.check_propagated("SET k v NX", &[]);
+        test.check_propagated("SET k v XX GET", &["SET k v"]);
+        test.check_propagated("SET k v EX 5", &[&at(5000)]);
+        test.check_propagated("SET k v GET PX 7 XX", &[&at(7)]);
+        test.check_propagated("SET k v EXAT 1", &["SET k v PXAT 1000"]);
+        test.check_propagated("SET k v KEEPTTL", &["DEL k", "SET k v KEEPTTL"]);
+        test.check_propagated("SETEX k 5 v", &[&at(5000)]);
+        test.check_propagated("PSETEX k 5 v", &[&at(5)]);
+        test.check_propagated("SETNX k v", &[]);
+        test.check_propagated("SETNX n v", &["SET n v"]);
+        test.check_propagated("GETSET k w", &["SET k w"]);
+        test.check_propagated("GETDEL k", &["DEL k"]);
+        test.check_propagated("GETDEL k", &[]);
+        test.check_propagated("MSET a 1 b 2", &["MSET a 1 b 2"]);
+        test.check_propagated("MSETNX a 1 c 2", &[]);
+        test.check_propagated("MSETNX c 1 d 2", &["MSETNX c 1 d 2"]);
+        test.check_propagated("GETEX a EX 5", &[&format!("PEXPIREAT a {}", NOW + 5000)]);
+        test.check_propagated("GETEX a PERSIST", &["PERSIST a"]);
+        test.check_propagated("GETEX a PERSIST", &[]);
+        test.check_propagated("GETEX a", &[]);
+        test.check_propagated("GETEX a PXAT 1", &["DEL a"]);
+        test.keyspace.settings.lazyfree_lazy_expire = true;
+        test.check_propagated("GETEX b PXAT 1", &["UNLINK b"]);
     }
 
     #[test]
     fn event_order_matches_redis() {
-        let mut test = TestShard::with_events("KEAnm");
+        let mut test = TestKeyspace::with_events("KEAnm");
         test.check_events("GET k", &["keymiss k"]);
         test.check_events("SET k v", &["new k", "set k"]);
         test.check_events("SET k v EX 5", &["set k", "expire k"]);
@@ -585,6 +585,6 @@ mod tests {
         test.check_events("PSETEX a 1 v", &["set a", "expire a"]);
         test.now += 2;
         test.check_events("SET a v", &["expired a", "new a", "set a"]);
-        assert_eq!(test.shard.stats.expired_keys, 1);
+        assert_eq!(test.keyspace.stats.expired_keys, 1);
     }
 }

@@ -20,20 +20,20 @@ use std::fmt::Write;
 pub const NOW: i64 = 1_700_000_000_000;
 
 /// A keyspace with four databases, together with the state of a test client and its clock.
-pub struct TestShard {
-    pub shard: Keyspace,
+pub struct TestKeyspace {
+    pub keyspace: Keyspace,
     pub database: usize,
     pub now: i64,
     pub protocol: Protocol,
     pub caller: Caller,
 }
 
-impl Default for TestShard {
+impl Default for TestKeyspace {
     fn default() -> Self {
-        let mut shard = Keyspace::new(Hasher::new([1, 2, 3, 4]), 4, 1);
-        shard.effects.enabled = true;
-        TestShard {
-            shard,
+        let mut keyspace = Keyspace::new(Hasher::new([1, 2, 3, 4]), 4, 1);
+        keyspace.propagated.enabled = true;
+        TestKeyspace {
+            keyspace,
             database: 0,
             now: NOW,
             protocol: Protocol::Resp2,
@@ -42,11 +42,11 @@ impl Default for TestShard {
     }
 }
 
-impl TestShard {
+impl TestKeyspace {
     /// Creates a harness with the keyspace event classes in `letters` enabled.
     pub fn with_events(letters: &str) -> Self {
-        let mut test = TestShard::default();
-        test.shard.settings.notify = EventClasses::parse(letters).expect("classes");
+        let mut test = TestKeyspace::default();
+        test.keyspace.settings.notify = EventClasses::parse(letters).expect("classes");
         test
     }
 
@@ -59,7 +59,7 @@ impl TestShard {
         let args = OwnedArgs::new(words.iter().map(AsRef::as_ref));
         let mut out = Vec::new();
         let keys = Keys {
-            shard: &mut self.shard,
+            keyspace: &mut self.keyspace,
             database: self.database,
             now: self.now,
             caller: self.caller,
@@ -91,20 +91,20 @@ impl TestShard {
 
     /// Runs `line` and checks the commands that it propagates, each given as a line.
     #[track_caller]
-    pub fn check_effects(&mut self, line: &str, effects: &[&str]) {
-        self.shard.effects.clear();
+    pub fn check_propagated(&mut self, line: &str, propagated: &[&str]) {
+        self.keyspace.propagated.clear();
         self.run(line);
         let found: Vec<String> =
-            self.take_effects().iter().map(|(_, words)| words_as_text(words)).collect();
-        assert_eq!(found, effects, "{line}");
+            self.take_propagated().iter().map(|(_, words)| words_as_text(words)).collect();
+        assert_eq!(found, propagated, "{line}");
     }
 
     /// Runs `line` and checks its keyspace events, each given as `event key`.
     #[track_caller]
     pub fn check_events(&mut self, line: &str, events: &[&str]) {
-        self.shard.events.list.clear();
+        self.keyspace.events.list.clear();
         self.run(line);
-        let found: Vec<String> = std::mem::take(&mut self.shard.events.list)
+        let found: Vec<String> = std::mem::take(&mut self.keyspace.events.list)
             .iter()
             .map(|event| format!("{} {}", event.name, event.key.escape_ascii()))
             .collect();
@@ -112,17 +112,18 @@ impl TestShard {
     }
 
     /// Removes and returns the commands propagated so far, each as its database and arguments.
-    pub fn take_effects(&mut self) -> Vec<(usize, Vec<Vec<u8>>)> {
-        let taken = self.shard.effects.iter().map(|(db, command)| (db, effect_words(command)));
+    pub fn take_propagated(&mut self) -> Vec<(usize, Vec<Vec<u8>>)> {
+        let taken =
+            self.keyspace.propagated.iter().map(|(db, command)| (db, propagate_words(command)));
         let taken = taken.collect();
-        self.shard.effects.clear();
+        self.keyspace.propagated.clear();
         taken
     }
 
     /// Returns the entries of all databases, sorted, including expired ones.
     pub fn contents(&self) -> Vec<Content> {
         let mut contents = Vec::new();
-        for (number, database) in self.shard.databases.iter().enumerate() {
+        for (number, database) in self.keyspace.databases.iter().enumerate() {
             database.for_each(|entry| {
                 contents.push(Content {
                     database: number,
@@ -205,7 +206,7 @@ pub fn words_as_text<W: AsRef<[u8]>>(words: &[W]) -> String {
 }
 
 /// Parses a propagated command, a RESP array of bulk strings, into its arguments.
-fn effect_words(command: &[u8]) -> Vec<Vec<u8>> {
+fn propagate_words(command: &[u8]) -> Vec<Vec<u8>> {
     let mut rest = command;
     let (_, count) = head(&mut rest);
     let words = (0..count.parse().expect("count")).map(|_: usize| {

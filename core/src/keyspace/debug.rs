@@ -11,8 +11,8 @@ use std::ops::Range;
 
 /// Returns the reply to DEBUG OBJECT, or `None` if the key does not exist. Includes expired keys
 /// that are still stored, and does not update the access time.
-pub fn object_line(shard: &Keyspace, database: usize, now: i64, key: &[u8]) -> Option<String> {
-    let entry = shard.databases[database].get(&shard.hasher.key(key))?;
+pub fn object_line(keyspace: &Keyspace, database: usize, now: i64, key: &[u8]) -> Option<String> {
+    let entry = keyspace.databases[database].get(&keyspace.hasher.key(key))?;
     Some(format!(
         "Value at:{:p} refcount:{} encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{}",
         entry.key().as_ptr(),
@@ -36,7 +36,7 @@ fn serialized_bytes(entry: &EntryRef) -> usize {
 /// `owns` rejects its slot. The value is `value:n`, truncated or zero-padded to `value_bytes`
 /// unless that is 0. Nothing is propagated.
 pub fn populate(
-    shard: &mut Keyspace,
+    keyspace: &mut Keyspace,
     database: usize,
     now: i64,
     numbers: Range<u64>,
@@ -44,7 +44,7 @@ pub fn populate(
     value_bytes: usize,
     owns: impl Fn(Slot) -> bool,
 ) {
-    let mut keys = Keys { shard, database, now, caller: Caller::default(), first: None };
+    let mut keys = Keys { keyspace, database, now, caller: Caller::default(), first: None };
     let mut name = Vec::new();
     for number in numbers {
         let mut digits = itoa::Buffer::new();
@@ -88,14 +88,14 @@ impl DatabaseMemory {
 }
 
 /// Returns the memory use of this worker's stripes, with one element per database.
-pub fn memory_part(shard: &Keyspace) -> Vec<DatabaseMemory> {
+pub fn memory_part(keyspace: &Keyspace) -> Vec<DatabaseMemory> {
     let of_database = |database: &crate::store::Database| DatabaseMemory {
         keys: database.len(),
         expiring_keys: database.expiring_len(),
         entry_bytes: database.entry_bytes(),
         table_bytes: database.table_bytes(),
     };
-    shard.databases.iter().map(of_database).collect()
+    keyspace.databases.iter().map(of_database).collect()
 }
 
 #[cfg(test)]
@@ -103,45 +103,45 @@ mod tests {
     use super::*;
     use crate::store::Hasher;
 
-    fn shard() -> Keyspace {
+    fn keyspace() -> Keyspace {
         Keyspace::new(Hasher::new([1, 2, 3, 4]), 2, 7)
     }
 
-    fn value(shard: &Keyspace, key: &str) -> Option<Vec<u8>> {
-        let entry = shard.databases[1].get(&shard.hasher.key(key.as_bytes()))?;
+    fn value(keyspace: &Keyspace, key: &str) -> Option<Vec<u8>> {
+        let entry = keyspace.databases[1].get(&keyspace.hasher.key(key.as_bytes()))?;
         Some(entry.string().unwrap().to_vec())
     }
 
     #[test]
     fn populate_creates_only_missing_keys_in_owned_slots() {
-        let mut shard = shard();
-        populate(&mut shard, 1, 0, 0..3, b"p", 0, |_| true);
-        assert_eq!(value(&shard, "p:2").unwrap(), b"value:2");
-        populate(&mut shard, 1, 0, 0..5, b"p", 3, |_| true);
-        assert_eq!(value(&shard, "p:2").unwrap(), b"value:2");
-        assert_eq!(value(&shard, "p:4").unwrap(), b"val");
-        populate(&mut shard, 1, 0, 5..6, b"p", 9, |_| true);
-        assert_eq!(value(&shard, "p:5").unwrap(), b"value:5\0\0");
-        let before = shard.databases[1].len();
-        populate(&mut shard, 1, 0, 0..100, b"q", 0, |slot| slot.number() % 2 == 0);
-        let created = shard.databases[1].len() - before;
+        let mut keyspace = keyspace();
+        populate(&mut keyspace, 1, 0, 0..3, b"p", 0, |_| true);
+        assert_eq!(value(&keyspace, "p:2").unwrap(), b"value:2");
+        populate(&mut keyspace, 1, 0, 0..5, b"p", 3, |_| true);
+        assert_eq!(value(&keyspace, "p:2").unwrap(), b"value:2");
+        assert_eq!(value(&keyspace, "p:4").unwrap(), b"val");
+        populate(&mut keyspace, 1, 0, 5..6, b"p", 9, |_| true);
+        assert_eq!(value(&keyspace, "p:5").unwrap(), b"value:5\0\0");
+        let before = keyspace.databases[1].len();
+        populate(&mut keyspace, 1, 0, 0..100, b"q", 0, |slot| slot.number() % 2 == 0);
+        let created = keyspace.databases[1].len() - before;
         assert!((1..100).contains(&created), "{created}");
-        assert_eq!(memory_part(&shard)[1].keys, before + created);
+        assert_eq!(memory_part(&keyspace)[1].keys, before + created);
     }
 
     #[test]
     fn debug_object_fields_match_redis() {
-        let mut shard = shard();
+        let mut keyspace = keyspace();
         for (key, text) in [
             ("7", "refcount:2147483647 encoding:int serializedlength:2 lru:0 lru_seconds_idle:10"),
             ("-40000", "refcount:1 encoding:int serializedlength:5 lru:0 lru_seconds_idle:10"),
             ("hello", "refcount:1 encoding:embstr serializedlength:6 lru:0 lru_seconds_idle:10"),
         ] {
-            let hashed = shard.hasher.key(key.as_bytes());
-            shard.databases[0].set_string(&hashed, key.as_bytes(), Expiry::Clear, 0);
-            let line = object_line(&shard, 0, 10_000, key.as_bytes()).unwrap();
+            let hashed = keyspace.hasher.key(key.as_bytes());
+            keyspace.databases[0].set_string(&hashed, key.as_bytes(), Expiry::Clear, 0);
+            let line = object_line(&keyspace, 0, 10_000, key.as_bytes()).unwrap();
             assert!(line.starts_with("Value at:0x") && line.ends_with(text), "{line}");
         }
-        assert_eq!(object_line(&shard, 0, 0, b"absent"), None);
+        assert_eq!(object_line(&keyspace, 0, 0, b"absent"), None);
     }
 }

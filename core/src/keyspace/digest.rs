@@ -56,7 +56,7 @@ impl PartialDigest {
 
 /// Computes one worker's part of DEBUG DIGEST, over the keys that `counts` accepts. Costs a few
 /// SHA-1 hashes per entry, and does not yield.
-pub fn partial(shard: &Keyspace, counts: impl Fn(&[u8]) -> bool) -> PartialDigest {
+pub fn partial(keyspace: &Keyspace, counts: impl Fn(&[u8]) -> bool) -> PartialDigest {
     let of_database = |database: &crate::store::Database| {
         let mut sum = None;
         database.for_each(|entry| {
@@ -70,7 +70,7 @@ pub fn partial(shard: &Keyspace, counts: impl Fn(&[u8]) -> bool) -> PartialDiges
         });
         sum
     };
-    PartialDigest { databases: shard.databases.iter().map(of_database).collect() }
+    PartialDigest { databases: keyspace.databases.iter().map(of_database).collect() }
 }
 
 /// Computes DEBUG DIGEST-VALUE of one key. It covers the type, the value and whether there is a
@@ -141,58 +141,58 @@ mod tests {
     use super::*;
     use crate::store::{Expiry, Hasher};
 
-    fn shards(count: usize) -> Vec<Keyspace> {
+    fn keyspaces(count: usize) -> Vec<Keyspace> {
         (0..count).map(|_| Keyspace::new(Hasher::new([1, 2, 3, 4]), 16, 7)).collect()
     }
 
-    fn set(shards: &mut [Keyspace], database: usize, key: &str, value: &str, expiry: Expiry) {
-        let count = shards.len();
-        let key = shards[0].hasher.key(key.as_bytes());
-        let owner = &mut shards[key.slot.shard(count)];
+    fn set(keyspaces: &mut [Keyspace], database: usize, key: &str, value: &str, expiry: Expiry) {
+        let count = keyspaces.len();
+        let key = keyspaces[0].hasher.key(key.as_bytes());
+        let owner = &mut keyspaces[key.slot.worker(count)];
         owner.databases[database].set_string(&key, value.as_bytes(), expiry, 0);
     }
 
-    fn whole(shards: &[Keyspace]) -> String {
+    fn whole(keyspaces: &[Keyspace]) -> String {
         let mut sum = PartialDigest::default();
-        shards.iter().for_each(|shard| sum.combine(&partial(shard, |_| true)));
+        keyspaces.iter().for_each(|keyspace| sum.combine(&partial(keyspace, |_| true)));
         hex(&sum.finish())
     }
 
-    fn value_digest(shards: &[Keyspace], key: &str) -> String {
-        let key = shards[0].hasher.key(key.as_bytes());
-        hex(&of_value(shards[key.slot.shard(shards.len())].databases[0].get(&key)))
+    fn value_digest(keyspaces: &[Keyspace], key: &str) -> String {
+        let key = keyspaces[0].hasher.key(key.as_bytes());
+        hex(&of_value(keyspaces[key.slot.worker(keyspaces.len())].databases[0].get(&key)))
     }
 
     /// The expected digests come from redis-server 7.0.15 with the same data.
     #[test]
     fn digests_match_redis_for_any_number_of_workers() {
         for count in 1..5 {
-            let mut shards = shards(count);
-            assert_eq!(whole(&shards), "0".repeat(40));
-            set(&mut shards, 0, "a", "1", Expiry::Clear);
-            assert_eq!(whole(&shards), "943d800368fb9c0e951138f1bc0e313ac769d91f");
-            set(&mut shards, 0, "b", "hello", Expiry::Clear);
-            set(&mut shards, 0, "t", "x", Expiry::At(99_999_999_999_999));
-            assert_eq!(whole(&shards), "059cac8999d84fbc1fc1cdb8de246fc8d9a4c770");
-            assert_eq!(value_digest(&shards, "a"), "b4fc66738120fba0b5aa500ab5c2bf89cea1c5da");
-            assert_eq!(value_digest(&shards, "b"), "36b23a1456b2dce2c3ed252c456761301dba8060");
-            assert_eq!(value_digest(&shards, "t"), "0745672cb1bf060476eedeb8a28f5ffe1ff5a2be");
-            assert_eq!(value_digest(&shards, "absent"), "0".repeat(40));
-            set(&mut shards, 3, "c", "", Expiry::Clear);
-            set(&mut shards, 3, "c2", "12345678901234567890", Expiry::Clear);
-            assert_eq!(whole(&shards), "d724af294acb5d55dda324bd8ee5c39cc1756bc3");
-            set(&mut shards, 15, "z", "1", Expiry::Clear);
-            assert_eq!(whole(&shards), "587d8f057ed250ead917f8db694f194807117104");
+            let mut keyspaces = keyspaces(count);
+            assert_eq!(whole(&keyspaces), "0".repeat(40));
+            set(&mut keyspaces, 0, "a", "1", Expiry::Clear);
+            assert_eq!(whole(&keyspaces), "943d800368fb9c0e951138f1bc0e313ac769d91f");
+            set(&mut keyspaces, 0, "b", "hello", Expiry::Clear);
+            set(&mut keyspaces, 0, "t", "x", Expiry::At(99_999_999_999_999));
+            assert_eq!(whole(&keyspaces), "059cac8999d84fbc1fc1cdb8de246fc8d9a4c770");
+            assert_eq!(value_digest(&keyspaces, "a"), "b4fc66738120fba0b5aa500ab5c2bf89cea1c5da");
+            assert_eq!(value_digest(&keyspaces, "b"), "36b23a1456b2dce2c3ed252c456761301dba8060");
+            assert_eq!(value_digest(&keyspaces, "t"), "0745672cb1bf060476eedeb8a28f5ffe1ff5a2be");
+            assert_eq!(value_digest(&keyspaces, "absent"), "0".repeat(40));
+            set(&mut keyspaces, 3, "c", "", Expiry::Clear);
+            set(&mut keyspaces, 3, "c2", "12345678901234567890", Expiry::Clear);
+            assert_eq!(whole(&keyspaces), "d724af294acb5d55dda324bd8ee5c39cc1756bc3");
+            set(&mut keyspaces, 15, "z", "1", Expiry::Clear);
+            assert_eq!(whole(&keyspaces), "587d8f057ed250ead917f8db694f194807117104");
         }
     }
 
     #[test]
     fn digest_of_many_keys_matches_redis() {
-        let mut shards = shards(3);
-        for (number, shard) in shards.iter_mut().enumerate() {
-            let owns = |slot: crate::slot::Slot| slot.shard(3) == number;
-            crate::keyspace::debug::populate(shard, 15, 0, 0..5000, b"key", 0, owns);
+        let mut keyspaces = keyspaces(3);
+        for (number, keyspace) in keyspaces.iter_mut().enumerate() {
+            let owns = |slot: crate::slot::Slot| slot.worker(3) == number;
+            crate::keyspace::debug::populate(keyspace, 15, 0, 0..5000, b"key", 0, owns);
         }
-        assert_eq!(whole(&shards), "d8da89842a4361f0340037f215cf1c6ba29e3f6e");
+        assert_eq!(whole(&keyspaces), "d8da89842a4361f0340037f215cf1c6ba29e3f6e");
     }
 }

@@ -2,8 +2,8 @@
 //! cache invalidation, keyspace events and propagation to the raw databases.
 //!
 //! A command looks keys up with [`Keys::read`] or [`Keys::write`] and modifies them. It then calls
-//! [`Keys::changed`] once per key, and propagates the write with [`Keys::effect_verbatim`] or
-//! [`Keys::effect`].
+//! [`Keys::changed`] once per key, and propagates the write with [`Keys::propagate_verbatim`] or
+//! [`Keys::command`].
 
 use crate::clients::watch::Presence;
 use crate::collections::Growth;
@@ -70,7 +70,7 @@ pub enum NewCollection {
 
 /// A command's access to keys: the worker's view, the selected database and the current time.
 pub struct Keys<'a> {
-    pub shard: &'a mut Keyspace,
+    pub keyspace: &'a mut Keyspace,
     pub database: usize,
     /// Milliseconds since the Unix epoch. Constant during a command or transaction.
     pub now: i64,
@@ -89,12 +89,12 @@ impl<'a> Keys<'a> {
         {
             return Key { bytes, slot: first.slot, hash: first.hash };
         }
-        self.shard.hasher.key(bytes)
+        self.keyspace.hasher.key(bytes)
     }
 
     /// Returns the same access with another database selected.
     pub fn in_database(&mut self, database: usize) -> Keys<'_> {
-        Keys { shard: self.shard, database, now: self.now, caller: self.caller, first: None }
+        Keys { keyspace: self.keyspace, database, now: self.now, caller: self.caller, first: None }
     }
 
     /// Looks up a key for reading, counts a hit or a miss, and updates the access time. An expired
@@ -102,18 +102,18 @@ impl<'a> Keys<'a> {
     #[inline]
     pub fn read(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let Some(found) = self.find_to_read(key) else {
-            self.shard.stats.keyspace_misses += 1;
+            self.keyspace.stats.keyspace_misses += 1;
             self.notify(key, EventClasses::KEY_MISS, "keymiss");
             return None;
         };
-        self.shard.stats.keyspace_hits += 1;
+        self.keyspace.stats.keyspace_hits += 1;
         Some(self.use_entry(key, found))
     }
 
     /// Returns the entry at `found` after updating its access clock.
     #[inline(always)]
     fn use_entry(&mut self, key: &Key, found: EntryLocation) -> EntryRef<'_> {
-        let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.shard;
+        let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.keyspace;
         let entry = databases[self.database].entry(found);
         if !self.caller.no_touch {
             let is_first_use = || counted_uses.insert(key);
@@ -142,19 +142,19 @@ impl<'a> Keys<'a> {
 
     #[inline]
     fn count_inspected(&mut self, found: Option<EntryLocation>) -> Option<EntryRef<'_>> {
-        let stats = &mut self.shard.stats;
+        let stats = &mut self.keyspace.stats;
         match found {
             Some(_) => stats.keyspace_hits += 1,
             None => stats.keyspace_misses += 1,
         }
-        Some(self.shard.databases[self.database].entry(found?))
+        Some(self.keyspace.databases[self.database].entry(found?))
     }
 
     /// Looks up a key without counting a hit or miss or updating its access time (RANDOMKEY, SCAN).
     #[inline]
     pub fn peek(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find_to_read(key)?;
-        Some(self.shard.databases[self.database].entry(found))
+        Some(self.keyspace.databases[self.database].entry(found))
     }
 
     /// Looks up a key that is about to be modified. Updates the access time, but counts no hit or
@@ -168,7 +168,7 @@ impl<'a> Keys<'a> {
     /// The access clock for a value that replaces whatever `key` holds: that of the present entry
     /// after one more use, or that of a new key.
     pub fn access_of_replacement(&mut self, key: &Key) -> u32 {
-        let first = eviction::first_access(&self.shard.settings, self.now);
+        let first = eviction::first_access(&self.keyspace.settings, self.now);
         self.write(key).map_or(first, |entry| entry.access())
     }
 
@@ -176,14 +176,14 @@ impl<'a> Keys<'a> {
     /// expired key is hidden but not deleted.
     #[inline]
     fn find_to_read(&mut self, key: &Key) -> Option<EntryLocation> {
-        self.find(key, self.shard.settings.keeps_expired())
+        self.find(key, self.keyspace.settings.keeps_expired())
     }
 
     /// Finds the entry of a key, if it is visible to the caller. An expired key is deleted unless
     /// `keeps` is set.
     #[inline]
     fn find(&mut self, key: &Key, keeps: bool) -> Option<EntryLocation> {
-        let (found, entry) = self.shard.databases[self.database].find(key)?;
+        let (found, entry) = self.keyspace.databases[self.database].find(key)?;
         if entry.expire_at().is_some_and(|at| self.now > at) {
             return self.find_expired(key, found, keeps);
         }
@@ -251,7 +251,7 @@ impl<'a> Keys<'a> {
     ) -> Result<Option<EditOutcome<R>>, Error> {
         self.drop_if_expired(key);
         let (now, caller) = (self.now, self.caller);
-        let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.shard;
+        let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.keyspace;
         let edited = databases[self.database].edit(key, |entry, hasher| {
             let seen = entry.get();
             if is_hidden(&seen, now, caller) {
@@ -270,7 +270,7 @@ impl<'a> Keys<'a> {
         });
         let edited = edited.unwrap_or(Ok(None))?;
         if edited.as_ref().is_some_and(|edited| edited.removed) {
-            self.shard.databases[self.database].remove(key);
+            self.keyspace.databases[self.database].remove(key);
         }
         Ok(edited)
     }
@@ -279,7 +279,7 @@ impl<'a> Keys<'a> {
     /// updating its access time. Returns `true` if that left the collection empty and the key was
     /// removed.
     pub fn edit_untouched(&mut self, key: &Key, f: impl FnOnce(&mut OwnedEntry, &Hasher)) -> bool {
-        let database = &mut self.shard.databases[self.database];
+        let database = &mut self.keyspace.databases[self.database];
         let removed = database.edit(key, |entry, hasher| {
             f(entry, hasher);
             entry.get().value().is_to_be_removed()
@@ -303,7 +303,7 @@ impl<'a> Keys<'a> {
         };
         // The collection usually exists, and then one lookup is enough.
         let mut f = Some(f);
-        let limits = self.shard.settings.limits;
+        let limits = self.keyspace.settings.limits;
         let mut run = |entry: &mut OwnedEntry, hasher: &Hasher| {
             limits.check_room(entry.get().value().arena_bytes(), growth)?;
             Ok(f.take().expect("the closure runs only once")(entry, hasher))
@@ -328,24 +328,30 @@ impl<'a> Keys<'a> {
 
     /// Stores a new collection at `key`, for which [`Keys::edit`] has just returned `None`.
     pub fn create(&mut self, key: &Key, collection: Collection) {
-        let access = eviction::first_access(&self.shard.settings, self.now);
+        let access = eviction::first_access(&self.keyspace.settings, self.now);
         let entry = OwnedEntry::collection(key.bytes, collection, None, access);
-        self.shard.counted_uses.insert(key);
+        self.keyspace.counted_uses.insert(key);
         // This may overwrite an expired entry that a replica hides instead of deleting.
-        self.shard.databases[self.database].insert(key, entry);
+        self.keyspace.databases[self.database].insert(key, entry);
         self.notify(key, EventClasses::NEW, "new");
     }
 
     /// Stores a string, replacing any existing value. Overwriting a key counts as an access to it.
     #[inline]
     pub fn set(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
-        let previous = if self.shard.settings.maxmemory_policy.is_lfu() || self.caller.no_touch {
+        let previous = if self.keyspace.settings.maxmemory_policy.is_lfu() || self.caller.no_touch {
             self.set_keeping_history(key, value, expiry)
         } else {
-            let Keys { shard, database, now, caller, .. } = self;
-            let access = eviction::first_access(&shard.settings, *now);
+            let Keys { keyspace, database, now, caller, .. } = self;
+            let access = eviction::first_access(&keyspace.settings, *now);
             let is_expired = |at| *now > at && !caller.sees_expired();
-            shard.databases[*database].set_string_with(key, value, expiry, |_| access, is_expired)
+            keyspace.databases[*database].set_string_with(
+                key,
+                value,
+                expiry,
+                |_| access,
+                is_expired,
+            )
         };
         match previous {
             PreviousKeyState::Live => {}
@@ -358,7 +364,7 @@ impl<'a> Keys<'a> {
     #[inline(never)]
     fn set_keeping_history(&mut self, key: &Key, value: &[u8], expiry: Expiry) -> PreviousKeyState {
         let (now, caller) = (self.now, self.caller);
-        let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.shard;
+        let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.keyspace;
         let access = |old: OldAccess| match old.get() {
             None => eviction::first_access(settings, now),
             Some(old) if caller.no_touch => old,
@@ -379,22 +385,22 @@ impl<'a> Keys<'a> {
     /// clock, because the caller has already counted the access with [`Keys::write`].
     pub fn set_text(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
         self.drop_if_expired(key);
-        let access = eviction::first_access(&self.shard.settings, self.now);
+        let access = eviction::first_access(&self.keyspace.settings, self.now);
         self.notify_if_new(key);
-        self.shard.databases[self.database].set_plain_string(key, value, expiry, access);
+        self.keyspace.databases[self.database].set_plain_string(key, value, expiry, access);
     }
 
     /// Stores an integer, keeping the expiry and the access clock. Call [`Keys::write`] first.
     #[inline]
     pub fn set_integer(&mut self, key: &Key, value: i64) {
-        let access = eviction::first_access(&self.shard.settings, self.now);
+        let access = eviction::first_access(&self.keyspace.settings, self.now);
         self.notify_if_new(key);
-        self.shard.databases[self.database].set_integer(key, value, Expiry::Keep, access);
+        self.keyspace.databases[self.database].set_integer(key, value, Expiry::Keep, access);
     }
 
     fn notify_if_new(&mut self, key: &Key) {
-        if self.shard.settings.notify.has(EventClasses::NEW)
-            && self.shard.databases[self.database].get(key).is_none()
+        if self.keyspace.settings.notify.has(EventClasses::NEW)
+            && self.keyspace.databases[self.database].get(key).is_none()
         {
             self.notify(key, EventClasses::NEW, "new");
         }
@@ -404,21 +410,21 @@ impl<'a> Keys<'a> {
     /// with zeros, creates a missing key, and keeps the expiry and the access clock. The key must
     /// not hold another type.
     pub fn string_mut(&mut self, key: &Key, len: usize) -> &mut [u8] {
-        let access = eviction::first_access(&self.shard.settings, self.now);
+        let access = eviction::first_access(&self.keyspace.settings, self.now);
         if self.visible(key).is_none() {
             self.notify(key, EventClasses::NEW, "new");
         }
-        self.shard.databases[self.database].resize_string(key, len, access)
+        self.keyspace.databases[self.database].resize_string(key, len, access)
     }
 
     /// Returns the maximum length, in bytes, of a string that this caller may create.
     pub fn string_bytes_max(&self) -> usize {
-        if self.caller.is_primary { usize::MAX } else { self.shard.settings.string_bytes_max }
+        if self.caller.is_primary { usize::MAX } else { self.keyspace.settings.string_bytes_max }
     }
 
     /// Sets or clears the key's expiry time. Returns `false` if the key does not exist.
     pub fn set_expiry(&mut self, key: &Key, expire_at: Option<i64>) -> bool {
-        self.shard.databases[self.database].set_expiry(key, expire_at)
+        self.keyspace.databases[self.database].set_expiry(key, expire_at)
     }
 
     /// Removes a key. Returns `false` if it did not exist or had expired.
@@ -430,12 +436,12 @@ impl<'a> Keys<'a> {
     pub fn take(&mut self, key: &Key) -> Option<OwnedEntry> {
         self.drop_if_expired(key);
         self.visible(key)?;
-        self.shard.databases[self.database].remove(key)
+        self.keyspace.databases[self.database].remove(key)
     }
 
     /// Stores an entry at `key`, replacing any existing one.
     pub fn put(&mut self, key: &Key, entry: OwnedEntry) {
-        self.shard.databases[self.database].insert(key, entry);
+        self.keyspace.databases[self.database].insert(key, entry);
     }
 
     /// Records that `key` was modified: counts the change, invalidates any WATCH and client caches,
@@ -454,8 +460,8 @@ impl<'a> Keys<'a> {
         event: &'static str,
         changes: u64,
     ) {
-        self.shard.stats.dirty += changes;
-        if self.shard.settings.is_replica {
+        self.keyspace.stats.dirty += changes;
+        if self.keyspace.settings.is_replica {
             self.note_own_expiry(key);
         }
         self.touch(key);
@@ -466,7 +472,7 @@ impl<'a> Keys<'a> {
     /// writable replica wrote the key: the primary does not know it, and will never send a DEL.
     #[cold]
     fn note_own_expiry(&mut self, key: &Key) {
-        self.shard.databases[self.database].note_own_expiry(key, !self.caller.is_primary);
+        self.keyspace.databases[self.database].note_own_expiry(key, !self.caller.is_primary);
     }
 
     /// Invalidates client caches and any WATCH of `key`, and schedules its blocked clients to be
@@ -474,7 +480,7 @@ impl<'a> Keys<'a> {
     #[inline]
     pub fn touch(&mut self, key: &Key) {
         self.invalidate(key);
-        if self.shard.followers.are_there() {
+        if self.keyspace.followers.are_there() {
             self.notify_followers(key);
         }
     }
@@ -488,24 +494,24 @@ impl<'a> Keys<'a> {
     /// Sends an invalidation to the tracking clients that may have cached `key`.
     #[inline]
     pub fn invalidate(&mut self, key: &Key) {
-        if self.shard.tracking.is_on() {
-            self.shard.tracking.invalidate(self.database, key, self.caller.tracker);
+        if self.keyspace.tracking.is_on() {
+            self.keyspace.tracking.invalidate(self.database, key, self.caller.tracker);
         }
     }
 
     #[cold]
     fn notify_followers(&mut self, key: &Key) {
         let presence = self.presence(key);
-        if self.shard.followers.touch(self.database, key, presence) {
-            self.shard.note_touched(self.database, key.bytes);
+        if self.keyspace.followers.touch(self.database, key, presence) {
+            self.keyspace.note_touched(self.database, key.bytes);
         }
     }
 
     /// Emits a keyspace event if its class is enabled.
     #[inline]
     pub fn notify(&mut self, key: &Key, class: EventClasses, event: &'static str) {
-        if self.shard.settings.notify.has(class) {
-            self.shard.events.list.push(KeyEvent {
+        if self.keyspace.settings.notify.has(class) {
+            self.keyspace.events.list.push(KeyEvent {
                 database: self.database,
                 name: event,
                 key: key.bytes.into(),
@@ -515,48 +521,48 @@ impl<'a> Keys<'a> {
 
     /// Propagates the command exactly as the client sent it.
     #[inline]
-    pub fn effect_verbatim(&mut self, args: &Args) {
-        self.shard.effects.verbatim(self.database, args);
+    pub fn propagate_verbatim(&mut self, args: &Args) {
+        self.keyspace.propagated.verbatim(self.database, args);
     }
 
     /// Propagates the command whose name and arguments are `parts`.
     #[inline]
-    pub fn effect(&mut self, parts: &[&[u8]]) {
-        self.shard.effects.command(self.database, parts);
+    pub fn propagate(&mut self, parts: &[&[u8]]) {
+        self.keyspace.propagated.command(self.database, parts);
     }
 
     /// Propagates the value that a command has just stored at `key`, or its absence, instead of the
     /// command. For options that older replicas do not know.
-    pub fn effect_of_value(&mut self, key: &Key) {
-        let Keyspace { databases, effects, .. } = &mut *self.shard;
-        if !effects.enabled {
+    pub fn propagate_value(&mut self, key: &Key) {
+        let Keyspace { databases, propagated, .. } = &mut *self.keyspace;
+        if !propagated.enabled {
             return;
         }
-        let (database, first) = (self.database, effects.len());
+        let (database, first) = (self.database, propagated.len());
         let entry = databases[database].get(key);
         if entry.is_none_or(|entry| entry.value_type() != Type::String) {
-            effects.command(database, &[b"DEL", key.bytes]);
+            propagated.command(database, &[b"DEL", key.bytes]);
         }
         if let Some(entry) = entry {
-            let propagate = |words: &[&[u8]]| effects.command(database, words);
+            let propagate = |words: &[&[u8]]| propagated.command(database, words);
             recreate::each_command(key.bytes, &entry.value(), entry.expire_at(), propagate);
         }
-        effects.join_from(first);
+        propagated.join_from(first);
     }
 
     /// Propagates the removal of `key`: as UNLINK if `lazy` is set, otherwise as DEL.
-    pub fn effect_removed(&mut self, key: &Key, lazy: bool) {
-        self.effect(&[if lazy { b"UNLINK" } else { b"DEL" }, key.bytes]);
+    pub fn propagate_removal(&mut self, key: &Key, lazy: bool) {
+        self.propagate(&[if lazy { b"UNLINK" } else { b"DEL" }, key.bytes]);
     }
 
     /// Returns whether `key` is absent, expired or live.
     pub fn presence(&self, key: &Key) -> Presence {
-        presence(&self.shard.databases[self.database], key, self.now)
+        presence(&self.keyspace.databases[self.database], key, self.now)
     }
 
     /// Whether the key is still stored but has expired.
     pub fn is_expired(&self, key: &Key) -> bool {
-        self.shard.databases[self.database]
+        self.keyspace.databases[self.database]
             .get(key)
             .and_then(|entry| entry.expire_at())
             .is_some_and(|at| self.now > at)
@@ -564,21 +570,21 @@ impl<'a> Keys<'a> {
 
     #[inline]
     fn visible(&self, key: &Key) -> Option<EntryRef<'_>> {
-        let found = self.shard.databases[self.database].get(key);
+        let found = self.keyspace.databases[self.database].get(key);
         found.filter(|entry| !is_hidden(entry, self.now, self.caller))
     }
 
     /// Whether setting the expiry time `at` should delete the key immediately. Always `false` for
     /// replicated, imported or replayed commands, because a later command may extend the TTL.
     pub fn is_past(&self, at: i64) -> bool {
-        let settings = &self.shard.settings;
+        let settings = &self.keyspace.settings;
         at <= self.now && !settings.is_replica && !settings.import_mode && !self.caller.is_primary
     }
 
     /// Deletes the key if it has expired. Called before a write, whatever the key's type.
     #[inline]
     fn drop_if_expired(&mut self, key: &Key) {
-        if self.shard.databases[self.database].may_expire(key)
+        if self.keyspace.databases[self.database].may_expire(key)
             && !self.caller.sees_expired()
             && self.is_expired(key)
         {
@@ -589,17 +595,17 @@ impl<'a> Keys<'a> {
     /// Deletes an expired key, propagates the deletion and emits the `expired` event.
     #[cold]
     pub fn expire(&mut self, key: &Key) {
-        self.shard.databases[self.database].remove(key);
+        self.keyspace.databases[self.database].remove(key);
         self.expired(key);
     }
 
     /// Reports an expired key that has already been removed: counts it, invalidates it, emits the
     /// event and propagates the deletion.
     pub fn expired(&mut self, key: &Key) {
-        self.shard.stats.expired_keys += 1;
+        self.keyspace.stats.expired_keys += 1;
         self.touch_expired(key);
         self.notify(key, EventClasses::EXPIRED, "expired");
-        self.effect_removed(key, self.shard.settings.lazyfree_lazy_expire);
+        self.propagate_removal(key, self.keyspace.settings.lazyfree_lazy_expire);
     }
 }
 

@@ -119,7 +119,7 @@ pub struct ScanProgress {
 /// Scans a range of slots from the cursor until the budget is spent or the range is finished. In
 /// the latter case, the cursor is left at the end of `slots`.
 pub fn scan_part(
-    shard: &mut Keyspace,
+    keyspace: &mut Keyspace,
     database: usize,
     now: i64,
     slots: Range<usize>,
@@ -129,7 +129,7 @@ pub fn scan_part(
     let ScanProgress { cursor, budget, found } = progress;
     let first = found.len();
     let mut looked_at = 0;
-    *cursor = shard.databases[database].scan_cells(slots, *cursor, *budget, |entry| {
+    *cursor = keyspace.databases[database].scan_cells(slots, *cursor, *budget, |entry| {
         looked_at += 1;
         if filter.shows(&entry) {
             found.push(entry.key().into());
@@ -137,11 +137,11 @@ pub fn scan_part(
     });
     *budget = budget.saturating_sub(looked_at);
     // Delete expired keys only after the scan, because the tables must not change during it.
-    let mut keys = Keys { shard, database, now, caller: Caller::default(), first: None };
+    let mut keys = Keys { keyspace, database, now, caller: Caller::default(), first: None };
     let mut index = first;
     while index < found.len() {
         let key = keys.key(&found[index]);
-        let may_expire = keys.shard.databases[database].may_expire(&key);
+        let may_expire = keys.keyspace.databases[database].may_expire(&key);
         if !may_expire || keys.peek(&key).is_some() {
             index += 1;
         } else {
@@ -153,14 +153,14 @@ pub fn scan_part(
 /// KEYS: calls `found` for each live key of this worker that matches `pattern`. Costs one pattern
 /// match per key, and does not yield.
 pub fn keys_part(
-    shard: &Keyspace,
+    keyspace: &Keyspace,
     database: usize,
     now: i64,
     pattern: &[u8],
     mut found: impl FnMut(&[u8]),
 ) {
     let all = pattern == b"*";
-    shard.databases[database].for_each(|entry| {
+    keyspace.databases[database].for_each(|entry| {
         let shown = all || glob::matches(pattern, entry.key(), Case::Sensitive);
         if shown && entry.expire_at().is_none_or(|at| now <= at) {
             found(entry.key());
@@ -170,42 +170,48 @@ pub fn keys_part(
 
 /// RANDOMKEY: returns a uniformly random key of this worker. The node first picks a worker,
 /// weighted by [`size_part`], and retries if that worker had only expired keys.
-pub fn random_key_part(shard: &mut Keyspace, database: usize, now: i64) -> Option<Vec<u8>> {
+pub fn random_key_part(keyspace: &mut Keyspace, database: usize, now: i64) -> Option<Vec<u8>> {
     /// If expired keys cannot be deleted (on a replica) and all keys have a TTL, return an expired
     /// key after this many attempts.
     const TRIES_MAX: usize = 100;
     let mut tries = 0;
     loop {
-        let random = shard.next_random();
-        let keys = &shard.databases[database];
+        let random = keyspace.next_random();
+        let keys = &keyspace.databases[database];
         let key = keys.random(random)?.key().to_vec();
-        let hashed = shard.hasher.key(&key);
+        let hashed = keyspace.hasher.key(&key);
         if presence(keys, &hashed, now) != Presence::Expired {
             return Some(key);
         }
-        if shard.settings.keeps_expired() {
+        if keyspace.settings.keeps_expired() {
             tries += 1;
             if keys.expiring_len() == keys.len() && tries == TRIES_MAX {
                 return Some(key);
             }
         } else {
-            Keys { shard, database, now, caller: Caller::default(), first: None }.expire(&hashed);
+            Keys { keyspace, database, now, caller: Caller::default(), first: None }
+                .expire(&hashed);
         }
     }
 }
 
 /// DBSIZE: returns this worker's number of keys. As in Redis, it includes expired keys that are
 /// still stored.
-pub fn size_part(shard: &Keyspace, database: usize) -> usize {
-    shard.databases[database].len()
+pub fn size_part(keyspace: &Keyspace, database: usize) -> usize {
+    keyspace.databases[database].len()
 }
 
 /// Returns up to `count` keys of a slot, including expired keys that are still stored.
-pub fn keys_in_slot(shard: &Keyspace, database: usize, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
+pub fn keys_in_slot(
+    keyspace: &Keyspace,
+    database: usize,
+    slot: Slot,
+    count: usize,
+) -> Vec<Box<[u8]>> {
     let number = usize::from(slot.number());
-    let mut found = Vec::with_capacity(count.min(shard.databases[database].slot_len(slot)));
+    let mut found = Vec::with_capacity(count.min(keyspace.databases[database].slot_len(slot)));
     // A scan visits whole buckets, so it may exceed the limit.
-    shard.databases[database].scan_slots(
+    keyspace.databases[database].scan_slots(
         number..number + 1,
         Cursor::at_slot(number),
         count,
@@ -231,15 +237,15 @@ mod tests {
         ScanOptions::parse(&OwnedArgs::new(line.split(' ').map(str::as_bytes)).args())
     }
 
-    fn shard_with(keys: usize, expiry: impl Fn(usize) -> Expiry) -> Keyspace {
-        let mut shard = Keyspace::new(Hasher::new([1, 2, 3, 4]), 1, 7);
-        shard.effects.enabled = true;
+    fn keyspace_with(keys: usize, expiry: impl Fn(usize) -> Expiry) -> Keyspace {
+        let mut keyspace = Keyspace::new(Hasher::new([1, 2, 3, 4]), 1, 7);
+        keyspace.propagated.enabled = true;
         for number in 0..keys {
             let name = format!("key:{number}");
-            let key = shard.hasher.key(name.as_bytes());
-            shard.databases[0].set_string(&key, b"v", expiry(number), 0);
+            let key = keyspace.hasher.key(name.as_bytes());
+            keyspace.databases[0].set_string(&key, b"v", expiry(number), 0);
         }
-        shard
+        keyspace
     }
 
     fn from_start() -> ScanProgress {
@@ -247,7 +253,7 @@ mod tests {
     }
 
     fn scan_all(
-        shard: &mut Keyspace,
+        keyspace: &mut Keyspace,
         now: i64,
         count: usize,
         filter: &ScanFilter,
@@ -255,7 +261,7 @@ mod tests {
         let mut progress = from_start();
         while progress.cursor != Cursor::END {
             progress.budget = count;
-            scan_part(shard, 0, now, 0..SLOTS, filter, &mut progress);
+            scan_part(keyspace, 0, now, 0..SLOTS, filter, &mut progress);
         }
         progress.found
     }
@@ -296,38 +302,38 @@ mod tests {
 
     #[test]
     fn a_scan_filters_by_pattern_and_type() {
-        let mut shard = shard_with(100, |_| Expiry::Clear);
+        let mut keyspace = keyspace_with(100, |_| Expiry::Clear);
         let filter = |pattern: Option<&str>, type_name: Option<&str>| ScanFilter {
             pattern: pattern.map(|pattern| pattern.as_bytes().to_vec()),
             type_name: type_name.map(str::to_owned),
         };
-        assert_eq!(scan_all(&mut shard, 0, 7, &filter(None, Some("string"))).len(), 100);
-        assert_eq!(scan_all(&mut shard, 0, 7, &filter(None, Some("unheard-of"))).len(), 0);
-        assert_eq!(scan_all(&mut shard, 0, 7, &filter(Some("key:1?"), None)).len(), 10);
+        assert_eq!(scan_all(&mut keyspace, 0, 7, &filter(None, Some("string"))).len(), 100);
+        assert_eq!(scan_all(&mut keyspace, 0, 7, &filter(None, Some("unheard-of"))).len(), 0);
+        assert_eq!(scan_all(&mut keyspace, 0, 7, &filter(Some("key:1?"), None)).len(), 10);
     }
 
     #[test]
     fn a_scan_hides_expired_keys_and_removes_them_on_a_primary() {
         let expiry = |number| if number % 2 == 0 { Expiry::At(5) } else { Expiry::At(5000) };
-        let mut replica = shard_with(100, expiry);
+        let mut replica = keyspace_with(100, expiry);
         replica.settings.is_replica = true;
         assert_eq!(scan_all(&mut replica, 1000, 10, &ScanFilter::default()).len(), 50);
         assert_eq!(replica.len(), 100);
-        let mut primary = shard_with(100, expiry);
+        let mut primary = keyspace_with(100, expiry);
         assert_eq!(scan_all(&mut primary, 1000, 10, &ScanFilter::default()).len(), 50);
         assert_eq!(primary.len(), 50);
-        assert_eq!(primary.effects.iter().count(), 50);
+        assert_eq!(primary.propagated.iter().count(), 50);
     }
 
     #[test]
     fn a_scan_stays_within_its_slots_and_budget() {
-        let mut shard = shard_with(1000, |_| Expiry::Clear);
+        let mut keyspace = keyspace_with(1000, |_| Expiry::Clear);
         let slots = 1000..5000;
         let mut progress = from_start();
         while progress.cursor != Cursor::at_slot(slots.end) {
             let before = progress.found.len();
             progress.budget = 20;
-            scan_part(&mut shard, 0, 0, slots.clone(), &ScanFilter::default(), &mut progress);
+            scan_part(&mut keyspace, 0, 0, slots.clone(), &ScanFilter::default(), &mut progress);
             assert!(progress.found.len() - before < 40);
             assert!(progress.budget == 0 || progress.cursor == Cursor::at_slot(slots.end));
         }
@@ -341,10 +347,11 @@ mod tests {
 
     #[test]
     fn keys_returns_live_matching_keys() {
-        let shard = shard_with(20, |number| if number < 5 { Expiry::At(1) } else { Expiry::Clear });
+        let keyspace =
+            keyspace_with(20, |number| if number < 5 { Expiry::At(1) } else { Expiry::Clear });
         let count = |pattern: &[u8]| {
             let mut count = 0;
-            keys_part(&shard, 0, 10, pattern, |_| count += 1);
+            keys_part(&keyspace, 0, 10, pattern, |_| count += 1);
             count
         };
         assert_eq!(count(b"*"), 15);
@@ -354,29 +361,29 @@ mod tests {
 
     #[test]
     fn randomkey_skips_expired_keys() {
-        let mut shard =
-            shard_with(50, |number| if number == 7 { Expiry::Clear } else { Expiry::At(1) });
-        assert_eq!(random_key_part(&mut shard, 0, 10).as_deref(), Some(&b"key:7"[..]));
-        let mut all_expired = shard_with(50, |_| Expiry::At(1));
+        let mut keyspace =
+            keyspace_with(50, |number| if number == 7 { Expiry::Clear } else { Expiry::At(1) });
+        assert_eq!(random_key_part(&mut keyspace, 0, 10).as_deref(), Some(&b"key:7"[..]));
+        let mut all_expired = keyspace_with(50, |_| Expiry::At(1));
         assert_eq!(random_key_part(&mut all_expired, 0, 10), None);
         assert!(all_expired.is_empty());
-        let mut replica = shard_with(50, |_| Expiry::At(1));
+        let mut replica = keyspace_with(50, |_| Expiry::At(1));
         replica.settings.is_replica = true;
         assert!(random_key_part(&mut replica, 0, 10).is_some());
     }
 
     #[test]
     fn the_keys_of_a_slot_are_found() {
-        let mut shard = shard_with(0, |_| Expiry::Clear);
+        let mut keyspace = keyspace_with(0, |_| Expiry::Clear);
         for number in 0..30 {
             let name = format!("{{tag}}{number}");
-            let key = shard.hasher.key(name.as_bytes());
-            shard.databases[0].set_string(&key, b"v", Expiry::Clear, 0);
+            let key = keyspace.hasher.key(name.as_bytes());
+            keyspace.databases[0].set_string(&key, b"v", Expiry::Clear, 0);
         }
         let slot = crate::slot::slot_of(b"tag");
-        assert_eq!(keys_in_slot(&shard, 0, slot, 100).len(), 30);
-        assert_eq!(keys_in_slot(&shard, 0, slot, 7).len(), 7);
-        assert!(keys_in_slot(&shard, 0, crate::slot::slot_of(b"other"), 7).is_empty());
+        assert_eq!(keys_in_slot(&keyspace, 0, slot, 100).len(), 30);
+        assert_eq!(keys_in_slot(&keyspace, 0, slot, 7).len(), 7);
+        assert!(keys_in_slot(&keyspace, 0, crate::slot::slot_of(b"other"), 7).is_empty());
     }
 
     proptest! {
@@ -392,24 +399,24 @@ mod tests {
             let name = |kind: &str, number: usize| {
                 if one_slot { format!("{{t}}{kind}{number}") } else { format!("{kind}{number}") }
             };
-            let mut shard = shard_with(0, |_| Expiry::Clear);
+            let mut keyspace = keyspace_with(0, |_| Expiry::Clear);
             for number in 0..stay {
                 let name = name("stay", number);
-                let key = shard.hasher.key(name.as_bytes());
-                shard.databases[0].set_string(&key, b"v", Expiry::Clear, 0);
+                let key = keyspace.hasher.key(name.as_bytes());
+                keyspace.databases[0].set_string(&key, b"v", Expiry::Clear, 0);
             }
             let mut progress = from_start();
             let mut churn = churn.into_iter();
             while progress.cursor != Cursor::END {
                 progress.budget = count;
-                scan_part(&mut shard, 0, 0, 0..SLOTS, &ScanFilter::default(), &mut progress);
+                scan_part(&mut keyspace, 0, 0, 0..SLOTS, &ScanFilter::default(), &mut progress);
                 for (add, number) in churn.by_ref().take(20) {
                     let name = name("churn", number);
-                    let key = shard.hasher.key(name.as_bytes());
+                    let key = keyspace.hasher.key(name.as_bytes());
                     if add {
-                        shard.databases[0].set_string(&key, b"v", Expiry::Clear, 0);
+                        keyspace.databases[0].set_string(&key, b"v", Expiry::Clear, 0);
                     } else {
-                        shard.databases[0].remove(&key);
+                        keyspace.databases[0].remove(&key);
                     }
                 }
             }

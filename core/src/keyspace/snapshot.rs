@@ -27,8 +27,8 @@ pub struct DatabaseSize {
 ///
 /// # Panics
 /// If the previous snapshot is still in progress ([`is_under_way`]).
-pub fn begin(shard: &mut Keyspace, options: Options) -> Vec<DatabaseSize> {
-    let Keyspace { databases, settings, .. } = shard;
+pub fn begin(keyspace: &mut Keyspace, options: Options) -> Vec<DatabaseSize> {
+    let Keyspace { databases, settings, .. } = keyspace;
     let databases = databases.iter_mut().enumerate();
     databases
         .map(|(number, database)| {
@@ -39,25 +39,25 @@ pub fn begin(shard: &mut Keyspace, options: Options) -> Vec<DatabaseSize> {
 }
 
 /// Whether a snapshot is in progress, including an aborted one whose sweep has not finished.
-pub fn is_under_way(shard: &Keyspace) -> bool {
-    shard.databases.iter().any(|database| database.is_captured())
+pub fn is_under_way(keyspace: &Keyspace) -> bool {
+    keyspace.databases.iter().any(|database| database.is_captured())
 }
 
 /// Returns the bytes of old entry versions that writes have buffered and [`step`] has not returned
 /// yet.
-pub fn handed_over_bytes(shard: &Keyspace) -> usize {
-    shard.databases.iter().map(|database| database.handed_over_bytes()).sum()
+pub fn handed_over_bytes(keyspace: &Keyspace) -> usize {
+    keyspace.databases.iter().map(|database| database.handed_over_bytes()).sum()
 }
 
 /// Returns the next part of the snapshot, from one database, after examining at most about
 /// `entries_max` entries. A part may be empty. Returns `None` when the snapshot is complete.
 pub fn step(
-    shard: &mut Keyspace,
+    keyspace: &mut Keyspace,
     entries_max: usize,
     freed: &mut Vec<DetachedTables>,
 ) -> Option<SnapshotPart> {
-    while let Some(next) = next_database(shard) {
-        let captured = shard.databases[next].capture_some(entries_max, freed);
+    while let Some(next) = next_database(keyspace) {
+        let captured = keyspace.databases[next].capture_some(entries_max, freed);
         if captured.is_some() {
             return captured;
         }
@@ -68,22 +68,22 @@ pub fn step(
 /// Picks the database for the next step: the one whose last part ended in the middle of an entry,
 /// otherwise the one with the most buffered bytes. Buffered entries cost extra memory; entries that
 /// are not swept yet do not.
-fn next_database(shard: &Keyspace) -> Option<usize> {
-    let databases = shard.databases.iter().enumerate().filter(|(_, each)| each.is_captured());
+fn next_database(keyspace: &Keyspace) -> Option<usize> {
+    let databases = keyspace.databases.iter().enumerate().filter(|(_, each)| each.is_captured());
     let next = databases.max_by_key(|(_, each)| (each.is_capture_open(), each.handed_over_bytes()));
     next.map(|(number, _)| number)
 }
 
 /// Aborts the snapshot. The caller must still call [`step`], which then returns no data, until it
 /// returns `None`. Only then may it call [`begin`] again.
-pub fn give_up(shard: &mut Keyspace) {
-    shard.databases.iter_mut().for_each(|database| database.abort_capture());
+pub fn give_up(keyspace: &mut Keyspace) {
+    keyspace.databases.iter_mut().for_each(|database| database.abort_capture());
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::testing::{NOW, TestShard};
+    use crate::commands::testing::{NOW, TestKeyspace};
     use crate::keyspace::view::MaxmemoryPolicy;
     use crate::rdb::Format;
     use crate::rdb::opcode;
@@ -92,8 +92,8 @@ mod tests {
     /// shows it. Otherwise an idle key would be loaded as a hot one.
     #[test]
     fn snapshot_stores_decayed_lfu_counters() {
-        let mut test = TestShard::default();
-        test.shard.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLfu;
+        let mut test = TestKeyspace::default();
+        test.keyspace.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLfu;
         test.run("SET a b");
         let later = NOW + 3 * 60_000;
         let options = Options {
@@ -103,8 +103,8 @@ mod tests {
             part_bytes: 1024,
             now: later,
         };
-        begin(&mut test.shard, options);
-        let captured = step(&mut test.shard, 100, &mut Vec::new()).expect("one key");
+        begin(&mut test.keyspace, options);
+        let captured = step(&mut test.keyspace, 100, &mut Vec::new()).expect("one key");
         let bytes = captured.bytes.into_list().concat();
         test.now = later;
         let counter = test.run("OBJECT FREQ a");
@@ -116,7 +116,7 @@ mod tests {
     /// size.
     #[test]
     fn overwritten_entries_are_split_into_bounded_parts() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         for number in 0..100 {
             test.run(&format!("SET key:{number} {}", "x".repeat(100)));
         }
@@ -127,18 +127,18 @@ mod tests {
             part_bytes: 1000,
             now: NOW,
         };
-        begin(&mut test.shard, options);
+        begin(&mut test.keyspace, options);
         for number in 0..100 {
             test.run(&format!("SET key:{number} new"));
         }
-        assert!(handed_over_bytes(&test.shard) > 100 * 100);
+        assert!(handed_over_bytes(&test.keyspace) > 100 * 100);
         let (mut entries, mut parts) = (0, 0);
-        while let Some(captured) = step(&mut test.shard, 100, &mut Vec::new()) {
+        while let Some(captured) = step(&mut test.keyspace, 100, &mut Vec::new()) {
             assert!(captured.bytes.len() < 1000 + 150, "{}", captured.bytes.len());
             entries += captured.entries;
             parts += 1;
         }
-        assert_eq!((entries, handed_over_bytes(&test.shard)), (100, 0));
+        assert_eq!((entries, handed_over_bytes(&test.keyspace)), (100, 0));
         assert!(parts >= 10, "{parts}");
     }
 }

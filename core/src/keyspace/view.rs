@@ -23,7 +23,7 @@ use crate::tracking::{self, Tracking};
 
 /// The parts of the node's configuration and role that affect the key space.
 #[derive(Clone, Debug)]
-pub struct ShardSettings {
+pub struct KeyspaceSettings {
     pub maxmemory_policy: MaxmemoryPolicy,
     /// `maxmemory-samples`: the sample size for each eviction.
     pub maxmemory_samples: usize,
@@ -54,7 +54,7 @@ pub struct ShardSettings {
     pub lazyfree_lazy_user_del: bool,
 }
 
-impl ShardSettings {
+impl KeyspaceSettings {
     /// Returns the RDB version and compression setting for DUMP payloads.
     pub fn dump_format(&self) -> Format {
         Format { version: self.dump_version, compress: self.dump_compress }
@@ -67,9 +67,9 @@ impl ShardSettings {
     }
 }
 
-impl Default for ShardSettings {
+impl Default for KeyspaceSettings {
     fn default() -> Self {
-        ShardSettings {
+        KeyspaceSettings {
             maxmemory_policy: MaxmemoryPolicy::NoEviction,
             maxmemory_samples: 5,
             lfu_log_factor: 10,
@@ -123,7 +123,7 @@ impl MaxmemoryPolicy {
 
 /// One worker's key space counters, named after the INFO fields.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ShardStats {
+pub struct KeyspaceStats {
     pub expired_keys: u64,
     /// Number of expired hash fields.
     pub expired_fields: u64,
@@ -139,11 +139,11 @@ pub struct ShardStats {
     pub defrag: DefragStats,
 }
 
-impl ShardStats {
+impl KeyspaceStats {
     /// Adds the counters of `other` to these.
-    pub fn add(&mut self, other: &ShardStats) {
+    pub fn add(&mut self, other: &KeyspaceStats) {
         // Destructure, so that forgetting a new counter is a compile error.
-        let ShardStats {
+        let KeyspaceStats {
             expired_keys,
             expired_fields,
             evicted_keys,
@@ -187,15 +187,15 @@ pub(crate) fn below(random: u64, bound: usize) -> usize {
 pub struct Keyspace {
     /// The stripes that this worker has locked. The databases share this handle, so the locks
     /// outlive everything that can reach the keys.
-    hold: Rc<LockSet>,
+    lock_set: Rc<LockSet>,
     /// The stripes that this worker owns.
     pub own: OwnedStripes,
     pub hasher: Hasher,
     pub databases: Vec<Database>,
-    pub settings: ShardSettings,
-    pub effects: PropagatedCommands,
+    pub settings: KeyspaceSettings,
+    pub propagated: PropagatedCommands,
     pub events: KeyEvents,
-    pub stats: ShardStats,
+    pub stats: KeyspaceStats,
     pub followers: Arc<KeyObservers>,
     pub tracking: Tracking,
     /// Modified keys that have blocked clients, in order of modification and without duplicates.
@@ -213,13 +213,13 @@ impl Keyspace {
     /// Creates a view with its own `databases` empty databases, not shared with other workers.
     /// `seed` must not be zero.
     pub fn new(hasher: Hasher, databases: usize, seed: u64) -> Self {
-        let hold = Rc::new(LockSet::of_all());
+        let lock_set = Rc::new(LockSet::of_all());
         let databases = (0..databases)
-            .map(|_| Database::of_only_core(hasher.clone(), Rc::clone(&hold)))
+            .map(|_| Database::of_only_worker(hasher.clone(), Rc::clone(&lock_set)))
             .collect();
         Keyspace::with(
             hasher,
-            hold,
+            lock_set,
             databases,
             Arc::default(),
             Arc::default(),
@@ -230,15 +230,15 @@ impl Keyspace {
 
     /// Creates the view of one of several workers that share databases. Call it on that worker's
     /// thread.
-    pub fn of_core(hasher: Hasher, shared: &Databases, own: OwnedStripes, seed: u64) -> Self {
-        let (hold, databases) = shared.reach(&hasher, own);
+    pub fn of_worker(hasher: Hasher, shared: &Databases, own: OwnedStripes, seed: u64) -> Self {
+        let (lock_set, databases) = shared.reach(&hasher, own);
         let (followers, tracking) = (Arc::clone(&shared.followers), Arc::clone(&shared.tracking));
-        Keyspace::with(hasher, hold, databases, followers, tracking, own, seed)
+        Keyspace::with(hasher, lock_set, databases, followers, tracking, own, seed)
     }
 
     fn with(
         hasher: Hasher,
-        hold: Rc<LockSet>,
+        lock_set: Rc<LockSet>,
         databases: Vec<Database>,
         followers: Arc<KeyObservers>,
         tracking: Arc<tracking::SharedTracking>,
@@ -247,14 +247,14 @@ impl Keyspace {
     ) -> Self {
         assert!(seed != 0, "the xorshift seed must not be zero");
         Keyspace {
-            hold,
+            lock_set,
             own,
             databases,
             hasher,
-            settings: ShardSettings::default(),
-            effects: PropagatedCommands::default(),
+            settings: KeyspaceSettings::default(),
+            propagated: PropagatedCommands::default(),
             events: KeyEvents::default(),
-            stats: ShardStats::default(),
+            stats: KeyspaceStats::default(),
             followers,
             tracking: Tracking::new(tracking, own.at(0)),
             touched: Vec::new(),
@@ -267,35 +267,35 @@ impl Keyspace {
 
     /// Returns the set of stripes that this worker has locked.
     #[inline]
-    pub fn hold(&self) -> &LockSet {
-        &self.hold
+    pub fn lock_set(&self) -> &LockSet {
+        &self.lock_set
     }
 
     /// Unlocks all stripes that this worker has locked.
     #[inline]
     pub fn unlock_all(&mut self) {
-        self.hold.give_back();
+        self.lock_set.unlock();
     }
 
     /// Keeps locked stripes reserved for a task, which accesses them with [`Keyspace::enter`] whenever
     /// it runs.
-    pub fn park(&mut self, blocks: &NumberSet) {
-        self.hold.park(blocks);
+    pub fn park(&mut self, stripes: &NumberSet) {
+        self.lock_set.park(stripes);
     }
 
     /// Allows access to a task's parked stripes until [`Keyspace::leave`]. The task runs either on
     /// this worker or on one that is waiting for this worker.
-    pub fn enter(&mut self, blocks: &NumberSet) -> SavedLockSet {
-        self.hold.enter(blocks)
+    pub fn enter(&mut self, stripes: &NumberSet) -> SavedLockSet {
+        self.lock_set.enter(stripes)
     }
 
     pub fn leave(&mut self, before: &SavedLockSet) {
-        self.hold.leave(before);
+        self.lock_set.leave(before);
     }
 
     /// Unlocks stripes that a task had parked. Returns whether a worker may be waiting for one.
-    pub fn free(&mut self, blocks: &NumberSet) -> bool {
-        self.hold.free(blocks)
+    pub fn free(&mut self, stripes: &NumberSet) -> bool {
+        self.lock_set.free(stripes)
     }
 
     /// Records that a key with blocked clients was modified.

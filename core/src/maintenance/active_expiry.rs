@@ -11,7 +11,7 @@ use crate::keyspace::view::Keyspace;
 use crate::store::{Cursor, OwnedEntry, ValueMut};
 
 /// The maximum number of fields in one propagated HDEL.
-const FIELDS_PER_EFFECT: usize = 128;
+const FIELDS_PER_COMMAND: usize = 128;
 
 /// The result of one step of active expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct ExpiryProgress {
     /// The work done: the number of entries with a TTL that were examined, plus the fields removed.
     pub looked_at: usize,
     /// The step reached the end of the last database. The next step starts a new cycle.
-    pub finished_round: bool,
+    pub finished_pass: bool,
 }
 
 /// Deletes keys and fields that expired before `now`. Resumes where the last step stopped, and
@@ -29,40 +29,48 @@ pub struct ExpiryProgress {
 ///
 /// Does nothing, and reports a finished cycle, while writes are paused, in import mode, or if
 /// `active_expire` is off. A replica deletes only the keys whose TTL its own clients set.
-pub fn step(shard: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProgress {
+pub fn step(keyspace: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProgress {
     let mut step = ExpiryProgress::default();
-    if shard.settings.writes_held || shard.settings.import_mode || !shard.settings.active_expire {
-        step.finished_round = true;
+    if keyspace.settings.writes_held
+        || keyspace.settings.import_mode
+        || !keyspace.settings.active_expire
+    {
+        step.finished_pass = true;
         return step;
     }
-    if shard.settings.is_replica {
-        step.finished_round = expire_own(shard, now, entries_max, &mut step);
+    if keyspace.settings.is_replica {
+        step.finished_pass = expire_own(keyspace, now, entries_max, &mut step);
         return step;
     }
     let mut due: Vec<OwnedEntry> = Vec::new();
     while step.looked_at < entries_max {
-        let (database, mut cursor) = shard.expire_cursor;
-        if database >= shard.databases.len() {
-            shard.expire_cursor = (0, Cursor::START);
-            step.finished_round = true;
+        let (database, mut cursor) = keyspace.expire_cursor;
+        if database >= keyspace.databases.len() {
+            keyspace.expire_cursor = (0, Cursor::START);
+            step.finished_pass = true;
             break;
         }
-        step.looked_at += shard.databases[database].expire_step(
+        step.looked_at += keyspace.databases[database].expire_step(
             &mut cursor,
             now,
             entries_max - step.looked_at,
             |entry| due.push(entry),
         );
-        shard.expire_cursor =
+        keyspace.expire_cursor =
             if cursor == Cursor::END { (database + 1, Cursor::START) } else { (database, cursor) };
         step.expired += due.len();
         for entry in due.drain(..) {
-            let mut keys =
-                Keys { shard: &mut *shard, database, now, caller: Caller::default(), first: None };
+            let mut keys = Keys {
+                keyspace: &mut *keyspace,
+                database,
+                now,
+                caller: Caller::default(),
+                first: None,
+            };
             keys.expired(&keys.key(entry.get().key()));
         }
         if cursor == Cursor::END {
-            expire_fields(shard, database, now, entries_max, &mut step);
+            expire_fields(keyspace, database, now, entries_max, &mut step);
         }
     }
     step
@@ -71,25 +79,30 @@ pub fn step(shard: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProgres
 /// On a replica, deletes expired keys whose TTL its own clients set. Returns `false` if the budget
 /// ran out before all were deleted.
 fn expire_own(
-    shard: &mut Keyspace,
+    keyspace: &mut Keyspace,
     now: i64,
     entries_max: usize,
     step: &mut ExpiryProgress,
 ) -> bool {
-    for database in 0..shard.databases.len() {
-        while let Some(key) = shard.databases[database].own_expiry_due(now) {
+    for database in 0..keyspace.databases.len() {
+        while let Some(key) = keyspace.databases[database].own_expiry_due(now) {
             if step.looked_at >= entries_max {
                 return false;
             }
             let key = key.to_vec();
-            let mut keys =
-                Keys { shard: &mut *shard, database, now, caller: Caller::default(), first: None };
+            let mut keys = Keys {
+                keyspace: &mut *keyspace,
+                database,
+                now,
+                caller: Caller::default(),
+                first: None,
+            };
             let key = keys.key(&key);
             if keys.is_expired(&key) {
                 keys.expire(&key);
                 step.expired += 1;
             }
-            shard.databases[database].note_own_expiry(&key, false);
+            keyspace.databases[database].note_own_expiry(&key, false);
             step.looked_at += 1;
         }
     }
@@ -100,21 +113,26 @@ fn expire_own(
 /// any remain, the cycle is not reported as finished, so the next step follows immediately and
 /// continues here.
 fn expire_fields(
-    shard: &mut Keyspace,
+    keyspace: &mut Keyspace,
     database: usize,
     now: i64,
     entries_max: usize,
     step: &mut ExpiryProgress,
 ) {
-    while let Some(key) = shard.databases[database].field_due(now) {
+    while let Some(key) = keyspace.databases[database].field_due(now) {
         if step.looked_at >= entries_max {
-            shard.expire_cursor = (database, Cursor::END);
+            keyspace.expire_cursor = (database, Cursor::END);
             return;
         }
         let key = key.to_vec();
-        let count = (entries_max - step.looked_at).min(FIELDS_PER_EFFECT);
-        let mut keys =
-            Keys { shard: &mut *shard, database, now, caller: Caller::default(), first: None };
+        let count = (entries_max - step.looked_at).min(FIELDS_PER_COMMAND);
+        let mut keys = Keys {
+            keyspace: &mut *keyspace,
+            database,
+            now,
+            caller: Caller::default(),
+            first: None,
+        };
         let key = keys.key(&key);
         let mut names = Vec::new();
         let removed = keys.edit_untouched(&key, |entry, hasher| {
@@ -132,57 +150,57 @@ fn expire_fields(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
     use crate::keyspace::notify::EventClasses;
     use crate::store::{Expiry, Hasher};
     use proptest::prelude::*;
 
-    fn shard(databases: usize) -> Keyspace {
-        let mut shard = Keyspace::new(Hasher::new([1, 2, 3, 4]), databases, 7);
-        shard.effects.enabled = true;
-        shard.settings.notify = EventClasses::ALL;
-        shard
+    fn keyspace(databases: usize) -> Keyspace {
+        let mut keyspace = Keyspace::new(Hasher::new([1, 2, 3, 4]), databases, 7);
+        keyspace.propagated.enabled = true;
+        keyspace.settings.notify = EventClasses::ALL;
+        keyspace
     }
 
-    fn set(shard: &mut Keyspace, database: usize, key: &str, expiry: Expiry) {
-        let key = shard.hasher.key(key.as_bytes());
-        shard.databases[database].set_string(&key, b"v", expiry, 0);
+    fn set(keyspace: &mut Keyspace, database: usize, key: &str, expiry: Expiry) {
+        let key = keyspace.hasher.key(key.as_bytes());
+        keyspace.databases[database].set_string(&key, b"v", expiry, 0);
     }
 
     #[test]
     fn expiry_is_propagated_notified_and_counted() {
-        let mut shard = shard(16);
-        set(&mut shard, 3, "gone", Expiry::At(999));
-        set(&mut shard, 3, "last-millisecond", Expiry::At(1000));
-        set(&mut shard, 3, "stays", Expiry::Clear);
-        let done = step(&mut shard, 1000, 100);
-        assert_eq!((done.expired, done.finished_round), (1, true));
-        assert_eq!(shard.databases[3].len(), 2);
-        assert_eq!(shard.stats.expired_keys, 1);
-        let effects: Vec<_> = shard.effects.iter().collect();
-        assert_eq!(effects, [(3, &b"*2\r\n$3\r\nDEL\r\n$4\r\ngone\r\n"[..])]);
-        let [event] = &shard.events.list[..] else { panic!("{:?}", shard.events) };
+        let mut keyspace = keyspace(16);
+        set(&mut keyspace, 3, "gone", Expiry::At(999));
+        set(&mut keyspace, 3, "last-millisecond", Expiry::At(1000));
+        set(&mut keyspace, 3, "stays", Expiry::Clear);
+        let done = step(&mut keyspace, 1000, 100);
+        assert_eq!((done.expired, done.finished_pass), (1, true));
+        assert_eq!(keyspace.databases[3].len(), 2);
+        assert_eq!(keyspace.stats.expired_keys, 1);
+        let propagated: Vec<_> = keyspace.propagated.iter().collect();
+        assert_eq!(propagated, [(3, &b"*2\r\n$3\r\nDEL\r\n$4\r\ngone\r\n"[..])]);
+        let [event] = &keyspace.events.list[..] else { panic!("{:?}", keyspace.events) };
         assert_eq!((event.database, event.name, &*event.key), (3, "expired", &b"gone"[..]));
     }
 
     #[test]
     fn a_replica_leaves_expiry_to_its_primary() {
-        let mut shard = shard(1);
-        set(&mut shard, 0, "due", Expiry::At(1));
-        shard.settings.is_replica = true;
+        let mut keyspace = keyspace(1);
+        set(&mut keyspace, 0, "due", Expiry::At(1));
+        keyspace.settings.is_replica = true;
         assert_eq!(
-            step(&mut shard, 1000, 100),
-            ExpiryProgress { finished_round: true, ..ExpiryProgress::default() }
+            step(&mut keyspace, 1000, 100),
+            ExpiryProgress { finished_pass: true, ..ExpiryProgress::default() }
         );
-        assert_eq!(shard.databases[0].len(), 1);
+        assert_eq!(keyspace.databases[0].len(), 1);
     }
 
     /// Regression: a writable replica expires the keys whose TTL its own clients set. The primary
     /// does not know these keys and never deletes them.
     #[test]
     fn replica_expires_keys_written_by_its_own_clients() {
-        let mut test = TestShard { now: 1000, ..TestShard::default() };
-        test.shard.settings.is_replica = true;
+        let mut test = TestKeyspace { now: 1000, ..TestKeyspace::default() };
+        test.keyspace.settings.is_replica = true;
         test.caller.is_primary = true;
         test.run("SET primarys v PX 10");
         test.run("SET taken-over v");
@@ -195,10 +213,10 @@ mod tests {
         test.run("PEXPIRE taken-over 5");
         test.caller.is_primary = true;
         test.run("SET taken-over v PX 5");
-        let done = step(&mut test.shard, 1100, 1);
-        assert_eq!((done.expired, done.finished_round), (1, false));
-        let done = step(&mut test.shard, 1100, 100);
-        assert_eq!((done.expired, done.finished_round), (1, true));
+        let done = step(&mut test.keyspace, 1100, 1);
+        assert_eq!((done.expired, done.finished_pass), (1, false));
+        let done = step(&mut test.keyspace, 1100, 100);
+        assert_eq!((done.expired, done.finished_pass), (1, true));
         test.now = 1100;
         test.caller.is_primary = true;
         test.check(&[("EXISTS own list", "0"), ("EXISTS primarys taken-over kept", "3")]);
@@ -207,8 +225,8 @@ mod tests {
     /// Regression: INCR of an expired key on a replica creates a visible key without the old TTL.
     #[test]
     fn write_on_replica_treats_expired_key_as_missing() {
-        let mut test = TestShard::default();
-        test.shard.settings.is_replica = true;
+        let mut test = TestKeyspace::default();
+        test.keyspace.settings.is_replica = true;
         test.run("SET n 5 PX 10");
         test.now += 20;
         test.check(&[("GET n", "nil"), ("INCR n", "1"), ("GET n", "\"1\""), ("TTL n", "-1")]);
@@ -223,32 +241,32 @@ mod tests {
             one_slot: bool,
             entries_max in 1..50usize,
         ) {
-            let mut shard = shard(3);
+            let mut keyspace = keyspace(3);
             let mut alive = Vec::new();
             for (number, (database, at)) in entries.into_iter().enumerate() {
                 let key = if one_slot { format!("{{t}}{number}") } else { format!("{number}") };
-                set(&mut shard, database, &key, at.map_or(Expiry::Clear, Expiry::At));
+                set(&mut keyspace, database, &key, at.map_or(Expiry::Clear, Expiry::At));
                 if at.is_none_or(|at| at >= 1000) {
                     alive.push((database, key));
                 }
             }
-            let due = shard.len() - alive.len();
+            let due = keyspace.len() - alive.len();
             let mut expired = 0;
             for _ in 0..2 {
                 loop {
-                    let done = step(&mut shard, 1000, entries_max);
+                    let done = step(&mut keyspace, 1000, entries_max);
                     expired += done.expired;
-                    if done.finished_round {
+                    if done.finished_pass {
                         break;
                     }
                 }
             }
             prop_assert_eq!(expired, due);
-            prop_assert_eq!(shard.len(), alive.len());
-            prop_assert_eq!(shard.effects.iter().count(), due);
+            prop_assert_eq!(keyspace.len(), alive.len());
+            prop_assert_eq!(keyspace.propagated.iter().count(), due);
             for (database, key) in alive {
-                let key = shard.hasher.key(key.as_bytes());
-                prop_assert!(shard.databases[database].get(&key).is_some());
+                let key = keyspace.hasher.key(key.as_bytes());
+                prop_assert!(keyspace.databases[database].get(&key).is_some());
             }
         }
     }

@@ -57,21 +57,21 @@ impl Default for DefragPass {
 impl DefragPass {
     /// Does about `work` units of work (see [`Mover`]), and unlocks the stripes that it used. Call
     /// it inside [`Scope::compacting`]. Returns whether the pass has more to do.
-    pub fn step(&mut self, shard: &mut Keyspace, work: usize) -> bool {
+    pub fn step(&mut self, keyspace: &mut Keyspace, work: usize) -> bool {
         let mut mover = Mover::new(work);
-        while !mover.is_exhausted() && self.database < shard.databases.len() {
+        while !mover.is_exhausted() && self.database < keyspace.databases.len() {
             match self.pending.pop() {
-                Some(key) => self.process_key(shard, key, &mut mover),
-                None => self.find_keys(shard, &mut mover),
+                Some(key) => self.process_key(keyspace, key, &mut mover),
+                None => self.find_keys(keyspace, &mut mover),
             }
         }
-        shard.unlock_all();
-        shard.stats.defrag.hits += mover.hits();
-        shard.stats.defrag.misses += mover.misses();
-        self.database < shard.databases.len()
+        keyspace.unlock_all();
+        keyspace.stats.defrag.hits += mover.hits();
+        keyspace.stats.defrag.misses += mover.misses();
+        self.database < keyspace.databases.len()
     }
 
-    fn find_keys(&mut self, shard: &mut Keyspace, mover: &mut Mover) {
+    fn find_keys(&mut self, keyspace: &mut Keyspace, mover: &mut Mover) {
         if self.cursor == Cursor::END {
             (self.database, self.cursor) = (self.database + 1, Cursor::START);
             return;
@@ -82,20 +82,21 @@ impl DefragPass {
             pending.push(key.into());
         };
         mover.count_visit();
-        self.cursor = shard.databases[self.database].defragment_table(self.cursor, mover, report);
+        self.cursor =
+            keyspace.databases[self.database].defragment_table(self.cursor, mover, report);
     }
 
-    fn process_key(&mut self, shard: &mut Keyspace, key: Box<[u8]>, mover: &mut Mover) {
+    fn process_key(&mut self, keyspace: &mut Keyspace, key: Box<[u8]>, mover: &mut Mover) {
         let hits = mover.hits();
         mover.begin_value(self.parts_done);
-        shard.databases[self.database].defragment_entry(&shard.hasher.key(&key), mover);
+        keyspace.databases[self.database].defragment_entry(&keyspace.hasher.key(&key), mover);
         self.parts_done = mover.unfinished_at().unwrap_or(0);
         if mover.unfinished_at().is_some() {
             self.pending.push(key);
         } else if mover.hits() > hits {
-            shard.stats.defrag.key_hits += 1;
+            keyspace.stats.defrag.key_hits += 1;
         } else {
-            shard.stats.defrag.key_misses += 1;
+            keyspace.stats.defrag.key_misses += 1;
         }
     }
 }

@@ -13,7 +13,7 @@ mod sampling_tests;
 
 use crate::keyspace::keys::{Caller, Keys};
 use crate::keyspace::notify::EventClasses;
-use crate::keyspace::view::{Keyspace, MaxmemoryPolicy, ShardSettings, below, next_random};
+use crate::keyspace::view::{Keyspace, KeyspaceSettings, MaxmemoryPolicy, below, next_random};
 use crate::rdb::AccessHint;
 use crate::store::{EntryRef, Key};
 use pool::{Candidate, EvictionPool};
@@ -36,7 +36,7 @@ fn minutes_clock(now: i64) -> u32 {
 
 /// Returns the access clock for an entry created at `now`.
 #[inline]
-pub fn first_access(settings: &ShardSettings, now: i64) -> u32 {
+pub fn first_access(settings: &KeyspaceSettings, now: i64) -> u32 {
     if settings.maxmemory_policy.is_lfu() {
         minutes_clock(now) << 8 | LFU_FIRST
     } else {
@@ -46,7 +46,7 @@ pub fn first_access(settings: &ShardSettings, now: i64) -> u32 {
 
 /// Returns the access clock for an entry restored with an LRU or LFU hint. A hint that does not
 /// match this node's eviction policy is ignored.
-pub fn restored_access(hint: AccessHint, settings: &ShardSettings, now: i64) -> u32 {
+pub fn restored_access(hint: AccessHint, settings: &KeyspaceSettings, now: i64) -> u32 {
     let first = first_access(settings, now);
     match hint {
         AccessHint::Frequency(frequency) if settings.maxmemory_policy.is_lfu() => {
@@ -64,7 +64,7 @@ pub fn restored_access(hint: AccessHint, settings: &ShardSettings, now: i64) -> 
 /// Converts an access clock to the hint stored in an RDB file or sent to a replica: the idle time
 /// under LRU, the frequency under LFU, otherwise none.
 #[inline]
-pub fn access_hint(access: u32, settings: &ShardSettings, now: i64) -> AccessHint {
+pub fn access_hint(access: u32, settings: &KeyspaceSettings, now: i64) -> AccessHint {
     match settings.maxmemory_policy {
         MaxmemoryPolicy::AllKeysLru | MaxmemoryPolicy::VolatileLru => {
             AccessHint::IdleSeconds(idle_seconds(access, now))
@@ -101,7 +101,7 @@ impl CountedUses {
 #[inline]
 pub fn renewed(
     access: u32,
-    settings: &ShardSettings,
+    settings: &KeyspaceSettings,
     random: &mut u64,
     now: i64,
     is_first_use: impl FnOnce() -> bool,
@@ -125,7 +125,7 @@ fn increment(counter: u32, log_factor: u32, random: u64) -> u32 {
 
 /// Returns the LFU counter, decayed to `now` (OBJECT FREQ).
 #[inline]
-pub fn frequency(access: u32, settings: &ShardSettings, now: i64) -> u32 {
+pub fn frequency(access: u32, settings: &KeyspaceSettings, now: i64) -> u32 {
     let counter = access & 0xff;
     let elapsed = minutes_clock(now).wrapping_sub(access >> 8) & MINUTES_MASK;
     if elapsed == 0 || settings.lfu_decay_minutes == 0 {
@@ -140,7 +140,7 @@ pub fn idle_seconds(access: u32, now: i64) -> u64 {
 }
 
 /// Returns an entry's eviction score. The entry with the highest score is evicted first.
-pub fn score(access: u32, expire_at: Option<i64>, settings: &ShardSettings, now: i64) -> u64 {
+pub fn score(access: u32, expire_at: Option<i64>, settings: &KeyspaceSettings, now: i64) -> u64 {
     match settings.maxmemory_policy {
         MaxmemoryPolicy::AllKeysLfu | MaxmemoryPolicy::VolatileLfu => {
             u64::from(255 - frequency(access, settings, now))
@@ -184,43 +184,43 @@ pub struct Evicted {
 /// entries are evicted. Returns `None` if there is nothing to evict, or if other workers have
 /// locked the victims' stripes.
 pub fn evict_some(
-    shard: &mut Keyspace,
+    keyspace: &mut Keyspace,
     now: i64,
     entries_max: usize,
     bytes_wanted: usize,
 ) -> Option<Evicted> {
     let mut evicted = Evicted::default();
-    let mut evictor = std::mem::take(&mut shard.evictor);
+    let mut evictor = std::mem::take(&mut keyspace.evictor);
     while evicted.keys < entries_max && evicted.bytes < bytes_wanted {
-        let Some(database) = evictor.choose_victim(shard, now) else { break };
-        let mut keys = Keys { shard, database, now, caller: Caller::default(), first: None };
+        let Some(database) = evictor.choose_victim(keyspace, now) else { break };
+        let mut keys = Keys { keyspace, database, now, caller: Caller::default(), first: None };
         let key = keys.key(&evictor.key);
-        let Some(entry) = keys.shard.databases[database].remove(&key) else { break };
-        keys.shard.stats.evicted_keys += 1;
+        let Some(entry) = keys.keyspace.databases[database].remove(&key) else { break };
+        keys.keyspace.stats.evicted_keys += 1;
         keys.touch(&key);
         keys.notify(&key, EventClasses::EVICTED, "evicted");
-        keys.effect_removed(&key, keys.shard.settings.lazyfree_lazy_eviction);
+        keys.propagate_removal(&key, keys.keyspace.settings.lazyfree_lazy_eviction);
         evicted.keys += 1;
         evicted.bytes += entry.get().memory_bytes();
     }
     if evictor.key.capacity() > KEPT_KEY_BYTES_MAX {
         evictor.key = Vec::new();
     }
-    shard.evictor = evictor;
+    keyspace.evictor = evictor;
     (evicted.keys > 0).then_some(evicted)
 }
 
 /// Whether any key is eligible for eviction, including in stripes that other workers have locked.
-pub fn has_victims(shard: &Keyspace) -> bool {
-    let volatile = shard.settings.maxmemory_policy.is_volatile();
-    shard.databases.iter().any(|database| database.block_lens(volatile).next().is_some())
+pub fn has_victims(keyspace: &Keyspace) -> bool {
+    let volatile = keyspace.settings.maxmemory_policy.is_volatile();
+    keyspace.databases.iter().any(|database| database.stripe_lens(volatile).next().is_some())
 }
 
 impl Evictor {
     /// Chooses the next entry to evict, locks its stripe, stores its key in `self.key`, and returns
     /// its database.
-    fn choose_victim(&mut self, shard: &mut Keyspace, now: i64) -> Option<usize> {
-        let policy = shard.settings.maxmemory_policy;
+    fn choose_victim(&mut self, keyspace: &mut Keyspace, now: i64) -> Option<usize> {
+        let policy = keyspace.settings.maxmemory_policy;
         if self.policy != Some(policy) {
             *self = Evictor { policy: Some(policy), ..Evictor::default() };
         }
@@ -228,36 +228,36 @@ impl Evictor {
         match policy {
             MaxmemoryPolicy::NoEviction => None,
             MaxmemoryPolicy::AllKeysRandom | MaxmemoryPolicy::VolatileRandom => {
-                self.choose_at_random(shard, now)
+                self.choose_at_random(keyspace, now)
             }
-            _ => self.choose_by_score(shard, now),
+            _ => self.choose_by_score(keyspace, now),
         }
     }
 
-    fn choose_at_random(&mut self, shard: &mut Keyspace, now: i64) -> Option<usize> {
+    fn choose_at_random(&mut self, keyspace: &mut Keyspace, now: i64) -> Option<usize> {
         let mut chosen = None;
-        self.sampler.sample(shard, now, 1, 1, |_, database, entry| {
+        self.sampler.sample(keyspace, now, 1, 1, |_, database, entry| {
             entry.key().clone_into(&mut self.key);
             chosen = Some(database);
         })?;
         chosen
     }
 
-    fn choose_by_score(&mut self, shard: &mut Keyspace, now: i64) -> Option<usize> {
-        let samples = shard.settings.maxmemory_samples.max(1);
+    fn choose_by_score(&mut self, keyspace: &mut Keyspace, now: i64) -> Option<usize> {
+        let samples = keyspace.settings.maxmemory_samples.max(1);
         let (count, window) = (samples.saturating_mul(SAMPLES_FACTOR), samples.min(WINDOW_MAX));
-        let hasher = shard.hasher.clone();
+        let hasher = keyspace.hasher.clone();
         loop {
-            self.sampler.sample(shard, now, count, window, |settings, database, entry| {
+            self.sampler.sample(keyspace, now, count, window, |settings, database, entry| {
                 self.pool.offer(&hasher, entry_score(&entry, settings, now), database, entry.key());
             })?;
             while let Some(Candidate { score, database, key }) = self.pool.pop() {
-                if !self.sampler.lock(shard, key.slot.block())? {
+                if !self.sampler.lock(keyspace, key.slot.stripe())? {
                     continue;
                 }
-                let settings = &shard.settings;
+                let settings = &keyspace.settings;
                 // The key may have been deleted or used since it was sampled.
-                if let Some(entry) = shard.databases[database].find_by_fingerprint(key)
+                if let Some(entry) = keyspace.databases[database].find_by_fingerprint(key)
                     && (!settings.maxmemory_policy.is_volatile() || entry.expires())
                     && entry_score(&entry, settings, now) >= score
                 {
@@ -270,7 +270,7 @@ impl Evictor {
     }
 }
 
-fn entry_score(entry: &EntryRef, settings: &ShardSettings, now: i64) -> u64 {
+fn entry_score(entry: &EntryRef, settings: &KeyspaceSettings, now: i64) -> u64 {
     score(entry.access(), entry.expire_at(), settings, now)
 }
 
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn idle_time_counts_seconds_and_wraps() {
-        let settings = ShardSettings::default();
+        let settings = KeyspaceSettings::default();
         let access = first_access(&settings, 10_000_000);
         assert_eq!(idle_seconds(access, 10_000_000), 0);
         assert_eq!(idle_seconds(access, 10_042_999), 42);
@@ -290,9 +290,9 @@ mod tests {
 
     #[test]
     fn counters_grow_logarithmically_and_decay() {
-        let settings = ShardSettings {
+        let settings = KeyspaceSettings {
             maxmemory_policy: MaxmemoryPolicy::AllKeysLfu,
-            ..ShardSettings::default()
+            ..KeyspaceSettings::default()
         };
         let mut random = 7;
         let mut access = first_access(&settings, 0);
@@ -307,50 +307,50 @@ mod tests {
         assert_eq!(frequency(access, &settings, 60_000 * 5), many - 5);
     }
 
-    fn shard(policy: MaxmemoryPolicy, samples: usize) -> Keyspace {
-        let mut shard = Keyspace::new(Hasher::new([1, 2, 3, 4]), 4, 7);
-        shard.settings.maxmemory_policy = policy;
-        shard.settings.maxmemory_samples = samples;
-        shard.settings.notify = EventClasses::ALL;
-        shard.effects.enabled = true;
-        shard
+    fn keyspace(policy: MaxmemoryPolicy, samples: usize) -> Keyspace {
+        let mut keyspace = Keyspace::new(Hasher::new([1, 2, 3, 4]), 4, 7);
+        keyspace.settings.maxmemory_policy = policy;
+        keyspace.settings.maxmemory_samples = samples;
+        keyspace.settings.notify = EventClasses::ALL;
+        keyspace.propagated.enabled = true;
+        keyspace
     }
 
-    fn set(shard: &mut Keyspace, database: usize, key: &str, expiry: Expiry, access: u32) {
-        let key = shard.hasher.key(key.as_bytes());
-        shard.databases[database].set_string(&key, b"v", expiry, access);
+    fn set(keyspace: &mut Keyspace, database: usize, key: &str, expiry: Expiry, access: u32) {
+        let key = keyspace.hasher.key(key.as_bytes());
+        keyspace.databases[database].set_string(&key, b"v", expiry, access);
     }
 
-    fn evicted_keys(shard: &Keyspace) -> Vec<String> {
+    fn evicted_keys(keyspace: &Keyspace) -> Vec<String> {
         let name = |event: &crate::keyspace::notify::KeyEvent| {
             assert_eq!(event.name, "evicted");
             String::from_utf8(event.key.to_vec()).unwrap()
         };
-        shard.events.list.iter().map(name).collect()
+        keyspace.events.list.iter().map(name).collect()
     }
 
     #[test]
     fn eviction_is_propagated_notified_and_counted() {
-        let mut shard = shard(MaxmemoryPolicy::AllKeysLru, 5);
-        set(&mut shard, 2, "k", Expiry::Clear, 0);
-        let bytes = shard.databases[2].entry_bytes();
-        assert!(has_victims(&shard));
-        assert_eq!(evict_some(&mut shard, 0, 10, usize::MAX), Some(Evicted { keys: 1, bytes }));
-        assert_eq!(evict_some(&mut shard, 0, 10, usize::MAX), None);
-        assert_eq!(shard.stats.evicted_keys, 1);
-        assert_eq!(evicted_keys(&shard), ["k"]);
-        let effects: Vec<_> = shard.effects.iter().collect();
-        assert_eq!(effects, [(2, &b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n"[..])]);
+        let mut keyspace = keyspace(MaxmemoryPolicy::AllKeysLru, 5);
+        set(&mut keyspace, 2, "k", Expiry::Clear, 0);
+        let bytes = keyspace.databases[2].entry_bytes();
+        assert!(has_victims(&keyspace));
+        assert_eq!(evict_some(&mut keyspace, 0, 10, usize::MAX), Some(Evicted { keys: 1, bytes }));
+        assert_eq!(evict_some(&mut keyspace, 0, 10, usize::MAX), None);
+        assert_eq!(keyspace.stats.evicted_keys, 1);
+        assert_eq!(evicted_keys(&keyspace), ["k"]);
+        let propagated: Vec<_> = keyspace.propagated.iter().collect();
+        assert_eq!(propagated, [(2, &b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n"[..])]);
     }
 
     #[test]
     fn an_eviction_stops_when_enough_bytes_are_free() {
-        let mut shard = shard(MaxmemoryPolicy::AllKeysRandom, 5);
+        let mut keyspace = keyspace(MaxmemoryPolicy::AllKeysRandom, 5);
         for number in 0..100 {
-            set(&mut shard, 0, &format!("{number:3}"), Expiry::Clear, 0);
+            set(&mut keyspace, 0, &format!("{number:3}"), Expiry::Clear, 0);
         }
-        let bytes = shard.databases[0].entry_bytes() / 100;
-        let evicted = evict_some(&mut shard, 0, 50, bytes * 2 + 1);
+        let bytes = keyspace.databases[0].entry_bytes() / 100;
+        let evicted = evict_some(&mut keyspace, 0, 50, bytes * 2 + 1);
         assert_eq!(evicted, Some(Evicted { keys: 3, bytes: bytes * 3 }));
     }
 
@@ -362,7 +362,8 @@ mod tests {
             (MaxmemoryPolicy::VolatileLfu, AccessHint::Frequency(200)),
             (MaxmemoryPolicy::VolatileTtl, AccessHint::None),
         ] {
-            let settings = ShardSettings { maxmemory_policy: policy, ..ShardSettings::default() };
+            let settings =
+                KeyspaceSettings { maxmemory_policy: policy, ..KeyspaceSettings::default() };
             let access = restored_access(hint, &settings, now);
             assert_eq!(access_hint(access, &settings, now), hint);
         }
@@ -376,18 +377,18 @@ mod tests {
             MaxmemoryPolicy::VolatileRandom,
             MaxmemoryPolicy::VolatileTtl,
         ] {
-            let mut shard = shard(policy, 5);
+            let mut keyspace = keyspace(policy, 5);
             for number in 0..100 {
                 let expiry = if number % 10 == 0 { Expiry::At(5000) } else { Expiry::Clear };
-                set(&mut shard, number % 4, &format!("{number}"), expiry, 0);
+                set(&mut keyspace, number % 4, &format!("{number}"), expiry, 0);
             }
             let mut evicted = 0;
-            while let Some(some) = evict_some(&mut shard, 0, 3, usize::MAX) {
+            while let Some(some) = evict_some(&mut keyspace, 0, 3, usize::MAX) {
                 assert!(some.keys <= 3);
                 evicted += some.keys;
             }
-            assert_eq!((evicted, shard.len()), (10, 90), "{policy:?}");
-            assert!(!has_victims(&shard));
+            assert_eq!((evicted, keyspace.len()), (10, 90), "{policy:?}");
+            assert!(!has_victims(&keyspace));
         }
     }
 
@@ -398,51 +399,51 @@ mod tests {
             MaxmemoryPolicy::AllKeysLfu,
             MaxmemoryPolicy::AllKeysRandom,
         ] {
-            let mut shard = shard(policy, 5);
+            let mut keyspace = keyspace(policy, 5);
             for number in 0..100 {
                 let expiry = if number % 10 == 0 { Expiry::At(5000) } else { Expiry::Clear };
-                set(&mut shard, number % 4, &format!("{number}"), expiry, 0);
+                set(&mut keyspace, number % 4, &format!("{number}"), expiry, 0);
             }
-            while evict_some(&mut shard, 0, 7, usize::MAX).is_some() {}
-            assert!(shard.is_empty(), "{policy:?}");
+            while evict_some(&mut keyspace, 0, 7, usize::MAX).is_some() {}
+            assert!(keyspace.is_empty(), "{policy:?}");
         }
     }
 
     #[test]
     fn no_eviction_has_no_victims() {
-        let mut shard = shard(MaxmemoryPolicy::NoEviction, 5);
-        set(&mut shard, 0, "k", Expiry::At(1), 0);
-        assert_eq!(evict_some(&mut shard, 0, 1, 1), None);
-        assert_eq!(evict_some(&mut shard, 0, 1, usize::MAX), None);
+        let mut keyspace = keyspace(MaxmemoryPolicy::NoEviction, 5);
+        set(&mut keyspace, 0, "k", Expiry::At(1), 0);
+        assert_eq!(evict_some(&mut keyspace, 0, 1, 1), None);
+        assert_eq!(evict_some(&mut keyspace, 0, 1, usize::MAX), None);
     }
 
     #[test]
     fn a_few_samples_find_mostly_the_older_half() {
-        let mut shard = shard(MaxmemoryPolicy::AllKeysLru, 5);
+        let mut keyspace = keyspace(MaxmemoryPolicy::AllKeysLru, 5);
         for number in 0..2000u32 {
-            set(&mut shard, 0, &format!("{number}"), Expiry::Clear, number);
+            set(&mut keyspace, 0, &format!("{number}"), Expiry::Clear, number);
         }
         assert_eq!(
-            evict_some(&mut shard, 2_000_000, 500, usize::MAX).map(|evicted| evicted.keys),
+            evict_some(&mut keyspace, 2_000_000, 500, usize::MAX).map(|evicted| evicted.keys),
             Some(500)
         );
-        let keys = evicted_keys(&shard);
+        let keys = evicted_keys(&keyspace);
         let older = keys.iter().filter(|key| key.parse::<u32>().unwrap() < 1000).count();
         assert!(older > 480, "{older}");
     }
 
     #[test]
     fn an_entry_that_was_used_since_it_was_pooled_is_spared() {
-        let mut shard = shard(MaxmemoryPolicy::AllKeysLru, 100);
+        let mut keyspace = keyspace(MaxmemoryPolicy::AllKeysLru, 100);
         for number in 0..50u32 {
-            set(&mut shard, 0, &format!("{number}"), Expiry::Clear, number);
+            set(&mut keyspace, 0, &format!("{number}"), Expiry::Clear, number);
         }
-        assert_eq!(evict_some(&mut shard, 1_000_000, 1, usize::MAX).unwrap().keys, 1);
-        let key = shard.hasher.key(b"1");
-        shard.databases[0].get(&key).unwrap().set_access(999);
-        assert_eq!(evict_some(&mut shard, 1_000_000, 48, usize::MAX).unwrap().keys, 48);
-        assert_eq!(evicted_keys(&shard).last().unwrap(), "49");
-        assert!(shard.databases[0].get(&key).is_some());
+        assert_eq!(evict_some(&mut keyspace, 1_000_000, 1, usize::MAX).unwrap().keys, 1);
+        let key = keyspace.hasher.key(b"1");
+        keyspace.databases[0].get(&key).unwrap().set_access(999);
+        assert_eq!(evict_some(&mut keyspace, 1_000_000, 48, usize::MAX).unwrap().keys, 48);
+        assert_eq!(evicted_keys(&keyspace).last().unwrap(), "49");
+        assert!(keyspace.databases[0].get(&key).is_some());
     }
 
     proptest! {
@@ -455,7 +456,7 @@ mod tests {
                 MaxmemoryPolicy::AllKeysLru, MaxmemoryPolicy::VolatileLru, MaxmemoryPolicy::VolatileTtl, MaxmemoryPolicy::AllKeysLfu,
             ]),
         ) {
-            let mut shard = shard(policy, 1000);
+            let mut keyspace = keyspace(policy, 1000);
             let mut expected: Vec<u32> = entries.iter().copied().collect();
             for &rank in &expected {
                 // Keys with a lower rank must be evicted first.
@@ -464,13 +465,13 @@ mod tests {
                     MaxmemoryPolicy::VolatileTtl => (1000 - rank, 5000 + i64::from(rank)),
                     _ => (rank, 9000 - i64::from(rank)),
                 };
-                set(&mut shard, 0, &format!("{rank}"), Expiry::At(at), access);
+                set(&mut keyspace, 0, &format!("{rank}"), Expiry::At(at), access);
             }
             expected.sort_unstable();
             let now = if policy.is_lfu() { 0 } else { 2_000_000 };
-            while evict_some(&mut shard, now, 1, usize::MAX).is_some() {}
+            while evict_some(&mut keyspace, now, 1, usize::MAX).is_some() {}
             let order: Vec<u32> =
-                evicted_keys(&shard).iter().map(|key| key.parse().unwrap()).collect();
+                evicted_keys(&keyspace).iter().map(|key| key.parse().unwrap()).collect();
             let rank = |rank: &u32| if policy.is_lfu() { (*rank).min(255) } else { *rank };
             let ranks = |list: &[u32]| list.iter().map(rank).collect::<Vec<_>>();
             prop_assert_eq!(ranks(&order), ranks(&expected));

@@ -204,19 +204,19 @@ mod tests {
 
     #[test]
     fn commands_are_buffered_in_order_only_when_enabled() {
-        let mut effects = PropagatedCommands::default();
-        effects.command(0, &[b"DEL", b"a"]);
-        assert!(effects.is_empty());
-        effects.enabled = true;
-        effects.command(0, &[b"DEL", b"a"]);
-        effects.command(3, &[b"PING"]);
-        let all: Vec<_> = effects.iter().collect();
+        let mut propagated = PropagatedCommands::default();
+        propagated.command(0, &[b"DEL", b"a"]);
+        assert!(propagated.is_empty());
+        propagated.enabled = true;
+        propagated.command(0, &[b"DEL", b"a"]);
+        propagated.command(3, &[b"PING"]);
+        let all: Vec<_> = propagated.iter().collect();
         assert_eq!(
             all,
             [(0, &b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"[..]), (3, b"*1\r\n$4\r\nPING\r\n")]
         );
-        effects.command(3, &[b"PING"]);
-        let runs: Vec<_> = effects.runs().map(|(db, bytes)| (db, bytes.len())).collect();
-        assert_eq!((runs, effects.len()), (vec![(0, 20), (3, 28)], 3));
+        propagated.command(3, &[b"PING"]);
+        let runs: Vec<_> = propagated.runs().map(|(db, bytes)| (db, bytes.len())).collect();
+        assert_eq!((runs, propagated.len()), (vec![(0, 20), (3, 28)], 3));
     }
 }

@@ -128,13 +128,13 @@ fn text(element: Element) -> Cow<[u8]> {
 mod tests {
     use super::*;
     use crate::commands::replay::{self, Step};
-    use crate::commands::testing::{TestShard, words_as_text};
+    use crate::commands::testing::{TestKeyspace, words_as_text};
     use proptest::prelude::*;
 
     /// Returns the commands that recreate all of the source's data, each with its database.
-    fn commands(source: &TestShard) -> Vec<(usize, Vec<Vec<u8>>)> {
+    fn commands(source: &TestKeyspace) -> Vec<(usize, Vec<Vec<u8>>)> {
         let mut commands = Vec::new();
-        for (number, database) in source.shard.databases.iter().enumerate() {
+        for (number, database) in source.keyspace.databases.iter().enumerate() {
             database.for_each(|entry| {
                 each_command(entry.key(), &entry.value(), entry.expire_at(), |words| {
                     commands.push((number, words.iter().map(|word| word.to_vec()).collect()));
@@ -147,7 +147,7 @@ mod tests {
     /// Checks that the data created by `lines` is converted to the commands in `expected`.
     #[track_caller]
     fn check(lines: &[&str], expected: &[&str]) {
-        let mut source = TestShard::default();
+        let mut source = TestKeyspace::default();
         lines.iter().for_each(|line| assert!(!source.run(line).starts_with('-'), "{line}"));
         let found: Vec<String> =
             commands(&source).iter().map(|(_, words)| words_as_text(words)).collect();
@@ -175,7 +175,7 @@ mod tests {
             for (count, sizes) in
                 [(64, vec![64]), (65, vec![64, 1]), (1000, [vec![64; 15], vec![40]].concat())]
             {
-                let mut source = TestShard::default();
+                let mut source = TestKeyspace::default();
                 let numbers = (0..count * width).map(|number| format!(" {number}"));
                 source.run(&(template.to_owned() + &numbers.collect::<String>()));
                 let commands = commands(&source);
@@ -187,16 +187,16 @@ mod tests {
 
     fn check_steps(templates: &[&[&str]], steps: &[Step]) {
         let templates = templates.concat();
-        let mut source = TestShard::default();
+        let mut source = TestKeyspace::default();
         for (template, draws, database, elapsed_ms) in steps {
             source.database = *database;
             source.now += elapsed_ms;
             source.run(&replay::filled(templates[template.index(templates.len())], draws));
         }
         // The target's clock is ahead, but it is loading, so nothing must expire.
-        let mut target = TestShard { now: source.now + 10_000, ..TestShard::default() };
+        let mut target = TestKeyspace { now: source.now + 10_000, ..TestKeyspace::default() };
         target.caller.is_primary = true;
-        target.shard.settings.is_replica = true;
+        target.keyspace.settings.is_replica = true;
         for (database, words) in commands(&source) {
             target.database = database;
             let reply = target.run_words(&words);

@@ -33,7 +33,7 @@ use super::entry::EntryRef;
 use super::garbage;
 use super::stripe_data::StripeData;
 use super::stripe_tables::StripeTables;
-use crate::keyspace::view::ShardSettings;
+use crate::keyspace::view::KeyspaceSettings;
 use crate::maintenance::eviction::access_hint;
 use crate::rdb::Format;
 use crate::rdb::entry::{write_entry, write_entry_header, write_key};
@@ -63,8 +63,8 @@ pub struct CaptureOptions {
 }
 
 /// The sweeping worker's record of a stripe whose capture is in progress.
-pub(super) struct CapturedBlock {
-    block: usize,
+pub(super) struct CapturedStripe {
+    stripe: usize,
     progress: Arc<CaptureProgress>,
     /// The stripe's last part ended in the middle of an entry.
     is_open: bool,
@@ -86,7 +86,7 @@ pub(super) struct Capture {
     number: usize,
     options: CaptureOptions,
     /// The worker's settings at the snapshot point. They determine how to interpret access clocks.
-    settings: ShardSettings,
+    settings: KeyspaceSettings,
     /// The table in which the sweep continues, at `position`.
     table: usize,
     position: u32,
@@ -103,7 +103,7 @@ pub(super) struct Capture {
 }
 
 struct FlushedTables {
-    block: StripeTables,
+    stripe: StripeTables,
     table: usize,
     position: u32,
 }
@@ -261,9 +261,9 @@ impl Capture {
     }
 
     /// Keeps flushed tables until they have been swept.
-    pub(super) fn keep(&mut self, block: StripeTables) {
+    pub(super) fn keep(&mut self, stripe: StripeTables) {
         // Entries before the sweep's position are already serialized.
-        self.emptied.push(FlushedTables { block, table: self.table, position: self.position });
+        self.emptied.push(FlushedTables { stripe, table: self.table, position: self.position });
     }
 
     /// Restarts the sweep after the entries moved to new tables. It skips those that are already
@@ -290,7 +290,7 @@ impl StripeData {
         &mut self,
         number: usize,
         options: CaptureOptions,
-        settings: &ShardSettings,
+        settings: &KeyspaceSettings,
         has_entries: bool,
     ) -> Option<Arc<CaptureProgress>> {
         assert!(self.capture.is_none(), "a snapshot is already in progress");
@@ -346,11 +346,11 @@ impl StripeData {
                 }
             };
             if let Some(mut emptied) = capture.emptied.pop() {
-                let FlushedTables { block, table, position } = &mut emptied;
-                if sweep(block, table, position, STEP_ENTRIES, |entry| take(entry, &mut capture)) {
-                    let len = emptied.block.tables.iter().map(|table| table.len()).sum();
+                let FlushedTables { stripe, table, position } = &mut emptied;
+                if sweep(stripe, table, position, STEP_ENTRIES, |entry| take(entry, &mut capture)) {
+                    let len = emptied.stripe.tables.iter().map(|table| table.len()).sum();
                     let mut detached = DetachedTables::default();
-                    detached.add(emptied.block, len, 0);
+                    detached.add(emptied.stripe, len, 0);
                     freed.push(detached);
                 } else {
                     capture.emptied.push(emptied);
@@ -359,7 +359,7 @@ impl StripeData {
             }
             let (mut table, mut position) = (capture.table, capture.position);
             let take = |entry: EntryRef<'_>| take(entry, &mut capture);
-            through = sweep(&self.block, &mut table, &mut position, STEP_ENTRIES, take);
+            through = sweep(&self.stripe, &mut table, &mut position, STEP_ENTRIES, take);
             (capture.table, capture.position) = (table, position);
             if through && capture.held.is_empty() {
                 break;
@@ -388,15 +388,15 @@ impl Database {
         &mut self,
         number: usize,
         options: CaptureOptions,
-        settings: &ShardSettings,
+        settings: &KeyspaceSettings,
     ) {
         assert!(self.captured.is_empty(), "a snapshot is already in progress");
-        self.sections.phase = !self.sections.phase;
-        for block in self.sections.own_used() {
-            let (section, sums) = self.sections.get_or_create(block);
+        self.stripes.phase = !self.stripes.phase;
+        for stripe in self.stripes.own_used() {
+            let (data, sums) = self.stripes.get_or_create(stripe);
             let has_entries = sums.len.get() > 0;
-            if let Some(progress) = section.begin_capture(number, options, settings, has_entries) {
-                self.captured.push(CapturedBlock { block, progress, is_open: false });
+            if let Some(progress) = data.begin_capture(number, options, settings, has_entries) {
+                self.captured.push(CapturedStripe { stripe, progress, is_open: false });
             }
         }
     }
@@ -434,26 +434,26 @@ impl Database {
     ) -> Option<SnapshotPart> {
         loop {
             // Prefer the stripe with the most buffered bytes, because only those cost extra memory.
-            let fullest = |captured: &&mut CapturedBlock| {
+            let fullest = |captured: &&mut CapturedStripe| {
                 (captured.is_open, captured.progress.handed_over_bytes.load(Relaxed))
             };
-            let sections = &mut self.sections;
+            let stripes = &mut self.stripes;
             let fullest = self.captured.iter_mut().max_by_key(fullest)?;
             // The parts of one entry must be contiguous.
-            let next = if sections.try_take(fullest.block) {
+            let next = if stripes.try_lock(fullest.stripe) {
                 Some(fullest)
             } else if fullest.is_open {
                 None
             } else {
-                self.captured.iter_mut().find(|captured| sections.try_take(captured.block))
+                self.captured.iter_mut().find(|captured| stripes.try_lock(captured.stripe))
             };
             let Some(next) = next else { return Some(SnapshotPart::default()) };
-            let (section, _) = sections.get_or_create(next.block);
-            let part = section.capture_some(entries_max, freed);
+            let (data, _) = stripes.get_or_create(next.stripe);
+            let part = data.capture_some(entries_max, freed);
             next.is_open = part.as_ref().is_some_and(|part| part.is_open);
-            let (block, is_over) = (next.block, section.capture.is_none());
+            let (stripe, is_over) = (next.stripe, data.capture.is_none());
             if is_over {
-                self.captured.retain(|captured| captured.block != block);
+                self.captured.retain(|captured| captured.stripe != stripe);
             }
             if let Some(part) = part.filter(|part| part.entries > 0 || !is_over) {
                 return Some(part);
@@ -468,7 +468,7 @@ impl Database {
 /// A long string costs three dependent cache misses: its entry, its `Arc` and its bytes.
 /// Prefetching each level for several entries at once overlaps the misses.
 fn sweep(
-    block: &StripeTables,
+    stripe: &StripeTables,
     table: &mut usize,
     position: &mut u32,
     limit: usize,
@@ -476,7 +476,7 @@ fn sweep(
 ) -> bool {
     const AHEAD: usize = 2;
     let mut entries = Vec::with_capacity(2 * limit);
-    let is_through = scan(block, table, position, limit, |entry| entries.push(entry));
+    let is_through = scan(stripe, table, position, limit, |entry| entries.push(entry));
     entries.iter().for_each(EntryRef::prefetch_large);
     let mut ahead = entries.iter();
     ahead.by_ref().take(AHEAD).for_each(EntryRef::prefetch_value);
@@ -488,14 +488,14 @@ fn sweep(
 }
 
 fn scan<'a>(
-    block: &'a StripeTables,
+    stripe: &'a StripeTables,
     table: &mut usize,
     position: &mut u32,
     limit: usize,
     mut f: impl FnMut(EntryRef<'a>),
 ) -> bool {
     let mut visited = 0;
-    while let Some(here) = block.tables.get(*table) {
+    while let Some(here) = stripe.tables.get(*table) {
         match here.scan(*position, limit, &mut visited, &mut |entry| f(entry)) {
             Some(next) => {
                 *position = next;
@@ -504,7 +504,7 @@ fn scan<'a>(
             None => (*table, *position) = (*table + 1, 0),
         }
         if visited >= limit {
-            return *table == block.tables.len();
+            return *table == stripe.tables.len();
         }
     }
     true

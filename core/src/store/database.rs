@@ -1,19 +1,19 @@
 //! One worker's handle to a database.
 //!
-//! - Access by key works on any stripe that the worker has locked ([`super::claims`]).
+//! - Access by key works on any stripe that the worker has locked ([`super::locks`]).
 //! - Operations on the whole database (counts, snapshots, random keys) cover the stripes that the
 //!   worker owns. A single worker owns all stripes.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::capture::CapturedBlock;
-use super::claims::{LockSet, StripeLocks};
+use super::capture::CapturedStripe;
 use super::counters::StripeCounters;
 use super::detached::DetachedTables;
 use super::entry::{EntryRef, OwnedEntry};
 use super::epoch::EpochGuard;
 use super::key::{Fingerprint, Hasher, Key};
+use super::locks::{LockSet, StripeLocks};
 use super::segment::prefetch_entry;
 use super::stripe_access::{OwnedStripes, SharedDatabase, StripeAccess};
 use super::stripe_data::{StripeContext, StripeData};
@@ -46,7 +46,7 @@ impl Expiry {
 /// The databases and related state that all workers of a node share. Each worker creates its own
 /// handles from this.
 pub struct Databases {
-    claims: Arc<StripeLocks>,
+    locks: Arc<StripeLocks>,
     all: Vec<Arc<SharedDatabase>>,
     pub followers: Arc<KeyObservers>,
     pub tracking: Arc<crate::tracking::SharedTracking>,
@@ -56,7 +56,7 @@ impl Databases {
     pub fn new(count: usize) -> Databases {
         let all = (0..count).map(|_| Arc::default()).collect();
         Databases {
-            claims: Arc::default(),
+            locks: Arc::default(),
             all,
             followers: Arc::default(),
             tracking: Arc::default(),
@@ -66,13 +66,13 @@ impl Databases {
     /// Creates the lock set and database handles for the worker that owns the stripes `own`. Call
     /// it on that worker's thread.
     pub fn reach(&self, hasher: &Hasher, own: OwnedStripes) -> (Rc<LockSet>, Vec<Database>) {
-        let hold = Rc::new(LockSet::new(Arc::clone(&self.claims)));
+        let lock_set = Rc::new(LockSet::new(Arc::clone(&self.locks)));
         let reach = |all: &Arc<SharedDatabase>| {
-            let sections = StripeAccess::new(Arc::clone(all), Rc::clone(&hold), own);
-            Database::with(hasher.clone(), sections)
+            let stripes = StripeAccess::new(Arc::clone(all), Rc::clone(&lock_set), own);
+            Database::with(hasher.clone(), stripes)
         };
         let databases = self.all.iter().map(reach).collect();
-        (hold, databases)
+        (lock_set, databases)
     }
 }
 
@@ -94,7 +94,7 @@ pub struct EntryLocation {
 
 /// The access clock of the entry that a write replaces, read only on demand.
 pub struct OldAccess<'a> {
-    section: &'a StripeData,
+    data: &'a StripeData,
     slot: Slot,
     place: Option<TableLocation>,
 }
@@ -103,15 +103,15 @@ impl OldAccess<'_> {
     /// Returns the old entry's access clock, or `None` if the key is new.
     #[inline]
     pub fn get(&self) -> Option<u32> {
-        self.place.map(|place| self.section.entry(self.slot, place).access())
+        self.place.map(|place| self.data.entry(self.slot, place).access())
     }
 }
 
 pub struct Database {
     pub(super) hasher: Hasher,
-    pub(super) sections: StripeAccess,
+    pub(super) stripes: StripeAccess,
     /// The owned stripes whose snapshot is still in progress.
-    pub(super) captured: Vec<CapturedBlock>,
+    pub(super) captured: Vec<CapturedStripe>,
     prefetch_bytes: usize,
 }
 
@@ -121,17 +121,17 @@ const PREFETCH_BYTES: usize = 95;
 impl Database {
     /// Creates a database that is not shared with other workers.
     pub fn new(hasher: Hasher) -> Database {
-        Database::of_only_core(hasher, Rc::new(LockSet::of_all()))
+        Database::of_only_worker(hasher, Rc::new(LockSet::of_all()))
     }
 
-    /// Creates a database for a node's only worker. It still needs `hold`, to stay out of stripes
+    /// Creates a database for a node's only worker. It still needs `lock_set`, to stay out of stripes
     /// that a task has parked, such as a script between two time slices.
-    pub(crate) fn of_only_core(hasher: Hasher, hold: Rc<LockSet>) -> Database {
-        Database::with(hasher, StripeAccess::alone(hold))
+    pub(crate) fn of_only_worker(hasher: Hasher, lock_set: Rc<LockSet>) -> Database {
+        Database::with(hasher, StripeAccess::alone(lock_set))
     }
 
-    fn with(hasher: Hasher, sections: StripeAccess) -> Database {
-        Database { hasher, sections, captured: Vec::new(), prefetch_bytes: PREFETCH_BYTES }
+    fn with(hasher: Hasher, stripes: StripeAccess) -> Database {
+        Database { hasher, stripes, captured: Vec::new(), prefetch_bytes: PREFETCH_BYTES }
     }
 
     /// Returns the hasher for this database's keys.
@@ -144,43 +144,43 @@ impl Database {
 
     /// Returns the number of entries in the owned stripes.
     pub fn len(&self) -> usize {
-        self.sections.own_sums().map(|sums| sums.len.get()).sum()
+        self.stripes.own_sums().map(|sums| sums.len.get()).sum()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.sections.own_sums().all(|sums| sums.len.get() == 0)
+        self.stripes.own_sums().all(|sums| sums.len.get() == 0)
     }
 
     /// Returns the number of entries with a TTL in the owned stripes.
     pub fn expiring_len(&self) -> usize {
-        self.sections.own_sums().map(|sums| sums.expiring.get()).sum()
+        self.stripes.own_sums().map(|sums| sums.expiring.get()).sum()
     }
 
     /// Returns the number of entries in a stripe. With `expiring_only`, counts only those with a
     /// TTL.
     #[inline]
-    pub fn block_len(&self, block: usize, expiring_only: bool) -> usize {
+    pub fn stripe_len(&self, stripe: usize, expiring_only: bool) -> usize {
         let len = |sums: &StripeCounters| {
             if expiring_only { sums.expiring.get() } else { sums.len.get() }
         };
-        self.sections.sums(block).map_or(0, len)
+        self.stripes.sums(stripe).map_or(0, len)
     }
 
-    /// Iterates over all stripes, owned or not, whose [`Self::block_len`] is not 0. Yields each
+    /// Iterates over all stripes, owned or not, whose [`Self::stripe_len`] is not 0. Yields each
     /// stripe with that length.
-    pub fn block_lens(&self, expiring_only: bool) -> impl Iterator<Item = (usize, usize)> {
-        let with_len = move |block| (block, self.block_len(block, expiring_only));
-        self.sections.used().iter().map(with_len).filter(|(_, len)| *len > 0)
+    pub fn stripe_lens(&self, expiring_only: bool) -> impl Iterator<Item = (usize, usize)> {
+        let with_len = move |stripe| (stripe, self.stripe_len(stripe, expiring_only));
+        self.stripes.used().iter().map(with_len).filter(|(_, len)| *len > 0)
     }
 
     /// Returns the bytes used by the entries of the owned stripes, including their values.
     pub fn entry_bytes(&self) -> usize {
-        self.sections.own_sums().map(|sums| sums.entry_bytes.get()).sum()
+        self.stripes.own_sums().map(|sums| sums.entry_bytes.get()).sum()
     }
 
     /// Returns the bytes used by the hash tables of the owned stripes.
     pub fn table_bytes(&self) -> usize {
-        self.sections.own_sums().map(|sums| sums.table_bytes.get()).sum()
+        self.stripes.own_sums().map(|sums| sums.table_bytes.get()).sum()
     }
 
     /// Returns the bytes used by the entries and hash tables of the owned stripes.
@@ -190,13 +190,13 @@ impl Database {
 
     /// Returns the number of hashes that have fields with a TTL.
     pub fn field_expiries(&self) -> usize {
-        self.sections.own_sums().map(|sums| sums.field_expiries.get()).sum()
+        self.stripes.own_sums().map(|sums| sums.field_expiries.get()).sum()
     }
 
     /// Returns the number of keys that this replica must expire itself, because its own clients set
     /// their TTL and the primary does not know them.
     pub fn own_expiries(&self) -> usize {
-        self.sections.own_sums().map(|sums| sums.own_expiries.get()).sum()
+        self.stripes.own_sums().map(|sums| sums.own_expiries.get()).sum()
     }
 
     // --- Access by key ---
@@ -204,18 +204,18 @@ impl Database {
     /// Whether any entry in the key's stripe may have a TTL.
     #[inline]
     pub fn may_expire(&self, key: &Key<'_>) -> bool {
-        self.sections.get(key.slot.block()).is_some_and(|section| section.may_expire)
+        self.stripes.get(key.slot.stripe()).is_some_and(|data| data.may_expire)
     }
 
     /// Whether any hash in the key's stripe has fields with a TTL.
     #[inline]
     pub fn may_expire_fields(&self, key: &Key<'_>) -> bool {
-        self.sections.sums(key.slot.block()).is_some_and(|sums| sums.field_expiries.get() > 0)
+        self.stripes.sums(key.slot.stripe()).is_some_and(|sums| sums.field_expiries.get() > 0)
     }
 
     /// Number of entries of a slot.
     pub fn slot_len(&self, slot: Slot) -> usize {
-        self.sections.filled(slot.block()).map_or(0, |block| block.slot_len(slot))
+        self.stripes.filled(slot.stripe()).map_or(0, |stripe| stripe.slot_len(slot))
     }
 
     /// Looks up a key. The entry does not move until it or its table is modified.
@@ -228,14 +228,14 @@ impl Database {
     /// modified.
     #[inline]
     pub fn find(&self, key: &Key<'_>) -> Option<(EntryLocation, EntryRef<'_>)> {
-        let (place, entry) = self.sections.get(key.slot.block())?.find(key)?;
+        let (place, entry) = self.stripes.get(key.slot.stripe())?.find(key)?;
         Some((EntryLocation { slot: key.slot, place }, entry))
     }
 
     /// The entry of a key that has this fingerprint.
     pub fn find_by_fingerprint(&self, fingerprint: Fingerprint) -> Option<EntryRef<'_>> {
         let Fingerprint { hash, slot } = fingerprint;
-        let stripe = &self.sections.get(slot.block())?.block;
+        let stripe = &self.stripes.get(slot.stripe())?.stripe;
         let (table, position) = stripe.locate(&Key { bytes: &[], slot, hash })?;
         let place = table.find_by(position, |entry| self.hasher.hash(entry.key()) == hash)?;
         Some(table.entry(place))
@@ -244,24 +244,24 @@ impl Database {
     /// Returns the entry at a location from [`Self::find`].
     #[inline]
     pub fn entry(&self, found: EntryLocation) -> EntryRef<'_> {
-        let section =
-            self.sections.get(found.slot.block()).expect("the stripe of a found entry exists");
-        section.entry(found.slot, found.place)
+        let data =
+            self.stripes.get(found.slot.stripe()).expect("the stripe of a found entry exists");
+        data.entry(found.slot, found.place)
     }
 
     /// Returns the stripe of a slot for modification, allocating it if necessary.
     #[inline]
-    fn section_mut(&mut self, slot: Slot) -> (&mut StripeData, StripeContext<'_>) {
-        let (section, sums) = self.sections.get_or_create(slot.block());
-        (section, StripeContext { hasher: &self.hasher, sums })
+    fn stripe_mut(&mut self, slot: Slot) -> (&mut StripeData, StripeContext<'_>) {
+        let (data, sums) = self.stripes.get_or_create(slot.stripe());
+        (data, StripeContext { hasher: &self.hasher, sums })
     }
 
-    /// Like [`Self::section_mut`], but returns `None` instead of allocating a stripe that never had
+    /// Like [`Self::stripe_mut`], but returns `None` instead of allocating a stripe that never had
     /// a key.
     #[inline]
-    fn used_section_mut(&mut self, slot: Slot) -> Option<(&mut StripeData, StripeContext<'_>)> {
-        let (section, sums) = self.sections.get_mut(slot.block())?;
-        Some((section, StripeContext { hasher: &self.hasher, sums }))
+    fn used_stripe_mut(&mut self, slot: Slot) -> Option<(&mut StripeData, StripeContext<'_>)> {
+        let (data, sums) = self.stripes.get_mut(slot.stripe())?;
+        Some((data, StripeContext { hasher: &self.hasher, sums }))
     }
 
     /// Stores a string, replacing any existing value. The canonical form of an integer is stored as
@@ -283,24 +283,24 @@ impl Database {
         access: impl FnOnce(OldAccess<'_>) -> u32,
         is_expired: impl FnOnce(i64) -> bool,
     ) -> PreviousKeyState {
-        let (section, beside) = self.section_mut(key.slot);
-        let place = section.place_of(key);
-        let access = access(OldAccess { section, slot: key.slot, place });
+        let (data, beside) = self.stripe_mut(key.slot);
+        let place = data.place_of(key);
+        let access = access(OldAccess { data, slot: key.slot, place });
         let Some(place) = place else {
             let entry = OwnedEntry::string(key.bytes, value, expiry.after(None), access);
-            section.insert_new(beside, key, entry);
-            self.sections.tell(key.slot);
+            data.insert_new(beside, key, entry);
+            self.stripes.tell(key.slot);
             return PreviousKeyState::Absent;
         };
-        section.hand_over(key.slot, place);
+        data.hand_over(key.slot, place);
         let sets_expiry = matches!(expiry, Expiry::At(_));
-        let table = section.block.table_mut(key.slot).expect("the table of a found entry exists");
+        let table = data.stripe.table_mut(key.slot).expect("the table of a found entry exists");
         if sets_expiry || !table.overwrite_same_shape(place, value, access) {
             let old_expiry = table.entry(place).expire_at();
             if old_expiry.is_some_and(is_expired) {
                 return PreviousKeyState::Expired;
             }
-            section.update(beside, key.slot, place, |entry, _| {
+            data.update(beside, key.slot, place, |entry, _| {
                 entry.set_string(value, expiry.after(old_expiry), access);
             });
         }
@@ -347,8 +347,8 @@ impl Database {
                 entry
             },
         );
-        let (section, _) = self.section_mut(key.slot);
-        section.block.table_mut(key.slot).expect("the entry was just inserted").string_mut(place)
+        let (data, _) = self.stripe_mut(key.slot);
+        data.stripe.table_mut(key.slot).expect("the entry was just inserted").string_mut(place)
     }
 
     #[inline]
@@ -358,15 +358,15 @@ impl Database {
         update: impl FnOnce(&mut OwnedEntry),
         create: impl FnOnce() -> OwnedEntry,
     ) -> TableLocation {
-        let (section, beside) = self.section_mut(key.slot);
-        match section.place_of(key) {
+        let (data, beside) = self.stripe_mut(key.slot);
+        match data.place_of(key) {
             Some(place) => {
-                section.update(beside, key.slot, place, |entry, _| update(entry));
+                data.update(beside, key.slot, place, |entry, _| update(entry));
                 place
             }
             None => {
-                let place = section.insert_new(beside, key, create());
-                self.sections.tell(key.slot);
+                let place = data.insert_new(beside, key, create());
+                self.stripes.tell(key.slot);
                 place
             }
         }
@@ -380,9 +380,9 @@ impl Database {
         key: &Key<'_>,
         f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
     ) -> Option<R> {
-        let (section, beside) = self.used_section_mut(key.slot)?;
-        let place = section.place_of(key)?;
-        Some(section.update(beside, key.slot, place, f))
+        let (data, beside) = self.used_stripe_mut(key.slot)?;
+        let place = data.place_of(key)?;
+        Some(data.update(beside, key.slot, place, f))
     }
 
     /// Sets or clears a key's expiry time. Returns whether the key exists.
@@ -400,17 +400,17 @@ impl Database {
             key.bytes,
             "the entry's key differs from the key it is inserted under"
         );
-        let (section, beside) = self.section_mut(key.slot);
-        let old = section.insert(beside, key, entry);
-        self.sections.tell(key.slot);
+        let (data, beside) = self.stripe_mut(key.slot);
+        let old = data.insert(beside, key, entry);
+        self.stripes.tell(key.slot);
         old
     }
 
     /// Removes a key's entry and returns it.
     pub fn remove(&mut self, key: &Key<'_>) -> Option<OwnedEntry> {
-        let (section, beside) = self.used_section_mut(key.slot)?;
-        let removed = section.remove(beside, key);
-        self.sections.tell(key.slot);
+        let (data, beside) = self.used_stripe_mut(key.slot)?;
+        let removed = data.remove(beside, key);
+        self.stripes.tell(key.slot);
         removed
     }
 
@@ -426,9 +426,9 @@ impl Database {
             self.is_empty() && !self.is_captured(),
             "the database must be empty and without a snapshot"
         );
-        self.sections.phase = other.sections.phase;
-        for block in self.sections.own_used() {
-            self.sections.get_or_create(block).0.phase = other.sections.phase;
+        self.stripes.phase = other.stripes.phase;
+        for stripe in self.stripes.own_used() {
+            self.stripes.get_or_create(stripe).0.phase = other.stripes.phase;
         }
     }
 
@@ -439,17 +439,17 @@ impl Database {
     /// # Panics
     /// If a snapshot of `other` is in progress.
     pub fn absorb(&mut self, mut other: Database) {
-        let own = self.sections.own;
-        for block in other.sections.used().iter().filter(|block| own.has(*block)) {
-            if other.block_len(block, false) == 0 {
+        let own = self.stripes.own;
+        for stripe in other.stripes.used().iter().filter(|stripe| own.has(*stripe)) {
+            if other.stripe_len(stripe, false) == 0 {
                 continue;
             }
-            let (theirs, their_sums) = other.sections.get_or_create(block);
-            let (section, sums) = self.sections.get_or_create(block);
+            let (theirs, their_sums) = other.stripes.get_or_create(stripe);
+            let (data, sums) = self.stripes.get_or_create(stripe);
             let beside = StripeContext { hasher: &self.hasher, sums };
-            section.absorb(beside, std::mem::take(theirs), their_sums);
+            data.absorb(beside, std::mem::take(theirs), their_sums);
             their_sums.copy_counts_from(&StripeCounters::default());
-            self.sections.publish_stripe_buckets(block);
+            self.stripes.publish_stripe_buckets(stripe);
         }
     }
 
@@ -465,36 +465,36 @@ impl Database {
     /// Swaps the contents of two databases, including any snapshots in progress.
     pub fn exchange(&mut self, other: &mut Database) {
         std::mem::swap(&mut self.captured, &mut other.captured);
-        let (own, used) = (self.sections.own, self.sections.used().union(other.sections.used()));
-        for block in used.iter().filter(|block| own.has(*block)) {
-            let (section, sums) = self.sections.get_or_create(block);
-            let (theirs, their_sums) = other.sections.get_or_create(block);
-            std::mem::swap(section, theirs);
+        let (own, used) = (self.stripes.own, self.stripes.used().union(other.stripes.used()));
+        for stripe in used.iter().filter(|stripe| own.has(*stripe)) {
+            let (data, sums) = self.stripes.get_or_create(stripe);
+            let (theirs, their_sums) = other.stripes.get_or_create(stripe);
+            std::mem::swap(data, theirs);
             sums.exchange(their_sums);
-            self.sections.publish_stripe_buckets(block);
-            other.sections.publish_stripe_buckets(block);
+            self.stripes.publish_stripe_buckets(stripe);
+            other.stripes.publish_stripe_buckets(stripe);
         }
-        std::mem::swap(&mut self.sections.phase, &mut other.sections.phase);
+        std::mem::swap(&mut self.stripes.phase, &mut other.stripes.phase);
     }
 
     /// Empties the database immediately. Returns the number of removed entries, and the old
     /// contents so that they can be freed later.
     pub fn clear(&mut self) -> (usize, DetachedTables) {
         let (mut all, mut detached) = (0, DetachedTables::default());
-        for number in self.sections.own_used() {
-            let (section, sums) = self.sections.get_or_create(number);
+        for number in self.stripes.own_used() {
+            let (data, sums) = self.stripes.get_or_create(number);
             let len = sums.len.get();
             if len == 0 {
                 continue;
             }
             all += len;
-            let block = std::mem::take(&mut section.block);
-            match &mut section.capture {
-                Some(capture) => capture.keep(block),
-                None => detached.add(block, len, sums.memory_bytes()),
+            let stripe = std::mem::take(&mut data.stripe);
+            match &mut data.capture {
+                Some(capture) => capture.keep(stripe),
+                None => detached.add(stripe, len, sums.memory_bytes()),
             }
             sums.copy_counts_from(&StripeCounters::default());
-            self.sections.publish_stripe_buckets(number);
+            self.stripes.publish_stripe_buckets(number);
         }
         (all, detached)
     }
@@ -514,12 +514,12 @@ impl Database {
         count: impl Fn(&StripeCounters) -> usize,
         due: impl Fn(&'a ExpiryIndexes) -> Option<&'a [u8]>,
     ) -> Option<&'a [u8]> {
-        let sections = &self.sections;
-        let may_have = |block: &usize| {
-            sections.sums(*block).is_some_and(|sums| count(sums) > 0) && sections.try_take(*block)
+        let stripes = &self.stripes;
+        let may_have = |stripe: &usize| {
+            stripes.sums(*stripe).is_some_and(|sums| count(sums) > 0) && stripes.try_lock(*stripe)
         };
-        let mut blocks = sections.own_used().filter(may_have);
-        blocks.find_map(|block| due(sections.get(block)?.block.due_keys.as_deref()?))
+        let mut candidates = stripes.own_used().filter(may_have);
+        candidates.find_map(|stripe| due(stripes.get(stripe)?.stripe.due_keys.as_deref()?))
     }
 
     /// Returns a uniformly random entry. `random` must be uniform over all `u64` values.
@@ -539,20 +539,20 @@ impl Database {
         expiring_only: bool,
         mut f: impl FnMut(EntryRef<'a>),
     ) -> usize {
-        let is_own = |(block, _): &(usize, usize)| self.sections.own.has(*block);
-        let blocks: Vec<_> = self.block_lens(expiring_only).filter(is_own).collect();
-        let lens = || blocks.iter().map(|(_, len)| *len);
-        if blocks.is_empty() {
+        let is_own = |(stripe, _): &(usize, usize)| self.stripes.own.has(*stripe);
+        let stripes: Vec<_> = self.stripe_lens(expiring_only).filter(is_own).collect();
+        let lens = || stripes.iter().map(|(_, len)| *len);
+        if stripes.is_empty() {
             return 0;
         }
         let mut index = below(random, lens().sum());
-        let (before, behind) = blocks.split_at(part_with(&mut index, lens()));
+        let (before, behind) = stripes.split_at(part_with(&mut index, lens()));
         let mut visited = 0;
-        for &(block, _) in behind.iter().chain(before) {
-            if visited < limit && self.sections.try_take(block) {
+        for &(stripe, _) in behind.iter().chain(before) {
+            if visited < limit && self.stripes.try_lock(stripe) {
                 let left = limit - visited;
                 let start = |_| std::mem::take(&mut index);
-                visited += self.sample_from(block, start, random, left, expiring_only, &mut f);
+                visited += self.sample_from(stripe, start, random, left, expiring_only, &mut f);
             }
         }
         visited
@@ -560,58 +560,58 @@ impl Database {
 
     /// Like [`Self::sample`], but within one locked stripe, whichever worker owns it. Used for
     /// eviction.
-    pub fn sample_block<'a>(
+    pub fn sample_stripe<'a>(
         &'a self,
-        block: usize,
+        stripe: usize,
         random: u64,
         limit: usize,
         expiring_only: bool,
         mut f: impl FnMut(EntryRef<'a>),
     ) -> usize {
-        self.sample_from(block, |len| below(random, len), random, limit, expiring_only, &mut f)
+        self.sample_from(stripe, |len| below(random, len), random, limit, expiring_only, &mut f)
     }
 
     /// Samples one stripe. `start` chooses the first index, given the number of eligible entries.
     fn sample_from<'a>(
         &'a self,
-        block: usize,
+        stripe: usize,
         start: impl FnOnce(usize) -> usize,
         random: u64,
         limit: usize,
         expiring_only: bool,
         f: &mut impl FnMut(EntryRef<'a>),
     ) -> usize {
-        let len = self.block_len(block, expiring_only);
-        let Some(block) = self.sections.filled(block).filter(|_| len > 0) else { return 0 };
+        let len = self.stripe_len(stripe, expiring_only);
+        let Some(stripe) = self.stripes.filled(stripe).filter(|_| len > 0) else { return 0 };
         // Further draws must not depend on the leading bits, which chose the index.
         let mut state = random.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         // The stripe may have shrunk between the choice of the index and the lock.
         let (index, count) = (start(len).min(len - 1), limit.min(len));
-        block.sample(index, count, expiring_only, &mut state, f);
+        stripe.sample(index, count, expiring_only, &mut state, f);
         count
     }
 
     /// Visits all entries of the owned stripes.
     pub fn for_each<'a>(&'a self, mut f: impl FnMut(EntryRef<'a>)) {
-        for block in self.sections.own_filled() {
-            block.tables.iter().for_each(|table| table.for_each(&mut f));
+        for stripe in self.stripes.own_filled() {
+            stripe.tables.iter().for_each(|table| table.for_each(&mut f));
         }
     }
 
     /// Records, after a write on a replica, whether the replica must delete `key` itself when it
     /// expires.
     pub fn note_own_expiry(&mut self, key: &Key<'_>, is_own: bool) {
-        if let Some((section, beside)) = self.used_section_mut(key.slot) {
-            section.note_own_expiry(beside.sums, key, is_own);
+        if let Some((data, beside)) = self.used_stripe_mut(key.slot) {
+            data.note_own_expiry(beside.sums, key, is_own);
         }
     }
 
     /// Clears the index of keys that a replica expires itself. Called on promotion, because a
     /// primary expires all keys.
     pub fn forget_own_expiries(&mut self) {
-        for block in self.sections.own_used() {
-            let (section, sums) = self.sections.get_or_create(block);
-            if let Some(due_keys) = &mut section.block.due_keys {
+        for stripe in self.stripes.own_used() {
+            let (data, sums) = self.stripes.get_or_create(stripe);
+            if let Some(due_keys) = &mut data.stripe.due_keys {
                 due_keys.own_expiries = Default::default();
                 sums.own_expiries.set(0);
             }
@@ -622,8 +622,8 @@ impl Database {
 
     /// Returns an epoch guard. Hold it during all prefetch stages of a batch.
     #[inline]
-    pub fn look(&self) -> EpochGuard {
-        if self.sections.is_shared { EpochGuard::begin() } else { EpochGuard::alone() }
+    pub fn epoch_guard(&self) -> EpochGuard {
+        if self.stripes.is_shared { EpochGuard::begin() } else { EpochGuard::alone() }
     }
 
     /// The first of three stages that prefetch the memory that [`Self::get`] will read. Run each
@@ -631,21 +631,21 @@ impl Database {
     /// the cache. No stage needs a lock.
     #[inline]
     pub fn prefetch_table(&self, key: &Key<'_>) {
-        self.sections.prefetch_table(key.slot);
+        self.stripes.prefetch_table(key.slot);
     }
 
     /// The second prefetch stage: the key's home bucket.
     #[inline]
     pub fn prefetch_bucket(&self, key: &Key<'_>) {
-        let (buckets, position) = self.sections.whereabouts(key);
+        let (buckets, position) = self.stripes.whereabouts(key);
         buckets.prefetch(position);
     }
 
-    /// The third prefetch stage: the first `bytes` bytes of the key's entry. `_look` comes from
-    /// [`Self::look`].
+    /// The third prefetch stage: the first `bytes` bytes of the key's entry. `_guard` comes from
+    /// [`Self::epoch_guard`].
     #[inline]
-    pub fn prefetch_entry(&self, key: &Key<'_>, bytes: usize, _look: &EpochGuard) {
-        let (buckets, position) = self.sections.whereabouts(key);
+    pub fn prefetch_entry(&self, key: &Key<'_>, bytes: usize, _guard: &EpochGuard) {
+        let (buckets, position) = self.stripes.whereabouts(key);
         // SAFETY: the caller took the epoch guard before the buckets' address was read.
         unsafe { prefetch_entry(buckets, position, bytes) };
     }
@@ -659,11 +659,11 @@ impl Database {
 
     /// Adjusts the prefetch length to the average entry size. Call it periodically.
     pub fn measure(&mut self) {
-        self.sections.refresh();
+        self.stripes.refresh();
         let add = |(bytes, len), sums: &StripeCounters| {
             (bytes + sums.entry_bytes.get(), len + sums.len.get())
         };
-        let (bytes, len): (usize, usize) = self.sections.own_sums().fold((0, 0), add);
+        let (bytes, len): (usize, usize) = self.stripes.own_sums().fold((0, 0), add);
         if let Some(average) = bytes.checked_div(len) {
             self.prefetch_bytes = average.clamp(1, 256) - 1;
         }
@@ -671,9 +671,9 @@ impl Database {
 
     #[cfg(test)]
     pub(crate) fn check_invariants(&self) {
-        for block in self.sections.own_used() {
-            let (section, sums) = self.sections.get(block).zip(self.sections.sums(block)).unwrap();
-            section.check_invariants(StripeContext { hasher: &self.hasher, sums });
+        for stripe in self.stripes.own_used() {
+            let (data, sums) = self.stripes.get(stripe).zip(self.stripes.sums(stripe)).unwrap();
+            data.check_invariants(StripeContext { hasher: &self.hasher, sums });
         }
     }
 }

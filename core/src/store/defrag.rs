@@ -4,7 +4,7 @@ use super::database::Database;
 use super::key::Key;
 use super::scan::Cursor;
 use crate::maintenance::defrag::Mover;
-use crate::slot::BLOCK_SLOTS;
+use crate::slot::STRIPE_SLOTS;
 
 /// The number of entries that one call of [`Database::defragment_table`] examines.
 const SCANNED_ENTRIES: usize = 64;
@@ -20,19 +20,19 @@ impl Database {
         mut report: impl FnMut(&[u8]),
     ) -> Cursor {
         let Some(slot) = at.slot() else { return Cursor::END };
-        let (stripe, number) = (slot.block(), usize::from(slot.number()));
-        if !self.sections.own.has(stripe)
-            || self.block_len(stripe, false) == 0
-            || !self.sections.try_take(stripe)
+        let (stripe, number) = (slot.stripe(), usize::from(slot.number()));
+        if !self.stripes.own.has(stripe)
+            || self.stripe_len(stripe, false) == 0
+            || !self.stripes.try_lock(stripe)
         {
-            let next = self.sections.own_used().find(|next| *next > stripe);
-            return next.map_or(Cursor::END, |next| Cursor::at_slot(next * BLOCK_SLOTS));
+            let next = self.stripes.own_used().find(|next| *next > stripe);
+            return next.map_or(Cursor::END, |next| Cursor::at_slot(next * STRIPE_SLOTS));
         }
         // Here the cursor's slot is an index into the stripe's tables. A compact stripe has only
         // one.
-        let (section, _) = self.sections.get_or_create(stripe);
-        let Some(table) = section.block.tables.get_mut(slot.place_in_block()) else {
-            return Cursor::at_slot((stripe + 1) * BLOCK_SLOTS);
+        let (data, _) = self.stripes.get_or_create(stripe);
+        let Some(table) = data.stripe.tables.get_mut(slot.place_in_stripe()) else {
+            return Cursor::at_slot((stripe + 1) * STRIPE_SLOTS);
         };
         table.defragment_buckets(at.position(), mover);
         let rest = table.scan(at.position(), SCANNED_ENTRIES, &mut 0, &mut |entry| {
@@ -41,21 +41,21 @@ impl Database {
                 report(entry.key());
             }
         });
-        self.sections.tell(slot);
+        self.stripes.tell(slot);
         rest.map_or(Cursor::at_slot(number + 1), |position| Cursor::at(number, position))
     }
 
     /// Moves the entry of `key` and its value, unless it is gone or its stripe is locked. This is
     /// not a change: a snapshot in progress does not need the entry first.
     pub fn defragment_entry(&mut self, key: &Key<'_>, mover: &mut Mover) {
-        if !self.sections.try_take(key.slot.block()) {
+        if !self.stripes.try_lock(key.slot.stripe()) {
             return;
         }
-        if let Some((section, _)) = self.sections.get_mut(key.slot.block())
-            && let Some(place) = section.place_of(key)
+        if let Some((data, _)) = self.stripes.get_mut(key.slot.stripe())
+            && let Some(place) = data.place_of(key)
         {
-            let number = section.block.table_number(key.slot);
-            section.block.tables[number].update(place, |entry| entry.defragment(mover));
+            let number = data.stripe.table_number(key.slot);
+            data.stripe.tables[number].update(place, |entry| entry.defragment(mover));
         }
     }
 }

@@ -6,16 +6,16 @@ use super::stripe_tables::StripeTables;
 /// frees incrementally.
 #[derive(Default)]
 pub struct DetachedTables {
-    blocks: Vec<StripeTables>,
+    stripes: Vec<StripeTables>,
     len: usize,
     memory_bytes: usize,
 }
 
 impl DetachedTables {
-    pub(super) fn add(&mut self, block: StripeTables, len: usize, memory_bytes: usize) {
+    pub(super) fn add(&mut self, stripe: StripeTables, len: usize, memory_bytes: usize) {
         self.len += len;
         self.memory_bytes += memory_bytes;
-        self.blocks.push(block);
+        self.stripes.push(stripe);
     }
 
     /// Returns the number of entries not freed yet.
@@ -24,7 +24,7 @@ impl DetachedTables {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.blocks.is_empty()
+        self.stripes.is_empty()
     }
 
     /// Bytes that these tables and entries occupied when they were detached.
@@ -36,8 +36,8 @@ impl DetachedTables {
     /// anything is left.
     pub fn drop_some(&mut self, entries: usize) -> bool {
         let mut left = entries;
-        while let Some(block) = self.blocks.last_mut() {
-            for table in &mut block.tables {
+        while let Some(stripe) = self.stripes.last_mut() {
+            for table in &mut stripe.tables {
                 while table.len() > 0 {
                     if left == 0 {
                         return true;
@@ -47,11 +47,11 @@ impl DetachedTables {
                     left = left.saturating_sub(dropped);
                 }
             }
-            let due_keys = block.due_keys.as_mut();
+            let due_keys = stripe.due_keys.as_mut();
             if due_keys.is_some_and(|due| due.field_expiries.drop_some(left.max(1))) {
                 return true;
             }
-            self.blocks.pop();
+            self.stripes.pop();
         }
         false
     }

@@ -42,17 +42,17 @@ struct ThreadEpoch(Arc<EpochCounter>);
 
 impl ThreadEpoch {
     fn new() -> ThreadEpoch {
-        let looks = Arc::new(EpochCounter::new());
-        ALL.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&looks));
+        let counter = Arc::new(EpochCounter::new());
+        ALL.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&counter));
         COUNT.fetch_add(1, SeqCst);
-        ThreadEpoch(looks)
+        ThreadEpoch(counter)
     }
 }
 
 impl Drop for ThreadEpoch {
     fn drop(&mut self) {
         let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|looks| !Arc::ptr_eq(looks, &self.0));
+        all.retain(|counter| !Arc::ptr_eq(counter, &self.0));
         COUNT.fetch_sub(1, SeqCst);
     }
 }
@@ -70,7 +70,7 @@ pub struct EpochGuard {
 impl EpochGuard {
     #[inline]
     pub(super) fn begin() -> EpochGuard {
-        OWN.with(|ThreadEpoch(looks)| looks.begin());
+        OWN.with(|ThreadEpoch(counter)| counter.begin());
         EpochGuard { is_told: true }
     }
 
@@ -85,7 +85,7 @@ impl Drop for EpochGuard {
     #[inline]
     fn drop(&mut self) {
         if self.is_told {
-            OWN.with(|ThreadEpoch(looks)| looks.end());
+            OWN.with(|ThreadEpoch(counter)| counter.end());
         }
     }
 }
@@ -129,13 +129,14 @@ pub fn free_retired() {
         if !retired.now.is_empty() {
             fence(SeqCst);
             let all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
-            let seen = all.iter().filter_map(|looks| Some((Arc::clone(looks), looks.under_way()?)));
+            let seen =
+                all.iter().filter_map(|counter| Some((Arc::clone(counter), counter.under_way()?)));
             let seen = seen.collect();
             retired.waiting.push_back((seen, std::mem::take(&mut retired.now)));
         }
         let mut unseen = Vec::new();
         while let Some((seen, _)) = retired.waiting.front()
-            && seen.iter().all(|(looks, look)| looks.has_ended(*look))
+            && seen.iter().all(|(counter, epoch_guard)| counter.has_ended(*epoch_guard))
         {
             unseen.extend(retired.waiting.pop_front().into_iter().flat_map(|(_, memory)| memory));
         }
@@ -167,12 +168,12 @@ mod tests {
         let (looking, looked) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
         let theirs = (Arc::clone(&looking), Arc::clone(&looked));
         let other = std::thread::spawn(move || {
-            let look = EpochGuard::begin();
+            let epoch_guard = EpochGuard::begin();
             theirs.0.wait();
             theirs.1.wait();
-            drop(look);
+            drop(epoch_guard);
             // A guard taken later does not protect memory that was retired earlier.
-            let _look = EpochGuard::begin();
+            let _guard = EpochGuard::begin();
             theirs.0.wait();
             theirs.1.wait();
         });

@@ -19,11 +19,11 @@ use super::counters::StripeCounters;
 use super::entry::{EntryRef, OwnedEntry};
 use super::key::Hasher;
 use super::stripe_tables::StripeTables;
-use crate::slot::BLOCK_SLOTS;
+use crate::slot::STRIPE_SLOTS;
 
 /// The bit offset of the time in a queue item. From high bits to low, an item holds a time, a table
 /// index and a position.
-const TIME_SHIFT: u32 = u32::BITS + BLOCK_SLOTS.ilog2();
+const TIME_SHIFT: u32 = u32::BITS + STRIPE_SLOTS.ilog2();
 
 /// How far before the horizon an item's time can be, in milliseconds: about 18 hours.
 const SPAN_MS: i64 = 1 << (u64::BITS - TIME_SHIFT);
@@ -66,50 +66,50 @@ fn target_len(sums: &StripeCounters) -> usize {
 /// moves earlier. `position` is called only if the entry has to be queued.
 #[inline]
 pub(super) fn schedule(
-    block: &mut StripeTables,
+    stripe: &mut StripeTables,
     sums: &StripeCounters,
     table: usize,
     at: i64,
     position: impl FnOnce(&StripeTables) -> u32,
 ) {
     sums.expires_at(at);
-    if block.expiry_queue.as_ref().is_some_and(|queue| at < queue.horizon) {
-        let position = position(block);
-        enqueue(block, sums, table, position, at);
+    if stripe.expiry_queue.as_ref().is_some_and(|queue| at < queue.horizon) {
+        let position = position(stripe);
+        enqueue(stripe, sums, table, position, at);
     }
 }
 
 #[inline(never)]
-fn enqueue(block: &mut StripeTables, sums: &StripeCounters, table: usize, position: u32, at: i64) {
-    let bytes = block.expiry_queue_bytes();
-    match &mut block.expiry_queue {
+fn enqueue(stripe: &mut StripeTables, sums: &StripeCounters, table: usize, position: u32, at: i64) {
+    let bytes = stripe.expiry_queue_bytes();
+    match &mut stripe.expiry_queue {
         Some(queue) if queue.items.len() < 3 * target_len(sums) => queue.push(table, position, at),
         // These writes have overfilled the queue, so drop it. They amortise the cost of another
         // scan.
         queue => *queue = None,
     }
-    sums.table_bytes.change(bytes, block.expiry_queue_bytes());
+    sums.table_bytes.change(bytes, stripe.expiry_queue_bytes());
 }
 
 /// Moves expired entries from the stripe's tables to `step.removed`. Returns `false` if the step's
 /// budget ran out before the stripe was finished.
 pub(super) fn expire(
-    block: &mut StripeTables,
+    stripe: &mut StripeTables,
     hasher: &Hasher,
     sums: &StripeCounters,
     step: &mut ExpiryStep,
 ) -> bool {
-    let bytes = block.expiry_queue_bytes();
-    let mut queue = block.expiry_queue.take().and_then(|mut queue| {
+    let bytes = stripe.expiry_queue_bytes();
+    let mut queue = stripe.expiry_queue.take().and_then(|mut queue| {
         let is_current = queue.scan.is_some() || queue.horizon >= step.now;
-        (is_current && queue.serve(block, hasher, sums, step)).then_some(queue)
+        (is_current && queue.serve(stripe, hasher, sums, step)).then_some(queue)
     });
     let mut is_done = true;
     if queue.is_none() && sums.expiring.get() == 0 {
         sums.set_next_expiry(i64::MAX);
     } else {
-        let queue = queue.get_or_insert_with(|| ExpiryQueue::new(block, sums, step));
-        queue.continue_scan(block, hasher, sums, step);
+        let queue = queue.get_or_insert_with(|| ExpiryQueue::new(stripe, sums, step));
+        queue.continue_scan(stripe, hasher, sums, step);
         // If the horizon passed during the scan, continue in the next pass, so other stripes get a
         // turn.
         is_done = queue.scan.is_none() && queue.next_time() >= step.now.min(queue.horizon);
@@ -117,15 +117,19 @@ pub(super) fn expire(
             sums.set_next_expiry(queue.next_time());
         }
     }
-    block.expiry_queue = queue;
-    sums.table_bytes.change(bytes, block.expiry_queue_bytes());
+    stripe.expiry_queue = queue;
+    sums.table_bytes.change(bytes, stripe.expiry_queue_bytes());
     is_done
 }
 
 impl ExpiryQueue {
     /// Chooses a horizon and creates an empty queue whose scan has not started. The stripe must
     /// have entries with a TTL.
-    fn new(block: &StripeTables, sums: &StripeCounters, step: &mut ExpiryStep) -> Box<ExpiryQueue> {
+    fn new(
+        stripe: &StripeTables,
+        sums: &StripeCounters,
+        step: &mut ExpiryStep,
+    ) -> Box<ExpiryQueue> {
         let (expiring, target) = (sums.expiring.get(), target_len(sums));
         let mut horizon = i64::MAX;
         if target < expiring {
@@ -135,7 +139,7 @@ impl ExpiryQueue {
             for window in 0..SAMPLE_WINDOWS {
                 let index = window * expiring / SAMPLE_WINDOWS;
                 let mut note = |entry: EntryRef<'_>| times.extend(entry.expire_at());
-                block.sample(index, count, true, &mut random, &mut note);
+                stripe.sample(index, count, true, &mut random, &mut note);
             }
             step.looked_at += times.len();
             let rank = times.len() * target / expiring;
@@ -167,7 +171,7 @@ impl ExpiryQueue {
     fn decode(&self, item: u64) -> (usize, u32, i64) {
         let time = (item >> TIME_SHIFT) as i64;
         let at = if time == 0 { i64::MIN } else { self.origin() + time };
-        ((item >> u32::BITS) as usize % BLOCK_SLOTS, item as u32, at)
+        ((item >> u32::BITS) as usize % STRIPE_SLOTS, item as u32, at)
     }
 
     /// Returns a lower bound for the expiry times of all entries. Valid only once the scan is
@@ -180,12 +184,12 @@ impl ExpiryQueue {
     /// back beyond the range that items can express, which makes the queue useless.
     fn serve(
         &mut self,
-        block: &mut StripeTables,
+        stripe: &mut StripeTables,
         hasher: &Hasher,
         sums: &StripeCounters,
         step: &mut ExpiryStep,
     ) -> bool {
-        let (now, positions) = (step.now, block.positions(hasher));
+        let (now, positions) = (step.now, stripe.positions(hasher));
         while !step.is_over()
             && self.next_time() < now
             && let Some(Reverse(item)) = self.items.pop()
@@ -201,8 +205,8 @@ impl ExpiryQueue {
                 }
                 at < now
             };
-            while let Some(place) = block.tables[table].find_by(position, &mut is_due) {
-                let entry = block.change(sums, table, |table| table.remove(place, positions));
+            while let Some(place) = stripe.tables[table].find_by(position, &mut is_due) {
+                let entry = stripe.change(sums, table, |table| table.remove(place, positions));
                 step.removed.push(entry);
             }
             if renewed_at <= self.origin() {
@@ -219,12 +223,12 @@ impl ExpiryQueue {
     /// expire before the horizon.
     fn continue_scan(
         &mut self,
-        block: &mut StripeTables,
+        stripe: &mut StripeTables,
         hasher: &Hasher,
         sums: &StripeCounters,
         step: &mut ExpiryStep,
     ) {
-        let positions = block.positions(hasher);
+        let positions = stripe.positions(hasher);
         while !step.is_over()
             && let Some((number, from)) = self.scan
         {
@@ -233,12 +237,12 @@ impl ExpiryQueue {
                     self.push(number, positions.of(entry.key()), at);
                 }
             };
-            let next = block.change(sums, number, |table| {
+            let next = stripe.change(sums, number, |table| {
                 table.expire_segment(from, positions, step, &mut note)
             });
             self.scan = match next {
                 Some(position) => Some((number, position)),
-                None => (number + 1 < block.tables.len()).then_some((number + 1, 0)),
+                None => (number + 1 < stripe.tables.len()).then_some((number + 1, 0)),
             };
             if self.scan.is_none() && self.items.len() < self.items.capacity() / 2 {
                 self.items.shrink_to_fit();
@@ -247,15 +251,15 @@ impl ExpiryQueue {
     }
 
     #[cfg(test)]
-    pub(super) fn check_invariants(&self, block: &StripeTables, hasher: &Hasher) {
+    pub(super) fn check_invariants(&self, stripe: &StripeTables, hasher: &Hasher) {
         let mut queued = std::collections::HashMap::new();
         for (table, position, at) in self.items.iter().map(|item| self.decode(item.0)) {
             let earliest = queued.entry((table, position)).or_insert(at);
             *earliest = at.min(*earliest);
         }
-        for (number, table) in block.tables.iter().enumerate() {
+        for (number, table) in stripe.tables.iter().enumerate() {
             table.for_each(&mut |entry| {
-                let address = (number, block.positions(hasher).of(entry.key()));
+                let address = (number, stripe.positions(hasher).of(entry.key()));
                 if let Some(at) = entry.expire_at().filter(|at| *at < self.horizon)
                     && self.scan.is_none_or(|next| address < next)
                 {

@@ -67,7 +67,7 @@ fn tagged(number: usize) -> String {
 fn the_cost_per_expired_key_is_constant() {
     let tags = (0..).map(|tag: u32| tag.to_string());
     let tags: Vec<String> =
-        tags.filter(|tag| slot_of(tag.as_bytes()).block() == 0).take(64).collect();
+        tags.filter(|tag| slot_of(tag.as_bytes()).stripe() == 0).take(64).collect();
     for (keys, tags) in [(400, &tags[..]), (40_000, &tags[..]), (40_000, &tags[..1])] {
         let mut timed = Timed::new();
         for number in 0..keys {

@@ -1,6 +1,6 @@
 //! A key with its slot and hash, which are computed only once per lookup.
 
-use crate::slot::{BLOCK_SLOTS, Slot, slot_of};
+use crate::slot::{STRIPE_SLOTS, Slot, slot_of};
 use std::hash::{BuildHasher, Hasher as _};
 
 /// A key's bytes, its slot, and its hash under this process's seed.
@@ -34,11 +34,11 @@ impl Key<'_> {
     /// Returns the key's position in the single table of a compact stripe.
     #[inline]
     pub(super) fn compact_position(&self) -> u32 {
-        compact_position(self.slot.place_in_block(), self.position())
+        compact_position(self.slot.place_in_stripe(), self.position())
     }
 }
 
-const PLACE_BITS: u32 = BLOCK_SLOTS.ilog2();
+const PLACE_BITS: u32 = STRIPE_SLOTS.ilog2();
 
 /// Maps a position within a slot to the position in a compact stripe's table. `place` is the slot's
 /// index within the stripe.
@@ -67,7 +67,7 @@ impl Positions<'_> {
         if !self.is_compact {
             return position;
         }
-        compact_position(slot_of(key).place_in_block(), position)
+        compact_position(slot_of(key).place_in_stripe(), position)
     }
 
     #[inline]

@@ -9,7 +9,7 @@
 //!         └ entry    a key with its value, in one allocation            entry.rs, layout.rs
 //! ```
 //!
-//! A worker accesses a stripe only while it holds the stripe's lock ([`claims`]). The structures
+//! A worker accesses a stripe only while it holds the stripe's lock ([`locks`]). The structures
 //! inside a stripe therefore need no further locks and almost no atomics.
 //!
 //! Not in this module: a clock (expiry times are compared with a `now` that is passed in), command
@@ -17,7 +17,6 @@
 
 mod buckets;
 mod capture;
-mod claims;
 mod counters;
 mod database;
 mod defrag;
@@ -31,6 +30,7 @@ mod expiry_tests;
 pub mod garbage;
 mod key;
 mod layout;
+mod locks;
 pub mod number_set;
 mod prefetch;
 mod scan;
@@ -44,7 +44,6 @@ mod tests;
 mod value;
 
 pub use capture::{CaptureOptions, SnapshotPart};
-pub use claims::{LockSet, SavedLockSet, StripeLocks};
 pub use counters::thread_dataset_bytes;
 pub use database::{Database, Databases, EntryLocation, Expiry, OldAccess, PreviousKeyState};
 pub use detached::DetachedTables;
@@ -56,6 +55,7 @@ pub(crate) use key::LOOKED_UP;
 pub(crate) use key::same_bytes;
 pub use key::{Fingerprint, Hasher, Key};
 pub use layout::ACCESS_MAX;
+pub use locks::{LockSet, SavedLockSet, StripeLocks};
 pub(crate) use prefetch::{prefetch, prefetch_to_write};
 pub use scan::Cursor;
 pub use stripe_access::OwnedStripes;

@@ -13,7 +13,7 @@ use super::database::Database;
 use super::entry::{EntryRef, OwnedEntry};
 use super::expiry_queue::ExpiryStep;
 use super::stripe_data::StripeContext;
-use crate::slot::{BLOCK_SLOTS, SLOTS, Slot};
+use crate::slot::{SLOTS, STRIPE_SLOTS, Slot};
 use std::ops::Range;
 
 /// A scan cursor: slot × 2³² + position. It is valid only in the process that created it, because
@@ -96,14 +96,14 @@ impl Database {
         let mut at = from.max(Cursor::at_slot(slots.start));
         while at.slot_number() < slots.end {
             let slot = at.slot_number();
-            let Some(block) = self.sections.filled(slot / BLOCK_SLOTS) else {
-                at = Cursor::at_slot((slot / BLOCK_SLOTS + 1) * BLOCK_SLOTS);
+            let Some(stripe) = self.stripes.filled(slot / STRIPE_SLOTS) else {
+                at = Cursor::at_slot((slot / STRIPE_SLOTS + 1) * STRIPE_SLOTS);
                 continue;
             };
-            let first = slot - slot % BLOCK_SLOTS;
-            let end = slots.end.min(first + BLOCK_SLOTS);
+            let first = slot - slot % STRIPE_SLOTS;
+            let end = slots.end.min(first + STRIPE_SLOTS);
             let places = slot - first..end - first;
-            at = match block.scan(places, at.position(), limit, &mut visited, &mut f) {
+            at = match stripe.scan(places, at.position(), limit, &mut visited, &mut f) {
                 Some((place, position)) => return Cursor::at(first + place, position),
                 None => Cursor::at_slot(end),
             };
@@ -171,11 +171,11 @@ impl Database {
         limit: usize,
         mut f: impl FnMut(u32, EntryRef<'a>),
     ) -> Option<u32> {
-        let block = self.sections.filled(slot.block())?;
+        let stripe = self.stripes.filled(slot.stripe())?;
         let hasher = self.hasher();
         let mut visit = |entry: EntryRef<'a>| f(hasher.position(entry.key()), entry);
-        let place = slot.place_in_block();
-        block.scan(place..place + 1, from, limit, &mut 0, &mut visit).map(|(_, position)| position)
+        let place = slot.place_in_stripe();
+        stripe.scan(place..place + 1, from, limit, &mut 0, &mut visit).map(|(_, position)| position)
     }
 
     /// One step of active expiry: removes entries that expired before `now` and passes them to `f`.
@@ -189,20 +189,20 @@ impl Database {
         limit: usize,
         mut f: impl FnMut(OwnedEntry),
     ) -> usize {
-        let first = std::mem::replace(cursor, Cursor::END).slot_number() / BLOCK_SLOTS;
+        let first = std::mem::replace(cursor, Cursor::END).slot_number() / STRIPE_SLOTS;
         let mut step = ExpiryStep { now, limit, looked_at: 0, removed: Vec::new() };
-        for block in self.sections.own_used().filter(|block| *block >= first) {
-            let is_due = self.sections.sums(block).is_some_and(|sums| sums.next_expiry() < now);
+        for stripe in self.stripes.own_used().filter(|stripe| *stripe >= first) {
+            let is_due = self.stripes.sums(stripe).is_some_and(|sums| sums.next_expiry() < now);
             // A stripe that another worker has locked waits for the next pass.
-            if !is_due || !self.sections.try_take(block) {
+            if !is_due || !self.stripes.try_lock(stripe) {
                 continue;
             }
-            let (section, sums) = self.sections.get_or_create(block);
-            let is_done = section.expire(StripeContext { hasher: &self.hasher, sums }, &mut step);
-            self.sections.publish_stripe_buckets(block);
+            let (data, sums) = self.stripes.get_or_create(stripe);
+            let is_done = data.expire(StripeContext { hasher: &self.hasher, sums }, &mut step);
+            self.stripes.publish_stripe_buckets(stripe);
             step.removed.drain(..).for_each(&mut f);
             if step.is_over() {
-                *cursor = Cursor::at_slot((block + usize::from(is_done)) * BLOCK_SLOTS);
+                *cursor = Cursor::at_slot((stripe + usize::from(is_done)) * STRIPE_SLOTS);
                 break;
             }
         }

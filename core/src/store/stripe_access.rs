@@ -17,14 +17,14 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use once_cell::race::OnceBox;
 
 use super::buckets::BucketAddress;
-use super::claims::LockSet;
 use super::counters::StripeCounters;
 use super::key::Key;
+use super::locks::LockSet;
 use super::prefetch::prefetch;
 use super::stripe_data::StripeData;
 use super::stripe_tables::StripeTables;
 use super::table::SlotTable;
-use crate::slot::{BLOCK_SLOTS, BLOCKS, Slot};
+use crate::slot::{STRIPE_SLOTS, STRIPES, Slot};
 use crate::store::number_set::NumberSet;
 
 /// One database, which the workers of a node share.
@@ -33,14 +33,14 @@ pub struct SharedDatabase(OnceLock<Arc<StripeDirectory>>);
 
 /// The stripes of a database that has had a key.
 struct StripeDirectory {
-    stripes: [OnceBox<StripeCell>; BLOCKS],
+    stripes: [OnceBox<StripeCell>; STRIPES],
     /// A bit for each stripe that is allocated.
-    used: [AtomicU64; BLOCKS / 64],
+    used: [AtomicU64; STRIPES / 64],
     /// For prefetching without a lock. For each stripe: 0 if it is empty, the address of its tables
     /// if it has one per slot, or else [`COMPACT`] and the [`BucketAddress`] of its buckets.
-    tables: [AtomicU64; BLOCKS],
+    tables: [AtomicU64; STRIPES],
     /// The [`BucketAddress`] of each slot's buckets while its stripe has a table per slot, else 0.
-    buckets: [OnceBox<[AtomicU64; BLOCK_SLOTS]>; BLOCKS],
+    buckets: [OnceBox<[AtomicU64; STRIPE_SLOTS]>; STRIPES],
 }
 
 /// Marks a compact stripe in `StripeDirectory::tables`. No user-space address has this bit set.
@@ -53,17 +53,17 @@ static NO_STRIPES: LazyLock<Arc<StripeDirectory>> = LazyLock::new(StripeDirector
 impl StripeDirectory {
     fn new() -> Arc<StripeDirectory> {
         Arc::new(StripeDirectory {
-            stripes: [const { OnceBox::new() }; BLOCKS],
-            used: [const { AtomicU64::new(0) }; BLOCKS / 64],
-            tables: [const { AtomicU64::new(0) }; BLOCKS],
-            buckets: [const { OnceBox::new() }; BLOCKS],
+            stripes: [const { OnceBox::new() }; STRIPES],
+            used: [const { AtomicU64::new(0) }; STRIPES / 64],
+            tables: [const { AtomicU64::new(0) }; STRIPES],
+            buckets: [const { OnceBox::new() }; STRIPES],
         })
     }
 }
 
 struct StripeCell {
     sums: StripeCounters,
-    section: UnsafeCell<StripeData>,
+    data: UnsafeCell<StripeData>,
 }
 
 // SAFETY: only the thread that holds a stripe's lock accesses its data ([`StripeAccess::get`]). Locks
@@ -81,18 +81,18 @@ pub struct OwnedStripes {
 impl OwnedStripes {
     pub const ALL: OwnedStripes = OwnedStripes { first: 0, step: 1 };
 
-    /// Returns the stripes owned by worker number `core` out of `cores`.
-    pub fn of_core(core: usize, cores: usize) -> OwnedStripes {
-        OwnedStripes { first: core, step: cores }
+    /// Returns the stripes owned by worker number `core` out of `workers`.
+    pub fn of_worker(worker: usize, workers: usize) -> OwnedStripes {
+        OwnedStripes { first: worker, step: workers }
     }
 
     #[inline]
-    pub fn has(self, block: usize) -> bool {
-        self.step == 1 || block % self.step == self.first
+    pub fn has(self, stripe: usize) -> bool {
+        self.step == 1 || stripe % self.step == self.first
     }
 
     pub fn count(self) -> usize {
-        (BLOCKS - self.first).div_ceil(self.step)
+        (STRIPES - self.first).div_ceil(self.step)
     }
 
     /// Returns the `index`-th owned stripe, wrapping around at the end.
@@ -101,7 +101,7 @@ impl OwnedStripes {
     }
 
     pub fn iter(self) -> impl Iterator<Item = usize> + Clone {
-        (self.first..BLOCKS).step_by(self.step)
+        (self.first..STRIPES).step_by(self.step)
     }
 }
 
@@ -111,7 +111,7 @@ pub(super) struct StripeAccess {
     /// The cached directory of `all`, or [`NO_STRIPES`] until the next write or
     /// [`StripeAccess::refresh`].
     directory: Arc<StripeDirectory>,
-    hold: Rc<LockSet>,
+    lock_set: Rc<LockSet>,
     pub(super) own: OwnedStripes,
     /// Whether other workers access this database too.
     pub(super) is_shared: bool,
@@ -122,22 +122,22 @@ pub(super) struct StripeAccess {
 
 impl StripeAccess {
     /// Creates the stripes of a database that is not shared with other workers.
-    pub(super) fn alone(hold: Rc<LockSet>) -> StripeAccess {
+    pub(super) fn alone(lock_set: Rc<LockSet>) -> StripeAccess {
         StripeAccess {
             is_shared: false,
-            ..StripeAccess::new(Arc::default(), hold, OwnedStripes::ALL)
+            ..StripeAccess::new(Arc::default(), lock_set, OwnedStripes::ALL)
         }
     }
 
     /// Creates a worker's access to a shared database. At most one may exist for each pair of `all`
-    /// and `hold`.
+    /// and `lock_set`.
     pub(super) fn new(
         all: Arc<SharedDatabase>,
-        hold: Rc<LockSet>,
+        lock_set: Rc<LockSet>,
         own: OwnedStripes,
     ) -> StripeAccess {
         let directory = Arc::clone(&NO_STRIPES);
-        StripeAccess { all, directory, hold, own, is_shared: true, phase: false }
+        StripeAccess { all, directory, lock_set, own, is_shared: true, phase: false }
     }
 
     /// Picks up a directory that another worker has allocated. Until then reads are correct, but
@@ -151,60 +151,57 @@ impl StripeAccess {
     }
 
     #[inline]
-    fn stripe(&self, block: usize) -> Option<&StripeCell> {
-        self.directory.stripes[block].get().or_else(|| self.stripe_before_refresh(block))
+    fn cell(&self, stripe: usize) -> Option<&StripeCell> {
+        self.directory.stripes[stripe].get().or_else(|| self.stripe_before_refresh(stripe))
     }
 
     #[cold]
-    fn stripe_before_refresh(&self, block: usize) -> Option<&StripeCell> {
-        self.all.0.get()?.stripes[block].get()
+    fn stripe_before_refresh(&self, stripe: usize) -> Option<&StripeCell> {
+        self.all.0.get()?.stripes[stripe].get()
     }
 
     /// Returns the data of a stripe that the worker has locked, or `None` if the stripe never had a
     /// key.
     #[inline]
-    pub(super) fn get(&self, block: usize) -> Option<&StripeData> {
-        assert!(self.hold.has(block), "stripe {block} is accessed without its lock");
-        // SAFETY: `hold` has the stripe's lock and never leaves its thread, so no other thread
+    pub(super) fn get(&self, stripe: usize) -> Option<&StripeData> {
+        assert!(self.lock_set.has(stripe), "stripe {stripe} is accessed without its lock");
+        // SAFETY: `lock_set` has the stripe's lock and never leaves its thread, so no other thread
         // accesses the stripe. Locks are released only while the `Shard` and all its databases are
         // borrowed mutably, so no reference returned here is alive then. On this thread `self` is
         // the only path to the stripe, and mutable access borrows `self` mutably.
-        Some(unsafe { &*self.stripe(block)?.section.get() })
+        Some(unsafe { &*self.cell(stripe)?.data.get() })
     }
 
     #[inline]
-    pub(super) fn get_mut(&mut self, block: usize) -> Option<(&mut StripeData, &StripeCounters)> {
-        assert!(self.hold.has(block), "stripe {block} is accessed without its lock");
-        let stripe = self.stripe(block)?;
+    pub(super) fn get_mut(&mut self, stripe: usize) -> Option<(&mut StripeData, &StripeCounters)> {
+        assert!(self.lock_set.has(stripe), "stripe {stripe} is accessed without its lock");
+        let cell = self.cell(stripe)?;
         // SAFETY: as in `get`.
-        Some((unsafe { &mut *stripe.section.get() }, &stripe.sums))
+        Some((unsafe { &mut *cell.data.get() }, &cell.sums))
     }
 
     #[inline]
-    pub(super) fn get_or_create(&mut self, block: usize) -> (&mut StripeData, &StripeCounters) {
-        assert!(self.hold.has(block), "stripe {block} is accessed without its lock");
+    pub(super) fn get_or_create(&mut self, stripe: usize) -> (&mut StripeData, &StripeCounters) {
+        assert!(self.lock_set.has(stripe), "stripe {stripe} is accessed without its lock");
         // A pointer, as the borrow checker would extend the first borrow over both arms.
-        let stripe: *const StripeCell = match self.directory.stripes[block].get() {
-            Some(stripe) => stripe,
-            None => self.create(block),
+        let cell: *const StripeCell = match self.directory.stripes[stripe].get() {
+            Some(cell) => cell,
+            None => self.create(stripe),
         };
         // SAFETY: a stripe lives as long as `self.all`. Access to its data is exclusive, as in
         // `get`.
-        unsafe { (&mut *(*stripe).section.get(), &(*stripe).sums) }
+        unsafe { (&mut *(*cell).data.get(), &(*cell).sums) }
     }
 
     #[cold]
-    fn create(&mut self, block: usize) -> &StripeCell {
+    fn create(&mut self, stripe: usize) -> &StripeCell {
         self.directory = Arc::clone(self.all.0.get_or_init(StripeDirectory::new));
-        let stripe = self.directory.stripes[block].get_or_init(|| {
-            let section = StripeData { phase: self.phase, ..StripeData::default() };
-            Box::new(StripeCell {
-                sums: StripeCounters::default(),
-                section: UnsafeCell::new(section),
-            })
+        let cell = self.directory.stripes[stripe].get_or_init(|| {
+            let data = StripeData { phase: self.phase, ..StripeData::default() };
+            Box::new(StripeCell { sums: StripeCounters::default(), data: UnsafeCell::new(data) })
         });
-        self.directory.used[block / 64].fetch_or(1 << (block % 64), Relaxed);
-        stripe
+        self.directory.used[stripe / 64].fetch_or(1 << (stripe % 64), Relaxed);
+        cell
     }
 
     /// The stripes that have had a key, whichever worker owns them.
@@ -218,7 +215,7 @@ impl StripeAccess {
     #[inline]
     pub(super) fn own_used(&self) -> impl Iterator<Item = usize> + use<> {
         let own = self.own;
-        self.used().iter().filter(move |block| own.has(*block))
+        self.used().iter().filter(move |stripe| own.has(*stripe))
     }
 
     /// Publishes the current address of a slot's buckets, so that other workers can prefetch from
@@ -226,20 +223,20 @@ impl StripeAccess {
     #[inline]
     pub(super) fn tell(&self, slot: Slot) {
         if self.is_shared {
-            let place = slot.place_in_block();
-            self.publish_buckets(slot.block(), place..place + 1);
+            let place = slot.place_in_stripe();
+            self.publish_buckets(slot.stripe(), place..place + 1);
         }
     }
 
     /// Like [`Self::tell`], for all slots of a stripe.
-    pub(super) fn publish_stripe_buckets(&self, block: usize) {
+    pub(super) fn publish_stripe_buckets(&self, stripe: usize) {
         if self.is_shared {
-            self.publish_buckets(block, 0..BLOCK_SLOTS);
+            self.publish_buckets(stripe, 0..STRIPE_SLOTS);
         }
     }
 
     fn publish_buckets(&self, number: usize, mut places: Range<usize>) {
-        let (Some(directory), Some(StripeData { block, .. })) =
+        let (Some(directory), Some(StripeData { stripe, .. })) =
             (self.all.0.get(), self.get(number))
         else {
             return;
@@ -252,21 +249,21 @@ impl StripeAccess {
             }
             has_changed
         };
-        let tables = match &*block.tables {
+        let tables = match &*stripe.tables {
             [] => 0,
             [table] => COMPACT | table.single_bucket_address().to_word(),
             tables => tables.as_ptr().addr() as u64,
         };
         let has_moved = tell(&directory.tables[number], tables);
         if has_moved {
-            places = 0..BLOCK_SLOTS;
+            places = 0..STRIPE_SLOTS;
         }
         let buckets = &directory.buckets[number];
-        if block.is_per_slot() {
+        if stripe.is_per_slot() {
             let buckets =
-                buckets.get_or_init(|| Box::new([const { AtomicU64::new(0) }; BLOCK_SLOTS]));
+                buckets.get_or_init(|| Box::new([const { AtomicU64::new(0) }; STRIPE_SLOTS]));
             for place in places {
-                tell(&buckets[place], block.tables[place].single_bucket_address().to_word());
+                tell(&buckets[place], stripe.tables[place].single_bucket_address().to_word());
             }
         } else if has_moved {
             for place in buckets.get().into_iter().flatten() {
@@ -278,28 +275,29 @@ impl StripeAccess {
     /// Returns a stripe's tables for prefetching on a single-worker node. Returns `None` if the
     /// stripe never had a key or a task has parked it.
     #[inline]
-    fn unshared_tables(&self, block: usize) -> Option<&StripeTables> {
-        let stripe = self.directory.stripes[block].get().filter(|_| self.hold.has(block))?;
+    fn unshared_tables(&self, stripe: usize) -> Option<&StripeTables> {
+        let cell = self.directory.stripes[stripe].get().filter(|_| self.lock_set.has(stripe))?;
         // SAFETY: as in `get`.
-        Some(unsafe { &(*stripe.section.get()).block })
+        Some(unsafe { &(*cell.data.get()).stripe })
     }
 
     /// Prefetches the slot's table. Does not need the stripe's lock.
     #[inline(always)]
     pub(super) fn prefetch_table(&self, slot: Slot) {
-        let (block, place) = (slot.block(), slot.place_in_block());
+        let (stripe, place) = (slot.stripe(), slot.place_in_stripe());
         if !self.is_shared {
-            if let Some(table) = self.unshared_tables(block).and_then(|block| block.table(slot)) {
+            if let Some(table) = self.unshared_tables(stripe).and_then(|stripe| stripe.table(slot))
+            {
                 prefetch(table);
             }
             return;
         }
-        self.hold.prefetch(block);
-        let Some(buckets) = self.directory.buckets[block].get() else { return };
+        self.lock_set.prefetch(stripe);
+        let Some(buckets) = self.directory.buckets[stripe].get() else { return };
         prefetch(&buckets[place]);
         // This is not an address if the stripe has become compact again, which is harmless for a
         // prefetch.
-        let tables = self.directory.tables[block].load(Relaxed) as usize;
+        let tables = self.directory.tables[stripe].load(Relaxed) as usize;
         prefetch(ptr::without_provenance::<SlotTable>(tables).wrapping_add(place));
     }
 
@@ -308,17 +306,17 @@ impl StripeAccess {
     #[inline]
     pub(super) fn whereabouts(&self, key: &Key<'_>) -> (BucketAddress, u32) {
         const NO_BUCKETS: (BucketAddress, u32) = (BucketAddress::NO_BUCKETS, 0);
-        let block = key.slot.block();
+        let stripe = key.slot.stripe();
         if !self.is_shared {
-            let found = self.unshared_tables(block).and_then(|block| block.locate(key));
+            let found = self.unshared_tables(stripe).and_then(|stripe| stripe.locate(key));
             return found.map_or(NO_BUCKETS, |(table, position)| table.whereabouts(position));
         }
-        if let Some(buckets) = self.directory.buckets[block].get()
-            && let word @ 1.. = buckets[key.slot.place_in_block()].load(Relaxed)
+        if let Some(buckets) = self.directory.buckets[stripe].get()
+            && let word @ 1.. = buckets[key.slot.place_in_stripe()].load(Relaxed)
         {
             return (BucketAddress::from_word(word), key.position());
         }
-        let word = self.directory.tables[block].load(Relaxed);
+        let word = self.directory.tables[stripe].load(Relaxed);
         if word & COMPACT == 0 {
             return NO_BUCKETS;
         }
@@ -328,32 +326,32 @@ impl StripeAccess {
     /// Returns a stripe's counters, or `None` if it never had a key. Does not need the stripe's
     /// lock.
     #[inline]
-    pub(super) fn sums(&self, block: usize) -> Option<&StripeCounters> {
-        self.stripe(block).map(|stripe| &stripe.sums)
+    pub(super) fn sums(&self, stripe: usize) -> Option<&StripeCounters> {
+        self.cell(stripe).map(|cell| &cell.sums)
     }
 
     /// Iterates over the counters of the owned stripes.
     pub(super) fn own_sums(&self) -> impl Iterator<Item = &StripeCounters> {
-        self.own_used().filter_map(|block| self.sums(block))
+        self.own_used().filter_map(|stripe| self.sums(stripe))
     }
 
     /// Tries to lock a stripe, spinning briefly if another worker holds it. Returns whether it
     /// succeeded.
     #[inline]
-    pub(super) fn try_take(&self, block: usize) -> bool {
-        self.hold.try_take(block)
+    pub(super) fn try_lock(&self, stripe: usize) -> bool {
+        self.lock_set.try_lock(stripe)
     }
 
     /// Returns the tables of a stripe that the worker has locked, or `None` if the stripe is empty.
-    pub(super) fn filled(&self, block: usize) -> Option<&StripeTables> {
-        if self.sums(block)?.len.get() == 0 {
+    pub(super) fn filled(&self, stripe: usize) -> Option<&StripeTables> {
+        if self.sums(stripe)?.len.get() == 0 {
             return None;
         }
-        self.get(block).map(|section| &section.block)
+        self.get(stripe).map(|data| &data.stripe)
     }
 
     /// Iterates over the tables of the non-empty owned stripes, all of which must be locked.
     pub(super) fn own_filled(&self) -> impl Iterator<Item = &StripeTables> {
-        self.own_used().filter_map(|block| self.filled(block))
+        self.own_used().filter_map(|stripe| self.filled(stripe))
     }
 }

@@ -1,7 +1,7 @@
 //! The part of a database in one stripe of 64 slots: the slots' tables and the snapshot state.
 //!
 //! The form of the tables depends on the number of keys ([`super::stripe_tables`]). A worker that has
-//! `&mut` access holds the stripe's lock ([`super::claims`]). The stripe's counters are stored
+//! `&mut` access holds the stripe's lock ([`super::locks`]). The stripe's counters are stored
 //! separately, so that all workers can read them ([`super::counters`]).
 
 use super::capture::Capture;
@@ -13,11 +13,11 @@ use super::stripe_tables::StripeTables;
 use super::table::TableLocation;
 #[cfg(test)]
 use super::table::{SlotTable, TableCounts};
-use crate::slot::{BLOCK_SLOTS, Slot};
+use crate::slot::{STRIPE_SLOTS, Slot};
 
 #[derive(Default)]
 pub(super) struct StripeData {
-    pub(super) block: StripeTables,
+    pub(super) stripe: StripeTables,
     pub(super) capture: Option<Box<Capture>>,
     /// The phase bit of the entries that a running snapshot has already serialized or must skip.
     pub(super) phase: bool,
@@ -35,21 +35,21 @@ pub(super) struct StripeContext<'a> {
 impl StripeData {
     #[inline]
     pub(super) fn find(&self, key: &Key<'_>) -> Option<(TableLocation, EntryRef<'_>)> {
-        let (table, position) = self.block.locate(key)?;
+        let (table, position) = self.stripe.locate(key)?;
         let place = table.find(position, key.bytes)?;
         Some((place, table.entry(place)))
     }
 
     #[inline]
     pub(super) fn place_of(&self, key: &Key<'_>) -> Option<TableLocation> {
-        let (table, position) = self.block.locate(key)?;
+        let (table, position) = self.stripe.locate(key)?;
         table.find(position, key.bytes)
     }
 
     /// Returns the entry at a location from [`Self::find`].
     #[inline]
     pub(super) fn entry(&self, slot: Slot, place: TableLocation) -> EntryRef<'_> {
-        self.block.table(slot).expect("the table of a found entry exists").entry(place)
+        self.stripe.table(slot).expect("the table of a found entry exists").entry(place)
     }
 
     /// Passes the entry's current state to a running snapshot that has not serialized it yet. Call
@@ -63,8 +63,8 @@ impl StripeData {
 
     #[cold]
     fn capture_before_write(&mut self, slot: Slot, place: TableLocation) {
-        let StripeData { block, capture: Some(capture), phase, .. } = self else { return };
-        let entry = block.table(slot).expect("the table of a found entry exists").entry(place);
+        let StripeData { stripe, capture: Some(capture), phase, .. } = self else { return };
+        let entry = stripe.table(slot).expect("the table of a found entry exists").entry(place);
         if entry.phase() != *phase {
             capture.take(entry, *phase);
         }
@@ -82,8 +82,8 @@ impl StripeData {
     ) -> R {
         self.hand_over(slot, place);
         let phase = self.phase;
-        let number = self.block.table_number(slot);
-        let StripeTables { tables, due_keys, .. } = &mut self.block;
+        let number = self.stripe.table_number(slot);
+        let StripeTables { tables, due_keys, .. } = &mut self.stripe;
         let (result, before, after, earlier_expiry) = tables[number].update(place, |entry| {
             let (before, old_expiry) = (entry.get().footprint(), entry.get().expire_at());
             let next_field = entry.get().next_field_expiry();
@@ -101,8 +101,8 @@ impl StripeData {
         });
         if let Some(at) = earlier_expiry {
             self.may_expire = true;
-            expiry_queue::schedule(&mut self.block, sums, number, at, |block| {
-                block.positions(hasher).of(block.tables[number].entry(place).key())
+            expiry_queue::schedule(&mut self.stripe, sums, number, at, |stripe| {
+                stripe.positions(hasher).of(stripe.tables[number].entry(place).key())
             });
         }
         if before != after {
@@ -119,28 +119,28 @@ impl StripeData {
         key: &Key<'_>,
         entry: OwnedEntry,
     ) -> TableLocation {
-        if let Some(count) = self.block.tables_to_grow() {
+        if let Some(count) = self.stripe.tables_to_grow() {
             self.rebuild(beside, count);
         }
-        let (block, sums) = (&mut self.block, beside.sums);
-        let positions = block.positions(beside.hasher);
-        let (number, position) = (block.table_number(key.slot), positions.of_key(key));
+        let (stripe, sums) = (&mut self.stripe, beside.sums);
+        let positions = stripe.positions(beside.hasher);
+        let (number, position) = (stripe.table_number(key.slot), positions.of_key(key));
         entry.get().set_phase(self.phase);
         sums.entry_bytes.change(0, entry.get().memory_bytes());
         if let Some(next) = entry.get().next_field_expiry() {
-            block.set_field_expiry(sums, key.bytes, Some(next));
+            stripe.set_field_expiry(sums, key.bytes, Some(next));
         }
         if let Some(at) = entry.get().expire_at() {
             self.may_expire = true;
-            expiry_queue::schedule(block, sums, number, at, |_| position);
+            expiry_queue::schedule(stripe, sums, number, at, |_| position);
         }
-        block.change(sums, number, |table| table.insert(position, entry, positions))
+        stripe.change(sums, number, |table| table.insert(position, entry, positions))
     }
 
     /// Rebuilds the stripe with `count` tables.
     #[cold]
     fn rebuild(&mut self, StripeContext { hasher, sums }: StripeContext<'_>, count: usize) {
-        self.block.rebuild(hasher, sums, count);
+        self.stripe.rebuild(hasher, sums, count);
         if let Some(capture) = &mut self.capture {
             capture.restart_sweep();
         }
@@ -154,8 +154,8 @@ impl StripeData {
     ) -> Option<OwnedEntry> {
         let place = self.place_of(key)?;
         let (number, positions) =
-            (self.block.table_number(key.slot), self.block.positions(beside.hasher));
-        let entry = self.block.change(beside.sums, number, |table| table.remove(place, positions));
+            (self.stripe.table_number(key.slot), self.stripe.positions(beside.hasher));
+        let entry = self.stripe.change(beside.sums, number, |table| table.remove(place, positions));
         self.note_removed(beside.sums, entry.get());
         self.shrink(beside);
         Some(entry)
@@ -171,7 +171,7 @@ impl StripeData {
             capture.take(entry, self.phase);
         }
         sums.entry_bytes.change(entry.memory_bytes(), 0);
-        if let Some(due) = &mut self.block.due_keys {
+        if let Some(due) = &mut self.stripe.due_keys {
             due.field_expiries.set(entry.key(), None);
             sums.field_expiries.set(due.field_expiries.len());
             due.own_expiries.set(entry.key(), None);
@@ -181,7 +181,7 @@ impl StripeData {
 
     #[inline]
     fn shrink(&mut self, beside: StripeContext<'_>) {
-        if let Some(count) = self.block.tables_to_shrink(beside.sums.len.get()) {
+        if let Some(count) = self.stripe.tables_to_shrink(beside.sums.len.get()) {
             self.rebuild(beside, count);
         }
     }
@@ -202,23 +202,23 @@ impl StripeData {
         assert_eq!(self.phase, other.phase, "the snapshot phases of the two stripes differ");
         self.may_expire |= other.may_expire;
         let sums = beside.sums;
-        if self.block.tables.is_empty() {
-            self.block = other.block;
+        if self.stripe.tables.is_empty() {
+            self.stripe = other.stripe;
             sums.copy_counts_from(other_sums);
             return;
         }
-        let is_per_slot = other.block.is_per_slot();
-        if is_per_slot && !self.block.is_per_slot() {
-            self.rebuild(beside, BLOCK_SLOTS);
+        let is_per_slot = other.stripe.is_per_slot();
+        if is_per_slot && !self.stripe.is_per_slot() {
+            self.rebuild(beside, STRIPE_SLOTS);
         }
         // The queue would miss the entries of tables that move as a whole.
-        sums.table_bytes.change(self.block.expiry_queue_bytes(), 0);
-        self.block.expiry_queue = None;
+        sums.table_bytes.change(self.stripe.expiry_queue_bytes(), 0);
+        self.stripe.expiry_queue = None;
         sums.expires_at(other_sums.next_expiry());
         let mut moved_bytes = other_sums.entry_bytes.get();
-        for (number, table) in other.block.tables.into_iter().enumerate() {
-            if is_per_slot && self.block.tables[number].len() == 0 {
-                self.block.change(sums, number, |own| *own = table);
+        for (number, table) in other.stripe.tables.into_iter().enumerate() {
+            if is_per_slot && self.stripe.tables[number].len() == 0 {
+                self.stripe.change(sums, number, |own| *own = table);
                 continue;
             }
             for entry in table.into_entries() {
@@ -228,8 +228,8 @@ impl StripeData {
             }
         }
         sums.entry_bytes.change(0, moved_bytes);
-        for (key, next) in other.block.due_keys.iter().flat_map(|due| due.field_expiries.iter()) {
-            self.block.set_field_expiry(sums, key, Some(next));
+        for (key, next) in other.stripe.due_keys.iter().flat_map(|due| due.field_expiries.iter()) {
+            self.stripe.set_field_expiry(sums, key, Some(next));
         }
     }
 
@@ -255,8 +255,8 @@ impl StripeData {
     /// See [`super::Database::note_own_expiry`].
     pub(super) fn note_own_expiry(&mut self, sums: &StripeCounters, key: &Key<'_>, is_own: bool) {
         let expire_at = self.find(key).and_then(|(_, entry)| entry.expire_at()).filter(|_| is_own);
-        if expire_at.is_some() || self.block.due_keys.is_some() {
-            let own_expiries = &mut self.block.due_keys.get_or_insert_default().own_expiries;
+        if expire_at.is_some() || self.stripe.due_keys.is_some() {
+            let own_expiries = &mut self.stripe.due_keys.get_or_insert_default().own_expiries;
             own_expiries.set(key.bytes, expire_at);
             sums.own_expiries.set(own_expiries.len());
         }
@@ -266,7 +266,7 @@ impl StripeData {
     /// Returns `false` if the step's budget ran out before the stripe was finished.
     pub(super) fn expire(&mut self, beside: StripeContext<'_>, step: &mut ExpiryStep) -> bool {
         let StripeContext { hasher, sums } = beside;
-        let is_done = expiry_queue::expire(&mut self.block, hasher, sums, step);
+        let is_done = expiry_queue::expire(&mut self.stripe, hasher, sums, step);
         for entry in &step.removed {
             self.note_removed(sums, entry.get());
         }
@@ -277,21 +277,21 @@ impl StripeData {
 
     #[cfg(test)]
     pub(super) fn check_invariants(&self, StripeContext { hasher, sums }: StripeContext<'_>) {
-        let block = &self.block;
-        assert_eq!(block.tables_to_shrink(sums.len.get()), None);
+        let stripe = &self.stripe;
+        assert_eq!(stripe.tables_to_shrink(sums.len.get()), None);
         assert!(self.may_expire || sums.expiring.get() == 0);
-        let counts = || block.tables.iter().map(SlotTable::counts);
+        let counts = || stripe.tables.iter().map(SlotTable::counts);
         let counted = TableCounts {
             len: counts().map(|counts| counts.len).sum(),
             expiring: counts().map(|counts| counts.expiring).sum(),
-            table_bytes: block.memory_bytes(),
+            table_bytes: stripe.memory_bytes(),
         };
         let (len, expiring, table_bytes) =
             (sums.len.get(), sums.expiring.get(), sums.table_bytes.get());
         assert_eq!(counted, TableCounts { len, expiring, table_bytes });
         let (mut entry_bytes, mut with_times, mut first) = (0, 0, None);
-        for table in &block.tables {
-            table.check_invariants(block.positions(hasher));
+        for table in &stripe.tables {
+            table.check_invariants(stripe.positions(hasher));
             table.for_each(&mut |entry| {
                 assert!(entry.expire_at().is_none_or(|at| at >= sums.next_expiry()));
                 entry_bytes += entry.memory_bytes();
@@ -302,12 +302,12 @@ impl StripeData {
             });
         }
         assert_eq!(entry_bytes, sums.entry_bytes.get());
-        let field_expiries = block.due_keys.as_ref().map(|due| &due.field_expiries);
+        let field_expiries = stripe.due_keys.as_ref().map(|due| &due.field_expiries);
         assert_eq!(field_expiries.map_or(0, |times| times.len()), with_times);
         assert_eq!(sums.field_expiries.get(), with_times);
         assert_eq!(field_expiries.and_then(|times| times.first()), first);
-        if let Some(queue) = &block.expiry_queue {
-            queue.check_invariants(block, hasher);
+        if let Some(queue) = &stripe.expiry_queue {
+            queue.check_invariants(stripe, hasher);
         }
     }
 }

@@ -18,7 +18,7 @@ use super::expiry_index::ExpiryIndex;
 use super::expiry_queue::ExpiryQueue;
 use super::key::{Hasher, Key, Positions, compact_position, split_compact_position};
 use super::table::{SlotTable, part_with};
-use crate::slot::{BLOCK_SLOTS, Slot, slot_of};
+use crate::slot::{STRIPE_SLOTS, Slot, slot_of};
 
 /// A compact stripe that reaches this many entries is converted to one table per slot.
 const COMPACT_LEN_MAX: usize = 512;
@@ -29,7 +29,7 @@ const COMPACT_LEN_ALWAYS: usize = 32;
 
 #[derive(Default)]
 pub(super) struct StripeTables {
-    /// Zero, one or [`BLOCK_SLOTS`] tables.
+    /// Zero, one or [`STRIPE_SLOTS`] tables.
     pub(super) tables: Box<[SlotTable]>,
     pub(super) due_keys: Option<Box<ExpiryIndexes>>,
     /// Refers to entries by table and position, so a change of form discards it.
@@ -46,13 +46,13 @@ pub(super) struct ExpiryIndexes {
 impl StripeTables {
     #[inline]
     pub(super) fn is_per_slot(&self) -> bool {
-        self.tables.len() == BLOCK_SLOTS
+        self.tables.len() == STRIPE_SLOTS
     }
 
     /// Returns the index in `tables` of the table that stores a slot's keys.
     #[inline]
     pub(super) fn table_number(&self, slot: Slot) -> usize {
-        if self.is_per_slot() { slot.place_in_block() } else { 0 }
+        if self.is_per_slot() { slot.place_in_stripe() } else { 0 }
     }
 
     /// Returns the table that stores a slot's keys. In a compact stripe, it also stores those of
@@ -60,7 +60,7 @@ impl StripeTables {
     #[inline]
     pub(super) fn table(&self, slot: Slot) -> Option<&SlotTable> {
         if self.is_per_slot() {
-            return Some(&self.tables[slot.place_in_block()]);
+            return Some(&self.tables[slot.place_in_stripe()]);
         }
         self.tables.first()
     }
@@ -68,7 +68,7 @@ impl StripeTables {
     #[inline]
     pub(super) fn table_mut(&mut self, slot: Slot) -> Option<&mut SlotTable> {
         if self.is_per_slot() {
-            return Some(&mut self.tables[slot.place_in_block()]);
+            return Some(&mut self.tables[slot.place_in_stripe()]);
         }
         self.tables.first_mut()
     }
@@ -77,7 +77,7 @@ impl StripeTables {
     #[inline]
     pub(super) fn locate(&self, key: &Key<'_>) -> Option<(&SlotTable, u32)> {
         if self.is_per_slot() {
-            return Some((&self.tables[key.slot.place_in_block()], key.position()));
+            return Some((&self.tables[key.slot.place_in_stripe()], key.position()));
         }
         Some((self.tables.first()?, key.compact_position()))
     }
@@ -119,7 +119,7 @@ impl StripeTables {
         // ordinary table shrinks before it reaches 40 bytes per entry.
         let is_crowded = counts.table_bytes > 40 * counts.len + 256;
         let is_full = counts.len >= COMPACT_LEN_MAX;
-        (is_full || is_crowded && counts.len > COMPACT_LEN_ALWAYS).then_some(BLOCK_SLOTS)
+        (is_full || is_crowded && counts.len > COMPACT_LEN_ALWAYS).then_some(STRIPE_SLOTS)
     }
 
     /// Returns the number of tables to rebuild with for `len` entries, or `None` if the stripe
@@ -207,7 +207,7 @@ impl StripeTables {
         loop {
             // One bucket at a time, as it may hold keys of slots outside the range.
             at = self.tables[0].scan(at, 1, &mut 0, &mut |entry| {
-                if places.contains(&slot_of(entry.key()).place_in_block()) {
+                if places.contains(&slot_of(entry.key()).place_in_stripe()) {
                     *visited += 1;
                     f(entry);
                 }
@@ -224,7 +224,7 @@ impl StripeTables {
 
     /// Returns the number of entries in a slot. The stripe must not be empty.
     pub(super) fn slot_len(&self, slot: Slot) -> usize {
-        let place = slot.place_in_block();
+        let place = slot.place_in_stripe();
         if self.is_per_slot() {
             return self.tables[place].len();
         }

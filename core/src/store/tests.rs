@@ -204,7 +204,7 @@ fn tagged(number: usize) -> Vec<u8> {
 /// Keys of the first stripe.
 fn stripe_keys(count: usize) -> Vec<String> {
     let keys = (0..).map(|number: u32| number.to_string());
-    keys.filter(|key| slot_of(key.as_bytes()).block() == 0).take(count).collect()
+    keys.filter(|key| slot_of(key.as_bytes()).stripe() == 0).take(count).collect()
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn a_scan_visits_each_key_once_while_its_stripe_changes_form() {
 #[test]
 fn snapshot_writes_each_key_once_while_its_stripe_changes_form() {
     let keys = stripe_keys(600);
-    let settings = crate::keyspace::view::ShardSettings::default();
+    let settings = crate::keyspace::view::KeyspaceSettings::default();
     let options = CaptureOptions {
         format: settings.dump_format(),
         reference_bytes_min: usize::MAX,
@@ -333,9 +333,9 @@ fn reading_and_deleting_allocate_no_stripes() {
     assert!(database.get(&key).is_none() && database.remove(&key).is_none());
     assert!(!database.set_expiry(&key, Some(1)));
     database.note_own_expiry(&key, true);
-    assert!(database.sections.used().is_empty());
+    assert!(database.stripes.used().is_empty());
     database.set_string(&key, b"v", Expiry::Clear, 0);
-    assert_eq!(database.sections.used().len(), 1);
+    assert_eq!(database.stripes.used().len(), 1);
 }
 
 #[test]
@@ -582,7 +582,7 @@ fn table_of_a_million_small_entries_costs_under_12_bytes_each() {
     while database.len() < 62_500 {
         let key = format!("key:{number:07}").into_bytes();
         let key = hasher.key(&key);
-        if key.slot.block() < 16 {
+        if key.slot.stripe() < 16 {
             database.set_string(&key, &[b'v'; 32], Expiry::Clear, 0);
         }
         number += 1;

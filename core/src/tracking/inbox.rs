@@ -22,7 +22,7 @@ struct InboxState {
     due: Notices,
     /// Notices that must wait for a pending reply. See [`Inbox::hold`].
     held: Option<Notices>,
-    last_round: Option<IterationId>,
+    last_iteration: Option<IterationId>,
     is_closed: bool,
 }
 
@@ -30,7 +30,7 @@ struct InboxState {
 pub(super) enum PostOutcome {
     /// The sender must wake the connection at the end of its event loop iteration. Returned again
     /// if another worker has posted in between.
-    FirstOfRound,
+    FirstOfIteration,
     OneMore,
     Closed,
 }
@@ -68,17 +68,17 @@ impl Inbox {
         std::mem::take(&mut state.due)
     }
 
-    pub(super) fn post(&self, notice: Notice, round: IterationId) -> PostOutcome {
+    pub(super) fn post(&self, notice: Notice, iteration: IterationId) -> PostOutcome {
         let state = &mut *self.lock();
         if state.is_closed {
             return PostOutcome::Closed;
         }
         state.held.as_mut().unwrap_or(&mut state.due).push(notice);
         self.has_news.store(true, Relaxed);
-        if state.last_round.replace(round) == Some(round) {
+        if state.last_iteration.replace(iteration) == Some(iteration) {
             PostOutcome::OneMore
         } else {
-            PostOutcome::FirstOfRound
+            PostOutcome::FirstOfIteration
         }
     }
 

@@ -86,14 +86,14 @@ pub struct TrackingStats {
 
 /// Managing trackers.
 impl Tracking {
-    pub fn new(shared: Arc<SharedTracking>, core: usize) -> Tracking {
+    pub fn new(shared: Arc<SharedTracking>, worker: usize) -> Tracking {
         Tracking {
             shared,
-            sender: NoticeSender::new(core),
+            sender: NoticeSender::new(worker),
             uncounted: 0,
             keys_max: 0,
             is_over_limit: false,
-            eviction: EvictionCursor::new(core),
+            eviction: EvictionCursor::new(worker),
             sweep: Default::default(),
         }
     }
@@ -235,7 +235,7 @@ impl Tracking {
         registry.all().filter(|it| it.is_broadcast).for_each(|it| self.sender.flush(it));
     }
 
-    /// Whether [`Tracking::end_round`] needs to be called.
+    /// Whether [`Tracking::end_iteration`] needs to be called.
     #[inline]
     pub fn has_work(&self) -> bool {
         self.sender.has_posted() || self.uncounted != 0 || self.is_over_limit
@@ -249,11 +249,11 @@ impl Tracking {
     /// Invalidates random keys while the table exceeds its limit. One call removes at most as many
     /// as this worker added since the last call, plus a fixed number.
     fn enforce_limit(&mut self) {
-        const EVICTIONS_PER_ROUND: usize = 500;
+        const EVICTIONS_PER_ITERATION: usize = 500;
         let SharedTracking { table, trackers } = &*self.shared;
         let added = std::mem::take(&mut self.uncounted);
         table.add_to_key_count(added);
-        let budget = added.max(0) as usize + EVICTIONS_PER_ROUND;
+        let budget = added.max(0) as usize + EVICTIONS_PER_ITERATION;
         let evicted = table.evict(self.keys_max, budget, &mut self.eviction, |name, readers| {
             self.sender.invalidate(&trackers.read(), name, readers.iter());
         });
@@ -263,9 +263,9 @@ impl Tracking {
     /// Enforces the table's size limit at the end of an event loop iteration. Returns the
     /// connections that this worker has posted to since the last call, sorted. The caller must wake
     /// them.
-    pub fn end_round(&mut self) -> Vec<ConnectionAddress> {
+    pub fn end_iteration(&mut self) -> Vec<ConnectionAddress> {
         self.enforce_limit();
-        self.sender.end_round()
+        self.sender.end_iteration()
     }
 
     /// Removes ended trackers from the next few partitions of the table, and frees their IDs after

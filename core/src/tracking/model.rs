@@ -14,7 +14,7 @@ use loom::thread;
 
 use super::notices::{ConnectionAddress, IterationId, Notice, NoticeKind, Notices};
 
-const ADDRESS: ConnectionAddress = ConnectionAddress { core: 0, client: 1 };
+const ADDRESS: ConnectionAddress = ConnectionAddress { worker: 0, client: 1 };
 
 fn post(inbox: &Inbox, change: u8) -> PostOutcome {
     inbox.post(
@@ -39,8 +39,8 @@ fn check(read: fn(&Mutex<u8>, &Inbox) -> (u8, Vec<u8>)) {
         let writer = Arc::clone(&shared);
         let writer = thread::spawn(move || {
             for change in [1, 2] {
-                let mut claimed = writer.0.lock().unwrap();
-                *claimed = change;
+                let mut locked = writer.0.lock().unwrap();
+                *locked = change;
                 post(&writer.1, change);
             }
         });
@@ -54,16 +54,16 @@ fn check(read: fn(&Mutex<u8>, &Inbox) -> (u8, Vec<u8>)) {
 fn reply_follows_invalidations_of_exactly_the_writes_it_saw() {
     check(|key, inbox| {
         let mut in_front = news(inbox);
-        let claimed = key.lock().unwrap();
+        let locked = key.lock().unwrap();
         in_front.extend(news(inbox));
-        (*claimed, in_front)
+        (*locked, in_front)
     });
 }
 
 #[test]
 fn deferred_reply_keeps_its_order_with_invalidations() {
     check(|key, inbox| {
-        let value = key.lock().inspect(|_| inbox.hold()).map(|claimed| *claimed).unwrap();
+        let value = key.lock().inspect(|_| inbox.hold()).map(|locked| *locked).unwrap();
         (value, changes(inbox.take_due()))
     });
 }
@@ -74,7 +74,8 @@ fn notice_lost_on_close_is_reported_to_sender_or_closer() {
         let inbox = Arc::new(Inbox::new(ADDRESS));
         let there = Arc::clone(&inbox);
         let sender = thread::spawn(move || (there.address, post(&there, 1)));
-        let posted = if inbox.close() { PostOutcome::FirstOfRound } else { PostOutcome::Closed };
+        let posted =
+            if inbox.close() { PostOutcome::FirstOfIteration } else { PostOutcome::Closed };
         assert_eq!(sender.join().unwrap(), (ADDRESS, posted));
     });
 }

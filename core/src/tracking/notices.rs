@@ -14,7 +14,7 @@ pub const BACKLOG_BYTES_MAX: usize = 16 << 20;
 /// Identifies a connection by its worker and client ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionAddress {
-    pub core: usize,
+    pub worker: usize,
     /// The connection's CLIENT ID.
     pub client: u64,
 }
@@ -24,8 +24,8 @@ pub struct ConnectionAddress {
 pub(super) struct IterationId(u64);
 
 impl IterationId {
-    pub fn first_of(core: usize) -> IterationId {
-        IterationId((core as u64) << 56)
+    pub fn first_of(worker: usize) -> IterationId {
+        IterationId((worker as u64) << 56)
     }
 
     pub fn next(self) -> IterationId {
@@ -46,7 +46,7 @@ pub(super) enum NoticeKind {
     Key,
     /// Invalidates a key that matches a broadcast prefix. Notices with the same event loop
     /// iteration and prefix are combined into one message.
-    Broadcast { round: IterationId, database: usize, prefix_bytes: usize },
+    Broadcast { iteration: IterationId, database: usize, prefix_bytes: usize },
     /// Invalidates all keys.
     Flush,
     /// The connection to which the tracker redirects has closed.
@@ -103,14 +103,14 @@ impl Notices {
                 || notice.is_redirected && session.is_subscriber_only()
         };
         let mut notices = self.iter().filter(is_heard).peekable();
-        let mut of_round = Vec::new();
+        let mut of_iteration = Vec::new();
         while let Some(Notice { kind, name, .. }) = notices.next() {
             match kind {
                 NoticeKind::Key if may_read(name, None) => write_names(reply, [name].into_iter()),
                 NoticeKind::Broadcast { database, prefix_bytes, .. }
                     if may_read(name, Some(database)) =>
                 {
-                    of_round.push(BroadcastKey { head: 0, name, prefix_bytes });
+                    of_iteration.push(BroadcastKey { head: 0, name, prefix_bytes });
                 }
                 NoticeKind::Key | NoticeKind::Broadcast { .. } | NoticeKind::Flush => {
                     begin_invalidation(reply);
@@ -123,7 +123,7 @@ impl Notices {
                 }
             }
             if notices.peek().and_then(|next| next.kind.round()) != kind.round() {
-                write_by_prefix(reply, &mut of_round);
+                write_by_prefix(reply, &mut of_iteration);
             }
         }
     }
@@ -151,7 +151,7 @@ impl Notices {
 impl NoticeKind {
     fn round(self) -> Option<IterationId> {
         match self {
-            NoticeKind::Broadcast { round, .. } => Some(round),
+            NoticeKind::Broadcast { iteration, .. } => Some(iteration),
             _ => None,
         }
     }

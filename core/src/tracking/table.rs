@@ -11,12 +11,12 @@ use std::sync::{Mutex, PoisonError};
 
 use super::partition::{PartitionCell, TablePartition, home, prefetch_run};
 use super::readers::Readers;
-use crate::slot::BLOCKS;
+use crate::slot::STRIPES;
 use crate::store::number_set::NumberSet;
 use crate::store::{Key, garbage, prefetch_to_write};
 
-pub(super) const PARTS: usize = BLOCKS;
-const PARTS_OF_BLOCK: usize = 16;
+pub(super) const PARTS: usize = STRIPES;
+const PARTS_OF_STRIPE: usize = 16;
 
 /// The tracking table. It is cache-line aligned, because most event loop iterations write `keys`.
 #[repr(align(64))]
@@ -42,19 +42,23 @@ pub(super) struct EvictionCursor {
 }
 
 impl EvictionCursor {
-    pub fn new(core: usize) -> EvictionCursor {
-        EvictionCursor { part: core * 97 % PARTS, evicted: 0, random: core as u64 + 1 }
+    pub fn new(worker: usize) -> EvictionCursor {
+        EvictionCursor { part: worker * 97 % PARTS, evicted: 0, random: worker as u64 + 1 }
     }
 }
 
 /// Returns the partitions that hold the keys of these stripes.
-pub fn parts_of(blocks: &NumberSet) -> NumberSet {
-    blocks.iter().flat_map(|block| block..block + PARTS_OF_BLOCK).map(|part| part % PARTS).collect()
+pub fn parts_of(stripes: &NumberSet) -> NumberSet {
+    stripes
+        .iter()
+        .flat_map(|stripe| stripe..stripe + PARTS_OF_STRIPE)
+        .map(|part| part % PARTS)
+        .collect()
 }
 
 #[inline]
 fn part_of(key: &Key) -> usize {
-    (key.slot.block() + key.hash as usize % PARTS_OF_BLOCK) % PARTS
+    (key.slot.stripe() + key.hash as usize % PARTS_OF_STRIPE) % PARTS
 }
 
 impl Default for TrackingTable {

@@ -12,7 +12,7 @@ pub struct Cache {
 
 impl Cache {
     pub fn new(tracking: &Tracking) -> Cache {
-        let inbox = Arc::new(Inbox::new(ConnectionAddress { core: 0, client: 1 }));
+        let inbox = Arc::new(Inbox::new(ConnectionAddress { worker: 0, client: 1 }));
         let (user, redirect) = (user("~* &* +@all"), None);
         let tracker = Tracker {
             user,
@@ -45,9 +45,9 @@ fn key(name: &str) -> Key<'_> {
     Hasher::new([1, 2, 3, 4]).key(name.as_bytes())
 }
 
-fn two_cores() -> [Tracking; 2] {
+fn two_workers() -> [Tracking; 2] {
     let shared = Arc::default();
-    [0, 1].map(|core| Tracking::new(Arc::clone(&shared), core))
+    [0, 1].map(|worker| Tracking::new(Arc::clone(&shared), worker))
 }
 
 fn read(tracking: &mut Tracking, cache: &Cache, prefix: &str, count: usize) {
@@ -56,7 +56,7 @@ fn read(tracking: &mut Tracking, cache: &Cache, prefix: &str, count: usize) {
 
 #[test]
 fn each_reader_is_invalidated_once() {
-    let [mut one, mut other] = two_cores();
+    let [mut one, mut other] = two_workers();
     let caches: Vec<Cache> = (0..200).map(|_| Cache::new(&one)).collect();
     caches.iter().rev().step_by(2).for_each(|cache| one.remember(&key("a"), cache.id));
     assert_eq!(other.figures(), TrackingStats { clients: 200, keys: 1, items: 100, prefixes: 0 });
@@ -70,7 +70,7 @@ fn each_reader_is_invalidated_once() {
 
 #[test]
 fn tracker_id_is_reused_only_after_the_sweep() {
-    let [mut tracking, _] = two_cores();
+    let [mut tracking, _] = two_workers();
     let (gone, stays) = (Cache::new(&tracking), Cache::new(&tracking));
     read(&mut tracking, &gone, "k", 2000);
     read(&mut tracking, &stays, "k", 10);
@@ -88,33 +88,33 @@ fn tracker_id_is_reused_only_after_the_sweep() {
 #[test]
 fn workers_evict_exactly_down_to_the_limit() {
     for prefix in ["k", "{one slot}"] {
-        let mut cores = two_cores();
-        let cache = Cache::new(&cores[0]);
-        read(&mut cores[0], &cache, prefix, 5000);
-        cores[0].end_round();
-        assert_eq!(cores[0].figures().keys, 5000);
+        let mut workers = two_workers();
+        let cache = Cache::new(&workers[0]);
+        read(&mut workers[0], &cache, prefix, 5000);
+        workers[0].end_iteration();
+        assert_eq!(workers[0].figures().keys, 5000);
         std::thread::scope(|scope| {
-            for core in &mut cores {
+            for worker in &mut workers {
                 scope.spawn(|| {
-                    core.set_limit(7);
-                    while core.has_work() {
-                        core.end_round();
+                    worker.set_limit(7);
+                    while worker.has_work() {
+                        worker.end_iteration();
                     }
                 });
             }
         });
-        assert_eq!((cores[0].figures().keys, cache.told().len()), (7, 4993));
+        assert_eq!((workers[0].figures().keys, cache.told().len()), (7, 4993));
     }
 }
 
 #[test]
 fn departing_slot_invalidates_only_its_keys() {
-    let [mut tracking, _] = two_cores();
+    let [mut tracking, _] = two_workers();
     let cache = Cache::new(&tracking);
     // The partitions of the last stripe wrap around to the first.
     let mut tags = (0..)
         .map(|number| format!("{{{number}}}"))
-        .filter(|tag| key(tag).slot.block() == PARTS - 1);
+        .filter(|tag| key(tag).slot.stripe() == PARTS - 1);
     let (leaves, stays) = (tags.next().unwrap(), tags.next().unwrap());
     read(&mut tracking, &cache, &leaves, 300);
     read(&mut tracking, &cache, &stays, 200);
@@ -127,7 +127,7 @@ fn departing_slot_invalidates_only_its_keys() {
 
 #[test]
 fn overflowing_inbox_collapses_into_a_flush() {
-    let [mut tracking, _] = two_cores();
+    let [mut tracking, _] = two_workers();
     let cache = Cache::new(&tracking);
     tracking.add_prefix(cache.id, b"");
     let long = Key { bytes: &vec![b'x'; BACKLOG_BYTES_MAX / 4], ..key("") };
@@ -153,7 +153,7 @@ fn cache_is_flushed_when_its_user_loses_read_permissions() {
         ("~* +get|a", "~* +get|b", true),
         ("~a* +get (~b* +get)", "~a* +get", true),
     ] {
-        let [mut tracking, _] = two_cores();
+        let [mut tracking, _] = two_workers();
         let cache = Cache::new(&tracking);
         tracking.set_user(cache.id, &user(before));
         cache.told();

@@ -109,13 +109,13 @@ impl Registry {
 /// Posts one worker's notices to inboxes. It checks the tracker's permissions; those of the
 /// receiving connection are checked when the notice is written.
 pub(super) struct NoticeSender {
-    round: IterationId,
+    iteration: IterationId,
     receivers: BTreeSet<ConnectionAddress>,
 }
 
 impl NoticeSender {
-    pub fn new(core: usize) -> NoticeSender {
-        NoticeSender { round: IterationId::first_of(core), receivers: BTreeSet::new() }
+    pub fn new(worker: usize) -> NoticeSender {
+        NoticeSender { iteration: IterationId::first_of(worker), receivers: BTreeSet::new() }
     }
 
     /// Posts an invalidation of `name` to its readers. Skips a reader that has since lost
@@ -147,7 +147,7 @@ impl NoticeSender {
             {
                 self.send(
                     tracker,
-                    NoticeKind::Broadcast { round: self.round, database, prefix_bytes },
+                    NoticeKind::Broadcast { iteration: self.iteration, database, prefix_bytes },
                     name,
                 );
             }
@@ -162,8 +162,8 @@ impl NoticeSender {
         !self.receivers.is_empty()
     }
 
-    pub fn end_round(&mut self) -> Vec<ConnectionAddress> {
-        self.round = self.round.next();
+    pub fn end_iteration(&mut self) -> Vec<ConnectionAddress> {
+        self.iteration = self.iteration.next();
         std::mem::take(&mut self.receivers).into_iter().collect()
     }
 
@@ -178,8 +178,8 @@ impl NoticeSender {
 
     /// Posts a notice to an inbox. Returns `false` if the connection is closed.
     fn post(&mut self, inbox: &Inbox, notice: Notice) -> bool {
-        let posted = inbox.post(notice, self.round);
-        if posted == PostOutcome::FirstOfRound {
+        let posted = inbox.post(notice, self.iteration);
+        if posted == PostOutcome::FirstOfIteration {
             self.receivers.insert(inbox.address);
         }
         posted != PostOutcome::Closed

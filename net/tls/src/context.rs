@@ -27,7 +27,7 @@ pub struct TlsOptions {
     /// The identity for outgoing connections, if it differs from `identity`.
     pub client_identity: Option<Identity>,
     pub authorities_file: Option<PathBuf>,
-    pub authorities_folder: Option<PathBuf>,
+    pub authorities_directory: Option<PathBuf>,
     pub client_auth: ClientAuth,
     /// The allowed protocol versions. This list, `ciphers` and `ciphersuites` use OpenSSL's syntax,
     /// and an empty list allows all.
@@ -91,7 +91,7 @@ impl TlsOptions {
     pub fn stamps(&self) -> FileStamps {
         let identities = std::iter::once(&self.identity).chain(&self.client_identity);
         let files = identities.flat_map(|it| [&it.certificate_file, &it.key_file]);
-        FileStamps::of(files.chain(&self.authorities_file), self.authorities_folder.as_deref())
+        FileStamps::of(files.chain(&self.authorities_file), self.authorities_directory.as_deref())
     }
 
     fn authorities(&self) -> Result<Vec<Certificate>, LoadError> {
@@ -100,15 +100,15 @@ impl TlsOptions {
         if let Some(file) = &self.authorities_file {
             found = files::certificates_in_file(file).map_err(|why| failed(file, why))?;
         }
-        if let Some(folder) = &self.authorities_folder {
-            let mut more =
-                files::certificates_in_folder(folder).map_err(|why| failed(folder, why))?;
+        if let Some(directory) = &self.authorities_directory {
+            let mut more = files::certificates_in_directory(directory)
+                .map_err(|why| failed(directory, why))?;
             // OpenSSL searches the directory only for subjects that the file lacks.
             more.retain(|it| found.iter().all(|in_file| in_file.subject != it.subject));
             found.extend(more);
             if found.is_empty() {
                 let why = "the directory has no certificate with a hashed name; run 'openssl rehash' on it";
-                return Err(failed(folder, why.to_owned()));
+                return Err(failed(directory, why.to_owned()));
             }
         }
         Ok(found)

@@ -84,12 +84,12 @@ fn parse_section(label: &str, section: &str) -> Option<Certificate> {
 /// Reads the certificates that OpenSSL would find in a CA directory. OpenSSL opens `HASH.0`,
 /// `HASH.1` and so on until one is missing, where `HASH` is the hash of the wanted subject (see
 /// openssl-rehash(1)).
-pub(crate) fn certificates_in_folder(folder: &Path) -> Result<Vec<Certificate>, String> {
-    let files = hashed_files(folder).map_err(|error| error.to_string())?;
+pub(crate) fn certificates_in_directory(directory: &Path) -> Result<Vec<Certificate>, String> {
+    let files = hashed_files(directory).map_err(|error| error.to_string())?;
     let hashes = files.iter().filter_map(|file| file.file_name()?.to_str()?.strip_suffix(".0"));
     let mut found = Vec::new();
     for hash in hashes {
-        let numbered = (0..).map(|number| folder.join(format!("{hash}.{number}")));
+        let numbered = (0..).map(|number| directory.join(format!("{hash}.{number}")));
         for file in numbered.take_while(|file| file.exists()) {
             let certificates = certificates_in_file(&file).unwrap_or_default();
             // A link keeps its name when its target is replaced by another CA.
@@ -101,7 +101,7 @@ pub(crate) fn certificates_in_folder(folder: &Path) -> Result<Vec<Certificate>, 
     Ok(found)
 }
 
-fn hashed_files(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
+fn hashed_files(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     let is_hashed = |name: &str| {
         name.split_once('.').is_some_and(|(hash, number)| {
             hash.len() == 8
@@ -109,7 +109,7 @@ fn hashed_files(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
                 && number.parse::<u32>().is_ok()
         })
     };
-    let entries = fs::read_dir(folder)?.flatten();
+    let entries = fs::read_dir(directory)?.flatten();
     let hashed = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_hashed));
     let mut files: Vec<_> = hashed.map(|entry| entry.path()).collect();
     files.sort();
@@ -124,12 +124,13 @@ pub struct FileStamps(Vec<Option<(u64, u64, i64, i64)>>);
 impl FileStamps {
     pub(crate) fn of<'p>(
         files: impl Iterator<Item = &'p PathBuf>,
-        folder: Option<&Path>,
+        directory: Option<&Path>,
     ) -> FileStamps {
         let stamp = |path: &PathBuf| {
             fs::metadata(path).ok().map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec()))
         };
-        let in_folder = folder.and_then(|folder| hashed_files(folder).ok()).unwrap_or_default();
-        FileStamps(files.map(stamp).chain(in_folder.iter().map(stamp)).collect())
+        let in_directory =
+            directory.and_then(|directory| hashed_files(directory).ok()).unwrap_or_default();
+        FileStamps(files.map(stamp).chain(in_directory.iter().map(stamp)).collect())
     }
 }

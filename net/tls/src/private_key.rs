@@ -82,16 +82,16 @@ mod tests {
 
     #[test]
     fn keys_are_read_in_all_forms_that_openssl_writes() {
-        let folder = CertificateDirectory::create();
+        let directory = CertificateDirectory::create();
         for make in ["genrsa -out key 2048", "ecparam -genkey -name secp384r1 -out key"] {
-            folder.openssl(make);
-            let expected = public_key(&folder.text("key"), None);
+            directory.openssl(make);
+            let expected = public_key(&directory.text("key"), None);
             for form in ["", "-traditional"] {
-                let open = folder.openssl(&format!("pkey -in key {form}"));
+                let open = directory.openssl(&format!("pkey -in key {form}"));
                 assert_eq!(public_key(&open, Some(b"not needed")), expected);
                 for cipher in ["-aes128", "-aes192", "-aes256", "-des3"] {
                     let command = format!("pkey -in key {form} {cipher} -passout pass:secret");
-                    let text = folder.openssl(&command);
+                    let text = directory.openssl(&command);
                     assert_eq!(public_key(&text, Some(b"secret")), expected, "{command}");
                     assert_eq!(public_key(&text.replace('\n', "\r\n"), Some(b"secret")), expected);
                     assert_eq!(parse(&text, None), Err(NO_PASS_PHRASE));
@@ -99,7 +99,7 @@ mod tests {
                 }
                 let command = format!("pkey -in key {form} -camellia128 -passout pass:secret");
                 assert_eq!(
-                    parse(&folder.openssl(&command), Some(b"secret")),
+                    parse(&directory.openssl(&command), Some(b"secret")),
                     Err(UNKNOWN_ENCRYPTION)
                 );
             }

@@ -55,14 +55,14 @@ impl CertificateDirectory {
     pub fn create() -> CertificateDirectory {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("ringfort-tls-{}-{}", process::id(), NEXT.fetch_add(1, Relaxed));
-        let folder = CertificateDirectory(env::temp_dir().join(name));
-        fs::create_dir_all(&folder.0).unwrap();
-        folder.write("index", "");
-        folder.write("ca.conf", CONFIGURATION);
-        folder.issue("ca", AUTHORITY);
-        folder.issue("node", USUAL);
-        folder.issue("client", USUAL);
-        folder
+        let directory = CertificateDirectory(env::temp_dir().join(name));
+        fs::create_dir_all(&directory.0).unwrap();
+        directory.write("index", "");
+        directory.write("ca.conf", CONFIGURATION);
+        directory.issue("ca", AUTHORITY);
+        directory.issue("node", USUAL);
+        directory.issue("client", USUAL);
+        directory
     }
 
     pub fn issue(&self, name: &str, wish: CertificateSpec) {

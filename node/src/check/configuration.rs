@@ -211,7 +211,7 @@ fn describe_users(users: &Users, report: &mut Report) {
 fn validate(config: &Config, role: Role) -> Result<(), String> {
     if role == Role::Node {
         // 0 lets startup choose by the number of CPUs.
-        let workers = config.threading.shards.max(1) as usize;
+        let workers = config.threading.workers.max(1) as usize;
         data::validate_workers(workers)?;
         if config.cluster.cluster_enabled {
             cluster::validate_ports(config, workers)?;

@@ -129,9 +129,9 @@ pub fn resolve_manifest(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-fn manifests_in(folder: &Path) -> io::Result<Vec<PathBuf>> {
+fn manifests_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for entry in folder.read_dir()? {
+    for entry in directory.read_dir()? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         // Skip temporary manifests: the node exited while writing them, so they never took effect.

@@ -31,7 +31,7 @@ pub fn validate_ports(config: &Config, workers: usize) -> Result<u16, String> {
     }
     let is_shard_port = |port: &u16| {
         let ports = shard_ports(config, plain, workers);
-        ports.is_some_and(|it| port.checked_sub(it.first()).is_some_and(|at| at < it.shards()))
+        ports.is_some_and(|it| port.checked_sub(it.first()).is_some_and(|at| at < it.workers()))
     };
     match [bus, tls].into_iter().find(is_shard_port) {
         Some(port) => Err(format!(
@@ -41,17 +41,17 @@ pub fn validate_ports(config: &Config, workers: usize) -> Result<u16, String> {
     }
 }
 
-/// Returns the per-worker client ports for `cores` workers, which directly follow the port `node`.
+/// Returns the per-worker client ports for `workers` workers, which directly follow the port `node`.
 /// Returns `None` if they are not enabled or are out of range.
-pub fn shard_ports(config: &Config, node: u16, cores: usize) -> Option<ShardPorts> {
+pub fn shard_ports(config: &Config, node: u16, workers: usize) -> Option<ShardPorts> {
     let are_wanted = config.cluster.cluster_shard_ports && config.network.port > 0;
     let first = node.checked_add(1).filter(|_| are_wanted)?;
-    ShardPorts::new(first, u16::try_from(cores).ok()?)
+    ShardPorts::new(first, u16::try_from(workers).ok()?)
 }
 
-/// Builds the state machine's settings. `cores` is the number of data workers, and `bus_port` is
+/// Builds the state machine's settings. `workers` is the number of data workers, and `bus_port` is
 /// the bus port bound at startup.
-pub fn machine_config(config: &Config, cores: usize, bus_port: u16) -> machine::Config {
+pub fn machine_config(config: &Config, workers: usize, bus_port: u16) -> machine::Config {
     let (cluster, valkey) = (&config.cluster, &config.valkey);
     let announced = |port: u16, own: u16| if port == 0 { own } else { port };
     let bus = announced(cluster.cluster_announce_bus_port, bus_port);
@@ -80,7 +80,7 @@ pub fn machine_config(config: &Config, cores: usize, bus_port: u16) -> machine::
             client_ipv4: valkey.cluster_announce_client_ipv4.to_string().parse().ok(),
             client_port: Some(valkey.cluster_announce_client_port).filter(|port| *port > 0),
             client_tls_port: Some(valkey.cluster_announce_client_tls_port).filter(|port| *port > 0),
-            shard_ports: shard_ports(config, client, cores),
+            shard_ports: shard_ports(config, client, workers),
             ..Announced::default()
         },
     }

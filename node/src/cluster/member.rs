@@ -29,9 +29,13 @@ pub struct Member {
 
 impl Member {
     /// Loads the cluster state and opens the bus port. Returns `Ok(None)` if cluster mode is
-    /// disabled, and a log message on error. `cores` is the number of data workers. `random`
+    /// disabled, and a log message on error. `workers` is the number of data workers. `random`
     /// supplies a new node's ID and the machine's seed.
-    pub fn load(config: &Config, cores: usize, random: [u8; 20]) -> Result<Option<Member>, String> {
+    pub fn load(
+        config: &Config,
+        workers: usize,
+        random: [u8; 20],
+    ) -> Result<Option<Member>, String> {
         if !config.cluster.cluster_enabled {
             return Ok(None);
         }
@@ -56,7 +60,7 @@ impl Member {
             ClusterState::new(Node::new(id, NodeFlags::PRIMARY))
         });
         state.unix_zero_ms = unix_zero_ms;
-        let port = validate_ports(config, cores)?;
+        let port = validate_ports(config, workers)?;
         let listen = Listen { port, ..config.network.listen() };
         let listeners = listeners::open(&listen)
             .map_err(|_| format!("Failed listening on port {port} (cluster), aborting."))?;
@@ -66,7 +70,7 @@ impl Member {
         let seed = u64::from_ne_bytes(random[..8].try_into().expect("eight"));
         let machine = Machine::new(
             state,
-            machine_config(config, cores, port),
+            machine_config(config, workers, port),
             DataFacts::default(),
             seed,
             now_ms,

@@ -189,7 +189,7 @@ impl<D: Data> Control<D> {
             ..config.server_settings()
         });
         let had_tls = self.machine.config().tls_bus;
-        self.machine.set_config(machine_config(config, self.server.cores, self.bus_port));
+        self.machine.set_config(machine_config(config, self.server.workers, self.bus_port));
         if had_tls != config.tls.tls_cluster {
             self.end_all_links();
         }

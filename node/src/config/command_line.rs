@@ -235,7 +235,7 @@ mod tests {
         let config = serve(&["--maxmemory 700mb", "--save", "900 1", "--shards", "2"], "").config;
         assert_eq!(config.memory.maxmemory.bytes(), 700 << 20);
         assert_eq!(config.persistence.save.0.len(), 1);
-        assert_eq!(config.threading.shards, 2);
+        assert_eq!(config.threading.workers, 2);
     }
 
     #[test]

@@ -211,7 +211,7 @@ impl Loader {
                 return Err(Errno::ISDIR.into());
             }
             let allowed = match (access(log, Access::WRITE_OK), log.parent()) {
-                (Err(Errno::NOENT), Some(folder)) => access(folder, Access::WRITE_OK),
+                (Err(Errno::NOENT), Some(directory)) => access(directory, Access::WRITE_OK),
                 (allowed, _) => allowed,
             };
             Ok(allowed?)
@@ -670,7 +670,7 @@ mod tests {
         let config = load(&text).unwrap().config;
         assert_eq!(config.memory.maxmemory_policy, EvictionPolicy::AllkeysLru);
         assert_eq!(config.process.loglevel, LogLevel::Verbose);
-        assert_eq!(config.threading.shards, 2);
+        assert_eq!(config.threading.workers, 2);
     }
 
     /// Requires Debian's redis-server package, which `make test` installs.
@@ -678,7 +678,7 @@ mod tests {
     fn the_stock_file_of_debian_is_accepted() {
         let path = Path::new("/etc/redis/redis.conf");
         let missing = "is Debian's redis-server installed (`make tools`)?";
-        let folder = std::fs::metadata("/etc/redis").expect(missing);
+        let directory = std::fs::metadata("/etc/redis").expect(missing);
         match load_file(path) {
             Ok(loaded) => {
                 let config = loaded.config;
@@ -691,7 +691,7 @@ mod tests {
             // On Debian only root and redis can read the file. Other users must get a permission
             // error.
             Err(error) => {
-                assert!(folder.is_dir());
+                assert!(directory.is_dir());
                 assert!(error.to_string().contains("Permission denied"), "{error}");
             }
         }

@@ -36,7 +36,7 @@ impl Config {
         }
         let options = self.tls_options()?;
         let has_authorities =
-            options.authorities_file.is_some() || options.authorities_folder.is_some();
+            options.authorities_file.is_some() || options.authorities_directory.is_some();
         if !has_authorities && (connects || options.client_auth != ClientAuth::NotAsked) {
             let text = "tls-cluster, tls-replication and tls-auth-clients need tls-ca-cert-file or tls-ca-cert-dir";
             return Err(LoadError(text.to_owned()));
@@ -64,7 +64,7 @@ impl Config {
                 &tls.tls_client_key_file_pass,
             ),
             authorities_file: self.path_of(&tls.tls_ca_cert_file),
-            authorities_folder: self.path_of(&tls.tls_ca_cert_dir),
+            authorities_directory: self.path_of(&tls.tls_ca_cert_dir),
             client_auth: match tls.tls_auth_clients {
                 TlsAuthClients::Yes => ClientAuth::Required,
                 TlsAuthClients::Optional => ClientAuth::Optional,

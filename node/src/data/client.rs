@@ -11,21 +11,21 @@ use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::Flow;
 use ringfort_server::tasks::sleep_ms;
 
-use super::claims::{StripeGuard, claim_free};
-use super::core::{Connection, Core};
 use super::execute::Context;
+use super::locks::{StripeGuard, lock_free};
+use super::worker::{Connection, Worker};
 
 /// A connection whose command runs as a task.
 #[derive(Clone)]
 pub struct Client {
-    client: ringfort_server::Client<Core>,
+    client: ringfort_server::Client<Worker>,
     /// The commands to propagate, in order. They are logged atomically before the stripes are
     /// unlocked.
-    pub effects: Rc<RefCell<PropagatedCommands>>,
+    pub propagated: Rc<RefCell<PropagatedCommands>>,
 }
 
 impl Deref for Client {
-    type Target = ringfort_server::Client<Core>;
+    type Target = ringfort_server::Client<Worker>;
 
     fn deref(&self) -> &Self::Target {
         &self.client
@@ -49,34 +49,34 @@ impl Client {
         }
     }
 
-    /// Locks `blocks`, unless the enclosing transaction already holds them. Fails with BUSY if a
+    /// Locks `stripes`, unless the enclosing transaction already holds them. Fails with BUSY if a
     /// long-running script holds any of them.
-    pub async fn enter(&self, blocks: NumberSet) -> Result<StripeGuard, Error> {
+    pub async fn enter(&self, stripes: NumberSet) -> Result<StripeGuard, Error> {
         match self.inside {
-            true => Ok(StripeGuard::of_transaction(blocks)),
-            false => claim_free(&self.core, blocks, self.caller).await,
+            true => Ok(StripeGuard::of_transaction(stripes)),
+            false => lock_free(&self.worker, stripes, self.caller).await,
         }
     }
 
     /// Like [`Client::enter`], for a write that was admitted earlier. If writes have been paused
     /// since, it waits for the pause to end.
-    pub async fn enter_late(&self, blocks: NumberSet) -> Result<StripeGuard, Error> {
-        self.enter_late_if(blocks, |_| true).await
+    pub async fn enter_late(&self, stripes: NumberSet) -> Result<StripeGuard, Error> {
+        self.enter_late_if(stripes, |_| true).await
     }
 
     /// [`Client::enter_late`] for a command that may be read-only. `may_write` is evaluated with
     /// the stripes locked, because a function's flags can change until then.
     pub async fn enter_late_if(
         &self,
-        blocks: NumberSet,
-        may_write: impl Fn(&Core) -> bool,
+        stripes: NumberSet,
+        may_write: impl Fn(&Worker) -> bool,
     ) -> Result<StripeGuard, Error> {
         loop {
-            let claimed = self.enter(blocks).await?;
-            if !self.is_held() || !may_write(&self.core.borrow()) {
-                return Ok(claimed);
+            let locked = self.enter(stripes).await?;
+            if !self.is_held() || !may_write(&self.worker.borrow()) {
+                return Ok(locked);
             }
-            self.leave(claimed);
+            self.leave(locked);
             self.wait_for_write_pause().await;
         }
     }
@@ -85,19 +85,19 @@ impl Client {
     /// a pause waits for running transactions.
     pub fn is_held(&self) -> bool {
         let is_free = self.inside || self.caller.is_primary;
-        !is_free && self.core.borrow().server.pause.holds_writes()
+        !is_free && self.worker.borrow().server.pause.holds_writes()
     }
 
     pub async fn wait_for_write_pause(&self) {
         while self.is_held() {
-            sleep_ms(&self.core, 1).await;
+            sleep_ms(&self.worker, 1).await;
         }
     }
 
     /// Rejects a write if the node is a read-only replica. Call this after locking: the node may
     /// have become a replica while the command waited, and the write would not be logged.
     pub fn check_role(&self, writes: bool) -> Result<(), Error> {
-        self.core.borrow().check_role(self.caller, writes)
+        self.worker.borrow().check_role(self.caller, writes)
     }
 
     /// Delays invalidation messages for later changes until after the reply. Call this after
@@ -110,24 +110,24 @@ impl Client {
     }
 
     /// Counterpart of [`Client::enter`]: logs the command's writes, then unlocks the stripes.
-    pub fn leave(&self, claimed: StripeGuard) {
-        claimed.release_with(&self.core, &mut self.effects.borrow_mut());
+    pub fn leave(&self, locked: StripeGuard) {
+        locked.release_with(&self.worker, &mut self.propagated.borrow_mut());
     }
 
     /// Propagates the command verbatim.
-    pub fn add_effect(&self, args: &Args) {
-        let mut effects = self.effects.borrow_mut();
-        effects.enabled = self.core.borrow().shard.effects.enabled;
-        effects.verbatim(self.database, args);
+    pub fn add_propagated(&self, args: &Args) {
+        let mut propagated = self.propagated.borrow_mut();
+        propagated.enabled = self.worker.borrow().keyspace.propagated.enabled;
+        propagated.verbatim(self.database, args);
     }
 
     /// Adds the propagated commands that this command produced on its locked stripes.
-    pub fn add_effects(&self, effects: PropagatedCommands) {
-        self.effects.borrow_mut().append_all(effects);
+    pub fn add_all_propagated(&self, propagated: PropagatedCommands) {
+        self.propagated.borrow_mut().append_all(propagated);
     }
 }
 
-impl Core {
+impl Worker {
     /// Starts a task that replies to the connection's current command. Further input is processed
     /// after the reply.
     pub fn start_task<F, T>(&mut self, index: u32, connection: &mut Connection, task: F) -> Flow
@@ -136,7 +136,7 @@ impl Core {
         T: Future<Output = Vec<u8>> + 'static,
     {
         ringfort_server::start_task(self, index, connection, |client| {
-            task(Client { client, effects: Rc::default() })
+            task(Client { client, propagated: Rc::default() })
         })
     }
 }

@@ -22,26 +22,26 @@ use ringfort_core::slot::{Slot, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
 use ringfort_server::pause::{self, Pause, PauseBy, PauseMode};
-use ringfort_server::tasks::{next_round, on_all_cores, sleep_ms};
-use ringfort_server::{CoreId, Message, Role};
+use ringfort_server::tasks::{next_iteration, on_all_workers, sleep_ms};
+use ringfort_server::{Message, Role, WorkerId};
 
 use super::admission::Permit;
-use super::claims::{claim, claim_all, write_with};
 use super::commands::leave_channels;
-use super::core::{Core, CoreHandle};
 use super::execute::Context;
+use super::locks::{lock, lock_all, write_with};
 use super::pubsub::home_of;
 use super::replication::{become_primary, follow, forget_data, writes_settled};
 use super::shared::Shared;
 use super::slot_moves::{Export, SlotMoves, drop_received, give};
 use super::tracking::invalidate_slots;
+use super::worker::{Worker, WorkerHandle};
 use crate::cluster::{self, Data, Order, SlotMap};
 
 pub type Control = cluster::Control<NodeData>;
 
 /// One worker's cluster state.
 pub struct WorkerCluster {
-    pub control: CoreId<Control>,
+    pub control: WorkerId<Control>,
     pub map: Arc<SlotMap>,
     /// Worker 0 only: the pending orders. `is_executing_orders` is set while one is being executed.
     orders: VecDeque<Order>,
@@ -73,22 +73,22 @@ impl Data for NodeData {
     }
 
     fn order(control: &mut Control, order: Order) {
-        control.send(0, Message::post(move |core: &mut Core| core.take_order(order)));
+        control.send(0, Message::post(move |worker: &mut Worker| worker.take_order(order)));
     }
 
     fn deliver(control: &mut Control, channel: Vec<u8>, message: Vec<u8>, is_sharded: bool) {
         let kind =
             if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
-        let home = home_of(&channel, control.server().cores);
-        let publish = move |core: &mut Core| {
-            core.publish(kind, &channel, &message);
+        let home = home_of(&channel, control.server().workers);
+        let publish = move |worker: &mut Worker| {
+            worker.publish(kind, &channel, &message);
         };
         control.send(home, Message::post(publish));
     }
 }
 
 impl WorkerCluster {
-    pub fn new(control: CoreId<Control>, map: Arc<SlotMap>) -> WorkerCluster {
+    pub fn new(control: WorkerId<Control>, map: Arc<SlotMap>) -> WorkerCluster {
         WorkerCluster {
             control,
             map,
@@ -102,7 +102,7 @@ impl WorkerCluster {
     }
 }
 
-impl Core {
+impl Worker {
     /// See [`SlotMap::feeds_replicas`].
     pub fn feeds_replicas(&self) -> bool {
         self.cluster.as_ref().is_none_or(|cluster| cluster.map.feeds_replicas)
@@ -147,22 +147,25 @@ impl Core {
 
     /// Counts the keys of a database in this worker's stripes, excluding hidden slots.
     pub fn count_keys(&self, database: usize) -> usize {
-        let keys = &self.shard.databases[database];
+        let keys = &self.keyspace.databases[database];
         let gone = self.cluster.iter().flat_map(|cluster| cluster.gone.iter());
-        let gone = gone.filter(|slot| self.shard.own.has(slot.block()));
+        let gone = gone.filter(|slot| self.keyspace.own.has(slot.stripe()));
         keys.len() - gone.map(|slot| keys.slot_len(slot)).sum::<usize>()
     }
 
     /// Returns the non-empty slots in the stripes that this worker owns.
     fn slots_with_keys(&mut self) -> Vec<Slot> {
-        let own = self.shard.own;
-        Slot::all().filter(|slot| own.has(slot.block()) && self.shard.slot_len(*slot) > 0).collect()
+        let own = self.keyspace.own;
+        Slot::all()
+            .filter(|slot| own.has(slot.stripe()) && self.keyspace.slot_len(*slot) > 0)
+            .collect()
     }
 
     /// Forwards a message published on this node to the other nodes over the cluster bus.
     pub fn publish_on_bus(&mut self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) {
         let Some(cluster) = &self.cluster else { return };
-        let (control, is_sharded) = (cluster.control.core, kind == SubscriptionKind::ShardChannel);
+        let (control, is_sharded) =
+            (cluster.control.worker, kind == SubscriptionKind::ShardChannel);
         let (channel, message) = (channel.to_vec(), message.to_vec());
         let publish = move |control: &mut Control| control.publish(&channel, &message, is_sharded);
         self.send(control, Message::post(publish));
@@ -186,8 +189,9 @@ impl Core {
     /// empty.
     fn drop_some_keys(&mut self, slot: Slot) -> bool {
         const KEYS_MAX: usize = 100;
-        let mut parts = (0..self.settings.databases)
-            .map(|database| (database, scan::keys_in_slot(&self.shard, database, slot, KEYS_MAX)));
+        let mut parts = (0..self.settings.databases).map(|database| {
+            (database, scan::keys_in_slot(&self.keyspace, database, slot, KEYS_MAX))
+        });
         let Some((database, keys)) = parts.find(|(_, keys)| !keys.is_empty()) else { return false };
         self.delete(database, &keys);
         true
@@ -197,8 +201,8 @@ impl Core {
         let Some(cluster) = &mut self.cluster else { return };
         cluster.orders.push_back(order);
         if !std::mem::replace(&mut cluster.is_executing_orders, true) {
-            let core = self.server.handle();
-            self.server.spawn(execute_orders(core));
+            let worker = self.server.handle();
+            self.server.spawn(execute_orders(worker));
         }
     }
 
@@ -211,18 +215,18 @@ impl Core {
 
     /// Starts a background task that deletes the keys of `slots`, so that later orders need not
     /// wait for it.
-    fn start_removal<F>(&mut self, slots: &SlotSet, remove: impl FnOnce(CoreHandle) -> F)
+    fn start_removal<F>(&mut self, slots: &SlotSet, remove: impl FnOnce(WorkerHandle) -> F)
     where
         F: Future<Output = ()> + 'static,
     {
         let Some(cluster) = &mut self.cluster else { return };
         let slots = Rc::new(slots.clone());
         cluster.removals.push(Rc::clone(&slots));
-        let core = self.server.handle();
-        let removal = remove(Rc::clone(&core));
+        let worker = self.server.handle();
+        let removal = remove(Rc::clone(&worker));
         self.server.spawn(async move {
             removal.await;
-            if let Some(cluster) = &mut core.borrow_mut().cluster {
+            if let Some(cluster) = &mut worker.borrow_mut().cluster {
                 cluster.removals.retain(|removed| !Rc::ptr_eq(removed, &slots));
             }
         });
@@ -279,85 +283,88 @@ impl Core {
 
     pub fn tell_control(&mut self, tell: impl FnOnce(&mut Control) + Send + 'static) {
         if let Some(cluster) = &self.cluster {
-            let control = cluster.control.core;
+            let control = cluster.control.worker;
             self.send(control, Message::post(tell));
         }
     }
 }
 
 /// Executes the control thread's pending orders in sequence. Runs on worker 0.
-async fn execute_orders(core: CoreHandle) {
+async fn execute_orders(worker: WorkerHandle) {
     loop {
-        let next = core.borrow_mut().next_order();
+        let next = worker.borrow_mut().next_order();
         let Some(order) = next else { return };
         match order {
             Order::Map(map) => {
                 let number = map.number;
-                while core.borrow().removes_from(&map) {
-                    sleep_ms(&core, 1).await;
+                while worker.borrow().removes_from(&map) {
+                    sleep_ms(&worker, 1).await;
                 }
-                core.borrow_mut().tell_replicas_of_arrived(&map);
+                worker.borrow_mut().tell_replicas_of_arrived(&map);
                 // Install the keys of newly assigned slots before any worker serves them.
-                let arrived = core.borrow_mut().blocks_arrived(&map);
+                let arrived = worker.borrow_mut().stripes_arrived(&map);
                 if !arrived.is_empty() {
-                    let (claimed, map) = (claim(&core, arrived).await, Arc::clone(&map));
-                    claimed.on_all_cores(&core, move |core| core.settle_arrived(&map)).await;
-                    claimed.release(&core);
+                    let (locked, map) = (lock(&worker, arrived).await, Arc::clone(&map));
+                    locked.on_all_workers(&worker, move |worker| worker.settle_arrived(&map)).await;
+                    locked.release(&worker);
                 }
-                let unseen = core.borrow().cluster.as_ref().map(|it| it.map.unseen_in(&map));
-                on_all_cores(&core, move |core| core.take_map(Arc::clone(&map))).await;
-                let tracks = core.borrow().shard.tracking.is_on();
+                let unseen = worker.borrow().cluster.as_ref().map(|it| it.map.unseen_in(&map));
+                on_all_workers(&worker, move |worker| worker.take_map(Arc::clone(&map))).await;
+                let tracks = worker.borrow().keyspace.tracking.is_on();
                 if let Some(slots) = unseen.filter(|slots| tracks && !slots.is_empty()) {
-                    core.borrow_mut().server.spawn(invalidate_slots(Rc::clone(&core), slots));
+                    worker.borrow_mut().server.spawn(invalidate_slots(Rc::clone(&worker), slots));
                 }
-                core.borrow_mut().tell_control(move |control| control.map_in_force(number));
+                worker.borrow_mut().tell_control(move |control| control.map_in_force(number));
             }
             Order::Follow { host, port } => {
-                follow(&core, host, port, false).await;
-                core.borrow_mut().tell_control(Control::follows);
+                follow(&worker, host, port, false).await;
+                worker.borrow_mut().tell_control(Control::follows);
             }
             Order::BecomePrimary => {
-                let was_replica = core.borrow().shared.replication.is_replica();
-                become_primary(&core).await;
+                let was_replica = worker.borrow().shared.replication.is_replica();
+                become_primary(&worker).await;
                 if was_replica {
                     // Slot migrations from or to the former primary may have left keys in other
                     // nodes' slots.
-                    core.borrow_mut().forget_moves_at_primary();
-                    report_slots_with_keys(&core).await;
+                    worker.borrow_mut().forget_moves_at_primary();
+                    report_slots_with_keys(&worker).await;
                 }
             }
             Order::PauseWrites { for_ms } => {
                 let until_ms = ringfort_net::clock::monotonic_us() / 1000 + for_ms;
-                let start = move |core: &mut Core| {
-                    pause::start(core, PauseBy::Failover, until_ms, PauseMode::Write);
+                let start = move |worker: &mut Worker| {
+                    pause::start(worker, PauseBy::Failover, until_ms, PauseMode::Write);
                 };
-                on_all_cores(&core, start).await;
-                writes_settled(&core).await;
-                let offset = core.borrow().shared.replication.log.end();
-                core.borrow_mut().tell_control(move |control| control.writes_paused(offset));
+                on_all_workers(&worker, start).await;
+                writes_settled(&worker).await;
+                let offset = worker.borrow().shared.replication.log.end();
+                worker.borrow_mut().tell_control(move |control| control.writes_paused(offset));
             }
             Order::ResumeWrites => {
-                on_all_cores(&core, |core| pause::end(core, PauseBy::Failover)).await;
+                on_all_workers(&worker, |worker| pause::end(worker, PauseBy::Failover)).await;
             }
-            Order::DropKeys(slots) => remove_lost(&core, slots),
+            Order::DropKeys(slots) => remove_lost(&worker, slots),
             Order::DropAllKeys => {
-                become_primary(&core).await;
-                core.borrow_mut().forget_moves_at_primary();
-                forget_data(&core).await;
+                become_primary(&worker).await;
+                worker.borrow_mut().forget_moves_at_primary();
+                forget_data(&worker).await;
             }
             Order::CopySlots { name, slots, host, port } => {
-                let export = Export::new(core.borrow().server.cores);
-                on_all_cores(&core, move |core| core.begin_export(name, Arc::clone(&export))).await;
-                let giving = give(Rc::clone(&core), name, slots, host, port);
-                core.borrow_mut().server.spawn(giving);
+                let export = Export::new(worker.borrow().server.workers);
+                on_all_workers(&worker, move |worker| {
+                    worker.begin_export(name, Arc::clone(&export))
+                })
+                .await;
+                let giving = give(Rc::clone(&worker), name, slots, host, port);
+                worker.borrow_mut().server.spawn(giving);
             }
             Order::EndCopy(name) => {
-                on_all_cores(&core, move |core| core.end_export(name)).await;
-                core.borrow_mut().announce_export_cancelled(name);
+                on_all_workers(&worker, move |worker| worker.end_export(name)).await;
+                worker.borrow_mut().announce_export_cancelled(name);
             }
             Order::DropReceived(name) => {
-                let slots = core.borrow_mut().slots_arriving(name);
-                core.borrow_mut().start_removal(&slots, |core| drop_received(core, name));
+                let slots = worker.borrow_mut().slots_arriving(name);
+                worker.borrow_mut().start_removal(&slots, |worker| drop_received(worker, name));
             }
         }
     }
@@ -365,15 +372,15 @@ async fn execute_orders(core: CoreHandle) {
 
 /// Tells the control thread which slots have keys, so that it can decide what to do with keys in
 /// slots that this node does not own.
-pub async fn report_slots_with_keys(core: &CoreHandle) {
-    if core.borrow().cluster.is_none() {
+pub async fn report_slots_with_keys(worker: &WorkerHandle) {
+    if worker.borrow().cluster.is_none() {
         return;
     }
-    let claimed = claim_all(core).await;
-    let filled = claimed.on_all_cores(core, Core::slots_with_keys).await;
-    claimed.release(core);
+    let locked = lock_all(worker).await;
+    let filled = locked.on_all_workers(worker, Worker::slots_with_keys).await;
+    locked.release(worker);
     let slots: SlotSet = filled.into_iter().flatten().collect();
-    core.borrow_mut().tell_control(move |control| control.keys_found(&slots));
+    worker.borrow_mut().tell_control(move |control| control.keys_found(&slots));
 }
 
 pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
@@ -383,26 +390,27 @@ pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
 
 /// Deletes the keys of slots that another node owns. Stops if this node becomes a replica, because
 /// its primary then decides what is deleted.
-fn remove_lost(core: &CoreHandle, slots: SlotSet) {
+fn remove_lost(worker: &WorkerHandle, slots: SlotSet) {
     let removed = slots.clone();
-    core.borrow_mut().start_removal(&removed, |core| async move {
+    worker.borrow_mut().start_removal(&removed, |worker| async move {
         // Keys loaded from a file have not been hidden by any map change.
         let hidden = slots.clone();
-        on_all_cores(&core, move |core| core.hide_slots(&hidden)).await;
+        on_all_workers(&worker, move |worker| worker.hide_slots(&hidden)).await;
         // Wait for the load to finish. Deletions are not logged during it, so the AOF would restore
         // the keys.
-        while core.borrow().is_data_partial() && !core.borrow().shared.replication.is_replica() {
-            sleep_ms(&core, 10).await;
+        while worker.borrow().is_data_partial() && !worker.borrow().shared.replication.is_replica()
+        {
+            sleep_ms(&worker, 10).await;
         }
-        drop_keys_while(&core, &slots, |core| !core.shared.replication.is_replica()).await;
-        core.borrow_mut().announce_slots_left(&slots);
-        on_all_cores(&core, move |core| core.show_slots(&slots)).await;
+        drop_keys_while(&worker, &slots, |worker| !worker.shared.replication.is_replica()).await;
+        worker.borrow_mut().announce_slots_left(&slots);
+        on_all_workers(&worker, move |worker| worker.show_slots(&slots)).await;
     });
 }
 
 /// Deletes the keys of `slots` in batches and propagates the deletions.
-pub async fn drop_keys(core: &CoreHandle, slots: &SlotSet) {
-    drop_keys_while(core, slots, |_| true).await;
+pub async fn drop_keys(worker: &WorkerHandle, slots: &SlotSet) {
+    drop_keys_while(worker, slots, |_| true).await;
 }
 
 /// Returns whether a pause stops the deletion of other nodes' keys. Only a failover pause does,
@@ -412,12 +420,12 @@ pub fn stops_key_removal(pause: &Pause) -> bool {
     pause.is_by(PauseBy::Failover)
 }
 
-async fn drop_keys_while(core: &CoreHandle, slots: &SlotSet, goes_on: fn(&Core) -> bool) {
+async fn drop_keys_while(worker: &WorkerHandle, slots: &SlotSet, goes_on: fn(&Worker) -> bool) {
     for slot in slots.iter() {
-        let block = NumberSet::of(slot.block());
-        let drop_some = |core: &mut Core| goes_on(core) && core.drop_some_keys(slot);
-        while write_with(core, block, stops_key_removal, drop_some).await {
-            next_round().await;
+        let stripe = NumberSet::of(slot.stripe());
+        let drop_some = |worker: &mut Worker| goes_on(worker) && worker.drop_some_keys(slot);
+        while write_with(worker, stripe, stops_key_removal, drop_some).await {
+            next_iteration().await;
         }
     }
 }

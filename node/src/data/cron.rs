@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::maintenance::active_expiry;
 
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 
 /// Background work that a worker has yet to finish.
 #[derive(Default)]
@@ -28,7 +28,7 @@ const EXPIRY_STEP_ENTRIES: usize = 400;
 const EXPIRY_SLICE_US: u64 = 1_000;
 
 /// The number of entries of a flushed table that are freed per event loop iteration.
-const FREED_PER_ROUND: usize = 2_000;
+const FREED_PER_ITERATION: usize = 2_000;
 
 impl CronState {
     /// Returns whether the event loop should run another iteration without sleeping.
@@ -37,7 +37,7 @@ impl CronState {
     }
 }
 
-impl Core {
+impl Worker {
     /// Runs in every event loop iteration: handles signals and continues unfinished background
     /// work.
     #[inline]
@@ -66,10 +66,10 @@ impl Core {
         self.shared.peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
         self.sample_memory_use();
         self.defragment_if_due();
-        self.shard.databases.iter_mut().for_each(|database| database.measure());
-        let counters = &self.shared.shards[self.server.id];
-        counters.keys.store(self.shard.len() as u64, Relaxed);
-        counters.changes.store(self.shard.stats.dirty, Relaxed);
+        self.keyspace.databases.iter_mut().for_each(|database| database.measure());
+        let counters = &self.shared.workers[self.server.id];
+        counters.keys.store(self.keyspace.len() as u64, Relaxed);
+        counters.changes.store(self.keyspace.stats.dirty, Relaxed);
     }
 
     /// Removes expired keys for at most one time slice.
@@ -77,35 +77,38 @@ impl Core {
         self.cron.expiry_unfinished = false;
         // An AOF that is being loaded may still contain commands for keys that have since expired.
         let rests = self.server.pause.holds_writes() || self.is_data_partial();
-        if !self.shard.settings.active_expire || rests {
+        if !self.keyspace.settings.active_expire || rests {
             return;
         }
         let from = ringfort_net::clock::monotonic_us();
         loop {
-            let step =
-                active_expiry::step(&mut self.shard, self.server.now.wall_ms, EXPIRY_STEP_ENTRIES);
+            let step = active_expiry::step(
+                &mut self.keyspace,
+                self.server.now.wall_ms,
+                EXPIRY_STEP_ENTRIES,
+            );
             self.end_unit();
-            self.shard.stats.active_expired_keys += step.expired as u64;
-            if step.finished_round {
+            self.keyspace.stats.active_expired_keys += step.expired as u64;
+            if step.finished_pass {
                 break;
             }
             if ringfort_net::clock::monotonic_us() - from > EXPIRY_SLICE_US {
-                self.shard.stats.expired_time_cap_reached += 1;
+                self.keyspace.stats.expired_time_cap_reached += 1;
                 self.cron.expiry_unfinished = true;
                 break;
             }
         }
         let took_us = ringfort_net::clock::monotonic_us() - from;
-        self.shard.stats.expire_cycle_cpu_us += took_us;
+        self.keyspace.stats.expire_cycle_cpu_us += took_us;
         self.server.note_latency("expire-cycle", took_us);
-        if !self.shard.events.list.is_empty() {
+        if !self.keyspace.events.list.is_empty() {
             self.publish_key_events();
         }
     }
 
     fn free_detached(&mut self) {
         if let Some(detached) = self.cron.detached.last_mut()
-            && !detached.drop_some(FREED_PER_ROUND)
+            && !detached.drop_some(FREED_PER_ITERATION)
         {
             self.cron.detached.pop();
         }

@@ -9,7 +9,7 @@ use ringfort_heap::{Scope, Usage};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::tasks::sleep_ms;
 
-use super::core::{Core, CoreHandle};
+use super::worker::{Worker, WorkerHandle};
 use crate::config::Config;
 
 /// The units of work between two clock readings, which take some tens of microseconds.
@@ -102,7 +102,7 @@ fn wanted_cpu_percent(config: &Config, maxmemory: u64, heap: Usage) -> Option<u3
     Some(min + (u64::from(max - min) * (percent.min(upper) - lower) / (upper - lower)) as u32)
 }
 
-impl Core {
+impl Worker {
     /// Starts a defragmentation pass if one is needed. Called periodically.
     pub fn defragment_if_due(&mut self) {
         if !self.may_defragment() {
@@ -130,21 +130,21 @@ impl Core {
         let started_us = monotonic_us();
         let has_more = self.may_defragment()
             && Scope::compacting(|| {
-                let mut has_more = pass.step(&mut self.shard, STEP_WORK);
+                let mut has_more = pass.step(&mut self.keyspace, STEP_WORK);
                 while has_more && monotonic_us() - started_us < slice_us {
-                    has_more = pass.step(&mut self.shard, STEP_WORK);
+                    has_more = pass.step(&mut self.keyspace, STEP_WORK);
                 }
                 has_more
             });
         let took_us = monotonic_us() - started_us;
-        self.shard.stats.defrag.cpu_us += took_us;
+        self.keyspace.stats.defrag.cpu_us += took_us;
         self.server.note_latency("active-defrag-cycle", took_us);
         let percent = u64::from(self.defrag.cpu_percent());
         has_more.then(|| (took_us * (100 - percent) / percent).div_ceil(1000))
     }
 }
 
-async fn run_pass(worker: CoreHandle) {
+async fn run_pass(worker: WorkerHandle) {
     let mut pass = DefragPass::default();
     loop {
         let Some(rest_ms) = worker.borrow_mut().defragment_slice(&mut pass) else { break };

@@ -24,77 +24,82 @@ use ringfort_server::access::{Context, Sender};
 use ringfort_server::{Flow, Role, monitor};
 
 use crate::data::admission::Permit;
-use crate::data::claims::{StripeGuard, all_blocks, claim_all};
 use crate::data::client::Client;
-use crate::data::core::{Connection, Core};
+use crate::data::locks::{StripeGuard, all_stripes, lock_all};
+use crate::data::worker::{Connection, Worker};
 use crate::data::{commands, execute, scripts};
 
 /// Handles EXEC: runs the connection's queued transaction.
-pub fn exec(core: &mut Core, index: u32, connection: &mut Connection, command: &Command) -> Flow {
+pub fn exec(
+    worker: &mut Worker,
+    index: u32,
+    connection: &mut Connection,
+    command: &Command,
+) -> Flow {
     let spec = command.spec;
     let Some(transaction) = connection.session.transaction.take() else {
-        core.server.feed_monitors(connection, command);
-        return core.fail(connection, command, Error::EXEC_WITHOUT_MULTI);
+        worker.server.feed_monitors(connection, command);
+        return worker.fail(connection, command, Error::EXEC_WITHOUT_MULTI);
     };
     if transaction.failed {
-        core.unwatch(connection);
-        core.server.feed_monitors(connection, command);
-        return core.fail(connection, command, Error::EXEC_ABORT);
+        worker.unwatch(connection);
+        worker.server.feed_monitors(connection, command);
+        return worker.fail(connection, command, Error::EXEC_ABORT);
     }
     // The transaction is all-or-nothing, so check memory once, up front.
     let wants_memory = transaction.queued.iter().any(|it| it.spec.flags.has(Flags::DENYOOM));
     let has_script =
         transaction.queued.iter().any(|it| matches!(it.spec.handler, Handler::Script(_)));
     let room = match wants_memory || has_script {
-        true => core.make_room_for(connection.session.caller),
+        true => worker.make_room_for(connection.session.caller),
         false => Ok(()),
     };
     if wants_memory && let Err(error) = &room {
-        core.unwatch(connection);
-        core.server.feed_monitors(connection, command);
+        worker.unwatch(connection);
+        worker.server.feed_monitors(connection, command);
         let text = format!("EXECABORT Transaction discarded because of: {}", error.0);
-        return core.reject(connection, spec, Error::text(text));
+        return worker.reject(connection, spec, Error::text(text));
     }
-    if core.cluster.is_some()
-        && let Err(error) = core.check_slots(commands_of(&transaction), connection.session.caller)
+    if worker.cluster.is_some()
+        && let Err(error) = worker.check_slots(commands_of(&transaction), connection.session.caller)
     {
-        core.unwatch(connection);
-        return core.reject(connection, spec, error);
+        worker.unwatch(connection);
+        return worker.reject(connection, spec, error);
     }
     let is_task = |spec: &Spec| matches!(spec.handler, Handler::Node(_) | Handler::Script(_));
     if transaction.queued.iter().any(|it| is_task(it.spec)) {
-        return start(core, index, connection, command, transaction, room.is_err());
+        return start(worker, index, connection, command, transaction, room.is_err());
     }
-    let watched = watched_blocks(connection);
-    let mut blocks = watched;
+    let watched = watched_stripes(connection);
+    let mut stripes = watched;
     for queued in commands_of(&transaction) {
         if matches!(queued.spec.handler, Handler::Keys(_)) {
-            blocks = blocks.union(core.blocks_of(&queued));
+            stripes = stripes.union(worker.stripes_of(&queued));
         }
     }
-    if !core.claim(&blocks) {
+    if !worker.lock(&stripes) {
         connection.session.transaction = Some(transaction);
-        return core.wait_for_blocks(index, &blocks);
+        return worker.wait_for_stripes(index, &stripes);
     }
     connection.invalidate_before_reply();
     let (database, caller) = (connection.session.database, connection.session.caller);
-    let permit = match core.admit_all(commands_of(&transaction), database, caller) {
+    let permit = match worker.admit_all(commands_of(&transaction), database, caller) {
         Ok(permit) => permit,
         Err(error) => {
-            core.unwatch(connection);
-            core.end_unit();
-            return core.reject(connection, spec, error);
+            worker.unwatch(connection);
+            worker.end_unit();
+            return worker.reject(connection, spec, error);
         }
     };
-    core.server.start_timing();
-    let started = core.server.timed_until;
+    worker.server.start_timing();
+    let started = worker.server.timed_until;
     connection.wrote = true;
     connection.acknowledges_writes |= writes(&transaction.queued);
-    core.run_whole(|core| run(core, index, connection, transaction.queued, permit, &watched));
-    core.end_unit();
-    core.server.timed_until = started;
-    core.count_command(command, connection.id, false);
-    core.server.feed_monitors(connection, command);
+    worker.run_whole(|worker| run(worker, index, connection, transaction.queued, permit, &watched));
+    worker.end_unit();
+    worker.server.timed_until = started;
+    worker.count_command(command, connection.id, false);
+    worker.server.feed_monitors(connection, command);
     Flow::Next
 }
 
@@ -107,13 +112,13 @@ fn writes(queue: &[OwnedCommand]) -> bool {
 }
 
 /// Returns the stripes of the keys that a connection watches.
-fn watched_blocks(connection: &Connection) -> NumberSet {
-    connection.session.watched.keys().map(|key| slot_of(key).block()).collect()
+fn watched_stripes(connection: &Connection) -> NumberSet {
+    connection.session.watched.keys().map(|key| slot_of(key).stripe()).collect()
 }
 
 /// Runs a transaction synchronously. Its stripes must be locked.
 fn run(
-    core: &mut Core,
+    worker: &mut Worker,
     index: u32,
     connection: &mut Connection,
     queue: Vec<OwnedCommand>,
@@ -122,36 +127,36 @@ fn run(
 ) {
     connection.session.watched.clear();
     let protocol = connection.session.protocol;
-    let now = core.server.now.wall_ms;
-    if !watched.is_empty() && !core.end_watch(Watcher(connection.id), watched, now) {
+    let now = worker.server.now.wall_ms;
+    if !watched.is_empty() && !worker.end_watch(Watcher(connection.id), watched, now) {
         Reply::new(connection.reply_buffer(), protocol).null_array();
         return;
     }
     let mut limit =
-        ReplyLimit::new(core.server.reply_bytes_max(connection), connection.reply_buffer());
+        ReplyLimit::new(worker.server.reply_bytes_max(connection), connection.reply_buffer());
     Reply::new(connection.reply_buffer(), protocol).array(queue.len());
     for command in &queue {
         let command = command.get();
-        if let Err(error) = core.server.enforce_rights(connection, &command, Context::Exec) {
-            core.server.command_stats.error(error.0.as_bytes());
+        if let Err(error) = worker.server.enforce_permissions(connection, &command, Context::Exec) {
+            worker.server.command_stats.error(error.0.as_bytes());
             Reply::new(connection.reply_buffer(), protocol).error(&error);
             continue;
         }
         match command.spec.handler {
             Handler::Keys(handler) => {
-                let context = execute::Context { now, ..core.context_of(connection) };
+                let context = execute::Context { now, ..worker.context_of(connection) };
                 let admitted = permit.admit(command, handler, context);
-                core.run_admitted(&admitted, connection.reply_buffer());
+                worker.run_admitted(&admitted, connection.reply_buffer());
             }
             Handler::Session(which) => {
-                core.session_command_timed(index, connection, which, &command);
+                worker.session_command_timed(index, connection, which, &command);
             }
             Handler::Node(_) | Handler::Script(_) | Handler::Container => {
                 unreachable!("checked by the caller")
             }
         }
-        limit.enforce(core, core.context_of(connection), connection.reply_buffer());
-        core.server.feed_monitors(connection, &command);
+        limit.enforce(worker, worker.context_of(connection), connection.reply_buffer());
+        worker.server.feed_monitors(connection, &command);
     }
 }
 
@@ -171,10 +176,10 @@ impl ReplyLimit {
 
     /// Discards the reply and disconnects the client once the limit is exceeded. Call this after
     /// each command's reply.
-    fn enforce(&mut self, core: &mut Core, context: execute::Context, buffer: &mut Vec<u8>) {
+    fn enforce(&mut self, worker: &mut Worker, context: execute::Context, buffer: &mut Vec<u8>) {
         if !self.is_exceeded && buffer.len().saturating_sub(self.start) > self.bytes_max {
             self.is_exceeded = true;
-            core.close_on_output_limit(context);
+            worker.close_on_output_limit(context);
         }
         if self.is_exceeded {
             buffer.truncate(self.start);
@@ -184,42 +189,42 @@ impl ReplyLimit {
 
 /// Starts a task for a transaction whose commands may take long or involve other workers.
 fn start(
-    core: &mut Core,
+    worker: &mut Worker,
     index: u32,
     connection: &mut Connection,
     exec: &Command,
     transaction: Transaction,
     out_of_memory: bool,
 ) -> Flow {
-    let watched = watched_blocks(connection);
+    let watched = watched_stripes(connection);
     connection.wrote = true;
     connection.acknowledges_writes |= writes(&transaction.queued);
     connection.session.watched.clear();
     // Messages that the transaction publishes to its own client follow its reply.
     connection.hold_pushes();
     let exec = OwnedCommand::from(*exec);
-    let label = core.server.monitor_label(connection);
+    let label = worker.server.monitor_label(connection);
     let feed = MonitorFeed { label, lines: Vec::new(), exec: exec.clone() };
-    core.stats.transactions += 1;
-    core.start_task(index, connection, move |client| async move {
-        let (core, id, started) = (client.core.clone(), client.id, Ticks::now());
+    worker.stats.transactions += 1;
+    worker.start_task(index, connection, move |client| async move {
+        let (worker, id, started) = (client.worker.clone(), client.id, Ticks::now());
         let queue = transaction.queued;
-        let may_write = |core: &Core| queue.iter().any(|it| core.may_write(&it.get()));
-        let reply = match client.enter_late_if(all_blocks(), may_write).await {
-            Ok(claimed) => {
-                run_task(client.clone(), queue, claimed, watched, feed, out_of_memory).await
+        let may_write = |worker: &Worker| queue.iter().any(|it| worker.may_write(&it.get()));
+        let reply = match client.enter_late_if(all_stripes(), may_write).await {
+            Ok(locked) => {
+                run_task(client.clone(), queue, locked, watched, feed, out_of_memory).await
             }
             Err(error) => {
-                core.borrow().shard.followers.unwatch(Watcher(id), &watched);
+                worker.borrow().keyspace.followers.unwatch(Watcher(id), &watched);
                 client.error(Error::text(format!(
                     "EXECABORT Transaction discarded because of: {}",
                     error.0
                 )))
             }
         };
-        let mut core = core.borrow_mut();
-        core.server.timed_until = started;
-        core.count_command(&exec.get(), id, false);
+        let mut worker = worker.borrow_mut();
+        worker.server.timed_until = started;
+        worker.count_command(&exec.get(), id, false);
         reply
     })
 }
@@ -245,8 +250,8 @@ impl MonitorFeed {
     async fn tell(mut self, client: &Client) {
         if let Some(label) = &self.label {
             monitor::write_line(&mut self.lines, client.database, label, &self.exec.get());
-            let cores = client.core.borrow().server.cores;
-            monitor::feed_alone(&client.core, 0..cores, &self.lines).await;
+            let workers = client.worker.borrow().server.workers;
+            monitor::feed_alone(&client.worker, 0..workers, &self.lines).await;
         }
     }
 }
@@ -254,43 +259,43 @@ impl MonitorFeed {
 async fn run_task(
     mut client: Client,
     queue: Vec<OwnedCommand>,
-    mut claimed: StripeGuard,
+    mut locked: StripeGuard,
     watched: NumberSet,
     mut feed: MonitorFeed,
     out_of_memory: bool,
 ) -> Vec<u8> {
-    let core = client.core.clone();
+    let worker = client.worker.clone();
     client.inside = true;
-    client.effects = Default::default();
+    client.propagated = Default::default();
     // Other commands ran while the transaction waited, and its time must not be earlier than
     // theirs.
-    client.now = core.borrow().server.now.wall_ms;
+    client.now = worker.borrow().server.now.wall_ms;
     client.renew_user();
     client.hold_invalidations();
     let (watcher, now) = (Watcher(client.id), client.now);
-    if !claimed.with(&core, |core| core.end_watch(watcher, &watched, now)) {
+    if !locked.with(&worker, |worker| worker.end_watch(watcher, &watched, now)) {
         feed.tell(&client).await;
-        claimed.release(&core);
+        locked.release(&worker);
         return client.reply(|reply| reply.null_array());
     }
     let commands = || queue.iter().map(OwnedCommand::get);
     let (database, caller) = (client.database, client.caller);
-    let admitted = client
-        .check_role(writes(&queue))
-        .and_then(|()| claimed.with(&core, |core| core.admit_all(commands(), database, caller)));
+    let admitted = client.check_role(writes(&queue)).and_then(|()| {
+        locked.with(&worker, |worker| worker.admit_all(commands(), database, caller))
+    });
     let mut permit = match admitted {
         Ok(permit) => Some(permit),
         Err(error) => {
-            claimed.release(&core);
+            locked.release(&worker);
             return client.error(error);
         }
     };
     // A client that has disconnected needs no reply.
-    let bytes_max = client.with_connection(|core, it| core.server.reply_bytes_max(it));
+    let bytes_max = client.with_connection(|worker, it| worker.server.reply_bytes_max(it));
     let mut limit = ReplyLimit::new(bytes_max.unwrap_or(0), &[]);
     let mut reply = client.reply(|reply| reply.array(queue.len()));
     for command in queue {
-        if let Err(error) = enforce_rights(&client, &command.get()) {
+        if let Err(error) = enforce_permissions(&client, &command.get()) {
             reply.extend(client.error(error));
             continue;
         }
@@ -299,9 +304,7 @@ async fn run_task(
             feed.add(client.database, &command.get());
         }
         let answer = match command.spec.handler {
-            Handler::Keys(handler) => {
-                run_on_keys(&client, &claimed, command.get(), handler, permit)
-            }
+            Handler::Keys(handler) => run_on_keys(&client, &locked, command.get(), handler, permit),
             Handler::Session(which) => {
                 let answer = run_session_command(&client, which, &command.get());
                 client.database = database_after(&client, which, &command.args);
@@ -315,27 +318,27 @@ async fn run_task(
                 // needs the locks; cluster orders may too. So split the transaction in two, before
                 // and after the change. As in Redis, later writes still run even if the node is now
                 // a replica.
-                claimed.release_with(&core, &mut client.effects.borrow_mut());
+                locked.release_with(&worker, &mut client.propagated.borrow_mut());
                 client.inside = false;
                 let answer = run_for_node(&client, which, command).await;
                 client.inside = true;
-                claimed = claim_all(&core).await;
+                locked = lock_all(&worker).await;
                 // The slots may belong to another node by now.
                 permit = None;
-                client.now = core.borrow().server.now.wall_ms;
+                client.now = worker.borrow().server.now.wall_ms;
                 answer
             }
             Handler::Node(which) => run_for_node(&client, which, command).await,
             Handler::Script(which) => {
-                scripts::run_inside(&client, &claimed, which, &command.get(), out_of_memory).await
+                scripts::run_inside(&client, &locked, which, &command.get(), out_of_memory).await
             }
             Handler::Container => unreachable!("a container command is never queued"),
         };
         reply.extend_from_slice(&answer);
-        limit.enforce(&mut core.borrow_mut(), client.context(), &mut reply);
+        limit.enforce(&mut worker.borrow_mut(), client.context(), &mut reply);
         // Reload the user only after such a command: concurrent ACL changes must not abort the
         // transaction halfway.
-        if may_change_rights(spec) {
+        if may_change_permissions(spec) {
             client.renew_user();
         }
         if matches!(
@@ -347,13 +350,13 @@ async fn run_task(
         }
     }
     feed.tell(&client).await;
-    claimed.release_with(&core, &mut client.effects.borrow_mut());
+    locked.release_with(&worker, &mut client.propagated.borrow_mut());
     reply
 }
 
-fn enforce_rights(client: &Client, command: &Command) -> Result<(), Error> {
+fn enforce_permissions(client: &Client, command: &Command) -> Result<(), Error> {
     let Some(user) = client.restricted_user() else { return Ok(()) };
-    let server = &mut client.core.borrow_mut().server;
+    let server = &mut client.worker.borrow_mut().server;
     server.enforce(Sender::Client(client.id), user, command, client.database, Context::Exec)
 }
 
@@ -368,7 +371,7 @@ fn renew_tracking(client: &mut Client) {
     (client.caller.tracker, client.caller.caches) = of_session.unwrap_or_default();
 }
 
-fn may_change_rights(spec: &Spec) -> bool {
+fn may_change_permissions(spec: &Spec) -> bool {
     match spec.handler {
         Handler::Session(which) => matches!(which, SessionCommand::Auth | SessionCommand::Hello),
         Handler::Node(which) => crate::acl::changes_users(which),
@@ -390,7 +393,7 @@ fn database_after(client: &Client, which: SessionCommand, args: &OwnedArgs) -> u
     // selected.
     let chosen = (which == SessionCommand::Select).then(|| number::int32(&args.args()[1]).ok());
     let chosen = chosen.flatten().and_then(|database| usize::try_from(database).ok());
-    let databases = client.core.borrow().settings.databases;
+    let databases = client.worker.borrow().settings.databases;
     chosen.filter(|database| *database < databases).unwrap_or(client.database)
 }
 
@@ -398,79 +401,79 @@ fn database_after(client: &Client, which: SessionCommand, args: &OwnedArgs) -> u
 /// transaction's permit, if still valid.
 fn run_on_keys(
     client: &Client,
-    claimed: &StripeGuard,
+    locked: &StripeGuard,
     command: Command,
     handler: KeysHandler,
     permit: Option<Permit>,
 ) -> Vec<u8> {
     let context = client.context();
     let mut reply = Vec::new();
-    let effects = claimed.with(&client.core, |core| {
-        core.server.start_timing();
+    let propagated = locked.with(&client.worker, |worker| {
+        worker.server.start_timing();
         let admitted = match permit {
             Some(permit) => Ok(permit.admit(command, handler, context)),
-            None => core.admit(command, handler, context, None),
+            None => worker.admit(command, handler, context, None),
         };
         match admitted {
-            Ok(admitted) => core.run_admitted(&admitted, &mut reply),
+            Ok(admitted) => worker.run_admitted(&admitted, &mut reply),
             Err(error) => reply = client.error(error),
         }
-        core.take_effects()
+        worker.take_propagated()
     });
-    client.add_effects(effects);
+    client.add_all_propagated(propagated);
     reply
 }
 
 /// Runs a session command and returns its reply instead of writing it to the connection's output.
 pub fn run_session_command(client: &Client, which: SessionCommand, command: &Command) -> Vec<u8> {
     client
-        .with_connection(|core, connection| {
+        .with_connection(|worker, connection| {
             let output = std::mem::take(&mut connection.output);
-            core.server.start_timing();
-            core.session_command_timed(client.index, connection, which, command);
+            worker.server.start_timing();
+            worker.session_command_timed(client.index, connection, which, command);
             std::mem::replace(&mut connection.output, output)
         })
         .unwrap_or_default()
 }
 
-impl Core {
+impl Worker {
     /// Runs a transaction whose stripes are locked. Its writes are logged atomically, and its
     /// keyspace events are published afterwards.
-    fn run_whole(&mut self, run: impl FnOnce(&mut Core)) {
-        self.publish_effects();
+    fn run_whole(&mut self, run: impl FnOnce(&mut Worker)) {
+        self.publish_propagated();
         // Otherwise a message to another worker would log the first half of the transaction.
         self.is_inside = true;
         let events = self.collect_key_events(run);
         self.is_inside = false;
-        let mut effects = self.take_effects();
-        self.publish_transaction(&mut effects);
+        let mut propagated = self.take_propagated();
+        self.publish_transaction(&mut propagated);
         self.publish_events(events);
     }
 
-    /// Publishes the events returned by [`Core::collect_key_events`].
+    /// Publishes the events returned by [`Worker::collect_key_events`].
     pub fn publish_events(&mut self, events: Vec<KeyEvent>) {
         if !events.is_empty() {
-            self.shard.events.list = events;
+            self.keyspace.events.list = events;
             self.publish_key_events();
         }
     }
 
-    /// Removes the watches of `watcher` in `blocks`, which must be locked. Returns true if no
+    /// Removes the watches of `watcher` in `stripes`, which must be locked. Returns true if no
     /// watched key has changed or expired.
-    pub fn end_watch(&mut self, watcher: Watcher, blocks: &NumberSet, now: i64) -> bool {
-        let (databases, hasher) = (&self.shard.databases, &self.shard.hasher);
-        let is_clean = self.shard.followers.is_clean(watcher, blocks, |database, key| {
+    pub fn end_watch(&mut self, watcher: Watcher, stripes: &NumberSet, now: i64) -> bool {
+        let (databases, hasher) = (&self.keyspace.databases, &self.keyspace.hasher);
+        let is_clean = self.keyspace.followers.is_clean(watcher, stripes, |database, key| {
             let entry = databases[database].get(&hasher.key(key));
             entry.and_then(|entry| entry.expire_at()).is_some_and(|at| now > at)
         });
-        self.shard.followers.unwatch(watcher, blocks);
+        self.keyspace.followers.unwatch(watcher, stripes);
         is_clean
     }
 
     /// Removes all of the connection's watches.
     pub fn unwatch(&mut self, connection: &mut Connection) {
-        let blocks = watched_blocks(connection);
+        let stripes = watched_stripes(connection);
         connection.session.watched.clear();
-        self.shard.followers.unwatch(Watcher(connection.id), &blocks);
+        self.keyspace.followers.unwatch(Watcher(connection.id), &stripes);
     }
 }

@@ -10,7 +10,7 @@ use ringfort_heap::Scope;
 use ringfort_server::Role;
 
 use crate::data::admission::Admitted;
-use crate::data::core::{Connection, Core};
+use crate::data::worker::{Connection, Worker};
 
 /// The client state and time that a command runs with.
 #[derive(Clone, Copy, Debug)]
@@ -31,14 +31,14 @@ impl Context {
         self
     }
 
-    /// Returns the keys of `shard` as seen by a command in this context.
+    /// Returns the keys of `keyspace` as seen by a command in this context.
     #[inline]
-    pub fn keys<'a>(&self, shard: &'a mut Keyspace, first: Option<Key<'a>>) -> Keys<'a> {
-        Keys { shard, database: self.database, now: self.now, caller: self.caller, first }
+    pub fn keys<'a>(&self, keyspace: &'a mut Keyspace, first: Option<Key<'a>>) -> Keys<'a> {
+        Keys { keyspace, database: self.database, now: self.now, caller: self.caller, first }
     }
 }
 
-impl Core {
+impl Worker {
     /// Returns the context for a command that `connection` runs now.
     #[inline]
     pub fn context_of(&self, connection: &Connection) -> Context {
@@ -67,7 +67,7 @@ impl Core {
     #[inline]
     pub fn attempt(&mut self, admitted: &Admitted, out: &mut Vec<u8>) -> Option<Wait> {
         let Admitted { command, handler, context, first, .. } = admitted;
-        let keys = context.keys(&mut self.shard, *first);
+        let keys = context.keys(&mut self.keyspace, *first);
         let mut cx = Cx::new(keys, Reply::new(out, context.protocol));
         let scope = Scope::data_if(command.spec.flags.has(Flags::WRITE));
         if let Err(error) = handler(&mut cx, &command.args) {
@@ -99,7 +99,7 @@ impl Core {
             self.close_on_output_limit(*context);
         }
         self.count_command(command, context.client, failed);
-        if !self.shard.events.list.is_empty() {
+        if !self.keyspace.events.list.is_empty() {
             self.publish_key_events();
         }
         None

@@ -14,7 +14,7 @@ use futures_channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures_util::StreamExt;
 use ringfort_net::files::Writer;
 
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 use crate::disk::rename;
 use crate::startup::temporary_files;
 
@@ -45,18 +45,18 @@ impl FileSink {
     /// Starts writing a file that is renamed to `path` when complete. `progress` is called on the
     /// worker with the number of bytes just written, and `done` once at the end.
     pub fn create(
-        core: &mut Core,
+        worker: &mut Worker,
         path: PathBuf,
-        progress: impl Fn(&mut Core, usize) + 'static,
-        done: impl FnOnce(&mut Core, FileResult) + 'static,
+        progress: impl Fn(&mut Worker, usize) + 'static,
+        done: impl FnOnce(&mut Worker, FileResult) + 'static,
     ) -> FileSink {
         let (pieces, taken) = unbounded();
         let (tell, mut told) = unbounded();
-        core.shared.files.run(move || write(taken, tell, path));
+        worker.shared.files.run(move || write(taken, tell, path));
         let queued_bytes = Rc::<Cell<usize>>::default();
         let queued = Rc::clone(&queued_bytes);
-        let handle = core.server.handle();
-        core.server.spawn(async move {
+        let handle = worker.server.handle();
+        worker.server.spawn(async move {
             let outcome = loop {
                 match told.next().await {
                     Some(WriterEvent::Written(pieces)) => {

@@ -7,7 +7,7 @@
 //!    then, so no write can intervene.
 //! 3. **Serve.** A command that changes a key with waiters records that key. After the command, and
 //!    before unlocking, its worker runs the commands of the waiters that can be served, in FIFO
-//!    order ([`Core::serve_waiters`]). Each is propagated in its non-blocking form, such as LPOP
+//!    order ([`Worker::serve_waiters`]). Each is propagated in its non-blocking form, such as LPOP
 //!    for BLPOP. The reply is sent to the home worker.
 //! 4. **End.** The wait ends without data on a timeout, CLIENT UNBLOCK, a change of role or
 //!    permissions, the loss of the slot, or a disconnect.
@@ -43,14 +43,14 @@ use ringfort_server::{Flow, Message, Role, Unblock, lock};
 
 use crate::data::admission::{Admitted, Permit};
 use crate::data::client::Client;
-use crate::data::core::{Connection, Core};
 use crate::data::execute::Context;
+use crate::data::worker::{Connection, Worker};
 
 /// The state of a blocked client that all workers share.
 struct Blocked {
     waiter: Waiter,
     /// See [`Blocked::claim`].
-    claimed: AtomicBool,
+    locked: AtomicBool,
     home: usize,
     /// The call on the home worker that the serving worker completes with the reply.
     served_call: u64,
@@ -66,7 +66,7 @@ impl Blocked {
     /// the client or ending its wait. Returns false if another worker was first; the caller must
     /// then change nothing.
     fn claim(&self) -> bool {
-        self.claimed.compare_exchange(false, true, AcqRel, Acquire).is_ok()
+        self.locked.compare_exchange(false, true, AcqRel, Acquire).is_ok()
     }
 
     /// Returns the keys that the client waits for. This excludes the destination of commands such
@@ -115,39 +115,39 @@ struct Parked {
 
 /// Runs a command that may block its client.
 pub fn start(
-    core: &mut Core,
+    worker: &mut Worker,
     index: u32,
     connection: &mut Connection,
     command: &Command,
     handler: KeysHandler,
 ) -> Flow {
-    let blocks = core.blocks_of(command);
-    if !core.claim(&blocks) {
-        return core.wait_for_blocks(index, &blocks);
+    let stripes = worker.stripes_of(command);
+    if !worker.lock(&stripes) {
+        return worker.wait_for_stripes(index, &stripes);
     }
     connection.invalidate_before_reply();
-    let context = core.context_of(connection);
-    let admitted = match core.admit(*command, handler, context, None) {
+    let context = worker.context_of(connection);
+    let admitted = match worker.admit(*command, handler, context, None) {
         Ok(admitted) => admitted,
         Err(error) => {
-            core.end_unit();
-            return core.reject(connection, command.spec, error);
+            worker.end_unit();
+            return worker.reject(connection, command.spec, error);
         }
     };
-    core.server.feed_monitors(connection, command);
-    let Some(wait_for) = core.attempt(&admitted, connection.reply_buffer()) else {
-        core.end_unit();
+    worker.server.feed_monitors(connection, command);
+    let Some(wait_for) = worker.attempt(&admitted, connection.reply_buffer()) else {
+        worker.end_unit();
         return Flow::Next;
     };
-    let parked = core.park_client(&admitted, wait_for, connection.inbox().cloned());
+    let parked = worker.park_client(&admitted, wait_for, connection.inbox().cloned());
     // A timeout reply reflects the keys' current state, so track them for client-side caching.
-    core.remember_keys(&admitted);
+    worker.remember_keys(&admitted);
     // XREADGROUP may have created its consumer.
-    let events = std::mem::take(&mut core.shard.events.list);
-    core.publish_events(events);
-    core.end_unit();
+    let events = std::mem::take(&mut worker.keyspace.events.list);
+    worker.publish_events(events);
+    worker.end_unit();
     connection.blocked_on = Some(parked.ended_call);
-    core.start_task(index, connection, move |client| wait(client, parked))
+    worker.start_task(index, connection, move |client| wait(client, parked))
 }
 
 /// Waits until the client is served or its wait ends. Returns its reply.
@@ -157,14 +157,14 @@ async fn wait(client: Client, parked: Parked) -> Vec<u8> {
         let left_ms = (deadline - ringfort_net::clock::wall_clock_ms()).max(0) as u64;
         let limit_us =
             ringfort_net::clock::monotonic_us().saturating_add(left_ms.saturating_mul(1000));
-        client.core.borrow_mut().server.calls.limit(ended_call, limit_us);
+        client.worker.borrow_mut().server.calls.limit(ended_call, limit_us);
     }
     client.close_if_ended();
     let reply = match select(&mut served, pin!(ended)).await {
         Either::Left((reply, _)) => reply,
         Either::Right(_) if blocked.claim() => {
             let reply = ended_reply(&client, &blocked);
-            client.core.borrow_mut().remove_waiter(&blocked);
+            client.worker.borrow_mut().remove_waiter(&blocked);
             Box::new(reply) as Box<dyn Any + Send>
         }
         // Another worker is already serving the client, so wait for its reply.
@@ -174,9 +174,9 @@ async fn wait(client: Client, parked: Parked) -> Vec<u8> {
         connection.blocked_on = None;
         connection.unblocked = None;
     });
-    let mut core = client.core.borrow_mut();
-    core.server.calls.forget(ended_call);
-    core.server.calls.forget(blocked.served_call);
+    let mut worker = client.worker.borrow_mut();
+    worker.server.calls.forget(ended_call);
+    worker.server.calls.forget(blocked.served_call);
     *reply.downcast().expect("serving a blocked client produces a reply")
 }
 
@@ -191,11 +191,11 @@ fn ended_reply(client: &Client, blocked: &Blocked) -> Vec<u8> {
     });
     let unblocked = unblocked.flatten();
     {
-        let mut core = client.core.borrow_mut();
-        core.server.start_timing();
-        core.count_command(&blocked.command.get(), client.id, false);
+        let mut worker = client.worker.borrow_mut();
+        worker.server.start_timing();
+        worker.count_command(&blocked.command.get(), client.id, false);
         if matches!(unblocked, Some(Unblock::Error | Unblock::RoleChanged)) {
-            core.server.command_stats.rejected(blocked.command.spec);
+            worker.server.command_stats.rejected(blocked.command.spec);
         }
     }
     match unblocked {
@@ -207,7 +207,7 @@ fn ended_reply(client: &Client, blocked: &Blocked) -> Vec<u8> {
     }
 }
 
-impl Core {
+impl Worker {
     /// Adds a client to the wait queues of its keys, whose stripes must be locked. The command is
     /// stored in its [`Command::settled`] form.
     fn park_client(
@@ -217,13 +217,13 @@ impl Core {
         inbox: Option<Arc<Inbox>>,
     ) -> Parked {
         let Admitted { command, handler, context, .. } = *admitted;
-        let command = command.settled(&mut context.keys(&mut self.shard, None));
+        let command = command.settled(&mut context.keys(&mut self.keyspace, None));
         let (served_call, served) = self.server.calls.expect();
         let (ended_call, ended) = self.server.calls.expect();
         let waits = &self.shared.key_waits;
         let blocked = Arc::new(Blocked {
             waiter: Waiter(waits.next.fetch_add(1, Relaxed)),
-            claimed: AtomicBool::new(false),
+            locked: AtomicBool::new(false),
             home: self.server.id,
             served_call,
             command,
@@ -234,7 +234,7 @@ impl Core {
         });
         lock(&waits.blocked).insert(blocked.waiter, Arc::clone(&blocked));
         for key in blocked.sources() {
-            self.shard.followers.add_waiter(context.database, key, blocked.waiter);
+            self.keyspace.followers.add_waiter(context.database, key, blocked.waiter);
         }
         Parked { blocked, wait, ended_call, served, ended }
     }
@@ -242,7 +242,7 @@ impl Core {
     fn remove_waiter(&mut self, blocked: &Blocked) {
         lock(&self.shared.key_waits.blocked).remove(&blocked.waiter);
         for key in blocked.sources() {
-            self.shard.followers.remove_waiter(blocked.context.database, key, blocked.waiter);
+            self.keyspace.followers.remove_waiter(blocked.context.database, key, blocked.waiter);
         }
     }
 
@@ -253,7 +253,7 @@ impl Core {
     /// pushed to and emptied in one transaction serves no client.
     #[inline]
     pub fn serve_waiters(&mut self) {
-        if self.shard.has_touched() && !self.is_inside {
+        if self.keyspace.has_touched() && !self.is_inside {
             self.serve_touched();
         }
     }
@@ -261,27 +261,27 @@ impl Core {
     #[cold]
     fn serve_touched(&mut self) {
         let mut left = Vec::new();
-        while self.shard.has_touched() {
-            for (database, name) in self.shard.take_touched() {
+        while self.keyspace.has_touched() {
+            for (database, name) in self.keyspace.take_touched() {
                 if !self.serve_key(database, &name) {
                     left.push((database, name));
                 }
             }
         }
         for (database, name) in left {
-            self.shard.note_touched(database, &name);
+            self.keyspace.note_touched(database, &name);
         }
     }
 
     /// Serves the clients blocked on one key. Returns false if this must be retried because another
     /// worker holds a required lock, such as that of BLMOVE's destination.
     fn serve_key(&mut self, database: usize, name: &[u8]) -> bool {
-        let block = slot_of(name).block();
-        if !self.shard.hold().try_take(block) {
-            self.block_waits.look_again(&self.shard, &NumberSet::of(block));
+        let stripe = slot_of(name).stripe();
+        if !self.keyspace.lock_set().try_lock(stripe) {
+            self.stripe_waits.look_again(&self.keyspace, &NumberSet::of(stripe));
             return false;
         }
-        self.shard.followers.waiters_of(database, name).into_iter().all(|waiter| {
+        self.keyspace.followers.waiters_of(database, name).into_iter().all(|waiter| {
             let blocked = lock(&self.shared.key_waits.blocked).get(&waiter).cloned();
             blocked.is_none_or(|blocked| self.serve(&blocked, name))
         })
@@ -292,8 +292,8 @@ impl Core {
     fn serve(&mut self, blocked: &Arc<Blocked>, name: &[u8]) -> bool {
         let context = Context { now: self.server.now.wall_ms, ..blocked.context };
         let command = blocked.command.get();
-        let key: Key = self.shard.hasher.key(name);
-        let mut keys = context.keys(&mut self.shard, None);
+        let key: Key = self.keyspace.hasher.key(name);
+        let mut keys = context.keys(&mut self.keyspace, None);
         // An expired key cannot serve the client. Do not delete it, since no command has accessed
         // it.
         if keys.presence(&key) == Presence::Expired || !command.is_ready(&mut keys, &key) {
@@ -303,9 +303,9 @@ impl Core {
             // The home worker is about to redirect the client.
             return true;
         }
-        let blocks = self.blocks_of(&command);
-        if !blocks.iter().all(|block| self.shard.hold().try_take(block)) {
-            self.block_waits.look_again(&self.shard, &blocks);
+        let stripes = self.stripes_of(&command);
+        if !stripes.iter().all(|stripe| self.keyspace.lock_set().try_lock(stripe)) {
+            self.stripe_waits.look_again(&self.keyspace, &stripes);
             return false;
         }
         if !blocked.claim() {
@@ -340,15 +340,15 @@ impl Core {
     /// map changes.
     pub fn redirect_waiters(&mut self) {
         // Clients stay blocked while their slot is being migrated.
-        self.refuse_waiters(|core, command, context| {
-            core.check_slots(std::iter::once(command), context.caller)
+        self.refuse_waiters(|worker, command, context| {
+            worker.check_slots(std::iter::once(command), context.caller)
         });
     }
 
     /// Unblocks clients that have lost the permission for their command, with an error. Call this
     /// after ACL users change.
     pub fn refuse_forbidden_waiters(&mut self) {
-        self.refuse_waiters(|Core { server, .. }, command, context| {
+        self.refuse_waiters(|Worker { server, .. }, command, context| {
             let user =
                 server.client(context.client).and_then(|it| it.session.restricted_user().cloned());
             let Some(user) = user else { return Ok(()) };
@@ -368,7 +368,10 @@ impl Core {
     }
 
     /// Unblocks this worker's clients for which `check` fails, replying with its error.
-    fn refuse_waiters(&mut self, check: impl Fn(&mut Core, Command, Context) -> Result<(), Error>) {
+    fn refuse_waiters(
+        &mut self,
+        check: impl Fn(&mut Worker, Command, Context) -> Result<(), Error>,
+    ) {
         let (mut waiting, home) = (self.shared.key_waits.all(), self.server.id);
         waiting.retain(|blocked| blocked.home == home);
         for blocked in waiting {

@@ -9,7 +9,7 @@ use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_core::maintenance::eviction;
 use ringfort_net::clock::monotonic_us;
 
-use super::core::Core;
+use super::worker::Worker;
 
 /// Keys that are evicted between two checks of the memory and the clock.
 const EVICTIONS_PER_STEP: usize = 64;
@@ -21,7 +21,7 @@ const CATCH_UP_STEPS_MAX: usize = 1024;
 /// need this memory only while they run.
 const TRANSIENT_BYTES: u64 = 32 << 10;
 
-impl Core {
+impl Worker {
     /// Evicts keys if the node is over `maxmemory`. Runs periodically, and after each event loop
     /// iteration with writes.
     pub fn evict_if_over_memory(&mut self) {
@@ -35,8 +35,8 @@ impl Core {
             self.cron.unevicted_bytes = None;
             return;
         }
-        let tolerated_bytes = if is_due { 0 } else { TRANSIENT_BYTES * self.server.cores as u64 };
-        let may_evict = self.shard.settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
+        let tolerated_bytes = if is_due { 0 } else { TRANSIENT_BYTES * self.server.workers as u64 };
+        let may_evict = self.keyspace.settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
             && accounted.counted_bytes - self.settings.maxmemory > tolerated_bytes;
         // One worker at a time, or each would evict for the same excess. That worker continues
         // until the node is under its limit.
@@ -49,14 +49,14 @@ impl Core {
     /// Returns whether this is a replica that ignores `maxmemory` and leaves eviction to its
     /// primary.
     fn leaves_memory_to_primary(&self) -> bool {
-        self.shard.settings.is_replica && self.config.replication.replica_ignore_maxmemory
+        self.keyspace.settings.is_replica && self.config.replication.replica_ignore_maxmemory
     }
 
     pub fn is_over_memory(&self) -> bool {
         self.counted_memory_bytes() > self.settings.maxmemory
     }
 
-    /// [`Core::make_room`] for a command of `caller`. A primary's writes are never refused, but
+    /// [`Worker::make_room`] for a command of `caller`. A primary's writes are never refused, but
     /// a replica with its own limit evicts for them.
     pub fn make_room_for(&mut self, caller: Caller) -> Result<(), Error> {
         if self.settings.maxmemory == 0 {
@@ -82,7 +82,7 @@ impl Core {
         if !self.is_over_memory() || self.leaves_memory_to_primary() {
             return Ok(());
         }
-        if self.shard.settings.maxmemory_policy == MaxmemoryPolicy::NoEviction {
+        if self.keyspace.settings.maxmemory_policy == MaxmemoryPolicy::NoEviction {
             return Err(Error::OUT_OF_MEMORY);
         }
         // One large write leaves its excess to the background. A series of them, such as scripts that
@@ -95,10 +95,10 @@ impl Core {
     /// whether a write may proceed: the node is under its limit, or keys were evicted, or can be
     /// once their stripes are unlocked.
     fn evict(&mut self, excess_max: u64) -> bool {
-        let is_replica = self.shard.settings.is_replica;
+        let is_replica = self.keyspace.settings.is_replica;
         let is_forbidden = match is_replica {
             true => !self.may_evict_as_replica(),
-            false => self.shard.settings.import_mode,
+            false => self.keyspace.settings.import_mode,
         };
         if is_forbidden || self.server.pause.holds_writes() {
             return false;
@@ -122,17 +122,17 @@ impl Core {
             // Aim for half the excess, because a key may free more than its entry, such as its
             // tracking state.
             let (now, bytes) = (self.server.now.wall_ms, excess.div_ceil(2) as usize);
-            let done = eviction::evict_some(&mut self.shard, now, EVICTIONS_PER_STEP, bytes);
+            let done = eviction::evict_some(&mut self.keyspace, now, EVICTIONS_PER_STEP, bytes);
             if is_replica && done.is_some() {
                 self.note_replica_eviction();
             }
             self.end_unit();
             // Events hold copies of the evicted keys, which would count in the next step.
-            if !self.shard.events.list.is_empty() {
+            if !self.keyspace.events.list.is_empty() {
                 self.publish_key_events();
             }
             if done.is_none() {
-                break steps > 0 || eviction::has_victims(&self.shard) || !self.is_over_memory();
+                break steps > 0 || eviction::has_victims(&self.keyspace) || !self.is_over_memory();
             }
             steps += 1;
         };

@@ -1,8 +1,8 @@
 //! Warnings about a `maxmemory` that is too small for the node or too large for its container.
 
-use ringfort_server::tasks::tasks_on_all_cores;
+use ringfort_server::tasks::tasks_on_all_workers;
 
-use super::core::{Core, CoreHandle};
+use super::worker::{Worker, WorkerHandle};
 use crate::cgroup;
 
 /// Resident memory may reach `maxmemory` plus a tenth plus this much.
@@ -13,31 +13,31 @@ const FIRST_KEYS_BYTES: u64 = 512 << 10;
 
 /// Logs a warning if `maxmemory` is unsuitable or already exceeded. Call this after loading the
 /// dataset.
-pub async fn warn_at_startup(core: &CoreHandle) {
-    if core.borrow().settings.maxmemory > 0 {
+pub async fn warn_at_startup(worker: &WorkerHandle) {
+    if worker.borrow().settings.maxmemory > 0 {
         // A worker has published its startup memory by the time it runs a task.
-        tasks_on_all_cores(core, async |_| ()).await;
+        tasks_on_all_workers(worker, async |_| ()).await;
     }
-    let core = core.borrow();
-    if !warn_about_setting(&core) && core.settings.maxmemory > 0 && core.is_over_memory() {
+    let worker = worker.borrow();
+    if !warn_about_setting(&worker) && worker.settings.maxmemory > 0 && worker.is_over_memory() {
         crate::warning!(
             "maxmemory is {} bytes, and the node uses {} after loading its data: keys will be \
              evicted or writes refused, according to maxmemory-policy",
-            core.settings.maxmemory,
-            core.counted_memory_bytes()
+            worker.settings.maxmemory,
+            worker.counted_memory_bytes()
         );
     }
 }
 
 /// Logs a warning if `maxmemory` is too large or too small. Returns true if it leaves no room for
 /// keys.
-pub fn warn_about_setting(core: &Core) -> bool {
-    let maxmemory = core.settings.maxmemory;
+pub fn warn_about_setting(worker: &Worker) -> bool {
+    let maxmemory = worker.settings.maxmemory;
     let (limit, available) = (cgroup::memory_limit(), cgroup::available_memory_bytes());
     if let Some(warning) = out_of_memory_risk(maxmemory, limit, available) {
         crate::warning!("{warning}");
     }
-    let (overhead, backlog) = (overhead_bytes(core), backlog_bytes(core));
+    let (overhead, backlog) = (overhead_bytes(worker), backlog_bytes(worker));
     let is_too_small = (1..overhead + backlog).contains(&maxmemory);
     if is_too_small {
         let backlog = match backlog {
@@ -48,26 +48,27 @@ pub fn warn_about_setting(core: &Core) -> bool {
             "maxmemory is {maxmemory} bytes, which leaves little or no room for keys: under load \
              the node needs about {overhead} bytes for itself with {} worker(s){backlog}. Writes \
              may fail with OOM. Raise maxmemory or lower 'shards'",
-            core.server.cores
+            worker.server.workers
         );
     }
     is_too_small
 }
 
 /// Memory that counts against `maxmemory` on a busy node without keys.
-fn overhead_bytes(core: &Core) -> u64 {
-    let workers = core.server.cores;
+fn overhead_bytes(worker: &Worker) -> u64 {
+    let workers = worker.server.workers;
     // Each worker has receive buffers and spare output buffers.
-    let buffer_bytes = core.server.settings.buffer_limit_bytes(workers).unwrap_or(0) * 2 * workers;
-    core.shared.server.startup_bytes() + buffer_bytes as u64 + FIRST_KEYS_BYTES
+    let buffer_bytes =
+        worker.server.settings.buffer_limit_bytes(workers).unwrap_or(0) * 2 * workers;
+    worker.shared.server.startup_bytes() + buffer_bytes as u64 + FIRST_KEYS_BYTES
 }
 
 /// The size of the replication backlog, if the node is known to keep one.
-fn backlog_bytes(core: &Core) -> u64 {
-    let config = &core.config;
+fn backlog_bytes(worker: &Worker) -> u64 {
+    let config = &worker.config;
     let keeps_log = config.persistence.appendonly
         || config.replication.replicaof.0.is_some()
-        || core.shared.replication.log.memory_bytes() > 0;
+        || worker.shared.replication.log.memory_bytes() > 0;
     if keeps_log { config.replication.repl_backlog_size_bytes as u64 } else { 0 }
 }
 

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::store::{garbage, thread_dataset_bytes};
 use ringfort_core::tracking::InFlightBytes;
 
-use super::core::Core;
+use super::worker::Worker;
 
 /// How long a finished snapshot or slot migration still counts as running. Its last buffers are
 /// sent and freed later, partly by other threads.
@@ -102,7 +102,7 @@ impl MemoryUse {
     }
 }
 
-impl Core {
+impl Worker {
     /// Publishes this worker's memory use to the other workers. Runs at the end of each event loop
     /// iteration.
     #[inline]
@@ -113,7 +113,7 @@ impl Core {
         }
         let dataset_bytes = thread_dataset_bytes();
         let uncounted_bytes = InFlightBytes::thread_bytes() + state.scripts_bytes as isize;
-        self.shared.shards[self.server.id].memory.store(Sample {
+        self.shared.workers[self.server.id].memory.store(Sample {
             dataset_bytes: dataset_bytes as i64,
             overhead_bytes: (ringfort_heap::thread_bytes() - dataset_bytes - uncounted_bytes)
                 as i64,
@@ -129,9 +129,9 @@ impl Core {
     pub fn account_memory(&self) -> AccountedMemory {
         self.publish_memory_use();
         let mut node = Sample::default();
-        self.shared.shards.iter().for_each(|worker| worker.memory.add_to(&mut node));
+        self.shared.workers.iter().for_each(|worker| worker.memory.add_to(&mut node));
         // A cluster's control thread holds no keys.
-        let control = self.shared.server.cores[self.shared.shards.len()..].iter();
+        let control = self.shared.server.workers[self.shared.workers.len()..].iter();
         node.overhead_bytes += control.map(|thread| thread.memory_bytes.load(Relaxed)).sum::<i64>();
         node.overhead_bytes += ringfort_heap::bytes_of_other_threads() as i64;
         let backlog_bytes = self.config.replication.repl_backlog_size_bytes as u64;
@@ -149,10 +149,10 @@ impl Core {
     pub fn sample_memory_use(&self) {
         self.account_memory();
         let handed_over_bytes = match self.replication.snapshot.is_running() {
-            true => ringfort_core::keyspace::snapshot::handed_over_bytes(&self.shard),
+            true => ringfort_core::keyspace::snapshot::handed_over_bytes(&self.keyspace),
             false => 0,
         };
-        self.shared.shards[self.server.id].handed_over_bytes.store(handed_over_bytes, Relaxed);
+        self.shared.workers[self.server.id].handed_over_bytes.store(handed_over_bytes, Relaxed);
     }
 }
 

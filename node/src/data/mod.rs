@@ -1,16 +1,14 @@
 //! The data role: the key space, its commands, transactions, blocked clients, pub/sub and
 //! replication.
 //!
-//! [`core::Core`] is one worker of this role. The event loop passes a command through [`role`] to
-//! [`route`], which locks the stripes of its keys ([`claims`]), checks it ([`admission`]) and runs
+//! [`worker::Worker`] is one worker of this role. The event loop passes a command through [`role`] to
+//! [`route`], which locks the stripes of its keys ([`locks`]), checks it ([`admission`]) and runs
 //! it ([`execute`]). Sockets and everything else that all roles share are in the server crate.
 
 mod admission;
-mod claims;
 mod client;
 mod cluster;
 mod commands;
-mod core;
 mod cron;
 mod defrag;
 mod exec;
@@ -18,6 +16,7 @@ mod execute;
 mod file_sink;
 mod file_source;
 mod key_wait;
+mod locks;
 mod maxmemory;
 mod maxmemory_warnings;
 mod memory_use;
@@ -34,6 +33,7 @@ mod shutdown;
 mod slot_moves;
 mod start;
 mod tracking;
+mod worker;
 
 pub use commands::check_stored;
 pub use replication::validate_stored;

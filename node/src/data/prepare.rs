@@ -9,10 +9,10 @@ use ringfort_core::store::epoch::EpochGuard;
 use ringfort_core::store::{Database, Key};
 use ringfort_core::tracking::TrackingMode;
 
-use super::core::Core;
 use super::route::Prepared;
+use super::worker::Worker;
 
-impl Core {
+impl Worker {
     /// Looks up a command and computes the slot and hash of its first key.
     #[inline]
     fn prepare_one(&self, args: &Args) -> Prepared {
@@ -23,7 +23,7 @@ impl Core {
         if let Handler::Keys(_) = spec.handler
             && let Some(at) = spec.only_key().or_else(|| spec.key_positions(args).next())
         {
-            let key = self.shard.hasher.key(args.at(at));
+            let key = self.keyspace.hasher.key(args.at(at));
             prepared.first_key = at as u8;
             prepared.slot = key.slot;
             prepared.hash = key.hash;
@@ -42,7 +42,7 @@ impl Core {
         prepared.clear();
         if batch.len() == 1 {
             prepared.push(self.prepare_one(&batch.args(0, rest)));
-        } else if self.shard.tracking.is_on() {
+        } else if self.keyspace.tracking.is_on() {
             self.prepare_tracked(session, batch, rest, prepared);
         } else {
             self.prepare_pipeline(session.database, batch, rest, prepared, |_| {});
@@ -61,15 +61,15 @@ impl Core {
         each: impl Fn(&Prepared),
     ) {
         let count = batch.len();
-        let database = &self.shard.databases[database];
-        let (bytes, look) = (database.prefetch_bytes(), database.look());
+        let database = &self.keyspace.databases[database];
+        let (bytes, epoch_guard) = (database.prefetch_bytes(), database.epoch_guard());
         for at in 0..count + PREFETCH_WINDOW {
             if at < count {
                 let one = self.prepare_one(&batch.args(at, rest));
                 each(&one);
                 prepared.push(one);
             }
-            prefetch(at, bytes, &look, |at| {
+            prefetch(at, bytes, &epoch_guard, |at| {
                 let one = prepared.get(at)?;
                 // A prefetch needs only the slot and hash, not the key's bytes.
                 (one.first_key > 0).then(|| (database, one.key(b"")))
@@ -93,10 +93,10 @@ impl Core {
         };
         self.prepare_pipeline(session.database, batch, rest, prepared, |one| {
             if looks(&one) {
-                self.shard.tracking.prefetch_entry(&one.key(b""));
+                self.keyspace.tracking.prefetch_entry(&one.key(b""));
             }
         });
-        self.shard.tracking.prefetch_found(prepared.iter().filter(looks).map(|it| it.key(b"")));
+        self.keyspace.tracking.prefetch_found(prepared.iter().filter(looks).map(|it| it.key(b"")));
     }
 }
 
@@ -114,7 +114,7 @@ const PREFETCH_WINDOW: usize = 2 * APART;
 fn prefetch<'k>(
     at: usize,
     bytes: usize,
-    look: &EpochGuard,
+    epoch_guard: &EpochGuard,
     key: impl Fn(usize) -> Option<(&'k Database, Key<'k>)>,
 ) {
     if let Some((database, key)) = key(at) {
@@ -124,6 +124,6 @@ fn prefetch<'k>(
         database.prefetch_bucket(&key);
     }
     if let Some((database, key)) = at.checked_sub(PREFETCH_WINDOW).and_then(&key) {
-        database.prefetch_entry(&key, bytes, look);
+        database.prefetch_entry(&key, bytes, epoch_guard);
     }
 }

@@ -11,16 +11,16 @@ use ringfort_core::store::{epoch, garbage};
 use ringfort_core::tracking::Tracking;
 use ringfort_net::{Stream, Token};
 use ringfort_script::FunctionFlags;
-use ringfort_server::http::{Description, Visitor};
+use ringfort_server::http::{Description, HttpClient};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Flow, Role, Server, deal};
 
-use super::core::{Connection, Core};
 use super::replication::{PrimaryLink, ReplicaSession, take_link_output};
 use super::route::Prepared;
 use super::start::OWN_PORT;
+use super::worker::{Connection, Worker};
 
-impl Role for Core {
+impl Role for Worker {
     type Prepared = Prepared;
     type Replica = ReplicaSession;
     type Link = PrimaryLink;
@@ -102,8 +102,8 @@ impl Role for Core {
         (mode, Some(if is_replica { "replica" } else { "master" }))
     }
 
-    async fn describe(visitor: &Visitor<Self>) -> Description {
-        super::commands::info::describe(visitor).await
+    async fn describe(http_client: &HttpClient<Self>) -> Description {
+        super::commands::info::describe(http_client).await
     }
 
     #[inline]
@@ -114,16 +114,16 @@ impl Role for Core {
     fn work(&mut self, drained: bool) {
         /// Allocations of deleted large values freed per iteration. This takes well under a
         /// millisecond.
-        const FREED_PER_ROUND: usize = 2000;
+        const FREED_PER_ITERATION: usize = 2000;
         if self.pubsub.has_events() {
             self.publish_stamped_events(drained);
         }
         self.run_cron();
         self.end_unit();
-        if self.block_waits.has_work() {
-            self.retry_claims();
+        if self.stripe_waits.has_work() {
+            self.retry_locks();
         }
-        garbage::free_some(FREED_PER_ROUND);
+        garbage::free_some(FREED_PER_ITERATION);
         if epoch::has_retired() {
             epoch::free_retired();
         }
@@ -134,19 +134,19 @@ impl Role for Core {
     }
 
     fn trim_buffers(&mut self) {
-        self.shard.effects.shrink_to_fit();
-        self.shard.events.list.shrink_to_fit();
+        self.keyspace.propagated.shrink_to_fit();
+        self.keyspace.events.list.shrink_to_fit();
         self.pubsub.trim_buffers();
     }
 
     #[inline]
     fn before_leaving(&mut self) {
-        self.publish_effects();
+        self.publish_propagated();
     }
 
     fn before_flush(&mut self) {
         self.unlock_all();
-        self.publish_effects();
+        self.publish_propagated();
         self.notify_log_readers();
         self.list_readers();
         self.serve_append_only();
@@ -172,7 +172,7 @@ impl Role for Core {
         }
         if self.replication.snapshot.has_work() {
             // Submit the replies now, so that they do not wait for the next snapshot chunk.
-            self.server.ring.round()?;
+            self.server.ring.iterate()?;
             self.produce_chunk();
         }
         self.publish_memory_use();
@@ -181,7 +181,7 @@ impl Role for Core {
 
     fn has_work(&self) -> bool {
         self.cron.has_work()
-            || self.block_waits.has_work()
+            || self.stripe_waits.has_work()
             || garbage::pending() > 0
             || self.pubsub.has_events()
             || self.replication.snapshot.has_work()
@@ -203,7 +203,7 @@ impl Role for Core {
     }
 
     fn paused(&mut self, is_active: bool) {
-        self.shard.settings.writes_held = is_active;
+        self.keyspace.settings.writes_held = is_active;
         self.append_held();
     }
 
@@ -229,7 +229,7 @@ impl Role for Core {
 
     #[inline]
     fn tracking(&mut self) -> Option<&mut Tracking> {
-        Some(&mut self.shard.tracking)
+        Some(&mut self.keyspace.tracking)
     }
 
     fn end_forbidden_waits(&mut self) {

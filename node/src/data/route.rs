@@ -10,7 +10,7 @@ use ringfort_core::store::Key;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::{Flow, Role, Wait};
 
-use super::core::{Connection, Core};
+use super::worker::{Connection, Worker};
 use super::{commands as node_commands, exec, key_wait, scripts};
 
 /// The results of looking up and hashing a command ahead of running it.
@@ -32,7 +32,7 @@ impl Prepared {
     }
 }
 
-impl Core {
+impl Worker {
     #[inline]
     pub fn run_or_wait(
         &mut self,
@@ -117,8 +117,8 @@ impl Core {
             // This never fails for a primary.
             let _ = self.make_room_for(caller);
         }
-        if let Err(blocks) = self.claim_keys(command, prepared) {
-            return self.wait_for_blocks(index, &blocks);
+        if let Err(stripes) = self.lock_keys(command, prepared) {
+            return self.wait_for_stripes(index, &stripes);
         }
         connection.invalidate_before_reply();
         let context = self.context_of(connection);
@@ -140,19 +140,19 @@ impl Core {
 
     /// Tries to lock the stripes of a command's keys. On failure, returns the stripes to wait for.
     #[inline]
-    fn claim_keys(&mut self, command: &Command, prepared: &Prepared) -> Result<(), NumberSet> {
-        if self.shard.hold().has_everything() {
+    fn lock_keys(&mut self, command: &Command, prepared: &Prepared) -> Result<(), NumberSet> {
+        if self.keyspace.lock_set().has_everything() {
             return Ok(());
         }
         if command.spec.only_key().is_some() {
-            let block = prepared.slot.block();
-            return match self.claim_one(block) {
+            let stripe = prepared.slot.stripe();
+            return match self.lock_one(stripe) {
                 true => Ok(()),
-                false => Err(NumberSet::of(block)),
+                false => Err(NumberSet::of(stripe)),
             };
         }
-        let blocks = self.blocks_of(command);
-        if self.claim(&blocks) { Ok(()) } else { Err(blocks) }
+        let stripes = self.stripes_of(command);
+        if self.lock(&stripes) { Ok(()) } else { Err(stripes) }
     }
 
     /// Resumes waiting publishers once the channels to all workers have room. Until then they are

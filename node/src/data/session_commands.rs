@@ -10,10 +10,10 @@ use ringfort_core::text::number;
 use ringfort_server::commands::run_session_command;
 use ringfort_server::{Flow, Role, reply_to};
 
-use crate::data::core::{Connection, Core};
+use crate::data::worker::{Connection, Worker};
 
-impl Core {
-    /// Runs [`Core::session_command`], writes any error as the reply, and records the command in
+impl Worker {
+    /// Runs [`Worker::session_command`], writes any error as the reply, and records the command in
     /// the statistics.
     pub fn session_command_timed(
         &mut self,
@@ -117,9 +117,9 @@ impl Core {
             return Err(Error::WATCH_INSIDE_MULTI);
         }
         self.check_slots(std::iter::once(*command), connection.session.caller)?;
-        let blocks = self.blocks_of(command);
-        if !self.claim(&blocks) {
-            return Ok(self.wait_for_blocks(index, &blocks));
+        let stripes = self.stripes_of(command);
+        if !self.lock(&stripes) {
+            return Ok(self.wait_for_stripes(index, &stripes));
         }
         let (database, watcher) = (connection.session.database, Watcher(connection.id));
         for bytes in command.args.from(1).iter() {
@@ -134,9 +134,9 @@ impl Core {
 
     /// Adds a watch on a key. Its stripe must be locked.
     pub fn watch_key(&mut self, watcher: Watcher, database: usize, bytes: &[u8]) {
-        let (key, now) = (self.shard.hasher.key(bytes), self.server.now.wall_ms);
-        let entry = self.shard.databases[database].get(&key);
+        let (key, now) = (self.keyspace.hasher.key(bytes), self.server.now.wall_ms);
+        let entry = self.keyspace.databases[database].get(&key);
         let is_expired = entry.and_then(|entry| entry.expire_at()).is_some_and(|at| now > at);
-        self.shard.followers.watch(watcher, database, &key, is_expired);
+        self.keyspace.followers.watch(watcher, database, &key, is_expired);
     }
 }

@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::collections;
 use ringfort_core::keyspace::notify::EventClasses;
-use ringfort_core::keyspace::view::{MaxmemoryPolicy, ShardSettings};
+use ringfort_core::keyspace::view::{KeyspaceSettings, MaxmemoryPolicy};
 use ringfort_replication::rdb::writer;
 use ringfort_server::Client;
 use ringfort_server::OUTPUT_UNLIMITED_BYTES;
 use ringfort_server::facts::{Change, Fact, Version};
 use ringfort_server::tasks::blocking_io;
 
-use super::core::Core;
 use super::maxmemory_warnings;
+use super::worker::Worker;
 use crate::config::{self, Config, Directive, EvictionPolicy, RdbCompat, SetError};
 use crate::data::replication::{Loading, append_only};
 use crate::reconfigure::{Reconfigure, could_not_apply};
@@ -27,7 +27,7 @@ pub struct Settings {
     /// How many microseconds a command or an event loop iteration may spend evicting. The rest
     /// waits for the next iteration.
     pub eviction_slice_us: u64,
-    pub shard: ShardSettings,
+    pub keyspace: KeyspaceSettings,
 }
 
 impl Settings {
@@ -36,22 +36,22 @@ impl Settings {
             databases: config.databases(),
             maxmemory: config.memory.maxmemory.bytes(),
             eviction_slice_us: eviction_slice_us(config.memory.maxmemory_eviction_tenacity),
-            shard: shard_settings(config),
+            keyspace: keyspace_settings(config),
         }
     }
 }
 
-impl Reconfigure for Core {
+impl Reconfigure for Worker {
     fn config(&self) -> Arc<Fact<Config>> {
         Arc::clone(&self.shared.config)
     }
 
     fn configure(&mut self, config: Arc<Version<Config>>) {
-        Core::configure(self, config);
+        Worker::configure(self, config);
     }
 
     fn reset_statistics(&mut self) {
-        Core::reset_statistics(self);
+        Worker::reset_statistics(self);
         // These counters are process-wide, so only one worker resets them.
         if self.server.id == 0 {
             self.shared.replication.counters.reset();
@@ -64,7 +64,7 @@ impl Reconfigure for Core {
     }
 
     async fn validate(
-        client: &Client<Core>,
+        client: &Client<Worker>,
         change: &config::ConfigChange,
     ) -> Result<(), SetError> {
         let persistence = &change.config.persistence;
@@ -72,8 +72,9 @@ impl Reconfigure for Core {
             return Ok(());
         }
         let dir = if change.touches("dir") { persistence.dir.as_path() } else { Path::new(".") };
-        let (folder, dir) = (append_only::AofDirectory::of(&client.core.borrow()), dir.to_owned());
-        blocking_io(&client.core, move || folder.probe(&dir)).await.map_err(|error| {
+        let (directory, dir) =
+            (append_only::AofDirectory::of(&client.worker.borrow()), dir.to_owned());
+        blocking_io(&client.worker, move || directory.probe(&dir)).await.map_err(|error| {
             crate::warning!(
                 "Can't turn on the AOF in {}: {error}",
                 persistence.dir.as_path().display()
@@ -84,25 +85,25 @@ impl Reconfigure for Core {
     }
 
     async fn reconfigured(
-        client: &Client<Core>,
+        client: &Client<Worker>,
         change: &[&'static Directive],
         turn: Change<Config>,
     ) {
-        let core = &client.core;
-        core.borrow().update_restrictions();
-        core.borrow().configure_appender();
+        let worker = &client.worker;
+        worker.borrow().update_restrictions();
+        worker.borrow().configure_appender();
         let has_changed = |name| change.iter().any(|directive| directive.name == name);
         if has_changed("maxmemory") {
-            maxmemory_warnings::warn_about_setting(&core.borrow());
-            core.borrow().note_low_memory();
+            maxmemory_warnings::warn_about_setting(&worker.borrow());
+            worker.borrow().note_low_memory();
         }
         if has_changed("appendonly") {
-            append_only::reconfigure(core, client.inside, turn).await;
+            append_only::reconfigure(worker, client.inside, turn).await;
         }
     }
 }
 
-impl Core {
+impl Worker {
     /// Logs a warning if a new `maxmemory` is below the current usage. The workers start evicting
     /// on their own.
     fn note_low_memory(&self) {
@@ -139,9 +140,9 @@ fn eviction_slice_us(tenacity: u32) -> u64 {
     }
 }
 
-fn shard_settings(config: &Config) -> ShardSettings {
+fn keyspace_settings(config: &Config) -> KeyspaceSettings {
     let (memory, persistence) = (&config.memory, &config.persistence);
-    ShardSettings {
+    KeyspaceSettings {
         maxmemory_policy: match memory.maxmemory_policy {
             EvictionPolicy::NoEviction => MaxmemoryPolicy::NoEviction,
             EvictionPolicy::AllkeysLru => MaxmemoryPolicy::AllKeysLru,
@@ -165,7 +166,7 @@ fn shard_settings(config: &Config) -> ShardSettings {
         lazyfree_lazy_expire: memory.lazyfree_lazy_expire,
         lazyfree_lazy_eviction: memory.lazyfree_lazy_eviction,
         lazyfree_lazy_user_del: memory.lazyfree_lazy_user_del,
-        ..ShardSettings::default()
+        ..KeyspaceSettings::default()
     }
 }
 

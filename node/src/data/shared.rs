@@ -21,7 +21,7 @@ use crate::startup::Signals;
 /// The counters that one worker publishes and all workers read. Aligned to avoid false sharing.
 #[repr(align(128))]
 #[derive(Debug, Default)]
-pub struct ShardCounters {
+pub struct KeyspaceCounters {
     /// The number of keys in the worker's stripes, over all databases.
     pub keys: AtomicU64,
     /// The number of changes since startup.
@@ -34,7 +34,7 @@ pub struct ShardCounters {
 
 pub struct Shared {
     pub server: Arc<ringfort_server::Shared>,
-    pub shards: Vec<ShardCounters>,
+    pub workers: Vec<KeyspaceCounters>,
     pub config: Arc<Fact<Config>>,
     pub scripts: scripts::Cache,
     pub functions: Arc<Fact<scripts::Functions>>,
@@ -68,7 +68,7 @@ pub struct Shared {
 impl Shared {
     pub fn new(
         server: Arc<ringfort_server::Shared>,
-        shards: usize,
+        workers: usize,
         config: Config,
         hash_seeds: [u64; 4],
         replid: &str,
@@ -76,15 +76,15 @@ impl Shared {
         files: FileExecutor,
     ) -> Self {
         // A single worker keeps its databases to itself.
-        let databases = if shards > 1 { Settings::from_config(&config).databases } else { 0 };
+        let databases = if workers > 1 { Settings::from_config(&config).databases } else { 0 };
         Shared {
             server,
-            shards: (0..shards).map(|_| ShardCounters::default()).collect(),
+            workers: (0..workers).map(|_| KeyspaceCounters::default()).collect(),
             config: Arc::new(Fact::new(config)),
             scripts: scripts::Cache::default(),
             functions: Arc::new(Fact::new(scripts::Functions::default())),
             running: Mutex::default(),
-            replication: Arc::new(Replication::new(replid, shards)),
+            replication: Arc::new(Replication::new(replid, workers)),
             peak_memory_bytes: AtomicI64::new(0),
             is_evicting: CachePadded::default(),
             subscriptions: AtomicUsize::new(0),

@@ -12,34 +12,34 @@ use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::Role;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::{Answer, call_on, on_all_cores};
+use ringfort_server::tasks::{Answer, call_on, on_all_workers};
 
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
-use crate::data::claims::{all_blocks, claim_free};
 use crate::data::client::Client;
-use crate::data::core::{Core, CoreHandle};
+use crate::data::locks::{all_stripes, lock_free};
 use crate::data::replication::{self, lock, next_ack};
 use crate::data::shared::Shared;
+use crate::data::worker::{Worker, WorkerHandle};
 use crate::startup::ShutdownSignal;
 
 /// Handles SHUTDOWN. On success there is no reply; the connection closes when the node exits.
 pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let Some(mut how) = ShutdownOn::asked(&args.args())? else {
-        let mut core = client.core.borrow_mut();
+        let mut worker = client.worker.borrow_mut();
         {
-            let mut shutdown = lock(&core.shared.shutdown);
+            let mut shutdown = lock(&worker.shared.shutdown);
             if shutdown.stage != ShutdownStage::Waiting {
                 return Err(NO_SHUTDOWN);
             }
             shutdown.stage = ShutdownStage::Aborted;
         }
-        core.wake_ack_waiters();
+        worker.wake_ack_waiters();
         return Ok(client.reply(|reply| reply.ok()));
     };
-    if how.failover && client.core.borrow().cluster.is_none() {
+    if how.failover && client.worker.borrow().cluster.is_none() {
         return Err(Error::new("ERR SHUTDOWN FAILOVER is only supported in cluster mode."));
     }
-    if let Some(running) = lock(&client.core.borrow().shared.running).first() {
+    if let Some(running) = lock(&client.worker.borrow().shared.running).first() {
         if !how.nosave {
             return Err(running.busy());
         }
@@ -47,7 +47,7 @@ pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Erro
         // its worker.
         how.now = true;
     }
-    if !shut_down(&client.core, how).await {
+    if !shut_down(&client.worker, how).await {
         return Err(Error::new("ERR Errors trying to SHUTDOWN. Check logs."));
     }
     Ok(Vec::new())
@@ -77,7 +77,7 @@ enum ShutdownStage {
     Finishing,
 }
 
-impl Core {
+impl Worker {
     /// Starts a shutdown for a signal, with the configured options. A second signal skips the wait
     /// for replicas.
     pub fn signalled(&mut self, signal: ShutdownSignal) {
@@ -95,37 +95,37 @@ impl Core {
 
 /// Shuts the node down, or waits for the outcome of a shutdown already in progress. Returns false
 /// if the shutdown failed, for example because saving failed, or was aborted.
-async fn shut_down(core: &CoreHandle, how: ShutdownOn) -> bool {
-    while let Some((was_aborted, ended)) = join(core, how.now) {
+async fn shut_down(worker: &WorkerHandle, how: ShutdownOn) -> bool {
+    while let Some((was_aborted, ended)) = join(worker, how.now) {
         ended.await;
         // A shutdown that was aborted before this request does not answer it, so try again.
         if !was_aborted {
             return false;
         }
     }
-    if carry_out(core, how).await {
+    if carry_out(worker, how).await {
         return true;
     }
-    if lock(&core.borrow().shared.shutdown).stage != ShutdownStage::Aborted {
+    if lock(&worker.borrow().shared.shutdown).stage != ShutdownStage::Aborted {
         crate::warning!(
             "Errors trying to shut down the server. Check the logs for more information."
         );
     }
-    on_all_cores(core, |core| pause::end(core, PauseBy::Shutdown)).await;
-    let mut core = core.borrow_mut();
-    core.shared.signals.clear();
-    let ended = std::mem::take(&mut *lock(&core.shared.shutdown));
+    on_all_workers(worker, |worker| pause::end(worker, PauseBy::Shutdown)).await;
+    let mut worker = worker.borrow_mut();
+    worker.shared.signals.clear();
+    let ended = std::mem::take(&mut *lock(&worker.shared.shutdown));
     for (to, number) in ended.joined {
-        core.post(to, move |core| core.server.calls.finish(number, Box::new(())));
+        worker.post(to, move |worker| worker.server.calls.finish(number, Box::new(())));
     }
     false
 }
 
 /// Starts a shutdown and returns `None`, or joins the one in progress, hurrying it if `now` is set.
 /// In that case returns whether it was already aborted, and a future that completes if it fails.
-fn join(core: &CoreHandle, now: bool) -> Option<(bool, Answer)> {
-    let mut core = core.borrow_mut();
-    let shared = Arc::clone(&core.shared);
+fn join(worker: &WorkerHandle, now: bool) -> Option<(bool, Answer)> {
+    let mut worker = worker.borrow_mut();
+    let shared = Arc::clone(&worker.shared);
     let mut shutdown = lock(&shared.shutdown);
     if shutdown.stage == ShutdownStage::None {
         shutdown.stage = ShutdownStage::Waiting;
@@ -133,20 +133,20 @@ fn join(core: &CoreHandle, now: bool) -> Option<(bool, Answer)> {
         return None;
     }
     shutdown.now |= now;
-    let (number, answer) = core.server.calls.expect();
-    shutdown.joined.push((core.server.id, number));
+    let (number, answer) = worker.server.calls.expect();
+    shutdown.joined.push((worker.server.id, number));
     let was_aborted = shutdown.stage == ShutdownStage::Aborted;
     drop(shutdown);
-    core.wake_ack_waiters();
+    worker.wake_ack_waiters();
     Some((was_aborted, answer))
 }
 
 /// Waits for replicas, saves, and stops all workers, which ends the process. Returns false if the
 /// shutdown failed or was aborted.
-async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
+async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     crate::notice!("User requested shutdown...");
-    let shared = Arc::clone(&core.borrow().shared);
-    wait_for_replicas(core).await;
+    let shared = Arc::clone(&worker.borrow().shared);
+    wait_for_replicas(worker).await;
     {
         let mut shutdown = lock(&shared.shutdown);
         shutdown.deadline_ms = None;
@@ -156,9 +156,9 @@ async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
         }
         shutdown.stage = ShutdownStage::Finishing;
     }
-    let control = core.borrow().cluster.as_ref().map(|cluster| cluster.control);
+    let control = worker.borrow().cluster.as_ref().map(|cluster| cluster.control);
     if let Some(control) = control.filter(|_| how.safe)
-        && call_on(core, control, |control| control.is_voter()).await
+        && call_on(worker, control, |control| control.is_voter()).await
     {
         let text = "This is a voting primary. Shutting down may cause the cluster to go down.";
         if !how.force {
@@ -167,21 +167,21 @@ async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
         }
         crate::warning!("{text} Exit anyway.");
     }
-    if replication::append_only::is_awaiting_base(core, how.force).await {
+    if replication::append_only::is_awaiting_base(worker, how.force).await {
         if !how.force {
             crate::warning!("Writing initial AOF, can't exit.");
             return false;
         }
         crate::warning!("Writing initial AOF. Exit anyway.");
     }
-    let save_points = !core.borrow().config.persistence.save.0.is_empty();
+    let save_points = !worker.borrow().config.persistence.save.0.is_empty();
     // A partially loaded dataset must not overwrite the RDB file.
-    let partial = core.borrow().is_data_partial();
+    let partial = worker.borrow().is_data_partial();
     if (how.save || save_points) && !how.nosave && !partial {
         crate::notice!("Saving the final RDB snapshot before exiting.");
         // Later writes would not be in any file.
-        hold_writes(core).await;
-        if let Err(error) = replication::save_before_all(core).await {
+        hold_writes(worker).await;
+        if let Err(error) = replication::save_before_all(worker).await {
             if !how.force {
                 crate::warning!("Error trying to save the DB, can't exit: {error}");
                 return false;
@@ -190,38 +190,39 @@ async fn carry_out(core: &CoreHandle, how: ShutdownOn) -> bool {
         }
     }
     if how.failover && control.is_some() {
-        hold_writes(core).await;
-        replication::name_successor(core).await;
+        hold_writes(worker).await;
+        replication::name_successor(worker).await;
     }
     if shared.replication.append_only.appender().is_some() {
-        hold_writes(core).await;
-        replication::append_only::end(core).await;
+        hold_writes(worker).await;
+        replication::append_only::end(worker).await;
     }
-    let mut core = core.borrow_mut();
-    core.shared.server.shutting_down.store(true, Relaxed);
-    core.post_all(|core| {
-        core.server.ring.unlisten_all();
-        core.server.stopped = true;
+    let mut worker = worker.borrow_mut();
+    worker.shared.server.shutting_down.store(true, Relaxed);
+    worker.post_all(|worker| {
+        worker.server.ring.unlisten_all();
+        worker.server.stopped = true;
     });
     true
 }
 
 /// Pauses client writes and waits until running ones are in the log. It does not wait for a busy
 /// script, which may never end.
-async fn hold_writes(core: &CoreHandle) {
-    let pause = |core: &mut Core| pause::start(core, PauseBy::Shutdown, u64::MAX, PauseMode::Write);
-    on_all_cores(core, pause).await;
-    if let Ok(claimed) = claim_free(core, all_blocks(), Caller::default()).await {
-        claimed.release(core);
+async fn hold_writes(worker: &WorkerHandle) {
+    let pause =
+        |worker: &mut Worker| pause::start(worker, PauseBy::Shutdown, u64::MAX, PauseMode::Write);
+    on_all_workers(worker, pause).await;
+    if let Ok(locked) = lock_free(worker, all_stripes(), Caller::default()).await {
+        locked.release(worker);
     }
 }
 
 /// Pauses writes and waits until every replica has caught up, `shutdown-timeout` expires, or the
 /// shutdown is hurried or aborted.
-async fn wait_for_replicas(core: &CoreHandle) {
-    let shared = Arc::clone(&core.borrow().shared);
+async fn wait_for_replicas(worker: &WorkerHandle) {
+    let shared = Arc::clone(&worker.borrow().shared);
     let replication = &shared.replication;
-    let timeout_s = core.borrow().config.process.shutdown_timeout_seconds;
+    let timeout_s = worker.borrow().config.process.shutdown_timeout_seconds;
     let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + u64::from(timeout_s) * 1000;
     {
         let mut shutdown = lock(&shared.shutdown);
@@ -234,12 +235,12 @@ async fn wait_for_replicas(core: &CoreHandle) {
         }
         shutdown.deadline_ms = Some(deadline_ms);
     }
-    hold_writes(core).await;
+    hold_writes(worker).await;
     let end = replication.log.end();
     // Do not append a GETACK if this node has become a replica meanwhile, or if a failover needs
     // this exact offset. Replicas also acknowledge unprompted, only later.
-    if !replication.is_replica() && !core.borrow().server.pause.is_by(PauseBy::Failover) {
-        core.borrow_mut().request_last_acks();
+    if !replication.is_replica() && !worker.borrow().server.pause.is_by(PauseBy::Failover) {
+        worker.borrow_mut().request_last_acks();
     }
     let behind =
         || replication.online().iter().filter(|replica| replica.ack.load(Relaxed) < end).count();
@@ -253,7 +254,7 @@ async fn wait_for_replicas(core: &CoreHandle) {
     loop {
         // Register the wait first, so that an acknowledgement between the check and the await is
         // not missed.
-        let acked = next_ack(core, Some(deadline_ms));
+        let acked = next_ack(worker, Some(deadline_ms));
         if !waits() || behind() == 0 {
             break;
         }

@@ -11,13 +11,13 @@ use ringfort_net::files::FileExecutor;
 use ringfort_net::system;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::{CannotListen, Listen, Listeners};
-use ringfort_server::{CoreId, Role, Server, Settings, listeners, reactor};
+use ringfort_server::{Role, Server, Settings, WorkerId, listeners, reactor};
 
 use super::cluster::{Control, NodeData, WorkerCluster, report_slots_with_keys};
-use super::core::{Core, CoreHandle};
 use super::maxmemory_warnings;
 use super::replication::{self, Loading};
 use super::shared::Shared;
+use super::worker::{Worker, WorkerHandle};
 use crate::cluster::{self, SlotMap};
 use crate::config::{Config, LoadedConfig};
 use crate::{random, startup};
@@ -26,22 +26,22 @@ use crate::{random, startup};
 pub const OWN_PORT: usize = usize::MAX;
 
 /// The number of file descriptors reserved per worker.
-const FILES_PER_CORE: u64 = 24;
+const FILES_PER_WORKER: u64 = 24;
 
 /// Runs the node until it is shut down.
 pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
-    let layout = match startup::layout::choose(loaded.config.threading.shards as usize) {
+    let layout = match startup::layout::choose(loaded.config.threading.workers as usize) {
         Ok(layout) => layout,
         Err(error) => {
             return fail(format_args!("Can't get the CPU affinity of the process: {error}"));
         }
     };
-    let shards = layout.shards;
-    if let Err(error) = validate_workers(shards) {
+    let workers = layout.workers;
+    if let Err(error) = validate_workers(workers) {
         eprintln!("ringfort: {error}");
         return ExitCode::FAILURE;
     }
-    let reserved = startup::FILES_RESERVED + shards as u64 * FILES_PER_CORE;
+    let reserved = startup::FILES_RESERVED + workers as u64 * FILES_PER_WORKER;
     let Ok(process) = startup::begin(&loaded, reserved) else {
         return ExitCode::FAILURE;
     };
@@ -54,10 +54,10 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     }
     let mode = if loaded.config.cluster.cluster_enabled { "cluster" } else { "standalone" };
     startup::announce_running(mode, &loaded.config, &layout);
-    let cores = shards + usize::from(loaded.config.cluster.cluster_enabled);
-    let server = Arc::new(ringfort_server::Shared::new(cores, random::hex()));
+    let threads = workers + usize::from(loaded.config.cluster.cluster_enabled);
+    let server = Arc::new(ringfort_server::Shared::new(threads, random::hex()));
     let opened = startup::open_listeners(&loaded.config, &server.certificates);
-    let opened = opened.and_then(|opened| Ok((opened, open_shard_ports(&loaded.config, shards)?)));
+    let opened = opened.and_then(|opened| Ok((opened, open_shard_ports(&loaded.config, workers)?)));
     let ((listeners, listening), mut shard_ports) = match opened {
         Ok(opened) => opened,
         Err(CannotListen) => return ExitCode::FAILURE,
@@ -69,13 +69,13 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         Ok(files) => files,
         Err(error) => return fail(format_args!("Can't start the file writer thread: {error}")),
     };
-    let member = match cluster::Member::load(&loaded.config, shards, random::bytes()) {
+    let member = match cluster::Member::load(&loaded.config, workers, random::bytes()) {
         Ok(member) => member,
         Err(error) => return fail(format_args!("{error}")),
     };
     let shared = Arc::new(Shared::new(
         server,
-        shards,
+        workers,
         loaded.config.clone(),
         random::seeds(),
         &random::hex(),
@@ -94,8 +94,8 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     let (loading, loaded_all) = mpsc::channel();
     let mut listeners = Some(listeners);
     let map = member.as_ref().map(cluster::Member::map);
-    let starts = (0..shards).map(|core| {
-        let own_port = shard_ports.get_mut(core).map(std::mem::take).unwrap_or_default();
+    let starts = (0..workers).map(|worker| {
+        let own_port = shard_ports.get_mut(worker).map(std::mem::take).unwrap_or_default();
         // Worker 0 accepts connections and distributes them.
         start(Arc::clone(&shared), listeners.take(), own_port, map.clone(), loading.clone())
     });
@@ -124,8 +124,8 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         advise_check(&loaded.config);
         code = fail(format_args!("Fatal error loading the DB, check server logs. Exiting."));
     }
-    for (core, error) in failures {
-        code = fail(format_args!("Worker {core} stopped: {error}"));
+    for (worker, error) in failures {
+        code = fail(format_args!("Worker {worker} stopped: {error}"));
     }
     process.end();
     code
@@ -152,16 +152,16 @@ fn start(
         listeners.unwrap_or_default().accept_in(&mut ring);
         own_port.into_iter().for_each(|socket| ring.listen(OWN_PORT, socket));
         let config = shared.config.current();
-        let (cores, settings) = (shared.shards.len(), config.server_settings());
-        let server = Server::new(cores, Arc::clone(&shared.server), settings, ring, mailbox);
-        let mut core = Core::new(server, shared, config);
-        core.cluster = map.map(|map| WorkerCluster::new(CoreId::new(cores), map));
-        let core = Rc::new(RefCell::new(core));
+        let (workers, settings) = (shared.workers.len(), config.server_settings());
+        let server = Server::new(workers, Arc::clone(&shared.server), settings, ring, mailbox);
+        let mut worker = Worker::new(server, shared, config);
+        worker.cluster = map.map(|map| WorkerCluster::new(WorkerId::new(workers), map));
+        let worker = Rc::new(RefCell::new(worker));
         if is_first {
-            let begun = begin(Rc::clone(&core), loaded);
-            core.borrow_mut().server.spawn(begun);
+            let begun = begin(Rc::clone(&worker), loaded);
+            worker.borrow_mut().server.spawn(begun);
         }
-        reactor::run(&core)
+        reactor::run(&worker)
     })
 }
 
@@ -170,27 +170,27 @@ fn start_control(shared: Arc<Shared>, member: cluster::Member) -> Start {
         // The control thread is not latency-critical, and spinning would take CPU time from the
         // workers.
         let settings = Settings { spin_us: 0, ..shared.config.current().server_settings() };
-        let (cores, data) = (shared.shards.len(), NodeData(Arc::clone(&shared)));
-        let server = Server::new(cores, Arc::clone(&shared.server), settings, ring, mailbox);
+        let (workers, data) = (shared.workers.len(), NodeData(Arc::clone(&shared)));
+        let server = Server::new(workers, Arc::clone(&shared.server), settings, ring, mailbox);
         let control = Control::new(server, data, member);
         reactor::run(&Rc::new(RefCell::new(control)))
     })
 }
 
 /// Worker 0's startup task: loads the saved data, then connects to the configured primary, if any.
-async fn begin(core: CoreHandle, loaded: mpsc::Sender<Result<(), String>>) {
-    core.borrow().update_restrictions();
-    let result = replication::load_at_start(&core).await;
+async fn begin(worker: WorkerHandle, loaded: mpsc::Sender<Result<(), String>>) {
+    worker.borrow().update_restrictions();
+    let result = replication::load_at_start(&worker).await;
     if result.is_err() {
-        core.borrow().shared.server.shutting_down.store(true, Relaxed);
-        core.borrow_mut().post_all(|core| core.server.stopped = true);
+        worker.borrow().shared.server.shutting_down.store(true, Relaxed);
+        worker.borrow_mut().post_all(|worker| worker.server.stopped = true);
     } else {
-        report_slots_with_keys(&core).await;
-        let primary = core.borrow().config.replication.replicaof.0.clone();
+        report_slots_with_keys(&worker).await;
+        let primary = worker.borrow().config.replication.replicaof.0.clone();
         if let Some((host, port)) = primary {
-            replication::follow(&core, host.to_string(), port, false).await;
+            replication::follow(&worker, host.to_string(), port, false).await;
         }
-        maxmemory_warnings::warn_at_startup(&core).await;
+        maxmemory_warnings::warn_at_startup(&worker).await;
     }
     // The receiver is gone if the node is shutting down.
     let _ = loaded.send(result);
@@ -218,10 +218,10 @@ fn fail(text: std::fmt::Arguments) -> ExitCode {
 }
 
 /// Opens the listening sockets of each worker, if workers have their own ports.
-fn open_shard_ports(config: &Config, shards: usize) -> Result<Vec<Vec<OwnedFd>>, CannotListen> {
-    let ports = cluster::shard_ports(config, config.network.port, shards);
+fn open_shard_ports(config: &Config, workers: usize) -> Result<Vec<Vec<OwnedFd>>, CannotListen> {
+    let ports = cluster::shard_ports(config, config.network.port, workers);
     let ports = ports.filter(|_| config.cluster.cluster_enabled);
-    let ports = ports.map_or(0..0, |ports| ports.first()..ports.first() + ports.shards());
+    let ports = ports.map_or(0..0, |ports| ports.first()..ports.first() + ports.workers());
     let open = |port: u16| {
         let wanted = Listen { port, ..config.network.listen() };
         listeners::open(&wanted).inspect_err(|_| startup::failed_listening(port, "tcp"))

@@ -6,8 +6,8 @@ use ringfort_proxy::gather::Gather;
 use ringfort_server::slow;
 
 use super::Proxy;
-use super::lane::{Exclusivity, Lane, Origin, PendingCommand};
 use super::retry::RetryTarget;
+use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream};
 
 /// This worker's split commands that are waiting for replies, by number.
 #[derive(Default)]
@@ -69,31 +69,31 @@ impl Proxy {
     /// Handles one reply from a node: either retries its command or passes the reply on. An error
     /// means that the connection must be closed.
     #[inline]
-    pub(super) fn replied(&mut self, lane: &mut Lane, reply: &[u8]) -> Result<(), String> {
-        let Some(answered) = lane.answered(reply)? else { return Ok(()) };
+    pub(super) fn replied(&mut self, upstream: &mut Upstream, reply: &[u8]) -> Result<(), String> {
+        let Some(answered) = upstream.answered(reply)? else { return Ok(()) };
         let waiting = answered.waiting;
         let decides = answered.error.as_deref().unwrap_or(reply);
-        if decides[0] == b'-' && self.retry_on_error(lane, &waiting, decides) {
-            lane.forget_answered(&waiting);
+        if decides[0] == b'-' && self.retry_on_error(upstream, &waiting, decides) {
+            upstream.forget_answered(&waiting);
             return Ok(());
         }
         if waiting.is_unblocked_for_move && matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n") {
-            let command = lane.answered_command(&waiting).to_vec();
-            lane.forget_answered(&waiting);
+            let command = upstream.answered_command(&waiting).to_vec();
+            upstream.forget_answered(&waiting);
             let waiting = waiting.for_retry(self.server.now.mono_us);
             let reason = "ERR timed out waiting for the keys to move to their new group".to_owned();
-            self.keep(0, lane.kind, command, waiting, RetryTarget::Reroute, reason);
+            self.keep(0, upstream.kind, command, waiting, RetryTarget::Reroute, reason);
             return Ok(());
         }
         let took_us = self.server.now.mono_us - waiting.began_us;
         if took_us.saturating_mul(1000) >= self.server.settings.slow_ns
             && waiting.alone != Exclusivity::Blocked
         {
-            self.note_slow(lane.answered_command(&waiting), &waiting, took_us);
+            self.note_slow(upstream.answered_command(&waiting), &waiting, took_us);
         }
-        lane.forget_answered(&waiting);
+        upstream.forget_answered(&waiting);
         if waiting.alone != Exclusivity::No {
-            self.own_lane_answered(&waiting, reply[0] == b'-');
+            self.own_upstream_answered(&waiting, reply[0] == b'-');
         }
         self.answer(waiting.origin, reply);
         Ok(())

@@ -1,5 +1,5 @@
 //! Supervises blocking commands such as BLPOP. Silence is normal for them, so the check for silent
-//! nodes (`lanes`) does not notice when their node hangs or its host dies.
+//! nodes (`upstreams`) does not notice when their node hangs or its host dies.
 //!
 //! - If another node has taken over the keys, the command is sent there with its remaining timeout.
 //! - If no reply has arrived `backend timeout` after the command's own timeout, the command fails.
@@ -8,9 +8,9 @@ use ringfort_core::command_table::OwnedCommand;
 use ringfort_proxy::blocking;
 
 use super::Proxy;
-use super::lane::{Origin, PendingCommand, UpstreamState};
 use super::retry::RetryTarget;
 use super::routing::NodeNumber;
+use super::upstream::{Origin, PendingCommand, UpstreamState};
 
 /// The interval between checks. A command is resent to the new owner of its keys at the second
 /// check that finds one. Until then, a live old node can redirect the command itself, or deliver an
@@ -51,41 +51,42 @@ impl Proxy {
     /// `CHECK_PERIOD_MS`.
     pub(super) fn check_blocked(&mut self) {
         let now_ms = self.server.now.mono_ms();
-        if now_ms < self.own_lanes.checked_ms + CHECK_PERIOD_MS {
+        if now_ms < self.own_upstreams.checked_ms + CHECK_PERIOD_MS {
             return;
         }
-        self.own_lanes.checked_ms = now_ms;
-        let mut all = std::mem::take(&mut self.own_lanes.blocked);
+        self.own_upstreams.checked_ms = now_ms;
+        let mut all = std::mem::take(&mut self.own_upstreams.blocked);
         all.values_mut().for_each(|blocked| self.check_one_blocked(blocked, now_ms));
-        self.own_lanes.blocked = all;
+        self.own_upstreams.blocked = all;
     }
 
     fn check_one_blocked(&mut self, blocked: &mut Blocked, now_ms: u64) {
-        let Some(number) = self.lane_of_client(blocked.waiting.origin) else { return };
+        let Some(number) = self.upstream_of_client(blocked.waiting.origin) else { return };
         let (owner, timeout_ms) = (self.owner_of(blocked), self.shared.backends.timeout_ms);
-        let lane = self.lane(number);
+        let upstream = self.upstream(number);
         let (UpstreamState::Open { index, generation }, Some((command, waiting))) =
-            (&lane.state, lane.blocked_command())
+            (&upstream.state, upstream.blocked_command())
         else {
             return;
         };
-        if waiting.origin != blocked.waiting.origin || lane.fault.is_some() {
+        if waiting.origin != blocked.waiting.origin || upstream.fault.is_some() {
             return;
         }
-        let (connection, kind) = ((*index, *generation), lane.kind);
+        let (connection, kind) = ((*index, *generation), upstream.kind);
         let is_displaced = owner.is_some_and(|owner| owner != kind.node) && owner != blocked.owner;
         let is_overdue = blocked.deadline_ms().is_some_and(|deadline_ms| {
-            now_ms >= deadline_ms.max(lane.quiet_since_ms).saturating_add(timeout_ms)
+            now_ms >= deadline_ms.max(upstream.quiet_since_ms).saturating_add(timeout_ms)
         });
         if std::mem::replace(&mut blocked.is_displaced, is_displaced) && is_displaced {
             let command = command.to_vec();
-            lane.forget_waiting();
-            lane.fault = Some("no longer has the keys".to_owned());
+            upstream.forget_waiting();
+            upstream.fault = Some("no longer has the keys".to_owned());
             let waiting = waiting.for_retry(self.server.now.mono_us);
             let reason = "ERR the node that took over the keys cannot be reached".to_owned();
             self.keep(0, kind, command, waiting, RetryTarget::Reroute, reason);
         } else if is_overdue && !is_displaced {
-            lane.fault = Some(format!("did not answer within {timeout_ms} ms after the timeout"));
+            upstream.fault =
+                Some(format!("did not answer within {timeout_ms} ms after the timeout"));
         } else {
             return;
         }
@@ -102,8 +103,8 @@ impl Proxy {
     pub(super) fn resend_blocked(&mut self, origin: Origin) -> Option<Vec<u8>> {
         let Origin::Client { index, generation, .. } = origin else { return None };
         let call = self.server.connection_of(index, generation)?.blocked_on?;
-        let owner = self.owner_of(self.own_lanes.blocked.get(&call)?);
-        let blocked = self.own_lanes.blocked.get_mut(&call)?;
+        let owner = self.owner_of(self.own_upstreams.blocked.get(&call)?);
+        let blocked = self.own_upstreams.blocked.get_mut(&call)?;
         (blocked.owner, blocked.is_displaced) = (owner, false);
         let remaining_ms = blocked.deadline_ms()?.saturating_sub(self.server.now.mono_ms());
         blocking::with_timeout(&blocked.command.get(), remaining_ms)

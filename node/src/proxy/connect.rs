@@ -32,8 +32,8 @@ impl Shared {
 }
 
 /// Opens a new connection to a node.
-pub(super) async fn open(core: &Handle, node: &Address) -> io::Result<Stream> {
-    let shared = Arc::clone(&core.borrow().shared);
+pub(super) async fn open(worker: &Handle, node: &Address) -> io::Result<Stream> {
+    let shared = Arc::clone(&worker.borrow().shared);
     let timeout = Duration::from_millis(shared.backends.timeout_ms);
-    outgoing::open(core, &node.host, node.port, shared.uses_tls(), None, timeout).await
+    outgoing::open(worker, &node.host, node.port, shared.uses_tls(), None, timeout).await
 }

@@ -8,8 +8,8 @@ use ringfort_core::resp::args::Args;
 use ringfort_proxy::gather::take_apart;
 use ringfort_server::{Flow, OUTPUT_PAUSE_BYTES, Role, Wait};
 
-use super::lane::{Exclusivity, LaneKind, Origin, PendingCommand};
 use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable};
+use super::upstream::{Exclusivity, Origin, PendingCommand, UpstreamKind};
 use super::{Connection, Proxy};
 
 /// The maximum number of one client's commands that may be waiting for replies from nodes.
@@ -73,7 +73,7 @@ impl Proxy {
         let is_read = Self::only_reads(command.spec);
         let Some(node) = self.node_of(place, is_read) else {
             let waiting = PendingCommand { is_read, ..self.owe(index, connection) };
-            let kind = self.lane_kind(index, connection, 0, false);
+            let kind = self.upstream_kind(index, connection, 0, false);
             let mut bytes = Vec::new();
             write_command(&mut bytes, command.args.iter());
             self.retry_unroutable(kind, bytes, waiting, self.no_node_error(place));
@@ -91,15 +91,15 @@ impl Proxy {
         node: NodeNumber,
     ) -> Flow {
         let is_read = Self::only_reads(command.spec);
-        let kind = self.lane_kind(index, connection, node, is_read);
-        let lane = self.shared_lane(kind);
-        if self.lane(lane).is_full() {
-            self.lane(lane).held_up.push(index);
+        let kind = self.upstream_kind(index, connection, node, is_read);
+        let upstream = self.shared_upstream(kind);
+        if self.upstream(upstream).is_full() {
+            self.upstream(upstream).held_up.push(index);
             return Flow::Wait(Wait::Backlog);
         }
         self.server.feed_monitors(connection, command);
         let waiting = PendingCommand { is_read, ..self.owe(index, connection) };
-        self.submit_args(lane, &command.args, waiting);
+        self.submit_args(upstream, &command.args, waiting);
         self.count_command(command, connection.id, false);
         Flow::Next
     }
@@ -178,14 +178,14 @@ impl Proxy {
     }
 
     #[inline]
-    pub(super) fn lane_kind(
+    pub(super) fn upstream_kind(
         &self,
         index: u32,
         connection: &Connection,
         node: NodeNumber,
         is_read: bool,
-    ) -> LaneKind {
-        LaneKind {
+    ) -> UpstreamKind {
+        UpstreamKind {
             node,
             protocol: connection.session.protocol,
             database: connection.session.database as u16,
@@ -200,13 +200,13 @@ impl Proxy {
     /// Queues a command on an upstream, reusing the client's original bytes if they are a valid
     /// RESP frame.
     #[inline]
-    pub(super) fn submit_args(&mut self, lane: usize, args: &Args, waiting: PendingCommand) {
+    pub(super) fn submit_args(&mut self, upstream: usize, args: &Args, waiting: PendingCommand) {
         match args.frame() {
-            Some(frame) => self.submit(lane, frame, waiting),
+            Some(frame) => self.submit(upstream, frame, waiting),
             None => {
                 let mut command = Vec::new();
                 write_command(&mut command, args.iter());
-                self.submit(lane, &command, waiting);
+                self.submit(upstream, &command, waiting);
             }
         }
     }
@@ -290,12 +290,12 @@ impl Proxy {
                 PendingCommand { origin: Origin::Part { gather, part: number as u32 }, ..whole };
             match self.node_of(part.place, is_read) {
                 Some(node) => {
-                    let kind = self.lane_kind(index, connection, node, is_read);
-                    let lane = self.shared_lane(kind);
-                    self.submit(lane, &part.command, waiting);
+                    let kind = self.upstream_kind(index, connection, node, is_read);
+                    let upstream = self.shared_upstream(kind);
+                    self.submit(upstream, &part.command, waiting);
                 }
                 None => {
-                    let kind = self.lane_kind(index, connection, 0, false);
+                    let kind = self.upstream_kind(index, connection, 0, false);
                     self.retry_unroutable(
                         kind,
                         part.command,

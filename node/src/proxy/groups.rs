@@ -17,13 +17,13 @@ use ringfort_proxy::cluster_slots::Address;
 use ringfort_proxy::groups::{Action, Call, Group, GroupsConfig, Machine, Route, RouteMap, Slot};
 use ringfort_server::Role;
 use ringfort_server::outgoing::{ask, encoded};
-use ringfort_server::tasks::on_core;
+use ringfort_server::tasks::on_worker;
 
 use super::backends::GroupLine;
-use super::lane::{Exclusivity, LaneKind, Origin, PendingCommand};
 use super::retry::{PAUSE_US, PendingRetry, RetryTarget, RouteDecision, keys_in};
 use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable, group_slot};
 use super::source_reads::SourceRead;
+use super::upstream::{Exclusivity, Origin, PendingCommand, UpstreamKind};
 use super::{Client, Handle, Proxy};
 
 /// The timeout for a node's reply to the state machine.
@@ -64,13 +64,13 @@ pub enum Mover {
 /// answered first.
 struct Draining {
     serial: u64,
-    lanes: Vec<(usize, u64)>,
+    upstreams: Vec<(usize, u64)>,
 }
 
 impl Groups {
     /// Creates the state machine for the configured groups. `id` must be alphanumeric and never
     /// reused.
-    pub fn new(groups: &[GroupLine], id: String, cores: usize, now_ms: u64) -> Groups {
+    pub fn new(groups: &[GroupLine], id: String, workers: usize, now_ms: u64) -> Groups {
         let mut home = BTreeMap::new();
         for line in groups {
             let slots = line.slots.iter().cloned().flatten().filter_map(Slot::new);
@@ -78,7 +78,7 @@ impl Groups {
         }
         let groups = groups.iter().map(|line| line.group).collect();
         let machine = Machine::new(now_ms, GroupsConfig { id, groups, home });
-        Groups { machine, drained: vec![0; cores], told: 0 }
+        Groups { machine, drained: vec![0; workers], told: 0 }
     }
 
     pub fn connection_name(&self) -> String {
@@ -91,23 +91,23 @@ impl Groups {
 }
 
 /// Sends a command to a group's primary. Returns `None` if there is no reply in time.
-async fn ask_group(core: &Handle, group: Group, command: &[Vec<u8>]) -> Option<Value> {
+async fn ask_group(worker: &Handle, group: Group, command: &[Vec<u8>]) -> Option<Value> {
     let target = {
-        let proxy = core.borrow();
+        let proxy = worker.borrow();
         proxy.shared.target(&proxy.address_of(group)?, 0)
     };
-    ask(core, &target, command.iter().map(Vec::as_slice), PATIENCE_MS).await.ok()
+    ask(worker, &target, command.iter().map(Vec::as_slice), PATIENCE_MS).await.ok()
 }
 
 /// Releases the proxy's leases at shutdown. No command may be in flight.
-pub async fn leave(core: &Handle) {
-    let last_words = core.borrow_mut().with_machine(|machine, now_ms| {
+pub async fn leave(worker: &Handle) {
+    let last_words = worker.borrow_mut().with_machine(|machine, now_ms| {
         machine.leave(now_ms);
         std::iter::from_fn(|| machine.poll_action()).collect::<Vec<_>>()
     });
     let told = last_words.into_iter().flatten().filter_map(|action| match action {
         Action::Ask { group, command, .. } => {
-            Some(async move { ask_group(core, group, &command).await })
+            Some(async move { ask_group(worker, group, &command).await })
         }
         Action::MoveKeys { .. } | Action::InstallMap(_) | Action::Warn(_) => None,
     });
@@ -206,33 +206,33 @@ impl Proxy {
         self.move_subscriptions();
         // Retry the commands that were waiting for a new map.
         self.again.iter_mut().for_each(|again| again.due_us = 0);
-        let mut lanes = Vec::new();
+        let mut upstreams = Vec::new();
         if has_closed {
             self.end_waits_for_keys();
-            let busy = self.lanes.iter().enumerate().filter_map(|(number, lane)| {
-                let lane = lane.as_ref().filter(|lane| !lane.is_idle())?;
-                Some((number, lane.pushed()))
+            let busy = self.upstreams.iter().enumerate().filter_map(|(number, upstream)| {
+                let upstream = upstream.as_ref().filter(|upstream| !upstream.is_idle())?;
+                Some((number, upstream.pushed()))
             });
-            lanes.extend(busy);
+            upstreams.extend(busy);
         }
-        self.moves.draining = Some(Draining { serial, lanes });
+        self.moves.draining = Some(Draining { serial, upstreams });
         self.note_drained();
     }
 
     /// Unblocks commands such as BLPOP that wait on a closing slot. They are then resent to the
     /// node that gets the slot.
     fn end_waits_for_keys(&mut self) {
-        for number in 0..self.lanes.len() {
-            let Some(lane) = self.lanes[number].as_deref_mut() else { continue };
-            let Some((command, _)) = lane.blocked_command() else { continue };
+        for number in 0..self.upstreams.len() {
+            let Some(upstream) = self.upstreams[number].as_deref_mut() else { continue };
+            let Some((command, _)) = upstream.blocked_command() else { continue };
             let slot = keys_in(command).first().map(|key| Slot::of(key));
             let is_closed = match &self.places {
                 RoutingTable::Groups(map, _) => slot.is_some_and(|slot| map.is_closed(slot)),
                 _ => false,
             };
-            let Some(id) = lane.client_id.filter(|_| is_closed) else { continue };
-            lane.call_back();
-            let address = self.nodes[usize::from(lane.kind.node)].address.clone();
+            let Some(id) = upstream.client_id.filter(|_| is_closed) else { continue };
+            upstream.call_back();
+            let address = self.nodes[usize::from(upstream.kind.node)].address.clone();
             let (handle, shared) = (self.server.handle(), self.shared.clone());
             self.server.spawn(async move {
                 let (target, id) = (shared.target(&address, 0), id.to_string());
@@ -246,20 +246,22 @@ impl Proxy {
     fn note_drained(&mut self) {
         let Some(draining) = &self.moves.draining else { return };
         let is_under_way = |(number, pushed): &(usize, u64)| {
-            let lane = self.lanes[*number].as_ref();
-            lane.is_none_or(|lane| lane.pushed() - (lane.waiting_len() as u64) < *pushed)
+            let upstream = self.upstreams[*number].as_ref();
+            upstream.is_none_or(|upstream| {
+                upstream.pushed() - (upstream.waiting_len() as u64) < *pushed
+            })
         };
-        if draining.lanes.iter().any(is_under_way) {
+        if draining.upstreams.iter().any(is_under_way) {
             return;
         }
-        let (core, serial) = (self.server.id, draining.serial);
+        let (worker, serial) = (self.server.id, draining.serial);
         self.moves.draining = None;
-        self.post(0, move |proxy| proxy.core_drained(core, serial));
+        self.post(0, move |proxy| proxy.worker_drained(worker, serial));
     }
 
-    fn core_drained(&mut self, core: usize, serial: u64) {
+    fn worker_drained(&mut self, worker: usize, serial: u64) {
         let Some(groups) = &mut self.groups else { return };
-        groups.drained[core] = serial;
+        groups.drained[worker] = serial;
         let all = groups.drained.iter().copied().min().unwrap_or(0);
         if all > groups.told {
             groups.told = all;
@@ -352,7 +354,7 @@ impl Proxy {
         words.push(b"KEYS");
         words.extend(keys.iter().map(Vec::as_slice));
         let command = encoded(words);
-        let kind = LaneKind {
+        let kind = UpstreamKind {
             node,
             protocol: Protocol::Resp2,
             database: 0,
@@ -373,7 +375,7 @@ impl Proxy {
         self.moves.movers.insert(number, mover);
     }
 
-    pub(super) fn submit_for_mover(&mut self, number: u64, kind: LaneKind, command: &[u8]) {
+    pub(super) fn submit_for_mover(&mut self, number: u64, kind: UpstreamKind, command: &[u8]) {
         let waiting = PendingCommand {
             origin: Origin::Mover(number),
             bytes: 0,
@@ -384,8 +386,8 @@ impl Proxy {
             began_us: self.server.now.mono_us,
             sent_us: 0,
         };
-        let lane = self.shared_lane(kind);
-        self.submit(lane, command, waiting);
+        let upstream = self.shared_upstream(kind);
+        self.submit(upstream, command, waiting);
     }
 
     /// Queues a node's reply to a MIGRATE or source read, to be handled by `tick_groups`.
@@ -466,7 +468,7 @@ impl Proxy {
         };
         let handle = self.server.handle();
         self.server.spawn(async move {
-            let removal = on_core(&handle, 0, move |proxy| {
+            let removal = on_worker(&handle, 0, move |proxy| {
                 proxy.groups.as_ref().and_then(|groups| groups.machine.removal(&key, from, to))
             });
             let removed = match removal.await {
@@ -486,7 +488,7 @@ impl Proxy {
 /// groups.
 pub async fn run(client: &Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.clone();
-    let done = on_core(&client.core, 0, move |proxy| {
+    let done = on_worker(&client.worker, 0, move |proxy| {
         let args = args.args();
         let done = proxy.with_machine(|machine, now_ms| match which {
             NodeCommand::ProxyMove => {

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use futures_util::future::join_all;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::info::{self, ProcessInfo};
-use ringfort_server::tasks::{Handle, Steps, tasks_on_all_cores};
+use ringfort_server::tasks::{Handle, Steps, tasks_on_all_workers};
 use ringfort_server::{RINGFORT_VERSION, Role, ServerStats, fields};
 
 use super::{Client, Connection, Proxy, Stats, scatter_gather};
@@ -40,29 +40,32 @@ struct NodeState {
 }
 
 impl WorkerInfo {
-    async fn of(core: Handle<Proxy>) -> WorkerInfo {
+    async fn of(worker: Handle<Proxy>) -> WorkerInfo {
         let (mut count, mut blocked) = (0, 0);
         let look = |connection: &Connection| {
             count += usize::from(connection.purpose.is_client());
             blocked += usize::from(connection.blocked_on.is_some());
         };
-        Steps::begin().each_connection(&core, look).await;
-        let proxy = core.borrow();
+        Steps::begin().each_connection(&worker, look).await;
+        let proxy = worker.borrow();
         let mut nodes: BTreeMap<String, NodeState> = BTreeMap::new();
         for number in proxy.places.nodes() {
             let address = &proxy.nodes[usize::from(number)].address;
             let state = nodes.entry(address.to_string()).or_default();
-            for lane in proxy.lanes.iter().flatten().filter(|lane| lane.kind.node == number) {
-                state.connections += usize::from(lane.is_open());
-                state.waiting += lane.waiting_len();
-                state.trouble = state.trouble.take().or_else(|| lane.trouble().map(str::to_owned));
+            for upstream in
+                proxy.upstreams.iter().flatten().filter(|upstream| upstream.kind.node == number)
+            {
+                state.connections += usize::from(upstream.is_open());
+                state.waiting += upstream.waiting_len();
+                state.trouble =
+                    state.trouble.take().or_else(|| upstream.trouble().map(str::to_owned));
             }
         }
         WorkerInfo {
             clients: count,
             blocked_clients: blocked,
             listening_clients: proxy.listening_clients(),
-            rate: proxy.server.upkeep.rates()[0],
+            rate: proxy.server.maintenance.rates()[0],
             server: proxy.server.stats,
             error_replies: proxy.server.command_stats.error_replies,
             stats: proxy.stats,
@@ -73,19 +76,19 @@ impl WorkerInfo {
 
 /// Returns the INFO text for an HTTP client (see [`Role::describe`]). It omits the keyspace
 /// section, because the nodes export their own metrics and sums would count keys twice.
-pub async fn for_visitor(client: &Client) -> String {
+pub async fn for_http_client(client: &Client) -> String {
     let words = ["INFO"].into_iter().chain(SECTIONS).filter(|word| *word != "keyspace");
     text(client, &OwnedArgs::new(words.map(str::as_bytes))).await
 }
 
 pub async fn text(client: &Client, args: &OwnedArgs) -> String {
-    let parts = tasks_on_all_cores(&client.core, WorkerInfo::of).await;
+    let parts = tasks_on_all_workers(&client.worker, WorkerInfo::of).await;
     let keyspace = if info::is_wanted("keyspace", &args.args()) {
         keyspace(client).await
     } else {
         BTreeMap::new()
     };
-    let proxy = client.core.borrow();
+    let proxy = client.worker.borrow();
     info::sections(&SECTIONS, &args.args(), |section, text| match section {
         "server" => server(&proxy, text),
         "tls" => proxy.server.shared.certificates.write_info(text),
@@ -154,7 +157,7 @@ fn server(proxy: &Proxy, text: &mut String) {
             port: config.port_or_other(false),
             hz: config.process.hz,
             file: config.file.as_deref(),
-            has_several_cores: proxy.server.cores > 1,
+            has_several_workers: proxy.server.workers > 1,
         },
     );
     fields!(text, "ringfort_version": RINGFORT_VERSION, "ringfort_role": "proxy");

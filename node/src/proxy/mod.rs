@@ -1,7 +1,7 @@
 //! The proxy role: many Redis nodes behind one address, for clients without cluster support.
 //!
 //! - Connection pooling: each worker sends the commands of all its clients over a few connections
-//!   to each node, called *upstreams* (`lane`).
+//!   to each node, called *upstreams* (`upstream`).
 //! - Routing: worker 0 discovers the topology and passes it to the other workers (`topology`).
 //!
 //! A proxy stores no data and does not replicate, so any number of proxies can serve the same
@@ -15,9 +15,7 @@ mod connect;
 mod forward;
 mod groups;
 mod info;
-mod lane;
-mod lanes;
-mod own_lanes;
+mod own_upstreams;
 mod retry;
 mod routing;
 mod scatter_gather;
@@ -27,6 +25,8 @@ mod stop;
 mod subscriptions;
 mod topology;
 mod transactions;
+mod upstream;
+mod upstreams;
 
 use std::collections::HashSet;
 use std::io;
@@ -37,7 +37,7 @@ use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{self, Command, Flags, ProcessRole, Spec};
 use ringfort_core::resp::Batch;
 use ringfort_server::facts::{Fact, Version};
-use ringfort_server::http::{Description, Visitor};
+use ringfort_server::http::{Description, HttpClient};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Flow, Role, Server};
 
@@ -45,8 +45,8 @@ use crate::config::Config;
 use crate::reconfigure::Reconfigure;
 use crate::startup::Signals;
 use backends::Backends;
-use lane::Lane;
 use routing::{RoutingTable, TopologyView};
+use upstream::Upstream;
 
 pub use backends::{BackendTopology as BackendKind, read as read_backends};
 pub use start::serve;
@@ -72,14 +72,14 @@ struct Proxy {
     config: Arc<Version<Config>>,
     places: RoutingTable,
     /// All nodes that this worker has ever known, indexed by node number.
-    nodes: Vec<lanes::Node>,
+    nodes: Vec<upstreams::Node>,
     /// The upstreams by number. An entry is `None` while its replies are being processed.
-    lanes: Vec<Option<Box<Lane>>>,
+    upstreams: Vec<Option<Box<Upstream>>>,
     /// The upstreams that have commands to flush.
     listed: Vec<usize>,
     /// The index and generation of each node connection that must be closed.
     faulty: Vec<(u32, u32)>,
-    lost: Vec<lanes::UnsentCommand>,
+    lost: Vec<upstreams::UnsentCommand>,
     /// The split commands that are waiting for replies.
     gathers: answer::Gathers,
     /// The commands that are waiting for a retry.
@@ -87,7 +87,7 @@ struct Proxy {
     /// Clients with a command that may be retried. Their next command waits until all earlier ones
     /// are answered, so that it cannot overtake them.
     held: HashSet<u32>,
-    own_lanes: own_lanes::OwnLanes,
+    own_upstreams: own_upstreams::OwnUpstreams,
     subscriptions: subscriptions::Subscriptions,
     look: topology::RefreshState,
     /// The groups' state machine. Set only on worker 0, and only if the backends are groups.
@@ -109,7 +109,7 @@ impl Role for Proxy {
     type Prepared = Option<&'static Spec>;
     type Replica = ();
     /// The purpose of a connection to a node: an upstream, or Pub/Sub messages.
-    type Link = lanes::Link;
+    type Link = upstreams::Link;
 
     const AUDIENCE: ProcessRole = ProcessRole::OfProxy;
 
@@ -164,8 +164,8 @@ impl Role for Proxy {
         self.end_watching(connection);
     }
 
-    async fn describe(visitor: &Visitor<Self>) -> Description {
-        Description { info: info::for_visitor(&visitor.client).await, cluster_nodes: None }
+    async fn describe(http_client: &HttpClient<Self>) -> Description {
+        Description { info: info::for_http_client(&http_client.client).await, cluster_nodes: None }
     }
 
     fn work(&mut self, _drained: bool) {
@@ -187,12 +187,12 @@ impl Role for Proxy {
         }
         self.time_out_silent_nodes();
         self.check_blocked();
-        self.close_unused_lanes();
+        self.close_unused_upstreams();
     }
 
     fn before_flush(&mut self) {
         if !self.listed.is_empty() {
-            self.flush_lanes();
+            self.flush_upstreams();
         }
     }
 
@@ -210,8 +210,8 @@ impl Role for Proxy {
 
     fn link_received(&mut self, _: u32, connection: &mut Connection, data: &[u8]) -> usize {
         match connection.purpose.link() {
-            Some(lanes::Link::Lane(number)) => self.lane_received(*number, data),
-            Some(lanes::Link::Publisher(_)) => self.publisher_received(connection, data),
+            Some(upstreams::Link::Upstream(number)) => self.upstream_received(*number, data),
+            Some(upstreams::Link::Publisher(_)) => self.publisher_received(connection, data),
             None => {}
         }
         0
@@ -219,8 +219,8 @@ impl Role for Proxy {
 
     fn forget_connection(&mut self, index: u32, connection: &mut Connection) {
         match connection.purpose.link() {
-            Some(lanes::Link::Lane(number)) => self.lane_ended(*number, None),
-            Some(lanes::Link::Publisher(publisher)) => {
+            Some(upstreams::Link::Upstream(number)) => self.upstream_ended(*number, None),
+            Some(upstreams::Link::Publisher(publisher)) => {
                 let node = publisher.node;
                 self.publisher_ended(node);
             }

@@ -13,8 +13,8 @@ use ringfort_proxy::groups::Group;
 use super::Proxy;
 use super::answer::each_command;
 use super::backends::BackendTopology;
-use super::lane::{Exclusivity, Lane, LaneKind, Origin, PendingCommand};
 use super::routing::{NodeNumber, RoutingTable};
+use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream, UpstreamKind};
 
 /// The delay between two attempts, in microseconds.
 pub const PAUSE_US: u64 = 10_000;
@@ -33,7 +33,7 @@ const REFUSALS: [&str; 7] = [
 
 pub struct PendingRetry {
     pub due_us: u64,
-    pub kind: LaneKind,
+    pub kind: UpstreamKind,
     pub command: Vec<u8>,
     pub waiting: PendingCommand,
     pub to: RetryTarget,
@@ -73,7 +73,7 @@ impl Proxy {
     #[cold]
     pub(super) fn retry_on_error(
         &mut self,
-        lane: &Lane,
+        upstream: &Upstream,
         waiting: &PendingCommand,
         error: &[u8],
     ) -> bool {
@@ -88,12 +88,12 @@ impl Proxy {
             RoutingTable::Groups(..) => &["-READONLY", "-LOADING", "-MASTERDOWN"],
             RoutingTable::Unknown | RoutingTable::Ring(..) => return false,
         };
-        let asked = self.nodes[usize::from(lane.kind.node)].address.clone();
+        let asked = self.nodes[usize::from(upstream.kind.node)].address.clone();
         let moved = redirection(error, "MOVED", &asked);
         let ask = redirection(error, "ASK", &asked);
         let reason = String::from_utf8_lossy(&error[1..]).trim_end().to_owned();
         let is_refusal = || refuses.iter().any(|word| error.starts_with(word.as_bytes()));
-        let is_script = is_script(lane.answered_command(waiting));
+        let is_script = is_script(upstream.answered_command(waiting));
         let (to, wait_us) = match (moved, ask) {
             // Otherwise a script could make the proxy send its password to any address.
             (Some((_, address)), _) | (_, Some((_, address)))
@@ -125,8 +125,8 @@ impl Proxy {
             // The client gets the node's error.
             return false;
         }
-        let command = lane.answered_command(&waiting).to_vec();
-        self.keep(wait_us, lane.kind, command, waiting, to, reason);
+        let command = upstream.answered_command(&waiting).to_vec();
+        self.keep(wait_us, upstream.kind, command, waiting, to, reason);
         true
     }
 
@@ -138,7 +138,7 @@ impl Proxy {
     pub(super) fn keep(
         &mut self,
         wait_us: u64,
-        kind: LaneKind,
+        kind: UpstreamKind,
         command: Vec<u8>,
         waiting: PendingCommand,
         to: RetryTarget,
@@ -146,7 +146,7 @@ impl Proxy {
     ) {
         self.hold_client(waiting.origin);
         let due_us = self.server.now.mono_us + wait_us;
-        let kind = LaneKind { reads_copies: false, ..kind };
+        let kind = UpstreamKind { reads_copies: false, ..kind };
         self.again.push(PendingRetry { due_us, kind, command, waiting, to, reason });
     }
 
@@ -166,7 +166,7 @@ impl Proxy {
     #[cold]
     pub(super) fn lose(
         &mut self,
-        kind: LaneKind,
+        kind: UpstreamKind,
         command: Vec<u8>,
         waiting: PendingCommand,
         was_sent: bool,
@@ -197,7 +197,7 @@ impl Proxy {
     #[cold]
     pub(super) fn retry_unroutable(
         &mut self,
-        kind: LaneKind,
+        kind: UpstreamKind,
         command: Vec<u8>,
         waiting: PendingCommand,
         error: Error,
@@ -256,22 +256,22 @@ impl Proxy {
         if waiting.alone == Exclusivity::Blocked {
             command = self.resend_blocked(waiting.origin).unwrap_or(command);
         }
-        let kind = LaneKind { node, ..kind };
+        let kind = UpstreamKind { node, ..kind };
         self.stats.sent_again += 1;
-        let lane = match waiting.origin {
+        let upstream = match waiting.origin {
             Origin::Client { index, .. } if waiting.alone != Exclusivity::No => {
-                match self.own_lane_again(index, kind, &waiting) {
-                    Some(lane) => lane,
+                match self.own_upstream_again(index, kind, &waiting) {
+                    Some(upstream) => upstream,
                     None => return,
                 }
             }
-            _ => self.shared_lane(kind),
+            _ => self.shared_upstream(kind),
         };
         if let RetryTarget::Asked(_) = to {
             let asking = PendingCommand { origin: Origin::Nobody, before: 0, ..waiting };
-            self.submit(lane, b"*1\r\n$6\r\nASKING\r\n", asking);
+            self.submit(upstream, b"*1\r\n$6\r\nASKING\r\n", asking);
         }
-        self.submit(lane, &command, waiting);
+        self.submit(upstream, &command, waiting);
     }
 
     /// Decides where to send encoded `commands`, based on their channel or their first key. `moved`
@@ -298,7 +298,7 @@ impl Proxy {
 
     fn fail_waiting(&mut self, waiting: &PendingCommand, text: &str) {
         if waiting.alone != Exclusivity::No {
-            self.own_lane_answered(waiting, true);
+            self.own_upstream_answered(waiting, true);
         }
         self.answer_error(waiting.origin, text);
     }

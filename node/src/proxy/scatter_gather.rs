@@ -82,7 +82,7 @@ fn is_clients(key: &Value) -> bool {
 
 /// Counts the proxies' own keys on `nodes`, so that DBSIZE can exclude them.
 async fn own_keys(client: &Client, nodes: &[Address]) -> i64 {
-    if client.core.borrow().shared.connection_name.is_none() || client.database > 0 {
+    if client.worker.borrow().shared.connection_name.is_none() || client.database > 0 {
         return 0;
     }
     let names = groups::scripts::KEYS.iter().map(|name| name.as_bytes());
@@ -94,7 +94,7 @@ async fn own_keys(client: &Client, nodes: &[Address]) -> i64 {
 /// Returns the nodes that hold keys, sorted by address so that all proxies use the same order.
 /// Fails if there are none.
 pub fn nodes(client: &Client) -> Result<Vec<Address>, Error> {
-    let proxy = client.core.borrow();
+    let proxy = client.worker.borrow();
     let numbers = proxy.places.nodes().into_iter();
     let mut nodes: Vec<Address> =
         numbers.map(|number| proxy.nodes[usize::from(number)].address.clone()).collect();
@@ -108,7 +108,7 @@ pub fn nodes(client: &Client) -> Result<Vec<Address>, Error> {
 /// Sends a command to one node within `backend timeout`. Fails with the node's error reply or with
 /// the connection error.
 async fn ask_node(client: &Client, node: &Address, args: &OwnedArgs) -> Result<Value, Error> {
-    let timeout_ms = client.core.borrow().shared.backends.timeout_ms;
+    let timeout_ms = client.worker.borrow().shared.backends.timeout_ms;
     ask_within(client, node, args, timeout_ms).await
 }
 
@@ -118,10 +118,10 @@ pub async fn ask_within(
     args: &OwnedArgs,
     timeout_ms: u64,
 ) -> Result<Value, Error> {
-    let target = client.core.borrow().shared.target(node, client.database as u64);
+    let target = client.worker.borrow().shared.target(node, client.database as u64);
     // Use a separate connection, so that a large reply does not delay the proxy's own requests.
     let target = Target { is_for_clients: true, protocol: client.protocol, ..target };
-    match ask(&client.core, &target, args.args().iter(), timeout_ms).await {
+    match ask(&client.worker, &target, args.args().iter(), timeout_ms).await {
         Ok(Value::Error(text)) => Err(Error::text(String::from_utf8_lossy(&text).into_owned())),
         Ok(value) => Ok(value),
         Err(error) => Err(Error::text(format!("ERR the node {node}: {error}"))),

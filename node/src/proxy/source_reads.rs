@@ -14,8 +14,8 @@ use ringfort_server::outgoing::encoded;
 use super::Proxy;
 use super::answer::each_command;
 use super::groups::Mover;
-use super::lane::{LaneKind, Origin, PendingCommand};
 use super::retry::{PendingRetry, RetryTarget, RouteDecision, keys_in};
+use super::upstream::{Origin, PendingCommand, UpstreamKind};
 
 pub struct SourceRead {
     pub again: PendingRetry,
@@ -48,7 +48,7 @@ impl PendingRetry {
 impl Proxy {
     pub(super) fn read_at_source(&mut self, again: PendingRetry, from: Group, to: Group) {
         let Some(node) = self.primary_of(from) else { return self.retry_later(again) };
-        let kind = LaneKind { node, ..again.kind };
+        let kind = UpstreamKind { node, ..again.kind };
         let commands = [again.command.clone(), again.exists_command()];
         let read = SourceRead { again, from, to, awaited: Awaited::Read };
         let number = self.add_mover(Mover::SourceRead(read));
@@ -122,7 +122,7 @@ impl Proxy {
     fn check_target(&mut self, again: PendingRetry, from: Group, to: Group, result: Vec<u8>) {
         let node = self.primary_of(to).filter(|_| self.is_moving(&again, from, to));
         let Some(node) = node else { return self.retry_later(again) };
-        let (kind, command) = (LaneKind { node, ..again.kind }, again.exists_command());
+        let (kind, command) = (UpstreamKind { node, ..again.kind }, again.exists_command());
         let read = SourceRead { again, from, to, awaited: Awaited::ExistsAtTarget(result) };
         let number = self.add_mover(Mover::SourceRead(read));
         self.submit_for_mover(number, kind, &command);

@@ -16,7 +16,7 @@ use ringfort_server::{Server, reactor};
 use super::backends::{self, BackendTopology};
 use super::groups::{Groups, Moves};
 use super::routing::{RoutingTable, TopologyView};
-use super::{Proxy, Shared, Stats, answer, own_lanes, subscriptions, topology};
+use super::{Proxy, Shared, Stats, answer, own_upstreams, subscriptions, topology};
 use crate::config::{ConfigError, LoadedConfig};
 use crate::random;
 use crate::startup::{self, layout};
@@ -39,11 +39,11 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let layout = match layout::choose(loaded.config.threading.shards as usize) {
+    let layout = match layout::choose(loaded.config.threading.workers as usize) {
         Ok(layout) => layout,
         Err(error) => return fail(format_args!("Can't get the CPU affinity: {error}")),
     };
-    let cores = layout.shards;
+    let workers = layout.workers;
     let reserved = startup::FILES_RESERVED + FILES_FOR_NODES;
     let Ok(process) = startup::begin(&loaded, reserved) else { return ExitCode::FAILURE };
     if let Err(error) = system::check() {
@@ -55,7 +55,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         config.threading.io_spin_us = 0;
     }
     startup::announce_running("proxy", config, &layout);
-    let server = Arc::new(ringfort_server::Shared::new(cores, random::hex()));
+    let server = Arc::new(ringfort_server::Shared::new(workers, random::hex()));
     let Ok((listeners, listening)) = startup::open_listeners(config, &server.certificates) else {
         return ExitCode::FAILURE;
     };
@@ -63,7 +63,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     let groups = match &backends.kind {
         BackendTopology::Groups { groups, .. } => {
             let now_ms = ringfort_net::clock::monotonic_us() / 1000;
-            Some(Groups::new(groups, random::hex(), cores, now_ms))
+            Some(Groups::new(groups, random::hex(), workers, now_ms))
         }
         BackendTopology::Cluster(_) | BackendTopology::Ring { .. } => None,
     };
@@ -77,7 +77,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     let (looked, began) = mpsc::channel();
     // Worker 0 accepts connections and distributes them.
     let mut first = Some((listeners, groups));
-    let starts = (0..cores)
+    let starts = (0..workers)
         .map(|_| start(Arc::clone(&server), Arc::clone(&shared), first.take(), looked.clone()));
     let running = match launch("ringfort", layout.pinned.cpus(), &server, starts.collect()) {
         Ok(running) => running,
@@ -96,8 +96,8 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     let failures = running.join();
     process.stopping();
     let mut code = ExitCode::SUCCESS;
-    for (core, error) in failures {
-        code = fail(format_args!("Worker {core} stopped: {error}"));
+    for (worker, error) in failures {
+        code = fail(format_args!("Worker {worker} stopped: {error}"));
     }
     process.end();
     code
@@ -116,21 +116,21 @@ fn start(
         let (listeners, groups) = first.unwrap_or_default();
         listeners.accept_in(&mut ring);
         let config = shared.config.current();
-        let cores = server.cores.len();
-        let server = Server::new(cores, server, super::settings(&config), ring, mailbox);
+        let workers = server.workers.len();
+        let server = Server::new(workers, server, super::settings(&config), ring, mailbox);
         let mut proxy = Proxy {
             server,
             config,
             places: RoutingTable::Unknown,
             nodes: Vec::new(),
-            lanes: Vec::new(),
+            upstreams: Vec::new(),
             listed: Vec::new(),
             faulty: Vec::new(),
             lost: Vec::new(),
             gathers: answer::Gathers::default(),
             again: Vec::new(),
             held: HashSet::new(),
-            own_lanes: own_lanes::OwnLanes::default(),
+            own_upstreams: own_upstreams::OwnUpstreams::default(),
             subscriptions: subscriptions::Subscriptions::default(),
             look: topology::RefreshState::default(),
             groups,

@@ -6,9 +6,9 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_server::Role;
-use ringfort_server::tasks::{on_all_cores, sleep_ms};
+use ringfort_server::tasks::{on_all_workers, sleep_ms};
 
-use super::lane::Lane;
+use super::upstream::Upstream;
 use super::{Handle, Proxy, groups};
 
 /// How long to wait for the replies to in-flight commands.
@@ -28,24 +28,25 @@ impl Proxy {
     }
 
     fn is_idle(&self) -> bool {
-        self.again.is_empty() && self.lanes.iter().flatten().all(|lane| Lane::is_idle(lane))
+        self.again.is_empty()
+            && self.upstreams.iter().flatten().all(|upstream| Upstream::is_idle(upstream))
     }
 }
 
-async fn end(core: Handle) {
+async fn end(worker: Handle) {
     /// The interval between checks whether all workers are idle.
     const PAUSE_MS: u64 = 5;
-    if core.borrow().groups.is_some() {
-        on_all_cores(&core, Proxy::close_clients).await;
+    if worker.borrow().groups.is_some() {
+        on_all_workers(&worker, Proxy::close_clients).await;
         for _ in 0..PATIENCE_MS / PAUSE_MS {
-            if on_all_cores(&core, |proxy| proxy.is_idle()).await.into_iter().all(|is| is) {
-                groups::leave(&core).await;
+            if on_all_workers(&worker, |proxy| proxy.is_idle()).await.into_iter().all(|is| is) {
+                groups::leave(&worker).await;
                 break;
             }
-            sleep_ms(&core, PAUSE_MS).await;
+            sleep_ms(&worker, PAUSE_MS).await;
         }
     }
-    let mut core = core.borrow_mut();
-    core.server.shared.shutting_down.store(true, Relaxed);
-    core.post_all(|proxy| proxy.server.stopped = true);
+    let mut worker = worker.borrow_mut();
+    worker.server.shared.shutting_down.store(true, Relaxed);
+    worker.post_all(|proxy| proxy.server.stopped = true);
 }

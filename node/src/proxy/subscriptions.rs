@@ -15,9 +15,9 @@ use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{ConnectionKind, Flow, Push, start_task};
 
-use super::lane::LaneKind;
-use super::lanes::Link;
 use super::routing::NodeNumber;
+use super::upstream::UpstreamKind;
+use super::upstreams::Link;
 use super::{Client, Connection, Proxy};
 
 /// The home index used in the subscriber registry. Each worker has its own registry, so every
@@ -207,7 +207,7 @@ impl Proxy {
     }
 
     fn publisher_opened(&mut self, node: NodeNumber, socket: Stream) {
-        let kind = LaneKind {
+        let kind = UpstreamKind {
             node,
             protocol: Protocol::Resp2,
             database: 0,
@@ -371,7 +371,7 @@ async fn join(client: &Client, kind: SubscriptionKind, args: &OwnedArgs) -> Resu
     let names: Vec<Box<[u8]>> = args.args().from(1).iter().map(Into::into).collect();
     let mut is_confirmed = true;
     let answers: Vec<_> = {
-        let mut proxy = client.core.borrow_mut();
+        let mut proxy = client.worker.borrow_mut();
         names.iter().filter_map(|name| proxy.use_name(kind, name)).collect()
     };
     for answer in answers {
@@ -394,7 +394,7 @@ async fn join(client: &Client, kind: SubscriptionKind, args: &OwnedArgs) -> Resu
     for name in &names {
         match joined.iter().position(|own| own == name) {
             Some(at) => drop(joined.swap_remove(at)),
-            None => client.core.borrow_mut().release_name(kind, name),
+            None => client.worker.borrow_mut().release_name(kind, name),
         }
     }
     confirmation.ok_or(Error::new(

@@ -86,32 +86,32 @@ impl Proxy {
 
 /// Refreshes the topology on worker 0 for the life of the process. Calls `began` after the first
 /// refresh.
-pub async fn watch(core: Handle, began: impl FnOnce()) {
+pub async fn watch(worker: Handle, began: impl FnOnce()) {
     let mut began = Some(began);
-    let shared = Arc::clone(&core.borrow().shared);
+    let shared = Arc::clone(&worker.borrow().shared);
     let mut watcher = Watcher { turn: 0, missed: Vec::new() };
     loop {
-        core.borrow_mut().look.is_wanted = false;
-        let found = watcher.look(&core, &shared.backends).await;
+        worker.borrow_mut().look.is_wanted = false;
+        let found = watcher.look(&worker, &shared.backends).await;
         let old = shared.view.current();
         if let Some(view) = found.filter(|view| *view != **old) {
-            let change = facts::begin(&core, &shared.view).await;
+            let change = facts::begin(&worker, &shared.view).await;
             let put = |proxy: &mut Proxy, view: Arc<Version<TopologyView>>| proxy.place(&view);
-            change.put(&core, view, put).await;
+            change.put(&worker, view, put).await;
         }
         if let Some(began) = began.take() {
             // Reachable groups report their slots within milliseconds.
             for _ in 0..PATIENCE_MS / 10 {
-                if !core.borrow().waits_for_groups() {
+                if !worker.borrow().waits_for_groups() {
                     break;
                 }
-                sleep_ms(&core, 10).await;
+                sleep_ms(&worker, 10).await;
             }
             began();
         }
-        sleep_ms(&core, PAUSE_MS).await;
+        sleep_ms(&worker, PAUSE_MS).await;
         let pause = {
-            let mut proxy = core.borrow_mut();
+            let mut proxy = worker.borrow_mut();
             let (call, answer) = proxy.server.calls.expect();
             let pause_ms = if proxy.look.is_wanted { 0 } else { PERIOD_MS };
             let until_us = ringfort_net::clock::monotonic_us() + pause_ms * 1000;
@@ -132,19 +132,19 @@ struct Watcher {
 
 impl Watcher {
     /// Queries the backends for their topology. Returns `None` if no node of a cluster answers.
-    async fn look(&mut self, core: &Handle, backends: &Backends) -> Option<TopologyView> {
+    async fn look(&mut self, worker: &Handle, backends: &Backends) -> Option<TopologyView> {
         match &backends.kind {
-            BackendTopology::Cluster(seeds) => self.query_cluster(core, backends, seeds).await,
+            BackendTopology::Cluster(seeds) => self.query_cluster(worker, backends, seeds).await,
             BackendTopology::Groups { groups, sentinels } => {
                 let last = groups.iter().map(|line| line.group.index()).max().unwrap_or(0);
                 let mut primaries = vec![None; last + 1];
                 for line in groups {
                     primaries[line.group.index()] = match &line.primary {
                         Primary::At(address) => Some(address.clone()),
-                        Primary::Named(name) => ask_sentinels(core, sentinels, name).await,
+                        Primary::Named(name) => ask_sentinels(worker, sentinels, name).await,
                     };
                 }
-                if let TopologyView::Groups(known) = &**core.borrow().shared.view.current() {
+                if let TopologyView::Groups(known) = &**worker.borrow().shared.view.current() {
                     // Keep the last known primary if no sentinel answered.
                     for (primary, known) in primaries.iter_mut().zip(known) {
                         *primary = primary.take().or_else(|| known.clone());
@@ -159,7 +159,7 @@ impl Watcher {
                         .iter()
                         .map(|server| Address { host: server.host.clone(), port: server.port });
                     let nodes: Vec<Address> = nodes.collect();
-                    let times = join_all(nodes.iter().map(|node| time(core, node))).await;
+                    let times = join_all(nodes.iter().map(|node| time(worker, node))).await;
                     for ((missed, time), node) in self.missed.iter_mut().zip(times).zip(&nodes) {
                         let was_out = *missed >= MISSED_MAX;
                         *missed = if time.is_some() { 0 } else { *missed + 1 };
@@ -178,7 +178,7 @@ impl Watcher {
                         }
                     }
                     if self.missed.iter().any(|missed| (1..MISSED_MAX).contains(missed)) {
-                        core.borrow_mut().look.is_wanted = true;
+                        worker.borrow_mut().look.is_wanted = true;
                     }
                 }
                 Some(TopologyView::Ring(
@@ -190,11 +190,11 @@ impl Watcher {
 
     async fn query_cluster(
         &mut self,
-        core: &Handle,
+        worker: &Handle,
         backends: &Backends,
         seeds: &[Address],
     ) -> Option<TopologyView> {
-        let known = core.borrow().shared.view.current();
+        let known = worker.borrow().shared.view.current();
         let mut nodes: Vec<Address> = match &**known {
             TopologyView::Cluster { ranges, .. } => addresses(ranges),
             _ => Vec::new(),
@@ -204,8 +204,8 @@ impl Watcher {
         for _ in 0..nodes.len() {
             self.turn += 1;
             let node = &nodes[self.turn % nodes.len()];
-            let target = core.borrow().shared.target(node, 0);
-            let reply = ask(core, &target, [&b"CLUSTER"[..], b"SLOTS"], PATIENCE_MS).await;
+            let target = worker.borrow().shared.target(node, 0);
+            let reply = ask(worker, &target, [&b"CLUSTER"[..], b"SLOTS"], PATIENCE_MS).await;
             let ranges = match &reply {
                 Ok(Value::Error(error)) => {
                     let error = String::from_utf8_lossy(error);
@@ -219,7 +219,7 @@ impl Watcher {
             let mut round_trips_us = Vec::new();
             if backends.reads != Reads::Primary {
                 let nodes = addresses(&ranges);
-                let times = join_all(nodes.iter().map(|node| time(core, node))).await;
+                let times = join_all(nodes.iter().map(|node| time(worker, node))).await;
                 round_trips_us = nodes
                     .into_iter()
                     .zip(times)
@@ -233,12 +233,12 @@ impl Watcher {
 }
 
 /// Asks the sentinels, in order, for the address of the primary that they monitor as `name`.
-async fn ask_sentinels(core: &Handle, sentinels: &[Address], name: &str) -> Option<Address> {
+async fn ask_sentinels(worker: &Handle, sentinels: &[Address], name: &str) -> Option<Address> {
     for sentinel in sentinels {
-        let (user, password) = core.borrow().shared.backends.sentinel_login.clone();
-        let target = Target { user, password, ..core.borrow().shared.target(sentinel, 0) };
+        let (user, password) = worker.borrow().shared.backends.sentinel_login.clone();
+        let target = Target { user, password, ..worker.borrow().shared.target(sentinel, 0) };
         let words = [&b"SENTINEL"[..], b"GET-MASTER-ADDR-BY-NAME", name.as_bytes()];
-        if let Ok(reply) = ask(core, &target, words, PATIENCE_MS).await
+        if let Ok(reply) = ask(worker, &target, words, PATIENCE_MS).await
             && let [host, port] = reply.members()
         {
             let text = |value: &Value| String::from_utf8(value.bytes()?.to_vec()).ok();
@@ -259,14 +259,14 @@ fn addresses(ranges: &[SlotRange]) -> Vec<Address> {
 
 /// Measures a node's PING round trip in microseconds, rounded down so that small differences do not
 /// matter. Returns `None` if it does not answer.
-async fn time(core: &Handle, node: &Address) -> Option<u64> {
+async fn time(worker: &Handle, node: &Address) -> Option<u64> {
     const STEP_US: u64 = 200;
-    let target = core.borrow().shared.target(node, 0);
+    let target = worker.borrow().shared.target(node, 0);
     let mut took_us = 0;
     // Time the second PING, because the first may have to connect.
     for _ in 0..2 {
         let began_us = ringfort_net::clock::monotonic_us();
-        ask(core, &target, [&b"PING"[..]], PATIENCE_MS).await.ok()?;
+        ask(worker, &target, [&b"PING"[..]], PATIENCE_MS).await.ok()?;
         took_us = ringfort_net::clock::monotonic_us() - began_us;
     }
     Some(took_us / STEP_US * STEP_US)

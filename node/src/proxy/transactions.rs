@@ -2,7 +2,7 @@
 //!
 //! The proxy queues a transaction's commands. At EXEC it writes MULTI, the commands and EXEC
 //! together to a shared upstream, so that no other client's command can come between them. Only
-//! WATCH needs an exclusive upstream (see `own_lanes`).
+//! WATCH needs an exclusive upstream (see `own_upstreams`).
 
 use ringfort_core::clients::session::{ReplyMode, Transaction};
 use ringfort_core::command_table::{
@@ -16,9 +16,9 @@ use ringfort_server::outgoing::encoded;
 use ringfort_server::{Flow, Role, Wait};
 
 use super::forward::KeySpread;
-use super::lane::{Exclusivity, PendingCommand};
-use super::own_lanes::null_array;
+use super::own_upstreams::null_array;
 use super::routing::KeyPartition;
+use super::upstream::{Exclusivity, PendingCommand};
 use super::{Connection, Proxy};
 
 /// Whether a command is allowed in a proxied transaction, because running it on one node gives the
@@ -93,7 +93,7 @@ impl Proxy {
         if connection.session.transaction.is_none() {
             return self.fail(connection, command, Error::EXEC_WITHOUT_MULTI);
         }
-        let watching = self.watching_lane(index);
+        let watching = self.watching_upstream(index);
         if self.must_wait(index, connection, command) || watching.is_some() && connection.remote > 0
         {
             return Flow::Wait(Wait::Remote);
@@ -105,10 +105,9 @@ impl Proxy {
         }
         // Permissions may have changed since the commands were queued. The proxy cannot insert its
         // own error into the node's reply, so it aborts the whole transaction.
-        let allowed = transaction
-            .queued
-            .iter()
-            .try_for_each(|it| self.server.enforce_rights(connection, &it.get(), Context::Exec));
+        let allowed = transaction.queued.iter().try_for_each(|it| {
+            self.server.enforce_permissions(connection, &it.get(), Context::Exec)
+        });
         let place = match allowed.and_then(|()| self.partition_of_transaction(&transaction)) {
             Ok(place) => place,
             Err(error) => {
@@ -117,9 +116,9 @@ impl Proxy {
             }
         };
         let node = place.and_then(|place| self.node_of(place, false));
-        let lane = match watching {
-            Some((lane, holds, watched)) => {
-                let is_there = place.is_none() || node == Some(self.lane(lane).kind.node);
+        let upstream = match watching {
+            Some((upstream, holds, watched)) => {
+                let is_there = place.is_none() || node == Some(self.upstream(upstream).kind.node);
                 if holds && place.is_some_and(|place| place != watched) && !is_there {
                     self.end_watching(connection);
                     let text = "CROSSSLOT The watched keys and the transaction's keys don't hash to the same slot";
@@ -132,7 +131,7 @@ impl Proxy {
                     connection.reply_buffer().extend_from_slice(null);
                     return Flow::Next;
                 }
-                Some(lane)
+                Some(upstream)
             }
             None => None,
         };
@@ -143,18 +142,18 @@ impl Proxy {
         }
         commands.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
         let before = transaction.queued.len() as u32 + 1;
-        let alone = if lane.is_some() { Exclusivity::Exec } else { Exclusivity::No };
+        let alone = if upstream.is_some() { Exclusivity::Exec } else { Exclusivity::No };
         let waiting = PendingCommand { before, alone, ..self.owe(index, connection) };
         let place = place.unwrap_or_else(|| self.places.any());
-        match (lane, self.node_of(place, false)) {
-            (Some(lane), _) => self.submit(lane, &commands, waiting),
+        match (upstream, self.node_of(place, false)) {
+            (Some(upstream), _) => self.submit(upstream, &commands, waiting),
             (None, Some(node)) => {
-                let kind = self.lane_kind(index, connection, node, false);
-                let lane = self.shared_lane(kind);
-                self.submit(lane, &commands, waiting);
+                let kind = self.upstream_kind(index, connection, node, false);
+                let upstream = self.shared_upstream(kind);
+                self.submit(upstream, &commands, waiting);
             }
             (None, None) => {
-                let kind = self.lane_kind(index, connection, 0, false);
+                let kind = self.upstream_kind(index, connection, 0, false);
                 self.retry_unroutable(kind, commands, waiting, self.no_node_error(place));
             }
         }
@@ -190,17 +189,17 @@ impl Proxy {
                 return self.reject(connection, spec, self.cross_slot(args, [one, other]));
             }
         };
-        if self.watching_lane(index).is_some_and(|(.., watched)| watched != place) {
+        if self.watching_upstream(index).is_some_and(|(.., watched)| watched != place) {
             let text = "CROSSSLOT The client already watches keys in a different slot";
             return self.reject(connection, spec, Error::new(text));
         }
         let node = self.node_of(place, false);
-        let kind = self.lane_kind(index, connection, node.unwrap_or(0), false);
-        let lane = self.own_lane(index, kind);
+        let kind = self.upstream_kind(index, connection, node.unwrap_or(0), false);
+        let upstream = self.own_upstream(index, kind);
         self.begin_watching(index, place);
         let waiting = PendingCommand { alone: Exclusivity::Watch, ..self.owe(index, connection) };
         if node.is_some() {
-            self.submit_args(lane, args, waiting);
+            self.submit_args(upstream, args, waiting);
         } else {
             self.retry_unroutable(kind, encoded(args.iter()), waiting, self.no_node_error(place));
         }

@@ -40,9 +40,9 @@ async fn run_on_clients(client: Client<Sentinel>, which: NodeCommand, args: Owne
 
 /// Runs SENTINEL MONITOR after resolving its host name.
 async fn run_looked_up(client: Client<Sentinel>, host: String, args: OwnedArgs) -> Vec<u8> {
-    actions::look_up(&client.core, host).await;
+    actions::look_up(&client.worker, host).await;
     let (reply, version) = {
-        let mut sentinel = client.core.borrow_mut();
+        let mut sentinel = client.worker.borrow_mut();
         let mut reply = Vec::new();
         let result =
             sentinel.ask_machine(&args.args(), &mut Reply::new(&mut reply, client.protocol));
@@ -64,7 +64,7 @@ async fn when_saved(
     must_be: bool,
 ) -> Vec<u8> {
     let answer = {
-        let mut sentinel = client.core.borrow_mut();
+        let mut sentinel = client.worker.borrow_mut();
         let (number, answer) = sentinel.server.calls.expect();
         if sentinel.saving.ended >= version {
             let has_failed = sentinel.saving.has_failed;

@@ -1,7 +1,7 @@
 //! A sentinel's INFO reply.
 
 use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_server::http::Visitor;
+use ringfort_server::http::HttpClient;
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::Steps;
 use ringfort_server::{RINGFORT_VERSION, Role, fields};
@@ -17,13 +17,13 @@ pub fn text(sentinel: &Sentinel, args: &Args) -> String {
 }
 
 /// Returns the INFO text and per-primary metrics for an HTTP client. See [`Role::describe`].
-pub async fn for_visitor(visitor: &Visitor<Sentinel>) -> String {
-    let (core, mut steps, mut clients) = (&visitor.client.core, Steps::begin(), 0);
-    steps.each_connection(core, |it| clients += usize::from(it.purpose.is_client())).await;
-    let mut text = sections(&core.borrow(), &OwnedArgs::new([&b"INFO"[..]]).args(), clients);
+pub async fn for_http_client(http_client: &HttpClient<Sentinel>) -> String {
+    let (worker, mut steps, mut clients) = (&http_client.client.worker, Steps::begin(), 0);
+    steps.each_connection(worker, |it| clients += usize::from(it.purpose.is_client())).await;
+    let mut text = sections(&worker.borrow(), &OwnedArgs::new([&b"INFO"[..]]).args(), clients);
     steps.next().await;
-    if visitor.may_run("SENTINEL MASTERS") {
-        text += &core.borrow().machine.watches();
+    if http_client.may_run("SENTINEL MASTERS") {
+        text += &worker.borrow().machine.watches();
     }
     text
 }
@@ -50,7 +50,7 @@ fn server(sentinel: &Sentinel, text: &mut String) {
             port: config.port_or_other(false),
             hz: config.process.hz,
             file: config.file.as_deref(),
-            has_several_cores: false,
+            has_several_workers: false,
         },
     );
     fields!(text, "ringfort_version": RINGFORT_VERSION);
@@ -70,7 +70,7 @@ fn stats(sentinel: &Sentinel, text: &mut String) {
     fields!(text,
         "total_connections_received": stats.connections_received,
         "total_commands_processed": stats.commands,
-        "instantaneous_ops_per_sec": sentinel.server.upkeep.rates()[0].round() as u64,
+        "instantaneous_ops_per_sec": sentinel.server.maintenance.rates()[0].round() as u64,
         "total_net_input_bytes": stats.input_bytes,
         "total_net_output_bytes": stats.output_bytes,
         "rejected_connections": stats.connections_rejected,

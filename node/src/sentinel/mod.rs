@@ -22,7 +22,7 @@ use ringfort_core::command_table::{self, Command, ProcessRole, Spec};
 use ringfort_core::resp::{Batch, Value};
 use ringfort_core::tracking::Tracking;
 use ringfort_server::facts::{Fact, Version};
-use ringfort_server::http::{Description, Visitor};
+use ringfort_server::http::{Description, HttpClient};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Connection, Flow, Role, Server};
 
@@ -143,8 +143,8 @@ impl Role for Sentinel {
         ("sentinel", None)
     }
 
-    async fn describe(visitor: &Visitor<Self>) -> Description {
-        Description { info: info::for_visitor(visitor).await, cluster_nodes: None }
+    async fn describe(http_client: &HttpClient<Self>) -> Description {
+        Description { info: info::for_http_client(http_client).await, cluster_nodes: None }
     }
 
     fn work(&mut self, _drained: bool) {

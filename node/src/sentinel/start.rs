@@ -48,7 +48,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     // A sentinel is mostly idle and not latency-sensitive, so it does not spin.
     config.threading.io_spin_us = 0;
     let layout =
-        WorkerLayout { shards: 1, pinned: PinnedCpus::default(), is_crowded: false, remark: None };
+        WorkerLayout { workers: 1, pinned: PinnedCpus::default(), is_crowded: false, remark: None };
     startup::announce_running("sentinel", config, &layout);
     let shared = Arc::new(Shared::new(1, random::hex()));
     let Ok((listeners, listening)) = startup::open_listeners(config, &shared.certificates) else {

@@ -61,22 +61,22 @@ pub fn warnings(loaded: &LoadedConfig) -> Vec<String> {
 /// with `always-show-logo`.
 pub fn announce_running(mode: &str, config: &Config, layout: &WorkerLayout) {
     let pid = std::process::id();
-    let (port, shards) = (config.port_or_other(false), layout.shards);
+    let (port, workers) = (config.port_or_other(false), layout.workers);
     let cpus = match layout.pinned.cpus() {
         [] => "any".to_owned(),
         pinned => pinned.iter().map(usize::to_string).collect::<Vec<_>>().join(","),
     };
     let on_terminal = config.process.logfile.is_empty() && std::io::stdout().is_terminal();
     if config.process.always_show_logo || on_terminal {
-        log::raw(&logo(mode, port, shards, &cpus, pid));
+        log::raw(&logo(mode, port, workers, &cpus, pid));
     }
-    crate::notice!("Running mode={mode}, port={port}, workers={shards}, cpus={cpus}, PID: {pid}");
+    crate::notice!("Running mode={mode}, port={port}, workers={workers}, cpus={cpus}, PID: {pid}");
     if let Some(remark) = &layout.remark {
         crate::notice!("{remark}");
     }
 }
 
-fn logo(mode: &str, port: u16, shards: usize, cpus: &str, pid: u32) -> String {
+fn logo(mode: &str, port: u16, workers: usize, cpus: &str, pid: u32) -> String {
     let mut logo = String::new();
     let rows = [
         r"      .-'''''-.      ",
@@ -93,7 +93,7 @@ fn logo(mode: &str, port: u16, shards: usize, cpus: &str, pid: u32) -> String {
         String::new(),
         format!("Running in {mode} mode"),
         format!("Port: {port}"),
-        format!("Workers: {shards}, on CPUs: {cpus}"),
+        format!("Workers: {workers}, on CPUs: {cpus}"),
         format!("PID: {pid}"),
     ];
     logo.push('\n');

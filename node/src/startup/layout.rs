@@ -8,7 +8,7 @@ use crate::cgroup;
 /// The number of workers and their placement on CPUs.
 #[derive(Debug)]
 pub struct WorkerLayout {
-    pub shards: usize,
+    pub workers: usize,
     /// One CPU per worker, or none if the workers are not pinned.
     pub pinned: PinnedCpus,
     /// Whether there are more workers than usable CPUs, so that a spinning worker would delay
@@ -25,15 +25,15 @@ pub struct WorkerLayout {
 pub fn choose(configured: usize) -> io::Result<WorkerLayout> {
     let cpus = ringfort_net::cpu::allowed_cpus()?;
     let quota = cgroup::cpu_quota().filter(|quota| *quota < cpus.len() as f64);
-    let (shards, remark) = shards(configured, cpus.len(), quota);
+    let (workers, remark) = worker_count(configured, cpus.len(), quota);
     // Do not pin a single worker: it could not move away from other processes on its CPU. The same
     // applies under a CPU quota, which implies that the machine is shared.
     let pinned = match quota {
-        None if shards > 1 => PinnedCpus::take(shards, &cpus),
+        None if workers > 1 => PinnedCpus::take(workers, &cpus),
         _ => PinnedCpus::default(),
     };
-    let is_crowded = shards as f64 > quota.unwrap_or(cpus.len() as f64);
-    Ok(WorkerLayout { shards, pinned, is_crowded, remark })
+    let is_crowded = workers as f64 > quota.unwrap_or(cpus.len() as f64);
+    Ok(WorkerLayout { workers, pinned, is_crowded, remark })
 }
 
 /// Returns the number of workers and an optional log message about it. `quota` is the cgroup CPU
@@ -46,24 +46,24 @@ pub fn choose(configured: usize) -> io::Result<WorkerLayout> {
 ///
 /// Workers beyond the quota's whole CPUs are all throttled together when it runs out. With half a
 /// CPU, twelve workers served less than half as many requests as one.
-fn shards(configured: usize, cpus: usize, quota: Option<f64>) -> (usize, Option<String>) {
+fn worker_count(configured: usize, cpus: usize, quota: Option<f64>) -> (usize, Option<String>) {
     let usable = quota.map_or(cpus, |quota| (quota as usize).max(1));
-    let (shards, reason) = match (configured, usable) {
+    let (workers, reason) = match (configured, usable) {
         (0, ..4) => (1, "one worker is fastest on fewer than 4 CPUs"),
         (0, _) => (usable - usable / 4, "a quarter of the CPUs is left for the system"),
-        (shards, _) => {
-            let remark = quota.filter(|quota| shards > 1 && shards as f64 > *quota).map(|quota| {
+        (workers, _) => {
+            let remark = quota.filter(|quota| workers > 1 && workers as f64 > *quota).map(|quota| {
                 format!(
-                    "The cgroup CPU quota is {quota:.2} CPUs: fewer than {shards} workers would be faster"
+                    "The cgroup CPU quota is {quota:.2} CPUs: fewer than {workers} workers would be faster"
                 )
             });
-            return (shards, remark);
+            return (workers, remark);
         }
     };
     let quota = quota.map(|quota| format!("the cgroup CPU quota is {quota:.2} CPUs, and "));
     let quota = quota.unwrap_or_default();
     let remark = format!("Worker count chosen automatically: {quota}{reason} (see 'workers')");
-    (shards, Some(remark))
+    (workers, Some(remark))
 }
 
 #[cfg(test)]
@@ -73,8 +73,8 @@ mod tests {
     #[test]
     fn worker_count_is_configured_or_derived_from_cpus_and_quota() {
         let check = |configured, cpus, quota, expected| {
-            let (shards, remark) = shards(configured, cpus, quota);
-            assert_eq!(shards, expected, "{cpus} CPUs, {quota:?}");
+            let (workers, remark) = worker_count(configured, cpus, quota);
+            assert_eq!(workers, expected, "{cpus} CPUs, {quota:?}");
             assert!(remark.is_some() || configured > 0);
         };
         check(0, 1, None, 1);
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn more_workers_than_the_quota_allows_are_reported() {
-        let remark = |configured, quota| shards(configured, 16, quota).1;
+        let remark = |configured, quota| worker_count(configured, 16, quota).1;
         assert!(remark(12, Some(0.5)).unwrap().contains("0.50 CPUs"));
         assert!(remark(0, Some(0.5)).unwrap().contains("0.50 CPUs"));
         assert_eq!(remark(12, None), None);

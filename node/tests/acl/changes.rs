@@ -6,13 +6,13 @@ use crate::common::proxy::proxy_for_servers;
 use crate::common::users::{assert_forbidden, logged_in, set_ann};
 use crate::common::{Client, Node, Reply, eventually, transcript};
 
-const CORES: usize = 4;
+const WORKERS: usize = 4;
 const ALL: &str = "reset on >secret ~* &* +@all";
 
 /// Runs `test` against a node and then against a proxy. Its arguments are the server that clients
 /// connect to, a connection to it as the default user, and the node that stores the data.
 fn at_node_and_proxy(test: impl Fn(&Node, &mut Client, &Node)) {
-    let node = Node::ringfort(CORES);
+    let node = Node::ringfort(WORKERS);
     for front in [&node, &proxy_for_servers(&[&node], &[])] {
         let mut admin = front.connect();
         set_ann(&mut admin, ALL);
@@ -21,14 +21,14 @@ fn at_node_and_proxy(test: impl Fn(&Node, &mut Client, &Node)) {
     }
 }
 
-fn on_all_cores(node: &Node) -> [Client; CORES] {
-    [0; CORES].map(|_| logged_in(node, "ann"))
+fn on_all_workers(node: &Node) -> [Client; WORKERS] {
+    [0; WORKERS].map(|_| logged_in(node, "ann"))
 }
 
 #[test]
 fn new_permissions_apply_to_the_next_command_on_every_worker() {
     at_node_and_proxy(|front, admin, _| {
-        let mut clients = on_all_cores(front);
+        let mut clients = on_all_workers(front);
         for _ in 0..100 {
             set_ann(admin, "resetkeys");
             clients.iter_mut().for_each(|it| assert_forbidden(it.run("GET key")));
@@ -50,12 +50,12 @@ fn subscribers_and_monitors_are_closed_when_they_lose_permission() {
             ("MONITOR", "resetchannels", "-@admin"),
         ] {
             set_ann(admin, ALL);
-            let mut clients = on_all_cores(front);
+            let mut clients = on_all_workers(front);
             clients.iter_mut().for_each(|it| run_all(it, &[begin]));
             set_ann(admin, harmless);
             assert_eq!(
                 admin.run("CLIENT LIST USER ann").text().matches(" user=ann ").count(),
-                CORES,
+                WORKERS,
                 "{begin}"
             );
             set_ann(admin, loss);
@@ -75,7 +75,7 @@ fn subscription_racing_with_channel_revocation_does_not_survive() {
     at_node_and_proxy(|front, admin, _| {
         for _ in 0..50 {
             set_ann(admin, ALL);
-            let mut clients = on_all_cores(front);
+            let mut clients = on_all_workers(front);
             clients.iter_mut().for_each(|it| it.send_command(&["SUBSCRIBE", "news"]));
             set_ann(admin, "resetchannels");
             for mut client in clients {
@@ -106,7 +106,7 @@ fn blocked_clients_that_lose_permission_pop_nothing() {
             "DELUSER ann",
         ] {
             set_ann(admin, ALL);
-            let mut clients = on_all_cores(front);
+            let mut clients = on_all_workers(front);
             clients
                 .iter_mut()
                 .for_each(|it| it.send_command(&["BLMOVE", "list", "own", "LEFT", "LEFT", "0"]));
@@ -137,7 +137,7 @@ fn permissions_are_rechecked_for_paused_clients_and_wait() {
     let node = Node::ringfort(2);
     let mut admin = node.connect();
     set_ann(&mut admin, ALL);
-    let [mut writer, mut waiter, ..] = on_all_cores(&node);
+    let [mut writer, mut waiter, ..] = on_all_workers(&node);
     run_all(&mut admin, &["CLIENT PAUSE 1000000 WRITE"]);
     writer.send_command(&["SET", "key", "value"]);
     waiter.send_command(&["WAIT", "1", "0"]);
@@ -224,7 +224,7 @@ fn acl_change_replies_after_scripts_with_old_permissions_finish() {
 #[test]
 fn disabled_user_keeps_connections_but_deleted_user_does_not() {
     at_node_and_proxy(|front, admin, _| {
-        let mut clients = on_all_cores(front);
+        let mut clients = on_all_workers(front);
         set_ann(admin, "off");
         assert!(front.connect().run("HELLO 3 AUTH ann secret").error().starts_with("WRONGPASS"));
         transcript(

@@ -11,13 +11,14 @@ use crate::common::{Client, Node, Reply, Start};
 const LIBRARY: &str =
     "#!lua name=library\nredis.register_function('answer', function() return 42 end)";
 
-fn start(shards: usize) -> Start {
-    let start = Start::ringfort(shards).option("--appendonly", "yes");
+fn start(workers: usize) -> Start {
+    let start = Start::ringfort(workers).option("--appendonly", "yes");
     start.option("--aof-use-rdb-preamble", "no")
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).expect("a folder").map(|entry| entry.unwrap().file_name());
+fn names(directory: &Path) -> Vec<String> {
+    let entries =
+        fs::read_dir(directory).expect("a folder").map(|entry| entry.unwrap().file_name());
     entries.map(|name| name.into_string().unwrap()).collect()
 }
 
@@ -28,11 +29,11 @@ fn assert_nothing_temporary(node: &Node) {
 
 /// Returns the contents of the AOF base file.
 fn base(node: &Node) -> Vec<u8> {
-    let folder = node.directory().join("appendonlydir");
-    let found = names(&folder);
+    let directory = node.directory().join("appendonlydir");
+    let found = names(&directory);
     let bases: Vec<&String> = found.iter().filter(|name| name.contains(".base.")).collect();
     assert!(bases.len() == 1 && bases[0].ends_with(".base.aof"), "{found:?}");
-    fs::read(folder.join(bases[0])).expect("the base")
+    fs::read(directory.join(bases[0])).expect("the base")
 }
 
 /// Creates small and large collections of every type, in two databases.
@@ -91,8 +92,8 @@ fn end(node: &mut Node) {
 
 #[test]
 fn command_format_base_contains_all_data() {
-    for shards in [1, 3] {
-        let mut node = start(shards).node();
+    for workers in [1, 3] {
+        let mut node = start(workers).node();
         fill(&node);
         let mut client = node.connect();
         add_collections(&mut client);

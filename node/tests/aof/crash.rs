@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
-use crate::common::append_only::{appending, files, folder, kill};
+use crate::common::append_only::{aof_directory, appending, files, kill};
 use crate::common::client::frame;
 use crate::common::disk::{lose_unsynced, on_faulty_disk};
 use crate::common::node::testing_redis;
@@ -69,7 +69,7 @@ fn kill_often(appendfsync: &str, crash: Crash, seed: u64) {
     let mut rewrites_cut_short = 0;
     for round in 0..ROUNDS {
         let mut written = write_and_kill(&mut node, &mut writers, &mut random, round % 2 == 1);
-        rewrites_cut_short += usize::from(files(&folder(&node)).len() > 2);
+        rewrites_cut_short += usize::from(files(&aof_directory(&node)).len() > 2);
         let is_cut = crash == Crash::PowerCut && lose_unsynced(&node, Some(&mut random)) > 0;
         if is_cut && appendfsync != "always" {
             // No reply since startup guaranteed durability.

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::common::append_only::{appending, files, folder, kill, last_file, rewrite};
+use crate::common::append_only::{aof_directory, appending, files, kill, last_file, rewrite};
 use crate::common::check::CheckDirectory;
 use crate::common::client::{frame, words};
 use crate::common::node::testing_redis;
@@ -163,7 +163,7 @@ fn garbage_tail_stops_startup_until_fixed() {
         (&set, b"\0\0\0\0alue\r\n".into(), not_a_command),
         (&set, [&frame(&["MULTI"]), &set[..], b"?"].concat(), not_a_command),
     ];
-    let directory = folder(&node);
+    let directory = aof_directory(&node);
     let (desk, directory) = (CheckDirectory::new(), directory.to_str().unwrap());
     for (valid, tail, cause) in cases {
         let bytes = [valid, &tail].concat();
@@ -221,7 +221,7 @@ fn truncated_base_stops_startup_even_without_later_writes() {
     node.connect().run("SET key value");
     rewrite(&mut node.connect());
     kill(&mut node);
-    let base = &files(&folder(&node))[0];
+    let base = &files(&aof_directory(&node))[0];
     let bytes = fs::read(base).unwrap();
     fs::write(base, &bytes[..bytes.len() - 3]).unwrap();
     let (status, log) = appending("no").in_directory_of(&node).refused();

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::common::append_only::{
-    LOAD_FUNCTION, appending, assert_survives_a_kill, files, folder, kill, rewrite, run_all,
+    LOAD_FUNCTION, aof_directory, appending, assert_survives_a_kill, files, kill, rewrite, run_all,
     wait_for_info, wait_for_rewrite,
 };
 use crate::common::client::words;
@@ -78,7 +78,10 @@ fn with_everysec_a_hanging_fsync_blocks_no_client() {
     run_all(&mut client, &["INCR key", "BGREWRITEAOF"]);
     eventually("writes go to the next incremental file", || {
         run_all(&mut client, &["INCR key"]);
-        files(&folder(&node)).get(2).filter(|next| next.metadata().unwrap().len() > 0).map(drop)
+        files(&aof_directory(&node))
+            .get(2)
+            .filter(|next| next.metadata().unwrap().len() > 0)
+            .map(drop)
     });
     assert_eq!(client.run("WAITAOF 1 0 20").to_string(), "[:0, :0]");
     let count = client.run("GET key");
@@ -302,7 +305,7 @@ fn enabling_the_aof_fails_if_it_cannot_be_created() {
 fn sigterm_stops_a_node_whose_first_rewrite_failed() {
     for recovers in [false, true] {
         let mut node = Start::ringfort(2).in_memory().node();
-        let obstacle = folder(&node).join("appendonly.aof.1.base.rdb");
+        let obstacle = aof_directory(&node).join("appendonly.aof.1.base.rdb");
         fs::create_dir_all(&obstacle).unwrap();
         run_all(&mut node.connect(), &["SET key value", "CONFIG SET appendonly yes"]);
         wait_for_info(&node, "aof_last_bgrewrite_status", "err");

@@ -5,7 +5,8 @@ use std::fs;
 use std::process::Command;
 
 use crate::common::append_only::{
-    LOAD_FUNCTION, assert_survives_a_kill, files, folder, kill, rewrite, run_all, wait_for_rewrite,
+    LOAD_FUNCTION, aof_directory, assert_survives_a_kill, files, kill, rewrite, run_all,
+    wait_for_rewrite,
 };
 use crate::common::cluster::{Application, begin_move, join, member, outcome, wait_until_settled};
 use crate::common::disk::{cut_power, on_faulty_disk};
@@ -50,7 +51,7 @@ fn redis_and_ringfort_can_alternate_on_one_aof_directory() {
             run_all(&mut node.connect(), &["FCALL count 1 turns"]);
             let before = digest(&node);
             stop(&mut node);
-            let manifest = folder(&node).join("appendonly.aof.manifest");
+            let manifest = aof_directory(&node).join("appendonly.aof.manifest");
             let check = Command::new("redis-check-aof").arg(manifest).output().unwrap();
             assert!(check.status.success(), "turn {turn}: {check:?}");
             node = start(next).in_directory_of(&node).node();
@@ -68,7 +69,7 @@ fn a_single_file_with_a_preamble_becomes_the_base() {
     write_some(&redis, 2);
     run_all(&mut redis.connect(), &["CONFIG SET appendonly no"]);
     let mut single: Vec<u8> =
-        files(&folder(&redis)).iter().flat_map(|it| fs::read(it).unwrap()).collect();
+        files(&aof_directory(&redis)).iter().flat_map(|it| fs::read(it).unwrap()).collect();
     single.extend(b"*3\r\n$3\r\nSE");
     let mut node = durable(OURS.start()).with_file("appendonly.aof", &single).node();
     assert_eq!(digest(&node), digest(&redis));

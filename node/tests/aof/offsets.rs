@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::common::append_only::{
-    LOAD_FUNCTION, assert_survives_a_kill, files, folder, last_file, rewrite, run_all,
+    LOAD_FUNCTION, aof_directory, assert_survives_a_kill, files, last_file, rewrite, run_all,
     wait_for_rewrite,
 };
 use crate::common::client::{frame, words};
@@ -65,7 +65,7 @@ fn an_edited_aof_causes_a_full_sync() {
         run_all(&mut primary.connect(), &["SET later value"]);
         assert!(!restart(&mut primary, &replica, |_| ()), "unchanged files resume");
         // Shutdown must not certify an edit that was made while the node was running.
-        replace(&files(&folder(&primary))[0], b"other", b"third");
+        replace(&files(&aof_directory(&primary))[0], b"other", b"third");
         assert!(restart(&mut primary, &replica, |_| ()));
         assert_eq!(replica.connect().run("GET key").text(), "third");
     }
@@ -76,7 +76,7 @@ fn an_edited_aof_causes_a_full_sync() {
 fn a_restored_base_or_a_dropped_increment_causes_a_full_sync() {
     let mut primary = durable(2).node();
     let replica = replica_of(&primary, Server::Ours(1));
-    let base = |node: &Node| files(&folder(node)).remove(0);
+    let base = |node: &Node| files(&aof_directory(node)).remove(0);
     let mut client = primary.connect();
     run_all(&mut client, &["SET key old"]);
     assert_eq!(rewrite(&mut client), "ok");
@@ -86,13 +86,14 @@ fn a_restored_base_or_a_dropped_increment_causes_a_full_sync() {
     assert!(restart(&mut primary, &replica, |node| fs::write(base(node), backup).unwrap()));
 
     // A failed rewrite leaves an extra incremental file.
-    fs::create_dir(folder(&primary).join("appendonly.aof.4.base.rdb")).unwrap();
+    fs::create_dir(aof_directory(&primary).join("appendonly.aof.4.base.rdb")).unwrap();
     run_all(&mut primary.connect(), &["SET dropped value"]);
     assert_eq!(rewrite(&mut primary.connect()), "err");
     run_all(&mut primary.connect(), &["SET kept value"]);
     assert!(!restart(&mut primary, &replica, |_| ()), "unchanged files resume");
     let line = b"file appendonly.aof.3.incr.aof seq 3 type i\n";
-    let drop_line = |node: &Node| replace(&folder(node).join("appendonly.aof.manifest"), line, b"");
+    let drop_line =
+        |node: &Node| replace(&aof_directory(node).join("appendonly.aof.manifest"), line, b"");
     assert!(restart(&mut primary, &replica, drop_line));
 }
 

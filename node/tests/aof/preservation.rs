@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::common::append_only::{
-    appending, assert_survives_a_kill, files, folder, kill, last_file, rewrite, run_all,
+    aof_directory, appending, assert_survives_a_kill, files, kill, last_file, rewrite, run_all,
     wait_for_rewrite,
 };
 use crate::common::check::CheckDirectory;
@@ -31,7 +31,7 @@ fn killed() -> Node {
 
 #[track_caller]
 fn assert_refused_by_startup_and_check(node: &Node, reason: &str) {
-    let directory = folder(node);
+    let directory = aof_directory(node);
     let before = contents(&directory);
     let (status, log) = appending("no").in_directory_of(node).refused();
     assert!(!status.success() && log.contains(reason), "{log}");
@@ -44,7 +44,7 @@ fn assert_refused_by_startup_and_check(node: &Node, reason: &str) {
 #[test]
 fn files_without_a_manifest_stop_startup() {
     let mut node = killed();
-    let (path, increment) = (folder(&node).join(MANIFEST), last_file(&node));
+    let (path, increment) = (aof_directory(&node).join(MANIFEST), last_file(&node));
     let manifest = fs::read(&path).unwrap();
     let reason = "is missing or names no files, but the directory holds appendonly.aof.1.base.rdb";
     for text in ["# nothing\n", "file appendonly.aof.1.incr.aof seq 1 type h\n"] {
@@ -69,7 +69,7 @@ fn files_without_a_manifest_stop_startup() {
 #[test]
 fn an_empty_base_rdb_stops_startup() {
     let node = killed();
-    fs::write(&files(&folder(&node))[0], "").unwrap();
+    fs::write(&files(&aof_directory(&node))[0], "").unwrap();
     assert_refused_by_startup_and_check(&node, "the base RDB is empty");
 }
 
@@ -79,11 +79,11 @@ fn legacy_file_does_not_overwrite_a_file_of_the_same_name() {
     let start = appending("no").in_memory();
     let mut node = start.with_file("appendonly.aof", &frame(&["SET", "key", "first"])).node();
     kill(&mut node);
-    fs::remove_file(folder(&node).join(MANIFEST)).unwrap();
+    fs::remove_file(aof_directory(&node).join(MANIFEST)).unwrap();
     fs::write(node.directory().join("appendonly.aof"), frame(&["SET", "key", "second"])).unwrap();
-    let before = contents(&folder(&node));
+    let before = contents(&aof_directory(&node));
     appending("no").in_directory_of(&node).refused();
-    assert_eq!(contents(&folder(&node)), before);
+    assert_eq!(contents(&aof_directory(&node)), before);
 }
 
 /// Regression: with an outdated manifest, new files must not take the names of unlisted ones, and
@@ -91,7 +91,7 @@ fn legacy_file_does_not_overwrite_a_file_of_the_same_name() {
 #[test]
 fn files_that_the_manifest_omits_or_lists_twice_are_kept() {
     let mut node = killed();
-    let directory = folder(&node);
+    let directory = aof_directory(&node);
     let unlisted =
         ["1.incr.aof", "2.base.rdb", "3.incr.aof"].map(|it| format!("appendonly.aof.{it}"));
     unlisted.iter().for_each(|name| fs::write(directory.join(name), name).unwrap());
@@ -114,7 +114,7 @@ fn files_that_the_manifest_omits_or_lists_twice_are_kept() {
 fn a_rewrite_keeps_an_aof_that_was_never_loaded() {
     for command in ["CONFIG SET appendonly yes", "BGREWRITEAOF"] {
         let old = killed();
-        let (directory, legacy) = (folder(&old), old.directory().join("appendonly.aof"));
+        let (directory, legacy) = (aof_directory(&old), old.directory().join("appendonly.aof"));
         let mut node = Start::ringfort(1).in_directory_of(&old).node();
         let mut client = node.connect();
         run_all(&mut client, &[command]);
@@ -142,14 +142,14 @@ fn the_leftovers_of_a_first_rewrite_that_crashed_do_not_stop_startup() {
     let mut client = node.connect();
     let slow = "CONFIG SET rdb-key-save-delay 100000000";
     run_all(&mut client, &["SET saved 1", "SAVE", slow, "CONFIG SET appendonly yes"]);
-    let increment = folder(&node).join("appendonly.aof.1.incr.aof");
+    let increment = aof_directory(&node).join("appendonly.aof.1.incr.aof");
     eventually("writes reach the increment", || {
         run_all(&mut client, &["INCR unsaved"]);
         increment.metadata().ok().filter(|file| file.len() > 0)
     });
     kill(&mut node);
-    assert!(!folder(&node).join(MANIFEST).exists());
+    assert!(!aof_directory(&node).join(MANIFEST).exists());
     let node = appending("no").in_directory_of(&node).node();
     assert_eq!(node.connect().run("KEYS *").texts(), ["saved"]);
-    assert_eq!(contents(&folder(&node)).len(), 3);
+    assert_eq!(contents(&aof_directory(&node)).len(), 3);
 }

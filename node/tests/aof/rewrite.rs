@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 
 use crate::common::append_only::{
-    LOAD_FUNCTION, appending, assert_survives_a_kill, files, folder, kill, last_file, rewrite,
-    run_all, wait_for_info, wait_for_rewrite,
+    LOAD_FUNCTION, aof_directory, appending, assert_survives_a_kill, files, kill, last_file,
+    rewrite, run_all, wait_for_info, wait_for_rewrite,
 };
 use crate::common::client::{frame, words};
 use crate::common::replication::{Writer, config_set, digest, number};
@@ -47,7 +47,7 @@ fn rewrites_under_load_lose_nothing() {
         is_over.store(true, Relaxed);
         publishing.join().unwrap();
         writers.into_iter().for_each(Writer::stop);
-        assert_eq!(fs::read_dir(folder(&node)).unwrap().count(), 3);
+        assert_eq!(fs::read_dir(aof_directory(&node)).unwrap().count(), 3);
         assert_survives_a_kill(&mut node);
     }
 }
@@ -61,7 +61,8 @@ fn aof_growth_triggers_an_automatic_rewrite() {
         overwrite(&mut client, 1);
         wait_for_info(&node, "aof_rewrites", rewrites);
         wait_for_rewrite(&mut client);
-        let bytes: u64 = files(&folder(&node)).iter().map(|it| it.metadata().unwrap().len()).sum();
+        let bytes: u64 =
+            files(&aof_directory(&node)).iter().map(|it| it.metadata().unwrap().len()).sum();
         assert_eq!(number(&node, "aof_current_size"), bytes as i64);
         assert!(bytes < 1500 << 10);
     }
@@ -111,7 +112,7 @@ fn disabling_the_aof_cancels_the_rewrite_and_waitaof() {
     client.pipeline(&["yes", "no"].map(|word| vec!["CONFIG", "SET", "appendonly", word]));
     assert_eq!(node.info("aof_rewrite_in_progress"), "0");
     assert_eq!(node.info("aof_last_bgrewrite_status"), "ok");
-    assert_eq!(fs::read_dir(folder(&node)).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(aof_directory(&node)).unwrap().count(), 0);
 }
 
 #[test]

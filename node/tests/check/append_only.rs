@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
-use crate::common::append_only::{folder, kill, rewrite, run_all};
+use crate::common::append_only::{aof_directory, kill, rewrite, run_all};
 use crate::common::check::{CheckDirectory, CheckOutput, fixture};
 use crate::common::client::{frame, words};
 use crate::common::node::ringfort_binary;
@@ -47,7 +47,7 @@ fn node_takes(bytes: &[u8]) -> (bool, bool) {
 }
 
 /// Creates the AOF directory `dir` with a manifest, a base and the given incremental files.
-fn put_folder(desk: &CheckDirectory, increments: &[&[u8]]) {
+fn put_directory(desk: &CheckDirectory, increments: &[&[u8]]) {
     let mut manifest = "file base.rdb seq 1 type b\n".to_owned();
     desk.put("dir/base.rdb", preamble());
     for (number, bytes) in (1..).zip(increments) {
@@ -106,7 +106,7 @@ fn describes_aof_directories_of_redis_and_an_earlier_release() {
     let check = |path: std::path::PathBuf| {
         CheckDirectory::new().ours("ringfort", &["check", path.to_str().unwrap()], "")
     };
-    check(folder(&redis)).is(0, &["database 0    1 string", "4: 2 set, 1 lpush, 1 select"]);
+    check(aof_directory(&redis)).is(0, &["database 0    1 string", "4: 2 set, 1 lpush, 1 select"]);
     check(fixture("released/d7f0f39/appendonlydir"))
         .is(0, &["base          appendonly.aof.2.base.rdb"]);
     check(fixture("released/d7f0f39/appendonlydir/appendonly.aof.manifest"))
@@ -202,7 +202,7 @@ fn redis_check_aof_mode_matches_redis_on_manifests() {
         ("dir/2.aof", &second, back("115"), 1),
         ("dir/1.aof", &first, back("105"), 1),
     ] {
-        put_folder(&desk, &[&first, &second]);
+        put_directory(&desk, &[&first, &second]);
         let arguments = [options, vec!["dir/log.manifest"]].concat();
         assert_eq!(agrees_with_redis(&desk, name, bytes, &arguments), status, "{arguments:?}");
     }
@@ -281,7 +281,7 @@ fn file_that_grows_during_the_prompt_is_not_truncated() {
 #[test]
 fn only_the_last_non_empty_file_is_truncated() {
     let (desk, whole) = (CheckDirectory::new(), log(&["SET a 1", "SET b 1"]));
-    put_folder(&desk, &[&whole[..40], &whole]);
+    put_directory(&desk, &[&whole[..40], &whole]);
     for name in ["dir", "dir/1.aof"] {
         fix(&desk, name, "y\n").is(1, &["A node does not start", "not the last file"]);
     }

@@ -67,8 +67,8 @@ fn a_snapshot_of_redis_is_described_under_any_name() {
 #[test]
 fn verdict_on_old_and_foreign_snapshots_matches_startup() {
     let (desk, mut sound) = (CheckDirectory::new(), 0);
-    for folder in ["released/35cfc23", "foreign"] {
-        for file in fs::read_dir(fixture(folder)).unwrap() {
+    for directory in ["released/35cfc23", "foreign"] {
+        for file in fs::read_dir(fixture(directory)).unwrap() {
             sound +=
                 usize::from(agrees_with_a_node(&desk, &fs::read(file.unwrap().path()).unwrap()));
         }

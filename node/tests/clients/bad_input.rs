@@ -117,8 +117,8 @@ fn declared_lengths_allocate_no_memory() {
 
 #[test]
 fn a_command_of_a_million_arguments_works() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let mut witness = Witness::new(&node);
         let mut client = node.connect();
         let number = |number: usize| format!("m{number}");
@@ -206,9 +206,9 @@ fn keys_and_values_are_binary_safe() {
 
 #[test]
 fn client_that_never_reads_is_throttled_or_closed() {
-    for shards in [1, 2] {
+    for workers in [1, 2] {
         let start =
-            Start::ringfort(shards).option("--client-output-buffer-limit", "normal 5mb 0 0");
+            Start::ringfort(workers).option("--client-output-buffer-limit", "normal 5mb 0 0");
         let node = start.node();
         let mut witness = Witness::new(&node);
         let value = vec![b'v'; 100_000];
@@ -229,7 +229,7 @@ fn client_that_never_reads_is_throttled_or_closed() {
             let grown = node.resident_bytes().saturating_sub(before);
             assert!(
                 grown < 60 * MEGABYTE,
-                "{} MiB used for a client that does not read, with {shards} workers",
+                "{} MiB used for a client that does not read, with {workers} workers",
                 grown / MEGABYTE
             );
         }
@@ -390,8 +390,8 @@ fn abrupt_disconnects_leak_nothing() {
 
 #[test]
 fn a_half_closed_client_still_gets_its_replies() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         for round in 0..50 {
             let mut client = node.connect();
             let mut bytes = Vec::new();

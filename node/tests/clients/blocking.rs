@@ -525,8 +525,8 @@ mod check {
 /// reject most of them.
 #[test]
 fn blocking_commands_do_not_block_in_scripts() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let mut client = node.connect();
         let mut run = |line: &str| {
             let script = &["EVAL", "return redis.call(unpack(ARGV))", "0"][..];
@@ -557,9 +557,9 @@ fn blocking_commands_do_not_block_in_scripts() {
 
 #[test]
 fn pops_for_blocked_clients_are_replicated() {
-    for shards in [1, 3] {
+    for workers in [1, 3] {
         for kind in [Server::Redis, Server::Ours(2)] {
-            let primary = Node::ringfort(shards);
+            let primary = Node::ringfort(workers);
             let replica = replica_of(&primary, kind);
             check::every_element_goes_to_exactly_one_waiter(&primary);
             let mut client = primary.connect();

@@ -61,8 +61,8 @@ fn redis_cli_pipe_mode_works() {
 
 #[test]
 fn redis_benchmark_runs_its_string_tests() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         for pipeline in ["1", "16"] {
             let mut benchmark = Command::new("redis-benchmark");
             benchmark.args(["-p", &node.port().to_string(), "-t", "ping,set,get,incr,mset"]);
@@ -83,8 +83,8 @@ fn redis_benchmark_runs_its_string_tests() {
 
 #[test]
 fn redis_benchmark_runs_all_its_tests() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let mut benchmark = Command::new("redis-benchmark");
         benchmark.args(["-p", &node.port().to_string(), "-n", "2000", "-c", "10"]);
         benchmark.args(["-P", "4", "--csv"]);
@@ -115,8 +115,8 @@ fn redis_benchmark_runs_all_its_tests() {
 
 #[test]
 fn redis_py_works() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python/redis_py.py");
         let mut python = Command::new("/usr/bin/python3");
         let output = python.arg(script).arg(node.port().to_string()).output().expect("run python3");
@@ -126,8 +126,8 @@ fn redis_py_works() {
 
 #[test]
 fn perls_redis_module_works() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/perl/redis_pm.pl");
         let mut perl = Command::new("/usr/bin/perl");
         let output = perl.arg(script).arg(node.port().to_string()).output().expect("run perl");

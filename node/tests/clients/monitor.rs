@@ -30,8 +30,8 @@ const KEYS: usize = 12;
 
 /// Several clients overwrite the same keys with single-key commands, multi-key commands and
 /// transactions. Replaying the MONITOR output must produce the same final values.
-fn check_replay(shards: usize) {
-    let node = Node::ringfort(shards);
+fn check_replay(workers: usize) {
+    let node = Node::ringfort(workers);
     let mut monitors = [monitor(&node), monitor(&node)];
     thread::scope(|scope| {
         for writer in 0..4 {
@@ -108,8 +108,8 @@ fn monitor_output_can_be_replayed_with_four_workers() {
 
 #[test]
 fn a_transaction_is_shown_when_it_runs() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let mut monitor = monitor(&node);
         let mut client = node.connect();
         let commands = [
@@ -158,7 +158,7 @@ fn a_transaction_is_shown_when_it_runs() {
         for expected in expected {
             let (from, words) = line(&mut monitor);
             let database = from.split(' ').next().unwrap();
-            assert_eq!(format!("{database} {}", words.join(" ")), expected, "{shards} shards");
+            assert_eq!(format!("{database} {}", words.join(" ")), expected, "{workers} shards");
         }
     }
 }

@@ -124,8 +124,8 @@ fn resp2_subscriber_is_limited_to_subscriber_commands() {
     assert_eq!(client.run("PUBLISH news x"), Reply::Integer(0));
 }
 
-fn check_everyone_receives(shards: usize) {
-    let node = Node::ringfort(shards);
+fn check_everyone_receives(workers: usize) {
+    let node = Node::ringfort(workers);
     let mut subscribers = connect_many(&node);
     for (number, client) in subscribers.iter_mut().enumerate() {
         subscribe(client, &format!("SUBSCRIBE all own:{number}"));
@@ -175,10 +175,10 @@ fn every_subscriber_receives_each_message_once_with_four_workers() {
     check_everyone_receives(4);
 }
 
-fn check_one_order(shards: usize) {
+fn check_one_order(workers: usize) {
     const PUBLISHERS: usize = 4;
     const MESSAGES: usize = 400;
-    let node = Node::ringfort(shards);
+    let node = Node::ringfort(workers);
     let mut subscribers = connect_many(&node);
     for client in &mut subscribers {
         subscribe(client, "SUBSCRIBE race");
@@ -517,13 +517,13 @@ fn keyspace_events_match_redis() {
         "LCS i j",
     ];
     for classes in ["KEA", "K$g", "Exg", "KEn", "KEm", "KEAn", ""] {
-        for shards in [1, 4] {
-            let (ours, theirs) = (Node::ringfort(shards), Start::redis().node());
+        for workers in [1, 4] {
+            let (ours, theirs) = (Node::ringfort(workers), Start::redis().node());
             let mut expected = events(&theirs, classes, &script, None);
             assert_eq!(expected.is_empty(), classes.is_empty());
             let count = expected.values().map(Vec::len).sum();
             let mut got = events(&ours, classes, &script, Some(count));
-            if shards > 1 {
+            if workers > 1 {
                 // Events for one key are ordered; events for keys of different workers are not.
                 for channels in [&mut expected, &mut got] {
                     let by_event = channels
@@ -532,7 +532,7 @@ fn keyspace_events_match_redis() {
                     by_event.for_each(|(_, keys)| keys.sort());
                 }
             }
-            assert_eq!(got, expected, "{classes}, {shards} shards");
+            assert_eq!(got, expected, "{classes}, {workers} shards");
         }
     }
 }

@@ -58,8 +58,8 @@ fn churn(client: &mut Client, seed: u64, publishing: &AtomicBool) -> usize {
     }
 }
 
-fn check(shards: usize) {
-    let node = Node::ringfort(shards);
+fn check(workers: usize) {
+    let node = Node::ringfort(workers);
     let publishing = AtomicBool::new(true);
     let (counted, received) = (AtomicUsize::new(0), AtomicUsize::new(0));
     thread::scope(|scope| {
@@ -98,7 +98,7 @@ fn check(shards: usize) {
     });
     let (counted, received) = (counted.into_inner(), received.into_inner());
     assert!(counted > 0);
-    assert_eq!(received, counted, "{shards} shards");
+    assert_eq!(received, counted, "{workers} shards");
     let mut client = node.connect();
     for command in ["PUBSUB CHANNELS", "PUBSUB SHARDCHANNELS"] {
         assert_eq!(client.run(command), Reply::Array(vec![]));

@@ -42,9 +42,9 @@ mod libc_signal {
     pub const STOP: i32 = 19;
 }
 
-fn every_connection_answers(shards: usize, seed: u64) {
+fn every_connection_answers(workers: usize, seed: u64) {
     const ROUNDS: usize = 15;
-    let mut node = Node::ringfort(shards);
+    let mut node = Node::ringfort(workers);
     let mut random = Random::new(seed);
     let mut clients: Vec<Client> = (0..CONNECTIONS).map(|_| node.connect()).collect();
     for round in 0..ROUNDS {

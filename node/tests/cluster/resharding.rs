@@ -130,8 +130,8 @@ fn replies_for_a_migrating_slot_match_redis() {
     assert!(theirs.iter().any(|answer| answer.contains("ASK 3300")), "{theirs:#?}");
     // Regression: with several workers, a transaction or script that reads a migrated key must not
     // crash the node.
-    for shards in [1, 2] {
-        assert_eq!(answers(Server::Ours(shards)), theirs);
+    for workers in [1, 2] {
+        assert_eq!(answers(Server::Ours(workers)), theirs);
     }
 }
 

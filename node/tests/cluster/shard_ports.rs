@@ -5,8 +5,8 @@ use crate::common::cluster::{Application, OURS, join, member, wait_until_settled
 use crate::common::replication::Server;
 use crate::common::{Client, Node, Reply, eventually};
 
-fn with_shard_ports(shards: usize) -> Node {
-    member(Server::Ours(shards)).option("--cluster-shard-ports", "yes").node()
+fn with_shard_ports(workers: usize) -> Node {
+    member(Server::Ours(workers)).option("--cluster-shard-ports", "yes").node()
 }
 
 /// Returns the port that `node` reports for `slot` in CLUSTER SLOTS.

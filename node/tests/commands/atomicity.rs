@@ -11,7 +11,7 @@ use crate::common::client::words;
 use crate::common::{Client, Node, Random, Reply, TimedBarrier};
 
 /// Generates tests that run `$check` against nodes with one, two, four and eight workers.
-macro_rules! on_shards {
+macro_rules! on_workers {
     ($name:ident, $check:path) => {
         mod $name {
             #[test]
@@ -34,19 +34,19 @@ macro_rules! on_shards {
     };
 }
 
-on_shards!(readers_never_see_half_of_a_multi_key_write, super::check_whole_writes);
-on_shards!(watched_increments_add_up, super::check_watched_increments);
-on_shards!(writes_of_one_connection_become_visible_in_order, super::check_visible_order);
-on_shards!(msetnx_sets_all_or_nothing, super::check_msetnx);
-on_shards!(a_renamed_key_is_always_in_exactly_one_place, super::check_rename);
-on_shards!(single_key_transaction_is_not_multi_worker, super::check_single_key_transaction);
-on_shards!(copy_is_atomic, super::check_copy);
-on_shards!(deletions_are_counted_once, super::check_deletions);
-on_shards!(swapdb_is_atomic, super::check_swapdb);
-on_shards!(multi_key_commands_do_not_deadlock, super::check_no_deadlock);
-on_shards!(multi_key_writes_do_not_starve_readers, super::check_no_starvation);
-on_shards!(transaction_is_discarded_when_out_of_memory, super::check_out_of_memory);
-on_shards!(client_reply_off_and_skip_suppress_all_replies, super::check_reply_modes);
+on_workers!(readers_never_see_half_of_a_multi_key_write, super::check_whole_writes);
+on_workers!(watched_increments_add_up, super::check_watched_increments);
+on_workers!(writes_of_one_connection_become_visible_in_order, super::check_visible_order);
+on_workers!(msetnx_sets_all_or_nothing, super::check_msetnx);
+on_workers!(a_renamed_key_is_always_in_exactly_one_place, super::check_rename);
+on_workers!(single_key_transaction_is_not_multi_worker, super::check_single_key_transaction);
+on_workers!(copy_is_atomic, super::check_copy);
+on_workers!(deletions_are_counted_once, super::check_deletions);
+on_workers!(swapdb_is_atomic, super::check_swapdb);
+on_workers!(multi_key_commands_do_not_deadlock, super::check_no_deadlock);
+on_workers!(multi_key_writes_do_not_starve_readers, super::check_no_starvation);
+on_workers!(transaction_is_discarded_when_out_of_memory, super::check_out_of_memory);
+on_workers!(client_reply_off_and_skip_suppress_all_replies, super::check_reply_modes);
 
 /// Returns `count` key names that spread over the workers.
 fn spread_keys(count: usize) -> Vec<String> {

@@ -28,8 +28,8 @@ fn assert_times(node: &Node) {
 
 #[test]
 fn fields_expire_actively_and_empty_hashes_are_deleted() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let mut client = node.connect();
         for number in 0..500 {
             client.run(&format!("HSET hash:{number} a 1 b 2"));
@@ -65,9 +65,9 @@ fn rdb_keeps_field_ttls() {
 
 #[test]
 fn field_ttls_are_replicated_by_full_sync_and_stream() {
-    for (shards, replica_shards) in [(1, 4), (4, 1)] {
-        let delay = |shards| Start::ringfort(shards).option("--repl-diskless-sync-delay", "0");
-        let (primary, replica) = (delay(shards).node(), delay(replica_shards).node());
+    for (workers, replica_workers) in [(1, 4), (4, 1)] {
+        let delay = |workers| Start::ringfort(workers).option("--repl-diskless-sync-delay", "0");
+        let (primary, replica) = (delay(workers).node(), delay(replica_workers).node());
         set_times(&primary);
         follow(&replica, &primary);
         wait_for_link(&replica);

@@ -62,7 +62,7 @@ fn info_has_every_field_of_redis() {
 }
 
 /// Runs `line` once on each of eight new connections, which covers all workers.
-fn on_all_cores(node: &Node, line: &str) {
+fn on_all_workers(node: &Node, line: &str) {
     for _ in 0..8 {
         node.connect().run(line);
     }
@@ -74,12 +74,12 @@ fn counters_are_summed_over_workers() {
     let mut client = node.connect();
     client.run("SET there x");
     client.run("CONFIG RESETSTAT");
-    on_all_cores(&node, "GET there");
-    on_all_cores(&node, "GET missing");
-    on_all_cores(&node, "MGET there missing a b c");
-    on_all_cores(&node, "INCR there");
-    on_all_cores(&node, "GET");
-    on_all_cores(&node, "NOSUCH");
+    on_all_workers(&node, "GET there");
+    on_all_workers(&node, "GET missing");
+    on_all_workers(&node, "MGET there missing a b c");
+    on_all_workers(&node, "INCR there");
+    on_all_workers(&node, "GET");
+    on_all_workers(&node, "NOSUCH");
     let field = |client: &mut Client, name: &str| info_field(client, name);
     assert_eq!(field(&mut client, "keyspace_hits"), "16");
     assert_eq!(field(&mut client, "keyspace_misses"), "40");
@@ -222,8 +222,8 @@ fn slow_commands_are_logged() {
     assert_eq!((newest.len(), newest[31].as_str()), (32, "... (10 more arguments)"));
     let before = log.members()[1].members()[3].texts();
     assert_eq!(before[2], format!("{}... (72 more bytes)", "x".repeat(128)));
-    on_all_cores(&node, "GET a");
-    on_all_cores(&node, "GET a");
+    on_all_workers(&node, "GET a");
+    on_all_workers(&node, "GET a");
     assert_eq!(client.run("SLOWLOG LEN"), Reply::Integer(10));
     let ids: Vec<i64> = client
         .run("SLOWLOG GET -1")
@@ -382,8 +382,8 @@ fn debug_requires_enable_debug_command() {
 
 #[test]
 fn a_transaction_and_its_commands_are_counted() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let mut client = node.connect();
         for command in [
             "MULTI",

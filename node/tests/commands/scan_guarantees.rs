@@ -41,8 +41,8 @@ fn names(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|number| format!("{prefix}:{number}")).collect()
 }
 
-fn check_quiet(shards: usize) {
-    let node = Node::ringfort(shards);
+fn check_quiet(workers: usize) {
+    let node = Node::ringfort(workers);
     let mut connections: Vec<Client> = (0..5).map(|_| node.connect()).collect();
     assert_eq!(scan(&mut connections, &[]), Vec::<String>::new());
     let mut expected = names("key", 3000);
@@ -92,8 +92,8 @@ fn scan_without_writes_returns_each_key_once_with_four_workers() {
 
 /// Scans while other clients repeatedly grow the tables to many times their size and shrink them
 /// again.
-fn check_growth(shards: usize) {
-    let node = Node::ringfort(shards);
+fn check_growth(workers: usize) {
+    let node = Node::ringfort(workers);
     let mut stable = names("stable", 500);
     // Many keys in one slot, whose table is resized on its own.
     stable.extend(names("{slot}stable", 500));
@@ -169,9 +169,9 @@ fn stable_keys_are_never_missed_with_four_workers() {
 /// The table that the cursor points into grows or shrinks about a hundredfold between two calls.
 #[test]
 fn a_cursor_survives_growth_and_shrinking_between_two_calls() {
-    for shards in [1, 4] {
+    for workers in [1, 4] {
         for prefix in ["", "{slot}"] {
-            let node = Node::ringfort(shards);
+            let node = Node::ringfort(workers);
             let mut client = node.connect();
             let stable = names(&format!("{prefix}stable"), 300);
             let extra = names(&format!("{prefix}extra"), 20_000);
@@ -202,7 +202,7 @@ fn a_cursor_survives_growth_and_shrinking_between_two_calls() {
                     stable.iter().filter(|key| !found.contains(*key)).take(5).collect();
                 assert!(
                     missed.is_empty(),
-                    "{shards} workers, \"{prefix}\", grow {grow}: missed {missed:?}"
+                    "{workers} workers, \"{prefix}\", grow {grow}: missed {missed:?}"
                 );
             }
         }
@@ -303,8 +303,8 @@ fn any_number_is_a_cursor() {
 
 #[test]
 fn randomkey_is_roughly_uniform() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let mut client = node.connect();
         // One slot has many keys and the others have one each. Every key must be equally likely.
         let mut keys = names("{slot}many", 50);
@@ -316,13 +316,13 @@ fn randomkey_is_roughly_uniform() {
         assert!(distinct.iter().all(|key| keys.contains(key)));
         assert!(
             distinct.len() > 90,
-            "{} of 100 keys were drawn with {shards} workers",
+            "{} of 100 keys were drawn with {workers} workers",
             distinct.len()
         );
         let many = seen.iter().filter(|key| key.starts_with("{slot}")).count();
         assert!(
             (1000..3000).contains(&many),
-            "{many} of 4000 keys came from the large slot with {shards} workers"
+            "{many} of 4000 keys came from the large slot with {workers} workers"
         );
     }
 }

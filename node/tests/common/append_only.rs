@@ -18,20 +18,21 @@ pub fn kill(node: &mut Node) {
     node.wait();
 }
 
-pub fn folder(node: &Node) -> PathBuf {
+pub fn aof_directory(node: &Node) -> PathBuf {
     node.directory().join("appendonlydir")
 }
 
 /// Returns the base and incremental files of an AOF directory, in manifest order.
-pub fn files(folder: &Path) -> Vec<PathBuf> {
-    let manifest = fs::read_to_string(folder.join("appendonly.aof.manifest")).expect("a manifest");
+pub fn files(aof_directory: &Path) -> Vec<PathBuf> {
+    let manifest =
+        fs::read_to_string(aof_directory.join("appendonly.aof.manifest")).expect("a manifest");
     let lines = manifest.lines().filter(|line| !line.ends_with("type h"));
-    lines.map(|line| folder.join(line.split(' ').nth(1).expect("a name"))).collect()
+    lines.map(|line| aof_directory.join(line.split(' ').nth(1).expect("a name"))).collect()
 }
 
 /// Returns the last incremental file, which the node appends to.
 pub fn last_file(node: &Node) -> PathBuf {
-    files(&folder(node)).pop().expect("an incremental file")
+    files(&aof_directory(node)).pop().expect("an incremental file")
 }
 
 /// Kills and restarts the node, and asserts that its data is unchanged.

@@ -37,9 +37,9 @@ const DIGEST_EVERY: usize = 500;
 /// panics on any difference.
 ///
 /// `RINGFORT_SEED=n` runs only that seed; `RINGFORT_SEEDS=n` runs `n` seeds.
-pub fn compare(name: &str, shards: usize, seeds: u64, steps: usize, generator: Generator) {
-    let ours = Start::ringfort(shards).node();
-    let name = format!("{name}, {shards} shards");
+pub fn compare(name: &str, workers: usize, seeds: u64, steps: usize, generator: Generator) {
+    let ours = Start::ringfort(workers).node();
+    let name = format!("{name}, {workers} shards");
     compare_nodes(&name, &SystemUnderTest { front: &ours, data: &ours }, seeds, steps, generator);
 }
 

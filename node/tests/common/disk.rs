@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use super::append_only::{files, folder, kill};
+use super::append_only::{aof_directory, files, kill};
 use super::{Node, Random, Start};
 
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ pub fn cut_power(node: &mut Node) {
 pub fn lose_unsynced(node: &Node, mut random: Option<&mut Random>) -> usize {
     let notes = fs::read_to_string(node.directory().join("synced")).unwrap_or_default();
     let mut lost = 0;
-    for path in &files(&folder(node))[1..] {
+    for path in &files(&aof_directory(node))[1..] {
         let name = path.file_name().unwrap().to_str().unwrap();
         let synced =
             notes.lines().rev().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());

@@ -115,9 +115,9 @@ pub struct Start {
 }
 
 impl Start {
-    pub fn ringfort(shards: usize) -> Start {
+    pub fn ringfort(workers: usize) -> Start {
         let kind = if testing_redis() { ServerProgram::Redis } else { ServerProgram::Ringfort };
-        Start::of(kind, ringfort_binary()).option("--shards", &shards.to_string())
+        Start::of(kind, ringfort_binary()).option("--shards", &workers.to_string())
     }
 
     /// Configures a proxy with one `--backend` option for each of `lines`.
@@ -191,9 +191,9 @@ impl Start {
 
     /// Enables TLS for clients, replication and the cluster bus. The plain-text port is disabled
     /// unless a later option sets it.
-    pub fn with_tls(mut self, folder: &CertificateDirectory) -> Start {
-        self.tls = Some(Arc::new(folder.context("client")));
-        showing(self, folder, "node").words(&[
+    pub fn with_tls(mut self, directory: &CertificateDirectory) -> Start {
+        self.tls = Some(Arc::new(directory.context("client")));
+        showing(self, directory, "node").words(&[
             "--port",
             "0",
             "--tls-replication",
@@ -436,8 +436,8 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn ringfort(shards: usize) -> Node {
-        Start::ringfort(shards).node()
+    pub fn ringfort(workers: usize) -> Node {
+        Start::ringfort(workers).node()
     }
 
     pub fn port(&self) -> u16 {

@@ -34,7 +34,7 @@ impl Server {
     /// immediately.
     pub fn start(self) -> Start {
         let start = match self {
-            Server::Ours(shards) => Start::ringfort(shards),
+            Server::Ours(workers) => Start::ringfort(workers),
             Server::Redis => Start::redis(),
         };
         start.option("--repl-diskless-sync-delay", "0")

@@ -10,15 +10,15 @@ use super::{Client, Reply};
 
 /// Configures the server to present the certificate `name` and trust `ca`. Does not open a TLS
 /// port.
-pub fn showing(start: Start, folder: &CertificateDirectory, name: &str) -> Start {
+pub fn showing(start: Start, directory: &CertificateDirectory, name: &str) -> Start {
     start
-        .option("--tls-cert-file", &folder.path(&format!("{name}.crt")))
-        .option("--tls-key-file", &folder.path(&format!("{name}.key")))
-        .option("--tls-ca-cert-file", &folder.path("ca.crt"))
+        .option("--tls-cert-file", &directory.path(&format!("{name}.crt")))
+        .option("--tls-key-file", &directory.path(&format!("{name}.key")))
+        .option("--tls-ca-cert-file", &directory.path("ca.crt"))
 }
 
-pub fn connect_as(node: &Node, folder: &CertificateDirectory, name: &str) -> Client {
-    Client::connect(node.address()).with_tls(&folder.context(name))
+pub fn connect_as(node: &Node, directory: &CertificateDirectory, name: &str) -> Client {
+    Client::connect(node.address()).with_tls(&directory.context(name))
 }
 
 pub fn answers(mut client: Client) -> bool {
@@ -27,12 +27,12 @@ pub fn answers(mut client: Client) -> bool {
 
 /// Returns TLS options for redis-cli and redis-benchmark, with the client certificate `name` unless
 /// it is empty.
-pub fn tool_options(folder: &CertificateDirectory, name: &str) -> Vec<String> {
-    let mut options = vec!["--tls".to_owned(), "--cacert".to_owned(), folder.path("ca.crt")];
+pub fn tool_options(directory: &CertificateDirectory, name: &str) -> Vec<String> {
+    let mut options = vec!["--tls".to_owned(), "--cacert".to_owned(), directory.path("ca.crt")];
     for (option, ending) in
         [("--cert", "crt"), ("--key", "key")].iter().filter(|_| !name.is_empty())
     {
-        options.extend([option.to_string(), folder.path(&format!("{name}.{ending}"))]);
+        options.extend([option.to_string(), directory.path(&format!("{name}.{ending}"))]);
     }
     options
 }
@@ -47,13 +47,13 @@ pub fn printed_by(program: &str, arguments: impl FnOnce(&mut Command) -> &mut Co
 }
 
 /// Sends ACL WHOAMI through `openssl s_client` and returns the tool's output.
-pub fn s_client(node: &Node, folder: &CertificateDirectory, options: &str) -> String {
+pub fn s_client(node: &Node, directory: &CertificateDirectory, options: &str) -> String {
     let words = format!(
         "s_client -connect {} -CAfile ca.crt -cert client.crt -key client.key -ign_eof {options}",
         node.address()
     );
     let mut command = Command::new("openssl");
-    command.args(words.split_whitespace()).current_dir(folder.path(""));
+    command.args(words.split_whitespace()).current_dir(directory.path(""));
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     // The connection may already have been rejected.

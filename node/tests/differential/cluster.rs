@@ -117,12 +117,12 @@ fn alone(start: Start) -> Node {
 
 #[test]
 fn commands_in_cluster_mode_match_redis() {
-    for shards in [1, 3] {
-        let (theirs, ours) = (alone(Start::redis()), alone(Start::ringfort(shards)));
+    for workers in [1, 3] {
+        let (theirs, ours) = (alone(Start::redis()), alone(Start::ringfort(workers)));
         let (mut theirs, mut ours) = (theirs.connect(), ours.connect());
         for line in SCRIPT.lines().filter(|line| !line.is_empty()) {
             let expected = theirs.run(line);
-            assert_eq!(ours.run(line), expected, "{line}, with {shards} workers");
+            assert_eq!(ours.run(line), expected, "{line}, with {workers} workers");
         }
     }
 }

@@ -17,8 +17,8 @@ fn hash_commands_match_redis_with_four_workers() {
 
 #[test]
 fn hash_dumps_are_interchangeable_with_redis() {
-    for shards in [1, 4] {
-        let (ours, theirs) = (Node::ringfort(shards), Start::redis().node());
+    for workers in [1, 4] {
+        let (ours, theirs) = (Node::ringfort(workers), Start::redis().node());
         let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
         for (key, fields) in [("one", 1), ("small", 20), ("large", 2000)] {
             for field in 0..fields {

@@ -212,8 +212,8 @@ fn values_sent_in_chunks_of_any_size_arrive_intact() {
 
 #[test]
 fn a_pipeline_of_ten_thousand_is_answered_in_order() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let mut client = node.connect();
         let mut commands = Vec::new();
         for number in 0..10_000 {
@@ -240,7 +240,7 @@ fn a_pipeline_of_ten_thousand_is_answered_in_order() {
                 }
                 _ => Reply::Integer(number as i64 - 3),
             };
-            assert_eq!(reply, expected, "{shards} shards, {}", show(&commands[number]));
+            assert_eq!(reply, expected, "{workers} shards, {}", show(&commands[number]));
         }
     }
 }

@@ -17,8 +17,8 @@ fn set_commands_match_redis_with_four_workers() {
 
 #[test]
 fn set_dumps_are_interchangeable_with_redis() {
-    for shards in [1, 4] {
-        let (ours, theirs) = (Node::ringfort(shards), Start::redis().node());
+    for workers in [1, 4] {
+        let (ours, theirs) = (Node::ringfort(workers), Start::redis().node());
         let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
         let mut random = Random::new(7);
         for (index, members) in [1, 3, 100, 128, 129, 512, 513, 5000].into_iter().enumerate() {

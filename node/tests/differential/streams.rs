@@ -43,9 +43,9 @@ fn shown(node: &Node, key: &str) -> Reply {
     crate::common::stream_commands::without_times(&reply)
 }
 
-fn pass_payloads(shards: usize) {
+fn pass_payloads(workers: usize) {
     let redis = Server::Redis.node();
-    let ours = Server::Ours(shards).node();
+    let ours = Server::Ours(workers).node();
     let mut passed = 0;
     for seed in 0..20 {
         for (from, to) in [(&redis, &ours), (&ours, &redis)] {
@@ -114,8 +114,8 @@ fn streams_replicate_from_four_workers_to_one() {
 
 #[test]
 fn blocked_readers_get_new_entries() {
-    for shards in [1, 4] {
-        let node = Server::Ours(shards).node();
+    for workers in [1, 4] {
+        let node = Server::Ours(workers).node();
         let (mut reader, mut consumer, mut writer) =
             (node.connect(), node.connect(), node.connect());
         writer.run("XADD stream 1-0 f old");
@@ -131,8 +131,8 @@ fn blocked_readers_get_new_entries() {
         });
         writer.run("XADD stream 2-0 f new");
         let expected = "[[\"stream\", [[\"2-0\", [\"f\", \"new\"]]]]]";
-        assert_eq!(reader.read().to_string(), expected, "{shards} shards");
-        assert_eq!(consumer.read().to_string(), expected, "{shards} shards");
+        assert_eq!(reader.read().to_string(), expected, "{workers} shards");
+        assert_eq!(consumer.read().to_string(), expected, "{workers} shards");
         assert_eq!(writer.run("XREAD BLOCK 1 STREAMS stream $").to_string(), "*-1");
         let command: Vec<Vec<u8>> =
             words!["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "stream", ">"];

@@ -73,14 +73,14 @@ fn http_shows_only_what_the_users_commands_would() {
 #[test]
 fn permission_revoked_during_a_profile_is_enforced() {
     let node = Node::ringfort(1);
-    let (mut admin, mut visitor) = (node.connect(), node.connect());
+    let (mut admin, mut http_client) = (node.connect(), node.connect());
     set_ann(&mut admin, "on >secret +monitor");
-    visitor.send(&request("/profile?seconds=10", &[DELIBERATE, AS_ANN]));
+    http_client.send(&request("/profile?seconds=10", &[DELIBERATE, AS_ANN]));
     eventually("profiling has started", || {
         admin.run("CLIENT LIST").text().contains("cmd=http").then_some(())
     });
     set_ann(&mut admin, "-monitor");
-    assert_eq!(response(visitor).status, 403);
+    assert_eq!(response(http_client).status, 403);
 }
 
 #[test]
@@ -194,32 +194,32 @@ fn forbidden_requests_are_logged_at_a_limited_rate() {
 #[test]
 fn request_may_arrive_byte_by_byte_and_be_half_closed() {
     let node = Node::ringfort(2);
-    let (mut visitor, mut admin) = (node.connect(), node.connect());
+    let (mut http_client, mut admin) = (node.connect(), node.connect());
     for (sent, byte) in request("/metrics", &[]).into_iter().enumerate() {
         let kept = format!(" qbuf={sent} ");
         let has_come = || admin.run("CLIENT LIST").text().contains(&kept).then_some(());
         eventually("the previous byte has arrived", has_come);
-        visitor.send(&[byte]);
+        http_client.send(&[byte]);
     }
-    visitor.shutdown_write();
-    assert_eq!(Metrics::in_response(response(visitor)).sum("redis_up"), 1.0);
+    http_client.shutdown_write();
+    assert_eq!(Metrics::in_response(response(http_client)).sum("redis_up"), 1.0);
 }
 
 #[test]
 fn stalled_or_disconnected_http_clients_do_not_block_others() {
     let node = Node::ringfort(2);
     let ask = |target| {
-        let mut visitor = node.connect();
-        visitor.send(&request(target, &[]));
-        visitor
+        let mut http_client = node.connect();
+        http_client.send(&request(target, &[]));
+        http_client
     };
     let silent: Vec<_> = (0..100).map(|_| ask("/metrics")).collect();
     (0..100).for_each(|_| drop(ask("/state")));
     eventually("a new request is accepted", || {
         (get(&node, "/metrics", &[]).status == 200).then_some(())
     });
-    for visitor in silent {
-        assert!(matches!(response(visitor).status, 200 | 503));
+    for http_client in silent {
+        assert!(matches!(response(http_client).status, 200 | 503));
     }
     eventually("all HTTP clients are disconnected", || {
         (node.info("connected_clients") == "1").then_some(())
@@ -228,15 +228,15 @@ fn stalled_or_disconnected_http_clients_do_not_block_others() {
 
 #[test]
 fn client_certificate_authenticates_an_http_request() {
-    let folder = CertificateDirectory::create();
-    folder.issue("ann", USUAL);
+    let directory = CertificateDirectory::create();
+    directory.issue("ann", USUAL);
     let options = ["--tls-auth-clients-user", "CN", "--http-enabled", "yes"];
-    let node = Start::ringfort(2).with_tls(&folder).words(&options).node();
+    let node = Start::ringfort(2).with_tls(&directory).words(&options).node();
     let mut admin = node.connect();
     set_ann(&mut admin, "on >secret +info");
     assert_eq!(admin.run("CONFIG SET requirepass other"), Reply::ok());
     assert_eq!(get(&node, "/metrics", &[]).status, 401);
-    let mut ann = connect_as(&node, &folder, "ann");
+    let mut ann = connect_as(&node, &directory, "ann");
     ann.send(&request("/metrics", &[]));
     assert!(
         Metrics::in_response(response(ann)).sum("ringfort_tls_server_cert_expires_in_seconds")

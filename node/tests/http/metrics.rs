@@ -228,8 +228,8 @@ fn metrics_are_served_during_a_busy_script_and_client_pause() {
 #[test]
 fn a_node_stops_while_a_profile_is_being_taken() {
     let mut node = Node::ringfort(2);
-    let (mut visitor, mut admin) = (node.connect(), node.connect());
-    visitor.send(&request("/profile?seconds=60", &["X-Ringfort: 1"]));
+    let (mut http_client, mut admin) = (node.connect(), node.connect());
+    http_client.send(&request("/profile?seconds=60", &["X-Ringfort: 1"]));
     let timers = format!("/proc/{}/timers", node.pid());
     eventually("it samples", || {
         std::fs::read(&timers).is_ok_and(|it| !it.is_empty()).then_some(())

@@ -8,8 +8,8 @@ const MEGABYTE: i64 = 1 << 20;
 
 #[test]
 fn expired_keys_are_gone_for_every_command() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let mut client = node.connect();
         assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 0"), Reply::ok());
         let script = [
@@ -59,7 +59,7 @@ fn expired_keys_are_gone_for_every_command() {
             assert_eq!(
                 client.run(command).to_string(),
                 expected,
-                "{command} with {shards} workers"
+                "{command} with {workers} workers"
             );
             client.run("FLUSHALL");
         }
@@ -111,9 +111,9 @@ fn scan_all(client: &mut Client) -> Vec<String> {
     }
 }
 
-fn check_active_expiry(shards: usize) {
+fn check_active_expiry(workers: usize) {
     const COUNT: usize = 20_000;
-    let node = Node::ringfort(shards);
+    let node = Node::ringfort(workers);
     let mut client = node.connect();
     let mut random = Random::new(1);
     let set = |key: String, ttl_ms: i64| {
@@ -244,14 +244,14 @@ fn existing(client: &mut Client, prefix: &str, numbers: std::ops::Range<usize>) 
 
 #[test]
 fn without_eviction_writes_are_refused() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let mut client = node.connect();
         let limit = limit_memory(&mut client, 4 * MEGABYTE);
         let worked = fill(&mut client, "key", 0..10_000, &[]);
         assert!(
             (1500..4200).contains(&worked),
-            "{worked} values of 1 KB fit in 4 MiB with {shards} workers"
+            "{worked} values of 1 KB fit in 4 MiB with {workers} workers"
         );
         assert!(used_memory(&mut client) < limit + MEGABYTE / 2);
         assert_eq!(evicted_keys(&mut client), 0);
@@ -300,8 +300,8 @@ fn without_eviction_writes_are_refused() {
 /// Regression: the temporary memory of a finished script must not cause evictions.
 #[test]
 fn temporary_script_memory_evicts_no_keys() {
-    for shards in [1, 4] {
-        let node = Start::ringfort(shards).option("--maxmemory-policy", "allkeys-lru").node();
+    for workers in [1, 4] {
+        let node = Start::ringfort(workers).option("--maxmemory-policy", "allkeys-lru").node();
         let mut client = node.connect();
         assert_eq!(fill(&mut client, "key", 0..500, &[]), 500);
         limit_memory(&mut client, 4 * MEGABYTE);
@@ -313,8 +313,8 @@ fn temporary_script_memory_evicts_no_keys() {
 }
 
 fn check_policy(policy: &str) {
-    for shards in [1, 4] {
-        let node = Start::ringfort(shards).option("--maxmemory-policy", policy).node();
+    for workers in [1, 4] {
+        let node = Start::ringfort(workers).option("--maxmemory-policy", policy).node();
         let mut client = node.connect();
         let limit = limit_memory(&mut client, 4 * MEGABYTE);
         assert_eq!(fill(&mut client, "ever", 0..500, &[]), 500);
@@ -327,7 +327,7 @@ fn check_policy(policy: &str) {
             let used = used_memory(&mut client);
             assert!(
                 used < limit + MEGABYTE / 2,
-                "{policy}, {shards} workers: {used} used of {limit}"
+                "{policy}, {workers} workers: {used} used of {limit}"
             );
         }
         // Remove the limit while counting, so that counting evicts nothing.
@@ -352,7 +352,7 @@ fn check_policy(policy: &str) {
             assert_eq!(fill(&mut client, "more", 0..6000, &[]), 6000, "{policy}");
         }
         let used = used_memory(&mut client);
-        assert!(used < limit + MEGABYTE / 2, "{policy}, {shards} workers: {used} used of {limit}");
+        assert!(used < limit + MEGABYTE / 2, "{policy}, {workers} workers: {used} used of {limit}");
     }
 }
 
@@ -393,8 +393,8 @@ fn maxmemory_applies_to_the_node_not_per_worker() {
 
 #[test]
 fn volatile_ttl_evicts_the_nearest_first() {
-    for shards in [1, 4] {
-        let node = Start::ringfort(shards).option("--maxmemory-policy", "volatile-ttl").node();
+    for workers in [1, 4] {
+        let node = Start::ringfort(workers).option("--maxmemory-policy", "volatile-ttl").node();
         let mut client = node.connect();
         let mut random = Random::new(3);
         let ttls: Vec<usize> = (0..3000).map(|_| 1000 + random.below(1_000_000)).collect();
@@ -413,15 +413,15 @@ fn volatile_ttl_evicts_the_nearest_first() {
         };
         let (nearest, farthest) = (left(&by_ttl[..750]), left(&by_ttl[2250..]));
         // Sampling is inexact, but ignoring the TTL would leave about 450 keys in each group.
-        assert!(nearest < 150, "{nearest} of the nearest 750 are left with {shards} workers");
-        assert!(farthest > 700, "{farthest} of the farthest 750 are left with {shards} workers");
+        assert!(nearest < 150, "{nearest} of the nearest 750 are left with {workers} workers");
+        assert!(farthest > 700, "{farthest} of the farthest 750 are left with {workers} workers");
     }
 }
 
 #[test]
 fn lru_keeps_recently_used_keys() {
-    for shards in [1, 4] {
-        let node = Start::ringfort(shards).option("--maxmemory-policy", "allkeys-lru").node();
+    for workers in [1, 4] {
+        let node = Start::ringfort(workers).option("--maxmemory-policy", "allkeys-lru").node();
         let mut client = node.connect();
         assert_eq!(fill(&mut client, "key", 0..3000, &[]), 3000);
         eventually("the keys have been idle for some seconds", || {
@@ -436,15 +436,15 @@ fn lru_keeps_recently_used_keys() {
         let (used, idle) =
             (existing(&mut client, "key", 0..600), existing(&mut client, "key", 600..3000));
         assert!(evicted_keys(&mut client) > 500);
-        assert!(used > 560, "{used} of 600 recently used keys are left with {shards} workers");
-        assert!(idle < 2000, "{idle} of 2400 idle keys are left with {shards} workers");
+        assert!(used > 560, "{used} of 600 recently used keys are left with {workers} workers");
+        assert!(idle < 2000, "{idle} of 2400 idle keys are left with {workers} workers");
     }
 }
 
 #[test]
 fn lfu_keeps_frequently_used_keys() {
-    for shards in [1, 4] {
-        let node = Start::ringfort(shards).option("--maxmemory-policy", "allkeys-lfu").node();
+    for workers in [1, 4] {
+        let node = Start::ringfort(workers).option("--maxmemory-policy", "allkeys-lfu").node();
         let mut client = node.connect();
         assert_eq!(fill(&mut client, "key", 0..3000, &[]), 3000);
         let often: Vec<String> = (0..300).map(|number| format!("key:{number}")).collect();
@@ -455,7 +455,7 @@ fn lfu_keeps_frequently_used_keys() {
         assert_eq!(fill(&mut client, "new", 0..1500, &[]), 1500);
         assert!(evicted_keys(&mut client) > 1000);
         let left = existing(&mut client, "key", 0..300);
-        assert!(left > 285, "{left} of 300 frequently used keys are left with {shards} workers");
+        assert!(left > 285, "{left} of 300 frequently used keys are left with {workers} workers");
     }
 }
 

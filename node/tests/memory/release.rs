@@ -20,8 +20,8 @@ fn fill(client: &mut Client) {
 /// even if nothing else is freed afterwards.
 #[test]
 fn memory_is_returned_to_the_os_after_flushall_and_del() {
-    for shards in [1, 2] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 2] {
+        let node = Node::ringfort(workers);
         let mut client = node.connect();
         let before = node.resident_bytes();
         let is_back = || (node.resident_bytes() < before + DATA_BYTES * 3 / 10).then_some(());

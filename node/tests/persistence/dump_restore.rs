@@ -130,8 +130,8 @@ fn payload(random: &mut Random) -> Word {
     payload
 }
 
-fn pass_payloads(shards: usize) {
-    let (ours, theirs) = (Node::ringfort(shards), Start::redis().node());
+fn pass_payloads(workers: usize) {
+    let (ours, theirs) = (Node::ringfort(workers), Start::redis().node());
     let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
     let mut random = Random::new(1);
     let noise = random.bytes(100_000);

@@ -33,8 +33,8 @@ fn fill(client: &mut Client, random: &mut Random, key: &[u8], members: usize) {
     }
 }
 
-fn pass_payloads(shards: usize) {
-    let (ours, theirs) = (Node::ringfort(shards), Start::redis().node());
+fn pass_payloads(workers: usize) {
+    let (ours, theirs) = (Node::ringfort(workers), Start::redis().node());
     let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
     let mut random = Random::new(1);
     for (index, members) in [1, 2, 5, 20, 127, 128, 129, 200, 3000].into_iter().enumerate() {

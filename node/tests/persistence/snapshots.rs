@@ -76,8 +76,8 @@ fn keys_of_all_databases(node: &Node) -> (u64, u64) {
 #[test]
 fn redis_check_rdb_accepts_our_file() {
     for (compression, checksum) in [("yes", "yes"), ("no", "yes"), ("yes", "no")] {
-        for shards in [1, 4] {
-            let start = Server::Ours(shards).start().option("--rdbcompression", compression);
+        for workers in [1, 4] {
+            let start = Server::Ours(workers).start().option("--rdbcompression", compression);
             let node = start.option("--rdbchecksum", checksum).node();
             fill(&node);
             assert_eq!(node.connect().run("SAVE"), Reply::ok());
@@ -98,8 +98,8 @@ fn redis_check_rdb_accepts_our_file() {
 
 #[test]
 fn bgsave_allows_writes_and_is_point_in_time() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         fill(&node);
         let mut client = node.connect();
         // Two counters in different slots that are always incremented together.
@@ -562,12 +562,12 @@ fn corrupt_rdb_is_rejected() {
 
 #[test]
 fn loading_node_replies_loading() {
-    for shards in [1, 4] {
-        let mut node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let mut node = Node::ringfort(workers);
         node.connect().run("DEBUG POPULATE 100000 key 10");
         assert_eq!(node.connect().run("SAVE"), Reply::ok());
         shut_down(&mut node, &["NOSAVE"]);
-        let loading = Start::ringfort(shards)
+        let loading = Start::ringfort(workers)
             .in_directory_of(&node)
             .node_after_log_line("Server initialized");
         let mut client = eventually("the node accepts connections", || {
@@ -630,8 +630,8 @@ fn an_empty_node_saves_and_loads_nothing() {
 
 #[test]
 fn debug_reload_gives_the_same_data() {
-    for shards in [1, 4] {
-        let node = Node::ringfort(shards);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         fill(&node);
         let expected = digest(&node);
         assert_eq!(node.connect().run("DEBUG RELOAD"), Reply::ok());

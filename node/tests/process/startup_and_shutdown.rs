@@ -307,15 +307,15 @@ fn valkey_directives_are_accepted() {
 /// that worker.
 #[test]
 fn node_exits_when_a_worker_fails() {
-    for core in ["0", "1", "2"] {
+    for worker in ["0", "1", "2"] {
         let mut node = Start::ringfort(3).node();
         if node.is_redis() {
             return;
         }
-        node.connect().send_command(&["DEBUG", "LOSE-RING", core]);
+        node.connect().send_command(&["DEBUG", "LOSE-RING", worker]);
         assert_eq!(node.wait().code(), Some(1));
         let log = node.log();
-        assert!(log.contains(&format!("Worker {core} stopped: ")), "{log}");
+        assert!(log.contains(&format!("Worker {worker} stopped: ")), "{log}");
     }
 }
 

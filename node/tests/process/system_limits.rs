@@ -10,8 +10,8 @@ use crate::common::{Start, eventually};
 
 /// Configures a node with a locked-memory limit of `bytes`, which it shares with the user's other
 /// processes.
-fn with_locked_memory(shards: usize, bytes: u64) -> Start {
-    Start::ringfort(shards).through(&locking(bytes).split(' ').collect::<Vec<_>>())
+fn with_locked_memory(workers: usize, bytes: u64) -> Start {
+    Start::ringfort(workers).through(&locking(bytes).split(' ').collect::<Vec<_>>())
 }
 
 /// Returns a command prefix that runs a program with a locked-memory limit of `bytes`.

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 /// A module path, such as `["data", "replication"]`.
 type ModulePath = Vec<String>;
 
-fn sources(folder: &Path, room: &ModulePath, found: &mut Vec<(ModulePath, PathBuf)>) {
-    for entry in std::fs::read_dir(folder).unwrap() {
+fn sources(directory: &Path, room: &ModulePath, found: &mut Vec<(ModulePath, PathBuf)>) {
+    for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
         if path.is_dir() {

@@ -20,12 +20,12 @@ fn check(page: &str) {
     let blocks = text.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     let lines: Vec<String> = blocks.flat_map(str::lines).map(checked).collect();
     assert!(!lines.is_empty(), "{page} has no commands");
-    let folder = TemporaryDirectory::new();
-    let script = folder.path().join("page.sh");
+    let directory = TemporaryDirectory::new();
+    let script = directory.path().join("page.sh");
     fs::write(&script, format!("set -e\nip link set lo up\n{}\n", lines.join("\n"))).unwrap();
     let binary = Path::new(env!("CARGO_BIN_EXE_ringfort")).parent().unwrap();
     let path = format!("{}:{}", binary.display(), std::env::var("PATH").unwrap());
-    let output = folder.path().join("output");
+    let output = directory.path().join("output");
     // Root avoids a user namespace, where its rings would count against the locked memory limit.
     let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
     let as_user: &[&str] = if is_root { &[] } else { &["--user", "--map-root-user"] };
@@ -36,7 +36,7 @@ fn check(page: &str) {
             .args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"])
             .args(arguments)
             .env("PATH", &path)
-            .current_dir(folder.path())
+            .current_dir(directory.path())
             .stdin(Stdio::null())
             .stdout(file.try_clone().unwrap())
             .stderr(file)

@@ -870,8 +870,8 @@ fn faulty_replica_does_not_affect_other_replicas() {
 /// saves and full syncs.
 #[test]
 fn replica_disconnect_during_full_sync_does_not_block_snapshots() {
-    for shards in [1, 2] {
-        let node = Server::Ours(shards).node();
+    for workers in [1, 2] {
+        let node = Server::Ours(workers).node();
         let mut client = node.connect();
         client.run("DEBUG POPULATE 5000 key 500");
         // Compression would dominate the snapshot time and is irrelevant here.

@@ -10,15 +10,15 @@ use crate::common::{Reply, Start, eventually};
 
 #[test]
 fn full_sync_from_redis() {
-    for shards in [1, 2, 4] {
-        check(Server::Redis, Server::Ours(shards), &[], &[]);
+    for workers in [1, 2, 4] {
+        check(Server::Redis, Server::Ours(workers), &[], &[]);
     }
 }
 
 #[test]
 fn full_sync_to_redis() {
-    for shards in [1, 2, 4] {
-        check(Server::Ours(shards), Server::Redis, &[], &[]);
+    for workers in [1, 2, 4] {
+        check(Server::Ours(workers), Server::Redis, &[], &[]);
     }
 }
 
@@ -276,13 +276,13 @@ fn full_sync_cascades_to_sub_replicas() {
 /// Redis loads a small dataset without serving clients in between, so they never see LOADING.
 #[test]
 fn small_full_sync_is_invisible_to_readers() {
-    for shards in [1, 2] {
+    for workers in [1, 2] {
         let primaries = [0; 2].map(|_| Server::Ours(1).node());
         for (value, primary) in primaries.iter().enumerate() {
             primary.connect().run("DEBUG POPULATE 1000");
             primary.connect().run(&format!("SET shared {value}"));
         }
-        let replica = replica_of(&primaries[0], Server::Ours(shards));
+        let replica = replica_of(&primaries[0], Server::Ours(workers));
         let mut client = replica.connect();
         let mut refused = |value: usize| {
             follow(&replica, &primaries[value]);
@@ -301,6 +301,6 @@ fn small_full_sync_is_invisible_to_readers() {
         // Reads are delayed only briefly, which may not be enough on a busy machine. One clean run
         // suffices.
         let refused = [1, 0, 1, 0, 1, 0].map(&mut refused);
-        assert!(refused.contains(&0), "{shards}: {refused:?}");
+        assert!(refused.contains(&0), "{workers}: {refused:?}");
     }
 }

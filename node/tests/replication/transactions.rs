@@ -148,8 +148,8 @@ fn replicas_converge_when_all_workers_write_the_same_keys() {
         "SDIFFSTORE s$ s$ s$",
         "EVAL return\u{a0}redis.call('APPEND',KEYS[1],redis.call('STRLEN',KEYS[2])) 2 $ $",
     ];
-    for shards in [2, 8] {
-        let primary = Server::Ours(shards).node();
+    for workers in [2, 8] {
+        let primary = Server::Ours(workers).node();
         let replicas = [Server::Redis, Server::Ours(3)].map(|kind| replica_of(&primary, kind));
         thread::scope(|scope| {
             for seed in 1..=6 {

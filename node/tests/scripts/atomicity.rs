@@ -172,8 +172,8 @@ const BUSY_EVAL: &str =
 const BUSY_FUNCTION: &str =
     "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
 
-fn soon_busy(shards: usize) -> Node {
-    Start::ringfort(shards).option("--busy-reply-threshold", "100").node()
+fn soon_busy(workers: usize) -> Node {
+    Start::ringfort(workers).option("--busy-reply-threshold", "100").node()
 }
 
 /// Waits until the script has exceeded `busy-reply-threshold`.
@@ -267,8 +267,8 @@ fn a_script_may_write_very_many_keys() {
 /// so that it can be killed.
 #[test]
 fn script_looping_on_ping_can_be_killed() {
-    for shards in [1, 4] {
-        let mut node = soon_busy(shards);
+    for workers in [1, 4] {
+        let mut node = soon_busy(workers);
         let (mut running, mut client) = (node.connect(), node.connect());
         let script = "local function ask() while true do redis.call('PING') end end while true do pcall(ask) end";
         running.send_command(&["EVAL", script, "0"]);
@@ -282,8 +282,8 @@ fn script_looping_on_ping_can_be_killed() {
 /// locked.
 #[test]
 fn script_can_query_but_not_change_slots() {
-    for shards in [1, 2] {
-        let nodes = cluster(&[Server::Ours(shards)], &[]);
+    for workers in [1, 2] {
+        let nodes = cluster(&[Server::Ours(workers)], &[]);
         let mut client = nodes[0].connect();
         assert_eq!(client.run("SET x 1"), Reply::ok());
         let mut ask = |question: &str| {
@@ -350,15 +350,15 @@ fn no_key_expires_or_is_evicted_in_the_middle_of_a_script() {
     const SCRIPT: &str = "local function now() local time = redis.call('TIME') return time[1] + time[2] / 1e6 end \
         redis.call('SET', KEYS[1], 'value', 'PX', 1) redis.call('SETRANGE', KEYS[2], 100000000, 'x') \
         local since = now() while now() < since + 0.5 do end return redis.call('EXISTS', KEYS[1], KEYS[2])";
-    for shards in [1, 2] {
-        let node = Start::ringfort(shards)
+    for workers in [1, 2] {
+        let node = Start::ringfort(workers)
             .option("--maxmemory", "80mb")
             .option("--maxmemory-policy", "allkeys-lru")
             .node();
         assert_eq!(
             node.connect().call(&["EVAL", SCRIPT, "2", "brief", "large"]),
             Reply::Integer(2),
-            "{shards} shards"
+            "{workers} shards"
         );
     }
 }

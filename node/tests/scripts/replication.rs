@@ -265,8 +265,8 @@ fn a_script_that_runs_for_long_on_a_replica_loses_no_write() {
 /// Regression: SHUTDOWN NOSAVE must not wait for replicas or locks while an unkillable script runs.
 #[test]
 fn primary_shuts_down_despite_an_unkillable_script() {
-    for shards in [1, 2] {
-        let mut primary = Start::ringfort(shards).words(&["--shutdown-timeout", "1"]).node();
+    for workers in [1, 2] {
+        let mut primary = Start::ringfort(workers).words(&["--shutdown-timeout", "1"]).node();
         let _replica = replica_of(&primary, Server::Ours(1));
         let mut client = primary.connect();
         assert_eq!(client.run("CONFIG SET busy-reply-threshold 10"), Reply::ok());

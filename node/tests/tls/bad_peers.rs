@@ -19,13 +19,14 @@ fn bus_of(node: &Node) -> SocketAddr {
 
 #[test]
 fn tls_and_plain_text_mismatch_is_logged_once() {
-    let folder = CertificateDirectory::create();
+    let directory = CertificateDirectory::create();
     for port_of in [Node::address, bus_of] {
-        let (mut with, mut without) = (member(OURS).with_tls(&folder).node(), member(OURS).node());
+        let (mut with, mut without) =
+            (member(OURS).with_tls(&directory).node(), member(OURS).node());
         for _ in 0..20 {
             assert!(!answers(Client::connect(port_of(&with))));
             assert!(!answers(
-                Client::connect(port_of(&without)).with_tls(&folder.context("client"))
+                Client::connect(port_of(&without)).with_tls(&directory.context("client"))
             ));
             // A health check.
             drop(Client::connect(port_of(&with)));
@@ -40,26 +41,26 @@ fn tls_and_plain_text_mismatch_is_logged_once() {
 
 #[test]
 fn cluster_bus_requires_a_certificate_even_if_clients_do_not() {
-    let folder = CertificateDirectory::create();
-    folder.issue("stranger", CertificateSpec { issuer: None, ..USUAL });
-    let mut node = member(OURS).with_tls(&folder).option("--tls-auth-clients", "no").node();
-    assert!(answers(connect_as(&node, &folder, "stranger")));
-    let mut on_bus = Client::connect(bus_of(&node)).with_tls(&folder.context("stranger"));
+    let directory = CertificateDirectory::create();
+    directory.issue("stranger", CertificateSpec { issuer: None, ..USUAL });
+    let mut node = member(OURS).with_tls(&directory).option("--tls-auth-clients", "no").node();
+    assert!(answers(connect_as(&node, &directory, "stranger")));
+    let mut on_bus = Client::connect(bus_of(&node)).with_tls(&directory.context("stranger"));
     assert!(on_bus.try_read().unwrap_err().to_string().contains("UnknownCA"));
     assert!(node.wait_for_log("not issued by a trusted CA"));
 }
 
 #[test]
 fn replica_logs_tls_failures_and_never_falls_back_to_plain_text() {
-    let folder = CertificateDirectory::create();
-    folder.issue("stranger", CertificateSpec { issuer: None, ..USUAL });
-    let start = |name| showing(OURS.start().with_tls(&folder), &folder, name).node();
+    let directory = CertificateDirectory::create();
+    directory.issue("stranger", CertificateSpec { issuer: None, ..USUAL });
+    let start = |name| showing(OURS.start().with_tls(&directory), &directory, name).node();
     let (known, stranger, plain) = (start("node"), start("stranger"), OURS.node());
     let mut replica = OURS
         .start()
-        .with_tls(&folder)
-        .option("--tls-client-cert-file", &folder.path("stranger.crt"))
-        .option("--tls-client-key-file", &folder.path("stranger.key"))
+        .with_tls(&directory)
+        .option("--tls-client-cert-file", &directory.path("stranger.crt"))
+        .option("--tls-client-key-file", &directory.path("stranger.key"))
         .node();
     for (primary, reason) in [
         (&known, "does not trust our certificate"),
@@ -80,8 +81,8 @@ fn half_open(node: &Node) -> Client {
 
 #[test]
 fn trickling_handshake_still_times_out() {
-    let folder = CertificateDirectory::create();
-    let mut node = Start::ringfort(1).with_tls(&folder).node();
+    let directory = CertificateDirectory::create();
+    let mut node = Start::ringfort(1).with_tls(&directory).node();
     let mut served = node.connect();
     assert!(!served.run("CONFIG SET tls-handshake-timeout 200").is_error());
     let (mut silent, mut trickles) =
@@ -94,9 +95,9 @@ fn trickling_handshake_still_times_out() {
 
 #[test]
 fn half_open_handshakes_are_bounded_and_block_no_client() {
-    let folder = CertificateDirectory::create();
+    let directory = CertificateDirectory::create();
     let limits = ["--maxclients", "40", "--tls-handshake-timeout", "1000000"];
-    let node = Start::ringfort(2).with_tls(&folder).words(&limits).node();
+    let node = Start::ringfort(2).with_tls(&directory).words(&limits).node();
     let mut waiting: Vec<Client> = (0..200).map(|_| half_open(&node)).collect();
     waiting[..160].iter_mut().for_each(|oldest| assert_eq!(oldest.read_to_close(), b""));
     // The INFO connection has displaced one more handshake.
@@ -105,8 +106,8 @@ fn half_open_handshakes_are_bounded_and_block_no_client() {
 
 #[test]
 fn invalid_records_close_only_their_own_connection() {
-    let folder = CertificateDirectory::create();
-    let mut node = Start::ringfort(1).with_tls(&folder).node();
+    let directory = CertificateDirectory::create();
+    let mut node = Start::ringfort(1).with_tls(&directory).node();
     let [other, mut forged, mut injected] = [0; 3].map(|_| {
         let mut client = node.connect();
         client.run("PING");

@@ -20,24 +20,27 @@ use crate::common::tls::*;
 /// that has only the root accepts it.
 #[test]
 fn a_leaf_only_certificate_file_is_completed_from_the_ca_file() {
-    let folder = CertificateDirectory::create();
-    folder.issue("upper", CertificateSpec { issuer: Some("ca"), ..AUTHORITY });
-    folder.issue("lower", CertificateSpec { issuer: Some("upper"), ..AUTHORITY });
+    let directory = CertificateDirectory::create();
+    directory.issue("upper", CertificateSpec { issuer: Some("ca"), ..AUTHORITY });
+    directory.issue("lower", CertificateSpec { issuer: Some("upper"), ..AUTHORITY });
     for name in ["server", "outgoing"] {
-        folder.issue(name, CertificateSpec { issuer: Some("lower"), ..USUAL });
+        directory.issue(name, CertificateSpec { issuer: Some("lower"), ..USUAL });
     }
-    folder
-        .write("all.crt", &["lower.crt", "ca.crt", "upper.crt"].map(|it| folder.text(it)).concat());
-    let primary = Start::redis().with_tls(&folder).option("--repl-diskless-sync-delay", "0").node();
+    directory.write(
+        "all.crt",
+        &["lower.crt", "ca.crt", "upper.crt"].map(|it| directory.text(it)).concat(),
+    );
+    let primary =
+        Start::redis().with_tls(&directory).option("--repl-diskless-sync-delay", "0").node();
     for start in [Start::redis(), Start::ringfort(1)] {
-        let node = showing(start.with_tls(&folder), &folder, "server")
-            .option("--tls-ca-cert-file", &folder.path("all.crt"))
-            .option("--tls-client-cert-file", &folder.path("outgoing.crt"))
-            .option("--tls-client-key-file", &folder.path("outgoing.key"))
+        let node = showing(start.with_tls(&directory), &directory, "server")
+            .option("--tls-ca-cert-file", &directory.path("all.crt"))
+            .option("--tls-client-cert-file", &directory.path("outgoing.crt"))
+            .option("--tls-client-key-file", &directory.path("outgoing.key"))
             .node();
         let port = node.port().to_string();
         let reply = printed_by("redis-cli", |it| {
-            it.args(tool_options(&folder, "client")).args(["-p", &port, "PING"])
+            it.args(tool_options(&directory, "client")).args(["-p", &port, "PING"])
         });
         assert_eq!(reply, "PONG\n");
         follow(&node, &primary);
@@ -53,11 +56,11 @@ fn the_ca_directory_is_searched_by_the_hash_of_a_subject() {
     let named = root().subject("/O=  Two   Words/CN=Root+OU=Unit/L=Zürich");
     let old_key = named.clone().key("ec:old");
     both.install(&[old_key, leaf()]);
-    let old_root = both.folder.text("trusted.crt");
+    let old_root = both.certificates.text("trusted.crt");
     both.install(&[named, leaf()]);
-    let folder = &both.folder;
-    let hash = folder.openssl("x509 -noout -hash -in trusted.crt").trim().to_owned();
-    folder.write("old.crt", &old_root);
+    let certificates = &both.certificates;
+    let hash = certificates.openssl("x509 -noout -hash -in trusted.crt").trim().to_owned();
+    certificates.write("old.crt", &old_root);
     for (number, (ca_file, links, is_accepted)) in [
         ("ca.crt", vec![(format!("{hash}.0"), "trusted")], true),
         ("ca.crt", vec![(format!("{hash}.0"), "old"), (format!("{hash}.1"), "trusted")], true),
@@ -68,12 +71,13 @@ fn the_ca_directory_is_searched_by_the_hash_of_a_subject() {
     .into_iter()
     .enumerate()
     {
-        let directory = folder.path(&format!("directory-{number}"));
+        let directory = certificates.path(&format!("directory-{number}"));
         fs::create_dir(&directory).unwrap();
         for (name, target) in links {
-            symlink(folder.path(&format!("{target}.crt")), format!("{directory}/{name}")).unwrap();
+            symlink(certificates.path(&format!("{target}.crt")), format!("{directory}/{name}"))
+                .unwrap();
         }
-        both.configure("tls-ca-cert-file", &folder.path(ca_file));
+        both.configure("tls-ca-cert-file", &certificates.path(ca_file));
         both.configure("tls-ca-cert-dir", &directory);
         assert_eq!(both.verdicts(Side::Client, "TLSv1.3"), [is_accepted; 2], "case {number}");
     }
@@ -98,15 +102,15 @@ fn a_ca_file_without_a_root_causes_a_warning() {
 /// rustls cannot sign with such a key, so OpenSSL is the client.
 #[test]
 fn a_client_with_a_short_rsa_key_is_rejected() {
-    let folder = CertificateDirectory::create();
-    folder.issue("short", CertificateSpec { key: "rsa:1024", ..USUAL });
+    let directory = CertificateDirectory::create();
+    directory.issue("short", CertificateSpec { key: "rsa:1024", ..USUAL });
     for (start, reason) in [
         (Start::redis(), "certificate verify failed"),
         (Start::ringfort(1), "\"short\" has a weak or unsupported key"),
     ] {
-        let mut node = start.with_tls(&folder).node();
+        let mut node = start.with_tls(&directory).node();
         let options = "-cipher DEFAULT@SECLEVEL=0 -cert short.crt -key short.key";
-        assert!(!s_client(&node, &folder, options).contains("+OK"));
+        assert!(!s_client(&node, &directory, options).contains("+OK"));
         assert!(node.wait_for_log(reason));
     }
 }

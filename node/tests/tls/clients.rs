@@ -8,17 +8,17 @@ use crate::common::{Node, Reply, Start, eventually, transcript};
 
 /// Connects with each certificate in `names`. Returns the outcomes (`served` or `refused`) for
 /// redis-cli, redis-py and ioredis.
-fn verdicts(node: &Node, folder: &CertificateDirectory, names: &[&str]) -> [String; 3] {
+fn verdicts(node: &Node, directory: &CertificateDirectory, names: &[&str]) -> [String; 3] {
     let port = node.port().to_string();
     let cli = names.iter().map(|name| {
         let said = printed_by("redis-cli", |it| {
-            it.args(tool_options(folder, name)).args(["-p", &port, "PING"])
+            it.args(tool_options(directory, name)).args(["-p", &port, "PING"])
         });
         if said == "PONG\n" { "served\n" } else { "refused\n" }
     });
     let script = |program, file: &str| {
         let file = format!("{}/tests/{file}", env!("CARGO_MANIFEST_DIR"));
-        printed_by(program, |it| it.args([&file, &port, &folder.path("")]).args(names))
+        printed_by(program, |it| it.args([&file, &port, &directory.path("")]).args(names))
     };
     [
         cli.collect(),
@@ -30,11 +30,11 @@ fn verdicts(node: &Node, folder: &CertificateDirectory, names: &[&str]) -> [Stri
 
 #[test]
 fn client_certificates_are_checked_in_all_three_auth_modes() {
-    let folder = CertificateDirectory::create();
-    folder.issue("other", AUTHORITY);
-    folder.issue("wrong", CertificateSpec { issuer: Some("other"), ..USUAL });
-    folder.issue("expired", EXPIRED);
-    let mut node = Start::ringfort(2).with_tls(&folder).node();
+    let directory = CertificateDirectory::create();
+    directory.issue("other", AUTHORITY);
+    directory.issue("wrong", CertificateSpec { issuer: Some("other"), ..USUAL });
+    directory.issue("expired", EXPIRED);
+    let mut node = Start::ringfort(2).with_tls(&directory).node();
     for version in ["TLSv1.3", "TLSv1.2"] {
         config_set(&node, "tls-protocols", version);
         for (mode, expected) in [
@@ -43,7 +43,7 @@ fn client_certificates_are_checked_in_all_three_auth_modes() {
             ("no", "served served served served"),
         ] {
             config_set(&node, "tls-auth-clients", mode);
-            let verdicts = verdicts(&node, &folder, &["client", "wrong", "expired", ""]);
+            let verdicts = verdicts(&node, &directory, &["client", "wrong", "expired", ""]);
             assert_eq!(verdicts, [expected; 3], "{version} {mode}");
         }
     }
@@ -56,32 +56,32 @@ fn client_certificates_are_checked_in_all_three_auth_modes() {
 
 #[test]
 fn stock_clients_refuse_a_node_whose_certificate_has_expired_and_its_log_says_so() {
-    let folder = CertificateDirectory::create();
-    folder.issue("node", EXPIRED);
-    let mut node = Start::ringfort(1).with_tls(&folder).node();
+    let directory = CertificateDirectory::create();
+    directory.issue("node", EXPIRED);
+    let mut node = Start::ringfort(1).with_tls(&directory).node();
     assert!(node.log().contains("has expired: peers will refuse it"));
-    assert_eq!(verdicts(&node, &folder, &["client"]), ["refused"; 3]);
+    assert_eq!(verdicts(&node, &directory, &["client"]), ["refused"; 3]);
     assert!(node.wait_for_log("the peer says that our certificate has expired"));
 }
 
 #[test]
 fn certificate_authenticates_an_acl_user() {
-    let folder = CertificateDirectory::create();
-    folder.issue(
+    let directory = CertificateDirectory::create();
+    directory.issue(
         "alice",
         CertificateSpec { extensions: "subjectAltName = URI:urn:one, URI:urn:two", ..USUAL },
     );
-    let node = Start::ringfort(2).with_tls(&folder).option("--requirepass", "secret").node();
+    let node = Start::ringfort(2).with_tls(&directory).option("--requirepass", "secret").node();
     let mut admin = node.connect();
     let mut check = |command: &str, expected: &str| {
         assert_eq!(admin.run(command), Reply::ok());
-        let user = connect_as(&node, &folder, "alice").run("ACL WHOAMI").to_string();
+        let user = connect_as(&node, &directory, "alice").run("ACL WHOAMI").to_string();
         assert!(user.contains(expected), "{command}: {user}");
     };
     check("AUTH secret", "NOAUTH");
     check("ACL SETUSER alice on +acl +get ~own:*", "NOAUTH");
     check("CONFIG SET tls-auth-clients-user CN", "alice");
-    let mut alice = connect_as(&node, &folder, "alice");
+    let mut alice = connect_as(&node, &directory, "alice");
     assert!(
         alice.run("GET own:1").is_nothing() && alice.run("GET other").error().starts_with("NOPERM")
     );
@@ -99,8 +99,8 @@ fn certificate_authenticates_an_acl_user() {
 
 #[test]
 fn values_of_any_length_and_long_pipelines_pass() {
-    let folder = CertificateDirectory::create();
-    let node = Start::ringfort(2).with_tls(&folder).node();
+    let directory = CertificateDirectory::create();
+    let node = Start::ringfort(2).with_tls(&directory).node();
     let mut client = node.connect();
     for length in (16_370..16_390).chain([0, 8192, (1 << 20) - 12, 5 << 20]) {
         let value: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
@@ -109,15 +109,15 @@ fn values_of_any_length_and_long_pipelines_pass() {
     }
     let port = node.port().to_string();
     let load = ["-p", &port, "-t", "incr", "-n", "20000", "-c", "20", "-P", "500", "-q"];
-    printed_by("redis-benchmark", |it| it.args(tool_options(&folder, "client")).args(load));
+    printed_by("redis-benchmark", |it| it.args(tool_options(&directory, "client")).args(load));
     assert_eq!(client.run("GET counter:__rand_int__").number(), 20_000);
 }
 
 /// Without close_notify the client's read would fail.
 #[test]
 fn close_notify_follows_all_pending_replies() {
-    let folder = CertificateDirectory::create();
-    let mut node = Start::ringfort(2).with_tls(&folder).node();
+    let directory = CertificateDirectory::create();
+    let mut node = Start::ringfort(2).with_tls(&directory).node();
     let [mut quits, mut ends, mut killed, mut stays] = [0; 4].map(|_| node.connect());
     quits.send(b"PING\r\nQUIT\r\n");
     assert_eq!(quits.read_to_close(), b"+PONG\r\n+OK\r\n");
@@ -136,8 +136,8 @@ fn close_notify_follows_all_pending_replies() {
 
 #[test]
 fn output_limit_applies_to_tls_clients() {
-    let folder = CertificateDirectory::create();
-    let node = Start::ringfort(1).with_tls(&folder).node();
+    let directory = CertificateDirectory::create();
+    let node = Start::ringfort(1).with_tls(&directory).node();
     config_set(&node, "client-output-buffer-limit", "pubsub 2mb 0 0");
     let (mut slow, mut publisher) = (node.connect(), node.connect());
     slow.run("SUBSCRIBE news");
@@ -151,14 +151,14 @@ fn output_limit_applies_to_tls_clients() {
 /// Regression: a server name (SNI) that is not a DNS name is ignored, as in Redis.
 #[test]
 fn any_server_name_is_accepted() {
-    let folder = CertificateDirectory::create();
-    let node = Start::ringfort(1).with_tls(&folder).node();
+    let directory = CertificateDirectory::create();
+    let node = Start::ringfort(1).with_tls(&directory).node();
     for name in ["redis:6379", "[::1]:6379", "-a..b", "bücher", "10.0.0.1", "redis.example.test"] {
         // X448 is not supported, so that client has to send a second ClientHello.
         for version in ["-tls1_2", "-tls1_3", "-tls1_3 -groups X448:X25519"] {
             for (session, expected) in [("-sess_out", "New, "), ("-sess_in", "Reused, ")] {
                 let options = format!("-servername {name} {version} {session} session");
-                let printed = s_client(&node, &folder, &options);
+                let printed = s_client(&node, &directory, &options);
                 assert!(printed.contains("default\r\n+OK"), "{options}: {printed}");
                 assert!(printed.contains(expected), "{options}: {printed}");
             }
@@ -168,18 +168,19 @@ fn any_server_name_is_accepted() {
 
 #[test]
 fn a_session_is_resumed_with_its_user_until_the_configuration_changes() {
-    let folder = CertificateDirectory::create();
-    let node = Start::ringfort(2).with_tls(&folder).option("--tls-auth-clients-user", "CN").node();
+    let directory = CertificateDirectory::create();
+    let node =
+        Start::ringfort(2).with_tls(&directory).option("--tls-auth-clients-user", "CN").node();
     node.connect().run("ACL SETUSER client on +@all");
     for version in ["-tls1_3", "-tls1_2"] {
         let is_resumed = |how: &str| {
-            let printed = s_client(&node, &folder, &format!("{version} {how} session"));
+            let printed = s_client(&node, &directory, &format!("{version} {how} session"));
             assert!(printed.contains("$6\r\nclient\r\n"), "{printed}");
             printed.contains("Reused, ")
         };
         config_set(&node, "tls-session-caching", "yes");
         assert!(!is_resumed("-sess_out") && is_resumed("-sess_in"));
-        config_set(&node, "tls-ca-cert-file", &folder.path("ca.crt"));
+        config_set(&node, "tls-ca-cert-file", &directory.path("ca.crt"));
         assert!(!is_resumed("-sess_in"));
         config_set(&node, "tls-session-caching", "no");
         assert!(!is_resumed("-sess_out") && !is_resumed("-sess_in"));
@@ -188,10 +189,10 @@ fn a_session_is_resumed_with_its_user_until_the_configuration_changes() {
 
 #[test]
 fn versions_and_ciphers_follow_the_configuration() {
-    let folder = CertificateDirectory::create();
-    let node = Start::ringfort(1).with_tls(&folder).node();
+    let directory = CertificateDirectory::create();
+    let node = Start::ringfort(1).with_tls(&directory).node();
     let check = |options: &str, expected: &str| {
-        let printed = s_client(&node, &folder, options);
+        let printed = s_client(&node, &directory, options);
         assert!(printed.contains(&format!("Cipher is {expected}")), "{options}: {printed}");
         assert_eq!(printed.contains("default\r\n+OK"), expected != "(NONE)");
     };

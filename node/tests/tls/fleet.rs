@@ -12,9 +12,9 @@ use crate::common::{Client, Node, Reply, Start, eventually};
 
 const REDIS: Server = Server::Redis;
 
-fn check_chain(folder: &CertificateDirectory, version: &str) {
+fn check_chain(directory: &CertificateDirectory, version: &str) {
     let start =
-        |kind: Server| kind.start().with_tls(folder).option("--tls-protocols", version).node();
+        |kind: Server| kind.start().with_tls(directory).option("--tls-protocols", version).node();
     let chain = [Server::Ours(2), REDIS, Server::Ours(2), OURS].map(start);
     fill(&chain[0]);
     let writer = Writer::start(&chain[0], 1);
@@ -42,19 +42,19 @@ fn a_chain_through_redis_replicates() {
 /// Uses certificates like those that Redis's own test script generates.
 #[test]
 fn a_chain_replicates_with_tls_12_and_certificates_without_extensions() {
-    let folder = CertificateDirectory::create();
-    folder.issue("node", CertificateSpec { extensions: "", key: "rsa:2048", ..USUAL });
-    check_chain(&folder, "TLSv1.2");
+    let directory = CertificateDirectory::create();
+    directory.issue("node", CertificateSpec { extensions: "", key: "rsa:2048", ..USUAL });
+    check_chain(&directory, "TLSv1.2");
 }
 
 #[test]
 fn redis_cli_creates_and_reshards_a_mixed_cluster_that_fails_over() {
-    let folder = CertificateDirectory::create();
+    let directory = CertificateDirectory::create();
     let mut nodes =
-        [OURS, REDIS, OURS, REDIS, OURS].map(|kind| member(kind).with_tls(&folder).node());
+        [OURS, REDIS, OURS, REDIS, OURS].map(|kind| member(kind).with_tls(&directory).node());
     let cli = |words: String| {
         printed_by("redis-cli", |it| {
-            it.args(tool_options(&folder, "client")).args(words.split(' '))
+            it.args(tool_options(&directory, "client")).args(words.split(' '))
         })
     };
     let addresses = nodes.each_ref().map(cluster::address);
@@ -117,11 +117,11 @@ fn check_ports(client: &mut Client, port: u16) {
 
 #[test]
 fn redirections_use_the_tls_or_plain_port_to_match_the_client() {
-    let folder = CertificateDirectory::create();
+    let directory = CertificateDirectory::create();
     for kinds in [[OURS, OURS], [OURS, REDIS], [REDIS, OURS]] {
         let plain = [0; 2].map(|_| free_port());
         let start = |at: usize| {
-            member(kinds[at]).with_tls(&folder).option("--port", &plain[at].to_string())
+            member(kinds[at]).with_tls(&directory).option("--port", &plain[at].to_string())
         };
         let nodes = [0, 1].map(|at| start(at).node());
         cluster::join(&nodes, &[]);
@@ -137,8 +137,8 @@ fn redirections_use_the_tls_or_plain_port_to_match_the_client() {
 
 #[test]
 fn a_running_cluster_changes_over_to_tls_without_a_full_sync() {
-    let folder = CertificateDirectory::create();
-    let nodes = [0; 3].map(|_| showing(member(OURS), &folder, "node").node());
+    let directory = CertificateDirectory::create();
+    let nodes = [0; 3].map(|_| showing(member(OURS), &directory, "node").node());
     cluster::join(&nodes, &[0]);
     let (ports, full_syncs) = ([0; 3].map(|_| free_port()), number(&nodes[0], "sync_full"));
     nodes
@@ -146,7 +146,7 @@ fn a_running_cluster_changes_over_to_tls_without_a_full_sync() {
         .zip(ports)
         .for_each(|(node, port)| config_set(node, "tls-port", &port.to_string()));
     let connect = |at: usize| {
-        Client::connect((nodes[at].ip(), ports[at]).into()).with_tls(&folder.context("client"))
+        Client::connect((nodes[at].ip(), ports[at]).into()).with_tls(&directory.context("client"))
     };
     check_ports(&mut connect(0), ports[1]);
     nodes.iter().for_each(|node| config_set(node, "tls-replication", "yes"));
@@ -167,21 +167,21 @@ fn a_running_cluster_changes_over_to_tls_without_a_full_sync() {
 
 #[test]
 fn mixed_sentinels_replace_a_primary_and_a_proxy_follows() {
-    let folder = CertificateDirectory::create();
+    let directory = CertificateDirectory::create();
     let [mut old, new] =
-        [REDIS, OURS].map(|kind| kind.start().configuration("").with_tls(&folder).node());
+        [REDIS, OURS].map(|kind| kind.start().configuration("").with_tls(&directory).node());
     follow(&new, &old);
     wait_for_link(&new);
     let notices = Settings::with_quorum(1);
     let votes = Settings { down_after_ms: notices.down_after_ms * 100, ..notices.clone() };
     let sentinels =
         [(Start::ringfort(1), notices), (Start::redis(), votes)].map(|(start, settings)| {
-            sentinel::watch_as(start.with_tls(&folder), old.port(), &settings)
+            sentinel::watch_as(start.with_tls(&directory), old.port(), &settings)
         });
     sentinel::wait_until_met(&sentinels.each_ref(), 1);
     let lines =
         [format!("sentinels {}", sentinels[0].address()), format!("group 0 {}", sentinel::GROUP)];
-    let proxy = Start::proxy(&lines).with_tls(&folder).node();
+    let proxy = Start::proxy(&lines).with_tls(&directory).node();
     assert_eq!(proxy.connect().run("SET key value"), Reply::ok());
     assert_same_data(&[&old, &new]);
     old.signal(9);
@@ -193,16 +193,21 @@ fn mixed_sentinels_replace_a_primary_and_a_proxy_follows() {
 
 #[test]
 fn a_proxy_has_tls_on_either_side_or_on_both() {
-    let folder = CertificateDirectory::create();
-    let encrypted = [OURS, REDIS].map(|kind| member(kind).with_tls(&folder).node());
+    let directory = CertificateDirectory::create();
+    let encrypted = [OURS, REDIS].map(|kind| member(kind).with_tls(&directory).node());
     cluster::join(&encrypted, &[]);
     let plain = OURS.node();
     let proxy_for_cluster = Start::proxy(&[format!("cluster {}", encrypted[0].address())]);
     let before_plain = Start::proxy(&[format!("server {}", plain.address())]);
     for start in [
-        proxy_for_cluster.clone().with_tls(&folder),
-        showing(proxy_for_cluster, &folder, "client").option("--tls-cluster", "yes"),
-        before_plain.with_tls(&folder).words(&["--tls-cluster", "no", "--tls-replication", "no"]),
+        proxy_for_cluster.clone().with_tls(&directory),
+        showing(proxy_for_cluster, &directory, "client").option("--tls-cluster", "yes"),
+        before_plain.with_tls(&directory).words(&[
+            "--tls-cluster",
+            "no",
+            "--tls-replication",
+            "no",
+        ]),
     ] {
         let proxy = start.node();
         let [mut client, mut waits, mut listens] = [0; 3].map(|_| proxy.connect());

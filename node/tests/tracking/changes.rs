@@ -12,8 +12,8 @@ use crate::common::{Node, Reply, eventually, transcript};
 
 #[test]
 fn every_kind_of_change_wakes_idle_clients_in_every_mode() {
-    for cores in [1, 4] {
-        let node = Node::ringfort(cores);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let (mut writer, elsewhere) = (node.connect(), Node::ringfort(1));
         let migrate = format!("MIGRATE 127.0.0.1 {} key 0 60000", elsewhere.port());
         for (change, expected) in [
@@ -189,8 +189,8 @@ fn stalled_client_gets_a_flush_instead_of_unbounded_invalidations() {
 /// the evicted key, so each eviction would cause more until the cache was empty.
 #[test]
 fn invalidations_of_evicted_keys_cause_no_further_evictions() {
-    for cores in [1, 4] {
-        let node = Node::ringfort(cores);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         let mut admin = node.connect();
         run_all(&mut admin, &[&format!("DEBUG POPULATE 40000 {}", "x".repeat(200))]);
         let mut clients = [0; 20].map(|_| tracking(node.connect(), "BCAST"));
@@ -202,7 +202,7 @@ fn invalidations_of_evicted_keys_cause_no_further_evictions() {
             told(client);
         }
         let evicted = number(&node, "evicted_keys");
-        assert!((500..10_000).contains(&evicted), "{evicted} keys evicted with {cores} workers");
+        assert!((500..10_000).contains(&evicted), "{evicted} keys evicted with {workers} workers");
     }
 }
 

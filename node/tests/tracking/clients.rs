@@ -25,21 +25,23 @@ fn node_redis_and_ioredis_caches_see_writes_on_all_workers() {
 
 /// Copies a test suite to a temporary directory, because the suites write next to their files.
 fn copy_of(suite: &str) -> TemporaryDirectory {
-    let folder = TemporaryDirectory::new();
-    let copied =
-        Command::new("cp").args(["-r", &format!("{SUITES}/{suite}/.")]).arg(folder.path()).status();
+    let directory = TemporaryDirectory::new();
+    let copied = Command::new("cp")
+        .args(["-r", &format!("{SUITES}/{suite}/.")])
+        .arg(directory.path())
+        .status();
     assert!(copied.unwrap().success(), "see `make tools`");
-    folder
+    directory
 }
 
-/// Runs a command in `folder`, asserts that it succeeds, and returns its output.
-fn run_in(folder: &TemporaryDirectory, line: &str) -> String {
+/// Runs a command in `directory`, asserts that it succeeds, and returns its output.
+fn run_in(directory: &TemporaryDirectory, line: &str) -> String {
     let mut command = Command::new("timeout");
     let output = command
         .arg("600")
         .args(line.split(' '))
         .env("TERM", "dumb")
-        .current_dir(folder.path())
+        .current_dir(directory.path())
         .output()
         .unwrap();
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -47,10 +49,10 @@ fn run_in(folder: &TemporaryDirectory, line: &str) -> String {
     printed
 }
 
-fn run_test_cache(folder: &TemporaryDirectory, node: &Node, options: &str) {
+fn run_test_cache(directory: &TemporaryDirectory, node: &Node, options: &str) {
     let url = format!("redis://{}/0", node.address());
     let printed = run_in(
-        folder,
+        directory,
         &format!(
             "/usr/bin/python3 -m pytest tests/test_cache.py -q -rsfE --tb=short -o filterwarnings= --protocol=3 --redis-url={url} \
              --redis-mod-url={url} {options}"
@@ -65,9 +67,9 @@ fn run_test_cache(folder: &TemporaryDirectory, node: &Node, options: &str) {
 /// Redis.
 #[test]
 fn test_cache_of_redis_py_passes_on_a_node_with_tls_and_a_unix_socket() {
-    let (folder, certificates, tls_port) =
+    let (directory, certificates, tls_port) =
         (copy_of("redis-py"), CertificateDirectory::create(), free_port());
-    let expected = folder.path().join("dockers/standalone");
+    let expected = directory.path().join("dockers/standalone");
     fs::create_dir_all(expected.join("tls")).unwrap();
     for file in ["ca.crt", "client.crt", "client.key"] {
         fs::copy(certificates.path(file), expected.join("tls").join(file)).unwrap();
@@ -79,7 +81,7 @@ fn test_cache_of_redis_py_passes_on_a_node_with_tls_and_a_unix_socket() {
     let options = format!(
         "-m onlynoncluster --redis-ssl-url=rediss://127.0.0.1:{tls_port} --deselect tests/test_cache.py::TestSentinelCache"
     );
-    run_test_cache(&folder, &node, &options);
+    run_test_cache(&directory, &node, &options);
 }
 
 #[test]
@@ -91,15 +93,15 @@ fn test_cache_of_redis_py_passes_on_a_cluster() {
 
 #[test]
 fn unit_tracking_of_valkey_passes() {
-    let folder = copy_of("valkey");
-    for cores in [1, 4] {
-        let node = Node::ringfort(cores);
+    let directory = copy_of("valkey");
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
         // The suite picks a port below the base port, and our tests use ports above it.
         let line = format!(
             "tclsh tests/test_helper.tcl --host 127.0.0.1 --port {} --baseport 11000 --clients 1 --single unit/tracking",
             node.port()
         );
-        let printed = run_in(&folder, &line);
+        let printed = run_in(&directory, &line);
         println!("{printed}");
         assert!(printed.matches("[ok]").count() > 50 && !printed.contains("[ignore]"), "{printed}");
     }

@@ -9,7 +9,7 @@ use crate::common::client::{frame, words};
 use crate::common::tracking::{caching, listen, next_invalidation, read_reply, told, tracking};
 use crate::common::{Client, Node, Random, Reply, transcript};
 
-const CORES: usize = 4;
+const WORKERS: usize = 4;
 /// Number of counters. Each key's name is its index.
 const KEYS: usize = 6;
 
@@ -103,8 +103,8 @@ fn read_and_check(mut client: Client, mode: &str, seed: u64, confirmed: &Confirm
 
 #[test]
 fn no_cache_is_stale_after_a_round_trip_while_all_workers_write() {
-    let (node, confirmed) = (Node::ringfort(CORES), &Confirmed::default());
-    let mut writers = [0; CORES].map(|_| node.connect());
+    let (node, confirmed) = (Node::ringfort(WORKERS), &Confirmed::default());
+    let mut writers = [0; WORKERS].map(|_| node.connect());
     thread::scope(|scope| {
         let readers =
             [(1, ""), (2, "OPTIN"), (3, "OPTOUT NOLOOP"), (4, "BCAST")].map(|(seed, mode)| {
@@ -129,21 +129,21 @@ fn no_cache_is_stale_after_a_round_trip_while_all_workers_write() {
 
 #[test]
 fn round_trip_on_a_redirect_target_delivers_all_invalidations() {
-    let node = Node::ringfort(CORES);
+    let node = Node::ringfort(WORKERS);
     let mut listener = node.connect();
     let mut client = tracking(node.connect(), &listen(&mut listener));
-    let mut writers = [0; CORES].map(|_| node.connect());
+    let mut writers = [0; WORKERS].map(|_| node.connect());
     for turn in 0..400 {
         client.run("GET key");
-        writers[turn % CORES].run("INCR key");
+        writers[turn % WORKERS].run("INCR key");
         assert_eq!(told(&mut listener), "key");
     }
 }
 
 #[test]
 fn blocked_client_gets_invalidations_in_order_with_its_reply() {
-    let node = Node::ringfort(CORES);
-    for mut writer in [0; CORES].map(|_| node.connect()) {
+    let node = Node::ringfort(WORKERS);
+    for mut writer in [0; WORKERS].map(|_| node.connect()) {
         let mut client = caching(&node, "", &["other"]);
         client.send_command(&words("XREAD BLOCK 0 STREAMS log $"));
         wait_for_info(&node, "blocked_clients", "1");
@@ -159,8 +159,8 @@ fn blocked_client_gets_invalidations_in_order_with_its_reply() {
 fn invalidation_by_a_long_script_follows_its_reply() {
     let script = "local old = redis.call('GET', KEYS[1]) redis.call('INCR', KEYS[1])
         local began = os.clock() while os.clock() < began + 0.05 do end return old";
-    for cores in [1, CORES] {
-        let node = Node::ringfort(cores);
+    for workers in [1, WORKERS] {
+        let node = Node::ringfort(workers);
         let mut client = tracking(node.connect(), "");
         assert_eq!(client.call(&["EVAL", script, "1", "key"]), Reply::Null);
         assert_eq!(next_invalidation(&mut client), "key");
@@ -169,7 +169,7 @@ fn invalidation_by_a_long_script_follows_its_reply() {
 
 #[test]
 fn tracking_starts_mid_transaction_at_the_enabling_command() {
-    let node = Node::ringfort(CORES);
+    let node = Node::ringfort(WORKERS);
     let mut client = node.connect_resp3();
     let lines =
         "MULTI;GET a;CLIENT TRACKING ON OPTIN;GET b;CLIENT CACHING YES;GET c;GET d;EXEC;GET e";
@@ -188,7 +188,7 @@ fn client_reply_off_does_not_drop_invalidations() {
 
 #[test]
 fn invalidation_by_a_keyspace_wide_transaction_follows_its_reply() {
-    let node = Node::ringfort(CORES);
+    let node = Node::ringfort(WORKERS);
     let mut client = tracking(node.connect(), "");
     run_all(&mut client, &["MULTI", "GET key", "INCR key", "DBSIZE"]);
     assert_eq!(client.run("EXEC").to_string(), "[_, :1, :1]");

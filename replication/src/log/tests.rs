@@ -37,8 +37,8 @@ fn check(append: impl FnOnce(&Log), expected: &[&[u8]]) {
 fn select_is_inserted_when_the_database_changes() {
     check(
         |log| {
-            log.append_effects([(0, SET), (0, SET), (12, SET)].into_iter());
-            log.append_effects([(12, SET)].into_iter());
+            log.append_propagated([(0, SET), (0, SET), (12, SET)].into_iter());
+            log.append_propagated([(12, SET)].into_iter());
             assert_eq!(log.database(), Some(12));
         },
         &[&select(0), SET, SET, &select(12), SET, SET],
@@ -49,11 +49,11 @@ fn select_is_inserted_when_the_database_changes() {
 fn select_is_forced_once_the_database_is_forgotten() {
     check(
         |log| {
-            log.append_effects([(3, SET)].into_iter());
+            log.append_propagated([(3, SET)].into_iter());
             log.forget_database();
-            log.append_effects([(3, SET)].into_iter());
+            log.append_propagated([(3, SET)].into_iter());
             log.set_database(4);
-            log.append_effects([(4, SET)].into_iter());
+            log.append_propagated([(4, SET)].into_iter());
         },
         &[&select(3), SET, &select(3), SET, SET],
     );
@@ -87,7 +87,7 @@ fn keyless_commands_and_a_primarys_bytes_need_no_select() {
 #[test]
 fn inactive_log_ignores_appends_and_keeps_its_end() {
     let log = Log::new();
-    assert_eq!(log.append_effects([(0, SET)].into_iter()), 0);
+    assert_eq!(log.append_propagated([(0, SET)].into_iter()), 0);
     assert!(log.reader_at(0).is_none());
     log.start(7);
     log.append_raw(b"abc");
@@ -239,14 +239,14 @@ fn append_that_panics_has_no_effect() {
     log.start(0);
     log.set_database(1);
     let halfway = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        log.append_effects((0..4).map(|number| {
+        log.append_propagated((0..4).map(|number| {
             assert!(number < 3, "intentional test panic");
             (number, &[b'x'; 40_000][..])
         }))
     }));
     assert!(halfway.is_err());
     assert_eq!((log.end(), log.database()), (0, Some(1)));
-    log.append_effects([(1, SET)].into_iter());
+    log.append_propagated([(1, SET)].into_iter());
     assert_eq!(read_all(&mut log.reader_at(0).unwrap()), SET);
 }
 
@@ -298,7 +298,7 @@ fn concurrent_appends_are_not_interleaved() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Effects(Vec<(usize, usize)>),
+    Propagated(Vec<(usize, usize)>),
     Transaction(Vec<(usize, usize)>),
     Raw(usize),
     Forget,
@@ -316,7 +316,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let length = prop_oneof![8 => 0usize..200, 2 => 0usize..100_000];
     let runs = prop::collection::vec((0usize..3, length.clone()), 0..4);
     let step = prop_oneof![
-        6 => runs.clone().prop_map(Step::Effects),
+        6 => runs.clone().prop_map(Step::Propagated),
         3 => runs.prop_map(Step::Transaction),
         3 => length.prop_map(Step::Raw),
         1 => Just(Step::Forget),
@@ -374,13 +374,13 @@ proptest! {
         for (number, step) in steps.into_iter().enumerate() {
             let pick = |pick: usize| readers.keys().nth(pick % readers.len().max(1)).copied();
             match step {
-                Step::Effects(runs) | Step::Transaction(runs) if runs.is_empty() => {
-                    log.append_effects(std::iter::empty());
+                Step::Propagated(runs) | Step::Transaction(runs) if runs.is_empty() => {
+                    log.append_propagated(std::iter::empty());
                 }
-                Step::Effects(runs) => {
+                Step::Propagated(runs) => {
                     let runs: Vec<_> =
                         runs.iter().map(|(db, length)| (*db, filled(*length, number))).collect();
-                    let end = log.append_effects(runs.iter().map(|(db, bytes)| (*db, &bytes[..])));
+                    let end = log.append_propagated(runs.iter().map(|(db, bytes)| (*db, &bytes[..])));
                     for (db, bytes) in &runs {
                         plain.select(*db);
                         plain.append(bytes);

@@ -130,7 +130,7 @@ fn symbols_of<'d, 'f>(elf: &'f object::File<'d>) -> Option<object::SymbolTable<'
 fn code_mapping(line: &str) -> Option<(Range<u64>, u64, &str)> {
     let mut words = line.splitn(6, ' ');
     let (start, end) = words.next()?.split_once('-')?;
-    words.next().filter(|rights| rights.starts_with("r-x"))?;
+    words.next().filter(|permissions| permissions.starts_with("r-x"))?;
     let number = |hex| u64::from_str_radix(hex, 16).ok();
     Some((number(start)?..number(end)?, number(words.next()?)?, words.nth(2)?.trim()))
 }

@@ -4,7 +4,7 @@
 //! A session refers to this worker's copy of its user ([`Settings::users`](crate::Settings)), so a
 //! check takes no lock. `dispatch` checks every client command, and again after each wait. A role
 //! that runs commands later or indirectly (in EXEC, in scripts, for blocked clients) calls
-//! [`Server::check_rights`] for each.
+//! [`Server::check_permissions`] for each.
 
 mod certificate;
 mod log;
@@ -35,7 +35,7 @@ impl<R: Role> Server<R> {
     /// Checks whether `user` may run `command` in `database`, without logging a denial. Not
     /// inlined, to keep registers free on the path of unrestricted users.
     #[inline(never)]
-    pub fn check_rights(
+    pub fn check_permissions(
         &self,
         user: &User,
         command: &Command,
@@ -53,7 +53,7 @@ impl<R: Role> Server<R> {
 
     /// Checks a connection's permission to run a command in its current database. A denial is
     /// counted, logged and returned as the error reply.
-    pub fn enforce_rights(
+    pub fn enforce_permissions(
         &mut self,
         connection: &Connection<R>,
         command: &Command,
@@ -73,7 +73,7 @@ impl<R: Role> Server<R> {
         database: usize,
         context: Context,
     ) -> CommandResult {
-        let Err(denial) = self.check_rights(user, command, database) else { return Ok(()) };
+        let Err(denial) = self.check_permissions(user, command, database) else { return Ok(()) };
         let denied = match denial.reason {
             DenialReason::Database => Denied::Database,
             DenialReason::Command | DenialReason::UncheckedScript => Denied::Command,

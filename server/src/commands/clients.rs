@@ -14,7 +14,7 @@ use crate::connection::{Connection, Unblock};
 use crate::connections;
 use crate::pause::{self, PauseBy, PauseMode};
 use crate::role::Role;
-use crate::tasks::on_all_cores;
+use crate::tasks::on_all_workers;
 
 pub async fn run<R: Role>(
     client: &Client<R>,
@@ -26,7 +26,7 @@ pub async fn run<R: Role>(
         NodeCommand::ClientKill => kill(client, &args.args()).await,
         NodeCommand::ClientPause => pause(client, &args.args()).await,
         NodeCommand::ClientUnpause => {
-            on_all_cores(&client.core, |role| pause::end(role, PauseBy::Client)).await;
+            on_all_workers(&client.worker, |role| pause::end(role, PauseBy::Client)).await;
             Ok(client.reply(|reply| reply.ok()))
         }
         NodeCommand::ClientUnblock => unblock(client, &args.args()).await,
@@ -88,16 +88,17 @@ impl ListFilter {
 }
 
 async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let wanted = Arc::new(ListFilter::parse(args, &client.core.borrow().server().settings.users)?);
+    let wanted =
+        Arc::new(ListFilter::parse(args, &client.worker.borrow().server().settings.users)?);
     let (asking, argument_bytes) = (client.id, args.bytes());
-    let on_cores = Arc::clone(&wanted);
-    let parts = on_all_cores(&client.core, move |core| {
+    let on_workers = Arc::clone(&wanted);
+    let parts = on_all_workers(&client.worker, move |worker| {
         let shown =
-            core.server().connections().filter(|(_, connection)| on_cores.takes(connection));
+            worker.server().connections().filter(|(_, connection)| on_workers.takes(connection));
         shown
             .map(|(_, connection)| {
                 let bytes = if connection.id == asking { argument_bytes } else { 0 };
-                (connection.id, core.server().describe(connection, bytes))
+                (connection.id, worker.server().describe(connection, bytes))
             })
             .collect::<Vec<_>>()
     })
@@ -192,16 +193,16 @@ impl Filter {
 }
 
 async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let filter = Arc::new(Filter::parse(args, &client.core.borrow().server().settings.users)?);
+    let filter = Arc::new(Filter::parse(args, &client.worker.borrow().server().settings.users)?);
     let killer = client.id;
-    let killed: usize = on_all_cores(&client.core, move |core| {
-        let now_ms = core.server().now.mono_ms();
-        let found = core
+    let killed: usize = on_all_workers(&client.worker, move |worker| {
+        let now_ms = worker.server().now.mono_ms();
+        let found = worker
             .server()
             .connections()
             .filter(|(_, connection)| filter.takes(connection, killer, now_ms));
         let found: Vec<u32> = found.map(|(index, _)| index).collect();
-        found.iter().for_each(|index| connections::kill(core, *index, killer));
+        found.iter().for_each(|index| connections::kill(worker, *index, killer));
         found.len()
     })
     .await
@@ -233,7 +234,7 @@ async fn pause<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, 
     }
     let until_ms = ringfort_net::clock::monotonic_us() / 1000 + timeout_ms as u64;
     let start = move |role: &mut R| pause::start(role, PauseBy::Client, until_ms, mode);
-    on_all_cores(&client.core, start).await;
+    on_all_workers(&client.worker, start).await;
     Ok(client.reply(|reply| reply.ok()))
 }
 
@@ -247,8 +248,8 @@ async fn unblock<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>
         _ => return Err(wrong_arguments(args)),
     };
     let id = number::integer(&args[2])?;
-    let ended = on_all_cores(&client.core, move |core| {
-        let server = core.server_mut();
+    let ended = on_all_workers(&client.worker, move |worker| {
+        let server = worker.server_mut();
         let Some(connection) = server.client(id as u64) else { return false };
         let Some(call) = connection.blocked_on.take() else { return false };
         connection.unblocked = Some(how);

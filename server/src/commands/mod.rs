@@ -33,7 +33,7 @@ pub async fn run<R: Role>(
         SlowlogGet | SlowlogLen | SlowlogReset => slowlog::run(client, which, args).await,
         LatencyLatest | LatencyHistory | LatencyReset | LatencyGraph | LatencyDoctor
         | LatencyHistogram => latency::run(client, which, args).await,
-        ClientTracking if client.core.borrow_mut().tracking().is_some() => {
+        ClientTracking if client.worker.borrow_mut().tracking().is_some() => {
             tracking::switch(client, &args.args()).await
         }
         Monitor => begin_monitor(client),

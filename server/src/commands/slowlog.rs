@@ -8,7 +8,7 @@ use ringfort_core::text::number;
 use crate::client::Client;
 use crate::role::Role;
 use crate::slow::SlowEntry;
-use crate::tasks::on_all_cores;
+use crate::tasks::on_all_workers;
 
 /// The number of entries returned if the client gives no count.
 const COUNT_DEFAULT: usize = 10;
@@ -25,7 +25,10 @@ pub async fn run<R: Role>(
             Ok(client.reply(|reply| reply.int(entries.len() as i64)))
         }
         NodeCommand::SlowlogReset => {
-            on_all_cores(&client.core, |core: &mut R| core.server_mut().slow.entries.clear()).await;
+            on_all_workers(&client.worker, |worker: &mut R| {
+                worker.server_mut().slow.entries.clear()
+            })
+            .await;
             Ok(client.reply(|reply| reply.ok()))
         }
         _ => unreachable!("not a SLOWLOG command"),
@@ -64,9 +67,10 @@ async fn get<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec<u8>, E
 /// Returns the latest entries of all workers, newest first, with their clients' addresses and names
 /// where known.
 async fn entries<R: Role>(client: &Client<R>) -> Vec<SlowEntry> {
-    let max = client.core.borrow().server().settings.slowlog_max;
+    let max = client.worker.borrow().server().settings.slowlog_max;
     let logs =
-        on_all_cores(&client.core, |core: &mut R| core.server_mut().slow.entries.clone()).await;
+        on_all_workers(&client.worker, |worker: &mut R| worker.server_mut().slow.entries.clone())
+            .await;
     let mut entries: Vec<SlowEntry> = logs.into_iter().flatten().collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
     entries.truncate(max);
@@ -75,9 +79,9 @@ async fn entries<R: Role>(client: &Client<R>) -> Vec<SlowEntry> {
     let unknown: Vec<u64> =
         entries.iter().filter(|entry| entry.peer.is_empty()).map(|entry| entry.client).collect();
     if !unknown.is_empty() {
-        let known = on_all_cores(&client.core, move |core: &mut R| {
+        let known = on_all_workers(&client.worker, move |worker: &mut R| {
             let addresses = unknown.iter().filter_map(|id| {
-                let connection = core.server_mut().client(*id)?;
+                let connection = worker.server_mut().client(*id)?;
                 Some((*id, connection.peer.clone(), connection.session.name.clone()))
             });
             addresses.collect::<Vec<_>>()

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::command_table::{ProcessRole, rows};
 
-use super::{Description, Visitor};
+use super::{Description, HttpClient};
 use crate::command_stats::{CommandCounter, CommandStats};
 use crate::role::Role;
 use crate::server::{Server, ServerStats};
 use crate::slow::{LatencyMonitor, SlowEntry};
-use crate::tasks::{next_round, on_core};
+use crate::tasks::{next_iteration, on_worker};
 
 /// The number of slow log entries shown on the dashboard.
 const SLOW_ENTRIES: usize = 20;
@@ -21,7 +21,7 @@ pub struct MonitoringData {
     pub description: Description,
     pub started_ms: i64,
     pub databases: usize,
-    pub cores: Vec<WorkerLoad>,
+    pub workers: Vec<WorkerLoad>,
     pub commands: CommandStats,
     /// `latency-tracking-info-percentiles`.
     pub percentiles: Vec<f64>,
@@ -39,30 +39,31 @@ pub struct WorkerLoad {
     /// The fraction of time spent working, from 0 to 1.
     pub busy: f64,
     pub commands_per_second: f64,
-    pub commands_per_round: f64,
+    pub commands_per_iteration: f64,
 }
 
 impl MonitoringData {
-    pub async fn gather<R: Role>(visitor: &Visitor<R>) -> MonitoringData {
+    pub async fn gather<R: Role>(http_client: &HttpClient<R>) -> MonitoringData {
         let mut figures = MonitoringData {
-            description: R::describe(visitor).await,
-            shows_histograms: visitor.may_run("LATENCY HISTOGRAM"),
-            slow: visitor.may_run("SLOWLOG GET").then(Vec::new),
-            slow_length: visitor.may_run("SLOWLOG LEN").then_some(0),
+            description: R::describe(http_client).await,
+            shows_histograms: http_client.may_run("LATENCY HISTOGRAM"),
+            slow: http_client.may_run("SLOWLOG GET").then(Vec::new),
+            slow_length: http_client.may_run("SLOWLOG LEN").then_some(0),
             ..MonitoringData::default()
         };
-        let core = &visitor.client.core;
-        let cores = figures.add_process(core.borrow().server());
-        let slow_entries = if visitor.is_page() { SLOW_ENTRIES } else { 1 };
+        let worker = &http_client.client.worker;
+        let workers = figures.add_process(worker.borrow().server());
+        let slow_entries = if http_client.is_page() { SLOW_ENTRIES } else { 1 };
         // Visit the workers in sequence, so that each merges its own part and none does all the
         // work.
-        for to in 0..cores {
-            next_round().await;
+        for to in 0..workers {
+            next_iteration().await;
             figures =
-                on_core(core, to, move |role| figures.with_core(role.server(), slow_entries)).await;
+                on_worker(worker, to, move |role| figures.with_worker(role.server(), slow_entries))
+                    .await;
         }
-        next_round().await;
-        if !visitor.may_run("LATENCY LATEST") {
+        next_iteration().await;
+        if !http_client.may_run("LATENCY LATEST") {
             figures.latency.events.clear();
         }
         figures
@@ -74,17 +75,17 @@ impl MonitoringData {
         self.percentiles.clone_from(&server.settings.latency_percentiles);
         self.databases =
             if R::AUDIENCE == ProcessRole::OfData { server.settings.databases } else { 0 };
-        server.cores
+        server.workers
     }
 
-    fn with_core<R: Role>(mut self, server: &Server<R>, slow_entries: usize) -> MonitoringData {
-        let [commands, _, _, rounds, busy_us] = server.upkeep.rates();
-        self.cores.push(WorkerLoad {
+    fn with_worker<R: Role>(mut self, server: &Server<R>, slow_entries: usize) -> MonitoringData {
+        let [commands, _, _, iterations, busy_us] = server.maintenance.rates();
+        self.workers.push(WorkerLoad {
             stats: server.stats,
-            connections: server.shared.cores[server.id].connections.load(Relaxed),
+            connections: server.shared.workers[server.id].connections.load(Relaxed),
             busy: (busy_us / 1e6).min(1.0),
             commands_per_second: commands,
-            commands_per_round: commands / rounds.max(1.0),
+            commands_per_iteration: commands / iterations.max(1.0),
         });
         self.commands.merge(&server.command_stats);
         self.latency.merge(&server.latency);

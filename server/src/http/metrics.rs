@@ -19,9 +19,9 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
     info.finish(figures.databases, &mut out);
     out.metric("redis_start_time_seconds", Gauge, "Start time of the process, in Unix seconds.")
         .add(&[], (figures.started_ms / 1000) as f64);
-    for (number, load) in figures.cores.iter().enumerate() {
+    for (number, load) in figures.workers.iter().enumerate() {
         steps.next().await;
-        add_core(&mut out, number, load);
+        add_worker(&mut out, number, load);
     }
     for (name, counter) in figures.used_commands() {
         steps.next().await;
@@ -39,17 +39,17 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
     out.into_parts()
 }
 
-fn add_core(out: &mut Exposition, number: usize, load: &WorkerLoad) {
+fn add_worker(out: &mut Exposition, number: usize, load: &WorkerLoad) {
     let (number, stats) = (number.to_string(), &load.stats);
     #[rustfmt::skip]
     let samples = [
         ("busy_ratio", Gauge, "Recent fraction of time spent working.", load.busy),
         ("busy_seconds_total", Counter, "CPU time, excluding spinning.", stats.busy_us as f64 / 1e6),
         ("spin_seconds_total", Counter, "Time spent spinning before sleeping.", stats.spin_us as f64 / 1e6),
-        ("rounds_total", Counter, "Event loop iterations.", stats.rounds as f64),
+        ("rounds_total", Counter, "Event loop iterations.", stats.iterations as f64),
         ("sleeps_total", Counter, "Times the worker went to sleep.", stats.sleeps as f64),
         ("commands_total", Counter, "Commands executed.", stats.commands as f64),
-        ("commands_per_round", Gauge, "Recent commands per event loop iteration.", load.commands_per_round),
+        ("commands_per_round", Gauge, "Recent commands per event loop iteration.", load.commands_per_iteration),
         ("connections", Gauge, "Open connections.", load.connections as f64),
     ];
     for (name, kind, help, value) in samples {

@@ -7,7 +7,7 @@
 
 mod figures;
 mod metrics;
-mod rights;
+mod permissions;
 mod state;
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -24,16 +24,16 @@ use crate::connection::{Connection, Wait};
 use crate::dispatch::note_cross_protocol_request;
 use crate::role::Role;
 use crate::server::Server;
-use crate::tasks::{AsyncMutex, alone, blocking_io, next_round, on_all_cores};
+use crate::tasks::{AsyncMutex, alone, blocking_io, next_iteration, on_all_workers};
 use crate::tls::WarningLimiter;
 use figures::MonitoringData;
-pub use rights::Visitor;
+pub use permissions::HttpClient;
 
 /// The maximum number of requests in progress or queued. Further ones get a 503 response.
 const REQUESTS_MAX: usize = 32;
 /// The bytes of a response sent per event loop iteration, because the kernel copies them on the
 /// worker's CPU time.
-const ROUND_BYTES: usize = 16 << 10;
+const ITERATION_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
@@ -98,7 +98,7 @@ pub(crate) fn take_request<R: Role>(
                     connection.output.extend(options().as_bytes())
                 }
                 Ok(resource) => {
-                    let task = move |client| serve(Visitor { client, resource }, method);
+                    let task = move |client| serve(HttpClient { client, resource }, method);
                     start_task(role, index, connection, task);
                     connection.wait = Wait::Task;
                 }
@@ -120,7 +120,7 @@ fn admit<R: Role>(
     let resource = request.resource()?;
     // Check the origin before any password, so that another site cannot guess passwords.
     origin::check(request, resource, &server.settings.http.hosts)?;
-    rights::log_in(server, connection, request.credentials.as_ref(), resource)?;
+    permissions::log_in(server, connection, request.credentials.as_ref(), resource)?;
     Ok(resource)
 }
 
@@ -148,10 +148,10 @@ fn log_if_forbidden<R: Role>(
 
 /// Serves one HTTP request. Returns the bytes still to be sent, which are an error response or
 /// nothing.
-async fn serve<R: Role>(visitor: Visitor<R>, method: Method) -> Vec<u8> {
-    let shared = Arc::clone(&visitor.client.core.borrow().server().shared);
+async fn serve<R: Role>(http_client: HttpClient<R>, method: Method) -> Vec<u8> {
+    let shared = Arc::clone(&http_client.client.worker.borrow().server().shared);
     let outcome = if shared.requests.under_way.fetch_add(1, Relaxed) < REQUESTS_MAX {
-        answer(&visitor, method).await
+        answer(&http_client, method).await
     } else {
         Err(Refusal::new(Status::Unavailable, "Too many requests are in progress."))
     };
@@ -159,22 +159,22 @@ async fn serve<R: Role>(visitor: Visitor<R>, method: Method) -> Vec<u8> {
     outcome.map_or_else(|refusal| refusal.response(method).into_bytes(), |()| Vec::new())
 }
 
-async fn answer<R: Role>(visitor: &Visitor<R>, method: Method) -> Result<(), Refusal> {
-    let client = &visitor.client;
-    let stacks = match visitor.resource {
+async fn answer<R: Role>(http_client: &HttpClient<R>, method: Method) -> Result<(), Refusal> {
+    let client = &http_client.client;
+    let stacks = match http_client.resource {
         Resource::Profile { seconds } => profile(client, seconds).await?,
         _ => Vec::new(),
     };
-    let shared = Arc::clone(&client.core.borrow().server().shared);
-    let _alone = alone(&client.core, shared, |shared| &shared.requests.turn).await;
-    visitor.check_again()?;
-    let (media, parts) = match visitor.resource {
+    let shared = Arc::clone(&client.worker.borrow().server().shared);
+    let _alone = alone(&client.worker, shared, |shared| &shared.requests.turn).await;
+    http_client.check_again()?;
+    let (media, parts) = match http_client.resource {
         Resource::Page => (MediaType::Page, page::PARTS.map(str::to_owned).into()),
         Resource::State => {
-            (MediaType::Json, state::write(MonitoringData::gather(visitor).await).await)
+            (MediaType::Json, state::write(MonitoringData::gather(http_client).await).await)
         }
         Resource::Metrics => {
-            (MediaType::Metrics, metrics::write(MonitoringData::gather(visitor).await).await)
+            (MediaType::Metrics, metrics::write(MonitoringData::gather(http_client).await).await)
         }
         Resource::Profile { .. } => (MediaType::Text, stacks),
     };
@@ -184,9 +184,9 @@ async fn answer<R: Role>(visitor: &Visitor<R>, method: Method) -> Result<(), Ref
 
 async fn profile<R: Role>(client: &Client<R>, seconds: u64) -> Result<Vec<String>, Refusal> {
     let thread = |role: &mut R| (format!("core {}", role.server().id), Thread::current());
-    let threads = on_all_cores(&client.core, thread).await;
+    let threads = on_all_workers(&client.worker, thread).await;
     let take = move || ringfort_profile::take(&threads, Duration::from_secs(seconds));
-    let stacks = blocking_io(&client.core, take).await;
+    let stacks = blocking_io(&client.worker, take).await;
     stacks.map_err(|why| Refusal::new(Status::Unavailable, format!("Profiling failed: {why}.")))
 }
 
@@ -195,13 +195,13 @@ async fn profile<R: Role>(client: &Client<R>, seconds: u64) -> Result<Vec<String
 async fn send<R: Role>(client: &Client<R>, method: Method, media: MediaType, parts: Vec<String>) {
     let head = head(Status::Ok, media, parts.iter().map(String::len).sum());
     let body = if method == Method::Head { Vec::new() } else { parts };
-    let mut round_bytes = 0;
+    let mut iteration_bytes = 0;
     for part in std::iter::once(head).chain(body) {
-        if round_bytes >= ROUND_BYTES {
-            round_bytes = 0;
-            next_round().await;
+        if iteration_bytes >= ITERATION_BYTES {
+            iteration_bytes = 0;
+            next_iteration().await;
         }
-        round_bytes += part.len();
+        iteration_bytes += part.len();
         client.with_connection(|role, connection| {
             connection.output.extend(part.as_bytes());
             role.server_mut().mark_dirty(client.index, connection);

@@ -15,15 +15,15 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
     if let Some(nodes) = &figures.description.cluster_nodes {
         out.lines("cluster_nodes", nodes).await;
     }
-    let cores = figures.cores.iter().map(|core| {
+    let workers = figures.workers.iter().map(|worker| {
         json!({
-            "busy": core.busy,
-            "commands_per_second": core.commands_per_second,
-            "commands_per_round": core.commands_per_round,
-            "connections": core.connections,
+            "busy": worker.busy,
+            "commands_per_second": worker.commands_per_second,
+            "commands_per_round": worker.commands_per_iteration,
+            "connections": worker.connections,
         })
     });
-    out.array("cores", cores).await;
+    out.array("cores", workers).await;
     let commands = figures.used_commands().map(|(name, counter)| {
         let percentiles = [50.0, 99.0, 99.9].map(|percent| counter.percentile_ns(percent));
         json!({ "name": name, "calls": counter.calls, "ns": counter.ns, "percentiles_ns": percentiles })

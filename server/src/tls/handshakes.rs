@@ -64,10 +64,10 @@ pub(crate) fn begin_handshake<R: Role>(
         Ok(outcome) => outcome,
         Err(fault) => return server.log_tls_failure(&peer, &fault),
     };
-    let core = server.handle();
+    let worker = server.handle();
     server.spawn(async move {
         let outcome = outcome.await;
-        let mut role = core.borrow_mut();
+        let mut role = worker.borrow_mut();
         role.server_mut().forget_handshake(number);
         match outcome {
             Ok(stream) => role.accepted(listener, stream),
@@ -90,7 +90,7 @@ impl<R: Role> Server<R> {
             self.shared.certificates.current().map_err(TlsError::Io)?.accept(callers)?;
         let Handshakes { threads, under_way, .. } = &mut self.handshakes;
         let (wanted, nice) = match callers {
-            PeerKind::Clients => (self.cores.min(THREADS_MAX), NICE),
+            PeerKind::Clients => (self.workers.min(THREADS_MAX), NICE),
             PeerKind::Nodes => (1, 0),
         };
         if threads.len() < wanted {

@@ -30,8 +30,8 @@ impl<R: Role> Connection<R> {
     }
 
     /// Returns the connection's inbox, creating it if necessary. `core` is the connection's worker.
-    pub(super) fn open_inbox(&mut self, core: usize) -> Arc<Inbox> {
-        let address = ConnectionAddress { core, client: self.id };
+    pub(super) fn open_inbox(&mut self, worker: usize) -> Arc<Inbox> {
+        let address = ConnectionAddress { worker, client: self.id };
         let new = || Invalidations {
             inbox: Arc::new(Inbox::new(address)),
             collapsed_at: None,

@@ -14,14 +14,14 @@ use ringfort_core::tracking::{Inbox, Tracker, TrackingMode, TrackingOptions, Tra
 use crate::client::Client;
 use crate::connection::Connection;
 use crate::role::Role;
-use crate::tasks::{Handle, on_all_cores};
+use crate::tasks::{Handle, on_all_workers};
 pub(crate) use invalidations::Invalidations;
 
 /// `CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
 pub(crate) async fn switch<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let request = TrackingRequest::parse(args)?;
     let redirect = match request.redirect {
-        Some(id) => Some(inbox_of(&client.core, id).await?),
+        Some(id) => Some(inbox_of(&client.worker, id).await?),
         None => None,
     };
     if args.is(2, "on") {
@@ -34,13 +34,13 @@ pub(crate) async fn switch<R: Role>(client: &Client<R>, args: &Args<'_>) -> Resu
     Ok(client.reply(|reply| reply.ok()))
 }
 
-async fn inbox_of<R: Role>(core: &Handle<R>, client: u64) -> Result<Arc<Inbox>, Error> {
+async fn inbox_of<R: Role>(worker: &Handle<R>, client: u64) -> Result<Arc<Inbox>, Error> {
     let open = move |role: &mut R| {
         let here = role.server().id;
         let connection = role.server_mut().client(client).filter(|it| it.purpose.is_client())?;
         Some(connection.open_inbox(here))
     };
-    let found = on_all_cores(core, open).await.into_iter().flatten().next();
+    let found = on_all_workers(worker, open).await.into_iter().flatten().next();
     found.ok_or(Error::new("ERR The client ID you want redirect to does not exist"))
 }
 
@@ -94,11 +94,11 @@ pub(crate) fn user_changed<R: Role>(role: &mut R, Connection { session, .. }: &C
 /// Enforces the tracking table's size limit and delivers this iteration's invalidations, with one
 /// message per worker.
 #[cold]
-pub(crate) fn end_round<R: Role>(role: &mut R) {
+pub(crate) fn end_iteration<R: Role>(role: &mut R) {
     let Some(tracking) = role.tracking() else { return };
-    for of_core in tracking.end_round().chunk_by(|one, other| one.core == other.core) {
-        let clients: Vec<u64> = of_core.iter().map(|address| address.client).collect();
-        role.post(of_core[0].core, move |role| {
+    for of_worker in tracking.end_iteration().chunk_by(|one, other| one.worker == other.worker) {
+        let clients: Vec<u64> = of_worker.iter().map(|address| address.client).collect();
+        role.post(of_worker[0].worker, move |role| {
             clients.into_iter().for_each(|client| invalidations::deliver(role, client));
         });
     }

@@ -88,16 +88,16 @@ async fn answer(client: Client<Tiny>, which: NodeCommand, args: OwnedArgs) -> Ve
         Some(Ok(reply)) => reply,
         Some(Err(error)) => client.error(error),
         None => {
-            let run_id = client.core.borrow().server.shared.run_id.clone();
+            let run_id = client.worker.borrow().server.shared.run_id.clone();
             client.reply(|reply| reply.verbatim("txt", format!("# Server\r\nrun_id:{run_id}\r\n")))
         }
     }
 }
 
-/// Starts `cores` workers of the role on a free port, and runs `first` on worker 0. Set
+/// Starts `workers` workers of the role on a free port, and runs `first` on worker 0. Set
 /// [`Shared::shutting_down`] to stop them.
 pub fn start<T>(
-    cores: usize,
+    workers: usize,
     settings: Settings,
     first: impl FnOnce(Handle<Tiny>) -> T + Send + 'static,
 ) -> (u16, Arc<Shared>, Running)
@@ -106,20 +106,20 @@ where
 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    let shared = Arc::new(Shared::new(cores, "f".repeat(40)));
+    let shared = Arc::new(Shared::new(workers, "f".repeat(40)));
     let mut once = Some((OwnedFd::from(listener), first));
-    let starts = (0..cores).map(|_| {
+    let starts = (0..workers).map(|_| {
         let (shared, settings, once) = (Arc::clone(&shared), settings.clone(), once.take());
         let start: Start = Box::new(move |mut ring, mailbox| {
             let (listener, first) = once.unzip();
             listener.into_iter().for_each(|socket| ring.listen(0, socket));
-            let server = Server::new(cores, shared, settings, ring, mailbox);
-            let core = Rc::new(RefCell::new(Tiny { server }));
+            let server = Server::new(workers, shared, settings, ring, mailbox);
+            let worker = Rc::new(RefCell::new(Tiny { server }));
             if let Some(first) = first {
-                let task = first(Rc::clone(&core));
-                core.borrow_mut().server.spawn(task);
+                let task = first(Rc::clone(&worker));
+                worker.borrow_mut().server.spawn(task);
             }
-            reactor::run(&core)
+            reactor::run(&worker)
         });
         start
     });

@@ -115,7 +115,7 @@ impl Rules {
                 elections.check_reason(now_ms, since_ms, host, primary, self.quorum);
             }
             ("+try-failover", Some(FailoverKind::Forced)) => {
-                drop(elections.forced.insert((host, epoch)))
+                elections.forced.insert((host, epoch));
             }
             ("+elected-leader", _) if !elections.forced.contains(&(host, epoch)) => {
                 let needed = self.majority.max(self.quorum);

@@ -8,7 +8,7 @@ use super::{SCOPE, user};
 use crate::acl::DenialReason;
 use crate::command_table::spec::{Argument, ArgumentKind, KeyFlags};
 use crate::command_table::{Command, Handler, Spec, rows};
-use crate::commands::testing::TestShard;
+use crate::commands::testing::TestKeyspace;
 use crate::keyspace::view::next_random;
 use crate::resp::args::OwnedArgs;
 use crate::store::LOOKED_UP;
@@ -90,7 +90,7 @@ fn commands_access_only_the_keys_that_are_checked() {
         .filter(|spec| matches!(spec.handler, Handler::Keys(_)) && !spec.keys.is_empty())
     {
         let mut caller = Caller { random: spec.id() as u64 + 1, tokens: vec!["d"] };
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         let mut looked_up = 0;
         for _ in 0..CALLS {
             let words = caller.call(spec);

@@ -17,7 +17,7 @@ fn each_position(
     f: impl Fn(&mut Reply, Option<Position>),
 ) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let view = cx.keys.read_collection(&key, Type::SortedSet)?.map(SortedSetView::of);
     cx.reply.array(args.len() - 2);
     for member in args.from(2).iter() {
@@ -51,7 +51,7 @@ pub fn geodist(cx: &mut Cx, args: &Args) -> CommandResult {
         _ => return Err(Error::SYNTAX),
     };
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let view = cx.keys.read_collection(&key, Type::SortedSet)?.map(SortedSetView::of);
     let position = |at: usize| {
         let score = view.and_then(|view| view.score(&hasher, args.at(at)));

@@ -323,7 +323,7 @@ impl<'a> GeoQuery<'a> {
 /// Runs a geospatial search, and replies with the results or stores them.
 pub(super) fn search(cx: &mut Cx, args: &Args, form: GeoCommand) -> CommandResult {
     let source = cx.keys.key(args.at(if form == GeoCommand::SearchStore { 2 } else { 1 }));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let view = cx.keys.read_collection(&source, Type::SortedSet)?.map(SortedSetView::of);
     let position_of = view.map(|view| {
         let hasher = &hasher;
@@ -344,10 +344,10 @@ pub(super) fn search(cx: &mut Cx, args: &Args, form: GeoCommand) -> CommandResul
             let count = found.len();
             if store(cx, &key, scored(found, target, unit), event)? {
                 // Each member counts as a change. `store` has already counted one.
-                cx.keys.shard.stats.dirty += count.saturating_sub(1) as u64;
+                cx.keys.keyspace.stats.dirty += count.saturating_sub(1) as u64;
                 match request.is_polygon() {
-                    true => cx.keys.effect_of_value(&key),
-                    false => cx.keys.effect_verbatim(args),
+                    true => cx.keys.propagate_value(&key),
+                    false => cx.keys.propagate_verbatim(args),
                 }
             }
             cx.reply.int(count as i64);

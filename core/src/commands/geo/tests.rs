@@ -1,23 +1,23 @@
 //! Tests of geospatial command behaviour that the comparison with Redis in `node/tests` does not
 //! cover.
 
-use crate::commands::testing::TestShard;
+use crate::commands::testing::TestKeyspace;
 use crate::resp::Protocol;
 
-fn sicily() -> TestShard {
-    let mut test = TestShard::with_events("KEAn");
+fn sicily() -> TestKeyspace {
+    let mut test = TestKeyspace::with_events("KEAn");
     test.run("GEOADD s 13.361389 38.115556 Palermo 15.087269 37.502669 Catania");
     test
 }
 
 #[test]
 fn geoadd_adds_a_sorted_set_member() {
-    let mut test = TestShard::with_events("KEAn");
-    test.check_effects(
+    let mut test = TestKeyspace::with_events("KEAn");
+    test.check_propagated(
         "GEOADD s CH 13.361389 38.115556 Palermo",
         &["ZADD s CH 3479099956230698 Palermo"],
     );
-    test.check_effects("GEOADD s NX 1 1 Palermo", &[]);
+    test.check_propagated("GEOADD s NX 1 1 Palermo", &[]);
     test.check_events("GEOADD s 15.087269 37.502669 Catania", &["zadd s"]);
     test.check(&[
         ("ZSCORE s Catania", r#""3479447370796909""#),
@@ -30,10 +30,10 @@ fn geoadd_adds_a_sorted_set_member() {
 fn search_results_are_stored() {
     let mut test = sicily();
     let store = "GEOSEARCHSTORE t s FROMLONLAT 15 37 BYRADIUS 200 km";
-    test.check_effects(store, &[store]);
-    let dirty = test.shard.stats.dirty;
+    test.check_propagated(store, &[store]);
+    let dirty = test.keyspace.stats.dirty;
     test.check_events(store, &["geosearchstore t"]);
-    assert_eq!(test.shard.stats.dirty, dirty + 2);
+    assert_eq!(test.keyspace.stats.dirty, dirty + 2);
     test.check(&[
         ("ZSCORE t Palermo", r#""3479099956230698""#),
         ("GEOSEARCHSTORE t s FROMMEMBER Catania BYBOX 2 2 km STOREDIST", "1"),
@@ -41,7 +41,7 @@ fn search_results_are_stored() {
     ]);
     test.check_events("GEORADIUS s 0 0 1 km STORE t", &["del t"]);
     test.check_events("GEORADIUS s 15 37 200 km STORE t", &["new t", "georadiusstore t"]);
-    test.check_effects("GEORADIUS_RO s 15 37 200 km", &[]);
+    test.check_propagated("GEORADIUS_RO s 15 37 200 km", &[]);
     test.check(&[
         ("GEORADIUS_RO s 15 37 200 km STORE t", "-ERR syntax error"),
         ("GEOSEARCHSTORE t absent FROMMEMBER x BYRADIUS 1 km", "0"),

@@ -26,7 +26,7 @@ pub fn hincrby(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = keys.key(args.at(1));
     let name = args.at(2);
     delete_expired(keys, &key, [name].into_iter());
-    let limits = keys.shard.settings.limits;
+    let limits = keys.keyspace.settings.limits;
     let new = keys
         .edit_or_create(
             &key,
@@ -46,7 +46,7 @@ pub fn hincrby(cx: &mut Cx, args: &Args) -> CommandResult {
         )?
         .result?;
     keys.changed(&key, EventClasses::HASH, "hincrby");
-    keys.effect_verbatim(args);
+    keys.propagate_verbatim(args);
     cx.reply.int(new);
     Ok(())
 }
@@ -62,7 +62,7 @@ pub fn hincrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = keys.key(args.at(1));
     let name = args.at(2);
     delete_expired(keys, &key, [name].into_iter());
-    let limits = keys.shard.settings.limits;
+    let limits = keys.keyspace.settings.limits;
     let (new, expire_at) = keys
         .edit_or_create(&key, NEW, Growth::of(1, name.len() + FLOAT_BYTES_MAX), |entry, hasher| {
             let (old, expire_at) = match hash::get(entry, hasher, name) {
@@ -83,12 +83,12 @@ pub fn hincrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
         .result?;
     keys.changed(&key, EventClasses::HASH, "hincrbyfloat");
     match expire_at {
-        None => keys.effect(&[b"HSET", key.bytes, name, new.as_bytes()]),
+        None => keys.propagate(&[b"HSET", key.bytes, name, new.as_bytes()]),
         Some(at) => {
             let mut digits = itoa::Buffer::new();
             let at = digits.format(at).as_bytes();
             let front = [b"HSETEX", key.bytes, b"PXAT", at];
-            keys.effect(&[&front[..], &[b"FIELDS", b"1", name, new.as_bytes()]].concat());
+            keys.propagate(&[&front[..], &[b"FIELDS", b"1", name, new.as_bytes()]].concat());
         }
     }
     cx.reply.text(&new);
@@ -97,11 +97,11 @@ pub fn hincrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::{NOW, TestShard};
+    use crate::commands::testing::{NOW, TestKeyspace};
 
     #[test]
     fn fields_are_incremented() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("HINCRBY h a 5", "5"),
             ("HINCRBY h a -7", "-2"),
             ("HSET h big 9223372036854775807 text x space \" 1\"", "3"),
@@ -125,13 +125,13 @@ mod tests {
 
     #[test]
     fn sums_of_floats_are_replicated_as_values() {
-        let mut test = TestShard::with_events("KEA");
-        test.check_effects("HINCRBY h a 5", &["HINCRBY h a 5"]);
-        test.check_effects("HINCRBYFLOAT h a 0.5", &["HSET h a 5.5"]);
-        test.check_effects("HINCRBY h a 5", &[]);
+        let mut test = TestKeyspace::with_events("KEA");
+        test.check_propagated("HINCRBY h a 5", &["HINCRBY h a 5"]);
+        test.check_propagated("HINCRBYFLOAT h a 0.5", &["HSET h a 5.5"]);
+        test.check_propagated("HINCRBY h a 5", &[]);
         test.run("HPEXPIRE h 7 FIELDS 1 a");
         let kept = format!("HSETEX h PXAT {} FIELDS 1 a 6.5", NOW + 7);
-        test.check_effects("HINCRBYFLOAT h a 1", &[&kept]);
+        test.check_propagated("HINCRBYFLOAT h a 1", &[&kept]);
         test.check(&[("HPTTL h FIELDS 1 a", "[7]"), ("HSET h n 1", "1")]);
         test.check_events("HINCRBY h n 1", &["hincrby h"]);
         test.check_events("HINCRBYFLOAT h n 1", &["hincrbyfloat h"]);
@@ -139,11 +139,11 @@ mod tests {
 
     #[test]
     fn expired_field_restarts_from_zero() {
-        let mut test = TestShard::with_events("KEA");
+        let mut test = TestKeyspace::with_events("KEA");
         test.run("HSET h a 5 b 5");
         test.run("HPEXPIRE h 7 FIELDS 1 a");
         test.now += 8;
-        test.check_effects("HINCRBY h a 1", &["HDEL h a", "HINCRBY h a 1"]);
+        test.check_propagated("HINCRBY h a 1", &["HDEL h a", "HINCRBY h a 1"]);
         test.check(&[("HGET h a", "\"1\""), ("HTTL h FIELDS 1 a", "[-1]")]);
     }
 }

@@ -4,7 +4,7 @@
 //! They are propagated with absolute times, and only for the fields that changed. Redis before 7.4
 //! has none of these commands, so it cannot be a replica of a node that uses them.
 
-use super::{check_room_to_rewrite, delete_expired, effect_on_fields, view};
+use super::{check_room_to_rewrite, delete_expired, propagate_on_fields, view};
 use crate::commands::context::Cx;
 use crate::commands::expire::{Conditions, remaining, seconds};
 use crate::error::{CommandResult, Error};
@@ -158,13 +158,13 @@ pub(super) fn fields_removed_by_time(
     count: usize,
     hash_removed: bool,
 ) {
-    keys.shard.stats.expired_fields += count as u64;
+    keys.keyspace.stats.expired_fields += count as u64;
     keys.changed_many(key, EventClasses::HASH, "hexpired", removed.len() as u64);
     if hash_removed {
         keys.notify(key, EventClasses::GENERIC, "del");
     }
     if !removed.is_empty() {
-        effect_on_fields(keys, &[b"HDEL", key.bytes], removed);
+        propagate_on_fields(keys, &[b"HDEL", key.bytes], removed);
     }
 }
 
@@ -174,7 +174,7 @@ pub(super) fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: 
     let (mut at_digits, mut count_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
     let at = at_digits.format(at).as_bytes();
     let count = count_digits.format(names.len()).as_bytes();
-    effect_on_fields(keys, &[b"HPEXPIREAT", key.bytes, at, b"FIELDS", count], names);
+    propagate_on_fields(keys, &[b"HPEXPIREAT", key.bytes, at, b"FIELDS", count], names);
 }
 
 /// Records that the expiry of fields was removed: emits `hpersist` and propagates HPERSIST.
@@ -182,7 +182,7 @@ pub(super) fn fields_persist(keys: &mut Keys, key: &Key, names: &[&[u8]]) {
     keys.changed_many(key, EventClasses::HASH, "hpersist", names.len() as u64);
     let mut count_digits = itoa::Buffer::new();
     let count = count_digits.format(names.len()).as_bytes();
-    effect_on_fields(keys, &[b"HPERSIST", key.bytes, b"FIELDS", count], names);
+    propagate_on_fields(keys, &[b"HPERSIST", key.bytes, b"FIELDS", count], names);
 }
 
 /// Implements `HPERSIST key FIELDS numfields field [field …]`.
@@ -245,7 +245,7 @@ fn reply_expiries(cx: &mut Cx, args: &Args, shown: impl Fn(i64) -> i64) -> Comma
     }
     let fields = fields_at(args, 2, Error::SYNTAX)?;
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let hash = view(&mut cx.keys, &key)?;
     cx.reply.array(fields.len());
     for name in fields.iter() {
@@ -260,7 +260,7 @@ fn reply_expiries(cx: &mut Cx, args: &Args, shown: impl Fn(i64) -> i64) -> Comma
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::{NOW, TestShard};
+    use crate::commands::testing::{NOW, TestKeyspace};
     use crate::maintenance::active_expiry;
 
     const WRONG_NUMBER: &str =
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn field_ttls_are_set_read_and_removed_as_in_valkey() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("HSET h a 1 b 2 c 3", "3"),
             ("HEXPIRE h 100 FIELDS 2 a x", "[1 -2]"),
             ("OBJECT ENCODING h", "\"hashtable\""),
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn errors_match_valkey() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.run("HSET h a 1 b 2");
         test.run("SET s v");
         let invalid = "-ERR invalid expire time in 'hexpire' command";
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn expired_field_is_hidden() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.run("HSET h a 1 b 2 c 3");
         test.run("HPEXPIRE h 10 FIELDS 2 a b");
         test.now += 10;
@@ -359,17 +359,17 @@ mod tests {
             ("HSCAN h 0", r#"["0" ["c" "3"]]"#),
         ]);
         // A write to an expired field deletes the field first.
-        test.check_effects("HDEL h a", &["HDEL h a"]);
+        test.check_propagated("HDEL h a", &["HDEL h a"]);
         test.check(&[("HSETNX h b 5", "1"), ("HTTL h FIELDS 1 b", "[-1]")]);
         test.run("HPEXPIRE h 10 FIELDS 2 b c");
         test.now += 11;
         test.check(&[("HDEL h b c", "0"), ("EXISTS h", "0")]);
-        assert_eq!(test.shard.stats.expired_fields, 4);
+        assert_eq!(test.keyspace.stats.expired_fields, 4);
     }
 
     #[test]
     fn hset_clears_the_field_ttl_and_increments_keep_it() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("HSET h a 1 b 2", "2"),
             ("HEXPIRE h 100 FIELDS 2 a b", "[1 1]"),
             ("HSET h a 5", "0"),
@@ -382,28 +382,28 @@ mod tests {
 
     #[test]
     fn propagated_times_are_absolute_and_events_match_valkey() {
-        let mut test = TestShard::with_events("KEA");
+        let mut test = TestKeyspace::with_events("KEA");
         test.run("HSET h a 1 b 2 c 3");
         let at = |ms: i64, rest: &str| format!("HPEXPIREAT h {} FIELDS {rest}", NOW + ms);
-        test.check_effects("HEXPIRE h 100 FIELDS 2 a x", &[&at(100_000, "1 a")]);
-        test.check_effects("HEXPIRE h 50 NX FIELDS 2 a b", &[&at(50_000, "1 b")]);
-        test.check_effects("HPEXPIRE h 50 GT FIELDS 2 a b", &[]);
-        test.check_effects("HPERSIST h FIELDS 3 a b c", &["HPERSIST h FIELDS 2 a b"]);
-        test.check_effects("HPERSIST h FIELDS 3 a b c", &[]);
-        test.check_effects("HEXPIREAT h 1 FIELDS 2 a x", &["HDEL h a"]);
+        test.check_propagated("HEXPIRE h 100 FIELDS 2 a x", &[&at(100_000, "1 a")]);
+        test.check_propagated("HEXPIRE h 50 NX FIELDS 2 a b", &[&at(50_000, "1 b")]);
+        test.check_propagated("HPEXPIRE h 50 GT FIELDS 2 a b", &[]);
+        test.check_propagated("HPERSIST h FIELDS 3 a b c", &["HPERSIST h FIELDS 2 a b"]);
+        test.check_propagated("HPERSIST h FIELDS 3 a b c", &[]);
+        test.check_propagated("HEXPIREAT h 1 FIELDS 2 a x", &["HDEL h a"]);
         test.check_events("HEXPIRE h 9 FIELDS 2 b x", &["hexpire h"]);
         test.check_events("HEXPIRE h 9 FIELDS 1 x", &[]);
         test.check_events("HPERSIST h FIELDS 2 b c", &["hpersist h"]);
         test.check_events("HEXPIRE h 0 FIELDS 1 b", &["hexpired h"]);
         test.check_events("HEXPIRE h 0 FIELDS 1 c", &["hexpired h", "del h"]);
-        assert_eq!(test.shard.stats.expired_fields, 3);
+        assert_eq!(test.keyspace.stats.expired_fields, 3);
     }
 
     #[test]
     fn replica_hides_expired_fields_without_deleting_them() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.run("HSET h a 1 b 2");
-        test.shard.settings.is_replica = true;
+        test.keyspace.settings.is_replica = true;
         test.caller.is_primary = true;
         // This time was still in the future when the primary set it.
         test.check(&[
@@ -413,7 +413,7 @@ mod tests {
         ]);
         test.caller.is_primary = false;
         test.check(&[("HLEN h", "1"), ("HGET h a", "nil")]);
-        assert!(active_expiry::step(&mut test.shard, test.now, 100).finished_round);
+        assert!(active_expiry::step(&mut test.keyspace, test.now, 100).finished_pass);
         test.caller.is_primary = true;
         test.check(&[("HLEN h", "2"), ("HDEL h a", "1"), ("HLEN h", "1")]);
     }

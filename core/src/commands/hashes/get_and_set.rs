@@ -5,7 +5,7 @@ use super::expiry::{
     WRONG_NUMBER_OF_FIELDS, fields_at, fields_expire_at, fields_persist, fields_removed_by_time,
     options_and_fields,
 };
-use super::{NEW, check_room_to_rewrite, delete_expired, effect_on_fields, view};
+use super::{NEW, check_room_to_rewrite, delete_expired, propagate_on_fields, view};
 use crate::collections::Growth;
 use crate::collections::hash::FieldExpiry;
 use crate::commands::context::Cx;
@@ -116,7 +116,7 @@ pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
         options_and_fields(args, 2, 1, |words| FieldOptions::parse(words, false))?;
     let at = options.deadline(cx.keys.now, "hgetex")?;
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     if options.time.is_some() {
         check_room_to_rewrite(&mut cx.keys, &key, fields.len())?;
     }
@@ -187,7 +187,7 @@ pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
         if removed {
             keys.notify(&key, EventClasses::GENERIC, "del");
         }
-        effect_on_fields(keys, &[b"HDEL", key.bytes], &done);
+        propagate_on_fields(keys, &[b"HDEL", key.bytes], &done);
     }
     Ok(())
 }
@@ -224,7 +224,7 @@ pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
         (Some(FieldExpiryOption::Keep), None) => FieldExpiry::Keep,
         _ => FieldExpiry::Clear,
     };
-    let limits = keys.shard.settings.limits;
+    let limits = keys.keyspace.settings.limits;
     keys.edit_or_create(&key, NEW, Growth::of_args(&pairs), |entry, hasher| {
         for index in (0..pairs.len()).step_by(2) {
             let (name, value) = (pairs.at(index), pairs.at(index + 1));
@@ -235,7 +235,7 @@ pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
     if at.is_some() {
         keys.notify(&key, EventClasses::HASH, "hexpire");
     }
-    effect(keys, &key, expiry, &pairs);
+    propagate(keys, &key, expiry, &pairs);
     cx.reply.int(1);
     Ok(())
 }
@@ -247,7 +247,7 @@ fn are_all<'f>(
     mut names: impl Iterator<Item = &'f [u8]>,
     wanted: bool,
 ) -> Result<bool, Error> {
-    let hasher = keys.shard.hasher.clone();
+    let hasher = keys.keyspace.hasher.clone();
     let value = keys.write_collection(key, Type::Hash)?;
     let hash = value.and_then(hash::HashView::whole);
     let is_there = |name| hash.is_some_and(|hash| hash.get(&hasher, name).is_some());
@@ -275,8 +275,8 @@ fn set_in_the_past<'f>(
 
 /// Propagates HSETEX. Without an expiry option it is propagated as HSET, which older servers
 /// understand.
-fn effect(keys: &mut Keys, key: &Key, expiry: FieldExpiry, pairs: &Args) {
-    if !keys.shard.effects.enabled {
+fn propagate(keys: &mut Keys, key: &Key, expiry: FieldExpiry, pairs: &Args) {
+    if !keys.keyspace.propagated.enabled {
         return;
     }
     let (mut at_digits, mut count_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
@@ -290,12 +290,12 @@ fn effect(keys: &mut Keys, key: &Key, expiry: FieldExpiry, pairs: &Args) {
         }
     };
     parts.extend(pairs.iter());
-    keys.effect(&parts);
+    keys.propagate(&parts);
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::{NOW, TestShard};
+    use crate::commands::testing::{NOW, TestKeyspace};
 
     const WRONG_NUMBER: &str =
         "-ERR numfields should be greater than 0 and match the provided number of fields";
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn hsetex_matches_valkey() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("HSETEX h EX 100 FIELDS 2 a 1 b 2", "1"),
             ("HSETEX h FIELDS 1 c 3", "1"),
             ("HTTL h FIELDS 3 a b c", "[100 100 -1]"),
@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn invalid_options_are_rejected_as_in_valkey() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.run("HSET h a 1");
         test.check(&[
             ("HSETEX h FNX FXX FIELDS 1 a 1", SYNTAX),
@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn hgetex_updates_ttls_and_hgetdel_deletes() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("HSET h a 1 b 2 c 3 d 4", "4"),
             ("HGETEX h FIELDS 2 a zz", r#"["1" nil]"#),
             ("HGETEX h EX 100 FIELDS 2 b zz", r#"["2" nil]"#),
@@ -392,31 +392,32 @@ mod tests {
 
     #[test]
     fn propagated_commands_and_events_reflect_actual_changes() {
-        let mut test = TestShard::with_events("KEA");
+        let mut test = TestKeyspace::with_events("KEA");
         let at = NOW + 5;
-        test.check_effects("HSETEX h FIELDS 2 a 1 b 2", &["HSET h a 1 b 2"]);
+        test.check_propagated("HSETEX h FIELDS 2 a 1 b 2", &["HSET h a 1 b 2"]);
         let set = format!("HSETEX h PXAT {at} FIELDS 1 c 3");
-        test.check_effects("HSETEX h FNX PX 5 FIELDS 1 c 3", &[&set]);
+        test.check_propagated("HSETEX h FNX PX 5 FIELDS 1 c 3", &[&set]);
         let kept = "HSETEX h KEEPTTL FIELDS 1 c 4";
-        test.check_effects("HSETEX h KEEPTTL FIELDS 1 c 4", &[kept]);
-        test.check_effects("HSETEX h FXX FIELDS 1 z 4", &[]);
-        test.check_effects("HSETEX h PXAT 1 FIELDS 2 c 4 z 1", &["HDEL h c"]);
-        test.check_effects("HSETEX h PXAT 1 FIELDS 1 z 1", &[]);
+        test.check_propagated("HSETEX h KEEPTTL FIELDS 1 c 4", &[kept]);
+        test.check_propagated("HSETEX h FXX FIELDS 1 z 4", &[]);
+        test.check_propagated("HSETEX h PXAT 1 FIELDS 2 c 4 z 1", &["HDEL h c"]);
+        test.check_propagated("HSETEX h PXAT 1 FIELDS 1 z 1", &[]);
         let expire = format!("HPEXPIREAT h {at} FIELDS 1 a");
-        test.check_effects("HGETEX h PX 5 FIELDS 2 a zz", &[&expire]);
-        test.check_effects("HGETEX h FIELDS 1 a", &[]);
-        test.check_effects("HGETEX h PERSIST FIELDS 2 a b", &["HPERSIST h FIELDS 1 a"]);
-        test.check_effects("HGETEX h PXAT 1 FIELDS 1 a", &["HDEL h a"]);
-        test.check_effects("HGETDEL h FIELDS 2 b zz", &["HDEL h b"]);
+        test.check_propagated("HGETEX h PX 5 FIELDS 2 a zz", &[&expire]);
+        test.check_propagated("HGETEX h FIELDS 1 a", &[]);
+        test.check_propagated("HGETEX h PERSIST FIELDS 2 a b", &["HPERSIST h FIELDS 1 a"]);
+        test.check_propagated("HGETEX h PXAT 1 FIELDS 1 a", &["HDEL h a"]);
+        test.check_propagated("HGETDEL h FIELDS 2 b zz", &["HDEL h b"]);
         test.check_events("HSETEX h EX 1 FIELDS 1 a 1", &["hset h", "hexpire h"]);
         test.check_events("HSETEX h FIELDS 2 a 1 b 1", &["hset h"]);
         test.check_events("HSETEX h EX 0 FIELDS 1 b 1", &["hset h", "hexpire h", "hexpired h"]);
         test.check_events("HGETEX h EX 5 FIELDS 1 a", &["hexpire h"]);
         let gone_at_once = ["hset h", "hexpire h", "hexpired h"];
-        let (expired_fields, dirty) = (test.shard.stats.expired_fields, test.shard.stats.dirty);
+        let (expired_fields, dirty) =
+            (test.keyspace.stats.expired_fields, test.keyspace.stats.dirty);
         test.check_events("HSETEX h PXAT 1 FIELDS 2 y 1 z 1", &gone_at_once);
-        assert_eq!(test.shard.stats.expired_fields, expired_fields + 2);
-        assert_eq!(test.shard.stats.dirty, dirty, "no existing field has changed");
+        assert_eq!(test.keyspace.stats.expired_fields, expired_fields + 2);
+        assert_eq!(test.keyspace.stats.dirty, dirty, "no existing field has changed");
         let new = ["hset new", "hexpire new", "hexpired new", "del new"];
         test.check_events("HSETEX new PXAT 1 FIELDS 1 z 1", &new);
         test.check_events("HGETEX h PERSIST FIELDS 1 a", &["hpersist h"]);

@@ -45,7 +45,7 @@ pub(super) fn seen_from(keys: &Keys) -> i64 {
 /// rewritten before its old copy is reclaimed.
 fn check_room_to_rewrite(keys: &mut Keys, key: &Key, count: usize) -> Result<(), Error> {
     let used_bytes = keys.peek(key).map_or(0, |entry| entry.value().arena_bytes());
-    keys.shard.settings.limits.check_room(used_bytes, Growth::of(count, used_bytes))
+    keys.keyspace.settings.limits.check_room(used_bytes, Growth::of(count, used_bytes))
 }
 
 /// The initial encoding of a new hash.
@@ -55,7 +55,7 @@ const NEW: NewCollection = NewCollection::Packed(Packing::Hash);
 /// fields as a read would.
 #[inline]
 fn delete_expired<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &'f [u8]>) {
-    let may_be_due = keys.shard.databases[keys.database].may_expire_fields(key);
+    let may_be_due = keys.keyspace.databases[keys.database].may_expire_fields(key);
     if may_be_due && !keys.caller.sees_expired() {
         delete_expired_fields(keys, key, names);
     }
@@ -63,7 +63,7 @@ fn delete_expired<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &'
 
 #[cold]
 fn delete_expired_fields<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &'f [u8]>) {
-    let (now, hasher) = (keys.now, keys.shard.hasher.clone());
+    let (now, hasher) = (keys.now, keys.keyspace.hasher.clone());
     let Some(Value::Hash(hash)) = keys.peek(key).map(|entry| entry.value()) else { return };
     if hash.next_expiry().is_none_or(|at| at >= now) {
         return;
@@ -88,18 +88,18 @@ fn delete_expired_fields<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<It
 /// Records the deletion of expired fields: updates statistics, emits events and propagates HDEL.
 /// `hash_removed` means that the hash became empty and was deleted.
 pub fn fields_expired(keys: &mut Keys, key: &Key, names: &[&[u8]], hash_removed: bool) {
-    keys.shard.stats.expired_fields += names.len() as u64;
+    keys.keyspace.stats.expired_fields += names.len() as u64;
     keys.touch_expired(key);
     keys.notify(key, EventClasses::HASH, "hexpired");
-    effect_on_fields(keys, &[b"HDEL", key.bytes], names);
+    propagate_on_fields(keys, &[b"HDEL", key.bytes], names);
     if hash_removed {
         keys.notify(key, EventClasses::GENERIC, "del");
     }
 }
 
 /// Propagates the command that consists of `front` followed by the field `names`.
-fn effect_on_fields(keys: &mut Keys, front: &[&[u8]], names: &[&[u8]]) {
-    if keys.shard.effects.enabled {
-        keys.effect(&[front, names].concat());
+fn propagate_on_fields(keys: &mut Keys, front: &[&[u8]], names: &[&[u8]]) {
+    if keys.keyspace.propagated.enabled {
+        keys.propagate(&[front, names].concat());
     }
 }

@@ -14,7 +14,7 @@ use std::collections::HashSet;
 /// Implements `HRANDFIELD key [count [WITHVALUES]]`.
 pub fn hrandfield(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let seed = cx.keys.shard.next_random() | 1;
+    let seed = cx.keys.keyspace.next_random() | 1;
     if args.len() == 2 {
         match view(&mut cx.keys, &key)?.and_then(|hash| hash.random(seed)) {
             Some((name, _)) => cx.reply.element(name),
@@ -120,13 +120,13 @@ fn without_repetitions(hash: HashView, count: usize, seed: u64, mut out: FieldWr
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
     use crate::resp::Protocol;
     use std::collections::HashSet;
 
-    fn filled(fields: usize, listpack_entries: usize) -> TestShard {
-        let mut test = TestShard::default();
-        test.shard.settings.limits.hash_max_listpack_entries = listpack_entries;
+    fn filled(fields: usize, listpack_entries: usize) -> TestKeyspace {
+        let mut test = TestKeyspace::default();
+        test.keyspace.settings.limits.hash_max_listpack_entries = listpack_entries;
         for field in 0..fields {
             test.run(&format!("HSET h f{field} v{field}"));
         }

@@ -9,7 +9,7 @@ use crate::values::hash::FieldValue;
 /// Implements `HGET key field`.
 pub fn hget(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let hash = view(&mut cx.keys, &key)?;
     match hash.and_then(|hash| hash.get(&hasher, args.at(2))) {
         Some(found) => cx.reply.element(found.value),
@@ -21,7 +21,7 @@ pub fn hget(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `HMGET key field [field …]`.
 pub fn hmget(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let hash = view(&mut cx.keys, &key)?;
     cx.reply.array(args.len() - 2);
     for name in args.from(2).iter() {
@@ -80,7 +80,7 @@ pub fn hlen(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `HSTRLEN key field`.
 pub fn hstrlen(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let hash = view(&mut cx.keys, &key)?;
     let found = hash.and_then(|hash| hash.get(&hasher, args.at(2)));
     cx.reply.int(found.map_or(0, |found| found.value.text_len() as i64));
@@ -90,7 +90,7 @@ pub fn hstrlen(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `HEXISTS key field`.
 pub fn hexists(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let hash = view(&mut cx.keys, &key)?;
     let found = hash.and_then(|hash| hash.get(&hasher, args.at(2)));
     cx.reply.int(found.is_some().into());
@@ -99,14 +99,14 @@ pub fn hexists(cx: &mut Cx, args: &Args) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
     use crate::resp::Protocol;
 
     #[test]
     fn fields_are_read_in_both_encodings() {
         for entries in [512, 0] {
-            let mut test = TestShard::default();
-            test.shard.settings.limits.hash_max_listpack_entries = entries;
+            let mut test = TestKeyspace::default();
+            test.keyspace.settings.limits.hash_max_listpack_entries = entries;
             test.check(&[
                 ("HSET h num -12345", "1"),
                 ("HGET h num", "\"-12345\""),
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn missing_key_is_empty_and_wrong_type_is_rejected() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.run("SET s v");
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         for (line, reply) in [
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn hgetall_returns_a_map_in_resp3() {
-        let mut test = TestShard { protocol: Protocol::Resp3, ..TestShard::default() };
+        let mut test = TestKeyspace { protocol: Protocol::Resp3, ..TestKeyspace::default() };
         test.check(&[
             ("HSET h a 1", "1"),
             ("HGETALL h", r#"{"a" "1"}"#),

@@ -89,12 +89,12 @@ impl<'a> HscanOptions<'a> {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
     use std::collections::HashSet;
 
     #[test]
     fn small_hash_is_returned_in_one_call() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("HSET h a 1 b 2 33 3", "3"),
             ("HSCAN h 0 COUNT 1", r#"["0" ["a" "1" "b" "2" "33" "3"]]"#),
             ("HSCAN h 0 MATCH 3*", r#"["0" ["33" "3"]]"#),
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn large_hash_is_paged_and_skips_expired_fields() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         for field in 0..1000 {
             test.run(&format!("HSET h f{field} {field}"));
         }

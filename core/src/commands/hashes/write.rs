@@ -33,7 +33,7 @@ fn set_all(cx: &mut Cx, args: &Args, command: &str) -> Result<i64, Error> {
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     delete_expired(keys, &key, args.from(2).iter().step_by(2));
-    let limits = keys.shard.settings.limits;
+    let limits = keys.keyspace.settings.limits;
     let edited =
         keys.edit_or_create(&key, NEW, Growth::of_args(&args.from(2)), |entry, hasher| {
             let set = |at| {
@@ -43,7 +43,7 @@ fn set_all(cx: &mut Cx, args: &Args, command: &str) -> Result<i64, Error> {
             (2..args.len()).step_by(2).map(set).filter(|is_new| *is_new).count() as i64
         })?;
     keys.changed_many(&key, EventClasses::HASH, "hset", args.len() as u64 / 2 - 1);
-    keys.effect_verbatim(args);
+    keys.propagate_verbatim(args);
     Ok(edited.result)
 }
 
@@ -53,7 +53,7 @@ pub fn hsetnx(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = keys.key(args.at(1));
     let (name, value) = (args.at(2), args.at(3));
     delete_expired(keys, &key, [name].into_iter());
-    let limits = keys.shard.settings.limits;
+    let limits = keys.keyspace.settings.limits;
     let is_new = keys
         .edit_or_create(&key, NEW, Growth::of_args(&args.from(2)), |entry, hasher| {
             hash::get(entry, hasher, name).is_none()
@@ -62,7 +62,7 @@ pub fn hsetnx(cx: &mut Cx, args: &Args) -> CommandResult {
         .result;
     if is_new {
         keys.changed(&key, EventClasses::HASH, "hset");
-        keys.effect_verbatim(args);
+        keys.propagate_verbatim(args);
     }
     cx.reply.int(is_new.into());
     Ok(())
@@ -83,7 +83,7 @@ pub fn hdel(cx: &mut Cx, args: &Args) -> CommandResult {
         if edited.is_some_and(|edited| edited.removed) {
             keys.notify(&key, EventClasses::GENERIC, "del");
         }
-        keys.effect_verbatim(args);
+        keys.propagate_verbatim(args);
     }
     cx.reply.int(removed as i64);
     Ok(())
@@ -91,13 +91,13 @@ pub fn hdel(cx: &mut Cx, args: &Args) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
 
     const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
     #[test]
     fn fields_are_set_and_removed() {
-        TestShard::default().check(&[
+        TestKeyspace::default().check(&[
             ("HSET h a 1 b two", "2"),
             ("HSET h a 3 c 4 c 5", "1"),
             ("HGETALL h", r#"["a" "3" "b" "two" "c" "5"]"#),
@@ -122,8 +122,8 @@ mod tests {
 
     #[test]
     fn hash_converts_to_hashtable_as_in_redis() {
-        let mut test = TestShard::default();
-        test.shard.settings.limits.hash_max_listpack_entries = 2;
+        let mut test = TestKeyspace::default();
+        test.keyspace.settings.limits.hash_max_listpack_entries = 2;
         let long = "x".repeat(65);
         test.check(&[
             ("HSET h a 1 b 2", "2"),
@@ -142,17 +142,17 @@ mod tests {
 
     #[test]
     fn propagation_and_events_match_redis() {
-        let mut test = TestShard::with_events("KEAn");
+        let mut test = TestKeyspace::with_events("KEAn");
         test.check_events("HSET h a 1", &["new h", "hset h"]);
         test.check_events("HMSET h b 1 c 2 d 3", &["hset h"]);
         test.check_events("HSETNX h b 1", &[]);
         test.check_events("HDEL h b c none", &["hdel h"]);
         test.check_events("HDEL h a d", &["hdel h", "del h"]);
-        test.check_effects("HSET h a 1", &["HSET h a 1"]);
-        test.check_effects("HMSET h a 1", &["HMSET h a 1"]);
-        test.check_effects("HSETNX h a 1", &[]);
-        test.check_effects("HSETNX h b 1", &["HSETNX h b 1"]);
-        test.check_effects("HDEL h x", &[]);
-        test.check_effects("HDEL h x a b", &["HDEL h x a b"]);
+        test.check_propagated("HSET h a 1", &["HSET h a 1"]);
+        test.check_propagated("HMSET h a 1", &["HMSET h a 1"]);
+        test.check_propagated("HSETNX h a 1", &[]);
+        test.check_propagated("HSETNX h b 1", &["HSETNX h b 1"]);
+        test.check_propagated("HDEL h x", &[]);
+        test.check_propagated("HDEL h x a b", &["HDEL h x a b"]);
     }
 }

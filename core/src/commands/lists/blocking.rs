@@ -38,7 +38,7 @@ fn pop(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
         })?;
         if let Some(edited) = edited {
             popped(&mut cx.keys, &key, end, 1, edited.removed);
-            cx.keys.effect(&[pop_name(end), key.bytes]);
+            cx.keys.propagate(&[pop_name(end), key.bytes]);
             return Ok(());
         }
     }
@@ -62,7 +62,7 @@ pub fn blmove(cx: &mut Cx, args: &Args) -> CommandResult {
     let deadline = deadline_in_seconds(args.at(5), cx.keys.now)?;
     if moves::moved(cx, args, from, to)? {
         let parts = [&b"LMOVE"[..], args.at(1), args.at(2), args.at(3), args.at(4)];
-        cx.keys.effect(&parts);
+        cx.keys.propagate(&parts);
     } else {
         cx.wait(deadline, TimeoutReply::Null);
     }
@@ -73,7 +73,7 @@ pub fn blmove(cx: &mut Cx, args: &Args) -> CommandResult {
 pub fn brpoplpush(cx: &mut Cx, args: &Args) -> CommandResult {
     let deadline = deadline_in_seconds(args.at(3), cx.keys.now)?;
     if moves::moved(cx, args, End::Right, End::Left)? {
-        cx.keys.effect(&[b"RPOPLPUSH", args.at(1), args.at(2)]);
+        cx.keys.propagate(&[b"RPOPLPUSH", args.at(1), args.at(2)]);
     } else {
         cx.wait(deadline, TimeoutReply::Null);
     }

@@ -75,7 +75,7 @@ pub fn lset(cx: &mut Cx, args: &Args) -> CommandResult {
     })?;
     edited.ok_or(Error::NO_SUCH_KEY)?.result?;
     cx.keys.changed(&key, EventClasses::LIST, "lset");
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.ok();
     Ok(())
 }
@@ -96,7 +96,7 @@ pub fn linsert(cx: &mut Cx, args: &Args) -> CommandResult {
         Some(None) => cx.reply.int(-1),
         Some(Some(len)) => {
             cx.keys.changed(&key, EventClasses::LIST, "linsert");
-            cx.keys.effect_verbatim(args);
+            cx.keys.propagate_verbatim(args);
             cx.reply.int(len as i64);
         }
     }
@@ -119,7 +119,7 @@ pub fn ltrim(cx: &mut Cx, args: &Args) -> CommandResult {
             cx.keys.notify(&key, EventClasses::GENERIC, "del");
         }
         if edited.result > 0 {
-            cx.keys.effect_verbatim(args);
+            cx.keys.propagate_verbatim(args);
         }
     }
     cx.reply.ok();
@@ -139,7 +139,7 @@ pub fn lrem(cx: &mut Cx, args: &Args) -> CommandResult {
         if edited.is_some_and(|edited| edited.removed) {
             cx.keys.notify(&key, EventClasses::GENERIC, "del");
         }
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(count as i64);
     Ok(())

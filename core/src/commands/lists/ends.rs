@@ -41,7 +41,7 @@ fn push(cx: &mut Cx, args: &Args, end: End, creates: bool) -> CommandResult {
         return Ok(());
     };
     cx.keys.changed_many(&key, EventClasses::LIST, push_event(end), texts.len() as u64);
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.int(len as i64);
     Ok(())
 }
@@ -97,7 +97,7 @@ fn pop(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
         None => cx.reply.null(),
         Some(edited) => {
             popped(&mut cx.keys, &key, end, 1, edited.removed);
-            cx.keys.effect_verbatim(args);
+            cx.keys.propagate_verbatim(args);
         }
     }
     Ok(())
@@ -116,7 +116,7 @@ fn pop_count(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
     }
     match pop_into(&mut cx.keys, &mut cx.reply, &key, end, count, |_| {})? {
         None => cx.reply.null_array(),
-        Some(_) => cx.keys.effect_verbatim(args),
+        Some(_) => cx.keys.propagate_verbatim(args),
     }
     Ok(())
 }
@@ -174,7 +174,7 @@ pub(super) fn pop_first(cx: &mut Cx, args: &Args, options: &MultiPop<End>) -> Re
         if let Some(count) = pop_into(keys, reply, &key, options.end, options.count, head)? {
             let mut digits = itoa::Buffer::new();
             let count = digits.format(count).as_bytes();
-            cx.keys.effect(&[pop_name(options.end), key.bytes, count]);
+            cx.keys.propagate(&[pop_name(options.end), key.bytes, count]);
             return Ok(true);
         }
     }

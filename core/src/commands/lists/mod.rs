@@ -24,7 +24,7 @@ use crate::values::list::{End, Limit};
 
 #[inline]
 fn limit(keys: &Keys) -> Limit {
-    Limit::of_setting(keys.shard.settings.limits.list_max_listpack_size.into())
+    Limit::of_setting(keys.keyspace.settings.limits.list_max_listpack_size.into())
 }
 
 /// Parses argument `index` as LEFT or RIGHT.

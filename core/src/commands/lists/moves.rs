@@ -14,7 +14,7 @@ use crate::values::list::{self, End};
 pub fn lmove(cx: &mut Cx, args: &Args) -> CommandResult {
     let (from, to) = (super::end(args, 3)?, super::end(args, 4)?);
     if moved(cx, args, from, to)? {
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     } else {
         cx.reply.null();
     }
@@ -24,7 +24,7 @@ pub fn lmove(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `RPOPLPUSH source destination`.
 pub fn rpoplpush(cx: &mut Cx, args: &Args) -> CommandResult {
     if moved(cx, args, End::Right, End::Left)? {
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     } else {
         cx.reply.null();
     }

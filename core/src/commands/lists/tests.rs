@@ -1,13 +1,13 @@
 //! Tests of the list commands' replies, propagated commands and keyspace events.
 
 use crate::command_table::Command;
-use crate::commands::testing::{TestShard, words};
+use crate::commands::testing::{TestKeyspace, words};
 use crate::keyspace::keys::Keys;
 use crate::resp::args::OwnedArgs;
 
 #[track_caller]
 fn check(lines: &[(&str, &str)]) {
-    TestShard::default().check(lines);
+    TestKeyspace::default().check(lines);
 }
 
 const SYNTAX: &str = "-ERR syntax error";
@@ -216,12 +216,12 @@ fn blocking_commands_return_at_once_if_data_is_available() {
 
 #[test]
 fn blocked_command_is_ready_when_its_source_is_a_list() {
-    let mut test = TestShard::default();
+    let mut test = TestKeyspace::default();
     test.check(&[("RPUSH list a", "1"), ("SET string x", "OK")]);
     let mut ready = |line: &str, key: &str| {
         let args = OwnedArgs::new(words(line).iter().map(Vec::as_slice));
         let (database, now, caller) = (test.database, test.now, test.caller);
-        let mut keys = Keys { shard: &mut test.shard, database, now, caller, first: None };
+        let mut keys = Keys { keyspace: &mut test.keyspace, database, now, caller, first: None };
         let key = keys.key(key.as_bytes());
         Command::of(args.args()).unwrap().is_ready(&mut keys, &key)
     };
@@ -240,7 +240,7 @@ fn blocked_command_is_ready_when_its_source_is_a_list() {
 
 #[test]
 fn other_types_are_rejected() {
-    let mut test = TestShard::default();
+    let mut test = TestKeyspace::default();
     test.check(&[("SET s x", "OK"), ("RPUSH l x", "1")]);
     for line in [
         "LPUSH s a",
@@ -263,8 +263,8 @@ fn other_types_are_rejected() {
 
 #[test]
 fn encoding_matches_redis_7_2() {
-    let mut test = TestShard::default();
-    test.shard.settings.limits.list_max_listpack_size = 3;
+    let mut test = TestKeyspace::default();
+    test.keyspace.settings.limits.list_max_listpack_size = 3;
     test.check(&[
         ("RPUSH l a b c", "3"),
         ("OBJECT ENCODING l", "\"listpack\""),
@@ -288,37 +288,37 @@ fn encoding_matches_redis_7_2() {
 
 #[test]
 fn commands_propagate_verbatim_except_blocking_and_multi_key_pops() {
-    let mut test = TestShard::default();
-    test.check_effects("RPUSH l a b c d e f g h", &["RPUSH l a b c d e f g h"]);
-    test.check_effects("LPUSHX l x", &["LPUSHX l x"]);
-    test.check_effects("LPUSHX none x", &[]);
-    test.check_effects("LPOP l", &["LPOP l"]);
-    test.check_effects("LPOP l 0", &[]);
-    test.check_effects("LPOP none", &[]);
-    test.check_effects("RPOP l 1", &["RPOP l 1"]);
-    test.check_effects("LSET l 0 y", &["LSET l 0 y"]);
-    test.check_effects("LSET l 99 y", &[]);
-    test.check_effects("LINSERT l BEFORE y z", &["LINSERT l BEFORE y z"]);
-    test.check_effects("LINSERT l BEFORE none z", &[]);
-    test.check_effects("LTRIM l 0 -1", &[]);
-    test.check_effects("LTRIM l 0 -2", &["LTRIM l 0 -2"]);
-    test.check_effects("LREM l 0 z", &["LREM l 0 z"]);
-    test.check_effects("LREM l 0 z", &[]);
-    test.check_effects("LMPOP 2 none l LEFT COUNT 2", &["LPOP l 2"]);
-    test.check_effects("BLMPOP 0 1 l RIGHT", &["RPOP l 1"]);
-    test.check_effects("BLPOP none l 0", &["LPOP l"]);
-    test.check_effects("BRPOP none 0", &[]);
-    test.check_effects("RPUSH l a b c d", &["RPUSH l a b c d"]);
-    test.check_effects("LMOVE l m LEFT RIGHT", &["LMOVE l m LEFT RIGHT"]);
-    test.check_effects("LMOVE none m LEFT RIGHT", &[]);
-    test.check_effects("RPOPLPUSH l l", &["RPOPLPUSH l l"]);
-    test.check_effects("BLMOVE l m LEFT right 0", &["LMOVE l m LEFT right"]);
-    test.check_effects("BRPOPLPUSH l m 5", &["RPOPLPUSH l m"]);
+    let mut test = TestKeyspace::default();
+    test.check_propagated("RPUSH l a b c d e f g h", &["RPUSH l a b c d e f g h"]);
+    test.check_propagated("LPUSHX l x", &["LPUSHX l x"]);
+    test.check_propagated("LPUSHX none x", &[]);
+    test.check_propagated("LPOP l", &["LPOP l"]);
+    test.check_propagated("LPOP l 0", &[]);
+    test.check_propagated("LPOP none", &[]);
+    test.check_propagated("RPOP l 1", &["RPOP l 1"]);
+    test.check_propagated("LSET l 0 y", &["LSET l 0 y"]);
+    test.check_propagated("LSET l 99 y", &[]);
+    test.check_propagated("LINSERT l BEFORE y z", &["LINSERT l BEFORE y z"]);
+    test.check_propagated("LINSERT l BEFORE none z", &[]);
+    test.check_propagated("LTRIM l 0 -1", &[]);
+    test.check_propagated("LTRIM l 0 -2", &["LTRIM l 0 -2"]);
+    test.check_propagated("LREM l 0 z", &["LREM l 0 z"]);
+    test.check_propagated("LREM l 0 z", &[]);
+    test.check_propagated("LMPOP 2 none l LEFT COUNT 2", &["LPOP l 2"]);
+    test.check_propagated("BLMPOP 0 1 l RIGHT", &["RPOP l 1"]);
+    test.check_propagated("BLPOP none l 0", &["LPOP l"]);
+    test.check_propagated("BRPOP none 0", &[]);
+    test.check_propagated("RPUSH l a b c d", &["RPUSH l a b c d"]);
+    test.check_propagated("LMOVE l m LEFT RIGHT", &["LMOVE l m LEFT RIGHT"]);
+    test.check_propagated("LMOVE none m LEFT RIGHT", &[]);
+    test.check_propagated("RPOPLPUSH l l", &["RPOPLPUSH l l"]);
+    test.check_propagated("BLMOVE l m LEFT right 0", &["LMOVE l m LEFT right"]);
+    test.check_propagated("BRPOPLPUSH l m 5", &["RPOPLPUSH l m"]);
 }
 
 #[test]
 fn event_order_matches_redis() {
-    let mut test = TestShard::with_events("KEAn");
+    let mut test = TestKeyspace::with_events("KEAn");
     test.check_events("RPUSH l a b c d", &["new l", "rpush l"]);
     test.check_events("LPUSH l x", &["lpush l"]);
     test.check_events("LPOP l", &["lpop l"]);
@@ -338,11 +338,11 @@ fn event_order_matches_redis() {
 
 #[test]
 fn changes_are_counted_by_element() {
-    let mut test = TestShard::default();
+    let mut test = TestKeyspace::default();
     let mut changes = |line: &str| {
-        let before = test.shard.stats.dirty;
+        let before = test.keyspace.stats.dirty;
         test.run(line);
-        test.shard.stats.dirty - before
+        test.keyspace.stats.dirty - before
     };
     for (line, count) in [
         ("RPUSH l a b c d e", 5),

@@ -234,9 +234,10 @@ fn sources<'a>(
     request: &CombineRequest<'a>,
     are_there: &[bool],
 ) -> Vec<Source<'a>> {
-    let database = &keys.shard.databases[keys.database];
+    let database = &keys.keyspace.databases[keys.database];
     let source = |(index, name): (usize, &'a [u8])| {
-        let entry = are_there[index].then(|| database.get(&keys.shard.hasher.key(name))).flatten();
+        let entry =
+            are_there[index].then(|| database.get(&keys.keyspace.hasher.key(name))).flatten();
         let weight = request.weights.get(index).copied().unwrap_or(1.0);
         Source { value: entry.map(|entry| entry.value()), weight, key: name }
     };
@@ -324,7 +325,7 @@ fn reply_combined(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResu
         AcceptedOptions { weights: operation != Operation::Difference, scores: true, limit: false };
     let request = CombineRequest::parse(names, args.from(2 + names.len()), takes)?;
     let sources = sources(&cx.keys, &request, &are_there);
-    let mut members = combine(operation, sources, request.aggregate, &cx.keys.shard.hasher);
+    let mut members = combine(operation, sources, request.aggregate, &cx.keys.keyspace.hasher);
     sort(&mut members);
     let (scores, nested) = (request.with_scores, request.with_scores && cx.reply.is_resp3());
     cx.reply.array(if scores && !nested { members.len() * 2 } else { members.len() });
@@ -355,14 +356,14 @@ fn store_combined(
     };
     let request = CombineRequest::parse(names, args.from(3 + names.len()), takes)?;
     let sources = sources(&cx.keys, &request, &are_there);
-    let hasher = &cx.keys.shard.hasher;
+    let hasher = &cx.keys.keyspace.hasher;
     let members = combine(operation, sources, request.aggregate, hasher);
     let count = members.len();
     let to = cx.keys.key(args.at(1));
     if store(cx, &to, members, event)? {
         match request.aggregate {
-            Aggregate::Count => cx.keys.effect_of_value(&to),
-            _ => cx.keys.effect_verbatim(args),
+            Aggregate::Count => cx.keys.propagate_value(&to),
+            _ => cx.keys.propagate_verbatim(args),
         }
     }
     cx.reply.int(count as i64);
@@ -412,7 +413,7 @@ pub fn zintercard(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut sources = sources(&cx.keys, &request, &are_there);
     sources.sort_by_key(Source::len);
     let mut count = 0;
-    intersect(&sources, Aggregate::Sum, &cx.keys.shard.hasher, |_, _| {
+    intersect(&sources, Aggregate::Sum, &cx.keys.keyspace.hasher, |_, _| {
         count += 1;
         if count == request.limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });

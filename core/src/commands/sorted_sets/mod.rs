@@ -51,7 +51,7 @@ pub(super) fn store(
     event: &'static str,
 ) -> Result<bool, Error> {
     let keys = &mut cx.keys;
-    let limits = keys.shard.settings.limits;
+    let limits = keys.keyspace.settings.limits;
     let bytes = members.iter().map(|(member, _)| member.len()).sum();
     limits.check_room(0, Growth::of(members.len(), bytes))?;
     let access = keys.access_of_replacement(key);
@@ -62,7 +62,7 @@ pub(super) fn store(
         }
         return Ok(was_there);
     }
-    let collection = collect(members, &keys.shard.hasher, &limits);
+    let collection = collect(members, &keys.keyspace.hasher, &limits);
     keys.put(key, OwnedEntry::collection(key.bytes, collection, None, access));
     if !was_there {
         keys.notify(key, EventClasses::NEW, "new");

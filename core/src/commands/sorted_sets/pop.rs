@@ -116,7 +116,7 @@ fn pop_of_one(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
         reply.array(if nested { count } else { count * 2 });
     })?;
     if popped > 0 {
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     } else {
         cx.reply.array(0);
     }
@@ -143,7 +143,7 @@ fn pop_or_wait(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
             reply.bulk(key.bytes);
         })?;
         if popped > 0 {
-            cx.keys.effect(&[end.command(), key.bytes]);
+            cx.keys.propagate(&[end.command(), key.bytes]);
             return Ok(());
         }
     }
@@ -169,7 +169,7 @@ fn pop_first(cx: &mut Cx, args: &Args, options: &MultiPop<End>) -> Result<bool, 
         if popped > 0 {
             let mut digits = itoa::Buffer::new();
             let digits = digits.format(popped).as_bytes();
-            cx.keys.effect(&[options.end.command(), key.bytes, digits]);
+            cx.keys.propagate(&[options.end.command(), key.bytes, digits]);
             return Ok(true);
         }
     }

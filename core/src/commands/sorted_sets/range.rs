@@ -223,7 +223,7 @@ pub fn zrangestore(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let count = members.len();
     if store(cx, &to, members, "zrangestore")? {
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(count as i64);
     Ok(())

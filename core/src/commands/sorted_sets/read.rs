@@ -26,7 +26,7 @@ pub fn zcard(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `ZSCORE key member`.
 pub fn zscore(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let view = read(&mut cx.keys, &key)?;
     reply_score(&mut cx.reply, view.and_then(|view| view.score(&hasher, args.at(2))));
     Ok(())
@@ -35,7 +35,7 @@ pub fn zscore(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `ZMSCORE key member [member …]`.
 pub fn zmscore(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let view = read(&mut cx.keys, &key)?;
     cx.reply.array(args.len() - 2);
     for member in args.from(2).iter() {
@@ -75,7 +75,7 @@ fn rank(
         return Err(Error::SYNTAX);
     }
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.shard.hasher.clone();
+    let hasher = cx.keys.keyspace.hasher.clone();
     let found = read(&mut cx.keys, &key)?.and_then(|view| {
         let (rank, score) = view.rank(&hasher, args.at(2))?;
         Some((from_end(rank, view.len()), score))
@@ -129,7 +129,7 @@ pub fn zrandmember(cx: &mut Cx, args: &Args) -> CommandResult {
     if count < -MAX || with_scores && !(-MAX / 2..=MAX / 2).contains(&count) {
         return Err(Error::new("ERR value is out of range"));
     }
-    let mut state = cx.keys.shard.next_random() | 1;
+    let mut state = cx.keys.keyspace.next_random() | 1;
     let mut random = move || next_random(&mut state);
     let Some(view) = read(&mut cx.keys, &key)?.filter(|view| !view.is_empty()) else {
         cx.reply.array(0);
@@ -161,7 +161,7 @@ pub fn zrandmember(cx: &mut Cx, args: &Args) -> CommandResult {
 
 fn random_member(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let random = cx.keys.shard.next_random();
+    let random = cx.keys.keyspace.next_random();
     match read(&mut cx.keys, &key)? {
         Some(view) => {
             if let Some((member, _)) = view.nth(below(view.len(), random)) {

@@ -2,19 +2,19 @@
 //! propagation, events, random results, blocking and the additions in Redis 7.2.
 
 use crate::collections::{Limits, listpack};
-use crate::commands::testing::TestShard;
+use crate::commands::testing::TestKeyspace;
 use crate::resp::Protocol;
 use crate::store::{OwnedEntry, Packing};
 
 /// Creates a keyspace in which sorted sets of more than three members use the large encoding.
-fn with_large_sets() -> TestShard {
-    let mut test = TestShard::default();
-    test.shard.settings.limits = Limits { zset_max_listpack_entries: 3, ..Limits::default() };
+fn with_large_sets() -> TestKeyspace {
+    let mut test = TestKeyspace::default();
+    test.keyspace.settings.limits = Limits { zset_max_listpack_entries: 3, ..Limits::default() };
     test
 }
 
 /// Inserts a listpack set and an intset directly, without using the set commands.
-fn put_sets(test: &mut TestShard) {
+fn put_sets(test: &mut TestKeyspace) {
     let listpack = listpack::from_texts([&b"a"[..], b"b", b"7"]);
     // An intset of the 16-bit integers 7 and 9.
     let intset = [2, 0, 0, 0, 2, 0, 0, 0, 7, 0, 9, 0];
@@ -22,38 +22,38 @@ fn put_sets(test: &mut TestShard) {
         [(b"set", Packing::Set, &listpack[..]), (b"int", Packing::Intset, &intset)]
     {
         let entry = OwnedEntry::packed(key, packing, packed, None, 0);
-        let key = test.shard.hasher.key(key);
-        test.shard.databases[0].insert(&key, entry);
+        let key = test.keyspace.hasher.key(key);
+        test.keyspace.databases[0].insert(&key, entry);
     }
 }
 
 #[test]
 fn no_op_writes_are_not_propagated() {
-    for mut test in [TestShard::default(), with_large_sets()] {
-        test.check_effects("ZADD z 1 a 2 b 3 c 4 d", &["ZADD z 1 a 2 b 3 c 4 d"]);
-        test.check_effects("ZADD z 1 a", &[]);
-        test.check_effects("ZADD z NX 5 a", &[]);
-        test.check_effects("ZADD z XX 5 e", &[]);
-        test.check_effects("ZADD z GT 0 a", &[]);
-        test.check_effects("ZADD z GT CH 5 a", &["ZADD z GT CH 5 a"]);
-        test.check_effects("ZINCRBY z 0 a", &[]);
-        test.check_effects("ZINCRBY z -1.5 a", &["ZINCRBY z -1.5 a"]);
-        test.check_effects("ZREM z x y", &[]);
-        test.check_effects("ZREM z a x", &["ZREM z a x"]);
-        test.check_effects("ZREMRANGEBYSCORE z 8 9", &[]);
-        test.check_effects("ZPOPMIN absent", &[]);
-        test.check_effects("ZPOPMAX z 0", &[]);
-        test.check_effects("ZPOPMAX z 1", &["ZPOPMAX z 1"]);
-        test.check_effects("ZMPOP 2 absent z MIN COUNT 9", &["ZPOPMIN z 2"]);
-        test.check_effects("ZUNIONSTORE z 1 absent", &[]);
-        test.check_effects("ZADD z 1 a", &["ZADD z 1 a"]);
-        test.check_effects("BZPOPMIN absent z 0", &["ZPOPMIN z"]);
+    for mut test in [TestKeyspace::default(), with_large_sets()] {
+        test.check_propagated("ZADD z 1 a 2 b 3 c 4 d", &["ZADD z 1 a 2 b 3 c 4 d"]);
+        test.check_propagated("ZADD z 1 a", &[]);
+        test.check_propagated("ZADD z NX 5 a", &[]);
+        test.check_propagated("ZADD z XX 5 e", &[]);
+        test.check_propagated("ZADD z GT 0 a", &[]);
+        test.check_propagated("ZADD z GT CH 5 a", &["ZADD z GT CH 5 a"]);
+        test.check_propagated("ZINCRBY z 0 a", &[]);
+        test.check_propagated("ZINCRBY z -1.5 a", &["ZINCRBY z -1.5 a"]);
+        test.check_propagated("ZREM z x y", &[]);
+        test.check_propagated("ZREM z a x", &["ZREM z a x"]);
+        test.check_propagated("ZREMRANGEBYSCORE z 8 9", &[]);
+        test.check_propagated("ZPOPMIN absent", &[]);
+        test.check_propagated("ZPOPMAX z 0", &[]);
+        test.check_propagated("ZPOPMAX z 1", &["ZPOPMAX z 1"]);
+        test.check_propagated("ZMPOP 2 absent z MIN COUNT 9", &["ZPOPMIN z 2"]);
+        test.check_propagated("ZUNIONSTORE z 1 absent", &[]);
+        test.check_propagated("ZADD z 1 a", &["ZADD z 1 a"]);
+        test.check_propagated("BZPOPMIN absent z 0", &["ZPOPMIN z"]);
     }
 }
 
 #[test]
 fn each_change_emits_an_event() {
-    let mut test = TestShard::with_events("KEAn");
+    let mut test = TestKeyspace::with_events("KEAn");
     test.check_events("ZADD z 1 a 2 b", &["new z", "zadd z"]);
     test.check_events("ZADD z INCR 1 a", &["zincr z"]);
     test.check_events("ZINCRBY z 1 a", &["zincr z"]);
@@ -72,7 +72,7 @@ fn each_change_emits_an_event() {
 
 #[test]
 fn pairs_are_nested_in_resp3_only() {
-    for mut test in [TestShard::default(), with_large_sets()] {
+    for mut test in [TestKeyspace::default(), with_large_sets()] {
         test.run("ZADD z 1 a 2.5 b 3 c 4 d");
         test.check(&[
             ("ZRANGE z 0 1 WITHSCORES", r#"["a" "1" "b" "2.5"]"#),
@@ -94,7 +94,7 @@ fn pairs_are_nested_in_resp3_only() {
 
 #[test]
 fn plain_set_members_have_score_one() {
-    let mut test = TestShard::default();
+    let mut test = TestKeyspace::default();
     put_sets(&mut test);
     test.check(&[
         ("ZADD z 2 a 3 7 4 x", "3"),
@@ -114,7 +114,7 @@ fn plain_set_members_have_score_one() {
 
 #[test]
 fn both_encodings_behave_alike() {
-    let mut packed = TestShard::default();
+    let mut packed = TestKeyspace::default();
     let mut large = with_large_sets();
     let lines = [
         "ZADD z 5 e 1 a 3 c 2 b 4 d -1 7 inf i",
@@ -140,7 +140,7 @@ fn both_encodings_behave_alike() {
 
 #[test]
 fn zrandmember_returns_existing_members() {
-    for (mut test, all) in [(TestShard::default(), 3), (with_large_sets(), 9)] {
+    for (mut test, all) in [(TestKeyspace::default(), 3), (with_large_sets(), 9)] {
         for number in 0..all {
             test.run(&format!("ZADD z {number} m{number}"));
         }
@@ -206,7 +206,7 @@ fn zscan_returns_every_member() {
 
 #[test]
 fn blocking_pops_return_at_once_if_a_sorted_set_exists() {
-    let mut test = TestShard::default();
+    let mut test = TestKeyspace::default();
     test.check(&[
         ("BZPOPMIN a b 0", "nil"),
         ("BZMPOP 0 2 a b MIN", "nil"),
@@ -223,7 +223,7 @@ fn blocking_pops_return_at_once_if_a_sorted_set_exists() {
 
 #[test]
 fn no_score_is_nan() {
-    let mut test = TestShard::default();
+    let mut test = TestKeyspace::default();
     test.check(&[
         ("ZADD z inf a", "1"),
         ("ZADD z nan a", "-ERR value is not a valid float"),

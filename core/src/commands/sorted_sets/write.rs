@@ -92,7 +92,7 @@ fn add_members<'m>(
     options: AddOptions,
     members: impl Iterator<Item = (f64, &'m [u8])> + Clone,
 ) -> Result<ZaddOutcome, Error> {
-    let limits = cx.keys.shard.settings.limits;
+    let limits = cx.keys.keyspace.settings.limits;
     let apply = |entry: &mut OwnedEntry, hasher: &Hasher| {
         let mut outcome = ZaddOutcome::default();
         for (given, member) in members.clone() {
@@ -175,7 +175,7 @@ fn finish_add(
     if changes > 0 {
         let event = if options.increment { "zincr" } else { "zadd" };
         cx.keys.changed_many(key, EventClasses::ZSET, event, changes as u64);
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     match outcome.score {
         _ if !options.increment => {
@@ -205,7 +205,7 @@ pub fn zrem(cx: &mut Cx, args: &Args) -> CommandResult {
     if count > 0 {
         let removed = edited.is_some_and(|edited| edited.removed);
         record_removed_members(&mut cx.keys, &key, "zrem", count, removed);
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(count as i64);
     Ok(())
@@ -248,7 +248,7 @@ fn remove_range(
     if count > 0 {
         let removed = edited.is_some_and(|edited| edited.removed);
         record_removed_members(&mut cx.keys, &key, event, count, removed);
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(count as i64);
     Ok(())

@@ -22,7 +22,7 @@ const TOO_LARGE: Error = Error::new("ERR Elements are too large to be stored");
 /// value [field value …]`.
 pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let (options, new_id) = TrimOptions::of_xadd(args, cx.keys.now)?;
-    let limits = cx.keys.shard.settings.limits;
+    let limits = cx.keys.keyspace.settings.limits;
     let trim = options.trim(cx.keys.caller.is_primary, limits.stream_node_max_entries)?;
     let pairs = args.from(options.id_at + 1);
     if pairs.is_empty() || pairs.len() % 2 == 1 {
@@ -40,7 +40,7 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
         bytes: limits.stream_node_max_bytes,
         entries: limits.stream_node_max_entries as u64,
     };
-    let has_effects = cx.keys.shard.effects.enabled;
+    let has_propagated = cx.keys.keyspace.propagated.enabled;
     let edited = cx.keys.edit_or_create(&key, NewCollection::Stream, Growth::NONE, |entry, _| {
         with_stream(entry, |stream| {
             let log = &mut stream.log;
@@ -52,7 +52,7 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
                 AppendError::TooLarge => TOO_LARGE,
             })?;
             let trimmed = trim.map_or(0, |trim| log.trim(&trim));
-            let settled = if has_effects { options.settle(log) } else { None };
+            let settled = if has_propagated { options.settle(log) } else { None };
             Ok((id, trimmed, settled))
         })
     });
@@ -62,17 +62,22 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
     if trimmed > 0 {
         cx.keys.notify(&key, EventClasses::STREAM, "xtrim");
     }
-    if has_effects {
+    if has_propagated {
         let id = (!matches!(new_id, NewId::Exact(_))).then_some((options.id_at, id));
-        effect(&mut cx.keys, args, id, settled);
+        propagate(&mut cx.keys, args, id, settled);
     }
     Ok(())
 }
 
 /// Propagates XADD, substituting the generated ID and an exact form of any approximate trimming.
-fn effect(keys: &mut Keys, args: &Args, id: Option<(usize, StreamId)>, settled: Option<ExactTrim>) {
+fn propagate(
+    keys: &mut Keys,
+    args: &Args,
+    id: Option<(usize, StreamId)>,
+    settled: Option<ExactTrim>,
+) {
     if id.is_none() && settled.is_none() {
-        return keys.effect_verbatim(args);
+        return keys.propagate_verbatim(args);
     }
     let id = id.map(|(at, id)| (at, id.to_string()));
     let parts: Vec<&[u8]> = args
@@ -83,5 +88,5 @@ fn effect(keys: &mut Keys, args: &Args, id: Option<(usize, StreamId)>, settled: 
             _ => settled.as_ref().and_then(|settled| settled.part(at)).unwrap_or(arg),
         })
         .collect();
-    keys.effect(&parts);
+    keys.propagate(&parts);
 }

@@ -17,7 +17,7 @@ pub fn create(cx: &mut Cx, args: &Args) -> CommandResult {
             group.and_then(|mut group| group.create_consumer(args.at(4), now))
         })?;
         group_changed(&mut cx.keys, &key, "xgroup-createconsumer");
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int((!exists).into());
     Ok(())
@@ -34,7 +34,7 @@ pub fn remove(cx: &mut Cx, args: &Args) -> CommandResult {
         })?;
         pending = removed.flatten().unwrap_or(0);
         group_changed(&mut cx.keys, &key, "xgroup-delconsumer");
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(pending as i64);
     Ok(())

@@ -21,7 +21,7 @@ pub fn xdel(cx: &mut Cx, args: &Args) -> CommandResult {
     let deleted = deleted.unwrap_or(0);
     if deleted > 0 {
         cx.keys.changed_many(&key, EventClasses::STREAM, "xdel", deleted as u64);
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(deleted as i64);
     Ok(())

@@ -41,7 +41,7 @@ pub fn create(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.keys.touch(&key);
     }
     group_changed(&mut cx.keys, &key, "xgroup-create");
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.ok();
     Ok(())
 }
@@ -64,7 +64,7 @@ pub fn set_id(cx: &mut Cx, args: &Args) -> CommandResult {
     edit(&mut cx.keys, &key, |stream| set(stream, args.at(3), id, options.entries_read))?;
     group_changed(&mut cx.keys, &key, "xgroup-setid");
     cx.keys.touch(&key);
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.ok();
     Ok(())
 }
@@ -91,7 +91,7 @@ pub fn destroy(cx: &mut Cx, args: &Args) -> CommandResult {
     group_changed(&mut cx.keys, &key, "xgroup-destroy");
     // Wake the clients blocked on this group, so that they get an error.
     cx.keys.touch(&key);
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.int(1);
     Ok(())
 }

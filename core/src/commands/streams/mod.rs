@@ -77,7 +77,7 @@ fn stream_of(value: Value<'_>) -> Option<&Stream> {
 /// Unlike Redis, this invalidates the key for client-side caching, because clients can cache
 /// XPENDING and XINFO replies.
 fn count_group_changes(keys: &mut Keys, key: &Key, changes: usize) {
-    keys.shard.stats.dirty += changes as u64;
+    keys.keyspace.stats.dirty += changes as u64;
     if changes > 0 {
         keys.invalidate(key);
     }

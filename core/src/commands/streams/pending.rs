@@ -28,7 +28,7 @@ pub fn xack(cx: &mut Cx, args: &Args) -> CommandResult {
         })?;
         acknowledged = count.unwrap_or(0);
         count_group_changes(&mut cx.keys, &key, acknowledged);
-        cx.keys.effect_verbatim(args);
+        cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(acknowledged as i64);
     Ok(())

@@ -39,7 +39,7 @@ pub(super) fn claims(keys: &mut Keys, key: &Key, group: &[u8], claims: &[Claim])
         let mut time = itoa::Buffer::new();
         let mut deliveries = itoa::Buffer::new();
         let (id, last_id) = (claim.id.to_string(), claim.last_delivered_id.to_string());
-        keys.effect(&[
+        keys.propagate(&[
             b"XCLAIM",
             key.bytes,
             group,
@@ -68,7 +68,7 @@ pub(super) fn progress(
 ) {
     let id = last_delivered_id.to_string();
     let count = entries_read.map_or("-1".to_owned(), |count| count.to_string());
-    keys.effect(&[
+    keys.propagate(&[
         b"XGROUP",
         b"SETID",
         key.bytes,
@@ -80,5 +80,5 @@ pub(super) fn progress(
 }
 
 pub(super) fn consumer_created(keys: &mut Keys, key: &Key, group: &[u8], consumer: &[u8]) {
-    keys.effect(&[b"XGROUP", b"CREATECONSUMER", key.bytes, group, consumer]);
+    keys.propagate(&[b"XGROUP", b"CREATECONSUMER", key.bytes, group, consumer]);
 }

@@ -62,7 +62,7 @@ pub fn xsetid(cx: &mut Cx, args: &Args) -> CommandResult {
         }
     })?;
     cx.keys.changed(&key, EventClasses::STREAM, "xsetid");
-    cx.keys.effect_verbatim(args);
+    cx.keys.propagate_verbatim(args);
     cx.reply.ok();
     Ok(())
 }

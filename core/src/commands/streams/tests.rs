@@ -3,26 +3,32 @@
 
 use super::read;
 use crate::command_table::Command;
-use crate::commands::testing::{NOW, TestShard, words};
+use crate::commands::testing::{NOW, TestKeyspace, words};
 use crate::keyspace::keys::Keys;
 use crate::resp::Protocol;
 use crate::resp::args::OwnedArgs;
 
-fn with_entries(count: u64) -> TestShard {
-    let mut test = TestShard::default();
+fn with_entries(count: u64) -> TestKeyspace {
+    let mut test = TestKeyspace::default();
     for ms in 1..=count {
         test.run(&format!("XADD s {ms}-0 f v{ms}"));
     }
     test
 }
 
-fn keys(test: &mut TestShard) -> Keys<'_> {
-    Keys { shard: &mut test.shard, database: 0, now: test.now, caller: test.caller, first: None }
+fn keys(test: &mut TestKeyspace) -> Keys<'_> {
+    Keys {
+        keyspace: &mut test.keyspace,
+        database: 0,
+        now: test.now,
+        caller: test.caller,
+        first: None,
+    }
 }
 
 #[test]
 fn entries_get_increasing_ids() {
-    TestShard::default().check(&[
+    TestKeyspace::default().check(&[
         ("XADD s 5-* a 1", "\"5-0\""),
         ("XADD s 5-* a 1 b 2", "\"5-1\""),
         ("XADD s 7 a 1", "\"7-0\""),
@@ -89,23 +95,26 @@ fn rejected_xadd_changes_nothing() {
 #[test]
 fn generated_ids_and_exact_trims_are_propagated() {
     let mut test = with_entries(3);
-    test.check_effects("XADD s 5-1 a 1", &["XADD s 5-1 a 1"]);
-    test.check_effects("XADD s nomkstream * a 1", &["XADD s nomkstream 1700000000000-0 a 1"]);
-    test.check_effects("XADD s MAXLEN 4 * a 1", &["XADD s MAXLEN 4 1700000000000-1 a 1"]);
-    test.check_effects(
+    test.check_propagated("XADD s 5-1 a 1", &["XADD s 5-1 a 1"]);
+    test.check_propagated("XADD s nomkstream * a 1", &["XADD s nomkstream 1700000000000-0 a 1"]);
+    test.check_propagated("XADD s MAXLEN 4 * a 1", &["XADD s MAXLEN 4 1700000000000-1 a 1"]);
+    test.check_propagated(
         "XADD s MAXLEN ~ 2 LIMIT 9 * a 1",
         &["XADD s MAXLEN = 5 LIMIT 9 1700000000000-2 a 1"],
     );
-    test.check_effects("XADD s MINID ~ 3 * a 1", &["XADD s MINID = 3-0 1700000000000-3 a 1"]);
-    test.check_effects("XTRIM s MAXLEN ~ 1", &[]);
-    test.check_effects("XTRIM s MINID 4", &["XTRIM s MINID 4"]);
-    test.check_effects("XDEL s 5-1 9-9", &["XDEL s 5-1 9-9"]);
-    test.check_effects("XDEL s 5-1", &[]);
-    test.check_effects("XTRIM s MAXLEN ~ 0", &["XTRIM s MAXLEN = 0"]);
-    test.check_effects("XADD s * a 1", &["XADD s 1700000000000-4 a 1"]);
+    test.check_propagated("XADD s MINID ~ 3 * a 1", &["XADD s MINID = 3-0 1700000000000-3 a 1"]);
+    test.check_propagated("XTRIM s MAXLEN ~ 1", &[]);
+    test.check_propagated("XTRIM s MINID 4", &["XTRIM s MINID 4"]);
+    test.check_propagated("XDEL s 5-1 9-9", &["XDEL s 5-1 9-9"]);
+    test.check_propagated("XDEL s 5-1", &[]);
+    test.check_propagated("XTRIM s MAXLEN ~ 0", &["XTRIM s MAXLEN = 0"]);
+    test.check_propagated("XADD s * a 1", &["XADD s 1700000000000-4 a 1"]);
     let last = "18446744073709551615-18446744073709551615";
-    test.check_effects(&format!("XTRIM s MINID ~ {last}"), &[&format!("XTRIM s MINID = {last}")]);
-    test.check_effects("XSETID s 1800000000000-1", &["XSETID s 1800000000000-1"]);
+    test.check_propagated(
+        &format!("XTRIM s MINID ~ {last}"),
+        &[&format!("XTRIM s MINID = {last}")],
+    );
+    test.check_propagated("XSETID s 1800000000000-1", &["XSETID s 1800000000000-1"]);
 }
 
 #[test]
@@ -196,43 +205,46 @@ fn claim_transfers_idle_pending_entries() {
 fn group_changes_propagate_the_full_pending_state() {
     let mut test = with_entries(3);
     let claim = |rest: &str| format!("XCLAIM s g {rest}");
-    test.check_effects("XGROUP CREATE s g 0", &["XGROUP CREATE s g 0"]);
-    test.check_effects(
+    test.check_propagated("XGROUP CREATE s g 0", &["XGROUP CREATE s g 0"]);
+    test.check_propagated(
         "XREADGROUP GROUP g a COUNT 1 STREAMS s >",
         &[
             &claim("a 0 1-0 TIME 1700000000000 RETRYCOUNT 1 FORCE JUSTID LASTID 1-0"),
             "XGROUP SETID s g 1-0 ENTRIESREAD 1",
         ],
     );
-    test.check_effects(
+    test.check_propagated(
         "XREADGROUP GROUP g b COUNT 1 NOACK STREAMS s >",
         &["XGROUP CREATECONSUMER s g b", "XGROUP SETID s g 2-0 ENTRIESREAD 2"],
     );
-    test.check_effects("XREADGROUP GROUP g a STREAMS s 0", &[]);
-    test.check_effects(
+    test.check_propagated("XREADGROUP GROUP g a STREAMS s 0", &[]);
+    test.check_propagated(
         "XCLAIM s g b 0 1-0 LASTID 9-9",
         &[&claim("b 0 1-0 TIME 1700000000000 RETRYCOUNT 3 FORCE JUSTID LASTID 9-9")],
     );
-    test.check_effects("XCLAIM s g b 0 8-8 LASTID 10-9", &["XGROUP SETID s g 10-9 ENTRIESREAD 2"]);
+    test.check_propagated(
+        "XCLAIM s g b 0 8-8 LASTID 10-9",
+        &["XGROUP SETID s g 10-9 ENTRIESREAD 2"],
+    );
     test.run("XDEL s 1-0");
-    test.check_effects(
+    test.check_propagated(
         "XAUTOCLAIM s g c 0 0",
         &[
             "XGROUP CREATECONSUMER s g c",
             &claim("b 0 1-0 TIME 1700000000000 RETRYCOUNT 3 FORCE JUSTID LASTID 10-9"),
         ],
     );
-    test.check_effects("XGROUP SETID s g $", &["XGROUP SETID s g $"]);
-    test.check_effects("XACK s g 1-0", &[]);
-    test.check_effects("XGROUP CREATECONSUMER s g c", &[]);
-    test.check_effects("XGROUP DELCONSUMER s g c", &["XGROUP DELCONSUMER s g c"]);
-    test.check_effects("XGROUP CREATE new g $ MKSTREAM", &["XGROUP CREATE new g $ MKSTREAM"]);
-    test.check_effects("XGROUP DESTROY new g", &["XGROUP DESTROY new g"]);
+    test.check_propagated("XGROUP SETID s g $", &["XGROUP SETID s g $"]);
+    test.check_propagated("XACK s g 1-0", &[]);
+    test.check_propagated("XGROUP CREATECONSUMER s g c", &[]);
+    test.check_propagated("XGROUP DELCONSUMER s g c", &["XGROUP DELCONSUMER s g c"]);
+    test.check_propagated("XGROUP CREATE new g $ MKSTREAM", &["XGROUP CREATE new g $ MKSTREAM"]);
+    test.check_propagated("XGROUP DESTROY new g", &["XGROUP DESTROY new g"]);
 }
 
 #[test]
 fn events_match_redis() {
-    let mut test = TestShard::with_events("Kt");
+    let mut test = TestKeyspace::with_events("Kt");
     test.check_events("XADD s 1-0 a 1", &["xadd s"]);
     test.check_events("XADD s MAXLEN 1 2-0 a 1", &["xadd s", "xtrim s"]);
     test.check_events("XGROUP CREATE s g 0", &["xgroup-create s"]);
@@ -352,9 +364,9 @@ fn last_ids_are_resolved_when_the_client_blocks() {
 fn empty_read_still_creates_the_consumer() {
     let mut test = with_entries(1);
     test.run("XGROUP CREATE s g $");
-    test.check_effects(
+    test.check_propagated(
         "XREADGROUP GROUP g b BLOCK 5 STREAMS s >",
         &["XGROUP CREATECONSUMER s g b"],
     );
-    test.check_effects("XREADGROUP GROUP g a STREAMS s >", &["XGROUP CREATECONSUMER s g a"]);
+    test.check_propagated("XREADGROUP GROUP g a STREAMS s >", &["XGROUP CREATECONSUMER s g a"]);
 }

@@ -10,7 +10,7 @@ use crate::resp::args::Args;
 /// Implements `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT n]`.
 pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = TrimOptions::of_xtrim(args)?;
-    let node_entries = cx.keys.shard.settings.limits.stream_node_max_entries;
+    let node_entries = cx.keys.keyspace.settings.limits.stream_node_max_entries;
     let trim = options.trim(cx.keys.caller.is_primary, node_entries)?;
     let key = cx.keys.key(args.at(1));
     let (Some(_), Some(trim)) = (look(&mut cx.keys, &key)?, trim) else {
@@ -23,14 +23,14 @@ pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {
     if removed > 0 {
         cx.keys.changed_many(&key, EventClasses::STREAM, "xtrim", removed);
         match settled {
-            None => cx.keys.effect_verbatim(args),
+            None => cx.keys.propagate_verbatim(args),
             Some(settled) => {
                 let parts: Vec<&[u8]> = args
                     .iter()
                     .enumerate()
                     .map(|(at, arg)| settled.part(at).unwrap_or(arg))
                     .collect();
-                cx.keys.effect(&parts);
+                cx.keys.propagate(&parts);
             }
         }
     }

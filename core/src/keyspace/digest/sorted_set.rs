@@ -41,7 +41,7 @@ fn significant_digits(score: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
 
     #[test]
     fn score_formatting_matches_printf() {
@@ -66,15 +66,15 @@ mod tests {
     /// The expected digests come from redis-server 7.0.15.
     #[test]
     fn sorted_set_digest_matches_redis() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.run("ZADD z 1 a 2.5 b 0.1 c -inf d 1e20 7");
-        let key = test.shard.hasher.key(b"z");
-        let digest = super::super::of_value(test.shard.databases[0].get(&key));
+        let key = test.keyspace.hasher.key(b"z");
+        let digest = super::super::of_value(test.keyspace.databases[0].get(&key));
         assert_eq!(super::super::hex(&digest), "65b3255cacf86c81d4486c669bf7eaa3b4cb325f");
         for number in 0..200 {
             test.run(&format!("ZADD z {} member:{number}", f64::from(number) / 4.0));
         }
-        let digest = super::super::of_value(test.shard.databases[0].get(&key));
+        let digest = super::super::of_value(test.keyspace.databases[0].get(&key));
         assert_eq!(super::super::hex(&digest), "c600bdc283bdab705efc43242e51db29e47486b5");
     }
 }

@@ -18,25 +18,25 @@ pub(super) fn mix_entries(digest: &mut Digest, stream: &Stream) {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::testing::TestShard;
+    use crate::commands::testing::TestKeyspace;
     use crate::keyspace::digest::{hex, of_value, partial};
 
     /// The expected digests come from redis-server 7.0.15 with the same data.
     #[test]
     fn stream_digests_match_redis() {
-        let mut test = TestShard::default();
+        let mut test = TestKeyspace::default();
         test.run("XADD s 1-1 a 1 b x");
         test.run("XADD s 2-2 c \"\"");
-        let key = test.shard.hasher.key(b"s");
-        let digest = of_value(test.shard.databases[0].get(&key));
+        let key = test.keyspace.hasher.key(b"s");
+        let digest = of_value(test.keyspace.databases[0].get(&key));
         assert_eq!(hex(&digest), "509010a5d66f050e494b0a4828ba0a5c7b4a681b");
         assert_eq!(
-            hex(&partial(&test.shard, |_| true).finish()),
+            hex(&partial(&test.keyspace, |_| true).finish()),
             "4b9a82b44af19f58f48512c6cdf3903b7c8da931"
         );
         // Consumer groups do not affect the digest.
         test.run("XGROUP CREATE s g 0");
-        let digest = of_value(test.shard.databases[0].get(&key));
+        let digest = of_value(test.keyspace.databases[0].get(&key));
         assert_eq!(hex(&digest), "509010a5d66f050e494b0a4828ba0a5c7b4a681b");
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of defragmentation passes over fragmented memory, with the real allocator.
 
 use super::*;
-use crate::commands::testing::{NOW, TestShard};
+use crate::commands::testing::{NOW, TestKeyspace};
 use crate::keyspace::digest;
 use crate::keyspace::snapshot;
 use crate::rdb::Format;
@@ -14,9 +14,9 @@ const KEYS: usize = 2000;
 
 /// Runs `command` with `KEY`, `NUMBER` and `TEXT` replaced, `elements` times for each of many keys.
 /// Then deletes three keys in four.
-fn with_holes(command: &str, text_bytes: usize, elements: usize, keys: usize) -> TestShard {
-    let mut test = TestShard::default();
-    test.shard.effects.enabled = false;
+fn with_holes(command: &str, text_bytes: usize, elements: usize, keys: usize) -> TestKeyspace {
+    let mut test = TestKeyspace::default();
+    test.keyspace.propagated.enabled = false;
     let (command, _scope) = (command.replace("TEXT", &"t".repeat(text_bytes)), Scope::data());
     for element in 1..=elements {
         let command = command.replace("NUMBER", &element.to_string());
@@ -34,15 +34,15 @@ fn with_holes(command: &str, text_bytes: usize, elements: usize, keys: usize) ->
 }
 
 /// Runs a complete pass and returns the number of steps it took.
-fn run_pass(shard: &mut Keyspace, work: usize) -> usize {
+fn run_pass(keyspace: &mut Keyspace, work: usize) -> usize {
     let mut pass = DefragPass::default();
-    Scope::compacting(|| (1..).find(|_| !pass.step(shard, work)).unwrap())
+    Scope::compacting(|| (1..).find(|_| !pass.step(keyspace, work)).unwrap())
 }
 
-fn contents(shard: &Keyspace) -> (digest::Digest, usize) {
-    shard.databases.iter().for_each(Database::check_invariants);
-    let bytes = shard.databases.iter().map(Database::memory_bytes).sum();
-    (digest::partial(shard, |_| true).finish(), bytes)
+fn contents(keyspace: &Keyspace) -> (digest::Digest, usize) {
+    keyspace.databases.iter().for_each(Database::check_invariants);
+    let bytes = keyspace.databases.iter().map(Database::memory_bytes).sum();
+    (digest::partial(keyspace, |_| true).finish(), bytes)
 }
 
 #[test]
@@ -59,11 +59,15 @@ fn every_value_type_is_moved_without_changes() {
         ("XADD KEY NUMBER f TEXT", 1500, 8),
     ] {
         let mut test = with_holes(command, text_bytes, elements, KEYS);
-        let (before, changes) = (contents(&test.shard), test.shard.stats.dirty);
-        run_pass(&mut test.shard, 10);
-        let stats = test.shard.stats.defrag;
+        let (before, changes) = (contents(&test.keyspace), test.keyspace.stats.dirty);
+        run_pass(&mut test.keyspace, 10);
+        let stats = test.keyspace.stats.defrag;
         assert!(stats.key_hits as usize > KEYS / 16, "{command}: {stats:?}");
-        assert_eq!((contents(&test.shard), test.shard.stats.dirty), (before, changes), "{command}");
+        assert_eq!(
+            (contents(&test.keyspace), test.keyspace.stats.dirty),
+            (before, changes),
+            "{command}"
+        );
     }
 }
 
@@ -76,14 +80,14 @@ fn large_value_is_fully_visited_in_bounded_steps() {
         ("XADD KEY NUMBER f TEXT", 5000),
     ] {
         let mut test = with_holes(command, 1000, elements, 1);
-        let before = contents(&test.shard);
-        let key = test.shard.hasher.key(b"key:0");
+        let before = contents(&test.keyspace);
+        let key = test.keyspace.hasher.key(b"key:0");
         let mut visits = |work: usize| {
             let (mut steps, mut visits, mut next) = (0, 0, Some(0));
             while let Some(first_part) = next {
                 let mut mover = Mover::new(work);
                 mover.begin_value(first_part);
-                Scope::compacting(|| test.shard.databases[0].defragment_entry(&key, &mut mover));
+                Scope::compacting(|| test.keyspace.databases[0].defragment_entry(&key, &mut mover));
                 (steps, visits) = (steps + 1, visits + mover.hits() + mover.misses());
                 next = mover.unfinished_at();
             }
@@ -91,8 +95,8 @@ fn large_value_is_fully_visited_in_bounded_steps() {
         };
         let ((one, whole), (many, in_steps)) = (visits(usize::MAX), visits(1));
         assert!(one == 1 && many > 4 && in_steps >= whole, "{command}: {many} {in_steps} {whole}");
-        run_pass(&mut test.shard, 1);
-        assert_eq!(contents(&test.shard), before);
+        run_pass(&mut test.keyspace, 1);
+        assert_eq!(contents(&test.keyspace), before);
     }
 }
 
@@ -107,32 +111,32 @@ fn a_pass_during_a_snapshot_neither_copies_nor_loses_entries() {
         part_bytes: 500,
         now: NOW,
     };
-    snapshot::begin(&mut test.shard, options);
+    snapshot::begin(&mut test.keyspace, options);
     let (mut entries, mut pass) = (0, DefragPass::default());
-    while let Some(part) = snapshot::step(&mut test.shard, 16, &mut Vec::new()) {
+    while let Some(part) = snapshot::step(&mut test.keyspace, 16, &mut Vec::new()) {
         entries += part.entries;
-        let handed_over = snapshot::handed_over_bytes(&test.shard);
-        Scope::compacting(|| pass.step(&mut test.shard, 50));
-        assert_eq!(snapshot::handed_over_bytes(&test.shard), handed_over);
+        let handed_over = snapshot::handed_over_bytes(&test.keyspace);
+        Scope::compacting(|| pass.step(&mut test.keyspace, 50));
+        assert_eq!(snapshot::handed_over_bytes(&test.keyspace), handed_over);
     }
     assert_eq!(entries as usize, KEYS / 4);
-    assert!(test.shard.stats.defrag.hits > 0);
+    assert!(test.keyspace.stats.defrag.hits > 0);
 }
 
 #[test]
 fn thread_dataset_bytes_match_the_databases() {
     let before = thread_dataset_bytes();
     let mut test = with_holes("RPUSH KEY TEXT", 3000, 4, 40);
-    let check = |shard: &Keyspace| {
-        assert_eq!((thread_dataset_bytes() - before) as usize, contents(shard).1);
+    let check = |keyspace: &Keyspace| {
+        assert_eq!((thread_dataset_bytes() - before) as usize, contents(keyspace).1);
     };
-    check(&test.shard);
+    check(&test.keyspace);
     test.check(&[("COPY key:0 copy DB 1", "1"), ("MOVE key:4 2", "1")]);
-    let [first, second, ..] = &mut test.shard.databases[..] else { unreachable!() };
+    let [first, second, ..] = &mut test.keyspace.databases[..] else { unreachable!() };
     first.exchange(second);
-    check(&test.shard);
-    let _detached = test.shard.databases[1].clear();
-    check(&test.shard);
+    check(&test.keyspace);
+    let _detached = test.keyspace.databases[1].clear();
+    check(&test.keyspace);
     drop(test);
     assert_eq!(thread_dataset_bytes(), before);
 }

@@ -7,7 +7,7 @@
 //! Other workers write the counters that the weights come from, so reading them for each eviction
 //! would be slow. Each worker caches the weights, and refreshes them before much can have changed.
 
-use crate::keyspace::view::{Keyspace, ShardSettings, below};
+use crate::keyspace::view::{Keyspace, KeyspaceSettings, below};
 use crate::store::EntryRef;
 
 /// The maximum age of the cached weights, in milliseconds.
@@ -50,11 +50,11 @@ impl Sampler {
 
     /// Tries to lock a stripe and returns whether it succeeded. Returns `None` if too many stripes
     /// were busy and the eviction must give up.
-    pub(super) fn lock(&mut self, shard: &Keyspace, stripe: usize) -> Option<bool> {
-        if shard.hold().try_take(stripe) {
+    pub(super) fn lock(&mut self, keyspace: &Keyspace, stripe: usize) -> Option<bool> {
+        if keyspace.lock_set().try_lock(stripe) {
             return Some(true);
         }
-        if shard.hold().is_parked(stripe) {
+        if keyspace.lock_set().is_parked(stripe) {
             self.draws_left = 0;
         } else {
             self.busy_stripes += 1;
@@ -67,23 +67,23 @@ impl Sampler {
     /// if there are no eligible keys or their stripes are busy.
     pub(super) fn sample(
         &mut self,
-        shard: &mut Keyspace,
+        keyspace: &mut Keyspace,
         now: i64,
         count: usize,
         window: usize,
-        mut f: impl FnMut(&ShardSettings, usize, EntryRef<'_>),
+        mut f: impl FnMut(&KeyspaceSettings, usize, EntryRef<'_>),
     ) -> Option<()> {
         let mut visited = 0;
         while visited < count {
             let is_old = now.abs_diff(self.refreshed_at) >= AGE_MS_MAX;
             if self.draws_left == 0 || is_old || window != self.window {
-                self.refresh(shard, now, window);
+                self.refresh(keyspace, now, window);
             }
             let total = self.stripes.last()?.weight_sum;
             if self.keys <= count {
                 self.draws_left = 0;
                 for index in 0..self.stripes.len() {
-                    visited += self.visit(shard, index, count, &mut f)?;
+                    visited += self.visit(keyspace, index, count, &mut f)?;
                 }
                 if visited > 0 {
                     break;
@@ -91,9 +91,9 @@ impl Sampler {
                 continue;
             }
             self.draws_left -= 1;
-            let drawn = below(shard.next_random(), total);
+            let drawn = below(keyspace.next_random(), total);
             let index = self.stripes.partition_point(|stripe| stripe.weight_sum <= drawn);
-            visited += self.visit(shard, index, window, &mut f)?;
+            visited += self.visit(keyspace, index, window, &mut f)?;
         }
         Some(())
     }
@@ -101,35 +101,35 @@ impl Sampler {
     /// Visits up to `limit` keys of `self.stripes[index]`, and returns how many.
     fn visit(
         &mut self,
-        shard: &mut Keyspace,
+        keyspace: &mut Keyspace,
         index: usize,
         limit: usize,
-        f: &mut impl FnMut(&ShardSettings, usize, EntryRef<'_>),
+        f: &mut impl FnMut(&KeyspaceSettings, usize, EntryRef<'_>),
     ) -> Option<usize> {
         let WeightedStripe { database, stripe, .. } = self.stripes[index];
         let (database, stripe) = (database as usize, stripe as usize);
-        if !self.lock(shard, stripe)? {
+        if !self.lock(keyspace, stripe)? {
             return Some(0);
         }
-        let random = shard.next_random();
-        let volatile = shard.settings.maxmemory_policy.is_volatile();
-        let visit = |entry| f(&shard.settings, database, entry);
+        let random = keyspace.next_random();
+        let volatile = keyspace.settings.maxmemory_policy.is_volatile();
+        let visit = |entry| f(&keyspace.settings, database, entry);
         let visited =
-            shard.databases[database].sample_block(stripe, random, limit, volatile, visit);
+            keyspace.databases[database].sample_stripe(stripe, random, limit, volatile, visit);
         if visited == 0 {
             self.draws_left = 0;
         }
         Some(visited)
     }
 
-    fn refresh(&mut self, shard: &Keyspace, now: i64, window: usize) {
-        let volatile = shard.settings.maxmemory_policy.is_volatile();
+    fn refresh(&mut self, keyspace: &Keyspace, now: i64, window: usize) {
+        let volatile = keyspace.settings.maxmemory_policy.is_volatile();
         self.stripes.clear();
         (self.keys, self.window, self.refreshed_at) = (0, window, now);
         let (mut weight_sum, mut has_parked) = (0, false);
-        for (number, database) in shard.databases.iter().enumerate() {
-            for (stripe, len) in database.block_lens(volatile) {
-                if shard.hold().is_parked(stripe) {
+        for (number, database) in keyspace.databases.iter().enumerate() {
+            for (stripe, len) in database.stripe_lens(volatile) {
+                if keyspace.lock_set().is_parked(stripe) {
                     has_parked = true;
                     continue;
                 }
@@ -140,7 +140,7 @@ impl Sampler {
             }
         }
         // Enough draws to pay for the refresh, but too few to evict a large part of the keys.
-        let cost = self.stripes.len() + shard.databases.len();
+        let cost = self.stripes.len() + keyspace.databases.len();
         let draws = if has_parked { DRAWS_WHILE_PARKED } else { 4 * cost };
         self.draws_left = draws.min(self.keys.div_ceil(16));
     }

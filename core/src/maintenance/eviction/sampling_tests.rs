@@ -14,17 +14,17 @@ fn hasher() -> Hasher {
     Hasher::new([1, 2, 3, 4])
 }
 
-fn shard(policy: MaxmemoryPolicy) -> Keyspace {
-    let mut shard = Keyspace::new(hasher(), 4, 7);
-    shard.settings.maxmemory_policy = policy;
-    shard
+fn keyspace(policy: MaxmemoryPolicy) -> Keyspace {
+    let mut keyspace = Keyspace::new(hasher(), 4, 7);
+    keyspace.settings.maxmemory_policy = policy;
+    keyspace
 }
 
-fn set(shard: &mut Keyspace, database: usize, key: &str, expiry: Expiry, access: u32) {
-    let key = shard.hasher.key(key.as_bytes());
-    assert!(shard.hold().try_take(key.slot.block()));
-    shard.databases[database].set_string(&key, b"v", expiry, access);
-    shard.unlock_all();
+fn set(keyspace: &mut Keyspace, database: usize, key: &str, expiry: Expiry, access: u32) {
+    let key = keyspace.hasher.key(key.as_bytes());
+    assert!(keyspace.lock_set().try_lock(key.slot.stripe()));
+    keyspace.databases[database].set_string(&key, b"v", expiry, access);
+    keyspace.unlock_all();
 }
 
 /// Database, key prefix, number of keys, and one in how many has a TTL. There are split tables,
@@ -37,15 +37,15 @@ const GROUPS: [(usize, &str, usize, usize); 5] = [
     (3, "{huge}other", 1_000, 4),
 ];
 
-fn skewed_shard(policy: MaxmemoryPolicy) -> Keyspace {
-    let mut shard = shard(policy);
+fn skewed_keyspace(policy: MaxmemoryPolicy) -> Keyspace {
+    let mut keyspace = keyspace(policy);
     for (database, prefix, keys, every) in GROUPS {
         for number in 0..keys {
             let expiry = if number % every == 0 { Expiry::At(5_000) } else { Expiry::Clear };
-            set(&mut shard, database, &format!("{prefix}:{number}"), expiry, 0);
+            set(&mut keyspace, database, &format!("{prefix}:{number}"), expiry, 0);
         }
     }
-    shard
+    keyspace
 }
 
 /// Checks each group's share of the visits, and that the visits per key have Poisson variance.
@@ -74,14 +74,14 @@ fn check_uniform(visits: &HashMap<Vec<u8>, usize>, groups: &[(&str, usize)], win
 #[test]
 fn samples_are_uniform_over_eligible_keys() {
     for policy in [MaxmemoryPolicy::AllKeysLru, MaxmemoryPolicy::VolatileLru] {
-        let mut shard = skewed_shard(policy);
+        let mut keyspace = skewed_keyspace(policy);
         let groups = GROUPS.map(|(_, prefix, keys, every)| {
             (prefix, if policy.is_volatile() { keys / every } else { keys })
         });
         for window in [1, 5] {
             let (mut sampler, mut visits) = (Sampler::default(), HashMap::new());
             for _ in 0..8_000 {
-                let sampled = sampler.sample(&mut shard, 0, 10, window, |_, _, entry| {
+                let sampled = sampler.sample(&mut keyspace, 0, 10, window, |_, _, entry| {
                     *visits.entry(entry.key().to_vec()).or_default() += 1;
                 });
                 assert!(sampled.is_some());
@@ -93,10 +93,10 @@ fn samples_are_uniform_over_eligible_keys() {
 
 #[test]
 fn randomkey_is_uniform() {
-    let mut shard = skewed_shard(MaxmemoryPolicy::NoEviction);
+    let mut keyspace = skewed_keyspace(MaxmemoryPolicy::NoEviction);
     let mut visits = HashMap::new();
     for _ in 0..10_000 {
-        let key = crate::keyspace::scan::random_key_part(&mut shard, 0, 0).unwrap();
+        let key = crate::keyspace::scan::random_key_part(&mut keyspace, 0, 0).unwrap();
         *visits.entry(key).or_default() += 1;
     }
     let groups = GROUPS.map(|(_, prefix, keys, _)| (prefix, keys));
@@ -105,11 +105,11 @@ fn randomkey_is_uniform() {
 
 #[test]
 fn random_eviction_takes_the_same_share_of_each_database() {
-    let mut shard = skewed_shard(MaxmemoryPolicy::AllKeysRandom);
-    let before: Vec<usize> = shard.databases.iter().map(|database| database.len()).collect();
-    let half = shard.len() / 2;
-    assert_eq!(evict_some(&mut shard, 0, half, usize::MAX).unwrap().keys, half);
-    for (database, before) in shard.databases.iter().zip(before) {
+    let mut keyspace = skewed_keyspace(MaxmemoryPolicy::AllKeysRandom);
+    let before: Vec<usize> = keyspace.databases.iter().map(|database| database.len()).collect();
+    let half = keyspace.len() / 2;
+    assert_eq!(evict_some(&mut keyspace, 0, half, usize::MAX).unwrap().keys, half);
+    for (database, before) in keyspace.databases.iter().zip(before) {
         let (left, deviation) = (database.len(), before.isqrt() / 2);
         assert!(left.abs_diff(before / 2) <= 4 * deviation, "{left} of {before}");
     }
@@ -118,24 +118,24 @@ fn random_eviction_takes_the_same_share_of_each_database() {
 /// Two workers, with 5,000 cold keys under one hash tag and 200 hot keys in other stripes.
 fn workers_with_a_cold_tag() -> ([Keyspace; 2], usize) {
     let databases = Databases::new(2);
-    let mut workers =
-        [0, 1].map(|id| Keyspace::of_core(hasher(), &databases, OwnedStripes::of_core(id, 2), 7));
+    let mut workers = [0, 1]
+        .map(|id| Keyspace::of_worker(hasher(), &databases, OwnedStripes::of_worker(id, 2), 7));
     workers[1].settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLru;
     for number in 0..5_000 {
         set(&mut workers[0], 0, &format!("{{cold}}{number}"), Expiry::Clear, 0);
     }
     (0..200).for_each(|number| set(&mut workers[0], 1, &format!("{number}"), Expiry::Clear, 100));
-    (workers, slot_of(b"cold").block())
+    (workers, slot_of(b"cold").stripe())
 }
 
-fn hot_keys(shard: &Keyspace) -> usize {
-    shard.databases[1].block_lens(false).map(|(_, len)| len).sum()
+fn hot_keys(keyspace: &Keyspace) -> usize {
+    keyspace.databases[1].stripe_lens(false).map(|(_, len)| len).sum()
 }
 
 #[test]
 fn busy_stripe_does_not_cause_eviction_of_hot_keys() {
     let ([mut writer, mut evictor], cold) = workers_with_a_cold_tag();
-    assert!(writer.hold().try_take(cold));
+    assert!(writer.lock_set().try_lock(cold));
     (0..100).for_each(|_| assert_eq!(evict_some(&mut evictor, 100_000, 1, 1), None));
     assert!(has_victims(&evictor));
     writer.unlock_all();
@@ -148,7 +148,7 @@ fn eviction_continues_while_the_largest_stripe_is_parked() {
     let ([mut writer, mut evictor], cold) = workers_with_a_cold_tag();
     assert!(evict_some(&mut evictor, 100_000, 1, 1).is_some());
     evictor.unlock_all();
-    assert!(writer.hold().try_take(cold));
+    assert!(writer.lock_set().try_lock(cold));
     writer.park(&NumberSet::of(cold));
     assert_eq!(evict_some(&mut evictor, 100_000, 50, usize::MAX).unwrap().keys, 50);
     assert_eq!(hot_keys(&evictor), 150);
@@ -165,22 +165,22 @@ fn lfu_comes_close_to_the_best_hit_rate() {
         Some(*sum)
     });
     let weight_sums: Vec<usize> = weight_sums.collect();
-    let mut shard = shard(MaxmemoryPolicy::AllKeysLfu);
+    let mut keyspace = keyspace(MaxmemoryPolicy::AllKeysLfu);
     let (mut random, mut len, mut hits, mut best_hits) = (3, 0, 0, 0);
     for request in 0..REQUESTS {
         let drawn = below(next_random(&mut random), weight_sums[KEYS - 1]);
         let rank = weight_sums.partition_point(|sum| *sum <= drawn);
         let name = rank.to_string();
-        shard.counted_uses = Default::default();
+        keyspace.counted_uses = Default::default();
         let caller = Caller::default();
-        let mut keys = Keys { shard: &mut shard, database: 0, now: 0, caller, first: None };
+        let mut keys = Keys { keyspace: &mut keyspace, database: 0, now: 0, caller, first: None };
         let is_hit = keys.read(&keys.key(name.as_bytes())).is_some();
         if !is_hit {
             if len == CAPACITY {
-                len -= evict_some(&mut shard, 0, 1, 1).unwrap().keys;
+                len -= evict_some(&mut keyspace, 0, 1, 1).unwrap().keys;
             }
-            let access = first_access(&shard.settings, 0);
-            set(&mut shard, 0, &name, Expiry::Clear, access);
+            let access = first_access(&keyspace.settings, 0);
+            set(&mut keyspace, 0, &name, Expiry::Clear, access);
             len += 1;
         }
         if request >= REQUESTS / 2 {

@@ -35,11 +35,11 @@ pub struct SlotExporter {
     /// Keys that were sent before the sweep reached them, by database.
     early: BTreeMap<usize, HashSet<Box<[u8]>>>,
     /// One output queue for each worker of the target.
-    lanes: Vec<TargetQueue>,
+    queues: Vec<TargetQueue>,
     /// Values of at least this many bytes are queued by reference and sent in parts.
     held_bytes_min: usize,
     /// The channel that the next call of [`SlotExporter::next`] checks first.
-    next_lane: usize,
+    next_queue: usize,
     /// After this many more bytes have been taken, the sweep continues although changes are waiting.
     sweep_after_bytes: usize,
     /// Scratch space for parsing propagated commands.
@@ -91,18 +91,18 @@ pub enum ExportStep {
 }
 
 impl SlotExporter {
-    /// Starts migrating `slots`, which must be in ascending order and owned by this worker. `lanes`
+    /// Starts migrating `slots`, which must be in ascending order and owned by this worker. `queues`
     /// is the target's number of workers.
-    pub fn new(slots: Vec<Slot>, lanes: usize, held_bytes_min: usize) -> SlotExporter {
+    pub fn new(slots: Vec<Slot>, queues: usize, held_bytes_min: usize) -> SlotExporter {
         SlotExporter {
             slots,
             at: 0,
             database: 0,
             position: 0,
             early: BTreeMap::new(),
-            lanes: (0..lanes).map(|_| TargetQueue::default()).collect(),
+            queues: (0..queues).map(|_| TargetQueue::default()).collect(),
             held_bytes_min,
-            next_lane: 0,
+            next_queue: 0,
             sweep_after_bytes: 0,
             parsed: Batch::default(),
         }
@@ -110,7 +110,7 @@ impl SlotExporter {
 
     /// Stops sending, and ignores later writes. Call it once the target has all the data.
     pub fn end(&mut self) {
-        *self = SlotExporter::new(Vec::new(), self.lanes.len(), self.held_bytes_min);
+        *self = SlotExporter::new(Vec::new(), self.queues.len(), self.held_bytes_min);
     }
 
     /// Whether the sweep has covered all slots. Writes may still add commands to the queues.
@@ -120,19 +120,19 @@ impl SlotExporter {
 
     /// Whether the queue for a target worker is non-empty. Byte counts cannot answer this, because
     /// a queued large value has no known size.
-    pub fn has_more(&self, lane: usize) -> bool {
-        !self.lanes[lane].queue.is_empty()
+    pub fn has_more(&self, queue: usize) -> bool {
+        !self.queues[queue].queue.is_empty()
     }
 
     /// Returns the total size of the queued commands, in bytes.
     pub fn waiting_bytes(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.bytes).sum()
+        self.queues.iter().map(|queue| queue.bytes).sum()
     }
 
     /// Like [`Self::waiting_bytes`], but excludes one part per channel, which may be waiting to
     /// fill up.
     pub fn backlog_bytes(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.bytes.saturating_sub(PART_BYTES)).sum()
+        self.queues.iter().map(|queue| queue.bytes.saturating_sub(PART_BYTES)).sum()
     }
 
     pub fn has_slot(&self, slot: Slot) -> bool {
@@ -141,25 +141,25 @@ impl SlotExporter {
 
     /// Returns a mark at the current end of the queues, or `None` if the sweep is not finished.
     pub fn mark(&self) -> Option<QueueMark> {
-        let ends = self.lanes.iter().map(|lane| lane.taken_len + lane.queue.len());
+        let ends = self.queues.iter().map(|queue| queue.taken_len + queue.queue.len());
         self.is_swept().then(|| QueueMark(ends.collect()))
     }
 
     /// Whether everything that was queued at the mark has been taken.
     pub fn has_passed(&self, mark: &QueueMark) -> bool {
-        self.lanes.iter().zip(&mark.0).all(|(lane, end)| lane.taken_len >= *end)
+        self.queues.iter().zip(&mark.0).all(|(queue, end)| queue.taken_len >= *end)
     }
 
     /// Forwards the propagated commands that modify keys already sent. The caller must pass all
     /// writes to these slots before the sweep can reach the keys they modified.
-    pub fn follow(&mut self, shard: &Keyspace, effects: &PropagatedCommands) {
+    pub fn follow(&mut self, keyspace: &Keyspace, propagated: &PropagatedCommands) {
         if self.slots.is_empty() {
             return;
         }
         // Keys whose commands cannot be replayed, so their current state is sent instead.
         let mut torn: BTreeSet<(usize, Box<[u8]>)> = BTreeSet::new();
         let mut parsed = std::mem::take(&mut self.parsed);
-        for (database, bytes) in effects.iter() {
+        for (database, bytes) in propagated.iter() {
             parsed.clear();
             let _ = Parser::default().parse(bytes, &Limits::default(), 1, &mut parsed);
             let Ok(command) = Command::of(parsed.args(0, bytes)) else { continue };
@@ -170,7 +170,9 @@ impl SlotExporter {
                 let own = own.clone().map(|at| (at, if at == 2 { other } else { None }));
                 let moved = other.filter(|_| moves).map(|other| (1, Some(other)));
                 let places = own.chain(moved);
-                places.map(|(at, other)| (other.unwrap_or(database), shard.hasher.key(args.at(at))))
+                places.map(|(at, other)| {
+                    (other.unwrap_or(database), keyspace.hasher.key(args.at(at)))
+                })
             };
             let Some((_, first)) = keys().next().filter(|(_, key)| self.has_slot(key.slot)) else {
                 continue;
@@ -183,31 +185,31 @@ impl SlotExporter {
             if is_torn || sent && missing {
                 torn.extend(keys().map(|(database, key)| (database, key.bytes.into())));
             } else if sent {
-                let lane = self.lane_of(first.slot);
-                lane.add(database, |commands| commands.extend_from_slice(bytes));
+                let queue = self.queue_of(first.slot);
+                queue.add(database, |commands| commands.extend_from_slice(bytes));
             }
         }
         self.parsed = parsed;
         for (database, key) in torn {
-            let key = shard.hasher.key(&key);
+            let key = keyspace.hasher.key(&key);
             if !self.has_sent(database, &key) {
                 self.early.entry(database).or_default().insert(key.bytes.into());
             }
-            self.send_current_state(shard, database, &key);
+            self.send_current_state(keyspace, database, &key);
         }
     }
 
     /// Resends the current state of a key, if the target already has it. Call it when writes passed
     /// to [`SlotExporter::follow`] were rolled back.
-    pub fn take_back(&mut self, shard: &Keyspace, database: usize, key: &[u8]) {
-        let key = shard.hasher.key(key);
+    pub fn take_back(&mut self, keyspace: &Keyspace, database: usize, key: &[u8]) {
+        let key = keyspace.hasher.key(key);
         if self.has_sent(database, &key) {
-            self.send_current_state(shard, database, &key);
+            self.send_current_state(keyspace, database, &key);
         }
     }
 
-    fn send_current_state(&mut self, shard: &Keyspace, database: usize, key: &Key<'_>) {
-        match shard.databases[database].get(key) {
+    fn send_current_state(&mut self, keyspace: &Keyspace, database: usize, key: &Key<'_>) {
+        match keyspace.databases[database].get(key) {
             Some(entry) => self.send(key.slot, database, entry),
             None => self.command(key.slot, database, &[b"DEL", key.bytes]),
         }
@@ -215,17 +217,17 @@ impl SlotExporter {
 
     /// Continues the sweep until about `entries_max` entries or [`SWEEP_BYTES_MAX`] bytes are
     /// queued.
-    pub fn sweep(&mut self, shard: &Keyspace, entries_max: usize) {
+    pub fn sweep(&mut self, keyspace: &Keyspace, entries_max: usize) {
         let (mut sent, mut queued_bytes) = (0, 0);
         let bytes_before = self.waiting_bytes();
         // If another worker has locked the slot's stripe, retry in the next call.
         while let Some(&slot) = self.slots.get(self.at)
             && sent < entries_max
             && queued_bytes < SWEEP_BYTES_MAX
-            && shard.hold().try_take(slot.block())
+            && keyspace.lock_set().try_lock(slot.stripe())
         {
             let (database, from) = (self.database, self.position);
-            let next = shard.databases[database].scan_slot(
+            let next = keyspace.databases[database].scan_slot(
                 slot,
                 from,
                 (entries_max - sent).min(SWEEP_STRIDE_ENTRIES),
@@ -241,7 +243,7 @@ impl SlotExporter {
             );
             self.position = next.unwrap_or(0);
             if next.is_none() {
-                self.database = (database + 1) % shard.databases.len();
+                self.database = (database + 1) % keyspace.databases.len();
                 self.at += usize::from(self.database == 0);
             }
             queued_bytes = self.waiting_bytes() - bytes_before;
@@ -255,45 +257,45 @@ impl SlotExporter {
 
     /// Returns the next part to send. If no part is ready, or the sweep is due, sweeps about
     /// `entries_max` entries instead.
-    pub fn next(&mut self, shard: &Keyspace, entries_max: usize) -> ExportStep {
+    pub fn next(&mut self, keyspace: &Keyspace, entries_max: usize) -> ExportStep {
         let is_swept = self.is_swept();
         // A queued large value has an unknown size, and the sweep's output would pile up behind it.
         let is_sweep_due = !is_swept
             && self.sweep_after_bytes == 0
-            && self.lanes.iter().all(|lane| lane.held_len == 0);
-        let is_due = |lane: &TargetQueue| match lane.queue.front() {
+            && self.queues.iter().all(|queue| queue.held_len == 0);
+        let is_due = |queue: &TargetQueue| match queue.queue.front() {
             Some(QueuedPart::Held(..)) => true,
             Some(QueuedPart::Commands(part)) => {
-                is_swept || lane.queue.len() > 1 || part.len() >= PART_BYTES
+                is_swept || queue.queue.len() > 1 || part.len() >= PART_BYTES
             }
             None => false,
         };
         // Round robin, so that writes to one channel do not starve the others.
-        let mut lanes = (self.next_lane..self.lanes.len()).chain(0..self.next_lane);
-        match lanes.find(|lane| is_due(&self.lanes[*lane])).filter(|_| !is_sweep_due) {
-            Some(lane) => {
-                self.next_lane = (lane + 1) % self.lanes.len();
-                let commands = self.take(lane, PART_BYTES).expect("the queue is not empty");
+        let mut queues = (self.next_queue..self.queues.len()).chain(0..self.next_queue);
+        match queues.find(|queue| is_due(&self.queues[*queue])).filter(|_| !is_sweep_due) {
+            Some(queue) => {
+                self.next_queue = (queue + 1) % self.queues.len();
+                let commands = self.take(queue, PART_BYTES).expect("the queue is not empty");
                 self.sweep_after_bytes = self.sweep_after_bytes.saturating_sub(commands.len());
                 if commands.is_empty() {
                     ExportStep::Later
                 } else {
-                    ExportStep::Part(lane, commands)
+                    ExportStep::Part(queue, commands)
                 }
             }
             None if is_swept => ExportStep::Nothing,
             None => {
-                self.sweep(shard, entries_max);
+                self.sweep(keyspace, entries_max);
                 ExportStep::Later
             }
         }
     }
 
-    /// Takes the next commands for the target worker `lane`, in order. A large value yields about
+    /// Takes the next commands for the target worker `queue`, in order. A large value yields about
     /// `bytes_max` bytes per call. Returns `None` if the queue is empty.
-    pub fn take(&mut self, lane: usize, bytes_max: usize) -> Option<Vec<u8>> {
-        let lane = &mut self.lanes[lane];
-        match lane.queue.front_mut()? {
+    pub fn take(&mut self, queue: usize, bytes_max: usize) -> Option<Vec<u8>> {
+        let queue = &mut self.queues[queue];
+        match queue.queue.front_mut()? {
             QueuedPart::Held(database, held) => {
                 let mut commands = Vec::new();
                 select(&mut commands, 0, *database);
@@ -303,18 +305,18 @@ impl SlotExporter {
                     commands.clear();
                 }
                 if is_last {
-                    lane.queue.pop_front();
-                    lane.held_len -= 1;
-                    lane.taken_len += 1;
+                    queue.queue.pop_front();
+                    queue.held_len -= 1;
+                    queue.taken_len += 1;
                 }
                 Some(commands)
             }
             QueuedPart::Commands(_) => {
-                let Some(QueuedPart::Commands(commands)) = lane.queue.pop_front() else {
+                let Some(QueuedPart::Commands(commands)) = queue.queue.pop_front() else {
                     unreachable!("just seen")
                 };
-                lane.bytes -= commands.len();
-                lane.taken_len += 1;
+                queue.bytes -= commands.len();
+                queue.taken_len += 1;
                 Some(commands)
             }
         }
@@ -327,22 +329,22 @@ impl SlotExporter {
             || self.early.get(&database).is_some_and(|early| early.contains(key.bytes))
     }
 
-    fn lane_of(&mut self, slot: Slot) -> &mut TargetQueue {
-        let lanes = self.lanes.len();
-        &mut self.lanes[slot.shard(lanes)]
+    fn queue_of(&mut self, slot: Slot) -> &mut TargetQueue {
+        let queues = self.queues.len();
+        &mut self.queues[slot.worker(queues)]
     }
 
     fn command(&mut self, slot: Slot, database: usize, parts: &[&[u8]]) {
-        let lane = self.lane_of(slot);
-        lane.add(database, |commands| write_command(commands, parts.iter().copied()));
+        let queue = self.queue_of(slot);
+        queue.add(database, |commands| write_command(commands, parts.iter().copied()));
     }
 
     /// Queues commands that recreate the entry's current state, replacing any value on the target.
     fn send(&mut self, slot: Slot, database: usize, entry: EntryRef<'_>) {
         if let Some(held) = LargeValueExport::of(&entry, self.held_bytes_min) {
-            let lane = self.lane_of(slot);
-            lane.push(QueuedPart::Held(database, held));
-            lane.held_len += 1;
+            let queue = self.queue_of(slot);
+            queue.push(QueuedPart::Held(database, held));
+            queue.held_len += 1;
             return;
         }
         let (key, mut digits) = (entry.key(), itoa::Buffer::new());

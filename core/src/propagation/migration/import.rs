@@ -17,7 +17,7 @@ use crate::text::number;
 const PARSED_MAX: usize = 64;
 
 pub struct SlotImporter {
-    shard: Keyspace,
+    keyspace: Keyspace,
     parsed: Batch,
 }
 
@@ -26,15 +26,15 @@ impl SlotImporter {
     /// worker's view.
     pub fn new(home: &mut Keyspace) -> SlotImporter {
         let seed = home.next_random() | 1;
-        let mut shard = Keyspace::new(home.hasher.clone(), home.databases.len(), seed);
-        shard.settings = home.settings.clone();
-        shard.settings.notify = EventClasses::NONE;
-        shard.settings.is_replica = true;
-        shard.effects.enabled = home.effects.enabled;
-        for (own, others) in shard.databases.iter_mut().zip(&home.databases) {
+        let mut keyspace = Keyspace::new(home.hasher.clone(), home.databases.len(), seed);
+        keyspace.settings = home.settings.clone();
+        keyspace.settings.notify = EventClasses::NONE;
+        keyspace.settings.is_replica = true;
+        keyspace.propagated.enabled = home.propagated.enabled;
+        for (own, others) in keyspace.databases.iter_mut().zip(&home.databases) {
             own.begin_in_phase_of(others);
         }
-        SlotImporter { shard, parsed: Batch::default() }
+        SlotImporter { keyspace, parsed: Batch::default() }
     }
 
     /// Runs the commands that a [`Departure`](super::Departure) sent. `now` is in milliseconds
@@ -57,7 +57,7 @@ impl SlotImporter {
                     Handler::Keys(handler) => handler,
                     Handler::Session(SessionCommand::Select) => {
                         let told = usize::try_from(number::integer(args.at(1))?).ok();
-                        let told = told.filter(|told| *told < self.shard.databases.len());
+                        let told = told.filter(|told| *told < self.keyspace.databases.len());
                         database = told.ok_or(Error::DB_OUT_OF_RANGE)?;
                         continue;
                     }
@@ -69,7 +69,8 @@ impl SlotImporter {
                     }
                 };
                 out.clear();
-                let keys = Keys { shard: &mut self.shard, database, now, caller, first: None };
+                let keys =
+                    Keys { keyspace: &mut self.keyspace, database, now, caller, first: None };
                 let mut cx = Cx::new(keys, Reply::new(&mut out, Protocol::Resp2));
                 let _scope = ringfort_heap::Scope::data();
                 handler(&mut cx, &args)?;
@@ -83,34 +84,34 @@ impl SlotImporter {
     }
 
     /// Returns the buffer of commands to propagate to this node's replicas.
-    pub fn effects(&mut self) -> &mut PropagatedCommands {
-        &mut self.shard.effects
+    pub fn propagated(&mut self) -> &mut PropagatedCommands {
+        &mut self.keyspace.propagated
     }
 
     /// Returns the key space in which the imported keys are staged.
-    pub fn shard(&mut self) -> &mut Keyspace {
-        &mut self.shard
+    pub fn keyspace(&mut self) -> &mut Keyspace {
+        &mut self.keyspace
     }
 
     /// Deletes about `keys_max` staged keys and propagates the deletions. Returns `false` if no
     /// keys were left.
     pub fn drop_some(&mut self, keys_max: usize) -> bool {
-        let Keyspace { databases, hasher, effects, .. } = &mut self.shard;
+        let Keyspace { databases, hasher, propagated, .. } = &mut self.keyspace;
         let filled = databases.iter_mut().enumerate().find(|(_, database)| !database.is_empty());
         let Some((number, database)) = filled else { return false };
         let mut keys: Vec<Box<[u8]>> = Vec::new();
         database.scan(Cursor::START, keys_max, |entry| keys.push(entry.key().into()));
         for key in &keys {
             database.remove(&hasher.key(key));
-            effects.command(number, &[b"DEL", key]);
+            propagated.command(number, &[b"DEL", key]);
         }
         true
     }
 
     /// Merges the staged keys into `home`, which must have no keys in their slots.
     pub fn settle(self, home: &mut Keyspace) {
-        home.stats.dirty += self.shard.stats.dirty;
-        for (own, arrived) in home.databases.iter_mut().zip(self.shard.databases) {
+        home.stats.dirty += self.keyspace.stats.dirty;
+        for (own, arrived) in home.databases.iter_mut().zip(self.keyspace.databases) {
             own.absorb(arrived);
         }
     }

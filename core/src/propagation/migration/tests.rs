@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::commands::replay::{self, Step};
-use crate::commands::testing::TestShard;
+use crate::commands::testing::TestKeyspace;
 use crate::slot::Slot;
 
 /// An operation on the source during a migration.
@@ -23,10 +23,10 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-fn check(templates: &[&[&str]], before: &[Step], events: &[Event], lanes: usize) {
+fn check(templates: &[&[&str]], before: &[Step], events: &[Event], queues: usize) {
     let templates = templates.concat();
-    let mut source = TestShard::default();
-    let run = |source: &mut TestShard, (template, draws, database, elapsed_ms): &Step| {
+    let mut source = TestKeyspace::default();
+    let run = |source: &mut TestKeyspace, (template, draws, database, elapsed_ms): &Step| {
         let line = replay::filled(templates[template.index(templates.len())], draws);
         source.database = *database;
         source.now += elapsed_ms;
@@ -35,16 +35,16 @@ fn check(templates: &[&[&str]], before: &[Step], events: &[Event], lanes: usize)
     for step in before {
         run(&mut source, step);
     }
-    source.shard.effects.clear();
+    source.keyspace.propagated.clear();
     // The target's clock is ahead, which must not expire any imported key.
-    let mut target = TestShard::default();
+    let mut target = TestKeyspace::default();
     let mut arrivals: Vec<SlotImporter> =
-        (0..lanes).map(|_| SlotImporter::new(&mut target.shard)).collect();
+        (0..queues).map(|_| SlotImporter::new(&mut target.keyspace)).collect();
     let slots = Slot::all().collect();
-    let mut departure = SlotExporter::new(slots, lanes, 200);
+    let mut departure = SlotExporter::new(slots, queues, 200);
     let mut carry = |departure: &mut SlotExporter, now: i64, bytes: usize, all: bool| {
-        for (lane, arrival) in arrivals.iter_mut().enumerate() {
-            while let Some(commands) = departure.take(lane, bytes) {
+        for (queue, arrival) in arrivals.iter_mut().enumerate() {
+            while let Some(commands) = departure.take(queue, bytes) {
                 arrival.run(&commands, now + 10_000).expect("the target runs the migration stream");
                 if !all {
                     break;
@@ -56,26 +56,26 @@ fn check(templates: &[&[&str]], before: &[Step], events: &[Event], lanes: usize)
         match event {
             Event::Run(step) => {
                 run(&mut source, step);
-                let effects = source.shard.effects.take();
-                departure.follow(&source.shard, &effects);
+                let propagated = source.keyspace.propagated.take();
+                departure.follow(&source.keyspace, &propagated);
             }
             Event::Move(entries, bytes) => {
-                departure.sweep(&source.shard, *entries);
+                departure.sweep(&source.keyspace, *entries);
                 carry(&mut departure, source.now, *bytes, false);
             }
         }
     }
     while !departure.is_swept() {
-        departure.sweep(&source.shard, 100);
+        departure.sweep(&source.keyspace, 100);
     }
     carry(&mut departure, source.now, 100, true);
-    assert!((0..lanes).all(|lane| !departure.has_more(lane)) && departure.waiting_bytes() == 0);
+    assert!((0..queues).all(|queue| !departure.has_more(queue)) && departure.waiting_bytes() == 0);
     for arrival in arrivals {
-        arrival.settle(&mut target.shard);
+        arrival.settle(&mut target.keyspace);
     }
     assert_eq!(source.contents(), target.contents());
     assert_eq!(replay::groups(&source), replay::groups(&target));
-    target.shard.databases.iter().for_each(|database| database.check_invariants());
+    target.keyspace.databases.iter().for_each(|database| database.check_invariants());
 }
 
 fn steps() -> impl Strategy<Value = (Vec<Step>, Vec<Event>)> {
@@ -120,29 +120,29 @@ proptest! {
 /// Uses only single-key commands, so that the target can have several workers.
 #[test]
 fn each_target_worker_receives_only_its_slots() {
-    let mut source = TestShard::default();
+    let mut source = TestKeyspace::default();
     for number in 0..1000 {
         source.run(&format!("SET key:{number} {number}"));
     }
-    source.shard.effects.clear();
+    source.keyspace.propagated.clear();
     let mut departure = SlotExporter::new(Slot::all().collect(), 3, 1 << 16);
-    departure.sweep(&source.shard, 500);
+    departure.sweep(&source.keyspace, 500);
     assert!(!departure.is_swept() && departure.waiting_bytes() > 500 * 20);
     for number in 0..1000 {
         source.run(&format!("APPEND key:{number} x"));
     }
-    let effects = source.shard.effects.take();
-    departure.follow(&source.shard, &effects);
-    departure.sweep(&source.shard, usize::MAX);
-    let mut target = TestShard::default();
-    for lane in 0..3 {
-        let mut arrival = SlotImporter::new(&mut target.shard);
-        while let Some(commands) = departure.take(lane, 1) {
+    let propagated = source.keyspace.propagated.take();
+    departure.follow(&source.keyspace, &propagated);
+    departure.sweep(&source.keyspace, usize::MAX);
+    let mut target = TestKeyspace::default();
+    for queue in 0..3 {
+        let mut arrival = SlotImporter::new(&mut target.keyspace);
+        while let Some(commands) = departure.take(queue, 1) {
             arrival.run(&commands, source.now).unwrap();
         }
-        arrival.shard().databases[0]
-            .for_each(|entry| assert_eq!(crate::slot::slot_of(entry.key()).shard(3), lane));
-        arrival.settle(&mut target.shard);
+        arrival.keyspace().databases[0]
+            .for_each(|entry| assert_eq!(crate::slot::slot_of(entry.key()).worker(3), queue));
+        arrival.settle(&mut target.keyspace);
     }
     assert_eq!(source.contents(), target.contents());
 }
@@ -152,25 +152,25 @@ fn each_target_worker_receives_only_its_slots() {
 #[test]
 fn the_sweep_ends_under_continuous_writes() {
     const BACKLOG_BYTES: usize = 100_000;
-    let mut source = TestShard::default();
+    let mut source = TestKeyspace::default();
     let value = "v".repeat(1000);
     for number in 0..3000 {
         source.run(&format!("SET key:{number} {value}"));
     }
-    source.shard.effects.clear();
+    source.keyspace.propagated.clear();
     let mut departure = SlotExporter::new(Slot::all().collect(), 2, 1 << 16);
     // Slot 0 is swept first, so every write to this key is queued.
     let hot_key = "{06S}hot";
     assert_eq!(crate::slot::slot_of(hot_key.as_bytes()).number(), 0);
-    departure.sweep(&source.shard, 10);
+    departure.sweep(&source.keyspace, 10);
     let mut mark = None;
     for _ in 0..1000 {
         while departure.backlog_bytes() < BACKLOG_BYTES {
             source.run(&format!("SET {hot_key} {value}"));
-            let effects = source.shard.effects.take();
-            departure.follow(&source.shard, &effects);
+            let propagated = source.keyspace.propagated.take();
+            departure.follow(&source.keyspace, &propagated);
         }
-        assert_ne!(departure.next(&source.shard, 256), ExportStep::Nothing);
+        assert_ne!(departure.next(&source.keyspace, 256), ExportStep::Nothing);
         assert!(departure.backlog_bytes() < 4 * BACKLOG_BYTES);
         mark = mark.or_else(|| departure.mark());
     }
@@ -179,7 +179,7 @@ fn the_sweep_ends_under_continuous_writes() {
 
 #[test]
 fn import_rejects_invalid_and_non_key_commands() {
-    let mut home = TestShard::default();
+    let mut home = TestKeyspace::default();
     for (bytes, text) in [
         (&b"*1\r\n$4\r\nPING\r\n"[..], "ERR 'ping' is not allowed in a slot migration"),
         (b"*2\r\n$3\r\nGET", "ERR Invalid command in the slot migration stream"),
@@ -187,7 +187,7 @@ fn import_rejects_invalid_and_non_key_commands() {
         (b"*1\r\n$3\r\nABC\r\n", "ERR unknown command 'ABC', with args beginning with: "),
         (b"*-1\r\n$x", "ERR Invalid command in the slot migration stream"),
     ] {
-        let error = SlotImporter::new(&mut home.shard).run(bytes, 0).unwrap_err();
+        let error = SlotImporter::new(&mut home.keyspace).run(bytes, 0).unwrap_err();
         assert_eq!(error.0, text);
     }
 }

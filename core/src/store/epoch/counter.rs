@@ -30,11 +30,11 @@ impl EpochCounter {
     /// Returns the current epoch if the thread holds a guard. Call it after publishing the new
     /// memory and issuing a fence.
     pub fn under_way(&self) -> Option<u64> {
-        Some(self.0.load(Acquire)).filter(|looks| looks % 2 == 1)
+        Some(self.0.load(Acquire)).filter(|counter| counter % 2 == 1)
     }
 
-    /// Whether the guard that was held in epoch `look` has been dropped.
-    pub fn has_ended(&self, look: u64) -> bool {
-        self.0.load(Acquire) != look
+    /// Whether the guard that was held in epoch `epoch_guard` has been dropped.
+    pub fn has_ended(&self, epoch_guard: u64) -> bool {
+        self.0.load(Acquire) != epoch_guard
     }
 }

@@ -15,7 +15,7 @@ use loom::sync::atomic::{AtomicUsize, fence};
 use loom::thread;
 
 struct Table {
-    looks: EpochCounter,
+    counter: EpochCounter,
     /// The index of the buckets that are in use.
     at: AtomicUsize,
     buckets: [UnsafeCell<()>; 2],
@@ -28,22 +28,22 @@ unsafe impl Sync for Table {}
 fn buckets_are_not_freed_while_being_read() {
     loom::model(|| {
         let table = Arc::new(Table {
-            looks: EpochCounter::new(),
+            counter: EpochCounter::new(),
             at: AtomicUsize::new(0),
             buckets: Default::default(),
         });
         let theirs = Arc::clone(&table);
         let looker = thread::spawn(move || {
             for _ in 0..2 {
-                theirs.looks.begin();
+                theirs.counter.begin();
                 theirs.buckets[theirs.at.load(Acquire)].with(|_| ());
-                theirs.looks.end();
+                theirs.counter.end();
             }
         });
         table.at.store(1, Release);
         fence(SeqCst);
-        let look = table.looks.under_way();
-        if look.is_none_or(|look| table.looks.has_ended(look)) {
+        let epoch_guard = table.counter.under_way();
+        if epoch_guard.is_none_or(|epoch_guard| table.counter.has_ended(epoch_guard)) {
             // This write stands in for freeing the buckets: no other thread may be reading them.
             table.buckets[0].with_mut(|_| ());
         }

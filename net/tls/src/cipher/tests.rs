@@ -11,7 +11,7 @@ use crate::{Context, HandshakeProgress, PeerKind, TlsOptions};
 
 /// One context per cipher: three for TLS 1.3, then three for TLS 1.2.
 static CONTEXTS: LazyLock<Vec<Context>> = LazyLock::new(|| {
-    let folder = CertificateDirectory::create();
+    let directory = CertificateDirectory::create();
     let suites = [
         ("TLS_AES_128_GCM_SHA256", "AES128"),
         ("TLS_AES_256_GCM_SHA384", "AES256"),
@@ -20,8 +20,13 @@ static CONTEXTS: LazyLock<Vec<Context>> = LazyLock::new(|| {
     let of_version = |version| {
         suites.map(|(new, old)| {
             let [protocols, ciphersuites, ciphers] = [version, new, old].map(str::to_owned);
-            Context::load(TlsOptions { protocols, ciphersuites, ciphers, ..folder.options("node") })
-                .unwrap()
+            Context::load(TlsOptions {
+                protocols,
+                ciphersuites,
+                ciphers,
+                ..directory.options("node")
+            })
+            .unwrap()
         })
     };
     ["TLSv1.3", "TLSv1.2"].into_iter().flat_map(of_version).collect()

@@ -16,13 +16,15 @@ const WITHOUT_EXTENSIONS: CertificateSpec = CertificateSpec { extensions: "", ..
 
 /// Returns the verdicts of a node that trusts `ca` and `also_trusted` on `peer`, first as a client
 /// and then as a server.
-fn verdicts(folder: &CertificateDirectory, peer: &Context, also_trusted: &str) -> [String; 2] {
-    folder
-        .write("trusted", &(folder.text("ca.crt") + &folder.text(&format!("{also_trusted}.crt"))));
+fn verdicts(directory: &CertificateDirectory, peer: &Context, also_trusted: &str) -> [String; 2] {
+    directory.write(
+        "trusted",
+        &(directory.text("ca.crt") + &directory.text(&format!("{also_trusted}.crt"))),
+    );
     let [old, new] = ["TLSv1.2", "TLSv1.3"].map(|version| {
         let (authorities_file, protocols) =
-            (Some(folder.path("trusted").into()), version.to_owned());
-        let judge = TlsOptions { authorities_file, protocols, ..folder.options("node") };
+            (Some(directory.path("trusted").into()), version.to_owned());
+        let judge = TlsOptions { authorities_file, protocols, ..directory.options("node") };
         let judge = Context::load(judge).unwrap();
         [(peer, &judge), (&judge, peer)].map(|(client, server)| {
             let outcome = perform_handshake(client, server, PeerKind::Clients);
@@ -34,53 +36,58 @@ fn verdicts(folder: &CertificateDirectory, peer: &Context, also_trusted: &str) -
 }
 
 #[track_caller]
-fn check(folder: &CertificateDirectory, wish: CertificateSpec, also_trusted: &str, expected: &str) {
-    folder.issue("peer", wish);
-    let verdicts = verdicts(folder, &folder.context("peer"), also_trusted);
+fn check(
+    directory: &CertificateDirectory,
+    wish: CertificateSpec,
+    also_trusted: &str,
+    expected: &str,
+) {
+    directory.issue("peer", wish);
+    let verdicts = verdicts(directory, &directory.context("peer"), also_trusted);
     assert!(verdicts.iter().all(|verdict| verdict.contains(expected)), "{verdicts:?}");
 }
 
 #[test]
 fn v1_and_v3_certificates_need_a_trusted_issuer_and_valid_dates() {
-    let folder = CertificateDirectory::create();
-    folder.issue("other", CertificateSpec { key: "rsa:2048", ..AUTHORITY });
-    folder.issue("namesake", CertificateSpec { common_name: Some("ca"), ..AUTHORITY });
-    folder.issue("former", CertificateSpec { years: EXPIRED.years, ..AUTHORITY });
+    let directory = CertificateDirectory::create();
+    directory.issue("other", CertificateSpec { key: "rsa:2048", ..AUTHORITY });
+    directory.issue("namesake", CertificateSpec { common_name: Some("ca"), ..AUTHORITY });
+    directory.issue("former", CertificateSpec { years: EXPIRED.years, ..AUTHORITY });
     for wish in [USUAL, WITHOUT_EXTENSIONS] {
-        check(&folder, wish, "ca", ACCEPTED);
-        check(&folder, CertificateSpec { years: EXPIRED.years, ..wish }, "ca", "expired");
-        check(&folder, CertificateSpec { years: (2110, 2120), ..wish }, "ca", "not valid yet");
-        check(&folder, CertificateSpec { issuer: Some("other"), ..wish }, "other", ACCEPTED);
-        check(&folder, CertificateSpec { issuer: Some("other"), ..wish }, "ca", UNKNOWN);
-        check(&folder, CertificateSpec { issuer: Some("namesake"), ..wish }, "ca", UNKNOWN);
-        check(&folder, CertificateSpec { issuer: Some("former"), ..wish }, "former", "expired");
+        check(&directory, wish, "ca", ACCEPTED);
+        check(&directory, CertificateSpec { years: EXPIRED.years, ..wish }, "ca", "expired");
+        check(&directory, CertificateSpec { years: (2110, 2120), ..wish }, "ca", "not valid yet");
+        check(&directory, CertificateSpec { issuer: Some("other"), ..wish }, "other", ACCEPTED);
+        check(&directory, CertificateSpec { issuer: Some("other"), ..wish }, "ca", UNKNOWN);
+        check(&directory, CertificateSpec { issuer: Some("namesake"), ..wish }, "ca", UNKNOWN);
+        check(&directory, CertificateSpec { issuer: Some("former"), ..wish }, "former", "expired");
         // The issuer is trusted, but is not a CA.
-        check(&folder, CertificateSpec { issuer: Some("client"), ..wish }, "client", UNKNOWN);
+        check(&directory, CertificateSpec { issuer: Some("client"), ..wish }, "client", UNKNOWN);
     }
 }
 
 #[test]
 fn all_usual_kinds_of_keys_work() {
-    let folder = CertificateDirectory::create();
+    let directory = CertificateDirectory::create();
     for key in [
         "rsa:2048",
         "ed25519",
         "ec -pkeyopt ec_paramgen_curve:P-384",
         "ec -pkeyopt ec_paramgen_curve:P-521",
     ] {
-        check(&folder, CertificateSpec { key, ..USUAL }, "ca", ACCEPTED);
+        check(&directory, CertificateSpec { key, ..USUAL }, "ca", ACCEPTED);
     }
 }
 
 #[test]
 fn self_signed_certificate_is_accepted_only_if_trusted() {
-    let folder = CertificateDirectory::create();
+    let directory = CertificateDirectory::create();
     for wish in
         [AUTHORITY, USUAL, WITHOUT_EXTENSIONS].map(|it| CertificateSpec { issuer: None, ..it })
     {
-        check(&folder, wish, "peer", ACCEPTED);
-        check(&folder, CertificateSpec { years: EXPIRED.years, ..wish }, "peer", "expired");
-        check(&folder, CertificateSpec { common_name: Some("ca"), ..wish }, "ca", UNKNOWN);
+        check(&directory, wish, "peer", ACCEPTED);
+        check(&directory, CertificateSpec { years: EXPIRED.years, ..wish }, "peer", "expired");
+        check(&directory, CertificateSpec { common_name: Some("ca"), ..wish }, "ca", UNKNOWN);
     }
 }
 
@@ -88,41 +95,43 @@ fn self_signed_certificate_is_accepted_only_if_trusted() {
 /// CA. Otherwise a directly trusted client could issue certificates for other users.
 #[test]
 fn self_signed_issuer_must_be_marked_as_a_ca() {
-    let folder = CertificateDirectory::create();
+    let directory = CertificateDirectory::create();
     for (extensions, expected) in [
         (USUAL.extensions, UNKNOWN),
         ("keyUsage = digitalSignature", UNKNOWN),
         ("keyUsage = keyCertSign", ACCEPTED),
     ] {
-        folder.issue("own", CertificateSpec { issuer: None, extensions, ..USUAL });
+        directory.issue("own", CertificateSpec { issuer: None, extensions, ..USUAL });
         for wish in [USUAL, WITHOUT_EXTENSIONS] {
-            check(&folder, CertificateSpec { issuer: Some("own"), ..wish }, "own", expected);
+            check(&directory, CertificateSpec { issuer: Some("own"), ..wish }, "own", expected);
         }
     }
 }
 
 #[test]
 fn intermediates_must_be_cas() {
-    let folder = CertificateDirectory::create();
-    folder.issue("between", CertificateSpec { issuer: Some("ca"), ..AUTHORITY });
+    let directory = CertificateDirectory::create();
+    directory.issue("between", CertificateSpec { issuer: Some("ca"), ..AUTHORITY });
     for (issuer, is_accepted) in [("between", true), ("client", false)] {
-        check(&folder, CertificateSpec { issuer: Some(issuer), ..USUAL }, "ca", UNKNOWN);
-        folder
-            .write("peer.crt", &(folder.text("peer.crt") + &folder.text(&format!("{issuer}.crt"))));
-        let verdicts = verdicts(&folder, &folder.context("peer"), "ca");
+        check(&directory, CertificateSpec { issuer: Some(issuer), ..USUAL }, "ca", UNKNOWN);
+        directory.write(
+            "peer.crt",
+            &(directory.text("peer.crt") + &directory.text(&format!("{issuer}.crt"))),
+        );
+        let verdicts = verdicts(&directory, &directory.context("peer"), "ca");
         assert_eq!(verdicts.map(|verdict| verdict == ACCEPTED), [is_accepted; 2]);
     }
 }
 
 #[test]
 fn extended_key_usage_restricts_the_side() {
-    let folder = CertificateDirectory::create();
+    let directory = CertificateDirectory::create();
     for (side, usage) in ["clientAuth", "serverAuth"].into_iter().enumerate() {
-        folder.issue(
+        directory.issue(
             "peer",
             CertificateSpec { extensions: &format!("extendedKeyUsage = {usage}"), ..USUAL },
         );
-        let verdicts = verdicts(&folder, &folder.context("peer"), "ca");
+        let verdicts = verdicts(&directory, &directory.context("peer"), "ca");
         assert!(
             verdicts[side] == ACCEPTED && verdicts[1 - side].contains("key usage"),
             "{verdicts:?}"
@@ -132,41 +141,41 @@ fn extended_key_usage_restricts_the_side() {
 
 #[test]
 fn certificate_without_its_private_key_is_rejected() {
-    let folder = CertificateDirectory::create();
-    let key = private_key::parse(&folder.text("client.key"), None).unwrap();
+    let directory = CertificateDirectory::create();
+    let key = private_key::parse(&directory.text("client.key"), None).unwrap();
     for borrowed in ["node.crt", "ca.crt"] {
         let der =
-            files::certificates_in_file(folder.path(borrowed).as_ref()).unwrap().remove(0).der;
+            files::certificates_in_file(directory.path(borrowed).as_ref()).unwrap().remove(0).der;
         let shown = CertifiedKey::new(vec![der], any_supported_type(&key).unwrap());
         let shown = Arc::new(SingleCertAndKey::from(shown));
-        let mut peer = folder.context("client");
+        let mut peer = directory.context("client");
         Arc::make_mut(&mut peer.outgoing).client_auth_cert_resolver = shown.clone();
         Arc::make_mut(&mut peer.for_clients).cert_resolver = shown;
-        let verdicts = verdicts(&folder, &peer, "ca");
+        let verdicts = verdicts(&directory, &peer, "ca");
         assert!(verdicts.iter().all(|verdict| verdict.contains("handshake signature")));
     }
 }
 
 #[test]
 fn nodes_need_certificates_even_if_clients_do_not() {
-    let folder = CertificateDirectory::create();
-    folder.issue("stranger", CertificateSpec { issuer: None, ..USUAL });
-    let node = TlsOptions { client_auth: ClientAuth::NotAsked, ..folder.options("node") };
-    let (node, stranger) = (Context::load(node).unwrap(), folder.context("stranger"));
+    let directory = CertificateDirectory::create();
+    directory.issue("stranger", CertificateSpec { issuer: None, ..USUAL });
+    let node = TlsOptions { client_auth: ClientAuth::NotAsked, ..directory.options("node") };
+    let (node, stranger) = (Context::load(node).unwrap(), directory.context("stranger"));
     assert!(perform_handshake(&stranger, &node, PeerKind::Clients).unwrap()[1].peer.is_none());
     assert!(perform_handshake(&stranger, &node, PeerKind::Nodes).is_err());
 }
 
 #[test]
 fn a_changed_or_truncated_certificate_is_rejected_without_a_panic() {
-    let folder = CertificateDirectory::create();
+    let directory = CertificateDirectory::create();
     let extensions = "basicConstraints = critical, CA:true, pathlen:1\n\
         keyUsage = digitalSignature\nextendedKeyUsage = clientAuth\nnsCertType = client\n\
         subjectAltName = DNS:a.test, URI:a://b/c, IP:10.0.0.1, otherName:1.2.3;UTF8:a\n\
         nameConstraints = permitted;DNS:a.test, excluded;IP:10.0.0.0/255.0.0.0\n\
         authorityKeyIdentifier = keyid, issuer:always\ncrlDistributionPoints = URI:http://a.test";
-    folder.issue("peer", CertificateSpec { extensions, ..USUAL });
-    let read = |file| files::certificates_in_file(folder.path(file).as_ref()).unwrap();
+    directory.issue("peer", CertificateSpec { extensions, ..USUAL });
+    let read = |file| files::certificates_in_file(directory.path(file).as_ref()).unwrap();
     let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
     let trust = Trust::new(Store::new(read("ca.crt")), algorithms);
     let accepts = |der: &[u8]| trust.check(&der.into(), &[], Purpose::Client, UnixTime::now());

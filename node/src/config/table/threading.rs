@@ -8,7 +8,7 @@ directives! {
     pub struct Threading in threading {
         /// Ringfort only. The number of worker threads. 0 selects three quarters of the CPUs, or
         /// one worker on fewer than four CPUs.
-        shards: u32 = "workers" / "shards", number(0, 1024), IMMUTABLE, "0";
+        workers: u32 = "workers" / "shards", number(0, 1024), IMMUTABLE, "0";
         /// Ringfort only. How long an idle worker polls for work before it sleeps, in microseconds.
         io_spin_us: u32 = "io-spin-us", number(0, 1_000_000), 0, "50";
         /// Ringfort only. Deprecated and ignored: a connection's commands always take effect in the

@@ -2,11 +2,11 @@
 //!
 //! | check | when | rejects |
 //! | --- | --- | --- |
-//! | [`Core::refuse_restricted`] | first | commands forbidden by the node's role, a load, a long script or too few replicas |
-//! | [`Core::check_memory`], [`Core::check_protected`] | before locking, because eviction locks stripes itself | writes when out of memory, DEBUG |
-//! | [`Core::admit`], [`Core::admit_all`] | with the keys' stripes locked | keys served by other cluster nodes |
+//! | [`Worker::refuse_restricted`] | first | commands forbidden by the node's role, a load, a long script or too few replicas |
+//! | [`Worker::check_memory`], [`Worker::check_protected`] | before locking, because eviction locks stripes itself | writes when out of memory, DEBUG |
+//! | [`Worker::admit`], [`Worker::admit_all`] | with the keys' stripes locked | keys served by other cluster nodes |
 //!
-//! The result is an [`Admitted`] command, the only kind that [`Core::attempt`] runs. A command that
+//! The result is an [`Admitted`] command, the only kind that [`Worker::attempt`] runs. A command that
 //! had to wait repeats all checks, because their results may have changed.
 
 mod restrictions;
@@ -21,8 +21,8 @@ use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::store::Key;
 use ringfort_server::{Flow, Role, abort_exec};
 
-use super::core::{Connection, Core};
 use super::execute::Context;
+use super::worker::{Connection, Worker};
 
 pub use restrictions::restriction;
 
@@ -64,7 +64,7 @@ impl Permit {
     }
 }
 
-impl Core {
+impl Worker {
     /// Admits a single client command, or returns the cluster error or redirection for its keys.
     /// `first` is its first key, if already hashed.
     #[inline]

@@ -10,7 +10,7 @@ use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_script::FunctionFlags;
 
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 
 /// The restriction bits.
 pub mod restriction {
@@ -37,7 +37,7 @@ pub mod restriction {
     pub const OF_WRITES: u32 = READ_ONLY | FEW_REPLICAS | REPLICA;
 }
 
-impl Core {
+impl Worker {
     /// Fails if the node's state forbids the command. The checks run in the same order as in Redis.
     /// `others` are the commands that it would run (the queue of an EXEC).
     pub fn check_restrictions<'s>(

@@ -7,7 +7,7 @@ use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::slot::{Slot, slot_of};
 
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 
 /// Returns the slot of a command's keys, or `None` if it has no keys. Fails with CROSSSLOT if they
 /// are in different slots.
@@ -47,7 +47,7 @@ fn refused_in_clusters(command: &Command, databases: usize) -> Option<Error> {
     Some(Error::new(text))
 }
 
-impl Core {
+impl Worker {
     /// Returns true if the slot checks can be skipped: cluster mode is off, or the command has a
     /// single key in a slot that this node serves. `slot` is that of the first key, if known.
     #[inline]
@@ -67,13 +67,13 @@ impl Core {
             return Ok(());
         }
         // If another worker holds the stripe's lock, the check is left to EXEC.
-        self.claim(&self.blocks_of(command));
+        self.lock(&self.stripes_of(command));
         let result = self.check_open_slot(std::iter::once(*command), 0, caller);
         self.unlock_all();
         result
     }
 
-    /// Runs [`Core::check_slots`], then [`Core::check_open_slot`].
+    /// Runs [`Worker::check_slots`], then [`Worker::check_open_slot`].
     #[cold]
     pub fn check_keys<'a>(
         &self,
@@ -146,8 +146,10 @@ impl Core {
                 database = self.database_named(command.args.at(1)).unwrap_or(database);
             }
             for name in command.keys() {
-                let key = self.shard.hasher.key(name);
-                if !cluster.map.is_open(key.slot) || !self.shard.hold().has(key.slot.block()) {
+                let key = self.keyspace.hasher.key(name);
+                if !cluster.map.is_open(key.slot)
+                    || !self.keyspace.lock_set().has(key.slot.stripe())
+                {
                     return Ok(());
                 }
                 if command.other_database().is_some_and(|other| other != database) {
@@ -156,7 +158,7 @@ impl Core {
                     return Err(Error::TRY_AGAIN);
                 }
                 several |= *first.get_or_insert(key.bytes) != key.bytes;
-                let entry = self.shard.databases[database].get(&key);
+                let entry = self.keyspace.databases[database].get(&key);
                 match entry.filter(|entry| entry.expire_at().is_none_or(|at| at >= now)) {
                     Some(_) => here = true,
                     None => missing = Some(key.slot),

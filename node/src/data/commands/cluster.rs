@@ -9,14 +9,14 @@ use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
-use ringfort_server::tasks::{call_on, on_all_cores, task_at};
+use ringfort_server::tasks::{call_on, on_all_workers, task_at};
 
 use super::slot_stats;
 use crate::cluster::{self, KeyCounts};
 use crate::data::client::Client;
 use crate::data::cluster::{Control, drop_keys, parse_slot};
-use crate::data::core::Core;
 use crate::data::slot_moves::sync_slots;
+use crate::data::worker::Worker;
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let words = args.args();
@@ -25,15 +25,17 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let slot = slot_of(words.at(2)).number();
         return Ok(client.reply(|reply| reply.int(slot.into())));
     }
-    let control = client.core.borrow().cluster.as_ref().map(|cluster| cluster.control);
-    let core = &client.core;
+    let control = client.worker.borrow().cluster.as_ref().map(|cluster| cluster.control);
+    let worker = &client.worker;
     if client.caller.is_primary && (control.is_none() || !words.is(1, "syncslots")) {
         // A replica need not be in its primary's cluster. Do not wait for a new map either: it may
         // be queued behind an order to follow another primary, which waits for this link to end.
         if let Some(control) = control {
             let args = args.clone();
-            call_on(core, control, move |control| control.handle_replicated_command(&args.args()))
-                .await?;
+            call_on(worker, control, move |control| {
+                control.handle_replicated_command(&args.args())
+            })
+            .await?;
         }
         return Ok(client.reply(|reply| reply.ok()));
     }
@@ -42,11 +44,12 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let slot = u16::try_from(number::integer(words.at(2))?).ok().and_then(Slot::new);
         let slot = slot.ok_or(Error::new("ERR Invalid slot"))?;
         let database = client.database;
-        let count = |shard: &Keyspace| shard.databases[database].slot_len(slot);
-        let claimed = client.enter(NumberSet::of(slot.block())).await?;
-        let keys = claimed.with(core, |core| count(&core.shard));
-        client.leave(claimed);
-        let arriving = on_all_cores(core, move |core| core.keys_arriving(slot, Some(database)));
+        let count = |keyspace: &Keyspace| keyspace.databases[database].slot_len(slot);
+        let locked = client.enter(NumberSet::of(slot.stripe())).await?;
+        let keys = locked.with(worker, |worker| count(&worker.keyspace));
+        client.leave(locked);
+        let arriving =
+            on_all_workers(worker, move |worker| worker.keys_arriving(slot, Some(database)));
         let keys = keys + arriving.await.into_iter().sum::<usize>();
         return Ok(client.reply(|reply| reply.int(keys as i64)));
     }
@@ -55,10 +58,11 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let slot = u16::try_from(slot).ok().and_then(Slot::new).zip(usize::try_from(count).ok());
         let (slot, count) = slot.ok_or(Error::new("ERR Invalid slot or number of keys"))?;
         let database = client.database;
-        let claimed = client.enter(NumberSet::of(slot.block())).await?;
-        let list = |core: &mut Core| scan::keys_in_slot(&core.shard, database, slot, count);
-        let keys = claimed.with(core, list);
-        client.leave(claimed);
+        let locked = client.enter(NumberSet::of(slot.stripe())).await?;
+        let list =
+            |worker: &mut Worker| scan::keys_in_slot(&worker.keyspace, database, slot, count);
+        let keys = locked.with(worker, list);
+        client.leave(locked);
         return Ok(client.reply(|reply| {
             reply.array(keys.len());
             keys.iter().for_each(|key| reply.bulk(key));
@@ -74,10 +78,11 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         if words.len() > 3 && !words.is(3, "sync") && !words.is(3, "async") {
             return Err(Error::SYNTAX);
         }
-        drop_keys(core, &SlotSet::from_iter([parse_slot(words.at(2))?])).await;
+        drop_keys(worker, &SlotSet::from_iter([parse_slot(words.at(2))?])).await;
         return Ok(client.reply(|reply| reply.ok()));
     }
-    let in_all: usize = on_all_cores(core, |core| core.shard.len()).await.into_iter().sum();
+    let in_all: usize =
+        on_all_workers(worker, |worker| worker.keyspace.len()).await.into_iter().sum();
     // This is the only subcommand that depends on whether a specific slot is empty.
     let gives_slot = words.is(1, "setslot") && words.is(3, "node");
     let in_slot = match gives_slot.then(|| parse_slot(words.at(2))) {
@@ -88,13 +93,13 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let (copy, protocol) = (args.clone(), client.protocol);
     let asker = view::Client { is_tls: client.caller.is_tls, ..view::Client::default() };
     let answer = move |control| cluster::answer(control, copy, protocol, asker, keys);
-    let answer = task_at(core, control, answer).await;
+    let answer = task_at(worker, control, answer).await;
     if answer.is_ok() && words.is(1, "setslot") {
-        core.borrow_mut().replicate_set_slot(&words);
+        worker.borrow_mut().replicate_set_slot(&words);
     }
     if gives_slot && in_slot == 0 && answer.is_err() {
         // The slot stays with this node, so resume serving it.
-        core.borrow_mut().tell_control(Control::confirm_map);
+        worker.borrow_mut().tell_control(Control::confirm_map);
     }
     answer
 }
@@ -102,26 +107,28 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 /// Returns the number of keys in a slot that is about to be reassigned. An empty slot is closed, so
 /// that it stays empty until then.
 async fn close_if_empty(client: &Client, slot: Slot) -> Result<usize, Error> {
-    let core = &client.core;
-    let claimed = client.enter(NumberSet::of(slot.block())).await?;
-    let mut keys = claimed.with(core, |core| core.shard.slot_len(slot));
-    keys +=
-        on_all_cores(core, move |core| core.keys_arriving(slot, None)).await.iter().sum::<usize>();
+    let worker = &client.worker;
+    let locked = client.enter(NumberSet::of(slot.stripe())).await?;
+    let mut keys = locked.with(worker, |worker| worker.keyspace.slot_len(slot));
+    keys += on_all_workers(worker, move |worker| worker.keys_arriving(slot, None))
+        .await
+        .iter()
+        .sum::<usize>();
     if keys == 0 {
-        on_all_cores(core, move |core| core.close_slot(slot)).await;
+        on_all_workers(worker, move |worker| worker.close_slot(slot)).await;
     }
-    client.leave(claimed);
+    client.leave(locked);
     Ok(keys)
 }
 
-impl Core {
+impl Worker {
     /// Counts the keys received so far for a slot being imported, in one database or (`None`) in
     /// all.
     fn keys_arriving(&mut self, slot: Slot, database: Option<usize>) -> usize {
-        let count = |shard: &mut Keyspace| match database {
-            Some(database) => shard.databases[database].slot_len(slot),
-            None => shard.slot_len(slot),
+        let count = |keyspace: &mut Keyspace| match database {
+            Some(database) => keyspace.databases[database].slot_len(slot),
+            None => keyspace.slot_len(slot),
         };
-        self.arriving_shards().map(count).sum()
+        self.arriving_keyspaces().map(count).sum()
     }
 }

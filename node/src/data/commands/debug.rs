@@ -8,12 +8,12 @@ use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
-use ringfort_server::tasks::{call_on, on_all_cores, on_core};
+use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
 
 use crate::cluster;
-use crate::data::claims::all_blocks;
 use crate::data::client::Client;
-use crate::data::core::Core;
+use crate::data::locks::all_stripes;
+use crate::data::worker::Worker;
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let words = args.args();
@@ -41,12 +41,14 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     }
     if words.is(1, "set-active-expire") && count == 3 {
         let on = &words[2] != b"0";
-        on_all_cores(&client.core, move |core| core.shard.settings.active_expire = on).await;
+        on_all_workers(&client.worker, move |worker| worker.keyspace.settings.active_expire = on)
+            .await;
         return ok();
     }
     if words.is(1, "pause-cron") && count == 3 {
         let on = &words[2] != b"0";
-        on_all_cores(&client.core, move |core| core.server.upkeep.is_paused = on).await;
+        on_all_workers(&client.worker, move |worker| worker.server.maintenance.is_paused = on)
+            .await;
         return ok();
     }
     if words.is(1, "replybuffer") && count == 4 && words.is(2, "resizing") {
@@ -54,7 +56,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     }
     if words.is(1, "set-disable-deny-scripts") && count == 3 {
         let on = &words[2] != b"0";
-        on_all_cores(&client.core, move |core| core.scripts.may_debug = on).await;
+        on_all_workers(&client.worker, move |worker| worker.scripts.may_debug = on).await;
         return ok();
     }
     if words.is(1, "log") && count == 3 {
@@ -79,13 +81,13 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         return halt_slot_moves(&client, &words).await;
     }
     if words.is(1, "replicate") && count >= 3 {
-        client.core.borrow_mut().replicate_keyless(&words.from(2));
+        client.worker.borrow_mut().replicate_keyless(&words.from(2));
         return ok();
     }
     if count >= 3 && cluster::FAULTS.iter().any(|name| words.is(1, name)) {
-        let cluster = client.core.borrow().cluster.as_ref().map(|cluster| cluster.control);
+        let cluster = client.worker.borrow().cluster.as_ref().map(|cluster| cluster.control);
         let (control, args) = (cluster.ok_or(Error::NO_CLUSTER)?, args.clone());
-        call_on(&client.core, control, move |control| control.take_fault(&args.args())).await?;
+        call_on(&client.worker, control, move |control| control.take_fault(&args.args())).await?;
         return ok();
     }
     if words.is(1, "reload") {
@@ -95,7 +97,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         if client.inside {
             return Err(Error::new("ERR DEBUG LOADAOF inside MULTI is not supported by this node"));
         }
-        let loaded = crate::data::replication::append_only::reload(&client.core).await;
+        let loaded = crate::data::replication::append_only::reload(&client.worker).await;
         return match loaded {
             Ok(()) => ok(),
             Err(error) => {
@@ -124,7 +126,7 @@ async fn reload(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
             return Err(Error::new("ERR DEBUG RELOAD only supports the NOSAVE option."));
         }
     }
-    crate::data::replication::reload(&client.core, saves).await?;
+    crate::data::replication::reload(&client.worker, saves).await?;
     Ok(client.reply(|reply| reply.ok()))
 }
 
@@ -136,8 +138,8 @@ async fn halt_slot_moves(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, E
         return Err(Error::SYNTAX);
     }
     let on = &words[3] != b"0";
-    on_core(&client.core, 0, move |core: &mut Core| {
-        let Some(cluster) = &mut core.cluster else { return };
+    on_worker(&client.worker, 0, move |worker: &mut Worker| {
+        let Some(cluster) = &mut worker.cluster else { return };
         let halts = &mut cluster.moves.halts;
         *(if pause { &mut halts.before_pause } else { &mut halts.before_grant }) = on;
     })
@@ -147,10 +149,11 @@ async fn halt_slot_moves(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, E
 
 /// `DEBUG LOSE-RING worker`: makes that worker's next io_uring call fail.
 async fn lose_ring(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let cores = client.core.borrow().server.cores;
-    let core = usize::try_from(number::integer(&words[2])?).ok().filter(|core| *core < cores);
-    let core = core.ok_or(Error::new("ERR No such worker"))?;
-    on_core(&client.core, core, |core| core.server.ring.lose()).await;
+    let workers = client.worker.borrow().server.workers;
+    let worker =
+        usize::try_from(number::integer(&words[2])?).ok().filter(|worker| *worker < workers);
+    let worker = worker.ok_or(Error::new("ERR No such worker"))?;
+    on_worker(&client.worker, worker, |worker| worker.server.ring.lose()).await;
     Ok(client.reply(|reply| reply.ok()))
 }
 
@@ -160,16 +163,18 @@ async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let seconds = number::parse_double(&words[2]).unwrap_or(0.0);
     let duration =
         std::time::Duration::try_from_secs_f64(seconds.max(0.0)).map_err(|_| Error::NOT_A_FLOAT)?;
-    let home = client.core.borrow().server.id;
+    let home = client.worker.borrow().server.id;
     // Message the other workers first, because a job for this worker runs immediately.
-    let cores = client.core.borrow().server.cores;
-    let others = (0..cores).filter(|core| *core != home);
-    let elsewhere = futures_util::future::join_all(others.map(|core| {
-        Box::pin(on_core(&client.core, core, move |_: &mut Core| std::thread::sleep(duration)))
+    let workers = client.worker.borrow().server.workers;
+    let others = (0..workers).filter(|worker| *worker != home);
+    let elsewhere = futures_util::future::join_all(others.map(|worker| {
+        Box::pin(on_worker(&client.worker, worker, move |_: &mut Worker| {
+            std::thread::sleep(duration)
+        }))
     }));
     let here = async {
         // This is polled after the messages above were queued, so the flush sends them.
-        client.core.borrow_mut().server.mailbox.flush();
+        client.worker.borrow_mut().server.mailbox.flush();
         std::thread::sleep(duration);
     };
     futures_util::future::join(elsewhere, here).await;
@@ -177,10 +182,11 @@ async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
 }
 
 async fn whole_digest(client: &Client) -> Result<Vec<u8>, Error> {
-    let claimed = client.enter(all_blocks()).await?;
-    let digest = |core: &mut Core| digest::partial(&core.shard, |key| !core.is_gone(key));
-    let parts = claimed.on_all_cores(&client.core, digest).await;
-    client.leave(claimed);
+    let locked = client.enter(all_stripes()).await?;
+    let digest =
+        |worker: &mut Worker| digest::partial(&worker.keyspace, |key| !worker.is_gone(key));
+    let parts = locked.on_all_workers(&client.worker, digest).await;
+    client.leave(locked);
     let mut whole = digest::PartialDigest::default();
     parts.iter().for_each(|part| whole.combine(part));
     Ok(client.reply(|reply| reply.simple(&digest::hex(&whole.finish()))))
@@ -188,13 +194,13 @@ async fn whole_digest(client: &Client) -> Result<Vec<u8>, Error> {
 
 async fn value_digests(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let (args, database) = (args.args().from(2), client.database);
-    let blocks = args.iter().map(|key| slot_of(key).block()).collect();
-    let claimed = client.enter(blocks).await?;
-    let digests: Vec<String> = claimed.with(&client.core, |core| {
-        let entry = |key| core.shard.databases[database].get(&core.shard.hasher.key(key));
+    let stripes = args.iter().map(|key| slot_of(key).stripe()).collect();
+    let locked = client.enter(stripes).await?;
+    let digests: Vec<String> = locked.with(&client.worker, |worker| {
+        let entry = |key| worker.keyspace.databases[database].get(&worker.keyspace.hasher.key(key));
         args.iter().map(|key| digest::hex(&digest::of_value(entry(key)))).collect()
     });
-    client.leave(claimed);
+    client.leave(locked);
     Ok(client.reply(|reply| {
         reply.array(digests.len());
         digests.iter().for_each(|digest| reply.simple(digest));
@@ -204,10 +210,10 @@ async fn value_digests(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Err
 async fn object(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
     let (key, database, now) = (args.at(2), client.database, client.now);
-    let claimed = client.enter(NumberSet::of(slot_of(key).block())).await?;
-    let line =
-        claimed.with(&client.core, |core| debug::object_line(&core.shard, database, now, key));
-    client.leave(claimed);
+    let locked = client.enter(NumberSet::of(slot_of(key).stripe())).await?;
+    let line = locked
+        .with(&client.worker, |worker| debug::object_line(&worker.keyspace, database, now, key));
+    client.leave(locked);
     let line = line.ok_or(Error::NO_SUCH_KEY)?;
     Ok(client.reply(|reply| reply.simple(&line)))
 }
@@ -222,14 +228,14 @@ async fn populate(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let prefix: Box<[u8]> = words.get(3).unwrap_or(b"key").into();
     let size = words.get(4).map_or(Ok(0), positive)? as usize;
     let (database, now) = (client.database, client.now);
-    let claimed = client.enter(all_blocks()).await?;
-    let populate = move |core: &mut Core| {
-        let own = core.shard.own;
-        let owns = |slot: Slot| own.has(slot.block());
-        debug::populate(&mut core.shard, database, now, 0..count, &prefix, size, owns);
+    let locked = client.enter(all_stripes()).await?;
+    let populate = move |worker: &mut Worker| {
+        let own = worker.keyspace.own;
+        let owns = |slot: Slot| own.has(slot.stripe());
+        debug::populate(&mut worker.keyspace, database, now, 0..count, &prefix, size, owns);
     };
-    claimed.on_all_cores(&client.core, populate).await;
-    client.leave(claimed);
+    locked.on_all_workers(&client.worker, populate).await;
+    client.leave(locked);
     Ok(client.reply(|reply| reply.ok()))
 }
 

@@ -5,16 +5,16 @@ use ringfort_core::error::Error;
 use ringfort_core::keyspace::flush;
 use ringfort_core::keyspace::scan::{self, ScanProgress};
 use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::slot::BLOCK_SLOTS;
+use ringfort_core::slot::STRIPE_SLOTS;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::store::{Cursor, DetachedTables};
 use ringfort_core::text::number;
-use ringfort_server::tasks::{call_on, on_all_cores, sleep_ms};
+use ringfort_server::tasks::{call_on, on_all_workers, sleep_ms};
 
-use crate::data::claims::{StripeGuard, all_blocks};
 use crate::data::client::Client;
-use crate::data::core::Core;
+use crate::data::locks::{StripeGuard, all_stripes};
 use crate::data::replication;
+use crate::data::worker::Worker;
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     match which {
@@ -31,27 +31,28 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
 
 async fn dbsize(client: &Client) -> Result<Vec<u8>, Error> {
     let database = client.database;
-    let claimed = client.enter(all_blocks()).await?;
-    let sizes = claimed.on_all_cores(&client.core, move |core| core.count_keys(database)).await;
-    client.leave(claimed);
+    let locked = client.enter(all_stripes()).await?;
+    let sizes =
+        locked.on_all_workers(&client.worker, move |worker| worker.count_keys(database)).await;
+    client.leave(locked);
     Ok(client.reply(|reply| reply.int(sizes.iter().sum::<usize>() as i64)))
 }
 
 async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let (database, now) = (client.database, client.now);
     let pattern: Box<[u8]> = args.args().at(1).into();
-    let claimed = client.enter(all_blocks()).await?;
-    let find = move |core: &mut Core| {
+    let locked = client.enter(all_stripes()).await?;
+    let find = move |worker: &mut Worker| {
         let mut found: Vec<Box<[u8]>> = Vec::new();
-        scan::keys_part(&core.shard, database, now, &pattern, |key| {
-            if !core.is_gone(key) {
+        scan::keys_part(&worker.keyspace, database, now, &pattern, |key| {
+            if !worker.is_gone(key) {
                 found.push(key.into());
             }
         });
         found
     };
-    let parts = claimed.on_all_cores(&client.core, find).await;
-    client.leave(claimed);
+    let parts = locked.on_all_workers(&client.worker, find).await;
+    client.leave(locked);
     Ok(client.reply(|reply| {
         reply.array(parts.iter().map(Vec::len).sum());
         parts.iter().flatten().for_each(|key| reply.bulk(key));
@@ -70,29 +71,29 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     while let Some(slot) = progress.cursor.slot()
         && progress.budget > 0
     {
-        let block = slot.block();
-        let slots = block * BLOCK_SLOTS..(block + 1) * BLOCK_SLOTS;
+        let stripe = slot.stripe();
+        let slots = stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS;
         // In a small database most stripes are empty and can be skipped without locking.
-        if client.core.borrow().shard.databases[database].block_len(block, false) == 0 {
+        if client.worker.borrow().keyspace.databases[database].stripe_len(stripe, false) == 0 {
             progress.cursor = Cursor::at_slot(slots.end);
             continue;
         }
-        let claimed = client.enter(NumberSet::of(block)).await?;
-        let effects = claimed.with(&client.core, |core| {
-            let shard = &mut core.shard;
-            scan::scan_part(shard, database, now, slots, &options.filter, &mut progress);
-            core.take_effects()
+        let locked = client.enter(NumberSet::of(stripe)).await?;
+        let propagated = locked.with(&client.worker, |worker| {
+            let keyspace = &mut worker.keyspace;
+            scan::scan_part(keyspace, database, now, slots, &options.filter, &mut progress);
+            worker.take_propagated()
         });
         if client.inside {
-            client.add_effects(effects);
+            client.add_all_propagated(propagated);
         } else {
             // Deletions of expired keys need not be propagated as a transaction.
-            client.core.borrow_mut().publish_apart(&effects);
+            client.worker.borrow_mut().publish_apart(&propagated);
         }
-        client.leave(claimed);
+        client.leave(locked);
     }
     let (cursor, mut found) = (progress.cursor, progress.found);
-    found.retain(|key| !client.core.borrow().is_gone(key));
+    found.retain(|key| !client.worker.borrow().is_gone(key));
     Ok(client.reply(|reply| {
         reply.array(2);
         reply.text(&cursor.number().to_string());
@@ -105,16 +106,16 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
     /// The maximum number of attempts to pick a key that is not in a hidden slot.
     const DRAWS: usize = 100;
-    let claimed = client.enter(all_blocks()).await?;
-    let is_gone = |key: &[u8]| client.core.borrow().is_gone(key);
+    let locked = client.enter(all_stripes()).await?;
+    let is_gone = |key: &[u8]| client.worker.borrow().is_gone(key);
     let mut found = None;
     for _ in 0..DRAWS {
-        found = draw_key(client, &claimed).await;
+        found = draw_key(client, &locked).await;
         if !found.as_deref().is_some_and(is_gone) {
             break;
         }
     }
-    client.leave(claimed);
+    client.leave(locked);
     let found = found.filter(|key| !is_gone(key));
     Ok(client.reply(|reply| match &found {
         Some(key) => reply.bulk(key),
@@ -123,14 +124,15 @@ async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
 }
 
 /// Returns a random key, or `None` if the database is empty. All stripes must be locked.
-async fn draw_key(client: &Client, claimed: &StripeGuard) -> Option<Vec<u8>> {
+async fn draw_key(client: &Client, locked: &StripeGuard) -> Option<Vec<u8>> {
     let (database, now) = (client.database, client.now);
     let sizes =
-        on_all_cores(&client.core, move |core| scan::size_part(&core.shard, database)).await;
+        on_all_workers(&client.worker, move |worker| scan::size_part(&worker.keyspace, database))
+            .await;
     let total: usize = sizes.iter().sum();
     let mut found = None;
     if total > 0 {
-        let drawn = client.core.borrow_mut().shard.next_random() as usize % total;
+        let drawn = client.worker.borrow_mut().keyspace.next_random() as usize % total;
         let mut behind = drawn;
         let first = sizes
             .iter()
@@ -144,17 +146,17 @@ async fn draw_key(client: &Client, claimed: &StripeGuard) -> Option<Vec<u8>> {
             .unwrap_or(0);
         // If all keys of the chosen worker have expired, try the next worker.
         for step in 0..sizes.len() {
-            let shard = (first + step) % sizes.len();
-            let draw = move |core: &mut Core| {
-                let key = scan::random_key_part(&mut core.shard, database, now);
-                (key, core.take_effects())
+            let keyspace = (first + step) % sizes.len();
+            let draw = move |worker: &mut Worker| {
+                let key = scan::random_key_part(&mut worker.keyspace, database, now);
+                (key, worker.take_propagated())
             };
-            let (key, effects) = claimed.on_core(&client.core, shard, draw).await;
+            let (key, propagated) = locked.on_worker(&client.worker, keyspace, draw).await;
             if client.inside {
-                client.add_effects(effects);
+                client.add_all_propagated(propagated);
             } else {
                 // Deletions of expired keys need not be propagated as a transaction.
-                client.core.borrow_mut().publish_apart(&effects);
+                client.worker.borrow_mut().publish_apart(&propagated);
             }
             found = key;
             if found.is_some() {
@@ -184,38 +186,39 @@ async fn flush(
 ) -> Result<Vec<u8>, Error> {
     let args = args.args();
     let lazy = is_async_flush(&args)?;
-    let lazy = lazy.unwrap_or(client.core.borrow().config.memory.lazyfree_lazy_user_flush);
+    let lazy = lazy.unwrap_or(client.worker.borrow().config.memory.lazyfree_lazy_user_flush);
     let now = client.now;
-    let control = client.core.borrow().cluster.as_ref().map(|cluster| cluster.control);
+    let control = client.worker.borrow().cluster.as_ref().map(|cluster| cluster.control);
     if let Some(control) = control.filter(|_| !client.caller.is_primary) {
-        call_on(&client.core, control, |control| control.end_moves("Data was flushed")).await;
+        call_on(&client.worker, control, |control| control.end_moves("Data was flushed")).await;
     }
-    let claimed = client.enter_late(all_blocks()).await?;
+    let locked = client.enter_late(all_stripes()).await?;
     if let Err(error) = client.check_role(true) {
-        client.leave(claimed);
+        client.leave(locked);
         return Err(error);
     }
     if database.is_none() {
-        replication::give_up_background_save(&mut client.core.borrow_mut());
+        replication::give_up_background_save(&mut client.worker.borrow_mut());
     }
-    let flush = move |core: &mut Core| {
+    let flush = move |worker: &mut Worker| {
         let detached: Vec<DetachedTables> = match database {
-            Some(database) => vec![flush::flush_database(&mut core.shard, database, now)],
-            None => flush::flush_all(&mut core.shard, now),
+            Some(database) => vec![flush::flush_database(&mut worker.keyspace, database, now)],
+            None => flush::flush_all(&mut worker.keyspace, now),
         };
-        core.cron.detached.extend(detached);
+        worker.cron.detached.extend(detached);
     };
-    claimed.on_all_cores(&client.core, flush).await;
+    locked.on_all_workers(&client.worker, flush).await;
     note_change(client, &args);
-    client.leave(claimed);
-    let is_freed = |core: &mut Core| core.cron.detached.is_empty();
-    while !lazy && !client.inside && on_all_cores(&client.core, is_freed).await.contains(&false) {
-        sleep_ms(&client.core, 1).await;
+    client.leave(locked);
+    let is_freed = |worker: &mut Worker| worker.cron.detached.is_empty();
+    while !lazy && !client.inside && on_all_workers(&client.worker, is_freed).await.contains(&false)
+    {
+        sleep_ms(&client.worker, 1).await;
     }
     let saves = {
-        let core = client.core.borrow();
+        let worker = client.worker.borrow();
         // FLUSHALL may also come from an AOF that is being loaded; do not save then.
-        !core.config.persistence.save.0.is_empty() && !core.is_data_partial()
+        !worker.config.persistence.save.0.is_empty() && !worker.is_data_partial()
     };
     if database.is_none() && saves {
         replace_file(client).await;
@@ -227,13 +230,13 @@ async fn flush(
 /// next startup. A client gets its reply after the save, as in Redis. Transactions and the
 /// primary's link do not wait, because a snapshot can start only after they finish.
 async fn replace_file(client: &Client) {
-    let core = client.core.clone();
+    let worker = client.worker.clone();
     let save = async move {
         // A failure has already been logged, and the flush itself succeeded.
-        let _ = replication::save_before_all(&core).await;
+        let _ = replication::save_before_all(&worker).await;
     };
     if client.inside || client.caller.is_primary {
-        client.core.borrow_mut().server.spawn(save);
+        client.worker.borrow_mut().server.spawn(save);
     } else {
         save.await;
     }
@@ -241,8 +244,8 @@ async fn replace_file(client: &Client) {
 
 /// Propagates a node-wide command and counts it as one change, instead of once per worker.
 fn note_change(client: &Client, args: &Args) {
-    client.add_effect(args);
-    client.core.borrow_mut().shard.stats.dirty += 1;
+    client.add_propagated(args);
+    client.worker.borrow_mut().keyspace.stats.dirty += 1;
 }
 
 async fn swap_databases(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -251,19 +254,20 @@ async fn swap_databases(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         |at: usize, text: &'static str| number::int32(args.at(at)).map_err(|_| Error::new(text));
     let one = index(1, "ERR invalid first DB index")?;
     let other = index(2, "ERR invalid second DB index")?;
-    let databases = client.core.borrow().settings.databases as i32;
+    let databases = client.worker.borrow().settings.databases as i32;
     if !(0..databases).contains(&one) || !(0..databases).contains(&other) {
         return Err(Error::DB_OUT_OF_RANGE);
     }
     let (one, other, now) = (one as usize, other as usize, client.now);
-    let claimed = client.enter(all_blocks()).await?;
+    let locked = client.enter(all_stripes()).await?;
     if let Err(error) = client.check_role(true) {
-        client.leave(claimed);
+        client.leave(locked);
         return Err(error);
     }
-    let swap = move |core: &mut Core| flush::swap_databases(&mut core.shard, one, other, now);
-    claimed.on_all_cores(&client.core, swap).await;
+    let swap =
+        move |worker: &mut Worker| flush::swap_databases(&mut worker.keyspace, one, other, now);
+    locked.on_all_workers(&client.worker, swap).await;
     note_change(client, &args);
-    client.leave(claimed);
+    client.leave(locked);
     Ok(client.reply(|reply| reply.ok()))
 }

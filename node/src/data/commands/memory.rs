@@ -7,20 +7,20 @@ use ringfort_core::error::Error;
 use ringfort_core::keyspace::debug::{self, DatabaseMemory};
 use ringfort_core::resp::Reply;
 use ringfort_server::process;
-use ringfort_server::tasks::on_all_cores;
+use ringfort_server::tasks::on_all_workers;
 
 use crate::data::client::Client;
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 
 pub async fn run(client: Client, which: NodeCommand) -> Result<Vec<u8>, Error> {
     match which {
         NodeCommand::MemoryStats => Ok(stats(&client).await),
         NodeCommand::MemoryDoctor => Ok(doctor(&client)),
         NodeCommand::MemoryMallocStats => {
-            let core = client.core.borrow();
+            let worker = client.worker.borrow();
             let mut text =
                 String::from("mimalloc; bytes allocated minus bytes freed, per worker:\n");
-            for (at, counters) in core.shared.server.cores.iter().enumerate() {
+            for (at, counters) in worker.shared.server.workers.iter().enumerate() {
                 text.push_str(&format!("worker {at}: {}\n", counters.memory_bytes.load(Relaxed)));
             }
             let heap = ringfort_heap::usage();
@@ -30,7 +30,7 @@ pub async fn run(client: Client, which: NodeCommand) -> Result<Vec<u8>, Error> {
             Ok(client.reply(|reply| reply.verbatim("txt", &text)))
         }
         NodeCommand::MemoryPurge => {
-            ringfort_server::memory::purge(&client.core).await;
+            ringfort_server::memory::purge(&client.worker).await;
             Ok(client.reply(|reply| reply.ok()))
         }
         _ => unreachable!("not a MEMORY command"),
@@ -38,10 +38,10 @@ pub async fn run(client: Client, which: NodeCommand) -> Result<Vec<u8>, Error> {
 }
 
 async fn stats(client: &Client) -> Vec<u8> {
-    let parts = on_all_cores(&client.core, |core: &mut Core| {
+    let parts = on_all_workers(&client.worker, |worker: &mut Worker| {
         let clients_bytes: usize =
-            core.server.connections().map(|(_, connection)| connection.memory_bytes()).sum();
-        (debug::memory_part(&core.shard), clients_bytes + core.server.shared_buffer_bytes())
+            worker.server.connections().map(|(_, connection)| connection.memory_bytes()).sum();
+        (debug::memory_part(&worker.keyspace), clients_bytes + worker.server.shared_buffer_bytes())
     })
     .await;
     let mut databases: Vec<DatabaseMemory> = Vec::new();
@@ -51,10 +51,10 @@ async fn stats(client: &Client) -> Vec<u8> {
         databases.resize(databases.len().max(part.len()), DatabaseMemory::default());
         databases.iter_mut().zip(part).for_each(|(whole, part)| whole.add(part));
     }
-    let core = client.core.borrow();
-    let used = core.memory_bytes();
-    let peak = core.shared.peak_memory_bytes.load(Relaxed).max(used as i64) as u64;
-    let startup = core.shared.server.startup_bytes();
+    let worker = client.worker.borrow();
+    let used = worker.memory_bytes();
+    let peak = worker.shared.peak_memory_bytes.load(Relaxed).max(used as i64) as u64;
+    let startup = worker.shared.server.startup_bytes();
     let resident = process::resident_bytes();
     let active = used + ringfort_heap::usage().wasted_bytes() as u64;
     let keys: u64 = databases.iter().map(|database| database.keys as u64).sum();
@@ -77,7 +77,7 @@ async fn stats(client: &Client) -> Vec<u8> {
         int(reply, "clients.slaves", 0);
         int(reply, "clients.normal", clients_bytes as u64);
         int(reply, "cluster.links", 0);
-        int(reply, "aof.buffer", core.shared.replication.append_only.unwritten_bytes());
+        int(reply, "aof.buffer", worker.shared.replication.append_only.unwritten_bytes());
         int(reply, "lua.caches", 0);
         int(reply, "functions.caches", 0);
         for (at, database) in &filled {
@@ -116,8 +116,8 @@ async fn stats(client: &Client) -> Vec<u8> {
 }
 
 fn doctor(client: &Client) -> Vec<u8> {
-    let core = client.core.borrow();
-    let used = core.memory_bytes();
+    let worker = client.worker.borrow();
+    let used = worker.memory_bytes();
     let resident = process::resident_bytes();
     let text = if used < 5 << 20 {
         "The dataset is too small for a memory analysis."

@@ -21,9 +21,9 @@ use ringfort_server::lock;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::tasks::sleep_ms;
 
-use crate::data::claims::StripeGuard;
 use crate::data::client::Client;
-use crate::data::core::Core;
+use crate::data::locks::StripeGuard;
+use crate::data::worker::Worker;
 
 /// The number of keys sent per batch. This limits the memory for their serialized copies.
 const KEYS_TOGETHER: usize = 256;
@@ -98,15 +98,15 @@ impl MigrateRequest {
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let mut order = MigrateRequest::parse(&args.args())?;
     // As in Redis, `tls-cluster` applies to MIGRATE even without cluster mode.
-    order.target.is_tls = client.core.borrow().config.tls.tls_cluster;
+    order.target.is_tls = client.worker.borrow().config.tls.tls_cluster;
     if client.inside {
         order.timeout_ms = order.timeout_ms.min(TRANSACTION_TIMEOUT_MS_MAX);
     }
     let command = Command::of(args.args())?;
-    let shared = Arc::clone(&client.core.borrow().shared);
+    let shared = Arc::clone(&client.worker.borrow().shared);
     // A transaction has its locks already, and other MIGRATEs wait for them.
     while !client.inside && !shared.migrate_gate.try_enter(monotonic_us()) {
-        sleep_ms(&client.core, 1).await;
+        sleep_ms(&client.worker, 1).await;
     }
     let found = lock_and_migrate(&client, command, &order).await;
     if !client.inside {
@@ -121,7 +121,7 @@ async fn lock_and_migrate(
     command: Command<'_>,
     order: &MigrateRequest,
 ) -> Result<bool, Error> {
-    let stripes = order.keys.iter().map(|key| slot_of(key).block()).collect();
+    let stripes = order.keys.iter().map(|key| slot_of(key).stripe()).collect();
     let locks = client.enter_late(stripes).await?;
     let found = migrate(client, &locks, command, order).await;
     client.leave(locks);
@@ -139,12 +139,12 @@ async fn migrate(
     // The slot's owner and this node's role may have changed while the command waited for its
     // locks. Keys of an open slot may go either way.
     let caller = Caller { asking: true, ..client.caller };
-    client.core.borrow().check_slots(std::iter::once(command), caller)?;
+    client.worker.borrow().check_slots(std::iter::once(command), caller)?;
     client.check_role(!order.keeps)?;
     let (mut found, mut refused) = (false, None);
     for keys in order.keys.chunks(KEYS_TOGETHER) {
-        let dumps: Vec<KeyDump> = locks.with(&client.core, |core| {
-            keys.iter().filter_map(|key| KeyDump::read(core, client.database, key)).collect()
+        let dumps: Vec<KeyDump> = locks.with(&client.worker, |worker| {
+            keys.iter().filter_map(|key| KeyDump::read(worker, client.database, key)).collect()
         });
         found |= !dumps.is_empty();
         let replies = join_all(dumps.iter().map(|dump| dump.restore(client, order))).await;
@@ -158,9 +158,9 @@ async fn migrate(
         }
         if !order.keeps && !restored.is_empty() {
             client.check_role(true)?;
-            client.add_effects(locks.with(&client.core, |core| {
-                core.delete(client.database, &restored);
-                core.take_effects()
+            client.add_all_propagated(locks.with(&client.worker, |worker| {
+                worker.delete(client.database, &restored);
+                worker.take_propagated()
             }));
         }
         if let Some(error) = lost {
@@ -179,15 +179,15 @@ struct KeyDump<'a> {
 }
 
 impl<'a> KeyDump<'a> {
-    fn read(core: &Core, database: usize, key: &'a [u8]) -> Option<Self> {
-        let now = core.server.now.wall_ms;
-        let entry = core.shard.databases[database].get(&core.shard.hasher.key(key))?;
+    fn read(worker: &Worker, database: usize, key: &'a [u8]) -> Option<Self> {
+        let now = worker.server.now.wall_ms;
+        let entry = worker.keyspace.databases[database].get(&worker.keyspace.hasher.key(key))?;
         let ttl_ms = match entry.expire_at() {
             None => 0,
             Some(at) if at < now => return None,
             Some(at) => (at - now).max(1),
         };
-        let payload = dump::dump(&entry, core.shard.settings.dump_format());
+        let payload = dump::dump(&entry, worker.keyspace.settings.dump_format());
         Some(KeyDump { key, ttl_ms, payload })
     }
 
@@ -196,14 +196,14 @@ impl<'a> KeyDump<'a> {
         client: &Client,
         order: &MigrateRequest,
     ) -> Result<Value, OutgoingError> {
-        let in_cluster = client.core.borrow().cluster.is_some();
+        let in_cluster = client.worker.borrow().cluster.is_some();
         let name = if in_cluster { &b"RESTORE-ASKING"[..] } else { b"RESTORE" };
         let ttl_ms = self.ttl_ms.to_string();
         let mut words = vec![name, self.key, ttl_ms.as_bytes(), &self.payload];
         if order.replaces {
             words.push(b"REPLACE");
         }
-        ask(&client.core, &order.target, words, order.timeout_ms).await
+        ask(&client.worker, &order.target, words, order.timeout_ms).await
     }
 }
 

@@ -19,11 +19,11 @@ use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::commands::run as run_on_clients;
 use ringfort_server::{Flow, Role};
 
-use super::claims::all_blocks;
 use super::client::Client;
-use super::core::{Connection, Core};
+use super::locks::all_stripes;
 use super::replication::writes_settled;
 use super::shutdown;
+use super::worker::{Connection, Worker};
 use crate::{acl, reconfigure};
 
 pub use migrate::MigrateGate;
@@ -43,16 +43,16 @@ pub fn check_stored(command: &Command, dry_run: &mut DryRun) -> Result<(), Error
 
 /// Starts a connection's node command as a task.
 pub fn start(
-    core: &mut Core,
+    worker: &mut Worker,
     index: u32,
     connection: &mut Connection,
     which: NodeCommand,
     command: &Command,
 ) -> Flow {
     if matches!(which, NodeCommand::Swapdb | NodeCommand::Replicaof | NodeCommand::Failover)
-        && let Err(error) = core.check_slots(std::iter::once(*command), connection.session.caller)
+        && let Err(error) = worker.check_slots(std::iter::once(*command), connection.session.caller)
     {
-        return core.reject(connection, command.spec, error);
+        return worker.reject(connection, command.spec, error);
     }
     let command = OwnedCommand::from(*command);
     if matches!(which, NodeCommand::Publish | NodeCommand::Spublish) {
@@ -62,27 +62,27 @@ pub fn start(
     if command.spec.flags.has(Flags::WRITE) {
         connection.hold_invalidations();
     }
-    core.start_task(index, connection, move |client| run(client, which, command))
+    worker.start_task(index, connection, move |client| run(client, which, command))
 }
 
 /// Runs a node command, records it in the statistics, and returns its encoded reply.
 pub async fn run(client: Client, which: NodeCommand, command: OwnedCommand) -> Vec<u8> {
     let started = ringfort_net::Ticks::now();
     let id = client.id;
-    let core = client.core.clone();
+    let worker = client.worker.clone();
     let result = answer(client.clone(), which, &command.args).await;
     let (reply, failed) = match result {
         Ok(reply) => (reply, false),
         Err(error) => {
             if client.caller.is_primary && !client.caller.is_script {
-                core.borrow_mut().note_primary_error(command.spec, error.0.as_bytes());
+                worker.borrow_mut().note_primary_error(command.spec, error.0.as_bytes());
             }
             (client.error(error), true)
         }
     };
-    let mut core = core.borrow_mut();
-    core.server.timed_until = started;
-    core.count_command(&command.get(), id, failed);
+    let mut worker = worker.borrow_mut();
+    worker.server.timed_until = started;
+    worker.count_command(&command.get(), id, failed);
     reply
 }
 
@@ -93,7 +93,7 @@ async fn answer(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<
         // CLIENT PAUSE replies once the running commands have finished. Inside EXEC no other
         // command is running.
         if which == ClientPause && answer.is_ok() && !client.inside {
-            writes_settled(&client.core).await;
+            writes_settled(&client.worker).await;
         }
         return answer;
     }
@@ -101,9 +101,9 @@ async fn answer(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<
         // Scripts and transactions keep the permissions they started with, so the reply waits for
         // them, except for a script that is already BUSY.
         if acl::changes_users(which)
-            && let Ok(claimed) = client.enter(all_blocks()).await
+            && let Ok(locked) = client.enter(all_stripes()).await
         {
-            client.leave(claimed);
+            client.leave(locked);
         }
         return answer;
     }

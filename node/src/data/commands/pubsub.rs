@@ -10,11 +10,11 @@ use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::text::glob::{self, Case};
 use ringfort_server::Role;
 use ringfort_server::subscribe::{self, Change};
-use ringfort_server::tasks::{on_all_cores, on_core, sleep_ms};
+use ringfort_server::tasks::{on_all_workers, on_worker, sleep_ms};
 
 use crate::data::client::Client;
-use crate::data::core::{Connection, Core, CoreHandle};
 use crate::data::pubsub::{by_home, home_of, homes_of, published_kind};
+use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 /// How long a publisher under backpressure waits before it retries.
 const BACKLOG_WAIT_MS: u64 = 1;
@@ -26,7 +26,7 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
         Spublish => args.args().from(1).first(1),
         _ => args.args().first(0),
     };
-    client.core.borrow().check_channels(shard_channels.iter(), client.caller)?;
+    client.worker.borrow().check_channels(shard_channels.iter(), client.caller)?;
     Ok(match which {
         Subscribe => change(client, SubscriptionKind::Channel, Change::Join, args).await,
         Psubscribe => change(client, SubscriptionKind::Pattern, Change::Join, args).await,
@@ -40,7 +40,7 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
         PubsubNumsub => listeners(client, SubscriptionKind::Channel, args).await,
         PubsubShardnumsub => listeners(client, SubscriptionKind::ShardChannel, args).await,
         PubsubNumpat => {
-            let patterns = client.core.borrow().pubsub.figures().patterns;
+            let patterns = client.worker.borrow().pubsub.figures().patterns;
             client.reply(|reply| reply.int(patterns as i64))
         }
         _ => unreachable!("not a pub/sub command"),
@@ -55,13 +55,13 @@ async fn change(
     change: Change,
     args: &OwnedArgs,
 ) -> Vec<u8> {
-    let started = client.with_connection(|core, connection| {
+    let started = client.with_connection(|worker, connection| {
         connection.held_pushes.get_or_insert_default();
         let subscriber = connection.subscriber();
         let given = args.args().from(1).iter();
-        let names = subscribe::names(&core.pubsub.subscribers, subscriber, kind, given);
-        let (confirmation, changed) = register(core, connection, kind, change, &names);
-        (subscriber, confirmation, by_home(kind, changed, core.server.cores))
+        let names = subscribe::names(&worker.pubsub.subscribers, subscriber, kind, given);
+        let (confirmation, changed) = register(worker, connection, kind, change, &names);
+        (subscriber, confirmation, by_home(kind, changed, worker.server.workers))
     });
     // The client may have disconnected.
     let Some((subscriber, confirmation, homes)) = started else {
@@ -69,7 +69,7 @@ async fn change(
     };
     let told = homes
         .into_iter()
-        .map(|(home, names)| tell_home(&client.core, home, subscriber, kind, change, names));
+        .map(|(home, names)| tell_home(&client.worker, home, subscriber, kind, change, names));
     futures_util::future::join_all(told).await;
     if client.inside {
         return confirmation;
@@ -83,56 +83,56 @@ async fn change(
 }
 
 /// Unsubscribes clients from shard channels whose slots this node no longer serves.
-pub fn leave_channels(core: &mut Core, is_gone: impl Fn(&[u8]) -> bool) {
+pub fn leave_channels(worker: &mut Worker, is_gone: impl Fn(&[u8]) -> bool) {
     const KIND: SubscriptionKind = SubscriptionKind::ShardChannel;
     let listening =
         |(_, connection): &(u32, &Connection)| connection.session.shard_subscriptions > 0;
     let indexes: Vec<u32> =
-        core.server.connections().filter(listening).map(|(index, _)| index).collect();
+        worker.server.connections().filter(listening).map(|(index, _)| index).collect();
     for index in indexes {
-        let Some(mut connection) = core.server.take_connection(index) else { continue };
+        let Some(mut connection) = worker.server.take_connection(index) else { continue };
         let subscriber = connection.subscriber();
-        let names = core.pubsub.subscribers.names_of(subscriber, KIND);
+        let names = worker.pubsub.subscribers.names_of(subscriber, KIND);
         let gone: Vec<Box<[u8]>> =
             names.iter().filter(|name| is_gone(name)).map(|name| (**name).into()).collect();
         if !gone.is_empty() {
             let (confirmation, changed) =
-                register(core, &mut connection, KIND, Change::Leave, &gone);
+                register(worker, &mut connection, KIND, Change::Leave, &gone);
             connection.push_buffer().extend_from_slice(&confirmation);
-            core.server.mark_dirty(index, &mut connection);
-            for (home, names) in by_home(KIND, changed, core.server.cores) {
-                let handle = core.server.handle();
-                core.server.spawn(async move {
+            worker.server.mark_dirty(index, &mut connection);
+            for (home, names) in by_home(KIND, changed, worker.server.workers) {
+                let handle = worker.server.handle();
+                worker.server.spawn(async move {
                     tell_home(&handle, home, subscriber, KIND, Change::Leave, names).await;
                 });
             }
         }
-        core.server.put_connection(index, connection);
+        worker.server.put_connection(index, connection);
     }
 }
 
 /// Registers subscription changes on this worker. Returns the encoded confirmations and the names
 /// whose subscription actually changed.
 fn register(
-    core: &mut Core,
+    worker: &mut Worker,
     connection: &mut Connection,
     kind: SubscriptionKind,
     change: Change,
     names: &[Box<[u8]>],
 ) -> (Vec<u8>, Vec<Box<[u8]>>) {
-    let (cores, before) = (core.server.cores, connection.session.subscriptions);
-    let homes = |name: &[u8]| homes_of(kind, name, cores);
-    let subscribers = &mut core.pubsub.subscribers;
+    let (workers, before) = (worker.server.workers, connection.session.subscriptions);
+    let homes = |name: &[u8]| homes_of(kind, name, workers);
+    let subscribers = &mut worker.pubsub.subscribers;
     let registered = subscribe::register(subscribers, connection, kind, change, names, homes);
     let now = connection.session.subscriptions;
-    core.shared.subscriptions.fetch_add(now.wrapping_sub(before), Relaxed);
+    worker.shared.subscriptions.fetch_add(now.wrapping_sub(before), Relaxed);
     registered
 }
 
 /// Registers a subscription change with one home worker. Returns once this worker has processed the
 /// acknowledgement.
 async fn tell_home(
-    core: &CoreHandle,
+    worker: &WorkerHandle,
     home: usize,
     subscriber: Subscriber,
     kind: SubscriptionKind,
@@ -140,30 +140,31 @@ async fn tell_home(
     names: Arc<Vec<Box<[u8]>>>,
 ) {
     let answer = {
-        let mut core = core.borrow_mut();
-        let (number, answer) = core.server.calls.expect();
-        let from = core.server.id;
-        core.post(home, move |core| {
+        let mut worker = worker.borrow_mut();
+        let (number, answer) = worker.server.calls.expect();
+        let from = worker.server.id;
+        worker.post(home, move |worker| {
             for name in names.iter() {
                 match change {
-                    Change::Join => core.pubsub.directory.add(kind, name, from),
-                    Change::Leave => core.pubsub.directory.remove(kind, name, from),
+                    Change::Join => worker.pubsub.directory.add(kind, name, from),
+                    Change::Leave => worker.pubsub.directory.remove(kind, name, from),
                 }
             }
             // Apply this in the message handler, not when the task resumes: the very next message
             // may be a publication from the home worker.
-            core.post(from, move |core| {
-                let (cores, subscribers) = (core.server.cores, &mut core.pubsub.subscribers);
+            worker.post(from, move |worker| {
+                let (workers, subscribers) =
+                    (worker.server.workers, &mut worker.pubsub.subscribers);
                 for name in names.iter() {
                     match change {
                         Change::Join => subscribers.hear(subscriber, kind, name, home),
                         Change::Leave => {
-                            let homes = homes_of(kind, name, cores);
+                            let homes = homes_of(kind, name, workers);
                             subscribers.ack_unsubscribe(subscriber, kind, name, home, homes);
                         }
                     }
                 }
-                core.server.calls.finish(number, Box::new(()));
+                worker.server.calls.finish(number, Box::new(()));
             });
         });
         answer
@@ -174,29 +175,29 @@ async fn tell_home(
 /// Handles PUBLISH inside a transaction, or when another worker is the channel's home.
 async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8> {
     let kind = published_kind(which);
-    let home = home_of(args.args().at(1), client.core.borrow().server.cores);
+    let home = home_of(args.args().at(1), client.worker.borrow().server.workers);
     let args = Arc::new(args.clone());
     loop {
         let (shared, inside) = (Arc::clone(&args), client.inside);
-        let receivers = on_core(&client.core, home, move |core| {
+        let receivers = on_worker(&client.worker, home, move |worker| {
             let args = shared.args();
-            (!core.is_publishing_backlogged()).then(|| match inside {
-                false => core.publish_command(kind, &args),
+            (!worker.is_publishing_backlogged()).then(|| match inside {
+                false => worker.publish_command(kind, &args),
                 true => {
-                    core.publish_on_bus(kind, &args[1], &args[2]);
-                    core.publish(kind, &args[1], &args[2])
+                    worker.publish_on_bus(kind, &args[1], &args[2]);
+                    worker.publish(kind, &args[1], &args[2])
                 }
             })
         })
         .await;
         match receivers {
             Some(receivers) => {
-                if inside && client.core.borrow().cluster.is_none() {
-                    client.add_effect(&args.args());
+                if inside && client.worker.borrow().cluster.is_none() {
+                    client.add_propagated(&args.args());
                 }
                 return client.reply(|reply| reply.int(receivers as i64));
             }
-            None => sleep_ms(&client.core, BACKLOG_WAIT_MS).await,
+            None => sleep_ms(&client.worker, BACKLOG_WAIT_MS).await,
         }
     }
 }
@@ -211,8 +212,8 @@ async fn channels(
         return Err(wrong_subcommand(args));
     }
     let pattern: Option<Box<[u8]>> = args.args().get(2).map(Into::into);
-    let parts = on_all_cores(&client.core, move |core| {
-        let names = core.pubsub.directory.names(kind);
+    let parts = on_all_workers(&client.worker, move |worker| {
+        let names = worker.pubsub.directory.names(kind);
         let wanted = names.filter(|name| {
             let matches = |pattern: &[u8]| glob::matches(pattern, name, Case::Sensitive);
             pattern.as_deref().is_none_or(matches)
@@ -233,9 +234,9 @@ fn wrong_subcommand(args: &OwnedArgs) -> Error {
 /// PUBSUB NUMSUB and SHARDNUMSUB: each home worker counts the subscribers of its own channels.
 async fn listeners(client: Client, kind: SubscriptionKind, args: &OwnedArgs) -> Vec<u8> {
     let names = Arc::new(args.clone());
-    let counts = on_all_cores(&client.core, move |core| {
+    let counts = on_all_workers(&client.worker, move |worker| {
         let names = names.args().from(2);
-        names.iter().map(|name| core.pubsub.directory.listeners(kind, name)).collect::<Vec<_>>()
+        names.iter().map(|name| worker.pubsub.directory.listeners(kind, name)).collect::<Vec<_>>()
     })
     .await;
     client.reply(|reply| {

@@ -12,8 +12,8 @@ use ringfort_replication::failover::REPLICAOF_REFUSED;
 use ringfort_server::Unblock;
 
 use crate::data::client::Client;
-use crate::data::core::{Connection, Core};
 use crate::data::replication::{self, NextAck, lock, next_ack};
+use crate::data::worker::{Connection, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     match which {
@@ -33,16 +33,16 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
 /// REPLICAOF host port, REPLICAOF NO ONE.
 async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
-    let replication = Arc::clone(&client.core.borrow().shared.replication);
-    if client.core.borrow().is_failing_over() {
+    let replication = Arc::clone(&client.worker.borrow().shared.replication);
+    if client.worker.borrow().is_failing_over() {
         return Err(REPLICAOF_REFUSED);
     }
     let describe =
-        |core: &mut Core, connection: &mut Connection| core.server.describe(connection, 0);
+        |worker: &mut Worker, connection: &mut Connection| worker.server.describe(connection, 0);
     let user = client.with_connection(describe).unwrap_or_default();
     if args.is(1, "no") && args.is(2, "one") {
         let was_replica = replication.is_replica();
-        replication::become_primary(&client.core).await;
+        replication::become_primary(&client.worker).await;
         if was_replica {
             crate::notice!("MASTER MODE enabled (user request from '{user}')");
         }
@@ -68,7 +68,7 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
         }
     }
     crate::notice!("REPLICAOF {host}:{port} enabled (user request from '{user}')");
-    replication::follow(&client.core, host, port, false).await;
+    replication::follow(&client.worker, host, port, false).await;
     Ok(client.reply(|reply| reply.ok()))
 }
 
@@ -77,8 +77,8 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
 /// its own GETACK.
 async fn wait(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
-    let core = &client.core;
-    if core.borrow().shared.replication.is_replica() {
+    let worker = &client.worker;
+    if worker.borrow().shared.replication.is_replica() {
         return Err(Error::new(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is \
              configured to be writable (which is not the default) writes to replicas are just local and are not \
@@ -87,8 +87,8 @@ async fn wait(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     }
     let wanted = number::integer(args.at(1))?;
     let timeout_ms = timeout_ms(args.at(2), client.now)?;
-    let count = acknowledged(client, timeout_ms, |core, offset| {
-        let count = core.replicas_at(offset);
+    let count = acknowledged(client, timeout_ms, |worker, offset| {
+        let count = worker.replicas_at(offset);
         (count, count as i64 >= wanted)
     });
     let count = count.await?;
@@ -108,27 +108,27 @@ async fn wait_for_disks(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         return Err(Error::new("ERR value is out of range, must be positive"));
     }
     let timeout_ms = timeout_ms(args.at(3), client.now)?;
-    let replication = Arc::clone(&client.core.borrow().shared.replication);
+    let replication = Arc::clone(&client.worker.borrow().shared.replication);
     if replication.is_replica() {
         return Err(Error::new(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local \
              and are not propagated.",
         ));
     }
-    let is_kept = || client.core.borrow().config.persistence.appendonly;
+    let is_kept = || client.worker.borrow().config.persistence.appendonly;
     let not_kept =
         Error::new("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
     if local > 0 && !is_kept() {
         return Err(not_kept);
     }
-    let (is_synced, count) = acknowledged(client, timeout_ms, |core, offset| {
-        core.await_sync();
+    let (is_synced, count) = acknowledged(client, timeout_ms, |worker, offset| {
+        worker.await_sync();
         let is_synced = replication.append_only.synced() >= Some(offset);
         if local > 0 && !is_synced {
             replication.append_only.appender().inspect(|appender| appender.hurry());
         }
-        let count = core.replicas_synced_at(offset);
-        let gives_up = local > 0 && !core.config.persistence.appendonly;
+        let count = worker.replicas_synced_at(offset);
+        let gives_up = local > 0 && !worker.config.persistence.appendonly;
         let is_enough = (is_synced || local == 0) && count as i64 >= wanted;
         ((is_synced, count), is_enough || gives_up)
     })
@@ -157,30 +157,30 @@ fn timeout_ms(text: &[u8], now_ms: i64) -> Result<u64, Error> {
 async fn acknowledged<T>(
     client: &Client,
     timeout_ms: u64,
-    look: impl Fn(&mut Core, u64) -> (T, bool),
+    look: impl Fn(&mut Worker, u64) -> (T, bool),
 ) -> Result<T, Error> {
-    let core = &client.core;
+    let worker = &client.worker;
     let wrote = client.with_connection(|_, connection| connection.wrote).unwrap_or(false);
     let target = {
-        let mut core = core.borrow_mut();
-        core.publish_effects();
+        let mut worker = worker.borrow_mut();
+        worker.publish_propagated();
         // All of this connection's writes have been answered, so they are in the log.
-        if wrote { core.shared.replication.log.end() } else { 0 }
+        if wrote { worker.shared.replication.log.end() } else { 0 }
     };
-    let (found, is_enough) = look(&mut core.borrow_mut(), target);
+    let (found, is_enough) = look(&mut worker.borrow_mut(), target);
     if is_enough || client.inside {
         return Ok(found);
     }
     let now_ms = ringfort_net::clock::monotonic_us() / 1000;
     let deadline_ms = (timeout_ms > 0).then(|| now_ms.saturating_add(timeout_ms));
-    core.borrow_mut().request_acks();
+    worker.borrow_mut().request_acks();
     loop {
-        let acked = next_ack(core, deadline_ms);
-        let (found, is_enough) = look(&mut core.borrow_mut(), target);
+        let acked = next_ack(worker, deadline_ms);
+        let (found, is_enough) = look(&mut worker.borrow_mut(), target);
         let call = acked.as_ref().map(NextAck::call);
-        let ended = client.with_connection(|core, connection| {
+        let ended = client.with_connection(|worker, connection| {
             connection.blocked_on = call;
-            let is_replica = core.shared.replication.is_replica();
+            let is_replica = worker.shared.replication.is_replica();
             connection.close_after_reply |= is_replica;
             match connection.unblocked.take() {
                 Some(Unblock::Error) => Some(Err(Error::UNBLOCKED)),
@@ -205,8 +205,8 @@ async fn acknowledged<T>(
 }
 
 fn role(client: &Client) -> Vec<u8> {
-    let core = client.core.borrow();
-    let replication = &core.shared.replication;
+    let worker = client.worker.borrow();
+    let replication = &worker.shared.replication;
     let offset = replication.log.end() as i64;
     if replication.is_replica() {
         let link = replication.link();
@@ -237,11 +237,12 @@ fn role(client: &Client) -> Vec<u8> {
 const SAVE_UNDER_WAY: Error = Error::new("ERR Background save already in progress");
 
 async fn save(client: &Client) -> Result<Vec<u8>, Error> {
-    let saving = lock(&client.core.borrow().shared.replication.snapshot).saving_since_ms.is_some();
+    let saving =
+        lock(&client.worker.borrow().shared.replication.snapshot).saving_since_ms.is_some();
     if saving {
         return Err(SAVE_UNDER_WAY);
     }
-    match replication::save(&client.core).await {
+    match replication::save(&client.worker).await {
         Ok(()) => Ok(client.reply(|reply| reply.ok())),
         Err(error) => Err(Error::text(format!("ERR {error}"))),
     }
@@ -254,11 +255,11 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
         2 if args.is(1, "schedule") => true,
         _ => return Err(Error::SYNTAX),
     };
-    let mut core = client.core.borrow_mut();
-    if lock(&core.shared.replication.snapshot).saving_since_ms.is_some() {
+    let mut worker = client.worker.borrow_mut();
+    if lock(&worker.shared.replication.snapshot).saving_since_ms.is_some() {
         return Err(SAVE_UNDER_WAY);
     }
-    if client.inside || !core.start_save() {
+    if client.inside || !worker.start_save() {
         // Another snapshot, such as a full sync, is running. The save can only be scheduled after
         // it.
         if !schedule && !client.inside {
@@ -267,19 +268,19 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
                  schedule a BGSAVE whenever possible.",
             ));
         }
-        lock(&core.shared.replication.snapshot).scheduled = true;
+        lock(&worker.shared.replication.snapshot).scheduled = true;
         return Ok(client.reply(|reply| reply.simple("Background saving scheduled")));
     }
     Ok(client.reply(|reply| reply.simple("Background saving started")))
 }
 
 fn background_rewrite(client: &Client) -> Result<Vec<u8>, Error> {
-    let mut core = client.core.borrow_mut();
-    let replication = Arc::clone(&core.shared.replication);
+    let mut worker = client.worker.borrow_mut();
+    let replication = Arc::clone(&worker.shared.replication);
     if lock(&replication.append_only.report).since_ms.is_some() {
         return Err(Error::new("ERR Background append only file rewriting already in progress"));
     }
-    if client.inside || !core.start_rewrite() {
+    if client.inside || !worker.start_rewrite() {
         lock(&replication.append_only.report).schedule(true);
         return Ok(client.reply(|reply| {
             reply.simple("Background append only file rewriting scheduled");
@@ -290,8 +291,8 @@ fn background_rewrite(client: &Client) -> Result<Vec<u8>, Error> {
 
 /// LASTSAVE: the Unix time of the last save or, as in Redis, of startup if there has been none.
 fn last_save(client: &Client) -> Vec<u8> {
-    let core = client.core.borrow();
-    let saved_s = lock(&core.shared.replication.snapshot).last_save_s;
-    let started_s = core.shared.server.started_ms / 1000;
+    let worker = client.worker.borrow();
+    let saved_s = lock(&worker.shared.replication.snapshot).last_save_s;
+    let started_s = worker.shared.server.started_ms / 1000;
     client.reply(|reply| reply.int(if saved_s > 0 { saved_s } else { started_s }))
 }

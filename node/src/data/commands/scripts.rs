@@ -10,18 +10,18 @@ use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::text::glob::{self, Case};
 use ringfort_server::facts;
 use ringfort_server::lock;
-use ringfort_server::tasks::on_all_cores;
+use ringfort_server::tasks::on_all_workers;
 
 use crate::data::client::Client;
-use crate::data::core::Core;
 use crate::data::scripts::{
     BUSY_EVAL, Functions, Library, LibraryPolicy, Source, check_library, check_script, digest,
     read_digest, write_digest,
 };
+use crate::data::worker::Worker;
 
 pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
-    let cache = |digest| client.core.borrow().shared.scripts.get(&digest);
+    let cache = |digest| client.worker.borrow().shared.scripts.get(&digest);
     match &args[1].to_ascii_lowercase()[..] {
         b"exists" => Ok(client.reply(|reply| {
             reply.array(args.len() - 2);
@@ -36,7 +36,7 @@ pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
             if cache(digest).is_none() {
                 check_script(&source)?;
             }
-            client.core.borrow().shared.scripts.add(digest, Arc::new(source), true);
+            client.worker.borrow().shared.scripts.add(digest, Arc::new(source), true);
             Ok(client.reply(|reply| reply.text(&write_digest(&digest))))
         }
         b"show" => {
@@ -46,8 +46,8 @@ pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
         }
         b"flush" => {
             check_flush_mode(&args, "SCRIPT FLUSH only support SYNC|ASYNC option")?;
-            client.core.borrow().shared.scripts.clear();
-            on_all_cores(&client.core, |core| core.scripts.forget_all()).await;
+            client.worker.borrow().shared.scripts.clear();
+            on_all_workers(&client.worker, |worker| worker.scripts.forget_all()).await;
             Ok(client.reply(|reply| reply.ok()))
         }
         b"kill" => kill(&client, false),
@@ -63,7 +63,7 @@ fn check_flush_mode(args: &Args, text: &str) -> Result<(), Error> {
 /// SCRIPT KILL and FUNCTION KILL. Several workers may each be running a long script; all killable
 /// ones are killed.
 fn kill(client: &Client, functions: bool) -> Result<Vec<u8>, Error> {
-    let shared = Arc::clone(&client.core.borrow().shared);
+    let shared = Arc::clone(&client.worker.borrow().shared);
     let running = lock(&shared.running);
     let mut result = Err(Error::new("NOTBUSY No scripts in execution right now."));
     for script in running.iter() {
@@ -74,7 +74,7 @@ fn kill(client: &Client, functions: bool) -> Result<Vec<u8>, Error> {
 }
 
 pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
-    let all = client.core.borrow().shared.functions.current();
+    let all = client.worker.borrow().shared.functions.current();
     let parts = args.args();
     let is_new = !client.caller.is_primary;
     match &parts[1].to_ascii_lowercase()[..] {
@@ -82,9 +82,9 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
         b"stats" => stats(&client, &all),
         b"kill" => kill(&client, true),
         b"dump" => {
-            let version = client.core.borrow().rdb_version();
+            let version = client.worker.borrow().rdb_version();
             let mut payload = Vec::new();
-            client.core.borrow().write_functions(&mut payload, dump::VERSION);
+            client.worker.borrow().write_functions(&mut payload, dump::VERSION);
             Ok(client.reply(|reply| reply.bulk(&dump::sealed(payload, version))))
         }
         b"load" => {
@@ -171,23 +171,23 @@ async fn change(
     args: &OwnedArgs,
     change: impl FnOnce(&Functions) -> Result<Functions, String>,
 ) -> Result<(), Error> {
-    let fact = Arc::clone(&client.core.borrow().shared.functions);
-    let mut change_of = facts::begin(&client.core, &fact).await;
+    let fact = Arc::clone(&client.worker.borrow().shared.functions);
+    let mut change_of = facts::begin(&client.worker, &fact).await;
     while client.is_held() {
         // Writes were paused while this change waited for earlier ones.
         drop(change_of);
         client.wait_for_write_pause().await;
-        change_of = facts::begin(&client.core, &fact).await;
+        change_of = facts::begin(&client.worker, &fact).await;
     }
     client.check_role(true)?;
     let changed = change(&change_of.current()).map_err(failure)?;
     // No notification is needed: each worker reads the current libraries when it runs a function.
-    change_of.put(&client.core, changed, |_: &mut Core, _| {}).await;
-    client.core.borrow_mut().shard.stats.dirty += 1;
+    change_of.put(&client.worker, changed, |_: &mut Worker, _| {}).await;
+    client.worker.borrow_mut().keyspace.stats.dirty += 1;
     if client.inside {
-        client.add_effect(&args.args());
+        client.add_propagated(&args.args());
     } else {
-        client.core.borrow_mut().replicate_keyless(&args.args());
+        client.worker.borrow_mut().replicate_keyless(&args.args());
     }
     Ok(())
 }
@@ -267,8 +267,8 @@ fn write_listed(reply: &mut Reply, library: &Library, with_code: bool) {
 
 fn stats(client: &Client, all: &Functions) -> Result<Vec<u8>, Error> {
     let (shared, now_ms) = {
-        let core = client.core.borrow();
-        (Arc::clone(&core.shared), core.server.now.mono_us / 1000)
+        let worker = client.worker.borrow();
+        (Arc::clone(&worker.shared), worker.server.now.mono_us / 1000)
     };
     let running = lock(&shared.running).first().map(Arc::clone);
     if running.as_ref().is_some_and(|running| !running.is_function) {

@@ -8,10 +8,10 @@ use ringfort_core::resp::args::Args;
 use ringfort_core::slot::{SLOTS, Slot};
 use ringfort_core::text::number;
 
-use crate::data::claims::all_blocks;
 use crate::data::client::Client;
 use crate::data::cluster::parse_slot;
-use crate::data::core::Core;
+use crate::data::locks::all_stripes;
+use crate::data::worker::Worker;
 
 /// Which slots to report, and in which order.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,14 +22,14 @@ enum SlotSelection {
 
 pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let wanted = parse(args)?;
-    let claimed = client.enter(all_blocks()).await?;
-    let count = |core: &mut Core| {
-        let own = core.shard.own;
-        let own = Slot::all().filter(|slot| own.has(slot.block()) && core.holds(*slot));
-        own.map(|slot| (slot, core.shard.slot_len(slot))).collect::<Vec<_>>()
+    let locked = client.enter(all_stripes()).await?;
+    let count = |worker: &mut Worker| {
+        let own = worker.keyspace.own;
+        let own = Slot::all().filter(|slot| own.has(slot.stripe()) && worker.holds(*slot));
+        own.map(|slot| (slot, worker.keyspace.slot_len(slot))).collect::<Vec<_>>()
     };
-    let parts = claimed.on_all_cores(&client.core, count).await;
-    client.leave(claimed);
+    let parts = locked.on_all_workers(&client.worker, count).await;
+    client.leave(locked);
     let mut slots: Vec<(Slot, usize)> = parts.into_iter().flatten().collect();
     slots.sort_unstable();
     match wanted {

@@ -8,24 +8,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfort_core::clients::pubsub::SubscriptionKind;
-use ringfort_core::slot::{shard_of, slot_of};
+use ringfort_core::slot::{owner_of, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 
 /// Returns the home worker of a channel or shard channel.
-pub fn home_of(channel: &[u8], cores: usize) -> usize {
-    if cores == 1 {
+pub fn home_of(channel: &[u8], workers: usize) -> usize {
+    if workers == 1 {
         return 0;
     }
-    shard_of(slot_of(watched_key(channel).unwrap_or(channel)), cores)
+    owner_of(slot_of(watched_key(channel).unwrap_or(channel)), workers)
 }
 
 /// Returns the workers that register a subscription: the channel's home, or all workers for a
 /// pattern.
-pub fn homes_of(kind: SubscriptionKind, name: &[u8], cores: usize) -> NumberSet {
+pub fn homes_of(kind: SubscriptionKind, name: &[u8], workers: usize) -> NumberSet {
     match kind {
-        SubscriptionKind::Pattern => NumberSet::all(cores),
+        SubscriptionKind::Pattern => NumberSet::all(workers),
         SubscriptionKind::Channel | SubscriptionKind::ShardChannel => {
-            NumberSet::of(home_of(name, cores))
+            NumberSet::of(home_of(name, workers))
         }
     }
 }
@@ -34,18 +34,18 @@ pub fn homes_of(kind: SubscriptionKind, name: &[u8], cores: usize) -> NumberSet 
 pub fn by_home(
     kind: SubscriptionKind,
     names: Vec<Box<[u8]>>,
-    cores: usize,
+    workers: usize,
 ) -> BTreeMap<usize, Arc<Vec<Box<[u8]>>>> {
     if names.is_empty() {
         return BTreeMap::new();
     }
     if kind == SubscriptionKind::Pattern {
         let names = Arc::new(names);
-        return (0..cores).map(|home| (home, Arc::clone(&names))).collect();
+        return (0..workers).map(|home| (home, Arc::clone(&names))).collect();
     }
     let mut homes: BTreeMap<usize, Vec<Box<[u8]>>> = BTreeMap::new();
     for name in names {
-        homes.entry(home_of(&name, cores)).or_default().push(name);
+        homes.entry(home_of(&name, workers)).or_default().push(name);
     }
     homes.into_iter().map(|(home, names)| (home, Arc::new(names))).collect()
 }
@@ -63,13 +63,13 @@ mod tests {
 
     #[test]
     fn keyspace_channel_has_the_home_of_its_key() {
-        for cores in [1, 2, 3, 8] {
+        for workers in [1, 2, 3, 8] {
             for number in 0..100 {
                 let key = format!("key:{number}");
                 let channel = format!("__keyspace@{}__:{key}", number % 16);
-                let shard = shard_of(slot_of(key.as_bytes()), cores);
-                assert_eq!(home_of(channel.as_bytes(), cores), shard);
-                assert_eq!(home_of(key.as_bytes(), cores), shard);
+                let keyspace = owner_of(slot_of(key.as_bytes()), workers);
+                assert_eq!(home_of(channel.as_bytes(), workers), keyspace);
+                assert_eq!(home_of(key.as_bytes(), workers), keyspace);
             }
         }
         assert_eq!(watched_key(b"__keyevent@0__:del"), None);

@@ -15,7 +15,7 @@ use ringfort_core::keyspace::notify::{EventClasses, KeyEvent};
 use ringfort_server::Role;
 
 use super::home::home_of;
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 
 /// A keyspace event with its sequence number, sent to the home worker of its channel.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub struct StampedEvent {
 /// A home worker publishes once this many events are pending, even if its mailbox is not empty.
 const EVENTS_MAX: usize = 10_000;
 
-impl Core {
+impl Worker {
     /// Publishes the pending keyspace events, oldest first.
     pub fn publish_key_events(&mut self) {
         if self.pubsub.collects_events {
@@ -37,11 +37,11 @@ impl Core {
         // Many nodes have events enabled but no subscribers. An event then costs only its record
         // and this check.
         if self.shared.subscriptions.load(Relaxed) == 0 {
-            self.shard.events.list.clear();
+            self.keyspace.events.list.clear();
             return;
         }
-        let classes = self.shard.settings.notify;
-        for event in std::mem::take(&mut self.shard.events.list) {
+        let classes = self.keyspace.settings.notify;
+        for event in std::mem::take(&mut self.keyspace.events.list) {
             let KeyEvent { database, name, key } = event;
             if classes.has(EventClasses::KEYSPACE) {
                 let mut channel = format!("__keyspace@{database}__:").into_bytes();
@@ -57,22 +57,22 @@ impl Core {
 
     /// Runs `work`, a part of a transaction or script, and returns its keyspace events instead of
     /// publishing them. The caller publishes them when the whole unit is complete.
-    pub fn collect_key_events(&mut self, work: impl FnOnce(&mut Core)) -> Vec<KeyEvent> {
+    pub fn collect_key_events(&mut self, work: impl FnOnce(&mut Worker)) -> Vec<KeyEvent> {
         self.pubsub.collects_events = true;
         work(self);
         self.pubsub.collects_events = false;
-        std::mem::take(&mut self.shard.events.list)
+        std::mem::take(&mut self.keyspace.events.list)
     }
 
     fn publish_at_home(&mut self, channel: Vec<u8>, message: &[u8]) {
-        if self.server.cores == 1 {
+        if self.server.workers == 1 {
             self.publish(SubscriptionKind::Channel, &channel, message);
             return;
         }
         let stamp = self.shared.event_stamps.fetch_add(1, Relaxed);
-        let home = home_of(&channel, self.server.cores);
+        let home = home_of(&channel, self.server.workers);
         let event = StampedEvent { stamp, channel, message: message.into() };
-        self.post(home, move |core| core.pubsub.events.push(event));
+        self.post(home, move |worker| worker.pubsub.events.push(event));
     }
 
     /// Publishes the events received by this home worker, in sequence order. `drained` says whether

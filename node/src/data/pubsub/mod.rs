@@ -18,7 +18,7 @@ use ringfort_core::command_table::{Command, NodeCommand};
 use ringfort_core::resp::args::Args;
 use ringfort_server::{BACKLOG_MESSAGES_MAX, Flow, Role, Wait, reply_to, subscribe};
 
-use crate::data::core::{Connection, Core};
+use crate::data::worker::{Connection, Worker};
 
 pub use home::{by_home, home_of, homes_of};
 
@@ -29,7 +29,7 @@ pub struct PubSub {
     pub subscribers: Subscribers,
     /// Keyspace events for channels whose home is this worker, to be published in sequence order.
     events: Vec<StampedEvent>,
-    /// Keyspace events are being collected, not published: see [`Core::collect_key_events`].
+    /// Keyspace events are being collected, not published: see [`Worker::collect_key_events`].
     collects_events: bool,
 }
 
@@ -89,7 +89,7 @@ pub fn published_kind(which: NodeCommand) -> SubscriptionKind {
     }
 }
 
-impl Core {
+impl Worker {
     /// Runs PUBLISH without a task. Returns `None` if this worker is not the channel's home.
     pub fn publish_here(
         &mut self,
@@ -99,7 +99,7 @@ impl Core {
         command: &Command,
     ) -> Option<Flow> {
         let (kind, args) = (published_kind(which), &command.args);
-        if home_of(&args[1], self.server.cores) != self.server.id {
+        if home_of(&args[1], self.server.workers) != self.server.id {
             return None;
         }
         if kind == SubscriptionKind::ShardChannel
@@ -126,7 +126,7 @@ impl Core {
 
     /// Returns whether messages to some worker are piling up, so that publishers must wait.
     pub fn is_publishing_backlogged(&self) -> bool {
-        (0..self.server.cores).any(|to| {
+        (0..self.server.workers).any(|to| {
             to != self.server.id && self.server.mailbox.overflow_len(to) > BACKLOG_MESSAGES_MAX
         })
     }
@@ -149,14 +149,14 @@ impl Core {
         if audience.receivers == 0 {
             return 0;
         }
-        let (home, here) = (self.server.id, audience.cores.contains(self.server.id));
-        if audience.cores.len() > usize::from(here) {
+        let (home, here) = (self.server.id, audience.workers.contains(self.server.id));
+        if audience.workers.len() > usize::from(here) {
             let published =
                 Arc::new(Published { kind, channel: channel.into(), message: message.into() });
-            for to in audience.cores.iter().filter(|to| *to != home) {
+            for to in audience.workers.iter().filter(|to| *to != home) {
                 let published = Arc::clone(&published);
-                self.post(to, move |core| {
-                    core.deliver_published(
+                self.post(to, move |worker| {
+                    worker.deliver_published(
                         home,
                         published.kind,
                         &published.channel,
@@ -195,10 +195,10 @@ impl Core {
         for (kind, names) in self.pubsub.subscribers.forget(connection.subscriber()) {
             let names: Vec<Box<[u8]>> = names.iter().map(|name| (**name).into()).collect();
             let from = self.server.id;
-            for (home, names) in home::by_home(kind, names, self.server.cores) {
-                self.post(home, move |core| {
+            for (home, names) in home::by_home(kind, names, self.server.workers) {
+                self.post(home, move |worker| {
                     for name in names.iter() {
-                        core.pubsub.directory.remove(kind, name, from);
+                        worker.pubsub.directory.remove(kind, name, from);
                     }
                 });
             }

@@ -11,7 +11,7 @@ use ringfort_server::Role;
 use ringfort_server::tasks::Answer;
 
 use super::{ReplicaStage, Replication, lock};
-use crate::data::core::{Core, CoreHandle};
+use crate::data::worker::{Worker, WorkerHandle};
 
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 
@@ -19,7 +19,7 @@ const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 #[derive(Debug, Default)]
 pub struct AckWaiters(Mutex<BTreeSet<(usize, u64)>>);
 
-impl Core {
+impl Worker {
     /// Counts the online replicas that have acknowledged `offset`.
     pub fn replicas_at(&self, offset: u64) -> usize {
         let replicas = self.shared.replication.replicas();
@@ -42,14 +42,14 @@ impl Core {
     pub fn wake_ack_waiters(&mut self) {
         let calls = std::mem::take(&mut *lock(&self.shared.replication.acks.0));
         for (to, number) in calls {
-            self.post(to, move |core| core.server.calls.finish(number, Box::new(())));
+            self.post(to, move |worker| worker.server.calls.finish(number, Box::new(())));
         }
     }
 
     /// Requests an acknowledgement from all replicas. If the stream is paused, the request is sent
     /// when it resumes. Replicas also acknowledge once per second unprompted.
     pub fn request_acks(&mut self) {
-        self.publish_effects();
+        self.publish_propagated();
         if !self.replication.held.ends_with(GETACK) {
             self.append_keyless(GETACK);
         }
@@ -58,7 +58,7 @@ impl Core {
     /// Requests acknowledgements immediately, for a caller that has paused the stream itself. The
     /// request advances the log's end, which the caller must account for.
     pub fn request_last_acks(&mut self) {
-        self.publish_effects();
+        self.publish_propagated();
         self.shared.replication.log.append_keyless(GETACK);
         self.log_grew();
     }
@@ -66,7 +66,7 @@ impl Core {
 
 /// A wait for the next acknowledgement; see [`next_ack`].
 pub struct NextAck {
-    core: CoreHandle,
+    worker: WorkerHandle,
     replication: Arc<Replication>,
     /// The worker and its call number.
     call: (usize, u64),
@@ -76,12 +76,12 @@ pub struct NextAck {
 /// Registers a wait that ends when a replica acknowledges, connects or disconnects, when this node
 /// becomes a replica, or at `deadline_ms` on the monotonic clock. Check the awaited condition
 /// between this call and [`NextAck::arrives`]. Returns `None` if the deadline has passed.
-pub fn next_ack(core: &CoreHandle, deadline_ms: Option<u64>) -> Option<NextAck> {
+pub fn next_ack(worker: &WorkerHandle, deadline_ms: Option<u64>) -> Option<NextAck> {
     let now_ms = ringfort_net::clock::monotonic_us() / 1000;
     if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms) {
         return None;
     }
-    let mut borrowed = core.borrow_mut();
+    let mut borrowed = worker.borrow_mut();
     let (number, answer) = borrowed.server.calls.expect();
     if let Some(deadline_ms) = deadline_ms {
         borrowed.server.calls.limit(number, deadline_ms.saturating_mul(1000));
@@ -89,7 +89,7 @@ pub fn next_ack(core: &CoreHandle, deadline_ms: Option<u64>) -> Option<NextAck> 
     let replication = Arc::clone(&borrowed.shared.replication);
     let call = (borrowed.server.id, number);
     lock(&replication.acks.0).insert(call);
-    Some(NextAck { core: core.clone(), replication, call, answer })
+    Some(NextAck { worker: worker.clone(), replication, call, answer })
 }
 
 impl NextAck {
@@ -108,6 +108,6 @@ impl NextAck {
 impl Drop for NextAck {
     fn drop(&mut self) {
         lock(&self.replication.acks.0).remove(&self.call);
-        self.core.borrow_mut().server.calls.forget(self.call.1);
+        self.worker.borrow_mut().server.calls.forget(self.call.1);
     }
 }

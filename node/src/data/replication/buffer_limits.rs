@@ -11,8 +11,8 @@ use ringfort_server::Role;
 use super::session::ReplicaStage;
 use super::snapshot;
 use crate::cgroup;
-use crate::data::core::Core;
 use crate::data::memory_use::AccountedMemory;
+use crate::data::worker::Worker;
 
 /// Resident memory that is not allocated: code, stacks and the allocators' free pages.
 const RESERVE_BYTES: u64 = 16 << 20;
@@ -26,7 +26,7 @@ fn room_bytes(container_bytes: u64, counted_bytes: u64) -> u64 {
     container_bytes.saturating_sub(needed).max(ROOM_BYTES_MIN)
 }
 
-impl Core {
+impl Worker {
     /// The bytes of the snapshot that count against the output limit of a replica that lacks
     /// `log_bytes` of the log.
     ///
@@ -36,7 +36,7 @@ impl Core {
         if self.settings.maxmemory == 0 || stage != ReplicaStage::Receiving {
             return 0;
         }
-        let workers = self.shared.shards.iter();
+        let workers = self.shared.workers.iter();
         log_bytes.min(workers.map(|worker| worker.handed_over_bytes.load(Relaxed)).sum())
     }
 
@@ -57,7 +57,7 @@ impl Core {
         }
         self.replication.buffers_limited_ms = now_ms;
         if lagging_log_bytes >= room / 2 {
-            self.post_all(move |core| core.close_lagging_replicas(room / 2));
+            self.post_all(move |worker| worker.close_lagging_replicas(room / 2));
         }
         // While writes are paused, as for the save of a shutdown, a snapshot's buffers cannot grow.
         let is_growing = retained_bytes >= room / 2 && !self.server.pause.holds_writes();

@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_server::Role;
 
 use super::lock;
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 
-impl Core {
+impl Worker {
     pub fn run_replication_cron(&mut self) {
         self.watch_replicas();
         self.run_pace_cron();
@@ -74,11 +74,11 @@ impl Core {
         );
         replication.identity().replace(crate::random::replid());
         replication.log.stop();
-        self.post_all(|core| {
-            core.shard.effects.enabled = false;
-            core.shard.effects.clear();
+        self.post_all(|worker| {
+            worker.keyspace.propagated.enabled = false;
+            worker.keyspace.propagated.clear();
             // A replica that has just connected would wait for a log that has ended.
-            core.close_replicas();
+            worker.close_replicas();
         });
     }
 
@@ -89,7 +89,8 @@ impl Core {
         if points.is_empty() || self.is_data_partial() {
             return;
         }
-        let changes: u64 = self.shared.shards.iter().map(|core| core.changes.load(Relaxed)).sum();
+        let changes: u64 =
+            self.shared.workers.iter().map(|worker| worker.changes.load(Relaxed)).sum();
         let now_s = self.server.now.wall_ms / 1000;
         let due = {
             let report = lock(&self.shared.replication.snapshot);

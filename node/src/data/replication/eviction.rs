@@ -14,10 +14,10 @@ use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
 
 use super::Loading;
-use crate::data::core::Core;
 use crate::data::execute::Context;
+use crate::data::worker::Worker;
 
-impl Core {
+impl Worker {
     /// Whether this node is a replica that may evict now. It may not during a load: the new data
     /// counts as used memory, and with `swapdb` it would push out the data that is still served.
     pub fn may_evict_as_replica(&self) -> bool {
@@ -50,11 +50,11 @@ impl Core {
             return;
         }
         let mut has_removed = false;
-        let mut keys = context.keys(&mut self.shard, None);
+        let mut keys = context.keys(&mut self.keyspace, None);
         for name in command.keys() {
             let key = keys.key(name);
             if keys.remove(&key) {
-                keys.shard.stats.evicted_keys += 1;
+                keys.keyspace.stats.evicted_keys += 1;
                 keys.touch(&key);
                 keys.notify(&key, EventClasses::EVICTED, "evicted");
                 has_removed = true;
@@ -66,9 +66,9 @@ impl Core {
     }
 
     fn is_evicting_replica(&self) -> bool {
-        self.shard.settings.is_replica
+        self.keyspace.settings.is_replica
             && !self.config.replication.replica_ignore_maxmemory
             && self.settings.maxmemory > 0
-            && self.shard.settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
+            && self.keyspace.settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
     }
 }

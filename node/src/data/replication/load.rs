@@ -27,15 +27,15 @@ use ringfort_heap::Scope;
 use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::rdb::{Entry, RdbError, RdbItem, Reader};
-use ringfort_server::tasks::{Answer, blocking, next_round, on_all_cores};
+use ringfort_server::tasks::{Answer, blocking, next_iteration, on_all_workers};
 use ringfort_server::{Role, facts, lock};
 
 use super::pace::Pace;
 use super::{Loading, Replication};
-use crate::data::claims::{StripeGuard, claim_all};
-use crate::data::core::{Core, CoreHandle};
 use crate::data::file_source::FileSource;
+use crate::data::locks::{StripeGuard, lock_all};
 use crate::data::scripts::{Functions, LibraryPolicy, check_library};
+use crate::data::worker::{Worker, WorkerHandle};
 
 /// The exclusive right to load data, released on drop. It is needed because each worker has only
 /// one [`LoadTarget`]. Its number identifies stale messages from earlier loads.
@@ -44,12 +44,12 @@ pub struct LoadGuard {
     pub(super) number: u64,
 }
 
-impl Core {
+impl Worker {
     /// Takes the exclusive right to load. Returns `None` if a load from a file or a primary is in
     /// progress.
-    pub fn claim_load(&self) -> Option<LoadGuard> {
+    pub fn try_begin_load(&self) -> Option<LoadGuard> {
         let replication = Arc::clone(&self.shared.replication);
-        if replication.loading.claimed.swap(true, Relaxed) {
+        if replication.loading.locked.swap(true, Relaxed) {
             return None;
         }
         let number = replication.loading.loads.fetch_add(1, Relaxed) + 1;
@@ -59,7 +59,7 @@ impl Core {
 
 impl Drop for LoadGuard {
     fn drop(&mut self) {
-        self.replication.loading.claimed.store(false, Relaxed);
+        self.replication.loading.locked.store(false, Relaxed);
     }
 }
 
@@ -177,18 +177,18 @@ impl StreamPosition {
 
 impl Loader {
     pub fn new(
-        core: &mut Core,
-        claim: &LoadGuard,
+        worker: &mut Worker,
+        load_guard: &LoadGuard,
         drops_expired: bool,
         verifies_only: bool,
     ) -> Loader {
-        let number = claim.number;
-        lock(&core.shared.replication.loading.libraries).clear();
+        let number = load_guard.number;
+        lock(&worker.shared.replication.loading.libraries).clear();
         if !verifies_only {
-            core.post_all(move |core| {
-                let databases = core.shard.databases.len();
-                let hasher = core.shard.hasher.clone();
-                core.replication.load = Some(LoadTarget {
+            worker.post_all(move |worker| {
+                let databases = worker.keyspace.databases.len();
+                let hasher = worker.keyspace.hasher.clone();
+                worker.replication.load = Some(LoadTarget {
                     number,
                     databases: (0..databases).map(|_| Database::new(hasher.clone())).collect(),
                     duplicates: 0,
@@ -198,9 +198,9 @@ impl Loader {
         let new_reader = if verifies_only { Reader::validating } else { Reader::new };
         Loader {
             number,
-            reader: Some(new_reader(core.shard.builder())),
+            reader: Some(new_reader(worker.keyspace.builder())),
             database: 0,
-            batches: (0..core.server.cores).map(|_| LoadBatch::default()).collect(),
+            batches: (0..worker.server.workers).map(|_| LoadBatch::default()).collect(),
             in_flight_bytes: 0,
             waited_for: None,
             drops_expired,
@@ -245,28 +245,28 @@ impl Loader {
     }
 
     /// Parses the next bytes of the RDB. The error says what is invalid and where.
-    pub fn feed(&mut self, core: &mut Core, bytes: &[u8]) -> Result<(), LoadFailure> {
+    pub fn feed(&mut self, worker: &mut Worker, bytes: &[u8]) -> Result<(), LoadFailure> {
         let mut reader = self.reader.take().expect("the reader is put back after each feed");
         reader.push(bytes);
-        core.shared.replication.loading.loaded_bytes.fetch_add(bytes.len() as u64, Relaxed);
+        worker.shared.replication.loading.loaded_bytes.fetch_add(bytes.len() as u64, Relaxed);
         let scope = Scope::data();
-        let result = self.take_items(core, &mut reader);
+        let result = self.take_items(worker, &mut reader);
         drop(scope);
         self.reader = Some(reader);
-        self.keep_pace(core.config.persistence.key_load_delay);
+        self.keep_pace(worker.config.persistence.key_load_delay);
         result
     }
 
-    fn take_items(&mut self, core: &mut Core, reader: &mut Reader) -> Result<(), LoadFailure> {
+    fn take_items(&mut self, worker: &mut Worker, reader: &mut Reader) -> Result<(), LoadFailure> {
         let mut ended = false;
         while let Some(item) = reader.next()? {
             match item {
                 RdbItem::Select { database } => {
                     self.database = database as usize;
-                    if self.database >= core.settings.databases {
+                    if self.database >= worker.settings.databases {
                         return Err(LoadFailure::lasting(format!(
                             "the data uses database {database}, but this node has only {} databases",
-                            core.settings.databases
+                            worker.settings.databases
                         )));
                     }
                 }
@@ -275,10 +275,10 @@ impl Loader {
                     let library = check_library(&source, false).map_err(|error| {
                         LoadFailure::lasting(format!("cannot load a function library: {error}"))
                     })?;
-                    lock(&core.shared.replication.loading.libraries).push(library);
+                    lock(&worker.shared.replication.loading.libraries).push(library);
                 }
-                RdbItem::Entry(entry) => self.deal(core, entry),
-                RdbItem::Empty { key } => self.pass_over(core, &key),
+                RdbItem::Entry(entry) => self.deal(worker, entry),
+                RdbItem::Empty { key } => self.pass_over(worker, &key),
                 RdbItem::End => ended = true,
                 RdbItem::Header { .. } | RdbItem::Resize { .. } => {}
             }
@@ -290,11 +290,11 @@ impl Loader {
     }
 
     /// Sends the remaining batches at the end of the input. Fails if the RDB is incomplete.
-    pub fn finish(&mut self, core: &mut Core) -> Result<(), LoadFailure> {
+    pub fn finish(&mut self, worker: &mut Worker) -> Result<(), LoadFailure> {
         let reader = self.reader.as_ref().expect("the reader is put back after each feed");
         reader.finish()?;
-        for shard in 0..self.batches.len() {
-            self.send(core, shard);
+        for keyspace in 0..self.batches.len() {
+            self.send(worker, keyspace);
         }
         Ok(())
     }
@@ -326,43 +326,46 @@ impl Loader {
     }
 
     /// Skips a key whose collection is empty, instead of failing the load, as Redis does since 7.0.
-    fn pass_over(&self, core: &Core, key: &[u8]) {
+    fn pass_over(&self, worker: &Worker, key: &[u8]) {
         /// The maximum number of skipped keys whose names are logged.
         const NAMED: u64 = 10;
         if self.verifies_only {
             return;
         }
-        if core.shared.replication.loading.keys_empty.fetch_add(1, Relaxed) < NAMED {
+        if worker.shared.replication.loading.keys_empty.fetch_add(1, Relaxed) < NAMED {
             crate::notice!("rdbLoadObject skipping empty key: {}", String::from_utf8_lossy(key));
         }
     }
 
-    fn deal(&mut self, core: &mut Core, entry: Entry) {
-        let loading = &core.shared.replication.loading;
+    fn deal(&mut self, worker: &mut Worker, entry: Entry) {
+        let loading = &worker.shared.replication.loading;
         if self.verifies_only {
             return;
         }
         let has_expired =
-            self.drops_expired && entry.expire_at.is_some_and(|at| core.server.now.wall_ms > at);
+            self.drops_expired && entry.expire_at.is_some_and(|at| worker.server.now.wall_ms > at);
         if has_expired { &loading.keys_expired } else { &loading.keys_loaded }
             .fetch_add(1, Relaxed);
         if has_expired && !self.position.is_known() {
             return;
         }
         self.pace.count(1);
-        let access =
-            eviction::restored_access(entry.access, &core.shard.settings, core.server.now.wall_ms);
-        let shard = if core.server.cores == 1 {
+        let access = eviction::restored_access(
+            entry.access,
+            &worker.keyspace.settings,
+            worker.server.now.wall_ms,
+        );
+        let keyspace = if worker.server.workers == 1 {
             0
         } else {
-            slot::slot_of(&entry.key).shard(core.server.cores)
+            slot::slot_of(&entry.key).worker(worker.server.workers)
         };
-        if shard == core.server.id {
-            let target = core.replication.load.as_mut().expect("a load is in progress");
+        if keyspace == worker.server.id {
+            let target = worker.replication.load.as_mut().expect("a load is in progress");
             target.insert(self.database, &entry.key, entry.value, entry.expire_at, access);
             return;
         }
-        let batch = &mut self.batches[shard];
+        let batch = &mut self.batches[keyspace];
         batch.bytes.extend_from_slice(&entry.key);
         let value = match entry.value {
             StoredValue::String(Cow::Owned(bytes)) if bytes.len() >= BATCH_BYTES => {
@@ -387,25 +390,25 @@ impl Loader {
             access,
         });
         if batch.bytes.len() + batch.owned_bytes >= BATCH_BYTES {
-            self.send(core, shard);
+            self.send(worker, keyspace);
         }
     }
 
-    fn send(&mut self, core: &mut Core, shard: usize) {
-        let batch = std::mem::take(&mut self.batches[shard]);
+    fn send(&mut self, worker: &mut Worker, keyspace: usize) {
+        let batch = std::mem::take(&mut self.batches[keyspace]);
         if batch.entries.is_empty() {
             return;
         }
         let bytes = batch.bytes.len() + batch.owned_bytes;
         self.in_flight_bytes += bytes;
-        let (reader, number) = (core.server.id, self.number);
-        core.post(shard, move |core| {
+        let (reader, number) = (worker.server.id, self.number);
+        worker.post(keyspace, move |worker| {
             if let Some(target) =
-                core.replication.load.as_mut().filter(|target| target.number == number)
+                worker.replication.load.as_mut().filter(|target| target.number == number)
             {
                 target.insert_all(batch);
             }
-            core.post(reader, move |core| core.load_settled(number, bytes));
+            worker.post(reader, move |worker| worker.load_settled(number, bytes));
         });
     }
 }
@@ -472,27 +475,27 @@ pub enum Duplicates {
 /// running snapshot would be incomplete. Fails without changing anything if duplicate keys are
 /// refused.
 pub async fn commit(
-    core: &CoreHandle,
-    claim: &LoadGuard,
+    worker: &WorkerHandle,
+    load_guard: &LoadGuard,
     duplicates: Duplicates,
-    inside: impl FnOnce(&mut Core),
+    inside: impl FnOnce(&mut Worker),
 ) -> Result<(), String> {
-    let claimed = claim_all(core).await;
-    let result = commit_with(core, &claimed, claim, duplicates, inside).await;
-    claimed.release(core);
+    let locked = lock_all(worker).await;
+    let result = commit_with(worker, &locked, load_guard, duplicates, inside).await;
+    locked.release(worker);
     result
 }
 
 /// Like [`commit`], for a caller that has already locked all stripes.
 pub(super) async fn commit_with(
-    core: &CoreHandle,
-    claimed: &StripeGuard,
-    claim: &LoadGuard,
+    worker: &WorkerHandle,
+    locked: &StripeGuard,
+    load_guard: &LoadGuard,
     duplicates: Duplicates,
-    inside: impl FnOnce(&mut Core),
+    inside: impl FnOnce(&mut Worker),
 ) -> Result<(), String> {
-    let twice = on_all_cores(core, |core| {
-        core.replication.load.as_ref().map_or(0, |target| target.duplicates)
+    let twice = on_all_workers(worker, |worker| {
+        worker.replication.load.as_ref().map_or(0, |target| target.duplicates)
     })
     .await;
     let twice = twice.iter().sum::<u64>();
@@ -500,31 +503,31 @@ pub(super) async fn commit_with(
         crate::warning!("The loaded data has {twice} duplicate keys");
     }
     if duplicates == Duplicates::Refuse && twice > 0 {
-        core.borrow_mut().drop_load(claim.number);
+        worker.borrow_mut().drop_load(load_guard.number);
         return Err("the data contains a duplicate key".to_owned());
     }
-    let replace = |core: &mut Core| {
+    let replace = |worker: &mut Worker| {
         let target =
-            core.replication.load.take().expect("the running load has a target on every worker");
-        let now = core.server.now.wall_ms;
-        let old = flush::replace_all(&mut core.shard, target.databases, now);
-        core.cron.detached.extend(old);
+            worker.replication.load.take().expect("the running load has a target on every worker");
+        let now = worker.server.now.wall_ms;
+        let old = flush::replace_all(&mut worker.keyspace, target.databases, now);
+        worker.cron.detached.extend(old);
     };
-    claimed.on_all_cores(core, replace).await;
+    locked.on_all_workers(worker, replace).await;
     // Replace the functions too, even if the RDB has none.
     let (functions, libraries) = {
-        let shared = &core.borrow().shared;
+        let shared = &worker.borrow().shared;
         let libraries = std::mem::take(&mut *lock(&shared.replication.loading.libraries));
         (Arc::clone(&shared.functions), libraries)
     };
     let loaded = Functions::default().with(libraries, LibraryPolicy::Flush)?;
-    let change = facts::begin(core, &functions).await;
-    change.put(core, loaded, |_: &mut Core, _| {}).await;
-    inside(&mut core.borrow_mut());
+    let change = facts::begin(worker, &functions).await;
+    change.put(worker, loaded, |_: &mut Worker, _| {}).await;
+    inside(&mut worker.borrow_mut());
     Ok(())
 }
 
-impl Core {
+impl Worker {
     /// Resumes replication at startup from the replication ID, offset and database stored with the
     /// data.
     pub fn resume_replication_at(&mut self, replid: Replid, offset: u64, database: u32) {
@@ -548,17 +551,17 @@ impl Core {
     /// disables it otherwise. All stripes must be locked, to exclude a role change.
     pub fn log_own_writes(&mut self) {
         let is_logged = self.shared.replication.log.is_active();
-        self.shard.effects.enabled = is_logged && !self.shard.settings.is_replica;
+        self.keyspace.propagated.enabled = is_logged && !self.keyspace.settings.is_replica;
     }
 
     /// Discards the data of load `number` on all workers.
     pub fn drop_load(&mut self, number: u64) {
-        self.post_all(move |core| {
+        self.post_all(move |worker| {
             if let Some(mut target) =
-                core.replication.load.take_if(|target| target.number == number)
+                worker.replication.load.take_if(|target| target.number == number)
             {
                 let databases = target.databases.iter_mut().map(|database| database.clear().1);
-                core.cron.detached.extend(databases);
+                worker.cron.detached.extend(databases);
             }
         });
     }
@@ -582,9 +585,9 @@ impl Core {
 }
 
 /// Opens a file on a background thread.
-pub async fn open(core: &CoreHandle, path: &Path) -> Result<Arc<File>, String> {
+pub async fn open(worker: &WorkerHandle, path: &Path) -> Result<Arc<File>, String> {
     let path = path.to_owned();
-    let opened = blocking(core, move || File::open(path)).await.and_then(|opened| opened);
+    let opened = blocking(worker, move || File::open(path)).await.and_then(|opened| opened);
     opened.map(Arc::new).map_err(|error| error.to_string())
 }
 
@@ -592,18 +595,18 @@ pub async fn open(core: &CoreHandle, path: &Path) -> Result<Arc<File>, String> {
 /// position and the offset of its end, after which an AOF may have commands. An error includes the
 /// offset in the file.
 pub async fn read_file(
-    core: &CoreHandle,
+    worker: &WorkerHandle,
     file: &Arc<File>,
-    claim: &LoadGuard,
+    load_guard: &LoadGuard,
     drops_expired: bool,
     verifies_only: bool,
 ) -> Result<(StreamPosition, u64), LoadFailure> {
     /// The number of bytes parsed per event loop iteration.
     const FED_BYTES: usize = 256 << 10;
     let mut source =
-        FileSource::new(Arc::clone(file), 0, core.borrow().server.mailbox.waker().clone());
-    let loader = Loader::new(&mut core.borrow_mut(), claim, drops_expired, verifies_only);
-    core.borrow_mut().replication.file_loader = Some(loader);
+        FileSource::new(Arc::clone(file), 0, worker.borrow().server.mailbox.waker().clone());
+    let loader = Loader::new(&mut worker.borrow_mut(), load_guard, drops_expired, verifies_only);
+    worker.borrow_mut().replication.file_loader = Some(loader);
     let mut end = None;
     let result = 'read: loop {
         let read = match source.next().await {
@@ -611,41 +614,41 @@ pub async fn read_file(
             Err(error) => break Err(error.to_string().into()),
         };
         if read.is_empty() || end.is_some() {
-            break with_loader(core, |loader, core| loader.finish(core));
+            break with_loader(worker, |loader, worker| loader.finish(worker));
         }
         for bytes in read.chunks(FED_BYTES) {
-            if let Err(error) = with_loader(core, |loader, core| loader.feed(core, bytes)) {
+            if let Err(error) = with_loader(worker, |loader, worker| loader.feed(worker, bytes)) {
                 break 'read Err(error);
             }
-            end = end.or(with_loader(core, |loader, _| loader.take_end()));
-            next_round().await;
-            while let Some(settled) = wait_if_ahead(core) {
+            end = end.or(with_loader(worker, |loader, _| loader.take_end()));
+            next_iteration().await;
+            while let Some(settled) = wait_if_ahead(worker) {
                 settled.await;
             }
         }
     };
     let loader =
-        core.borrow_mut().replication.file_loader.take().expect("the loader was stored above");
+        worker.borrow_mut().replication.file_loader.take().expect("the loader was stored above");
     result.map(|()| (loader.position, end.unwrap_or(0)))
 }
 
 /// Runs `work` with the file loader and its worker.
-fn with_loader<R>(core: &CoreHandle, work: impl FnOnce(&mut Loader, &mut Core) -> R) -> R {
-    let mut core = core.borrow_mut();
-    core.server.tick();
-    let mut loader = core.replication.file_loader.take().expect("a file is being read");
-    let result = work(&mut loader, &mut core);
-    core.replication.file_loader = Some(loader);
+fn with_loader<R>(worker: &WorkerHandle, work: impl FnOnce(&mut Loader, &mut Worker) -> R) -> R {
+    let mut worker = worker.borrow_mut();
+    worker.server.tick();
+    let mut loader = worker.replication.file_loader.take().expect("a file is being read");
+    let result = work(&mut loader, &mut worker);
+    worker.replication.file_loader = Some(loader);
     result
 }
 
 /// Returns a future to wait for if the file loader must pause, for example because too much is in
 /// flight to other workers.
-fn wait_if_ahead(core: &CoreHandle) -> Option<Answer> {
-    let mut core = core.borrow_mut();
-    let core = &mut *core;
-    let loader = core.replication.file_loader.as_mut().filter(|loader| loader.is_ahead())?;
-    let (number, answer) = core.server.calls.expect();
+fn wait_if_ahead(worker: &WorkerHandle) -> Option<Answer> {
+    let mut worker = worker.borrow_mut();
+    let worker = &mut *worker;
+    let loader = worker.replication.file_loader.as_mut().filter(|loader| loader.is_ahead())?;
+    let (number, answer) = worker.server.calls.expect();
     loader.waited_for = Some(number);
     Some(answer)
 }

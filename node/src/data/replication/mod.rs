@@ -131,7 +131,7 @@ pub struct WorkerReplication {
     /// Commands have appended to the log in this event loop iteration.
     has_appended: bool,
     /// Keyless commands that wait for the paused stream to resume; see
-    /// [`Core::append_keyless`](crate::data::core::Core).
+    /// [`Worker::append_keyless`](crate::data::core::Core).
     held: Vec<u8>,
     /// Databases that are being loaded.
     load: Option<LoadTarget>,
@@ -187,7 +187,7 @@ impl Counters {
 #[derive(Debug, Default)]
 pub struct Loading {
     /// A load is in progress; see [`load::LoadGuard`].
-    claimed: AtomicBool,
+    locked: AtomicBool,
     /// The number of loads so far, which is also the ID of the latest one.
     loads: AtomicU64,
     /// 0: not loading; 1: loading, and clients are rejected; 2: loading, and the old data is still
@@ -260,7 +260,7 @@ impl Replica {
 }
 
 impl Replication {
-    pub fn new(replid: &str, cores: usize) -> Replication {
+    pub fn new(replid: &str, workers: usize) -> Replication {
         let replid =
             Replid::parse(replid.as_bytes()).expect("a replication ID has 40 hexadecimal digits");
         Replication {
@@ -270,7 +270,7 @@ impl Replication {
             role_changes: AsyncMutex::default(),
             failover_steps: AsyncMutex::default(),
             replicas: Mutex::default(),
-            readers: (0..cores).map(|_| AtomicUsize::new(0)).collect(),
+            readers: (0..workers).map(|_| AtomicUsize::new(0)).collect(),
             good_replicas: AtomicUsize::new(0),
             acks: AckWaiters::default(),
             append_only: AppendOnly::default(),

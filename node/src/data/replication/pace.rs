@@ -4,7 +4,7 @@
 //! Redis sleeps after each key. A worker must keep serving clients, so it counts the keys instead
 //! and pauses the work while it is ahead of schedule. `run_pace_cron` ends the pause.
 
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 
 /// The number of keys processed since a start time on the monotonic clock.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +40,7 @@ impl Pace {
     }
 }
 
-impl Core {
+impl Worker {
     /// Resumes a throttled save or load once its time has come or the delay has been changed.
     pub fn run_pace_cron(&mut self) {
         let persistence = &self.config.persistence;

@@ -1,6 +1,6 @@
 //! Appends propagated commands to the replication log.
 //!
-//! A worker logs a command's writes before it unlocks the stripes (`data/claims.rs`), and before
+//! A worker logs a command's writes before it unlocks the stripes (`data/locks.rs`), and before
 //! any reply or message is sent. So the log has each key's changes in order, and no client can
 //! observe a write that is not in the log. A node with one worker logs once per event loop
 //! iteration. The writes of a transaction or script are logged together, atomically.
@@ -15,30 +15,30 @@ use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_server::tasks::call_on;
 
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 
-impl Core {
+impl Worker {
     /// Appends this worker's pending propagated commands to the log, unless an atomic unit is still
     /// open.
     #[inline]
-    pub fn publish_effects(&mut self) {
-        if !self.shard.effects.is_empty() && !self.is_inside {
+    pub fn publish_propagated(&mut self) {
+        if !self.keyspace.propagated.is_empty() && !self.is_inside {
             self.publish_pending();
         }
     }
 
     #[cold]
     fn publish_pending(&mut self) {
-        self.follow_effects();
-        let (log, effects) = (&self.shared.replication.log, &mut self.shard.effects);
+        self.follow_propagated();
+        let (log, propagated) = (&self.shared.replication.log, &mut self.keyspace.propagated);
         let mut next = 0;
-        for joined in effects.joined() {
-            log.append_effects(effects.runs_in(next..joined.start));
-            log.append_transaction(joined.len(), effects.runs_in(joined.clone()));
+        for joined in propagated.joined() {
+            log.append_propagated(propagated.runs_in(next..joined.start));
+            log.append_transaction(joined.len(), propagated.runs_in(joined.clone()));
             next = joined.end;
         }
-        log.append_effects(effects.runs_in(next..effects.len()));
-        effects.clear();
+        log.append_propagated(propagated.runs_in(next..propagated.len()));
+        propagated.clear();
         self.replication.has_appended = true;
         // Copying a large value can take a long time.
         self.server.refresh_wall_clock();
@@ -46,9 +46,9 @@ impl Core {
 
     /// Logs writes that need not be atomic, or writes to slots still being imported. Does nothing
     /// if this node has become a replica meanwhile, because the log then belongs to the primary.
-    pub fn publish_apart(&mut self, effects: &PropagatedCommands) {
-        if !effects.is_empty() && self.shard.effects.enabled {
-            self.shared.replication.log.append_effects(effects.runs());
+    pub fn publish_apart(&mut self, propagated: &PropagatedCommands) {
+        if !propagated.is_empty() && self.keyspace.propagated.enabled {
+            self.shared.replication.log.append_propagated(propagated.runs());
             self.log_grew();
         }
     }
@@ -88,24 +88,24 @@ impl Core {
     }
 
     /// Logs the writes of a transaction, wrapped in MULTI and EXEC if there is more than one.
-    pub fn publish_transaction(&mut self, effects: &mut PropagatedCommands) {
-        if effects.is_empty() {
+    pub fn publish_transaction(&mut self, propagated: &mut PropagatedCommands) {
+        if propagated.is_empty() {
             return;
         }
-        self.shared.replication.log.append_transaction(effects.len(), effects.runs());
-        effects.clear();
+        self.shared.replication.log.append_transaction(propagated.len(), propagated.runs());
+        propagated.clear();
         self.log_grew();
     }
 
     /// Replicates a command that touches no key.
     pub fn replicate_keyless(&mut self, args: &Args) {
-        if !self.shard.effects.enabled {
+        if !self.keyspace.propagated.enabled {
             return;
         }
         let mut command = PropagatedCommands::default();
         command.enabled = true;
         command.verbatim(0, args);
-        self.publish_effects();
+        self.publish_propagated();
         for (_, bytes) in command.iter() {
             self.append_keyless(bytes);
         }
@@ -130,12 +130,13 @@ impl Core {
         let Some(control) = control.filter(|_| !self.shared.replication.is_replica()) else {
             return;
         };
-        let core = self.server.handle();
+        let worker = self.server.handle();
         self.server.spawn(async move {
-            let open = call_on(&core, control, |control| control.open_slots()).await;
-            let mut core = core.borrow_mut();
+            let open = call_on(&worker, control, |control| control.open_slots()).await;
+            let mut worker = worker.borrow_mut();
             for words in open {
-                core.replicate_set_slot(&OwnedArgs::new(words.iter().map(String::as_bytes)).args());
+                worker
+                    .replicate_set_slot(&OwnedArgs::new(words.iter().map(String::as_bytes)).args());
             }
         });
     }
@@ -155,7 +156,7 @@ impl Core {
         self.log_grew();
     }
 
-    /// Appends the commands that [`Core::append_keyless`] has buffered, if the stream is no longer
+    /// Appends the commands that [`Worker::append_keyless`] has buffered, if the stream is no longer
     /// paused. Call this when a pause changes.
     pub fn append_held(&mut self) {
         if self.replication.held.is_empty() || self.server.pause.holds_stream() {
@@ -170,9 +171,9 @@ impl Core {
 
     /// Wakes the other workers that send the log to replicas.
     fn wake_readers(&self) {
-        for (core, readers) in self.shared.replication.readers.iter().enumerate() {
-            if core != self.server.id && readers.load(Relaxed) > 0 {
-                self.server.mailbox.waker_of(core).wake();
+        for (worker, readers) in self.shared.replication.readers.iter().enumerate() {
+            if worker != self.server.id && readers.load(Relaxed) > 0 {
+                self.server.mailbox.waker_of(worker).wake();
             }
         }
     }

@@ -11,18 +11,18 @@ use ringfort_core::keyspace::flush;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::store::Database;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::{alone, on_all_cores, on_core, sleep_ms};
+use ringfort_server::tasks::{alone, on_all_workers, on_worker, sleep_ms};
 use ringfort_server::{facts, log};
 
 use super::link::{self, Following};
 use super::{Loading, Replication};
 use crate::config::Config;
 use crate::data::admission::restriction;
-use crate::data::claims::claim_all;
-use crate::data::core::{Core, CoreHandle};
+use crate::data::locks::lock_all;
+use crate::data::worker::{Worker, WorkerHandle};
 
 impl Replication {
-    /// Returns whether a command must go through [`Core::check_restrictions`]. Reads on a healthy
+    /// Returns whether a command must go through [`Worker::check_restrictions`]. Reads on a healthy
     /// replica skip it.
     #[inline]
     pub fn may_refuse(&self, spec: &Spec) -> bool {
@@ -76,7 +76,7 @@ impl Replication {
     }
 }
 
-impl Core {
+impl Worker {
     /// Recomputes the restrictions after a change of configuration or role.
     pub fn update_restrictions(&self) {
         let replication = &self.shared.replication;
@@ -115,47 +115,49 @@ impl Core {
 }
 
 /// Flushes all databases and, on a primary, propagates FLUSHALL.
-pub async fn forget_data(core: &CoreHandle) {
-    empty_data(core).await;
-    core.borrow_mut().replicate_keyless(&OwnedArgs::new([&b"FLUSHALL"[..]]).args());
+pub async fn forget_data(worker: &WorkerHandle) {
+    empty_data(worker).await;
+    worker.borrow_mut().replicate_keyless(&OwnedArgs::new([&b"FLUSHALL"[..]]).args());
 }
 
 /// Flushes all databases without propagating anything.
-pub async fn empty_data(core: &CoreHandle) {
-    let claimed = claim_all(core).await;
-    let flush = |core: &mut Core| {
-        let now = core.server.now.wall_ms;
-        let detached = flush::flush_all(&mut core.shard, now);
-        core.cron.detached.extend(detached);
+pub async fn empty_data(worker: &WorkerHandle) {
+    let locked = lock_all(worker).await;
+    let flush = |worker: &mut Worker| {
+        let now = worker.server.now.wall_ms;
+        let detached = flush::flush_all(&mut worker.keyspace, now);
+        worker.cron.detached.extend(detached);
     };
-    claimed.on_all_cores(core, flush).await;
-    claimed.release(core);
+    locked.on_all_workers(worker, flush).await;
+    locked.release(worker);
 }
 
 /// Stops replicating. Returns once the link has closed and its started commands have been applied.
-async fn stop_following(core: &CoreHandle) {
-    on_core(core, 0, |core| {
-        core.replication.following = None;
-        core.replication.next_attempt += 1;
-        core.close_link();
+async fn stop_following(worker: &WorkerHandle) {
+    on_worker(worker, 0, |worker| {
+        worker.replication.following = None;
+        worker.replication.next_attempt += 1;
+        worker.close_link();
     })
     .await;
     // Wait for a snapshot that is being installed, too.
-    while on_core(core, 0, |core| core.has_link() || core.replication.finishing_sync).await {
-        sleep_ms(core, 1).await;
+    while on_worker(worker, 0, |worker| worker.has_link() || worker.replication.finishing_sync)
+        .await
+    {
+        sleep_ms(worker, 1).await;
     }
     // Reset this here, not whenever a link ends: the cluster may not have read it yet, and would
     // conclude that a replica that has just finished its first sync has no data.
-    core.borrow().shared.replication.in_step_ms.store(0, Relaxed);
+    worker.borrow().shared.replication.in_step_ms.store(0, Relaxed);
 }
 
-async fn remember_primary(core: &CoreHandle, primary: Option<(String, u16)>) {
-    let fact = Arc::clone(&core.borrow().shared.config);
-    let change = facts::begin(core, &fact).await;
+async fn remember_primary(worker: &WorkerHandle, primary: Option<(String, u16)>) {
+    let fact = Arc::clone(&worker.borrow().shared.config);
+    let change = facts::begin(worker, &fact).await;
     let mut config = Config::clone(&change.current());
     config.replication.replicaof.0 =
         primary.map(|(host, port)| (crate::config::Text::from(host.as_bytes()), port));
-    change.put(core, config, Core::configure).await;
+    change.put(worker, config, Worker::configure).await;
 }
 
 /// Promotes this replica, for REPLICAOF NO ONE or a failover. The link to the primary closes once
@@ -167,23 +169,23 @@ async fn remember_primary(core: &CoreHandle, primary: Option<(String, u16)>) {
 /// A replica that has evicted keys, or whose clients have written to it, has data that the log
 /// never described. It rewrites its AOF first, and drops the old replid, so that other nodes get
 /// that data by a full sync.
-pub async fn become_primary(core: &CoreHandle) {
-    let replication = Arc::clone(&core.borrow().shared.replication);
+pub async fn become_primary(worker: &WorkerHandle) {
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     let _alone =
-        alone(core, Arc::clone(&replication), |replication| &replication.role_changes).await;
+        alone(worker, Arc::clone(&replication), |replication| &replication.role_changes).await;
     if !replication.is_replica() {
         return;
     }
-    stop_following(core).await;
+    stop_following(worker).await;
     let pause_writes =
-        |core: &mut Core| pause::start(core, PauseBy::Promotion, u64::MAX, PauseMode::Write);
-    on_all_cores(core, pause_writes).await;
-    super::failover::writes_settled(core).await;
+        |worker: &mut Worker| pause::start(worker, PauseBy::Promotion, u64::MAX, PauseMode::Write);
+    on_all_workers(worker, pause_writes).await;
+    super::failover::writes_settled(worker).await;
     if replication.has_diverged() {
-        super::append_only::store_local_writes(core).await;
+        super::append_only::store_local_writes(worker).await;
     }
-    super::append_only::wait_for_base(core).await;
-    let claimed = claim_all(core).await;
+    super::append_only::wait_for_base(worker).await;
+    let locked = lock_all(worker).await;
     // Read the offset before the role changes: afterwards this node appends its own PINGs and
     // messages.
     let replid = crate::random::replid();
@@ -199,12 +201,12 @@ pub async fn become_primary(core: &CoreHandle) {
     replication.log.forget_database();
     replication.set_replica(false);
     let logged = replication.log.is_active();
-    let begin = move |core: &mut Core| {
-        core.shard.settings.is_replica = false;
-        core.shard.databases.iter_mut().for_each(Database::forget_own_expiries);
-        core.shard.effects.enabled = logged;
+    let begin = move |worker: &mut Worker| {
+        worker.keyspace.settings.is_replica = false;
+        worker.keyspace.databases.iter_mut().for_each(Database::forget_own_expiries);
+        worker.keyspace.propagated.enabled = logged;
     };
-    claimed.on_all_cores(core, begin).await;
+    locked.on_all_workers(worker, begin).await;
     if has_diverged {
         crate::warning!(
             "This node evicted keys or accepted writes while it was a replica, so its replicas need \
@@ -216,26 +218,26 @@ pub async fn become_primary(core: &CoreHandle) {
             end + 1
         );
     }
-    claimed.release(core);
-    remember_primary(core, None).await;
-    core.borrow().update_restrictions();
-    let resume = |core: &mut Core| {
-        core.close_replicas();
-        pause::end(core, PauseBy::Promotion);
+    locked.release(worker);
+    remember_primary(worker, None).await;
+    worker.borrow().update_restrictions();
+    let resume = |worker: &mut Worker| {
+        worker.close_replicas();
+        pause::end(worker, PauseBy::Promotion);
     };
-    on_all_cores(core, resume).await;
+    on_all_workers(worker, resume).await;
 }
 
 /// Makes this node a replica of `host:port`. With `failover`, that node is asked to take over as
 /// primary. A former primary stops logging its writes while all stripes are locked, and keeps its
 /// log so that it can request a partial resynchronization.
-pub async fn follow(core: &CoreHandle, host: String, port: u16, failover: bool) {
-    let replication = Arc::clone(&core.borrow().shared.replication);
+pub async fn follow(worker: &WorkerHandle, host: String, port: u16, failover: bool) {
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     let _alone =
-        alone(core, Arc::clone(&replication), |replication| &replication.role_changes).await;
+        alone(worker, Arc::clone(&replication), |replication| &replication.role_changes).await;
     let was_replica = replication.is_replica();
     if was_replica {
-        stop_following(core).await;
+        stop_following(worker).await;
     } else {
         crate::notice!(
             "Before turning into a replica, using my own master parameters to synthesize a cached master: I may be able \
@@ -243,34 +245,35 @@ pub async fn follow(core: &CoreHandle, host: String, port: u16, failover: bool) 
         );
         // Clients cannot start new writes from here on. Writes already started still go into this
         // primary's log.
-        let has_keys = |core: &Core| core.shared.shards.iter().any(|it| it.keys.load(Relaxed) > 0);
-        replication.is_whole.fetch_or(has_keys(&core.borrow()), Relaxed);
+        let has_keys =
+            |worker: &Worker| worker.shared.workers.iter().any(|it| it.keys.load(Relaxed) > 0);
+        replication.is_whole.fetch_or(has_keys(&worker.borrow()), Relaxed);
         replication.set_replica(true);
-        core.borrow().update_restrictions();
+        worker.borrow().update_restrictions();
         // Otherwise clients in WAIT would block forever.
-        core.borrow_mut().wake_ack_waiters();
-        super::failover::writes_settled(core).await;
-        let claimed = claim_all(core).await;
-        let end = |core: &mut Core| {
-            core.shard.settings.is_replica = true;
-            core.unblock_key_waits();
-            core.shard.effects.enabled = false;
+        worker.borrow_mut().wake_ack_waiters();
+        super::failover::writes_settled(worker).await;
+        let locked = lock_all(worker).await;
+        let end = |worker: &mut Worker| {
+            worker.keyspace.settings.is_replica = true;
+            worker.unblock_key_waits();
+            worker.keyspace.propagated.enabled = false;
         };
-        claimed.on_all_cores(core, end).await;
-        claimed.release(core);
+        locked.on_all_workers(worker, end).await;
+        locked.release(worker);
     }
     replication.link().begin(host.clone(), port);
-    remember_primary(core, Some((host.clone(), port))).await;
-    core.borrow().update_restrictions();
+    remember_primary(worker, Some((host.clone(), port))).await;
+    worker.borrow().update_restrictions();
     // A replica keeps its sub-replicas until its data or replid changes: the new primary may never
     // answer, or may share the same history.
     if !was_replica {
-        on_all_cores(core, Core::close_replicas).await;
+        on_all_workers(worker, Worker::close_replicas).await;
     }
-    on_core(core, 0, move |core| {
-        core.replication.next_attempt += 1;
-        let attempt = core.replication.next_attempt;
-        core.replication.following = Some(Following {
+    on_worker(worker, 0, move |worker| {
+        worker.replication.next_attempt += 1;
+        let attempt = worker.replication.next_attempt;
+        worker.replication.following = Some(Following {
             host,
             port,
             attempt,
@@ -279,8 +282,8 @@ pub async fn follow(core: &CoreHandle, host: String, port: u16, failover: bool) 
             linked: false,
             at_fault: false,
         });
-        let handle = core.server.handle();
-        core.server.spawn(link::follow(handle, attempt));
+        let handle = worker.server.handle();
+        worker.server.spawn(link::follow(handle, attempt));
     })
     .await;
 }

@@ -33,13 +33,13 @@ use ringfort_server::{Flow, Role, reply_to};
 
 use super::session::{PAYLOAD_BYTES_MAX, ReplicaSession, ReplicaStage};
 use super::{Replica, lock};
-use crate::data::core::{Connection, Core, CoreHandle};
 use crate::data::file_source::FileSource;
+use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 /// A replica that waits for a full sync.
 #[derive(Clone, Debug)]
 pub struct WaitingReplica {
-    pub core: usize,
+    pub worker: usize,
     pub index: u32,
     pub generation: u32,
     pub replica: Arc<Replica>,
@@ -60,7 +60,7 @@ const READS_OPEN_SLOTS: [u8; 3] = [8, 0, 0];
 /// primary that is shutting down.
 const TAKES_SUCCESSORS: [u8; 3] = [9, 0, 0];
 
-impl Core {
+impl Worker {
     /// Handles `REPLCONF option value ...`.
     pub fn replconf(
         &mut self,
@@ -147,7 +147,7 @@ impl Core {
         if !connection.output.is_empty() && connection.waiting_output_bytes() > OUTPUT_MAX {
             return Err(Error::new("ERR SYNC and PSYNC are invalid with pending output"));
         }
-        self.publish_effects();
+        self.publish_propagated();
         let is_psync = args.len() == 3;
         // A snapshot that is followed by a stream (`redis-cli --replica`) must contain all keys, so
         // the filter applies only with `rdb-only`.
@@ -235,7 +235,7 @@ impl Core {
         }
         let eof = replica.capabilities.eof;
         let waiting = WaitingReplica {
-            core: self.server.id,
+            worker: self.server.id,
             index,
             generation: self.server.generation(index),
             replica: Arc::clone(&shared),
@@ -254,7 +254,7 @@ impl Core {
         } else if config.repl_diskless_sync && config.repl_diskless_sync_delay_seconds > 0 {
             crate::notice!("Delay next BGSAVE for diskless SYNC");
         }
-        self.post(0, |core| core.start_sync_if_due());
+        self.post(0, |worker| worker.start_sync_if_due());
         Ok(Flow::Next)
     }
 
@@ -284,11 +284,11 @@ impl Core {
         crate::notice!("Failover request received for replid {replid}.");
         let own = OwnedArgs::new(args.iter().take(3));
         self.start_task(index, connection, move |client| async move {
-            super::become_primary(&client.core).await;
-            let answered = client.with_connection(|core, connection| {
-                let sender = core.server.describe(connection, 0);
+            super::become_primary(&client.worker).await;
+            let answered = client.with_connection(|worker, connection| {
+                let sender = worker.server.describe(connection, 0);
                 crate::notice!("MASTER MODE enabled (failover request from '{sender}')");
-                core.psync(client.index, connection, &own.args())
+                worker.psync(client.index, connection, &own.args())
             });
             match answered {
                 Some(Err(error)) => client.error(error),
@@ -378,7 +378,7 @@ impl Core {
         ended: bool,
         streamer: usize,
     ) {
-        let (core, index, generation) = (self.server.id, waiting.index, waiting.generation);
+        let (worker, index, generation) = (self.server.id, waiting.index, waiting.generation);
         let connection = self.server.connection_of(index, generation);
         let Some(replica) = connection.and_then(|connection| connection.purpose.replica_mut())
         else {
@@ -386,7 +386,7 @@ impl Core {
             let handle = self.server.handle();
             self.server.spawn(async move {
                 handle.borrow_mut().post(streamer, move |streamer| {
-                    streamer.payload_sent(core, index, generation, usize::MAX);
+                    streamer.payload_sent(worker, index, generation, usize::MAX);
                 });
             });
             return;
@@ -431,9 +431,9 @@ impl Core {
                     "Read error sending DB to replica: {}",
                     ringfort_server::os_error_text(&error)
                 );
-                let mut core = handle.borrow_mut();
-                if core.server.connection_of(index, generation).is_some() {
-                    core.close_connection(index);
+                let mut worker = handle.borrow_mut();
+                if worker.server.connection_of(index, generation).is_some() {
+                    worker.close_connection(index);
                 }
             }
         });
@@ -547,10 +547,10 @@ impl Core {
         let taken = replica.payload_taken.take_if(|_| replica.payload.is_empty());
         let (streamer, generation) = (replica.streamer, self.server.generation(index));
         if payload_bytes > 0 {
-            let (core, ok) = (self.server.id, result.is_ok());
+            let (worker, ok) = (self.server.id, result.is_ok());
             self.post(streamer, move |streamer| {
                 streamer.payload_sent(
-                    core,
+                    worker,
                     index,
                     generation,
                     if ok { payload_bytes } else { usize::MAX },
@@ -633,14 +633,14 @@ impl Core {
         replication.readers[self.server.id].store(self.replication.readers.len(), Relaxed);
         replication.replicas().retain(|other| other.id != shared.id);
         lock(&replication.waiting).retain(|waiting| waiting.replica.id != shared.id);
-        let (core, generation, streamer) =
+        let (worker, generation, streamer) =
             (self.server.id, self.server.generation(index), replica.streamer);
         if shared.stage() == ReplicaStage::Receiving {
             self.post(streamer, move |streamer| {
-                streamer.payload_sent(core, index, generation, usize::MAX);
+                streamer.payload_sent(worker, index, generation, usize::MAX);
             });
         }
-        super::snapshot::forget_taker(self, shared.id);
+        super::snapshot::forget_sink(self, shared.id);
         self.trim_backlog();
         self.wake_ack_waiters();
     }
@@ -659,13 +659,13 @@ impl Core {
 
 /// Streams a snapshot file of `left` bytes to a replica, at the rate at which the replica reads it.
 async fn feed_file(
-    core: &CoreHandle,
+    worker: &WorkerHandle,
     index: u32,
     generation: u32,
     file: Arc<std::fs::File>,
     mut left: u64,
 ) -> std::io::Result<()> {
-    let mut source = FileSource::new(file, 0, core.borrow().server.mailbox.waker().clone());
+    let mut source = FileSource::new(file, 0, worker.borrow().server.mailbox.waker().clone());
     while left > 0 {
         let mut read = Bytes::from(source.next().await?);
         if read.is_empty() {
@@ -673,12 +673,12 @@ async fn feed_file(
         }
         left = left.saturating_sub(read.len() as u64);
         let taken = {
-            let core = &mut *core.borrow_mut();
-            let (number, taken) = core.server.calls.expect();
-            let connection = core.server.connection_of(index, generation);
+            let worker = &mut *worker.borrow_mut();
+            let (number, taken) = worker.server.calls.expect();
+            let connection = worker.server.connection_of(index, generation);
             let Some(replica) = connection.and_then(|connection| connection.purpose.replica_mut())
             else {
-                core.server.calls.forget(number);
+                worker.server.calls.forget(number);
                 return Ok(());
             };
             replica.payload_bytes += read.len();
@@ -687,7 +687,7 @@ async fn feed_file(
             }
             replica.payload_ended = left == 0;
             replica.payload_taken = Some(number);
-            core.server.list_dirty(index);
+            worker.server.list_dirty(index);
             taken
         };
         taken.await;

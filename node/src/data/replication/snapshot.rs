@@ -1,6 +1,6 @@
 //! Takes snapshots for full syncs, SAVE and BGSAVE, one at a time and without forking.
 //!
-//! 1. **Wait.** Replicas that need a full sync are collected ([`Core::start_sync_if_due`]), and all
+//! 1. **Wait.** Replicas that need a full sync are collected ([`Worker::start_sync_if_due`]), and all
 //!    of them get the same snapshot.
 //! 2. **Snapshot point.** One worker, the *streamer*, briefly locks all stripes. Each worker starts
 //!    its part ([`ringfort_core::keyspace::snapshot`]), and the log's end is read as the offset for
@@ -39,19 +39,19 @@ use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
 use ringfort_server::Role;
-use ringfort_server::tasks::{blocking, on_all_cores, on_core, sleep_ms};
+use ringfort_server::tasks::{blocking, on_all_workers, on_worker, sleep_ms};
 
-use self::gather::{Chunk, ChunkMerger, TakerKind};
+use self::gather::{Chunk, ChunkMerger, SinkKind};
 use self::timeline::{SnapshotPurpose, Timeline};
 use super::pace::Pace;
 use super::serve::{WaitingReplica, full_resync_line};
 use super::{Replication, link, load, lock};
-use crate::data::claims::{StripeGuard, all_blocks, claim_all};
-use crate::data::core::{Core, CoreHandle};
 use crate::data::file_sink::{FileResult, FileSink};
+use crate::data::locks::{StripeGuard, all_stripes, lock_all};
+use crate::data::worker::{Worker, WorkerHandle};
 use crate::startup::temporary_files;
 
-pub use save::{AtSnapshotPoint, save, save_before_all, save_claimed, write_base};
+pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
 
 /// The size of a chunk in bytes; `CHUNK_ENTRIES` limits the entries examined for one. A chunk is a
 /// worker's snapshot work per iteration, about 10 µs, and clients wait for it and for its send.
@@ -192,31 +192,31 @@ impl WorkerSnapshot {
 /// A guard that freezes the dataset until [`FrozenDataset::end`]: the link to the primary is held, and all
 /// stripes are locked.
 pub struct FrozenDataset {
-    claimed: StripeGuard,
+    locked: StripeGuard,
     /// When locking began, in monotonic microseconds.
     since_us: u64,
 }
 
 impl FrozenDataset {
-    pub async fn begin(core: &CoreHandle) -> FrozenDataset {
-        link::hold(core).await;
+    pub async fn begin(worker: &WorkerHandle) -> FrozenDataset {
+        link::hold(worker).await;
         let since_us = ringfort_net::clock::monotonic_us();
-        let claimed = claim_all(core).await;
-        FrozenDataset { claimed, since_us }
+        let locked = lock_all(worker).await;
+        FrozenDataset { locked, since_us }
     }
 
-    pub fn claimed(&self) -> &StripeGuard {
-        &self.claimed
+    pub fn locked(&self) -> &StripeGuard {
+        &self.locked
     }
 
     /// Allows or stops the workers' use of their locked stripes for the running snapshot.
-    async fn lend(&self, core: &CoreHandle, is_lent: bool) {
-        on_all_cores(core, move |core| core.replication.snapshot.is_lent = is_lent).await;
+    async fn lend(&self, worker: &WorkerHandle, is_lent: bool) {
+        on_all_workers(worker, move |worker| worker.replication.snapshot.is_lent = is_lent).await;
     }
 
-    pub async fn end(self, core: &CoreHandle) {
-        self.claimed.release(core);
-        link::release(core).await;
+    pub async fn end(self, worker: &WorkerHandle) {
+        self.locked.release(worker);
+        link::release(worker).await;
     }
 }
 
@@ -235,46 +235,47 @@ struct SnapshotOptions {
 
 /// Sets a snapshot point: locks all stripes, starts the snapshot on each worker, and reads the end
 /// of the log.
-async fn cut(core: &CoreHandle, snapshot_options: SnapshotOptions) -> SnapshotPoint {
-    let still = FrozenDataset::begin(core).await;
-    let cut = snapshot_frozen(core, &still, snapshot_options).await;
-    still.end(core).await;
+async fn cut(worker: &WorkerHandle, snapshot_options: SnapshotOptions) -> SnapshotPoint {
+    let still = FrozenDataset::begin(worker).await;
+    let cut = snapshot_frozen(worker, &still, snapshot_options).await;
+    still.end(worker).await;
     cut
 }
 
 /// Like [`cut`], for a caller that already holds a [`FrozenDataset`].
 async fn snapshot_frozen(
-    core: &CoreHandle,
+    worker: &WorkerHandle,
     still: &FrozenDataset,
     snapshot_options: SnapshotOptions,
 ) -> SnapshotPoint {
     let SnapshotOptions { purpose, mut options, field_times, log_it, readers } = snapshot_options;
-    if field_times && on_all_cores(core, Core::has_field_times).await.contains(&true) {
+    if field_times && on_all_workers(worker, Worker::has_field_times).await.contains(&true) {
         options.format.version = writer::FIELD_TIMES_VERSION;
     }
     let version = options.format.version;
-    let replication = Arc::clone(&core.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     // Do not use the node's role, which changes earlier. The log is this node's own until a role
     // change has locked all stripes.
-    let primary = !core.borrow().shard.settings.is_replica;
+    let primary = !worker.borrow().keyspace.settings.is_replica;
     if log_it {
         start_log(&replication);
     }
     let logged = replication.log.is_active();
     let is_for_replicas = readers > 0;
-    let begin = move |core: &mut Core| {
+    let begin = move |worker: &mut Worker| {
         // Only a role change disables propagation.
-        core.shard.effects.enabled |= primary && logged;
-        core.replication.snapshot.is_starting = true;
-        core.publish_memory_use();
-        let mut sizes = snapshot::begin(&mut core.shard, options);
-        core.begin_arrivals_capture(options, is_for_replicas, &mut sizes, primary && logged);
-        (sizes, core.shard.stats.dirty)
+        worker.keyspace.propagated.enabled |= primary && logged;
+        worker.replication.snapshot.is_starting = true;
+        worker.publish_memory_use();
+        let mut sizes = snapshot::begin(&mut worker.keyspace, options);
+        worker.begin_arrivals_capture(options, is_for_replicas, &mut sizes, primary && logged);
+        (sizes, worker.keyspace.stats.dirty)
     };
-    let parts = still.claimed.on_all_cores(core, begin).await;
+    let parts = still.locked.on_all_workers(worker, begin).await;
     // A primary emits SELECT after the snapshot point. A replica's stream continues in its current
     // database.
-    let stream_database = on_core(core, 0, |core| core.replication.stream_database as u32).await;
+    let stream_database =
+        on_worker(worker, 0, |worker| worker.replication.stream_database as u32).await;
     let database = (!primary).then_some(stream_database);
     if primary {
         replication.log.forget_database();
@@ -297,7 +298,7 @@ async fn snapshot_frozen(
     report.cut_us = cut_us;
     report.cuts += 1;
     report.timeline =
-        Some(Timeline::new(purpose, still.since_us, offset, core.borrow().server.cores));
+        Some(Timeline::new(purpose, still.since_us, offset, worker.borrow().server.workers));
     report.keys_done = 0;
     report.keys_total = sizes.iter().map(|size| size.keys).sum();
     // A replica that has evicted keys no longer has the data of its offset.
@@ -305,12 +306,13 @@ async fn snapshot_frozen(
     SnapshotPoint { offset, replid, database, is_resumable, sizes, version, dirty, readers }
 }
 
-impl Core {
+impl Worker {
     /// Returns whether any hash field on this worker has an expiry time, including in slots being
     /// imported.
     fn has_field_times(&mut self) -> bool {
-        let has_some = |shard: &Keyspace| shard.databases.iter().any(|it| it.field_expiries() > 0);
-        has_some(&self.shard) || self.arriving_shards().any(|shard| has_some(shard))
+        let has_some =
+            |keyspace: &Keyspace| keyspace.databases.iter().any(|it| it.field_expiries() > 0);
+        has_some(&self.keyspace) || self.arriving_keyspaces().any(|keyspace| has_some(keyspace))
     }
 }
 
@@ -329,111 +331,111 @@ pub fn start_log(replication: &Replication) {
 }
 
 /// Starts the replication log on this primary, if it is not active.
-pub async fn begin_log(core: &CoreHandle) {
-    let replication = Arc::clone(&core.borrow().shared.replication);
+pub async fn begin_log(worker: &WorkerHandle) {
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     if replication.log.is_active() {
         return;
     }
-    let still = FrozenDataset::begin(core).await;
+    let still = FrozenDataset::begin(worker).await;
     start_log(&replication);
-    on_all_cores(core, Core::log_own_writes).await;
-    still.end(core).await;
+    on_all_workers(worker, Worker::log_own_writes).await;
+    still.end(worker).await;
 }
 
 /// Claims the streamer, the exclusive right to take a snapshot. Returns false if a snapshot is in
 /// progress.
-pub fn claim(core: &Core) -> bool {
-    let mut report = lock(&core.shared.replication.snapshot);
+pub fn try_reserve(worker: &Worker) -> bool {
+    let mut report = lock(&worker.shared.replication.snapshot);
     if report.busy {
         return false;
     }
     (report.busy, report.is_unwanted, report.wanted_by) = (true, false, WantedBy::Task);
     report.is_out_of_memory = false;
     drop(report);
-    core.configure_appender();
+    worker.configure_appender();
     true
 }
 
 /// Cancels the running snapshot, if any. It ends asynchronously.
-pub fn give_up(core: &mut Core) {
-    give_up_if(core, |_| true);
+pub fn give_up(worker: &mut Worker) {
+    give_up_if(worker, |_| true);
 }
 
 /// Aborts the running snapshot as a failure. Returns whether there was one.
-pub fn abort_for_memory(core: &mut Core) -> bool {
-    let mut report = lock(&core.shared.replication.snapshot);
+pub fn abort_for_memory(worker: &mut Worker) -> bool {
+    let mut report = lock(&worker.shared.replication.snapshot);
     let is_running = report.busy && !report.is_unwanted;
     report.is_out_of_memory |= is_running;
     drop(report);
     if is_running {
-        give_up(core);
+        give_up(worker);
     }
     is_running
 }
 
 /// Cancels a running BGSAVE for FLUSHALL. It would keep the flushed data in memory and restore it
 /// at the next startup.
-pub fn give_up_background_save(core: &mut Core) {
-    give_up_if(core, |wanted_by| matches!(wanted_by, WantedBy::BackgroundSave));
+pub fn give_up_background_save(worker: &mut Worker) {
+    give_up_if(worker, |wanted_by| matches!(wanted_by, WantedBy::BackgroundSave));
 }
 
 /// Removes the replica with client ID `id` from the running snapshot, and cancels the snapshot if
 /// no replica is left.
-pub fn forget_taker(core: &mut Core, id: u64) {
-    give_up_if(core, |wanted_by| {
+pub fn forget_sink(worker: &mut Worker, id: u64) {
+    give_up_if(worker, |wanted_by| {
         let WantedBy::Replicas(left) = wanted_by else { return false };
         left.retain(|other| *other != id);
         left.is_empty()
     });
 }
 
-fn give_up_if(core: &mut Core, is_unwanted: impl FnOnce(&mut WantedBy) -> bool) {
-    let mut report = lock(&core.shared.replication.snapshot);
+fn give_up_if(worker: &mut Worker, is_unwanted: impl FnOnce(&mut WantedBy) -> bool) {
+    let mut report = lock(&worker.shared.replication.snapshot);
     if report.busy && !report.is_unwanted && is_unwanted(&mut report.wanted_by) {
         report.is_unwanted = true;
         drop(report);
         // Defer this: this worker may be the streamer, and in the middle of handing over a chunk.
-        let handle = core.server.handle();
-        core.server.spawn(async move { handle.borrow_mut().post_all(abandon_if_unwanted) });
+        let handle = worker.server.handle();
+        worker.server.spawn(async move { handle.borrow_mut().post_all(abandon_if_unwanted) });
     }
 }
 
-fn abandon_if_unwanted(core: &mut Core) {
-    let is_unwanted = lock(&core.shared.replication.snapshot).is_unwanted;
-    if let Some(mut gather) = core.replication.snapshot.gather.take_if(|_| is_unwanted) {
-        gather.abandon(core);
-        core.replication.snapshot.gather = Some(gather);
+fn abandon_if_unwanted(worker: &mut Worker) {
+    let is_unwanted = lock(&worker.shared.replication.snapshot).is_unwanted;
+    if let Some(mut gather) = worker.replication.snapshot.gather.take_if(|_| is_unwanted) {
+        gather.abandon(worker);
+        worker.replication.snapshot.gather = Some(gather);
     }
 }
 
 /// Cancels any running snapshot and claims the streamer, for example before the databases are
 /// replaced. Replicas that were receiving the snapshot are disconnected, and a partial file is
 /// deleted. Call [`release`] afterwards.
-pub async fn interrupt(core: &CoreHandle) {
-    while !claim(&core.borrow()) {
-        give_up(&mut core.borrow_mut());
-        sleep_ms(core, 1).await;
+pub async fn interrupt(worker: &WorkerHandle) {
+    while !try_reserve(&worker.borrow()) {
+        give_up(&mut worker.borrow_mut());
+        sleep_ms(worker, 1).await;
     }
 }
 
 /// Releases the streamer once all workers have finished their sweep, and starts the next pending
 /// snapshot.
-pub fn release(core: &CoreHandle) {
-    let mut core = core.borrow_mut();
-    lock(&core.shared.replication.snapshot).busy = false;
-    core.configure_appender();
-    core.post(0, |core| {
-        core.start_sync_if_due();
-        core.start_scheduled_save();
+pub fn release(worker: &WorkerHandle) {
+    let mut worker = worker.borrow_mut();
+    lock(&worker.shared.replication.snapshot).busy = false;
+    worker.configure_appender();
+    worker.post(0, |worker| {
+        worker.start_sync_if_due();
+        worker.start_scheduled_save();
         // Do not start a rewrite after a cancellation, or it would starve the task that cancelled.
-        if !lock(&core.shared.replication.snapshot).is_unwanted {
-            core.rewrite_if_due();
+        if !lock(&worker.shared.replication.snapshot).is_unwanted {
+            worker.rewrite_if_due();
         }
     });
 }
 
 impl SnapshotPoint {
-    fn header(&self, core: &Core) -> Vec<u8> {
+    fn header(&self, worker: &Worker) -> Vec<u8> {
         let mut out = Vec::new();
         writer::write_header(&mut out, self.version);
         let replication = self.is_resumable.then(|| writer::ReplicationAuxFields {
@@ -443,42 +445,42 @@ impl SnapshotPoint {
         });
         let facts = writer::AuxFields {
             redis_version: ringfort_server::REDIS_VERSION,
-            created_at_seconds: core.server.now.wall_ms / 1000,
-            used_memory_bytes: core.memory_bytes(),
+            created_at_seconds: worker.server.now.wall_ms / 1000,
+            used_memory_bytes: worker.memory_bytes(),
             replication,
         };
         writer::write_aux_fields(&mut out, &facts);
-        core.write_functions(&mut out, self.version);
+        worker.write_functions(&mut out, self.version);
         out
     }
 }
 
-/// Streams a snapshot to the sinks in `takers`. Returns when every worker has delivered its part.
-async fn stream(core: &CoreHandle, cut: SnapshotPoint, takers: Vec<TakerKind>, mark: [u8; 40]) {
+/// Streams a snapshot to the sinks in `sinks`. Returns when every worker has delivered its part.
+async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>, mark: [u8; 40]) {
     let answer = {
-        let mut core = core.borrow_mut();
-        let header = cut.header(&core);
-        let checksum = core.config.persistence.rdbchecksum.then_some(0);
-        let (done, answer) = core.server.calls.expect();
-        let cores = core.server.cores;
-        let mut gather = ChunkMerger::new(takers, cores, cut.sizes, checksum, mark, done);
-        gather.write(&mut core, header);
-        core.replication.snapshot.gather = Some(gather);
-        let (streamer, credit) = (core.server.id, CREDIT_BYTES / cores as i64);
-        core.post_all(move |core| {
+        let mut worker = worker.borrow_mut();
+        let header = cut.header(&worker);
+        let checksum = worker.config.persistence.rdbchecksum.then_some(0);
+        let (done, answer) = worker.server.calls.expect();
+        let workers = worker.server.workers;
+        let mut gather = ChunkMerger::new(sinks, workers, cut.sizes, checksum, mark, done);
+        gather.write(&mut worker, header);
+        worker.replication.snapshot.gather = Some(gather);
+        let (streamer, credit) = (worker.server.id, CREDIT_BYTES / workers as i64);
+        worker.post_all(move |worker| {
             let pace = Pace::begin();
-            core.replication.snapshot.is_starting = false;
-            core.replication.snapshot.producer =
+            worker.replication.snapshot.is_starting = false;
+            worker.replication.snapshot.producer =
                 Some(Producer { streamer, credit, pace, rests: false, hurries: false });
         });
-        abandon_if_unwanted(&mut core);
+        abandon_if_unwanted(&mut worker);
         answer
     };
     answer.await;
-    core.borrow_mut().replication.snapshot.gather = None;
+    worker.borrow_mut().replication.snapshot.gather = None;
 }
 
-impl Core {
+impl Worker {
     /// Produces one chunk of the snapshot. Call this only if [`WorkerSnapshot::has_work`] is true.
     #[cold]
     pub fn produce_chunk(&mut self) {
@@ -486,10 +488,11 @@ impl Core {
         let arriving = self.captured_arrival();
         let arriving = arriving.and_then(|it| snapshot::step(it, CHUNK_ENTRIES, &mut freed));
         let captured = arriving.or_else(|| {
-            let mut step =
-                |core: &mut Core| snapshot::step(&mut core.shard, CHUNK_ENTRIES, &mut freed);
+            let mut step = |worker: &mut Worker| {
+                snapshot::step(&mut worker.keyspace, CHUNK_ENTRIES, &mut freed)
+            };
             match self.replication.snapshot.is_lent {
-                true => self.with_lent(&all_blocks(), step),
+                true => self.with_lent(&all_stripes(), step),
                 false => step(self),
             }
         });
@@ -504,7 +507,7 @@ impl Core {
                 lock(&self.shared.replication.snapshot)
                     .since_snapshot_point()
                     .swept(self.server.id);
-                self.post(streamer, |core| core.take_end());
+                self.post(streamer, |worker| worker.take_end());
             }
         }
     }
@@ -515,21 +518,21 @@ impl Core {
         if captured.bytes.is_empty() && captured.entries == 0 {
             return;
         }
-        let (streamer, shard) = (producer.streamer, self.server.id);
+        let (streamer, keyspace) = (producer.streamer, self.server.id);
         producer.credit -= captured.bytes.len() as i64;
         // Scale the count, because all workers produce keys in parallel.
-        producer.pace.count(captured.entries * self.server.cores as u64);
+        producer.pace.count(captured.entries * self.server.workers as u64);
         self.replication.snapshot.keep_pace(self.config.persistence.rdb_key_save_delay);
         let wants_crc = self.config.persistence.rdbchecksum;
         let crc = if wants_crc { captured.bytes.checksum(0) } else { 0 };
-        self.post(streamer, move |core| core.take_chunk(Chunk { shard, captured, crc }));
+        self.post(streamer, move |worker| worker.take_chunk(Chunk { keyspace, captured, crc }));
     }
 
     fn take_chunk(&mut self, chunk: Chunk) {
         let mut report = lock(&self.shared.replication.snapshot);
         report.keys_done += chunk.captured.entries;
         report.since_snapshot_point().brought(
-            chunk.shard,
+            chunk.keyspace,
             chunk.captured.entries,
             chunk.captured.bytes.len(),
         );
@@ -542,22 +545,22 @@ impl Core {
     /// Records that one worker has delivered its whole part.
     fn take_end(&mut self) {
         let Some(mut gather) = self.replication.snapshot.gather.take() else { return };
-        gather.shard_ended(self);
+        gather.worker_ended(self);
         self.replication.snapshot.gather = Some(gather);
     }
 
     /// Records that `bytes` of the snapshot were sent to a replica. `usize::MAX` means that it has
     /// disconnected.
-    pub fn payload_sent(&mut self, core: usize, index: u32, generation: u32, bytes: usize) {
-        self.taker_sent(bytes, |kind| {
-            matches!(kind, TakerKind::Replica(waiting)
-                if (waiting.core, waiting.index, waiting.generation) == (core, index, generation))
+    pub fn payload_sent(&mut self, worker: usize, index: u32, generation: u32, bytes: usize) {
+        self.sink_sent(bytes, |kind| {
+            matches!(kind, SinkKind::Replica(waiting)
+                if (waiting.worker, waiting.index, waiting.generation) == (worker, index, generation))
         });
     }
 
-    fn taker_sent(&mut self, bytes: usize, is_it: impl Fn(&TakerKind) -> bool) {
+    fn sink_sent(&mut self, bytes: usize, is_it: impl Fn(&SinkKind) -> bool) {
         let Some(mut gather) = self.replication.snapshot.gather.take() else { return };
-        gather.taker_sent(self, bytes, is_it);
+        gather.sink_sent(self, bytes, is_it);
         self.replication.snapshot.gather = Some(gather);
     }
 
@@ -579,7 +582,7 @@ impl Core {
                 return;
             }
             let is_due = !diskless || waited >= delay_ms || enough > 0 && waiting.len() >= enough;
-            if !is_due || !claim(self) {
+            if !is_due || !try_reserve(self) {
                 return;
             }
             let ids = waiting.iter().map(|waiting| waiting.replica.id).collect();
@@ -587,17 +590,17 @@ impl Core {
             std::mem::take(&mut *waiting)
         };
         // The first replica's worker is the streamer, which saves one message per chunk.
-        let streamer = waiters[0].core;
-        self.post(streamer, move |core| {
-            let handle = core.server.handle();
-            core.server.spawn(sync(handle, waiters, diskless));
+        let streamer = waiters[0].worker;
+        self.post(streamer, move |worker| {
+            let handle = worker.server.handle();
+            worker.server.spawn(sync(handle, waiters, diskless));
         });
     }
 
     /// Returns the RDB version to write unless hash fields have expiry times. Nothing else needs a
     /// newer version, whatever the reader announces.
     pub fn rdb_version(&self) -> u16 {
-        self.settings.shard.dump_version
+        self.settings.keyspace.dump_version
     }
 
     fn is_rdb_compat_9(&self) -> bool {
@@ -606,15 +609,15 @@ impl Core {
 }
 
 /// Performs one full sync: takes a snapshot and sends it to all `waiters`.
-async fn sync(core: CoreHandle, waiters: Vec<WaitingReplica>, diskless: bool) {
+async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool) {
     let (streamed, filed): (Vec<_>, Vec<_>) =
         waiters.into_iter().partition(|waiting| diskless && waiting.eof);
-    let version = core.borrow().rdb_version();
+    let version = worker.borrow().rdb_version();
     let count = streamed.len() + filed.len();
-    let field_times = !core.borrow().is_rdb_compat_9()
+    let field_times = !worker.borrow().is_rdb_compat_9()
         && streamed.iter().chain(&filed).all(|waiting| waiting.field_times);
     let options = {
-        let core = core.borrow();
+        let worker = worker.borrow();
         let target = if streamed.is_empty() { "disk" } else { "replicas sockets" };
         crate::notice!("Starting BGSAVE for SYNC with target: {target}");
         snapshot::Options {
@@ -622,7 +625,7 @@ async fn sync(core: CoreHandle, waiters: Vec<WaitingReplica>, diskless: bool) {
             reference_bytes_min: REFERENCE_BYTES_MIN,
             held_bytes_min: HELD_BYTES_MIN,
             part_bytes: CHUNK_BYTES,
-            now: core.server.now.wall_ms,
+            now: worker.server.now.wall_ms,
         }
     };
     let options = SnapshotOptions {
@@ -632,14 +635,14 @@ async fn sync(core: CoreHandle, waiters: Vec<WaitingReplica>, diskless: bool) {
         log_it: true,
         readers: count,
     };
-    let mut cut = cut(&core, options).await;
+    let mut cut = cut(&worker, options).await;
     let mut readers = std::mem::take(&mut cut.readers).into_iter();
-    let replication = Arc::clone(&core.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     let mark = crate::random::hex();
     let mark: [u8; 40] = mark.as_bytes().try_into().expect("the end mark has 40 digits");
     let line = full_resync_line(&cut.replid, cut.offset);
-    let mut takers = Vec::new();
-    let streamer = core.borrow().server.id;
+    let mut sinks = Vec::new();
+    let streamer = worker.borrow().server.id;
     for waiting in streamed.iter().chain(&filed) {
         replication.counters.sync_full.fetch_add(1, Relaxed);
         let mut first = if waiting.by_sync { Vec::new() } else { line.clone().into_bytes() };
@@ -648,32 +651,32 @@ async fn sync(core: CoreHandle, waiters: Vec<WaitingReplica>, diskless: bool) {
             first.extend_from_slice(b"$EOF:");
             first.extend_from_slice(&mark);
             first.extend_from_slice(b"\r\n");
-            takers.push(TakerKind::Replica(waiting.clone()));
+            sinks.push(SinkKind::Replica(waiting.clone()));
         }
         let reader = readers.next().flatten();
         let waiting = waiting.clone();
-        core.borrow_mut().post(waiting.core, move |core| {
-            core.begin_payload(&waiting, reader, first, streamer, by_file);
+        worker.borrow_mut().post(waiting.worker, move |worker| {
+            worker.begin_payload(&waiting, reader, first, streamer, by_file);
         });
     }
     // Replicas that need a length prefix are served from a temporary file.
     let mut file = None;
     if !filed.is_empty() {
         let (sink, answer, path) = {
-            let mut core = core.borrow_mut();
+            let mut worker = worker.borrow_mut();
             let path = temporary_files::name_for_sync();
-            let (sink, answer) = file_taker(&mut core, path.clone());
+            let (sink, answer) = file_sink(&mut worker, path.clone());
             (sink, answer, path)
         };
-        takers.push(TakerKind::File(Some(sink)));
+        sinks.push(SinkKind::File(Some(sink)));
         file = Some((answer, path));
     }
-    stream(&core, cut, takers, mark).await;
+    stream(&worker, cut, sinks, mark).await;
     let mut is_taken = !lock(&replication.snapshot).is_unwanted;
     if let Some((answer, path)) = file {
         let done: FileResult = *answer.await.downcast().expect("the file sink's result");
         let opened = match done {
-            Ok(_) => load::open(&core, &path).await,
+            Ok(_) => load::open(&worker, &path).await,
             Err(error) => Err(error),
         };
         if let Err(error) = &opened {
@@ -682,29 +685,29 @@ async fn sync(core: CoreHandle, waiters: Vec<WaitingReplica>, diskless: bool) {
         }
         for waiting in filed {
             let file = opened.as_ref().ok().cloned();
-            core.borrow_mut().post(waiting.core, move |core| match file {
-                Some(file) => core.send_file(&waiting, file),
-                None => core.fail_payload(&waiting),
+            worker.borrow_mut().post(waiting.worker, move |worker| match file {
+                Some(file) => worker.send_file(&waiting, file),
+                None => worker.fail_payload(&waiting),
             });
         }
-        let _ = blocking(&core, move || std::fs::remove_file(&path)).await;
+        let _ = blocking(&worker, move || std::fs::remove_file(&path)).await;
     }
     lock(&replication.snapshot).since_snapshot_point().end(is_taken);
-    release(&core);
+    release(&worker);
 }
 
 /// Creates a file sink for a snapshot. Also returns a future for the result of writing the file.
-fn file_taker(core: &mut Core, path: PathBuf) -> (FileSink, ringfort_server::tasks::Answer) {
-    let (number, answer) = core.server.calls.expect();
+fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, ringfort_server::tasks::Answer) {
+    let (number, answer) = worker.server.calls.expect();
     let sink = FileSink::create(
-        core,
+        worker,
         path,
-        |core, bytes| core.taker_sent(bytes, |kind| matches!(kind, TakerKind::File(_))),
-        move |core, done| {
+        |worker, bytes| worker.sink_sent(bytes, |kind| matches!(kind, SinkKind::File(_))),
+        move |worker, done| {
             if done.is_err() {
-                core.taker_sent(usize::MAX, |kind| matches!(kind, TakerKind::File(_)));
+                worker.sink_sent(usize::MAX, |kind| matches!(kind, SinkKind::File(_)));
             }
-            core.server.calls.finish(number, Box::new(done));
+            worker.server.calls.finish(number, Box::new(done));
         },
     );
     (sink, answer)

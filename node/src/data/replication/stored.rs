@@ -11,108 +11,108 @@ use ringfort_server::tasks::blocking_io;
 use super::load::{Duplicates, LoadFailure, LoadGuard, commit, commit_with, open, read_file};
 use super::snapshot::{self, FrozenDataset};
 use super::{Loading, append_only};
-use crate::data::claims::claim_all;
-use crate::data::core::{Core, CoreHandle};
+use crate::data::locks::lock_all;
+use crate::data::worker::{Worker, WorkerHandle};
 use crate::disk;
 use crate::startup::temporary_files;
 
 /// Keeps the RDB file of a completed full sync for the next startup, as the AOF base or as
 /// `dbfilename`. The caller must hold the streamer.
-pub async fn keep_received(core: &CoreHandle, path: &Path) {
-    if append_only::begin_with(core, path).await {
+pub async fn keep_received(worker: &WorkerHandle, path: &Path) {
+    if append_only::begin_with(worker, path).await {
         return;
     }
-    let name = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
+    let name = PathBuf::from(worker.borrow().config.persistence.dbfilename.to_string());
     let path = path.to_owned();
     let rename = move || {
         disk::rename(&path, &name).inspect_err(|_| {
             let _ = std::fs::remove_file(&path);
         })
     };
-    if let Err(error) = blocking_io(core, rename).await {
+    if let Err(error) = blocking_io(worker, rename).await {
         crate::warning!("Cannot keep the RDB file received from the MASTER: {error}");
     }
 }
 
 /// DEBUG RELOAD: saves if `saves` is set, then replaces the dataset with the configured RDB file.
 /// Writes are blocked throughout, because any between the save and the load would be lost.
-pub async fn reload(core: &CoreHandle, saves: bool) -> Result<(), Error> {
-    let claim = core.borrow().claim_load();
-    let claim = claim.ok_or(Error::new("ERR Another load is in progress"))?;
-    snapshot::interrupt(core).await;
-    let still = FrozenDataset::begin(core).await;
-    let result = reload_still(core, &claim, &still, saves).await;
-    still.end(core).await;
-    snapshot::release(core);
+pub async fn reload(worker: &WorkerHandle, saves: bool) -> Result<(), Error> {
+    let load_guard = worker.borrow().try_begin_load();
+    let load_guard = load_guard.ok_or(Error::new("ERR Another load is in progress"))?;
+    snapshot::interrupt(worker).await;
+    let still = FrozenDataset::begin(worker).await;
+    let result = reload_still(worker, &load_guard, &still, saves).await;
+    still.end(worker).await;
+    snapshot::release(worker);
     result
 }
 
 async fn reload_still(
-    core: &CoreHandle,
-    claim: &LoadGuard,
+    worker: &WorkerHandle,
+    load_guard: &LoadGuard,
     still: &FrozenDataset,
     saves: bool,
 ) -> Result<(), Error> {
     if saves {
-        let saved = snapshot::save_claimed(core, Some(still)).await;
+        let saved = snapshot::save_locked(worker, Some(still)).await;
         saved.map_err(|error| Error::text(format!("ERR {error}")))?;
     }
-    let replication = Arc::clone(&core.borrow().shared.replication);
-    let path = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
+    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let path = PathBuf::from(worker.borrow().config.persistence.dbfilename.to_string());
     let loaded = async {
-        let file = open(core, &path).await?;
+        let file = open(worker, &path).await?;
         // This only resets the load counters. Clients wait for the locks, so they need not be
         // rejected.
         replication.loading.begin(Loading::NO, 0, 0);
-        read_file(core, &file, claim, false, false).await?;
-        let anew = |_: &mut Core| {
+        read_file(worker, &file, load_guard, false, false).await?;
+        let anew = |_: &mut Worker| {
             if !saves {
                 // The AOF does not contain this data, so it must start afresh.
                 replication.append_only.close(&replication);
             }
         };
-        Ok(commit_with(core, still.claimed(), claim, Duplicates::Refuse, anew).await?)
+        Ok(commit_with(worker, still.locked(), load_guard, Duplicates::Refuse, anew).await?)
     };
     let loaded: Result<(), LoadFailure> = loaded.await;
     loaded.map_err(|error| {
         crate::warning!("DEBUG RELOAD: {error}");
-        core.borrow_mut().drop_load(claim.number);
+        worker.borrow_mut().drop_load(load_guard.number);
         Error::new("ERR Error trying to load the RDB dump, check server logs.")
     })
 }
 
 /// Loads the AOF or the RDB file at startup. After an error the node must not start.
-pub async fn load_at_start(core: &CoreHandle) -> Result<(), String> {
-    let replication = Arc::clone(&core.borrow().shared.replication);
+pub async fn load_at_start(worker: &WorkerHandle) -> Result<(), String> {
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     // The cluster may make this node a replica meanwhile; its full sync has to wait for this load.
-    let claim = core.borrow().claim_load().ok_or("Another load is in progress")?;
-    load_files(core, &claim).await?;
+    let load_guard = worker.borrow().try_begin_load().ok_or("Another load is in progress")?;
+    load_files(worker, &load_guard).await?;
     replication.loading.end();
     replication.update_loading();
     Ok(())
 }
 
-async fn load_files(core: &CoreHandle, claim: &LoadGuard) -> Result<(), String> {
+async fn load_files(worker: &WorkerHandle, load_guard: &LoadGuard) -> Result<(), String> {
     temporary_files::warn_of_leftovers();
-    if core.borrow().config.persistence.appendonly {
-        return append_only::begin(core, claim).await;
+    if worker.borrow().config.persistence.appendonly {
+        return append_only::begin(worker, load_guard).await;
     }
-    if let Some(found) = append_only::AofDirectory::of(&core.borrow()).found() {
+    if let Some(found) = append_only::AofDirectory::of(&worker.borrow()).found() {
         crate::warning!(
             "{} is not loaded because 'appendonly' is 'no'. Data that exists only there is missing: \
              start with 'appendonly yes' to load it",
             found.display()
         );
     }
-    load_snapshot(core, claim).await
+    load_snapshot(worker, load_guard).await
 }
 
 /// Loads the configured RDB file, if it exists. A replid and offset in the file avoid full syncs: a
 /// replica asks its primary to continue from there, and a primary keeps them as its secondary
 /// replid. After an error the node must not start.
-pub async fn load_snapshot(core: &CoreHandle, claim: &LoadGuard) -> Result<(), String> {
-    let path = PathBuf::from(core.borrow().config.persistence.dbfilename.to_string());
-    let replication = Arc::clone(&core.borrow().shared.replication);
+pub async fn load_snapshot(worker: &WorkerHandle, load_guard: &LoadGuard) -> Result<(), String> {
+    let path = PathBuf::from(worker.borrow().config.persistence.dbfilename.to_string());
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     let follows = replication.is_replica();
     let metadata = match std::fs::metadata(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -122,19 +122,21 @@ pub async fn load_snapshot(core: &CoreHandle, claim: &LoadGuard) -> Result<(), S
     let at_fault = |fault: LoadFailure| format!("{}: {fault}", path.display());
     let started = std::time::Instant::now();
     crate::notice!("Loading RDB file {}, {} bytes", path.display(), metadata.len());
-    let now_s = core.borrow().server.now.wall_ms / 1000;
+    let now_s = worker.borrow().server.now.wall_ms / 1000;
     // Do this before the first await, so that no client sees an empty node or starts another load.
     replication.loading.begin(Loading::REFUSING, metadata.len(), now_s);
     replication.update_loading();
-    let file = open(core, &path).await.map_err(|error| at_fault(error.into()))?;
-    let (position, end) = read_file(core, &file, claim, !follows, false).await.map_err(at_fault)?;
-    let stored = blocking_io(core, move || append_only::checksum::stored_in_rdb(&file, end)).await;
+    let file = open(worker, &path).await.map_err(|error| at_fault(error.into()))?;
+    let (position, end) =
+        read_file(worker, &file, load_guard, !follows, false).await.map_err(at_fault)?;
+    let stored =
+        blocking_io(worker, move || append_only::checksum::stored_in_rdb(&file, end)).await;
     let has_checksum = stored.map_err(|error| at_fault(error.into()))?.is_some();
     // No snapshot can be running, because none starts during a blocking load.
-    commit(core, claim, Duplicates::Refuse, |core| {
+    commit(worker, load_guard, Duplicates::Refuse, |worker| {
         let (Some(replid), Some(offset)) = (position.replid, position.offset) else { return };
         if has_checksum {
-            return core.resume_replication_at(replid, offset, position.database.unwrap_or(0));
+            return worker.resume_replication_at(replid, offset, position.database.unwrap_or(0));
         }
         replication.is_whole.store(true, Relaxed);
         crate::notice!(
@@ -145,9 +147,9 @@ pub async fn load_snapshot(core: &CoreHandle, claim: &LoadGuard) -> Result<(), S
     .await
     .map_err(|error| at_fault(error.into()))?;
     // Enable logging before clients are served and before any key expires.
-    let claimed = claim_all(core).await;
-    claimed.on_all_cores(core, Core::log_own_writes).await;
-    claimed.release(core);
+    let locked = lock_all(worker).await;
+    locked.on_all_workers(worker, Worker::log_own_writes).await;
+    locked.release(worker);
     let keys = replication.loading.keys_loaded.load(Relaxed);
     let expired = replication.loading.keys_expired.load(Relaxed);
     let empty = replication.loading.keys_empty.load(Relaxed);

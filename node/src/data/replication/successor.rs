@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::propagation::commands::write_command;
 
 use super::{Replica, next_ack};
-use crate::data::core::CoreHandle;
+use crate::data::worker::WorkerHandle;
 
 /// The milliseconds allowed for replicas to acknowledge the end of the stream, and again for the
 /// successor to acknowledge the failover command.
@@ -17,8 +17,8 @@ const ANSWER_MS: u64 = 1_000;
 
 /// Picks a replica that has the whole stream and tells it to take over. Writes must stay paused
 /// from before this call until the process exits.
-pub async fn name_successor(core: &CoreHandle) {
-    let replication = Arc::clone(&core.borrow().shared.replication);
+pub async fn name_successor(worker: &WorkerHandle) {
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     if replication.is_replica() {
         return;
     }
@@ -29,9 +29,9 @@ pub async fn name_successor(core: &CoreHandle) {
         return;
     }
     let end = replication.log.end();
-    core.borrow_mut().request_last_acks();
+    worker.borrow_mut().request_last_acks();
     let has_all = |replica: &Replica| replica.member.is_some() && replica.ack.load(Relaxed) >= end;
-    let Some(successor) = wait_for_replica(core, has_all).await else {
+    let Some(successor) = wait_for_replica(worker, has_all).await else {
         crate::notice!("Unable to find a replica to perform the auto failover on shutdown.");
         return;
     };
@@ -43,21 +43,21 @@ pub async fn name_successor(core: &CoreHandle) {
     // Append directly, because the stream is paused and will never resume.
     replication.log.append_keyless(&order);
     let told = replication.log.end();
-    core.borrow_mut().request_last_acks();
+    worker.borrow_mut().request_last_acks();
     let knows = |replica: &Replica| replica.id == successor.id && replica.ack.load(Relaxed) >= told;
-    wait_for_replica(core, knows).await;
+    wait_for_replica(worker, knows).await;
 }
 
 async fn wait_for_replica(
-    core: &CoreHandle,
+    worker: &WorkerHandle,
     is_wanted: impl Fn(&Replica) -> bool,
 ) -> Option<Arc<Replica>> {
-    let replication = Arc::clone(&core.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + ANSWER_MS;
     loop {
         // Register the wait first, so that an acknowledgement between the check and the await is
         // not missed.
-        let acked = next_ack(core, Some(deadline_ms));
+        let acked = next_ack(worker, Some(deadline_ms));
         let found = replication.online().into_iter().find(|replica| is_wanted(replica));
         if found.is_some() {
             return found;

@@ -21,9 +21,9 @@ use ringfort_server::access::{self, Sender};
 use super::running::RunningScript;
 use super::undo::Undo;
 use crate::data::admission::Permit;
-use crate::data::core::Core;
 use crate::data::execute::Context;
 use crate::data::pubsub::{home_of, published_kind};
+use crate::data::worker::Worker;
 
 /// A script's time slice, in nanoseconds. After each one, its worker runs an event loop iteration,
 /// if only to reply BUSY to other clients.
@@ -59,7 +59,7 @@ pub struct ScriptState {
     /// Set once the script has run for longer than a time slice.
     pub running: Option<Arc<RunningScript>>,
     /// The script's propagated commands so far. They and its `events` are published when it ends.
-    pub effects: PropagatedCommands,
+    pub propagated: PropagatedCommands,
     pub events: Vec<KeyEvent>,
 }
 
@@ -71,7 +71,7 @@ pub struct DeferredCommand {
 
 /// The host of a script during one time slice.
 pub struct ScriptHost<'t> {
-    pub core: &'t mut Core,
+    pub worker: &'t mut Worker,
     pub progress: &'t mut ScriptState,
 }
 
@@ -90,15 +90,15 @@ impl ScriptHost<'_> {
             && spec.flags.has(Flags::ADMIN);
         let is_let = || {
             matches!(spec.handler, Handler::Node(NodeCommand::Debug | NodeCommand::ClientList))
-                && self.core.scripts.may_debug
+                && self.worker.scripts.may_debug
         };
         if spec.flags.has(Flags::NOSCRIPT) && !is_let() || spec.is_container() || changes_cluster {
             return Err(Error::new("ERR This Redis command is not allowed from script"));
         }
-        let (core, progress) = (&mut *self.core, &mut *self.progress);
+        let (worker, progress) = (&mut *self.worker, &mut *self.progress);
         if let Some(user) = &progress.user {
             let Context { client, database, .. } = progress.context;
-            let allowed = core.server.enforce(
+            let allowed = worker.server.enforce(
                 Sender::Client(client),
                 user,
                 &command,
@@ -117,7 +117,7 @@ impl ScriptHost<'_> {
                 return Err(Error::OUT_OF_MEMORY);
             }
             let allowed =
-                core.check_restrictions(progress.context.caller, spec, std::iter::empty());
+                worker.check_restrictions(progress.context.caller, spec, std::iter::empty());
             allowed.map_err(|error| match error {
                 error if error == Error::PRIMARY_DOWN => {
                     Error::new("ERR Can not execute the command on a stale replica")
@@ -126,10 +126,11 @@ impl ScriptHost<'_> {
             })?;
         }
         let Context { database, caller, .. } = progress.context;
-        let permit = core.admit_all(std::iter::once(command), database, caller).map_err(|_| {
-            Error::new("ERR Script attempted to access a non local key in a cluster node")
-        })?;
-        if core.cluster.is_some() {
+        let permit =
+            worker.admit_all(std::iter::once(command), database, caller).map_err(|_| {
+                Error::new("ERR Script attempted to access a non local key in a cluster node")
+            })?;
+        if worker.cluster.is_some() {
             self.check_cross_slot(&command)?;
         }
         self.progress.has_written |= writes;
@@ -161,38 +162,40 @@ impl ScriptHost<'_> {
         reply: &mut Vec<u8>,
     ) -> bool {
         let args = &command.args;
-        let (core, progress) = (&mut *self.core, &mut *self.progress);
+        let (worker, progress) = (&mut *self.worker, &mut *self.progress);
         let context = Context { protocol, ..progress.context }.for_script();
         let mut failed = false;
         match command.spec.handler {
             Handler::Keys(handler) => {
-                if progress.undo.is_some() && !core.shard.hold().has_all(&core.blocks_of(command)) {
+                if progress.undo.is_some()
+                    && !worker.keyspace.lock_set().has_all(&worker.stripes_of(command))
+                {
                     return false;
                 }
                 if let Some(undo) = &mut progress.undo {
                     let so_far =
-                        (&progress.effects, &progress.events[..], context.database, context.now);
-                    if !undo.prepare(core, so_far, command) {
+                        (&progress.propagated, &progress.events[..], context.database, context.now);
+                    if !undo.prepare(worker, so_far, command) {
                         return false;
                     }
                 }
-                core.server.start_timing();
-                let effects = core.shard.effects.len();
-                core.run_admitted(&permit.admit(*command, handler, context), reply);
+                worker.server.start_timing();
+                let propagated = worker.keyspace.propagated.len();
+                worker.run_admitted(&permit.admit(*command, handler, context), reply);
                 if !progress.is_replicated {
-                    core.shard.effects.truncate(effects);
+                    worker.keyspace.propagated.truncate(propagated);
                 }
                 return true;
             }
             Handler::Session(SessionCommand::Select) => {
                 let mut reply = Reply::new(reply, protocol);
-                match core.database_named(&args[1]) {
+                match worker.database_named(&args[1]) {
                     Ok(database) => {
                         progress.context.database = database;
                         reply.ok();
                     }
                     Err(error) => {
-                        core.server.command_stats.error(error.0.as_bytes());
+                        worker.server.command_stats.error(error.0.as_bytes());
                         failed = true;
                         reply.error(&error);
                     }
@@ -202,35 +205,35 @@ impl ScriptHost<'_> {
                 ringfort_server::commands::write_time(&mut Reply::new(reply, protocol));
             }
             Handler::Node(which @ NodeCommand::Publish)
-                if core.cluster.is_none()
+                if worker.cluster.is_none()
                     && progress.undo.is_none()
-                    && home_of(&args[1], core.server.cores) == core.server.id =>
+                    && home_of(&args[1], worker.server.workers) == worker.server.id =>
             {
-                let receivers = core.publish(published_kind(which), &args[1], &args[2]);
+                let receivers = worker.publish(published_kind(which), &args[1], &args[2]);
                 if progress.is_replicated {
-                    core.shard.effects.verbatim(context.database, args);
+                    worker.keyspace.propagated.verbatim(context.database, args);
                 }
                 Reply::new(reply, protocol).int(receivers as i64);
             }
             _ => return false,
         }
-        core.server.start_timing();
-        core.count_command(command, context.client, failed);
+        worker.server.start_timing();
+        worker.count_command(command, context.client, failed);
         true
     }
 }
 
 impl Host for ScriptHost<'_> {
     fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> HostCallStatus {
-        let meant = self.core.server.settings.resolve_rename(args);
+        let meant = self.worker.server.settings.resolve_rename(args);
         let found = meant.command(ProcessRole::OfData, *args);
         let (command, permit) = match self.admit(found) {
             Ok(admitted) => admitted,
             Err(error) => {
                 if let Some(Command { spec, .. }) = found {
-                    self.core.server.command_stats.rejected(spec);
+                    self.worker.server.command_stats.rejected(spec);
                 }
-                self.core.server.command_stats.error(error.0.as_bytes());
+                self.worker.server.command_stats.error(error.0.as_bytes());
                 Reply::new(reply, protocol).error(&error);
                 return HostCallStatus::Done;
             }
@@ -241,7 +244,7 @@ impl Host for ScriptHost<'_> {
         {
             return HostCallStatus::Never;
         }
-        self.core.server.feed_monitors_of_script(self.progress.context.database, &command);
+        self.worker.server.feed_monitors_of_script(self.progress.context.database, &command);
         if self.run(&command, permit, protocol, reply) {
             return HostCallStatus::Done;
         }
@@ -279,7 +282,7 @@ impl Host for ScriptHost<'_> {
     }
 
     fn allows(&self, args: &Args) -> Option<bool> {
-        let (server, database) = (&self.core.server, self.progress.context.database);
+        let (server, database) = (&self.worker.server, self.progress.context.database);
         let meant = server.settings.resolve_rename(args);
         let command =
             meant.command(ProcessRole::OfData, *args).filter(|it| it.spec.takes(args.len()))?;
@@ -287,7 +290,7 @@ impl Host for ScriptHost<'_> {
             self.progress
                 .user
                 .as_ref()
-                .is_none_or(|user| server.check_rights(user, &command, database).is_ok()),
+                .is_none_or(|user| server.check_permissions(user, &command, database).is_ok()),
         )
     }
 

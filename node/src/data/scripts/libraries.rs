@@ -7,7 +7,7 @@ use ringfort_core::rdb::{opcode, string};
 use ringfort_script::{FunctionFlags, is_name};
 use rpds::RedBlackTreeMapSync;
 
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 
 /// All function libraries of the node. Versions share their unchanged parts, so a change stays
 /// cheap however many libraries exist.
@@ -129,7 +129,7 @@ impl Functions {
     }
 }
 
-impl Core {
+impl Worker {
     /// Appends all libraries to `out` in RDB format.
     pub fn write_functions(&self, out: &mut Vec<u8>, rdb_version: u16) {
         /// The first RDB version that supports functions.

@@ -13,89 +13,89 @@ use ringfort_core::command_table::{Command, Handler, OwnedCommand, ScriptCommand
 use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_net::Ticks;
-use ringfort_server::tasks::next_round;
+use ringfort_server::tasks::next_iteration;
 use ringfort_server::{Flow, Role};
 
 use super::host::{DeferredCommand, TURN_NS};
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
-use crate::data::claims::{StripeGuard, all_blocks};
 use crate::data::client::Client;
-use crate::data::core::{Connection, Core};
 use crate::data::exec::{run_for_node, run_session_command};
+use crate::data::locks::{StripeGuard, all_stripes};
+use crate::data::worker::{Connection, Worker};
 
-impl Core {
+impl Worker {
     /// Returns the stripes that a script locks initially: those of its declared keys, plus this
     /// worker's first stripe. The latter guards the worker's only Lua interpreter, so that no other
     /// script can start while one is suspended.
-    fn blocks_of_script(&self, command: &Command) -> NumberSet {
+    fn stripes_of_script(&self, command: &Command) -> NumberSet {
         // With a single worker this blocks nobody, and a script with all stripes needs no rollback.
-        if self.server.cores == 1 {
-            return all_blocks();
+        if self.server.workers == 1 {
+            return all_stripes();
         }
-        let mut blocks = self.blocks_of(command);
-        blocks.insert(self.shard.own.at(0));
-        blocks
+        let mut stripes = self.stripes_of(command);
+        stripes.insert(self.keyspace.own.at(0));
+        stripes
     }
 }
 
 /// Runs a connection's EVAL, EVALSHA or FCALL command.
 pub fn start(
-    core: &mut Core,
+    worker: &mut Worker,
     index: u32,
     connection: &mut Connection,
     which: ScriptCommand,
     command: &Command,
 ) -> Flow {
-    if let Err(error) = core.check_slots(std::iter::once(*command), connection.session.caller) {
-        return core.reject(connection, command.spec, error);
+    if let Err(error) = worker.check_slots(std::iter::once(*command), connection.session.caller) {
+        return worker.reject(connection, command.spec, error);
     }
-    let out_of_memory = core.make_room_for(connection.session.caller).is_err();
-    let blocks = core.blocks_of_script(command);
-    if !core.claim(&blocks) {
-        return core.wait_for_blocks(index, &blocks);
+    let out_of_memory = worker.make_room_for(connection.session.caller).is_err();
+    let stripes = worker.stripes_of_script(command);
+    if !worker.lock(&stripes) {
+        return worker.wait_for_stripes(index, &stripes);
     }
     connection.invalidate_before_reply();
     // The script may become a task.
     connection.hold_invalidations();
-    core.server.feed_monitors(connection, command);
-    let context = core.context_of(connection);
+    worker.server.feed_monitors(connection, command);
+    let context = worker.context_of(connection);
     let user = connection.session.restricted_user();
-    let request = Request { which, command: *command, context, user, blocks, out_of_memory };
-    let mut run = match core.begin_script(&request) {
+    let request = Request { which, command: *command, context, user, stripes, out_of_memory };
+    let mut run = match worker.begin_script(&request) {
         Ok(run) => run,
         Err(error) => {
-            core.end_unit();
-            return core.fail(connection, command, error);
+            worker.end_unit();
+            return worker.fail(connection, command, error);
         }
     };
-    let step = core.step(&mut run);
+    let step = worker.step(&mut run);
     if run.progress.was_denied {
-        core.server.complete_acl_log_entries(connection);
+        worker.server.complete_acl_log_entries(connection);
     }
     match step {
         SliceOutcome::Ended(outcome) => {
-            core.count_script(&run, command, &outcome);
-            let progress = core.finish_script(run);
-            connection.acknowledges_writes |= !progress.effects.is_empty();
-            core.publish_script(progress);
-            core.end_unit();
+            worker.count_script(&run, command, &outcome);
+            let progress = worker.finish_script(run);
+            connection.acknowledges_writes |= !progress.propagated.is_empty();
+            worker.publish_script(progress);
+            worker.end_unit();
             connection.reply_buffer().extend_from_slice(&outcome.reply);
             Flow::Next
         }
         SliceOutcome::NeedsAllStripes => {
-            let progress = core.finish_script(run);
-            core.publish_script(progress);
-            core.end_unit();
+            let progress = worker.finish_script(run);
+            worker.publish_script(progress);
+            worker.end_unit();
             let command = OwnedCommand::from(*command);
-            core.start_task(index, connection, move |client| async move {
+            worker.start_task(index, connection, move |client| async move {
                 run_with_all(client, which, &command.get(), out_of_memory).await
             })
         }
         SliceOutcome::Yielded => {
-            core.shard.park(&blocks);
-            let (command, claimed) = (OwnedCommand::from(*command), StripeGuard::parked(blocks));
-            core.start_task(index, connection, move |client| async move {
-                match resume_as_task(&client, claimed, run, &command.get()).await {
+            worker.keyspace.park(&stripes);
+            let (command, locked) = (OwnedCommand::from(*command), StripeGuard::parked(stripes));
+            worker.start_task(index, connection, move |client| async move {
+                match resume_as_task(&client, locked, run, &command.get()).await {
                     Some(reply) => reply,
                     None => run_with_all(client, which, &command.get(), out_of_memory).await,
                 }
@@ -108,25 +108,25 @@ pub fn start(
 /// it was rolled back and must restart.
 async fn resume_as_task(
     client: &Client,
-    claimed: StripeGuard,
+    locked: StripeGuard,
     mut run: ScriptRun,
     command: &Command<'_>,
 ) -> Option<Vec<u8>> {
-    let reply = go_on(client, &claimed, &mut run, command).await;
-    let mut progress = client.core.borrow_mut().finish_script(run);
+    let reply = go_on(client, &locked, &mut run, command).await;
+    let mut progress = client.worker.borrow_mut().finish_script(run);
     // The writes of commands that the task ran come first, in order.
-    end_effects(client, std::mem::take(&mut progress.effects));
-    progress.effects = client.effects.take();
-    client.core.borrow_mut().publish_script(progress);
-    claimed.release(&client.core);
+    end_propagated(client, std::mem::take(&mut progress.propagated));
+    progress.propagated = client.propagated.take();
+    client.worker.borrow_mut().publish_script(progress);
+    locked.release(&client.worker);
     reply
 }
 
 /// Adds the last propagated commands of a script that runs as a task, and marks the connection if
 /// the script has written.
-fn end_effects(client: &Client, effects: PropagatedCommands) {
-    client.add_effects(effects);
-    if !client.effects.borrow().is_empty() {
+fn end_propagated(client: &Client, propagated: PropagatedCommands) {
+    client.add_all_propagated(propagated);
+    if !client.propagated.borrow().is_empty() {
         client.with_connection(|_, connection| connection.acknowledges_writes = true);
     }
 }
@@ -138,20 +138,20 @@ async fn run_with_all(
     command: &Command<'_>,
     out_of_memory: bool,
 ) -> Vec<u8> {
-    client.core.borrow_mut().stats.transactions += 1;
+    client.worker.borrow_mut().stats.transactions += 1;
     // Writes may have been paused during the script's first attempt.
-    let entered = client.enter_late_if(all_blocks(), |core| core.may_write(command)).await;
-    let claimed = match entered {
-        Ok(claimed) => claimed,
+    let entered = client.enter_late_if(all_stripes(), |worker| worker.may_write(command)).await;
+    let locked = match entered {
+        Ok(locked) => locked,
         Err(error) => return client.error(error),
     };
     // Other commands ran while the script waited, and its time must not be earlier than theirs.
-    let now = client.core.borrow().server.now.wall_ms;
+    let now = client.worker.borrow().server.now.wall_ms;
     client.now = now;
     client.renew_user();
     client.hold_invalidations();
-    let reply = run_inside(&client, &claimed, which, command, out_of_memory).await;
-    client.leave(claimed);
+    let reply = run_inside(&client, &locked, which, command, out_of_memory).await;
+    client.leave(locked);
     reply
 }
 
@@ -159,36 +159,36 @@ async fn run_with_all(
 /// reply.
 pub async fn run_inside(
     client: &Client,
-    claimed: &StripeGuard,
+    locked: &StripeGuard,
     which: ScriptCommand,
     command: &Command<'_>,
     out_of_memory: bool,
 ) -> Vec<u8> {
-    let core = &client.core;
-    let (context, blocks) = (client.context(), claimed.blocks);
+    let worker = &client.worker;
+    let (context, stripes) = (client.context(), locked.stripes);
     let user = client.restricted_user();
-    let request = Request { which, command: *command, context, user, blocks, out_of_memory };
-    let begun = claimed.with(core, |core| core.begin_script(&request));
+    let request = Request { which, command: *command, context, user, stripes, out_of_memory };
+    let begun = locked.with(worker, |worker| worker.begin_script(&request));
     let mut run = match begun {
         Ok(run) => run,
         Err(error) => {
-            core.borrow_mut().count_command(command, client.id, true);
+            worker.borrow_mut().count_command(command, client.id, true);
             return client.error(error);
         }
     };
-    let step = claimed.with(core, |core| core.step(&mut run));
+    let step = locked.with(worker, |worker| worker.step(&mut run));
     let reply = match step {
         SliceOutcome::Ended(outcome) => {
-            core.borrow_mut().count_script(&run, command, &outcome);
+            worker.borrow_mut().count_script(&run, command, &outcome);
             outcome.reply
         }
-        _ => go_on(client, claimed, &mut run, command)
+        _ => go_on(client, locked, &mut run, command)
             .await
             .expect("a script with all stripes locked never restarts"),
     };
-    let progress = core.borrow_mut().finish_script(run);
-    end_effects(client, progress.effects);
-    core.borrow_mut().publish_events(progress.events);
+    let progress = worker.borrow_mut().finish_script(run);
+    end_propagated(client, progress.propagated);
+    worker.borrow_mut().publish_events(progress.events);
     reply
 }
 
@@ -197,33 +197,33 @@ pub async fn run_inside(
 /// back and must restart.
 async fn go_on(
     client: &Client,
-    claimed: &StripeGuard,
+    locked: &StripeGuard,
     run: &mut ScriptRun,
     command: &Command<'_>,
 ) -> Option<Vec<u8>> {
-    let core = &client.core;
-    let mut round_began = Ticks::now();
+    let worker = &client.worker;
+    let mut iteration_began = Ticks::now();
     loop {
         let asked = run.progress.asked.take();
         let mut is_time_up = asked.is_none();
         if let Some(asked) = asked {
-            client.add_effects(run.progress.effects.take());
+            client.add_all_propagated(run.progress.propagated.take());
             run.progress.answer = answer(client, run, asked).await;
             // The reply may be immediate, so a script that calls only such commands would otherwise
             // never yield.
-            is_time_up = Ticks::now().since_ns(round_began) > TURN_NS;
+            is_time_up = Ticks::now().since_ns(iteration_began) > TURN_NS;
         }
         if is_time_up {
-            core.borrow_mut().announce(run, &command.args);
-            next_round().await;
-            round_began = Ticks::now();
+            worker.borrow_mut().announce(run, &command.args);
+            next_iteration().await;
+            iteration_began = Ticks::now();
         }
-        let step = claimed.with(core, |core| core.step(run));
+        let step = locked.with(worker, |worker| worker.step(run));
         match step {
             SliceOutcome::Yielded => {}
             SliceOutcome::NeedsAllStripes => return None,
             SliceOutcome::Ended(outcome) => {
-                core.borrow_mut().count_script(run, command, &outcome);
+                worker.borrow_mut().count_script(run, command, &outcome);
                 return Some(outcome.reply);
             }
         }
@@ -240,7 +240,7 @@ async fn answer(client: &Client, run: &ScriptRun, asked: DeferredCommand) -> Vec
     client.caller.is_script = true;
     (client.database, client.protocol, client.now) = (context.database, protocol, context.now);
     if !run.progress.is_replicated {
-        client.effects = Default::default();
+        client.propagated = Default::default();
     }
     let reply = match command.spec.handler {
         Handler::Session(which) => {

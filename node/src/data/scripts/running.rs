@@ -10,8 +10,8 @@ use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::{Role, lock};
 
-use crate::data::claims::all_blocks;
-use crate::data::core::Core;
+use crate::data::locks::all_stripes;
+use crate::data::worker::Worker;
 
 pub const BUSY_EVAL: Error = Error::new(
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
@@ -29,7 +29,7 @@ pub struct RunningScript {
     pub command: OwnedArgs,
     pub started_ms: u64,
     /// The stripes that the script has locked.
-    pub blocks: NumberSet,
+    pub stripes: NumberSet,
     /// The script came from this node's primary and cannot be killed.
     pub by_primary: bool,
     /// The script has run for `busy-reply-threshold`, so clients that need its stripes get BUSY.
@@ -99,7 +99,7 @@ impl RunningScript {
     }
 }
 
-impl Core {
+impl Worker {
     pub fn note_running(&self, running: Arc<RunningScript>) {
         lock(&self.shared.running).push(running);
     }
@@ -121,8 +121,8 @@ impl Core {
             return None;
         }
         let needs = match command.spec.handler {
-            Handler::Keys(_) => self.blocks_of(command),
-            _ => all_blocks(),
+            Handler::Keys(_) => self.stripes_of(command),
+            _ => all_stripes(),
         };
         self.busy_with(&needs)
     }
@@ -132,7 +132,7 @@ impl Core {
     pub fn busy_with(&self, needs: &NumberSet) -> Option<Error> {
         let all = lock(&self.shared.running);
         let mut busy = all.iter().filter(|running| running.is_busy.load(Relaxed));
-        let has = |running: &&Arc<RunningScript>| needs.is_empty() || needs.meets(&running.blocks);
+        let has = |running: &&Arc<RunningScript>| needs.is_empty() || needs.meets(&running.stripes);
         busy.find(has).map(|running| running.busy())
     }
 
@@ -144,8 +144,8 @@ impl Core {
             return;
         }
         self.shared.replication.set_busy(true);
-        let (blocks, error) = (running.blocks, running.busy());
-        self.post_all(move |core| core.refuse_waiting(blocks, &error));
+        let (stripes, error) = (running.stripes, running.busy());
+        self.post_all(move |worker| worker.refuse_waiting(stripes, &error));
         crate::warning!(
             "Slow script detected: still in execution after {elapsed_ms} milliseconds. You can try killing the script \
              using the {} command. Script name is: {}.",
@@ -165,7 +165,7 @@ mod tests {
             is_function: false,
             command: OwnedArgs::default(),
             started_ms: 0,
-            blocks: NumberSet::default(),
+            stripes: NumberSet::default(),
             by_primary: false,
             is_busy: false.into(),
             fate: KillState::new(has_written),

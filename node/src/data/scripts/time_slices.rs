@@ -2,7 +2,7 @@
 //!
 //! Its propagated commands and keyspace events are buffered in [`ScriptState`] until it ends. The
 //! commands are then logged as one transaction, and the events are published
-//! ([`Core::publish_script`]).
+//! ([`Worker::publish_script`]).
 
 use std::sync::Arc;
 
@@ -22,9 +22,9 @@ use super::cache::{Digest, Source, digest, read_digest};
 use super::host::{ScriptHost, ScriptState};
 use super::running::{KillState, RunningScript};
 use super::undo::Undo;
-use crate::data::claims::all_blocks;
-use crate::data::core::Core;
 use crate::data::execute::Context;
+use crate::data::locks::all_stripes;
+use crate::data::worker::Worker;
 
 /// A client's request to run a script or function.
 #[derive(Clone)]
@@ -35,8 +35,8 @@ pub struct Request<'a> {
     /// The user whose permissions apply. `None` if it is unrestricted.
     pub user: Option<&'a Arc<User>>,
     /// The stripes that are locked for the script.
-    pub blocks: NumberSet,
-    /// The result of [`Core::make_room_for`], which runs before the stripes are locked.
+    pub stripes: NumberSet,
+    /// The result of [`Worker::make_room_for`], which runs before the stripes are locked.
     pub out_of_memory: bool,
 }
 
@@ -46,7 +46,7 @@ pub struct ScriptRun {
     pub progress: ScriptState,
     name: ScriptName,
     started: Ticks,
-    blocks: NumberSet,
+    stripes: NumberSet,
 }
 
 /// How a time slice of a script ended.
@@ -77,7 +77,7 @@ fn split<'a>(which: ScriptCommand, args: &Args<'a>) -> Result<(Args<'a>, Args<'a
     Ok((rest.first(count), rest.from(count)))
 }
 
-impl Core {
+impl Worker {
     /// Returns the declared flags of the script or function that a command would run, if any.
     pub fn declared_flags(&self, command: &Command) -> Option<FunctionFlags> {
         let Handler::Script(which) = command.spec.handler else { return None };
@@ -91,7 +91,7 @@ impl Core {
 
     /// Finds the script or function, compiles it if necessary, and prepares its call.
     pub fn begin_script(&mut self, request: &Request) -> Result<ScriptRun, Error> {
-        let Request { which, command, context, user, blocks, out_of_memory } = request;
+        let Request { which, command, context, user, stripes, out_of_memory } = request;
         let args = &command.args;
         let started = Ticks::now();
         if *which == ScriptCommand::Evalsha && args[1].len() != 40 {
@@ -135,7 +135,7 @@ impl Core {
             keys,
             args: rest,
             protocol: context.protocol,
-            reply_bytes_max: self.shard.settings.reply_bytes_max,
+            reply_bytes_max: self.keyspace.settings.reply_bytes_max,
         };
         let mut machine = self.scripts.take_machine();
         let function = match &name {
@@ -157,17 +157,17 @@ impl Core {
             out_of_memory,
             slot,
             turn_began: started,
-            undo: (*blocks != all_blocks()).then(Undo::default),
+            undo: (*stripes != all_stripes()).then(Undo::default),
             needs_all_stripes: false,
             asked: None,
             answer: Vec::new(),
             running: None,
-            effects: PropagatedCommands::default(),
+            propagated: PropagatedCommands::default(),
             events: Vec::new(),
         };
         // This worker's earlier writes are not part of the script's transaction.
-        self.publish_effects();
-        Ok(ScriptRun { machine, progress, name, started, blocks: *blocks })
+        self.publish_propagated();
+        Ok(ScriptRun { machine, progress, name, started, stripes: *stripes })
     }
 
     /// Looks up the script with this digest and compiles it if necessary. `text` is the source from
@@ -191,7 +191,7 @@ impl Core {
         self.scripts.compile(digest, Arc::clone(&source))?;
         if text.is_some() {
             for evicted in self.shared.scripts.add(digest, Arc::clone(&source), false) {
-                self.post_all(move |core| core.scripts.forget(&evicted));
+                self.post_all(move |worker| worker.scripts.forget(&evicted));
             }
         }
         Ok(source)
@@ -239,14 +239,14 @@ impl Core {
         run.progress.turn_began = Ticks::now();
         let mut outcome = None;
         let was_inside = std::mem::replace(&mut self.is_inside, true);
-        let events = self.collect_key_events(|core| {
-            outcome = run.machine.go_on(&mut ScriptHost { core, progress: &mut run.progress });
+        let events = self.collect_key_events(|worker| {
+            outcome = run.machine.go_on(&mut ScriptHost { worker, progress: &mut run.progress });
         });
         self.memory_use.scripts_bytes = run.machine.used_bytes();
         let progress = &mut run.progress;
         progress.events.extend(events);
-        if !self.shard.effects.is_empty() {
-            progress.effects.append_all(self.take_effects());
+        if !self.keyspace.propagated.is_empty() {
+            progress.propagated.append_all(self.take_propagated());
         }
         self.is_inside = was_inside;
         match outcome {
@@ -269,7 +269,7 @@ impl Core {
                 is_function: matches!(run.name, ScriptName::Function(_)),
                 command: OwnedArgs::from(*args),
                 started_ms: (self.server.now.mono_us / 1000).saturating_sub(elapsed_ms),
-                blocks: run.blocks,
+                stripes: run.stripes,
                 by_primary: run.progress.context.caller.is_primary,
                 is_busy: false.into(),
                 fate: KillState::new(run.progress.has_written),
@@ -309,7 +309,7 @@ impl Core {
 
     /// Logs a script's writes as one transaction, then publishes its keyspace events.
     pub fn publish_script(&mut self, mut progress: ScriptState) {
-        self.publish_transaction(&mut progress.effects);
+        self.publish_transaction(&mut progress.propagated);
         self.publish_events(progress.events);
     }
 }

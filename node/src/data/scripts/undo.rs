@@ -13,7 +13,7 @@ use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::store::OwnedEntry;
 
 use super::host::ScriptState;
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 
 /// A script's undo log: the entries as they were before the script changed them.
 #[derive(Default)]
@@ -41,11 +41,11 @@ impl Undo {
     /// stripes locked. Returns false if the command could not be undone.
     pub fn prepare(
         &mut self,
-        core: &Core,
+        worker: &Worker,
         progress: (&PropagatedCommands, &[KeyEvent], usize, i64),
         command: &Command,
     ) -> bool {
-        let (effects, events, database, now) = progress;
+        let (propagated, events, database, now) = progress;
         let writes = command.spec.flags.has(Flags::WRITE);
         if !writes && self.first_write.is_none() {
             return true;
@@ -55,15 +55,15 @@ impl Undo {
             return false;
         }
         if self.first_write.is_none() {
-            let effects = effects.len() + core.shard.effects.len();
-            self.first_write = Some((effects, events.len() + core.shard.events.list.len()));
+            let propagated = propagated.len() + worker.keyspace.propagated.len();
+            self.first_write = Some((propagated, events.len() + worker.keyspace.events.list.len()));
         }
         for bytes in command.keys() {
             let known = self.known.entry(database).or_default();
             if known.contains(bytes) {
                 continue;
             }
-            let entry = core.shard.databases[database].get(&core.shard.hasher.key(bytes));
+            let entry = worker.keyspace.databases[database].get(&worker.keyspace.hasher.key(bytes));
             // The only entries that a read removes are expired ones.
             let may_go = |at: i64| at < now;
             if !writes && !entry.is_some_and(|entry| entry.expire_at().is_some_and(may_go)) {
@@ -80,17 +80,17 @@ impl Undo {
     }
 }
 
-impl Core {
+impl Worker {
     /// Rolls back all of the script's writes.
     pub fn take_back(&mut self, progress: &mut ScriptState) {
         let Some(undo) = progress.undo.take() else { return };
-        if let Some((effects, events)) = undo.first_write {
-            progress.effects.truncate(effects);
+        if let Some((propagated, events)) = undo.first_write {
+            progress.propagated.truncate(propagated);
             progress.events.truncate(events);
         }
         for UndoEntry { database, key, entry } in undo.entries {
-            let hashed = self.shard.hasher.key(&key);
-            let keys = &mut self.shard.databases[database];
+            let hashed = self.keyspace.hasher.key(&key);
+            let keys = &mut self.keyspace.databases[database];
             match entry {
                 Some(entry) => drop(keys.insert(&hashed, entry)),
                 None => drop(keys.remove(&hashed)),

@@ -42,7 +42,7 @@ use ringfort_core::propagation::migration::SlotExporter;
 use ringfort_core::slot::Slot;
 use ringfort_server::lock;
 
-use super::core::Core;
+use super::worker::Worker;
 
 pub use export::Export;
 pub use source::give;
@@ -82,12 +82,14 @@ pub struct SlotMoves {
     at_primary: BTreeMap<NodeId, SlotSet>,
 }
 
-impl Core {
+impl Worker {
     /// Reports the pending propagated commands to the outgoing migrations. Call this before they
     /// are moved elsewhere and before their stripes are unlocked.
     #[inline]
-    pub fn follow_effects(&mut self) {
-        self.tell_departures(|departure, shard| departure.follow(shard, &shard.effects));
+    pub fn follow_propagated(&mut self) {
+        self.tell_departures(|departure, keyspace| {
+            departure.follow(keyspace, &keyspace.propagated)
+        });
     }
 
     fn tell_departures(&self, tell: impl Fn(&mut SlotExporter, &Keyspace)) {
@@ -96,7 +98,7 @@ impl Core {
             let mut backlog_bytes = 0;
             for departure in &export.departures {
                 let mut departure = lock(departure);
-                tell(&mut departure, &self.shard);
+                tell(&mut departure, &self.keyspace);
                 backlog_bytes += departure.backlog_bytes();
             }
             let limit_bytes = self.server.settings.output_replica.hard_bytes;
@@ -109,13 +111,13 @@ impl Core {
     /// Tells the outgoing migrations that already reported writes to this key have been rolled
     /// back.
     pub fn follow_undone(&mut self, database: usize, key: &[u8]) {
-        self.tell_departures(|departure, shard| departure.take_back(shard, database, key));
+        self.tell_departures(|departure, keyspace| departure.take_back(keyspace, database, key));
     }
 
     /// Takes the pending propagated commands, for a caller that logs them together with others.
-    pub fn take_effects(&mut self) -> PropagatedCommands {
-        self.follow_effects();
-        self.shard.effects.take()
+    pub fn take_propagated(&mut self) -> PropagatedCommands {
+        self.follow_propagated();
+        self.keyspace.propagated.take()
     }
 
     #[inline]
@@ -125,6 +127,6 @@ impl Core {
 
     /// Returns the members of `slots` that this worker owns, in ascending order.
     fn own_slots(&self, slots: &SlotSet) -> Vec<Slot> {
-        slots.iter().filter(|slot| self.shard.own.has(slot.block())).collect()
+        slots.iter().filter(|slot| self.keyspace.own.has(slot.stripe())).collect()
     }
 }

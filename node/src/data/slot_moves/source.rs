@@ -18,16 +18,16 @@ use ringfort_core::propagation::migration::{ExportStep, QueueMark, SlotExporter}
 use ringfort_core::resp::Value;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::{call_on, next_round, on_all_cores, sleep_ms, task_at};
-use ringfort_server::{CoreId, lock};
+use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, sleep_ms, task_at};
+use ringfort_server::{WorkerId, lock};
 
-use super::super::core::{Core, CoreHandle};
 use super::super::replication::{begin_log, writes_settled};
+use super::super::worker::{Worker, WorkerHandle};
 use super::{Export, HELD_BYTES_MIN, Halts, OutgoingMigration};
 
 /// The number of entries that the sweep examines per event loop iteration, during which clients
 /// wait.
-const ENTRIES_PER_ROUND: usize = 256;
+const ENTRIES_PER_ITERATION: usize = 256;
 
 /// The number of parts that one worker pipelines, so that the target never waits for the next one.
 const PARTS_IN_FLIGHT: usize = 16;
@@ -52,40 +52,40 @@ struct Destination {
 
 /// Exports `slots` to the node at `host:port`, and reports progress to the cluster's control
 /// thread.
-pub async fn give(core: CoreHandle, name: NodeId, slots: SlotSet, host: String, port: u16) {
-    let Some(export) = core.borrow_mut().export(name) else { return };
+pub async fn give(worker: WorkerHandle, name: NodeId, slots: SlotSet, host: String, port: u16) {
+    let Some(export) = worker.borrow_mut().export(name) else { return };
     let destination = {
-        let core = core.borrow();
-        let replication = &core.config.replication;
+        let worker = worker.borrow();
+        let replication = &worker.config.replication;
         let user = replication.masteruser.to_string().into_bytes();
         let target = Target {
             host,
             port,
-            is_tls: core.config.tls.tls_replication,
+            is_tls: worker.config.tls.tls_replication,
             user: Some(user).filter(|user| !user.is_empty()),
             password: replication.masterauth.as_option().map(<[u8]>::to_vec),
             ..Target::default()
         };
-        let timeout_ms = core.config.cluster.cluster_node_timeout_ms.max(1_000) as u64;
+        let timeout_ms = worker.config.cluster.cluster_node_timeout_ms.max(1_000) as u64;
         Destination { name, export, target: Arc::new(target), timeout_ms }
     };
     let send = async {
-        if let Err(why) = destination.send_all(&core, slots).await {
+        if let Err(why) = destination.send_all(&worker, slots).await {
             destination.export.fail(why);
         }
     };
-    join(send, destination.watch(&core)).await;
+    join(send, destination.watch(&worker)).await;
 }
 
 impl Destination {
     /// Enforces the soft limit and reports a failure to the cluster, until the export ends. The
     /// senders cannot do that, because they may be waiting for a stalled target.
-    async fn watch(&self, core: &CoreHandle) {
+    async fn watch(&self, worker: &WorkerHandle) {
         let name = self.name;
         let mut over_since_ms = None;
-        while core.borrow_mut().leaving(name).is_some() {
+        while worker.borrow_mut().leaving(name).is_some() {
             let (limit, now_ms) = {
-                let server = &core.borrow().server;
+                let server = &worker.borrow().server;
                 (server.settings.output_replica, server.now.mono_ms())
             };
             if limit.soft_bytes == 0 || self.export.backlog_bytes() <= limit.soft_bytes {
@@ -94,99 +94,100 @@ impl Destination {
                 self.export.fail_at_limit("soft", limit.soft_bytes);
             }
             if let Err(why) = self.export.check() {
-                core.borrow_mut().tell_control(move |control| control.copy_failed(name, &why));
+                worker.borrow_mut().tell_control(move |control| control.copy_failed(name, &why));
                 return;
             }
-            sleep_ms(core, WATCH_MS).await;
+            sleep_ms(worker, WATCH_MS).await;
         }
     }
 
-    async fn send_all(&self, core: &CoreHandle, slots: SlotSet) -> Result<(), String> {
+    async fn send_all(&self, worker: &WorkerHandle, slots: SlotSet) -> Result<(), String> {
         let name = self.name;
-        let lanes = self.establish(core, &slots).await?;
+        let queues = self.establish(worker, &slots).await?;
         // The migration tracks changes through propagated commands, so the log must be active.
-        begin_log(core).await;
-        core.borrow_mut().tell_replicas_of_leave(name, slots.clone());
-        on_all_cores(core, move |core| {
-            core.publish_effects();
-            let departure = SlotExporter::new(core.own_slots(&slots), lanes, HELD_BYTES_MIN);
-            if let Some(export) = core.export(name) {
-                *lock(&export.departures[core.server.id]) = departure;
+        begin_log(worker).await;
+        worker.borrow_mut().tell_replicas_of_leave(name, slots.clone());
+        on_all_workers(worker, move |worker| {
+            worker.publish_propagated();
+            let departure = SlotExporter::new(worker.own_slots(&slots), queues, HELD_BYTES_MIN);
+            if let Some(export) = worker.export(name) {
+                *lock(&export.departures[worker.server.id]) = departure;
             }
         })
         .await;
-        self.catch_up(core).await?;
+        self.catch_up(worker).await?;
         // This only updates the state that the target reports, so errors are ignored.
-        let _ = self.ask(core, &[b"SNAPSHOT-EOF", name.as_bytes()]).await;
-        self.tell(core, MigrationStage::Following, self.export.backlog_bytes());
-        self.catch_up(core).await?;
-        while core.borrow().halts().before_pause || !self.may_hold_writes(core).await {
-            self.halt(core, MigrationStage::Following).await?;
+        let _ = self.ask(worker, &[b"SNAPSHOT-EOF", name.as_bytes()]).await;
+        self.tell(worker, MigrationStage::Following, self.export.backlog_bytes());
+        self.catch_up(worker).await?;
+        while worker.borrow().halts().before_pause || !self.may_hold_writes(worker).await {
+            self.halt(worker, MigrationStage::Following).await?;
         }
         let until_ms = ringfort_net::clock::monotonic_us() / 1000 + HELD_MS;
-        on_all_cores(core, move |core| core.hold_writes(name, until_ms)).await;
-        writes_settled(core).await;
-        self.catch_up(core).await?;
-        self.ask(core, &[b"READY", name.as_bytes()]).await?;
-        while core.borrow().halts().before_grant {
-            self.halt(core, MigrationStage::Holding).await?;
+        on_all_workers(worker, move |worker| worker.hold_writes(name, until_ms)).await;
+        writes_settled(worker).await;
+        self.catch_up(worker).await?;
+        self.ask(worker, &[b"READY", name.as_bytes()]).await?;
+        while worker.borrow().halts().before_grant {
+            self.halt(worker, MigrationStage::Holding).await?;
         }
-        let held = on_all_cores(core, move |core| core.hold_writes_for_grant(name, until_ms));
+        let held =
+            on_all_workers(worker, move |worker| worker.hold_writes_for_grant(name, until_ms));
         if held.await.contains(&false) {
             return Err("Timed out before streaming completed".to_owned());
         }
         self.export.check()?;
-        core.borrow_mut().tell_control(move |control| control.slots_copied(name));
+        worker.borrow_mut().tell_control(move |control| control.slots_copied(name));
         Ok(())
     }
 
-    async fn may_hold_writes(&self, core: &CoreHandle) -> bool {
+    async fn may_hold_writes(&self, worker: &WorkerHandle) -> bool {
         let control =
-            core.borrow().cluster.as_ref().expect("slots migrate only in cluster mode").control;
+            worker.borrow().cluster.as_ref().expect("slots migrate only in cluster mode").control;
         let name = self.name;
-        call_on(core, control, move |control| control.may_hold_writes(name)).await
+        call_on(worker, control, move |control| control.may_hold_writes(name)).await
     }
 
     /// Waits briefly because another migration goes first or a test has halted this one. Sends the
     /// target a keepalive meanwhile.
-    async fn halt(&self, core: &CoreHandle, stage: MigrationStage) -> Result<(), String> {
-        sleep_ms(core, HALT_MS).await;
-        self.catch_up(core).await?;
-        self.ask(core, &[b"RUN", self.name.as_bytes(), b"0", b""]).await?;
-        self.tell(core, stage, 0);
+    async fn halt(&self, worker: &WorkerHandle, stage: MigrationStage) -> Result<(), String> {
+        sleep_ms(worker, HALT_MS).await;
+        self.catch_up(worker).await?;
+        self.ask(worker, &[b"RUN", self.name.as_bytes(), b"0", b""]).await?;
+        self.tell(worker, stage, 0);
         Ok(())
     }
 
-    fn tell(&self, core: &CoreHandle, stage: MigrationStage, waiting_bytes: usize) {
+    fn tell(&self, worker: &WorkerHandle, stage: MigrationStage, waiting_bytes: usize) {
         let name = self.name;
-        core.borrow_mut().tell_control(move |control| {
+        worker.borrow_mut().tell_control(move |control| {
             control.report_copy_progress(name, stage, waiting_bytes as u64);
         });
     }
 
     /// Opens the migration on the target. Returns the target's number of workers.
-    async fn establish(&self, core: &CoreHandle, slots: &SlotSet) -> Result<usize, String> {
+    async fn establish(&self, worker: &WorkerHandle, slots: &SlotSet) -> Result<usize, String> {
         let control =
-            core.borrow().cluster.as_ref().expect("slots migrate only in cluster mode").control;
-        let myself = call_on(core, control, |control| control.my_id());
+            worker.borrow().cluster.as_ref().expect("slots migrate only in cluster mode").control;
+        let myself = call_on(worker, control, |control| control.my_id());
         let myself = myself.await;
         let ranges = slots.ranges().flat_map(|(first, last)| [first, last]);
         let ranges: Vec<String> = ranges.map(|slot| slot.number().to_string()).collect();
         let mut words: Vec<&[u8]> = vec![b"ESTABLISH", b"SOURCE", myself.as_bytes()];
         words.extend([&b"NAME"[..], self.name.as_bytes(), b"SLOTSRANGE"]);
         words.extend(ranges.iter().map(String::as_bytes));
-        match self.ask(core, &words).await? {
-            Value::Integer(lanes) if (1..=1024).contains(&lanes) => Ok(lanes as usize),
+        match self.ask(worker, &words).await? {
+            Value::Integer(queues) if (1..=1024).contains(&queues) => Ok(queues as usize),
             _ => Err("The target does not support this slot migration protocol".to_owned()),
         }
     }
 
-    async fn ask(&self, core: &CoreHandle, words: &[&[u8]]) -> Result<Value, String> {
+    async fn ask(&self, worker: &WorkerHandle, words: &[&[u8]]) -> Result<Value, String> {
         let words = [&b"CLUSTER"[..], b"SYNCSLOTS"].into_iter().chain(words.iter().copied());
-        match ask(core, &self.target, words, self.timeout_ms).await {
+        match ask(worker, &self.target, words, self.timeout_ms).await {
             Ok(Value::Error(text)) => Err(String::from_utf8_lossy(&text).into_owned()),
             Ok(value) => {
-                self.export.note_answer(core.borrow().server.now.mono_ms());
+                self.export.note_answer(worker.borrow().server.now.mono_ms());
                 Ok(value)
             }
             Err(OutgoingError::Unreachable(reason)) => {
@@ -201,20 +202,20 @@ impl Destination {
 
     /// Returns when the target has run the sweep and all changes made before the call, and few
     /// later changes are queued. While writes are paused for the export, none are queued.
-    async fn catch_up(&self, core: &CoreHandle) -> Result<(), String> {
-        let (here, cores) = (core.borrow().server.id, core.borrow().server.cores);
-        let behind = Arc::new(AtomicUsize::new(cores));
-        let sent = (0..cores).map(async |worker| {
+    async fn catch_up(&self, worker: &WorkerHandle) -> Result<(), String> {
+        let (here, workers) = (worker.borrow().server.id, worker.borrow().server.workers);
+        let behind = Arc::new(AtomicUsize::new(workers));
+        let sent = (0..workers).map(async |id| {
             let (destination, behind) = (self.clone(), Arc::clone(&behind));
-            let send = async move |core: CoreHandle| {
-                if let Err(why) = destination.send_queues(&core, &behind).await {
+            let send = async move |worker: WorkerHandle| {
+                if let Err(why) = destination.send_queues(&worker, &behind).await {
                     destination.export.fail(why);
                 }
             };
-            if worker == here {
-                return send(Rc::clone(core)).await;
+            if id == here {
+                return send(Rc::clone(worker)).await;
             }
-            task_at(core, CoreId::new(worker), send).await
+            task_at(worker, WorkerId::new(id), send).await
         });
         join_all(sent).await;
         self.export.check()
@@ -223,23 +224,23 @@ impl Destination {
     /// Sends one worker's queues to the target, in order over its own connection. `behind` counts
     /// the workers that have not caught up. Those that have keep sending, or their queues would
     /// grow meanwhile.
-    async fn send_queues(&self, core: &CoreHandle, behind: &AtomicUsize) -> Result<(), String> {
+    async fn send_queues(&self, worker: &WorkerHandle, behind: &AtomicUsize) -> Result<(), String> {
         type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, String>> + 'a>>;
         let mut away: VecDeque<Answer<'_>> = VecDeque::new();
         let name = self.name;
         let (mut mark, mut has_caught_up) = (None, false);
         let (mut told_ms, mut parts_in_a_row) = (0, 0);
         loop {
-            let (next, is_close) = core.borrow_mut().next_export_part(name, &mut mark)?;
+            let (next, is_close) = worker.borrow_mut().next_export_part(name, &mut mark)?;
             if is_close && !std::mem::replace(&mut has_caught_up, true) {
                 behind.fetch_sub(1, Relaxed);
             }
             let (is_idle, is_part) =
                 (next == ExportStep::Nothing, matches!(next, ExportStep::Part(..)));
-            if let ExportStep::Part(lane, commands) = next {
+            if let ExportStep::Part(queue, commands) = next {
                 let mut answer: Answer<'_> = Box::pin(async move {
-                    let lane = lane.to_string();
-                    self.ask(core, &[b"RUN", name.as_bytes(), lane.as_bytes(), &commands]).await
+                    let queue = queue.to_string();
+                    self.ask(worker, &[b"RUN", name.as_bytes(), queue.as_bytes(), &commands]).await
                 });
                 // The first poll sends the request.
                 let asked = poll_fn(|context| Poll::Ready(answer.as_mut().poll(context))).await;
@@ -255,10 +256,10 @@ impl Destination {
             if is_done {
                 return Ok(());
             }
-            let now_ms = core.borrow().server.now.mono_ms();
+            let now_ms = worker.borrow().server.now.mono_ms();
             if now_ms >= told_ms + 100 {
                 told_ms = now_ms;
-                self.tell(core, MigrationStage::Copying, self.export.backlog_bytes());
+                self.tell(worker, MigrationStage::Copying, self.export.backlog_bytes());
             }
             // Clients can write many parts in one event loop iteration, so one is not enough.
             parts_in_a_row += 1;
@@ -267,15 +268,15 @@ impl Destination {
             }
             parts_in_a_row = 0;
             if is_idle {
-                sleep_ms(core, 1).await;
+                sleep_ms(worker, 1).await;
             } else {
-                next_round().await;
+                next_iteration().await;
             }
         }
     }
 }
 
-impl Core {
+impl Worker {
     fn halts(&self) -> Halts {
         self.cluster.as_ref().map(|cluster| cluster.moves.halts).unwrap_or_default()
     }
@@ -296,14 +297,14 @@ impl Core {
         mark: &mut Option<QueueMark>,
     ) -> Result<(ExportStep, bool), String> {
         // Report this iteration's changes to the departure before reading from it.
-        self.publish_effects();
+        self.publish_propagated();
         let leaving = self.leaving(name).ok_or("The migration was cancelled")?;
         let (export, holds_writes) = (Arc::clone(&leaving.export), leaving.holds_writes);
         let mut departure = lock(&export.departures[self.server.id]);
         if mark.is_none() {
             *mark = departure.mark();
         }
-        let next = departure.next(&self.shard, ENTRIES_PER_ROUND);
+        let next = departure.next(&self.keyspace, ENTRIES_PER_ITERATION);
         let is_close = next == ExportStep::Nothing
             || !holds_writes
                 && mark.as_ref().is_some_and(|mark| departure.has_passed(mark))

@@ -17,13 +17,13 @@ use ringfort_core::slot::Slot;
 use ringfort_core::store::DetachedTables;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
-use ringfort_server::tasks::{call_on, next_round, on_all_cores, sleep_ms};
+use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, sleep_ms};
 
-use super::super::claims::{claim_all, write_importing_slots};
 use super::super::client::Client;
 use super::super::cluster::{drop_keys, parse_slot, stops_key_removal};
-use super::super::core::{Core, CoreHandle};
+use super::super::locks::{lock_all, write_importing_slots};
 use super::super::replication::{append_only, next_ack};
+use super::super::worker::{Worker, WorkerHandle};
 use crate::cluster::SlotMap;
 
 pub struct IncomingMigration {
@@ -42,7 +42,7 @@ const REPLICAS_MS: u64 = 500;
 /// Handles CLUSTER SYNCSLOTS, from a migration's source or from this node's primary. The parent
 /// module describes the protocol.
 pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let core = &client.core;
+    let worker = &client.worker;
     if client.caller.is_primary {
         let told = if args.is(2, "conf") { parse_task(args) } else { Some(parse_event(args)?) };
         let Some(MigrationNotice { name, slots, arrives, leaves }) = told else {
@@ -50,12 +50,12 @@ pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Err
             return Ok(client.reply(|reply| reply.ok()));
         };
         let known = (arrives || leaves).then(|| slots.clone());
-        let ended = core.borrow_mut().note_at_primary(name, known);
+        let ended = worker.borrow_mut().note_at_primary(name, known);
         // Hides keys whose slots another node still owns.
         let (hidden, shown) = (arrives.then_some(slots), ended.unwrap_or_default());
-        on_all_cores(core, move |core| match &hidden {
-            Some(slots) => core.hide_slots(slots),
-            None => core.show_slots(&shown),
+        on_all_workers(worker, move |worker| match &hidden {
+            Some(slots) => worker.hide_slots(slots),
+            None => worker.show_slots(&shown),
         })
         .await;
         return Ok(client.reply(|reply| reply.ok()));
@@ -63,23 +63,24 @@ pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Err
     if args.is(2, "establish") {
         let (name, source, slots) = parse_move(&args.from(3))?;
         let source = source.ok_or(Error::SYNTAX)?;
-        begin(core, name, source, slots).await?;
-        let shards = core.borrow().server.cores;
-        return Ok(client.reply(|reply| reply.int(shards as i64)));
+        begin(worker, name, source, slots).await?;
+        let workers = worker.borrow().server.workers;
+        return Ok(client.reply(|reply| reply.int(workers as i64)));
     }
     let name = args.get(3).and_then(NodeId::parse).ok_or(Error::SYNTAX)?;
     if args.is(2, "run") && args.len() == 6 {
-        let shard = usize::try_from(number::integer(args.at(4))?).ok();
-        let shard = shard.filter(|shard| *shard < core.borrow().server.cores);
+        let keyspace = usize::try_from(number::integer(args.at(4))?).ok();
+        let keyspace = keyspace.filter(|keyspace| *keyspace < worker.borrow().server.workers);
         let commands = args.at(5).to_vec();
-        core.borrow_mut().make_room_for_import()?;
-        let run = move |core: &mut Core| core.run_arriving(name, &commands);
-        write_importing_slots(core, shard.ok_or(Error::SYNTAX)?, |_| false, run).await?;
+        worker.borrow_mut().make_room_for_import()?;
+        let run = move |worker: &mut Worker| worker.run_arriving(name, &commands);
+        write_importing_slots(worker, keyspace.ok_or(Error::SYNTAX)?, |_| false, run).await?;
     } else if args.is(2, "snapshot-eof") && args.len() == 4 {
-        core.borrow_mut()
+        worker
+            .borrow_mut()
             .tell_control(move |it| it.report_copy_progress(name, MigrationStage::Keeping, 0));
     } else if args.is(2, "ready") && args.len() == 4 {
-        finish(core, name).await?;
+        finish(worker, name).await?;
     } else {
         return Err(Error::SYNTAX);
     }
@@ -150,96 +151,96 @@ fn parse_move(args: &Args<'_>) -> Result<(NodeId, Option<NodeId>, SlotSet), Erro
 }
 
 async fn begin(
-    core: &CoreHandle,
+    worker: &WorkerHandle,
     name: NodeId,
     source: NodeId,
     slots: SlotSet,
 ) -> Result<(), Error> {
-    let control = core.borrow().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.control;
+    let control = worker.borrow().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.control;
     let told = slots.clone();
-    call_on(core, control, move |control| control.receive_slots(name, source, told)).await?;
+    call_on(worker, control, move |control| control.receive_slots(name, source, told)).await?;
     // Wait until the keys of an earlier attempt are deleted. Replicas could not distinguish them
     // from the new keys.
     let wanted = slots.clone();
-    let is_tidy = move |core: &mut Core| {
-        let mut arriving = core.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
+    let is_tidy = move |worker: &mut Worker| {
+        let mut arriving = worker.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
         arriving.all(|earlier| earlier.slots.without(&wanted) == earlier.slots)
     };
-    while on_all_cores(core, is_tidy.clone()).await.contains(&false) {
-        sleep_ms(core, 1).await;
+    while on_all_workers(worker, is_tidy.clone()).await.contains(&false) {
+        sleep_ms(worker, 1).await;
     }
-    drop_keys(core, &slots).await;
-    core.borrow_mut().tell_replicas_of_move(b"ESTABLISH", name, &slots);
-    let claimed = claim_all(core).await;
-    let begin = move |core: &mut Core| {
-        let arrival = SlotImporter::new(&mut core.shard);
+    drop_keys(worker, &slots).await;
+    worker.borrow_mut().tell_replicas_of_move(b"ESTABLISH", name, &slots);
+    let locked = lock_all(worker).await;
+    let begin = move |worker: &mut Worker| {
+        let arrival = SlotImporter::new(&mut worker.keyspace);
         let arriving =
             IncomingMigration { name, slots: slots.clone(), arrival, told_ms: 0, is_over: false };
-        if let Some(cluster) = &mut core.cluster {
+        if let Some(cluster) = &mut worker.cluster {
             cluster.moves.arriving.push(arriving);
         }
     };
-    claimed.on_all_cores(core, begin).await;
-    claimed.release(core);
+    locked.on_all_workers(worker, begin).await;
+    locked.release(worker);
     // If the migration ended before this, nothing else would delete its keys.
-    if call_on(core, control, move |control| control.is_moving(name)).await {
+    if call_on(worker, control, move |control| control.is_moving(name)).await {
         return Ok(());
     }
-    drop_received(Rc::clone(core), name).await;
+    drop_received(Rc::clone(worker), name).await;
     Err(NO_MOVE)
 }
 
 /// Handles READY, which says that everything was sent. Returns once the AOF has the imported keys,
 /// and the replicas too unless they take more than [`REPLICAS_MS`].
-async fn finish(core: &CoreHandle, name: NodeId) -> Result<(), Error> {
-    let is_here = move |core: &mut Core| core.arriving(name).is_some();
-    if on_all_cores(core, is_here).await.contains(&false) {
+async fn finish(worker: &WorkerHandle, name: NodeId) -> Result<(), Error> {
+    let is_here = move |worker: &mut Worker| worker.arriving(name).is_some();
+    if on_all_workers(worker, is_here).await.contains(&false) {
         return Err(NO_MOVE);
     }
     let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + REPLICAS_MS;
     let (end, online) = {
-        let mut core = core.borrow_mut();
-        core.publish_effects();
-        let replication = &core.shared.replication;
+        let mut worker = worker.borrow_mut();
+        worker.publish_propagated();
+        let replication = &worker.shared.replication;
         (replication.log.end(), replication.online().len())
     };
     let mut has_asked = false;
-    while core.borrow().replicas_at(end) < online {
-        let Some(ack) = next_ack(core, Some(deadline_ms)) else { break };
+    while worker.borrow().replicas_at(end) < online {
+        let Some(ack) = next_ack(worker, Some(deadline_ms)) else { break };
         if !std::mem::replace(&mut has_asked, true) {
-            core.borrow_mut().request_acks();
+            worker.borrow_mut().request_acks();
         }
         ack.arrives().await;
     }
     // Sync first, because the source is about to delete keys that are durable there.
-    let synced = append_only::sync(core).await;
+    let synced = append_only::sync(worker).await;
     synced.map_err(|error| Error::text(format!("ERR Errors writing to the AOF file: {error}")))?;
-    core.borrow_mut().tell_control(move |control| control.slots_received(name));
+    worker.borrow_mut().tell_control(move |control| control.slots_received(name));
     Ok(())
 }
 
 const NO_MOVE: Error = Error::new("ERR No such slot migration");
 
 /// Deletes the keys imported by a failed migration.
-pub async fn drop_received(core: CoreHandle, name: NodeId) {
-    let stop = move |core: &mut Core| {
-        if let Some(arriving) = core.arriving(name) {
+pub async fn drop_received(worker: WorkerHandle, name: NodeId) {
+    let stop = move |worker: &mut Worker| {
+        if let Some(arriving) = worker.arriving(name) {
             arriving.is_over = true;
         }
     };
-    on_all_cores(&core, stop).await;
+    on_all_workers(&worker, stop).await;
     // Delete key by key and propagate it, because replicas store these keys with all others.
-    let cores = core.borrow().server.cores;
-    for shard in 0..cores {
-        let drop_some = move |core: &mut Core| core.drop_some_arrived(name);
-        while write_importing_slots(&core, shard, stops_key_removal, drop_some).await {
-            next_round().await;
+    let workers = worker.borrow().server.workers;
+    for keyspace in 0..workers {
+        let drop_some = move |worker: &mut Worker| worker.drop_some_arrived(name);
+        while write_importing_slots(&worker, keyspace, stops_key_removal, drop_some).await {
+            next_iteration().await;
         }
     }
-    core.borrow_mut().tell_replicas_of_end(name, false);
+    worker.borrow_mut().tell_replicas_of_end(name, false);
 }
 
-impl Core {
+impl Worker {
     fn arriving(&mut self, name: NodeId) -> Option<&mut IncomingMigration> {
         let arriving = &mut self.cluster.as_mut()?.moves.arriving;
         arriving.iter_mut().find(|arriving| arriving.name == name)
@@ -251,9 +252,9 @@ impl Core {
     }
 
     /// Returns the separate key spaces that hold the keys imported so far, one per migration.
-    pub fn arriving_shards(&mut self) -> impl Iterator<Item = &mut Keyspace> {
+    pub fn arriving_keyspaces(&mut self) -> impl Iterator<Item = &mut Keyspace> {
         let moves = self.cluster.iter_mut().flat_map(|cluster| &mut cluster.moves.arriving);
-        moves.map(|each| each.arrival.shard())
+        moves.map(|each| each.arrival.keyspace())
     }
 
     fn make_room_for_import(&mut self) -> Result<(), Error> {
@@ -267,7 +268,7 @@ impl Core {
         let (now, now_ms) = (self.server.now.wall_ms, self.server.now.mono_ms());
         let arriving = self.arriving(name).filter(|arriving| !arriving.is_over).ok_or(NO_MOVE)?;
         let result = arriving.arrival.run(commands, now);
-        let effects = arriving.arrival.effects().take();
+        let propagated = arriving.arrival.propagated().take();
         let is_due = now_ms >= arriving.told_ms + TELL_MS;
         if is_due {
             arriving.told_ms = now_ms;
@@ -275,15 +276,15 @@ impl Core {
                 control.report_copy_progress(name, MigrationStage::Receiving, 0)
             });
         }
-        self.publish_apart(&effects);
+        self.publish_apart(&propagated);
         result
     }
 
     /// Returns the stripes of the imported slots that `map` assigns to this node.
-    pub fn blocks_arrived(&self, map: &SlotMap) -> NumberSet {
+    pub fn stripes_arrived(&self, map: &SlotMap) -> NumberSet {
         let arriving = self.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
         let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
-        arrived.flat_map(|arrived| arrived.slots.iter()).map(Slot::block).collect()
+        arrived.flat_map(|arrived| arrived.slots.iter()).map(Slot::stripe).collect()
     }
 
     /// Merges the imported keys into the key space for the slots that `map` assigns to this node.
@@ -295,7 +296,7 @@ impl Core {
         cluster.moves.arriving = arriving;
         for mut arrived in arrived {
             self.end_capture(&mut arrived.arrival);
-            arrived.arrival.settle(&mut self.shard);
+            arrived.arrival.settle(&mut self.keyspace);
         }
     }
 
@@ -314,8 +315,8 @@ impl Core {
         const KEYS_MAX: usize = 500;
         let Some(arriving) = self.arriving(name) else { return false };
         if arriving.arrival.drop_some(KEYS_MAX) {
-            let effects = arriving.arrival.effects().take();
-            self.publish_apart(&effects);
+            let propagated = arriving.arrival.propagated().take();
+            self.publish_apart(&propagated);
             return true;
         }
         if let Some(cluster) = &mut self.cluster {
@@ -400,11 +401,11 @@ impl Core {
     ) {
         let Some(cluster) = &mut self.cluster else { return };
         for arriving in &mut cluster.moves.arriving {
-            let shard = arriving.arrival.shard();
-            shard.effects.enabled |= is_logged;
-            let own = snapshot::begin(shard, options);
+            let keyspace = arriving.arrival.keyspace();
+            keyspace.propagated.enabled |= is_logged;
+            let own = snapshot::begin(keyspace, options);
             if !is_for_replicas {
-                snapshot::give_up(shard);
+                snapshot::give_up(keyspace);
                 continue;
             }
             for (size, own) in sizes.iter_mut().zip(own) {
@@ -417,14 +418,14 @@ impl Core {
     /// Returns an import key space whose snapshot is unfinished, if any. Imported keys come first
     /// in a snapshot.
     pub fn captured_arrival(&mut self) -> Option<&mut Keyspace> {
-        self.arriving_shards().find(|shard| snapshot::is_under_way(shard))
+        self.arriving_keyspaces().find(|keyspace| snapshot::is_under_way(keyspace))
     }
 
     /// Adds all remaining imported keys to the running snapshot, because their slots are about to
     /// be merged into the key space.
     fn end_capture(&mut self, arrival: &mut SlotImporter) {
         let mut freed: Vec<DetachedTables> = Vec::new();
-        while let Some(captured) = snapshot::step(arrival.shard(), usize::MAX, &mut freed) {
+        while let Some(captured) = snapshot::step(arrival.keyspace(), usize::MAX, &mut freed) {
             self.bring(captured);
         }
     }

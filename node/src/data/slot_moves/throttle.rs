@@ -11,7 +11,7 @@ use ringfort_core::slot::{Slot, slot_of};
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{Flow, Role, Wait, lock};
 
-use super::super::core::{Connection, Core};
+use super::super::worker::{Connection, Worker};
 
 /// The backlog of all workers together at which writes are delayed. It absorbs bursts.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
@@ -23,7 +23,7 @@ const SWEPT_BACKLOG_BYTES_MAX: usize = 256 << 10;
 /// Delayed commands are retried after this time.
 const RETRY_MS: u64 = 1;
 
-impl Core {
+impl Worker {
     /// Makes the connection wait if its command writes to a slot whose export is behind.
     #[cold]
     pub fn throttle_for_export(
@@ -33,7 +33,7 @@ impl Core {
         command: &Command,
     ) -> Option<Flow> {
         // With one worker, writes would otherwise reach the queues only once per iteration.
-        self.publish_effects();
+        self.publish_propagated();
         let must_wait = match (command.spec.handler, &connection.session.transaction) {
             (Handler::Session(SessionCommand::Exec), Some(transaction)) => {
                 transaction.queued.iter().map(OwnedCommand::get).any(|it| self.must_wait(&it))
@@ -46,10 +46,10 @@ impl Core {
         let throttled = &mut self.cluster.as_mut()?.moves.throttled;
         throttled.push(index);
         if throttled.len() == 1 {
-            let core = self.server.handle();
+            let worker = self.server.handle();
             self.server.spawn(async move {
-                sleep_ms(&core, RETRY_MS).await;
-                core.borrow_mut().retry_throttled();
+                sleep_ms(&worker, RETRY_MS).await;
+                worker.borrow_mut().retry_throttled();
             });
         }
         Some(Flow::Wait(Wait::Backlog))
@@ -62,7 +62,7 @@ impl Core {
         let limit = self.server.settings.output_replica;
         let limits = [limit.hard_bytes, limit.soft_bytes].into_iter().filter(|bytes| *bytes > 0);
         let total_bytes = limits.map(|bytes| bytes / 4).fold(BACKLOG_BYTES_MAX, usize::min);
-        let mut bytes_max = total_bytes / self.server.cores;
+        let mut bytes_max = total_bytes / self.server.workers;
         if departure.is_swept() {
             bytes_max = bytes_max.min(SWEPT_BACKLOG_BYTES_MAX);
         }

@@ -22,7 +22,7 @@ pub enum Side {
 pub struct Comparison {
     redis: Verifier,
     pub ours: Verifier,
-    pub folder: CertificateDirectory,
+    pub directory: CertificateDirectory,
     issued: Issued,
 }
 
@@ -34,20 +34,20 @@ pub struct Verifier {
 
 impl Comparison {
     pub fn start() -> Comparison {
-        let folder = CertificateDirectory::create();
+        let directory = CertificateDirectory::create();
         let ours = Start::ringfort(1).option("--tls-auto-reload-interval", "0");
         let [redis, ours] = [Start::redis(), ours].map(|it| {
-            let node = it.with_tls(&folder).option("--loglevel", "verbose").node();
+            let node = it.with_tls(&directory).option("--loglevel", "verbose").node();
             let verifier = Verifier { admin: RefCell::new(node.connect()), node };
             verifier.run(&["CONFIG", "SET", "tls-session-caching", "no"]);
             verifier
         });
-        Comparison { redis, ours, folder, issued: Issued::default() }
+        Comparison { redis, ours, directory, issued: Issued::default() }
     }
 
     pub fn install(&mut self, hierarchy: &[Spec]) {
-        self.issued.write(&self.folder, hierarchy);
-        self.configure("tls-ca-cert-file", &self.folder.path("trusted.crt"));
+        self.issued.write(&self.directory, hierarchy);
+        self.configure("tls-ca-cert-file", &self.directory.path("trusted.crt"));
     }
 
     pub fn configure(&self, name: &str, value: &str) {
@@ -62,7 +62,7 @@ impl Comparison {
             protocols: version.to_owned(),
             client_auth: ClientAuth::NotAsked,
             session_lifetime_s: 0,
-            ..self.folder.options("peer")
+            ..self.directory.options("peer")
         });
         let peer = peer.unwrap();
         [&self.redis, &self.ours].map(|verifier| match side {

@@ -130,7 +130,7 @@ pub struct Issued(HashMap<String, String>);
 
 impl Issued {
     /// Writes the CA file `trusted.crt`, and the peer's `peer.crt` and `peer.key`.
-    pub fn write(&mut self, folder: &CertificateDirectory, hierarchy: &[Spec]) {
+    pub fn write(&mut self, directory: &CertificateDirectory, hierarchy: &[Spec]) {
         let mut files: Vec<String> = Vec::new();
         let (mut trusted, mut sent) = (String::new(), String::new());
         for (index, spec) in hierarchy.iter().enumerate() {
@@ -143,30 +143,31 @@ impl Issued {
                 Some(at) => format!("-cert {} -keyfile {}.key", files[at], hierarchy[at].key),
                 None => format!("-selfsign -keyfile {}.key", spec.key),
             };
-            let file = self.issue(folder, spec, &signer);
+            let file = self.issue(directory, spec, &signer);
             if matches!(spec.location, Location::File | Location::Both) {
                 trusted += &match spec.trust {
-                    "" => folder.text(&file),
-                    options => folder.openssl(&format!("x509 -in {file} -trustout {options}")),
+                    "" => directory.text(&file),
+                    options => directory.openssl(&format!("x509 -in {file} -trustout {options}")),
                 };
             }
             if matches!(spec.location, Location::Sent | Location::Both)
                 || index == hierarchy.len() - 1
             {
-                sent.insert_str(0, &folder.text(&file));
+                sent.insert_str(0, &directory.text(&file));
             }
             files.push(file);
         }
         // A CA file must not be empty.
-        folder.write(
+        directory.write(
             "trusted.crt",
-            &if trusted.is_empty() { folder.text("ca.crt") } else { trusted },
+            &if trusted.is_empty() { directory.text("ca.crt") } else { trusted },
         );
-        folder.write("peer.crt", &sent);
-        folder.write("peer.key", &folder.text(&format!("{}.key", hierarchy.last().unwrap().key)));
+        directory.write("peer.crt", &sent);
+        directory
+            .write("peer.key", &directory.text(&format!("{}.key", hierarchy.last().unwrap().key)));
     }
 
-    fn issue(&mut self, folder: &CertificateDirectory, spec: &Spec, signer: &str) -> String {
+    fn issue(&mut self, directory: &CertificateDirectory, spec: &Spec, signer: &str) -> String {
         let Spec { subject, key, signature, years: (from, to), .. } = spec;
         let extensions = spec.extensions.join("\n");
         let options = format!(
@@ -177,22 +178,22 @@ impl Issued {
         let file = format!("{}.crt", self.0.len());
         let entry = self.0.entry(format!("{subject} {options} {extensions}"));
         let file = entry.or_insert_with(|| {
-            create_key(folder, key);
-            folder.write("index", "");
-            folder.write("hierarchy.conf", CONFIGURATION);
-            folder.write("extensions", &(extensions + SECTIONS));
+            create_key(directory, key);
+            directory.write("index", "");
+            directory.write("hierarchy.conf", CONFIGURATION);
+            directory.write("extensions", &(extensions + SECTIONS));
             let command = format!(
                 "ca -config hierarchy.conf -batch -notext -preserveDN -utf8 -out {file} {options}"
             );
-            folder.openssl_with(command.split_whitespace().chain(["-subj", subject]));
+            directory.openssl_with(command.split_whitespace().chain(["-subj", subject]));
             file
         });
         file.clone()
     }
 }
 
-fn create_key(folder: &CertificateDirectory, key: &str) {
-    if Path::new(&folder.path(&format!("{key}.csr"))).exists() {
+fn create_key(directory: &CertificateDirectory, key: &str) {
+    if Path::new(&directory.path(&format!("{key}.csr"))).exists() {
         return;
     }
     let algorithm = match key.split_once(':').unwrap() {
@@ -201,7 +202,7 @@ fn create_key(folder: &CertificateDirectory, key: &str) {
         ("rsa", _) => key.to_owned(),
         (other, _) => other.to_owned(),
     };
-    folder.openssl(&format!(
+    directory.openssl(&format!(
         "req -new -newkey {algorithm} -nodes -subj /CN=unused -keyout {key}.key -out {key}.csr"
     ));
 }

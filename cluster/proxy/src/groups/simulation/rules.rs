@@ -79,7 +79,8 @@ impl World {
                         machine.describe(0)
                     ));
                 }
-                if proxy.cores.iter().any(|core| core.route(slot, self.now_ms) != Some(owner)) {
+                if proxy.workers.iter().any(|worker| worker.route(slot, self.now_ms) != Some(owner))
+                {
                     return Some(format!(
                         "a worker of proxy {number} has no route to {slot}: {record}"
                     ));

@@ -70,7 +70,7 @@ fn slot_reopens_if_its_target_is_unreachable() {
     world.cuts.extend(cuts);
     world.run_ms(4 * LEASE_MS);
     for proxy in &world.proxies {
-        assert_eq!(proxy.cores[0].route(slot(0), world.now_ms), Some(group(0)));
+        assert_eq!(proxy.workers[0].route(slot(0), world.now_ms), Some(group(0)));
     }
     world.cuts.clear();
     world.release_held();

@@ -12,7 +12,7 @@ use super::wires::{Message, WireId};
 use super::{KEYS_OF_TAG, Machine, Slot, TAGS, World, group, key};
 
 /// The number of workers per proxy. Also the index of the state machine's own upstream connection.
-const CORES: usize = 2;
+const WORKERS: usize = 2;
 /// The timeout for a reply from a node.
 const ANSWER_MS_MAX: u64 = 2000;
 /// The longest time that a client waits for its command to be sent.
@@ -24,7 +24,7 @@ const BUSY: &[u8] = b"ERR Target instance replied with error: BUSYKEY";
 pub(super) enum Event {
     Tick,
     Map {
-        core: usize,
+        worker: usize,
         map: RouteMap,
     },
     /// A client issues a command.
@@ -56,7 +56,7 @@ pub(super) enum Sent {
 
 #[derive(Clone, Debug)]
 pub(super) struct Op {
-    core: usize,
+    worker: usize,
     command: Vec<Vec<u8>>,
     since_ms: u64,
     /// The source and target between which the command's key has been migrated.
@@ -72,12 +72,12 @@ impl Op {
 }
 
 #[derive(Default)]
-pub(super) struct Core {
+pub(super) struct Worker {
     map: Option<RouteMap>,
     under_way: BTreeMap<Slot, u64>,
 }
 
-impl Core {
+impl Worker {
     pub fn route(&self, slot: Slot, now_ms: u64) -> Option<Group> {
         match self.map.as_ref()?.route(slot, now_ms) {
             Route::To(group) => Some(group),
@@ -93,7 +93,7 @@ pub(super) struct Proxy {
     pub is_paused: bool,
     /// The events that occurred while the proxy was paused.
     pub missed: Vec<Event>,
-    pub cores: [Core; CORES],
+    pub workers: [Worker; WORKERS],
     /// Connections by group and worker index, each with whether it is ready for commands.
     wires: BTreeMap<(usize, usize), (WireId, bool)>,
     tick_ms: u64,
@@ -164,13 +164,13 @@ impl World {
             Action::InstallMap(map) => {
                 let proxy = &mut self.proxies[at];
                 proxy.newest = Some(map.clone());
-                for core in 0..CORES {
+                for worker in 0..WORKERS {
                     // Each worker adopts maps in order, after a random delay.
                     let ms = self.now_ms + self.random.below(3);
                     let proxy = &mut self.proxies[at];
                     proxy.map_ms = proxy.map_ms.max(ms);
                     let ms = proxy.map_ms - self.now_ms;
-                    self.later(at, ms, Event::Map { core, map: map.clone() });
+                    self.later(at, ms, Event::Map { worker, map: map.clone() });
                 }
             }
             Action::Warn(text) => self.warnings.push(text),
@@ -181,14 +181,14 @@ impl World {
                     let words = words.join(" ").replace("{ringfort-proxy}:", "");
                     format!("proxy {at} asks group {group}: {words}")
                 });
-                self.write(at, CORES, group, command, Expected::Call(call));
+                self.write(at, WORKERS, group, command, Expected::Call(call));
             }
             Action::MoveKeys { call, from, to, keys } => {
                 let now_ms = self.now_ms;
                 let holds = |map: &RouteMap| map.holds(from, now_ms) && map.holds(to, now_ms);
                 let expected = Expected::Call(call);
                 if self.proxies[at].newest.as_ref().is_some_and(holds) {
-                    self.write(at, CORES, from, migration(to, &keys), expected);
+                    self.write(at, WORKERS, from, migration(to, &keys), expected);
                 } else {
                     self.later(at, 0, Event::Answered(expected, None));
                 }
@@ -201,12 +201,12 @@ impl World {
     fn write(
         &mut self,
         at: usize,
-        lane: usize,
+        upstream: usize,
         to: Group,
         command: Vec<Vec<u8>>,
         expected: Expected,
     ) {
-        let place = (to.index(), lane);
+        let place = (to.index(), upstream);
         match self.proxies[at].wires.get(&place).copied() {
             Some((wire, true)) if self.wires.get(&wire).is_some_and(|it| it.is_open[1]) => {
                 let ms = self.random.below(2);
@@ -217,7 +217,7 @@ impl World {
             _ => {
                 let Some(machine) = &self.proxies[at].machine else { return };
                 let name = machine.connection_name();
-                let wire = self.dial(at, to.index(), lane == CORES, name);
+                let wire = self.dial(at, to.index(), upstream == WORKERS, name);
                 self.proxies[at].wires.insert(place, (wire, false));
                 self.write_now(at, wire, vec![b"HELLO".to_vec()], Expected::Ready);
             }
@@ -240,8 +240,8 @@ impl World {
         let now_ms = self.now_ms;
         match event {
             Event::Tick => self.with(at, |machine| machine.tick(now_ms)),
-            Event::Map { core, map } => {
-                self.proxies[at].cores[core].map = Some(map);
+            Event::Map { worker, map } => {
+                self.proxies[at].workers[worker].map = Some(map);
                 self.look_if_drained(at);
             }
             Event::Client => {
@@ -249,10 +249,10 @@ impl World {
                 self.later(at, ms, Event::Client);
                 if self.proxies[at].has_clients {
                     let command = self.clients_command();
-                    let core = self.random.below(CORES as u64) as usize;
+                    let worker = self.random.below(WORKERS as u64) as usize;
                     self.attempt(
                         at,
-                        Op { core, command, since_ms: now_ms, moved: None, is_stuck: false },
+                        Op { worker, command, since_ms: now_ms, moved: None, is_stuck: false },
                     );
                 }
             }
@@ -286,7 +286,7 @@ impl World {
 
     fn attempt(&mut self, at: usize, mut op: Op) {
         let (now_ms, slot) = (self.now_ms, op.slot());
-        let map = self.proxies[at].cores[op.core].map.as_ref();
+        let map = self.proxies[at].workers[op.worker].map.as_ref();
         let route = map.map_or(Route::Held, |map| map.route(slot, now_ms));
         let is_stuck = std::mem::take(&mut op.is_stuck) || route == Route::Held;
         if let Some((from, to)) = map.and_then(|map| map.readable_source(slot, now_ms))
@@ -317,9 +317,9 @@ impl World {
     }
 
     fn begin(&mut self, at: usize, op: Op, to: Group, command: Vec<Vec<u8>>, sent: Sent) {
-        let core = op.core;
-        *self.proxies[at].cores[core].under_way.entry(op.slot()).or_default() += 1;
-        self.write(at, core, to, command, Expected::Op(op, sent));
+        let worker = op.worker;
+        *self.proxies[at].workers[worker].under_way.entry(op.slot()).or_default() += 1;
+        self.write(at, worker, to, command, Expected::Op(op, sent));
     }
 
     fn answered(&mut self, at: usize, expected: Expected, reply: Option<Value>) {
@@ -342,14 +342,14 @@ impl World {
             }
             Expected::Op(op, sent) => (op, sent),
         };
-        let core = &mut self.proxies[at].cores[op.core];
+        let worker = &mut self.proxies[at].workers[op.worker];
         let under_way =
-            core.under_way.get_mut(&op.slot()).expect("the command is counted as in flight");
+            worker.under_way.get_mut(&op.slot()).expect("the command is counted as in flight");
         *under_way -= 1;
         match (sent, reply) {
             (Sent::SourceRead(from, to), Some(Value::Null)) => {
                 // Without a lease at the target, the read would be repeated without a pause.
-                let map = self.proxies[at].cores[op.core].map.as_ref();
+                let map = self.proxies[at].workers[op.worker].map.as_ref();
                 if map.is_some_and(|map| map.holds(to, now_ms)) {
                     op.moved = Some((from, to));
                     self.attempt(at, op);
@@ -387,13 +387,14 @@ impl World {
 
     fn look_if_drained(&mut self, at: usize) {
         let proxy = &mut self.proxies[at];
-        let serial = proxy.cores.iter().map(|core| core.map.as_ref().map_or(0, |map| map.serial));
+        let serial =
+            proxy.workers.iter().map(|worker| worker.map.as_ref().map_or(0, |map| map.serial));
         let serial = serial.min().unwrap_or(0);
-        let is_free = |core: &super::shell::Core| {
-            let mut under_way = core.under_way.iter().filter(|(_, count)| **count > 0);
-            under_way.all(|(slot, _)| core.map.as_ref().is_none_or(|map| !map.is_closed(*slot)))
+        let is_free = |worker: &super::shell::Worker| {
+            let mut under_way = worker.under_way.iter().filter(|(_, count)| **count > 0);
+            under_way.all(|(slot, _)| worker.map.as_ref().is_none_or(|map| !map.is_closed(*slot)))
         };
-        if serial > proxy.drained && proxy.cores.iter().all(is_free) {
+        if serial > proxy.drained && proxy.workers.iter().all(is_free) {
             proxy.drained = serial;
             let now_ms = self.now_ms;
             self.with(at, |machine| machine.drained(now_ms, serial));

@@ -1,16 +1,16 @@
 //! Collects a summary from each worker for INFO and adds them up.
 
-use ringfort_core::keyspace::view::ShardStats;
+use ringfort_core::keyspace::view::KeyspaceStats;
 use ringfort_core::store::Database;
 use ringfort_core::tracking;
 use ringfort_heap::thread_bytes;
 use ringfort_server::ServerStats;
 use ringfort_server::command_stats::CommandStats;
-use ringfort_server::tasks::{Steps, tasks_on_all_cores};
-use ringfort_server::upkeep::METERS;
+use ringfort_server::maintenance::METERS;
+use ringfort_server::tasks::{Steps, tasks_on_all_workers};
 
-use crate::data::core::{Connection, Core, CoreHandle, CoreStats};
 use crate::data::pubsub::PubSubFigures;
+use crate::data::worker::{Connection, Worker, WorkerHandle, WorkerStats};
 
 /// Key counts of one database, for one worker or for the whole node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,8 +57,8 @@ fn average_ttl_ms(database: &Database, now: i64) -> f64 {
 
 /// One worker's counters, for the `ringfort` section of INFO.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct CoreSummary {
-    pub stats: CoreStats,
+pub struct WorkerSummary {
+    pub stats: WorkerStats,
     pub server: ServerStats,
     pub enters: u64,
     pub memory_bytes: i64,
@@ -73,8 +73,8 @@ pub struct CoreSummary {
 /// The statistics that INFO reports, for one worker or for the whole node.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    pub cores: Vec<CoreSummary>,
-    pub shard: ShardStats,
+    pub workers: Vec<WorkerSummary>,
+    pub keyspace: KeyspaceStats,
     pub databases: Vec<DatabaseSummary>,
     pub rates: [f64; METERS],
     /// Bytes of keys, values and tables.
@@ -110,11 +110,16 @@ pub struct Summary {
 impl Summary {
     /// Collects the summary of the whole node. If `is_by_command` is set, [`Summary::commands`]
     /// includes per-command counters.
-    pub async fn of_node(core: &CoreHandle, is_by_command: bool, steps: fn() -> Steps) -> Summary {
-        let parts =
-            tasks_on_all_cores(core, move |core| Summary::of_core(core, is_by_command, steps()))
-                .await;
-        let tracking = core.borrow().shard.tracking.figures();
+    pub async fn of_node(
+        worker: &WorkerHandle,
+        is_by_command: bool,
+        steps: fn() -> Steps,
+    ) -> Summary {
+        let parts = tasks_on_all_workers(worker, move |worker| {
+            Summary::of_worker(worker, is_by_command, steps())
+        })
+        .await;
+        let tracking = worker.borrow().keyspace.tracking.figures();
         let mut steps = steps();
         let mut whole = Summary { tracking, ..Summary::default() };
         for part in &parts {
@@ -124,53 +129,55 @@ impl Summary {
         whole
     }
 
-    async fn of_core(core: CoreHandle, is_by_command: bool, mut steps: Steps) -> Summary {
-        let mut summary = Summary::of_counters(&core.borrow());
+    async fn of_worker(worker: WorkerHandle, is_by_command: bool, mut steps: Steps) -> Summary {
+        let mut summary = Summary::of_counters(&worker.borrow());
         if is_by_command {
-            summary.commands.merge(&core.borrow().server.command_stats);
+            summary.commands.merge(&worker.borrow().server.command_stats);
         } else {
-            summary.commands.merge_errors(&core.borrow().server.command_stats);
+            summary.commands.merge_errors(&worker.borrow().server.command_stats);
         }
-        let databases = core.borrow().shard.databases.len();
+        let databases = worker.borrow().keyspace.databases.len();
         for number in 0..databases {
             steps.next().await;
-            let core = core.borrow();
-            summary.add_database(&core.shard.databases[number], core.server.now.wall_ms);
+            let worker = worker.borrow();
+            summary.add_database(&worker.keyspace.databases[number], worker.server.now.wall_ms);
         }
-        steps.each_connection(&core, |connection| summary.add_connection(connection)).await;
-        core.borrow().publish_memory_use();
+        steps.each_connection(&worker, |connection| summary.add_connection(connection)).await;
+        worker.borrow().publish_memory_use();
         summary
     }
 
-    fn of_counters(core: &Core) -> Summary {
-        let (is_first, commands) = (core.server.id == 0, &core.server.command_stats);
+    fn of_counters(worker: &Worker) -> Summary {
+        let (is_first, commands) = (worker.server.id == 0, &worker.server.command_stats);
         Summary {
-            cores: vec![CoreSummary {
-                stats: core.stats,
-                server: core.server.stats,
-                enters: core.server.ring.enters(),
+            workers: vec![WorkerSummary {
+                stats: worker.stats,
+                server: worker.server.stats,
+                enters: worker.server.ring.enters(),
                 memory_bytes: thread_bytes() as i64,
                 error_replies: commands.error_replies,
                 commands_ns: commands.commands.iter().map(|command| command.ns).sum(),
-                log_offset: core.replication.log_written_to,
-                ..CoreSummary::default()
+                log_offset: worker.replication.log_written_to,
+                ..WorkerSummary::default()
             }],
-            shard: core.shard.stats,
-            rates: core.server.upkeep.rates(),
+            keyspace: worker.keyspace.stats,
+            rates: worker.server.maintenance.rates(),
             // These counts are node-wide, so only the first worker reports them.
-            waited_keys: if is_first { core.shard.followers.waited_keys() } else { 0 },
+            waited_keys: if is_first { worker.keyspace.followers.waited_keys() } else { 0 },
             waited_keys_of_groups: if is_first {
-                core.shared.key_waits.keys_of_groups()
+                worker.shared.key_waits.keys_of_groups()
             } else {
                 0
             },
-            detached_tables: core.cron.detached.len(),
-            scripts_bytes: core.scripts.memory_bytes(),
-            clients_bytes: core.server.shared_buffer_bytes(),
-            handed_over_bytes: ringfort_core::keyspace::snapshot::handed_over_bytes(&core.shard),
-            defrag_cpu_percent: core.defrag.cpu_percent(),
-            defrag_running_ms: core.defrag.running_ms(core.server.now.mono_ms()),
-            pubsub: core.pubsub.figures(),
+            detached_tables: worker.cron.detached.len(),
+            scripts_bytes: worker.scripts.memory_bytes(),
+            clients_bytes: worker.server.shared_buffer_bytes(),
+            handed_over_bytes: ringfort_core::keyspace::snapshot::handed_over_bytes(
+                &worker.keyspace,
+            ),
+            defrag_cpu_percent: worker.defrag.cpu_percent(),
+            defrag_running_ms: worker.defrag.running_ms(worker.server.now.mono_ms()),
+            pubsub: worker.pubsub.figures(),
             ..Summary::default()
         }
     }
@@ -178,14 +185,14 @@ impl Summary {
     fn add_database(&mut self, database: &Database, now: i64) {
         let summary = DatabaseSummary::of(database, now);
         self.databases.push(summary);
-        self.cores[0].keys += summary.keys;
+        self.workers[0].keys += summary.keys;
         self.dataset_bytes += database.memory_bytes();
         self.own_expiries += database.own_expiries();
     }
 
     fn add_connection(&mut self, connection: &Connection) {
         let (session, purpose) = (&connection.session, &connection.purpose);
-        self.cores[0].clients += 1;
+        self.workers[0].clients += 1;
         self.clients += usize::from(!purpose.is_replica() && !purpose.is_peer());
         self.blocked_clients += usize::from(connection.is_blocked());
         self.watching_clients += usize::from(!session.watched.is_empty());
@@ -196,8 +203,8 @@ impl Summary {
     }
 
     fn add(&mut self, other: &Summary) {
-        self.cores.extend(&other.cores);
-        self.shard.add(&other.shard);
+        self.workers.extend(&other.workers);
+        self.keyspace.add(&other.keyspace);
         self.databases.resize(self.databases.len().max(other.databases.len()), Default::default());
         for (own, other) in self.databases.iter_mut().zip(&other.databases) {
             own.keys += other.keys;
@@ -229,7 +236,7 @@ impl Summary {
     }
 
     /// Returns the sum of one counter over all workers.
-    pub fn total(&self, counter: impl Fn(&CoreSummary) -> u64) -> u64 {
-        self.cores.iter().map(counter).sum()
+    pub fn total(&self, counter: impl Fn(&WorkerSummary) -> u64) -> u64 {
+        self.workers.iter().map(counter).sum()
     }
 }

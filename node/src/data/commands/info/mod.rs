@@ -13,15 +13,15 @@ use gather::Summary;
 use ringfort_core::command_table::rows;
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
-use ringfort_server::http::{Description, Visitor};
+use ringfort_server::http::{Description, HttpClient};
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::{Steps, call_on};
 use ringfort_server::{RINGFORT_VERSION, Role, fields, process};
 
 use crate::config::{Config, Percentiles};
 use crate::data::client::Client;
-use crate::data::core::{Core, CoreHandle};
 use crate::data::replication::lock;
+use crate::data::worker::{Worker, WorkerHandle};
 
 /// The sections of a plain INFO, in output order.
 const DEFAULT: [&str; 12] = [
@@ -76,51 +76,57 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
             name => wanted.extend(ALL.iter().filter(|known| **known == name)),
         }
     }
-    let text = text(&client.core, &wanted, used_bytes, Steps::at_once).await;
+    let text = text(&client.worker, &wanted, used_bytes, Steps::at_once).await;
     Ok(client.reply(|reply| reply.verbatim("txt", &text)))
 }
 
 /// See [`Role::describe`].
-pub async fn describe(visitor: &Visitor<Core>) -> Description {
-    let used_bytes = used_memory::before_task(&visitor.client).await;
-    let core = &visitor.client.core;
+pub async fn describe(http_client: &HttpClient<Worker>) -> Description {
+    let used_bytes = used_memory::before_task(&http_client.client).await;
+    let worker = &http_client.client.worker;
     let wanted: Vec<&str> =
         ALL.into_iter().filter(|section| !BY_COMMAND.contains(section)).collect();
     let mut description = Description {
-        info: text(core, &wanted, used_bytes, Steps::begin).await,
+        info: text(worker, &wanted, used_bytes, Steps::begin).await,
         cluster_nodes: None,
     };
-    let Some(control) = core.borrow().cluster.as_ref().map(|cluster| cluster.control) else {
+    let Some(control) = worker.borrow().cluster.as_ref().map(|cluster| cluster.control) else {
         return description;
     };
-    if visitor.may_run("CLUSTER INFO") {
-        description.info += &call_on(core, control, |control| control.info()).await;
+    if http_client.may_run("CLUSTER INFO") {
+        description.info += &call_on(worker, control, |control| control.info()).await;
     }
-    if visitor.is_page() && visitor.may_run("CLUSTER NODES") {
-        let is_tls = visitor.client.caller.is_tls;
-        description.cluster_nodes = Some(call_on(core, control, move |it| it.nodes(is_tls)).await);
+    if http_client.is_page() && http_client.may_run("CLUSTER NODES") {
+        let is_tls = http_client.client.caller.is_tls;
+        description.cluster_nodes =
+            Some(call_on(worker, control, move |it| it.nodes(is_tls)).await);
     }
     description
 }
 
-async fn text(core: &CoreHandle, wanted: &[&str], used_bytes: u64, steps: fn() -> Steps) -> String {
+async fn text(
+    worker: &WorkerHandle,
+    wanted: &[&str],
+    used_bytes: u64,
+    steps: fn() -> Steps,
+) -> String {
     let is_by_command = wanted.contains(&"commandstats") || wanted.contains(&"latencystats");
-    let summary = Summary::of_node(core, is_by_command, steps).await;
+    let summary = Summary::of_node(worker, is_by_command, steps).await;
     let (mut text, mut steps) = (String::new(), steps());
     for section in ALL.iter().filter(|section| wanted.contains(section)) {
         if !text.is_empty() {
             text.push_str("\r\n");
         }
         steps.next().await;
-        let core = core.borrow();
-        Info { core: &core, config: &core.config, summary: &summary, used_bytes }
+        let worker = worker.borrow();
+        Info { worker: &worker, config: &worker.config, summary: &summary, used_bytes }
             .section(section, &mut text);
     }
     text
 }
 
 struct Info<'a> {
-    core: &'a Core,
+    worker: &'a Worker,
     config: &'a Config,
     summary: &'a Summary,
     used_bytes: u64,
@@ -143,7 +149,7 @@ impl Info<'_> {
         info::write_title(text, name);
         match name {
             "server" => self.server(text),
-            "tls" => self.core.shared.server.certificates.write_info(text),
+            "tls" => self.worker.shared.server.certificates.write_info(text),
             "clients" => self.clients(text),
             "memory" => self.memory(text),
             "persistence" => self.persistence(text),
@@ -154,7 +160,7 @@ impl Info<'_> {
             "errorstats" => self.error_stats(text),
             "latencystats" => self.latency_stats(text),
             "cluster" => {
-                fields!(text, "cluster_enabled": u8::from(self.core.cluster.is_some()));
+                fields!(text, "cluster_enabled": u8::from(self.worker.cluster.is_some()));
             }
             "keyspace" => self.keyspace(text),
             "ringfort" => self.ringfort(text),
@@ -166,17 +172,17 @@ impl Info<'_> {
         info::write_process(
             text,
             &ProcessInfo {
-                shared: &self.core.shared.server,
-                mode: self.core.mode().0,
+                shared: &self.worker.shared.server,
+                mode: self.worker.mode().0,
                 supervised: self.config.process.supervisor(),
                 port: self.config.port_or_other(false),
                 hz: self.config.process.hz,
                 file: self.config.file.as_deref(),
-                has_several_cores: self.core.server.cores > 1,
+                has_several_workers: self.worker.server.workers > 1,
             },
         );
-        if let Some(deadline_ms) = lock(&self.core.shared.shutdown).deadline_ms {
-            let left_ms = deadline_ms.saturating_sub(self.core.server.now.mono_ms());
+        if let Some(deadline_ms) = lock(&self.worker.shared.shutdown).deadline_ms {
+            let left_ms = deadline_ms.saturating_sub(self.worker.server.now.mono_ms());
             fields!(text, "shutdown_in_milliseconds": left_ms);
         }
         self.listeners(text);
@@ -220,7 +226,7 @@ impl Info<'_> {
     }
 
     fn memory(&self, text: &mut String) {
-        let shared = &self.core.shared;
+        let shared = &self.worker.shared;
         let used = self.used_bytes;
         let peak = shared.peak_memory_bytes.fetch_max(used as i64, Relaxed).max(used as i64) as u64;
         let resident = process::resident_bytes();
@@ -289,7 +295,7 @@ impl Info<'_> {
             "rss_overhead_bytes": resident as i64 - active as i64,
             "mem_fragmentation_ratio": format!("{ratio:.2}"),
             "mem_fragmentation_bytes": excess,
-            "mem_not_counted_for_evict": self.core.memory_bytes().saturating_sub(self.core.counted_memory_bytes()),
+            "mem_not_counted_for_evict": self.worker.memory_bytes().saturating_sub(self.worker.counted_memory_bytes()),
             "mem_replication_backlog": backlog,
             "mem_total_replication_buffers": log_bytes,
             "mem_clients_slaves": log_bytes.saturating_sub(backlog),
@@ -305,37 +311,37 @@ impl Info<'_> {
 
     fn stats(&self, text: &mut String) {
         let summary = self.summary;
-        let shard = &summary.shard;
-        let [commands, input, output, rounds, busy_us] = summary.rates;
-        let counters = &self.core.shared.replication.counters;
+        let keyspace = &summary.keyspace;
+        let [commands, input, output, iterations, busy_us] = summary.rates;
+        let counters = &self.worker.shared.replication.counters;
         fields!(text,
-            "total_connections_received": summary.total(|core| core.server.connections_received),
-            "total_commands_processed": summary.total(|core| core.server.commands),
+            "total_connections_received": summary.total(|worker| worker.server.connections_received),
+            "total_commands_processed": summary.total(|worker| worker.server.commands),
             "instantaneous_ops_per_sec": commands.round() as u64,
-            "total_net_input_bytes": summary.total(|core| core.server.input_bytes),
-            "total_net_output_bytes": summary.total(|core| core.server.output_bytes),
+            "total_net_input_bytes": summary.total(|worker| worker.server.input_bytes),
+            "total_net_output_bytes": summary.total(|worker| worker.server.output_bytes),
             "total_net_repl_input_bytes": counters.input_bytes.load(Relaxed),
             "total_net_repl_output_bytes": counters.output_bytes.load(Relaxed),
             "instantaneous_input_kbps": format!("{:.2}", input / 1024.0),
             "instantaneous_output_kbps": format!("{:.2}", output / 1024.0),
             "instantaneous_input_repl_kbps": "0.00",
             "instantaneous_output_repl_kbps": "0.00",
-            "rejected_connections": summary.total(|core| core.server.connections_rejected),
+            "rejected_connections": summary.total(|worker| worker.server.connections_rejected),
             "sync_full": counters.sync_full.load(Relaxed),
             "sync_partial_ok": counters.sync_partial_ok.load(Relaxed),
             "sync_partial_err": counters.sync_partial_err.load(Relaxed),
-            "expired_keys": shard.expired_keys,
-            "expired_fields": shard.expired_fields,
+            "expired_keys": keyspace.expired_keys,
+            "expired_fields": keyspace.expired_fields,
             "expired_stale_perc": "0.00",
-            "expired_time_cap_reached_count": shard.expired_time_cap_reached,
-            "expire_cycle_cpu_milliseconds": shard.expire_cycle_cpu_us / 1000,
-            "evicted_keys": shard.evicted_keys,
-            "evicted_clients": summary.total(|core| core.server.evicted_clients),
-            "evicted_scripts": self.core.shared.scripts.figures().evicted,
+            "expired_time_cap_reached_count": keyspace.expired_time_cap_reached,
+            "expire_cycle_cpu_milliseconds": keyspace.expire_cycle_cpu_us / 1000,
+            "evicted_keys": keyspace.evicted_keys,
+            "evicted_clients": summary.total(|worker| worker.server.evicted_clients),
+            "evicted_scripts": self.worker.shared.scripts.figures().evicted,
             "total_eviction_exceeded_time": 0,
             "current_eviction_exceeded_time": 0,
-            "keyspace_hits": shard.keyspace_hits,
-            "keyspace_misses": shard.keyspace_misses,
+            "keyspace_hits": keyspace.keyspace_hits,
+            "keyspace_misses": keyspace.keyspace_misses,
             "pubsub_channels": summary.pubsub.channels,
             "pubsub_patterns": summary.pubsub.patterns,
             "pubsubshard_channels": summary.pubsub.shard_channels,
@@ -343,36 +349,39 @@ impl Info<'_> {
             "total_forks": 0,
             "migrate_cached_sockets": 0,
             "slave_expires_tracked_keys": summary.own_expiries,
-            "active_defrag_hits": shard.defrag.hits,
-            "active_defrag_misses": shard.defrag.misses,
-            "active_defrag_key_hits": shard.defrag.key_hits,
-            "active_defrag_key_misses": shard.defrag.key_misses,
-            "total_active_defrag_time": shard.defrag.cpu_us / 1000,
+            "active_defrag_hits": keyspace.defrag.hits,
+            "active_defrag_misses": keyspace.defrag.misses,
+            "active_defrag_key_hits": keyspace.defrag.key_hits,
+            "active_defrag_key_misses": keyspace.defrag.key_misses,
+            "total_active_defrag_time": keyspace.defrag.cpu_us / 1000,
             "current_active_defrag_time": summary.defrag_running_ms,
             "tracking_total_keys": summary.tracking.keys,
             "tracking_total_items": summary.tracking.items,
             "tracking_total_prefixes": summary.tracking.prefixes,
             "unexpected_error_replies": counters.unexpected_errors.load(Relaxed),
-            "total_error_replies": summary.total(|core| core.error_replies),
+            "total_error_replies": summary.total(|worker| worker.error_replies),
             "dump_payload_sanitizations": 0,
-            "total_reads_processed": summary.cores.iter().map(|core| core.enters).sum::<u64>(),
-            "total_writes_processed": summary.total(|core| core.server.rounds),
+            "total_reads_processed": summary.workers.iter().map(|worker| worker.enters).sum::<u64>(),
+            "total_writes_processed": summary.total(|worker| worker.server.iterations),
             "io_threaded_reads_processed": 0,
             "io_threaded_writes_processed": 0,
             "reply_buffer_shrinks": 0,
             "reply_buffer_expands": 0,
-            "eventloop_cycles": summary.total(|core| core.server.rounds),
-            "eventloop_duration_sum": summary.total(|core| core.server.busy_us),
-            "eventloop_duration_cmd_sum": summary.total(|core| core.commands_ns) / 1000,
-            "instantaneous_eventloop_cycles_per_sec": rounds.round() as u64,
+            "eventloop_cycles": summary.total(|worker| worker.server.iterations),
+            "eventloop_duration_sum": summary.total(|worker| worker.server.busy_us),
+            "eventloop_duration_cmd_sum": summary.total(|worker| worker.commands_ns) / 1000,
+            "instantaneous_eventloop_cycles_per_sec": iterations.round() as u64,
             "instantaneous_eventloop_duration_usec":
-                (if rounds > 0.0 { busy_us / rounds } else { 0.0 }).round() as u64,
+                (if iterations > 0.0 { busy_us / iterations } else { 0.0 }).round() as u64,
             "client_query_buffer_limit_disconnections":
-                summary.total(|core| core.server.query_limit_disconnections),
+                summary.total(|worker| worker.server.query_limit_disconnections),
             "client_output_buffer_limit_disconnections":
-                summary.total(|core| core.server.output_limit_disconnections),
+                summary.total(|worker| worker.server.output_limit_disconnections),
         );
-        ringfort_server::info::write_denied(text, summary.cores.iter().map(|core| &core.server));
+        ringfort_server::info::write_denied(
+            text,
+            summary.workers.iter().map(|worker| &worker.server),
+        );
     }
 
     fn command_stats(&self, text: &mut String) {
@@ -443,39 +452,39 @@ impl Info<'_> {
         let summary = self.summary;
         fields!(text,
             "ringfort_version": RINGFORT_VERSION,
-            "shards": self.core.server.cores,
+            "shards": self.worker.server.workers,
             // Deprecated: a worker never forwards a command to another one.
             "hops": 0,
             "hop_batches": 0,
-            "claim_waits": summary.total(|core| core.stats.claim_waits),
-            "multi_shard_commands": summary.total(|core| core.stats.transactions),
-            "ring_rounds": summary.total(|core| core.server.rounds),
-            "ring_enters": summary.cores.iter().map(|core| core.enters).sum::<u64>(),
-            "sleeps": summary.total(|core| core.server.sleeps),
+            "claim_waits": summary.total(|worker| worker.stats.lock_waits),
+            "multi_shard_commands": summary.total(|worker| worker.stats.transactions),
+            "ring_rounds": summary.total(|worker| worker.server.iterations),
+            "ring_enters": summary.workers.iter().map(|worker| worker.enters).sum::<u64>(),
+            "sleeps": summary.total(|worker| worker.server.sleeps),
             // Deprecated: the former name of `sleeps`.
-            "parks": summary.total(|core| core.server.sleeps),
-            "spins": summary.total(|core| core.server.spins),
-            "spins_fruitful": summary.total(|core| core.server.spins_fruitful),
+            "parks": summary.total(|worker| worker.server.sleeps),
+            "spins": summary.total(|worker| worker.server.spins),
+            "spins_fruitful": summary.total(|worker| worker.server.spins_fruitful),
         );
         self.replication_of_our_own(text);
-        let uptime_us = (ringfort_net::clock::wall_clock_ms() - self.core.shared.server.started_ms)
-            .max(1)
-            * 1000;
-        for (at, core) in summary.cores.iter().enumerate() {
+        let uptime_us =
+            (ringfort_net::clock::wall_clock_ms() - self.worker.shared.server.started_ms).max(1)
+                * 1000;
+        for (at, worker) in summary.workers.iter().enumerate() {
             let _ = write!(
                 text,
                 "core{at}:commands={},claim_waits={},rounds={},enters={},sleeps={},spin_share={:.4},keys={},clients={},\
                  memory={},log_offset={},hops=0\r\n",
-                core.server.commands,
-                core.stats.claim_waits,
-                core.server.rounds,
-                core.enters,
-                core.server.sleeps,
-                core.server.spin_us as f64 / uptime_us as f64,
-                core.keys,
-                core.clients,
-                core.memory_bytes,
-                core.log_offset
+                worker.server.commands,
+                worker.stats.lock_waits,
+                worker.server.iterations,
+                worker.enters,
+                worker.server.sleeps,
+                worker.server.spin_us as f64 / uptime_us as f64,
+                worker.keys,
+                worker.clients,
+                worker.memory_bytes,
+                worker.log_offset
             );
         }
     }

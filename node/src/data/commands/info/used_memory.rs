@@ -7,23 +7,23 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_heap::thread_bytes;
 use ringfort_server::Client;
-use ringfort_server::tasks::on_all_cores;
+use ringfort_server::tasks::on_all_workers;
 
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 
 /// Returns the node's used memory in bytes, excluding the INFO task. Call this first: it relies on
 /// the value that the worker published just before allocating the task.
-pub async fn before_task(client: &Client<Core>) -> u64 {
+pub async fn before_task(client: &Client<Worker>) -> u64 {
     let own_bytes = {
-        let server = &client.core.borrow().server;
+        let server = &client.worker.borrow().server;
         if client.inside {
             // The transaction's earlier commands ran in the same task.
             server.publish_memory();
         }
-        server.shared.cores[server.id].memory_bytes.load(Relaxed)
+        server.shared.workers[server.id].memory_bytes.load(Relaxed)
     };
     // A worker that has just started, or is in a long iteration, has published a stale figure.
-    on_all_cores(&client.core, |core| core.server.publish_memory()).await;
+    on_all_workers(&client.worker, |worker| worker.server.publish_memory()).await;
     let growth = thread_bytes() as i64 - own_bytes;
-    client.core.borrow().memory_bytes().saturating_add_signed(-growth)
+    client.worker.borrow().memory_bytes().saturating_add_signed(-growth)
 }

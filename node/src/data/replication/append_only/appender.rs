@@ -68,7 +68,7 @@ pub struct Appender {
     writer: HelperThread,
     syncer: HelperThread,
     pub(super) gather: GroupCommit,
-    cores: Vec<Waker>,
+    workers: Vec<Waker>,
     /// A bitmap of the waiting workers. The highest bit represents all workers from that index up.
     waiting: AtomicU64,
     /// A bitmap of the failing steps. Changed only while `failure` is locked.
@@ -137,7 +137,7 @@ impl Appender {
     pub(super) fn start(
         log: Arc<Log>,
         output: IncrementWriter,
-        cores: Vec<Waker>,
+        workers: Vec<Waker>,
         tell: Box<dyn Fn() + Send + Sync>,
     ) -> io::Result<Arc<Appender>> {
         let appender = Arc::new(Appender {
@@ -160,7 +160,7 @@ impl Appender {
             writer: HelperThread::default(),
             syncer: HelperThread::default(),
             gather: GroupCommit::default(),
-            cores,
+            workers,
             waiting: 0.into(),
             failing: 0.into(),
             failure: Mutex::default(),
@@ -270,8 +270,8 @@ impl Appender {
 
     /// Registers worker `core` to be woken when the AOF advances or fails. The worker must check
     /// once more before it sleeps.
-    pub(super) fn wait(&self, core: usize) {
-        self.waiting.fetch_or(bit(core), SeqCst);
+    pub(super) fn wait(&self, worker: usize) {
+        self.waiting.fetch_or(bit(worker), SeqCst);
         fence(SeqCst);
     }
 
@@ -281,8 +281,9 @@ impl Appender {
             return;
         }
         let waiting = self.waiting.swap(0, SeqCst);
-        let cores = self.cores.iter().enumerate().filter(|(core, _)| waiting & bit(*core) != 0);
-        cores.for_each(|(_, waker)| waker.wake());
+        let workers =
+            self.workers.iter().enumerate().filter(|(worker, _)| waiting & bit(*worker) != 0);
+        workers.for_each(|(_, waker)| waker.wake());
     }
 
     fn is(&self, policy: AppendFsync) -> bool {
@@ -493,6 +494,6 @@ impl Appender {
     }
 }
 
-fn bit(core: usize) -> u64 {
-    1 << core.min(63)
+fn bit(worker: usize) -> u64 {
+    1 << worker.min(63)
 }

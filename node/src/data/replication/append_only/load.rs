@@ -17,7 +17,7 @@ use ringfort_replication::append_only::damage::{self, TailDamage};
 use ringfort_replication::append_only::{
     AofFileKind, AofPosition, Manifest, ScannedBytes, Scanner, scan,
 };
-use ringfort_server::tasks::{blocking_io, on_all_cores};
+use ringfort_server::tasks::{blocking_io, on_all_workers};
 
 use super::super::link::{self, Replay};
 use super::super::load::{self, Duplicates};
@@ -28,76 +28,79 @@ use super::rewrite::Rewrite;
 use super::{AofDirectory, checksum};
 use crate::aof::layout::ListedFile;
 use crate::aof::tail;
-use crate::data::claims::claim_all;
-use crate::data::core::{Core, CoreHandle};
 use crate::data::file_source::FileSource;
+use crate::data::locks::lock_all;
+use crate::data::worker::{Worker, WorkerHandle};
 
 /// Loads the AOF at startup with `appendonly yes`, then continues appending to its last file. If
 /// there is no AOF, the RDB file is loaded and written as the first base. After an error the node
 /// must not start.
-pub async fn begin(core: &CoreHandle, claim: &load::LoadGuard) -> Result<(), String> {
-    let replication = Arc::clone(&core.borrow().shared.replication);
-    let folder = AofDirectory::of(&core.borrow());
-    let manifest = read_manifest(core, &folder).await?;
+pub async fn begin(worker: &WorkerHandle, load_guard: &load::LoadGuard) -> Result<(), String> {
+    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let directory = AofDirectory::of(&worker.borrow());
+    let manifest = read_manifest(worker, &directory).await?;
     if manifest.is_empty() {
-        stored::load_snapshot(core, claim).await?;
-        snapshot::interrupt(core).await;
-        let first = Rewrite::begin(&core.borrow());
-        let written = first.run(core).await;
+        stored::load_snapshot(worker, load_guard).await?;
+        snapshot::interrupt(worker).await;
+        let first = Rewrite::begin(&worker.borrow());
+        let written = first.run(worker).await;
         // Do not count the initial rewrite, which no user requested.
         let mut report = lock(&replication.append_only.report);
         (report.rewrites, report.last_took_s) = (0, None);
         return written.map_err(unwritable);
     }
     let started = Instant::now();
-    let loaded = load_all(core, claim, &folder, &manifest).await?;
+    let loaded = load_all(worker, load_guard, &directory, &manifest).await?;
     let took_s = started.elapsed().as_secs_f64();
     crate::notice!("DB loaded from append only file: {took_s:.3} seconds");
     // Replayed commands do not count in the statistics.
-    on_all_cores(core, Core::reset_statistics).await;
-    go_on(core, folder, manifest, loaded).await
+    on_all_workers(worker, Worker::reset_statistics).await;
+    go_on(worker, directory, manifest, loaded).await
 }
 
-async fn read_manifest(core: &CoreHandle, folder: &AofDirectory) -> Result<Manifest, String> {
-    let folder = folder.clone();
-    blocking_io(core, move || Ok(folder.read_for_loading())).await?
+async fn read_manifest(
+    worker: &WorkerHandle,
+    directory: &AofDirectory,
+) -> Result<Manifest, String> {
+    let directory = directory.clone();
+    blocking_io(worker, move || Ok(directory.read_for_loading())).await?
 }
 
 /// DEBUG LOADAOF: replaces the dataset with the contents of the AOF. Writes are blocked meanwhile.
-pub async fn reload(core: &CoreHandle) -> Result<(), String> {
-    let folder = AofDirectory::of(&core.borrow());
-    let replication = Arc::clone(&core.borrow().shared.replication);
-    let claim = core.borrow().claim_load().ok_or("another load is in progress")?;
-    snapshot::interrupt(core).await;
-    link::hold(core).await;
+pub async fn reload(worker: &WorkerHandle) -> Result<(), String> {
+    let directory = AofDirectory::of(&worker.borrow());
+    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let load_guard = worker.borrow().try_begin_load().ok_or("another load is in progress")?;
+    snapshot::interrupt(worker).await;
+    link::hold(worker).await;
     // Locking all stripes waits for running writes; after that, clients get LOADING errors.
-    let claimed = claim_all(core).await;
-    let now_s = core.borrow().server.now.wall_ms / 1000;
+    let locked = lock_all(worker).await;
+    let now_s = worker.borrow().server.now.wall_ms / 1000;
     replication.loading.begin(Loading::REFUSING, 0, now_s);
     replication.update_loading();
-    claimed.on_all_cores(core, |core| core.shard.effects.enabled = false).await;
-    claimed.release(core);
-    let result = reload_files(core, &claim, &folder).await;
-    let claimed = claim_all(core).await;
-    claimed.on_all_cores(core, Core::log_own_writes).await;
-    claimed.release(core);
+    locked.on_all_workers(worker, |worker| worker.keyspace.propagated.enabled = false).await;
+    locked.release(worker);
+    let result = reload_files(worker, &load_guard, &directory).await;
+    let locked = lock_all(worker).await;
+    locked.on_all_workers(worker, Worker::log_own_writes).await;
+    locked.release(worker);
     replication.loading.end();
     replication.update_loading();
-    link::release(core).await;
-    snapshot::release(core);
+    link::release(worker).await;
+    snapshot::release(worker);
     result
 }
 
 async fn reload_files(
-    core: &CoreHandle,
-    claim: &load::LoadGuard,
-    folder: &AofDirectory,
+    worker: &WorkerHandle,
+    load_guard: &load::LoadGuard,
+    directory: &AofDirectory,
 ) -> Result<(), String> {
-    let appender = core.borrow().shared.replication.append_only.appender();
-    blocking_io(core, move || appender.map_or(Ok(()), |appender| appender.write_all())).await?;
-    let manifest = read_manifest(core, folder).await?;
-    role::empty_data(core).await;
-    load_all(core, claim, folder, &manifest).await.map(drop)
+    let appender = worker.borrow().shared.replication.append_only.appender();
+    blocking_io(worker, move || appender.map_or(Ok(()), |appender| appender.write_all())).await?;
+    let manifest = read_manifest(worker, directory).await?;
+    role::empty_data(worker).await;
+    load_all(worker, load_guard, directory, &manifest).await.map(drop)
 }
 
 /// The state after the files that have been loaded so far.
@@ -109,47 +112,47 @@ struct LoadedFiles {
 }
 
 async fn load_all(
-    core: &CoreHandle,
-    claim: &load::LoadGuard,
-    folder: &AofDirectory,
+    worker: &WorkerHandle,
+    load_guard: &load::LoadGuard,
+    directory: &AofDirectory,
     manifest: &Manifest,
 ) -> Result<LoadedFiles, String> {
     let files = {
-        let (layout, manifest) = (folder.layout.clone(), manifest.clone());
-        blocking_io(core, move || Ok(layout.listed_files(&manifest))).await?
+        let (layout, manifest) = (directory.layout.clone(), manifest.clone());
+        blocking_io(worker, move || Ok(layout.listed_files(&manifest))).await?
     };
     let total_bytes = files.iter().map(|file| file.bytes.clone()).sum::<Result<u64, String>>();
     let total_bytes = total_bytes
         .map_err(|error| format!("cannot read a file listed in the manifest: {error}"))?;
-    core.borrow().shared.replication.loading.total_bytes.store(total_bytes, Relaxed);
+    worker.borrow().shared.replication.loading.total_bytes.store(total_bytes, Relaxed);
     let mut loaded = LoadedFiles::default();
     for file in &files {
         let (started, entry) = (Instant::now(), &file.entry);
-        let one = load_one(core, claim, file, loaded.checksum).await;
+        let one = load_one(worker, load_guard, file, loaded.checksum).await;
         loaded = one.map_err(|error| format!("{}: {error}", file.path.display()))?;
         let took_s = started.elapsed().as_secs_f64();
         let kind = if entry.kind == AofFileKind::Base { "base" } else { "incr" };
         crate::notice!("DB loaded from {kind} file {}: {took_s:.3} seconds", entry.name);
     }
-    manifest.files().for_each(|entry| folder.mark_known(entry));
+    manifest.files().for_each(|entry| directory.mark_known(entry));
     Ok(loaded)
 }
 
 /// Loads one AOF file. `checksum_before` is the checksum of the files that precede it.
 async fn load_one(
-    core: &CoreHandle,
-    claim: &load::LoadGuard,
+    worker: &WorkerHandle,
+    load_guard: &load::LoadGuard,
     listed: &ListedFile,
     checksum_before: u64,
 ) -> Result<LoadedFiles, String> {
-    let file = load::open(core, &listed.path).await?;
+    let file = load::open(worker, &listed.path).await?;
     let head = {
         let file = Arc::clone(&file);
         let read = move || {
             let mut head = [0; scan::HEAD_BYTES];
             file.read_at(&mut head, 0).map(|bytes| head[..bytes].to_vec())
         };
-        blocking_io(core, read).await?
+        blocking_io(worker, read).await?
     };
     if listed.entry.kind == AofFileKind::Base && scan::has_invalid_start(&head) {
         return Err(match damage::identify(&head) {
@@ -160,16 +163,18 @@ async fn load_one(
     let mut from = 0;
     if scan::begins_with_rdb(&head) {
         crate::notice!("Reading RDB base file on AOF loading...");
-        let read = load::read_file(core, &file, claim, false, false).await;
+        let read = load::read_file(worker, &file, load_guard, false, false).await;
         (_, from) = read.map_err(|error| error.to_string())?;
-        load::commit(core, claim, Duplicates::Refuse, |_| ()).await?;
+        load::commit(worker, load_guard, Duplicates::Refuse, |_| ()).await?;
     }
-    let run = run_commands(core, &file, from).await?;
+    let run = run_commands(worker, &file, from).await?;
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     if run.whole_bytes < bytes {
         let (file, range) = (Arc::clone(&file), run.broken_at..bytes);
-        match blocking_io(core, move || tail::diagnose(&file, range)).await? {
-            TailDamage::Torn if listed.is_last => cut_off(core, &listed.path, &run, bytes).await?,
+        match blocking_io(worker, move || tail::diagnose(&file, range)).await? {
+            TailDamage::Torn if listed.is_last => {
+                cut_off(worker, &listed.path, &run, bytes).await?
+            }
             TailDamage::Torn => {
                 let reason =
                     "the file is truncated but is not the last one, so a crash cannot be the cause";
@@ -178,7 +183,7 @@ async fn load_one(
             damage => return Err(diagnosed(run.whole_bytes, damage)),
         }
     }
-    blocking_io(core, move || verify_place(&file, from, &run, checksum_before)).await
+    blocking_io(worker, move || verify_place(&file, from, &run, checksum_before)).await
 }
 
 /// Extends the checksum over a file whose commands begin at `rdb_end`, and compares it with the
@@ -216,16 +221,16 @@ struct ReplayResult {
 
 /// Replays the commands of a file, starting at offset `from`.
 async fn run_commands(
-    core: &CoreHandle,
+    worker: &WorkerHandle,
     file: &Arc<File>,
     from: u64,
 ) -> Result<ReplayResult, String> {
     /// The number of bytes replayed per event loop iteration.
     const FED_BYTES: usize = 128 << 10;
-    let waker = core.borrow().server.mailbox.waker().clone();
+    let waker = worker.borrow().server.mailbox.waker().clone();
     let mut source = FileSource::new(Arc::clone(file), from, waker);
     let mut scanner = Scanner::new(from);
-    let mut replay = Replay::begin(core).map_err(|error| error.to_string())?;
+    let mut replay = Replay::begin(worker).map_err(|error| error.to_string())?;
     let mut place = None;
     let mut annotation_bytes = 0;
     let mut fault = None;
@@ -237,7 +242,7 @@ async fn run_commands(
         if read.is_empty() {
             break Ok(());
         }
-        let replication = Arc::clone(&core.borrow().shared.replication);
+        let replication = Arc::clone(&worker.borrow().shared.replication);
         replication.loading.loaded_bytes.fetch_add(read.len() as u64, Relaxed);
         let mut rest = &read[..];
         while !rest.is_empty() {
@@ -296,7 +301,7 @@ fn bad_format(offset: u64, reason: &str, advice: &str) -> String {
 /// Truncates the incomplete write that a crash left at the end of the last file, if
 /// `aof-load-truncated` allows it.
 async fn cut_off(
-    core: &CoreHandle,
+    worker: &WorkerHandle,
     path: &Path,
     run: &ReplayResult,
     bytes: u64,
@@ -307,7 +312,7 @@ async fn cut_off(
         crate::warning!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
     }
     crate::warning!("!!! Warning: short read while loading the AOF file {name}!!!");
-    if !core.borrow().config.persistence.aof_load_truncated {
+    if !worker.borrow().config.persistence.aof_load_truncated {
         return Err(format!(
             "Unexpected end of file reading the append only file {name}: its last {} bytes are an \
              incomplete command. Set 'aof-load-truncated' to yes to start without them",
@@ -319,7 +324,7 @@ async fn cut_off(
         bytes - whole
     );
     let path = path.to_owned();
-    let cut = blocking_io(core, move || tail::cut(&path, whole..bytes)).await;
+    let cut = blocking_io(worker, move || tail::cut(&path, whole..bytes)).await;
     let saved = cut.map_err(|error| format!("Error truncating the AOF file: {error}"))?;
     crate::warning!("The removed bytes are saved in {}", saved.display());
     crate::warning!("AOF {name} loaded anyway because aof-load-truncated is enabled");
@@ -328,46 +333,46 @@ async fn cut_off(
 
 /// Starts the replication log after the load, and appends it to the last incremental file.
 async fn go_on(
-    core: &CoreHandle,
-    folder: AofDirectory,
+    worker: &WorkerHandle,
+    directory: AofDirectory,
     mut manifest: Manifest,
     loaded: LoadedFiles,
 ) -> Result<(), String> {
-    let keeps_history = core.borrow().config.persistence.aof_disable_auto_gc;
+    let keeps_history = worker.borrow().config.persistence.aof_disable_auto_gc;
     let open = move || {
-        folder.close_journal();
-        for name in folder.layout.unlisted_files(&manifest).unwrap_or_default() {
+        directory.close_journal();
+        for name in directory.layout.unlisted_files(&manifest).unwrap_or_default() {
             crate::warning!("The AOF manifest does not list {name}: it is kept, but not loaded");
         }
         if !keeps_history {
-            folder.delete_history(&mut manifest);
+            directory.delete_history(&mut manifest);
         }
         // A killed process may have left its last writes unsynced. Sync them, because the writes
         // acknowledged from now on depend on them.
         for increment in &manifest.increments {
-            File::open(folder.path(&increment.name))?.sync_data()?;
+            File::open(directory.path(&increment.name))?.sync_data()?;
         }
-        let bytes = (folder.bytes(&manifest.base), folder.bytes(manifest.files()));
+        let bytes = (directory.bytes(&manifest.base), directory.bytes(manifest.files()));
         if let Some(last) = manifest.increments.last() {
             crate::notice!("Opening AOF incr file {} on server start", last.name);
-            return Ok((folder.reopen(last)?, bytes));
+            return Ok((directory.reopen(last)?, bytes));
         }
-        folder.skip_taken_names(&mut manifest);
-        let first = manifest.add_increment(&folder.layout.file);
-        let file = folder.create(&first)?;
-        folder.write(&manifest)?;
+        directory.skip_taken_names(&mut manifest);
+        let first = manifest.add_increment(&directory.layout.file);
+        let file = directory.create(&first)?;
+        directory.write(&manifest)?;
         crate::notice!("Creating AOF incr file {} on server start", first.name);
         Ok(((file, 0), bytes))
     };
     let ((file, open_bytes), (base_bytes, bytes)) =
-        blocking_io(core, open).await.map_err(unwritable)?;
-    let replication = Arc::clone(&core.borrow().shared.replication);
+        blocking_io(worker, open).await.map_err(unwritable)?;
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     lock(&replication.append_only.report).base_bytes = base_bytes;
     // Locking all stripes also excludes a concurrent role change.
-    let claimed = claim_all(core).await;
+    let locked = lock_all(worker).await;
     match loaded.place {
         Some(place) => {
-            core.borrow_mut().resume_replication_at(place.replid, place.offset, place.database)
+            worker.borrow_mut().resume_replication_at(place.replid, place.offset, place.database)
         }
         None => start_log(&replication),
     }
@@ -375,9 +380,9 @@ async fn go_on(
         replication.log.reader_at(replication.log.end()).expect("the log has just been started");
     let mut output = IncrementWriter::new(file, open_bytes, reader);
     output.checksum_before = loaded.checksum;
-    let opened = core.borrow().open_append_only(output, replication.append_only.generation());
-    claimed.on_all_cores(core, Core::log_own_writes).await;
-    claimed.release(core);
+    let opened = worker.borrow().open_append_only(output, replication.append_only.generation());
+    locked.on_all_workers(worker, Worker::log_own_writes).await;
+    locked.release(worker);
     let appender = opened.map_err(unwritable)?;
     appender.figures.closed_bytes.store(bytes - open_bytes, Relaxed);
     appender.note_base();

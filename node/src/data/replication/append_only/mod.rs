@@ -3,14 +3,14 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `folder` | the files and their manifest |
+//! | `directory` | the files and their manifest |
 //! | `checksum` | binds the replication offset in the last file to the content of all files |
 //! | `output` | copies the log to the open file |
 //! | `appender` | which thread writes and syncs, when, and how failures are handled |
 //! | `group_commit` | group commit: one sync for many replies |
 //! | `replies` | holds back a worker's replies until their writes are stored |
 //! | `rewrite` | BGREWRITEAOF and the initial base |
-//! | `upkeep` | configuration changes, periodic work and shutdown |
+//! | `maintenance` | configuration changes, periodic work and shutdown |
 //! | `load` | startup and DEBUG LOADAOF |
 //!
 //! Any code that changes the data without the log, such as a full sync, must call
@@ -18,13 +18,13 @@
 
 mod appender;
 pub mod checksum;
-mod folder;
+mod directory;
 mod group_commit;
 mod load;
+mod maintenance;
 mod output;
 mod replies;
 mod rewrite;
-mod upkeep;
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -35,15 +35,17 @@ use std::sync::{Arc, Mutex};
 use ringfort_core::error::Error;
 
 pub use appender::Appender;
-pub use folder::AofDirectory;
+pub use directory::AofDirectory;
 pub use load::{begin, reload};
+pub use maintenance::{
+    end, is_awaiting_base, reconfigure, store_local_writes, sync, wait_for_base,
+};
 pub use replies::HeldReplies;
 pub use rewrite::{RewriteReport, begin_with};
-pub use upkeep::{end, is_awaiting_base, reconfigure, store_local_writes, sync, wait_for_base};
 
 use super::{Replication, lock};
 use crate::data::admission::restriction;
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 use output::IncrementWriter;
 
 /// The AOF state that all workers share.
@@ -107,7 +109,7 @@ impl AppendOnly {
     }
 }
 
-impl Core {
+impl Worker {
     /// Starts an appender that writes the log to `output`. Fails if the AOF was closed since
     /// `generation`. All stripes must be locked.
     fn open_append_only(
@@ -122,10 +124,11 @@ impl Core {
             return Err("cancelled".to_owned());
         }
         let mailbox = &self.server.mailbox;
-        let cores = (0..self.server.cores).map(|core| mailbox.waker_of(core).clone()).collect();
+        let workers =
+            (0..self.server.workers).map(|worker| mailbox.waker_of(worker).clone()).collect();
         let log = Arc::clone(&replication.log);
         let tell = move || replication.append_only.update_restriction(&replication);
-        let appender = Appender::start(log, output, cores, Box::new(tell));
+        let appender = Appender::start(log, output, workers, Box::new(tell));
         let appender = appender.map_err(|error| ringfort_server::os_error_text(&error))?;
         *current = Some(Arc::clone(&appender));
         file.generation.fetch_add(1, Release);

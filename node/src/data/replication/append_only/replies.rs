@@ -15,7 +15,7 @@ use ringfort_net::Token;
 
 use super::super::lock;
 use super::{AppendOnly, Appender};
-use crate::data::core::{Connection, Core};
+use crate::data::worker::{Connection, Worker};
 
 #[derive(Default)]
 pub struct HeldReplies {
@@ -54,17 +54,17 @@ impl HeldReplies {
 
     /// Like [`HeldReplies::has_news`], for a worker that has announced it is about to sleep. Also
     /// registers worker `core` to be woken by later progress.
-    pub fn has_news_or_waits(&self, file: &AppendOnly, core: usize) -> bool {
+    pub fn has_news_or_waits(&self, file: &AppendOnly, worker: usize) -> bool {
         if let Some(appender) = &self.appender
             && (!self.replies.is_empty() || self.awaited.is_some())
         {
-            appender.wait(core);
+            appender.wait(worker);
         }
         self.has_news(file)
     }
 }
 
-impl Core {
+impl Worker {
     /// Stores the new part of the log and releases the replies that waited for it. Runs at the end
     /// of each event loop iteration.
     #[inline]

@@ -20,10 +20,10 @@ use ringfort_server::tasks::{blocking, blocking_io};
 
 use super::super::lock;
 use super::super::snapshot::{self, AtSnapshotPoint};
-use super::folder::Temporary;
+use super::directory::Temporary;
 use super::output::{self, IncrementWriter};
 use super::{AofDirectory, Appender, checksum};
-use crate::data::core::{Core, CoreHandle};
+use crate::data::worker::{Worker, WorkerHandle};
 use crate::disk::rename;
 
 /// The state of AOF rewrites, as reported by INFO.
@@ -49,10 +49,10 @@ impl RewriteReport {
     }
 }
 
-impl Core {
+impl Worker {
     /// Starts a background rewrite. Returns false if another snapshot or a load is in progress.
     pub fn start_rewrite(&mut self) -> bool {
-        if self.is_data_partial() || !snapshot::claim(self) {
+        if self.is_data_partial() || !snapshot::try_reserve(self) {
             return false;
         }
         let (handle, rewrite) = (self.server.handle(), Rewrite::begin(self));
@@ -86,14 +86,14 @@ impl Core {
 /// Restarts the AOF with the just-loaded RDB file of a full sync as its base. Call this on the
 /// link's worker, with the streamer claimed, before the stream resumes. Returns false if the file
 /// was not used; an enabled AOF then gets a rewrite.
-pub async fn begin_with(core: &CoreHandle, received: &Path) -> bool {
-    let config = Arc::clone(&core.borrow().config);
+pub async fn begin_with(worker: &WorkerHandle, received: &Path) -> bool {
+    let config = Arc::clone(&worker.borrow().config);
     if !config.persistence.appendonly || !config.persistence.aof_use_rdb_preamble {
         return false;
     }
-    let replication = Arc::clone(&core.borrow().shared.replication);
-    let mut rewrite = Rewrite::new(&core.borrow());
-    match rewrite.write(core, Some(received)).await {
+    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let mut rewrite = Rewrite::new(&worker.borrow());
+    match rewrite.write(worker, Some(received)).await {
         Ok(bytes) => {
             let mut report = lock(&replication.append_only.report);
             report.is_scheduled = false;
@@ -111,7 +111,7 @@ pub async fn begin_with(core: &CoreHandle, received: &Path) -> bool {
 
 /// One AOF rewrite. Its creator must have claimed the streamer.
 pub(super) struct Rewrite {
-    folder: AofDirectory,
+    directory: AofDirectory,
     /// Whether the log continues in an incremental file after the base.
     is_logged: bool,
     /// The appender that writes the log. A first rewrite has one only from its snapshot point on.
@@ -124,20 +124,20 @@ pub(super) struct Rewrite {
 }
 
 impl Rewrite {
-    pub(super) fn begin(core: &Core) -> Rewrite {
-        let rewrite = Rewrite::new(core);
-        let mut report = lock(&core.shared.replication.append_only.report);
-        (report.since_ms, report.is_scheduled) = (Some(core.server.now.mono_ms()), false);
+    pub(super) fn begin(worker: &Worker) -> Rewrite {
+        let rewrite = Rewrite::new(worker);
+        let mut report = lock(&worker.shared.replication.append_only.report);
+        (report.since_ms, report.is_scheduled) = (Some(worker.server.now.mono_ms()), false);
         report.rewrites += 1;
         rewrite
     }
 
-    fn new(core: &Core) -> Rewrite {
-        let file = &core.shared.replication.append_only;
+    fn new(worker: &Worker) -> Rewrite {
+        let file = &worker.shared.replication.append_only;
         let (generation, appender) = (file.generation(), file.appender());
         Rewrite {
-            folder: AofDirectory::of(core),
-            is_logged: appender.is_some() || core.config.persistence.appendonly,
+            directory: AofDirectory::of(worker),
+            is_logged: appender.is_some() || worker.config.persistence.appendonly,
             is_first: appender.is_none(),
             appender,
             generation,
@@ -146,10 +146,10 @@ impl Rewrite {
     }
 
     /// Runs the rewrite, records its outcome, and releases the streamer.
-    pub(super) async fn run(mut self, core: &CoreHandle) -> Result<(), String> {
+    pub(super) async fn run(mut self, worker: &WorkerHandle) -> Result<(), String> {
         crate::notice!("Background append only file rewriting started");
-        let result = self.write(core, None).await;
-        let replication = Arc::clone(&core.borrow().shared.replication);
+        let result = self.write(worker, None).await;
+        let replication = Arc::clone(&worker.borrow().shared.replication);
         let file = &replication.append_only;
         if result.is_err() && self.is_first {
             // The new incremental file is useless without a base.
@@ -175,7 +175,7 @@ impl Rewrite {
             }
         }
         drop(report);
-        snapshot::release(core);
+        snapshot::release(worker);
         result.map(drop)
     }
 
@@ -186,74 +186,80 @@ impl Rewrite {
 
     /// Writes the new files and returns their total size. `received` is an existing RDB file to use
     /// as the base.
-    async fn write(&mut self, core: &CoreHandle, received: Option<&Path>) -> Result<u64, String> {
-        let result = self.write_files(core, received).await;
+    async fn write(
+        &mut self,
+        worker: &WorkerHandle,
+        received: Option<&Path>,
+    ) -> Result<u64, String> {
+        let result = self.write_files(worker, received).await;
         if result.is_err() {
-            let folder = self.folder.clone();
-            let _ = blocking(core, move || folder.close_journal()).await;
+            let directory = self.directory.clone();
+            let _ = blocking(worker, move || directory.close_journal()).await;
         }
         result
     }
 
     async fn write_files(
         &mut self,
-        core: &CoreHandle,
+        worker: &WorkerHandle,
         received: Option<&Path>,
     ) -> Result<u64, String> {
-        let config = Arc::clone(&core.borrow().config);
+        let config = Arc::clone(&worker.borrow().config);
         let is_rdb = config.persistence.aof_use_rdb_preamble;
-        let (folder, is_logged, appender) =
-            (self.folder.clone(), self.is_logged, self.appender.clone());
+        let (directory, is_logged, appender) =
+            (self.directory.clone(), self.is_logged, self.appender.clone());
         let begun =
-            blocking_io(core, move || begin(&folder, is_rdb, is_logged, appender.as_deref()));
+            blocking_io(worker, move || begin(&directory, is_rdb, is_logged, appender.as_deref()));
         let RewriteFiles { mut manifest, base, increment } = begun.await?;
         let (first, file) = increment.unzip();
-        let folder = self.folder.clone();
-        let at_snapshot_point = |core: &Core, reader, database| {
-            file.map_or(Ok(()), |file| self.go_on(core, reader, database, file))
+        let directory = self.directory.clone();
+        let at_snapshot_point = |worker: &Worker, reader, database| {
+            file.map_or(Ok(()), |file| self.go_on(worker, reader, database, file))
         };
-        let path = folder.path(&base.name);
+        let path = directory.path(&base.name);
         match received {
             Some(received) => {
-                take_received(core, received.to_owned(), path, at_snapshot_point).await
+                take_received(worker, received.to_owned(), path, at_snapshot_point).await
             }
-            None if is_rdb => snapshot::write_base(core, path, is_logged, at_snapshot_point).await,
-            None => write_commands(core, &folder, &base, is_logged, at_snapshot_point).await,
+            None if is_rdb => {
+                snapshot::write_base(worker, path, is_logged, at_snapshot_point).await
+            }
+            None => write_commands(worker, &directory, &base, is_logged, at_snapshot_point).await,
         }?;
         let appender = self.appender.clone().zip(self.failed_syncs);
         let keeps_history = config.persistence.aof_disable_auto_gc;
         let finish = move || {
-            let file = File::open(folder.path(&base.name))?;
+            let file = File::open(directory.path(&base.name))?;
             let base_bytes = file.metadata()?.len();
             let base_checksum = match is_rdb {
                 true => checksum::of_rdb(&file, base_bytes)?,
                 false => checksum::extend(0, &file, 0..base_bytes)?,
             };
-            folder.mark_known(&base);
-            let unknown = folder.preserve_unknown(&manifest)?;
+            directory.mark_known(&base);
+            let unknown = directory.preserve_unknown(&manifest)?;
             manifest.replace(base, first.map_or(u64::MAX, |first| first.sequence));
             manifest.history.retain(|entry| unknown.iter().all(|it| it.name != entry.name));
             // If the flush fails, the appender rejects writes. The new base is still better than
             // the old files.
             let _ = appender.as_ref().map(|(appender, _)| appender.flush());
-            folder.write(&manifest)?;
+            directory.write(&manifest)?;
             if let Some((appender, failed_syncs)) = appender {
                 appender.rebase(base_bytes, base_checksum, failed_syncs);
             }
-            folder.close_journal();
-            let bytes = folder.bytes(manifest.files());
+            directory.close_journal();
+            let bytes = directory.bytes(manifest.files());
             if !keeps_history {
-                folder.delete_history(&mut manifest);
+                directory.delete_history(&mut manifest);
             }
             Ok(bytes)
         };
-        blocking_io(core, finish).await
+        blocking_io(worker, finish).await
     }
 
     /// Directs the log after the snapshot point to `file`. Called at that point.
     fn go_on(
         &mut self,
-        core: &Core,
+        worker: &Worker,
         reader: Option<Reader>,
         database: Option<u32>,
         file: File,
@@ -271,7 +277,7 @@ impl Rewrite {
         self.failed_syncs = Some(failed);
         match &self.appender {
             Some(appender) => appender.switch_increment(output),
-            None => self.appender = Some(core.open_append_only(output, self.generation)?),
+            None => self.appender = Some(worker.open_append_only(output, self.generation)?),
         }
         Ok(())
     }
@@ -280,42 +286,42 @@ impl Rewrite {
 /// Renames the RDB file of a full sync to the base. Its snapshot point is the end of the log,
 /// because the stream has not resumed yet.
 async fn take_received(
-    core: &CoreHandle,
+    worker: &WorkerHandle,
     received: PathBuf,
     base: PathBuf,
     at_snapshot_point: impl AtSnapshotPoint,
 ) -> Result<(), String> {
-    blocking_io(core, move || rename(&received, &base)).await?;
-    let core = core.borrow();
-    let log = &core.shared.replication.log;
+    blocking_io(worker, move || rename(&received, &base)).await?;
+    let worker = worker.borrow();
+    let log = &worker.shared.replication.log;
     at_snapshot_point(
-        &core,
+        &worker,
         log.reader_at(log.end()),
-        Some(core.replication.stream_database as u32),
+        Some(worker.replication.stream_database as u32),
     )
 }
 
 /// Writes a base of commands by converting a snapshot, so that clients are delayed no more than by
 /// any other snapshot.
 async fn write_commands(
-    core: &CoreHandle,
-    folder: &AofDirectory,
+    worker: &WorkerHandle,
+    directory: &AofDirectory,
     base: &ManifestEntry,
     is_logged: bool,
     at_snapshot_point: impl AtSnapshotPoint,
 ) -> Result<(), String> {
     let snapshot = Temporary::new();
-    let is_stamped = core.borrow().config.persistence.aof_timestamp_enabled;
-    let now_s = is_stamped.then(|| core.borrow().server.now.wall_ms / 1000);
-    snapshot::write_base(core, snapshot.path().to_owned(), is_logged, at_snapshot_point).await?;
-    let builder = core.borrow().shard.builder();
-    let replication = Arc::clone(&core.borrow().shared.replication);
-    let (folder, base) = (folder.clone(), base.clone());
+    let is_stamped = worker.borrow().config.persistence.aof_timestamp_enabled;
+    let now_s = is_stamped.then(|| worker.borrow().server.now.wall_ms / 1000);
+    snapshot::write_base(worker, snapshot.path().to_owned(), is_logged, at_snapshot_point).await?;
+    let builder = worker.borrow().keyspace.builder();
+    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let (directory, base) = (directory.clone(), base.clone());
     let write = move || {
         let is_unwanted = || lock(&replication.snapshot).is_unwanted;
-        folder.write_commands(&base, &snapshot, builder, now_s, is_unwanted)
+        directory.write_commands(&base, &snapshot, builder, now_s, is_unwanted)
     };
-    blocking_io(core, write).await
+    blocking_io(worker, write).await
 }
 
 struct RewriteFiles {
@@ -328,33 +334,33 @@ struct RewriteFiles {
 
 /// Names the new files and creates the increment. `appender` is `None` for a first rewrite.
 fn begin(
-    folder: &AofDirectory,
+    directory: &AofDirectory,
     is_rdb: bool,
     is_logged: bool,
     appender: Option<&Appender>,
 ) -> std::io::Result<RewriteFiles> {
-    folder.make()?;
-    folder.close_journal();
-    let mut manifest = folder.read().map_err(std::io::Error::other)?;
-    folder.skip_taken_names(&mut manifest);
+    directory.make()?;
+    directory.close_journal();
+    let mut manifest = directory.read().map_err(std::io::Error::other)?;
+    directory.skip_taken_names(&mut manifest);
     // The increment's first write may come at any time, so the manifest on disk must list it from
     // now on. The exception is a manifest whose files hold other data: before a first rewrite, or
     // after `CONFIG SET dir`.
-    let continues_manifest =
-        appender.is_some() && manifest.increments.last().is_some_and(|last| folder.is_known(last));
-    let base = manifest.next_base(&folder.layout.file, is_rdb);
-    let increment = is_logged.then(|| manifest.add_increment(&folder.layout.file));
+    let continues_manifest = appender.is_some()
+        && manifest.increments.last().is_some_and(|last| directory.is_known(last));
+    let base = manifest.next_base(&directory.layout.file, is_rdb);
+    let increment = is_logged.then(|| manifest.add_increment(&directory.layout.file));
     // A running appender stays in the new increment even if the rewrite fails.
-    folder.open_journal(&base, increment.as_ref().filter(|_| appender.is_none()))?;
+    directory.open_journal(&base, increment.as_ref().filter(|_| appender.is_none()))?;
     let Some(increment) = increment else {
         return Ok(RewriteFiles { manifest, base, increment: None });
     };
-    let file = folder.create(&increment)?;
+    let file = directory.create(&increment)?;
     let room_bytes = output::affordable_room(&file).max(appender.map_or(0, Appender::room_bytes));
     output::reserve(&file, 0, room_bytes)?;
     crate::notice!("Creating AOF incr file {} on background rewrite", increment.name);
     if continues_manifest {
-        folder.write(&manifest)?;
+        directory.write(&manifest)?;
     }
     Ok(RewriteFiles { manifest, base, increment: Some((increment, file)) })
 }

@@ -20,8 +20,8 @@ use ringfort_core::error::Error;
 
 use super::super::Loading;
 use crate::config::PropagationError;
-use crate::data::core::{Connection, Core};
 use crate::data::execute::Context;
+use crate::data::worker::{Connection, Worker};
 use crate::startup::temporary_files;
 
 /// One worker's state for errors of replicated commands.
@@ -57,7 +57,7 @@ impl StreamErrors {
     }
 }
 
-impl Core {
+impl Worker {
     /// Handles a replicated key command that has failed with the error `text`.
     #[cold]
     pub fn note_primary_key_error(&mut self, command: &Command, context: &Context, text: &[u8]) {

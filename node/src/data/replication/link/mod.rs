@@ -40,12 +40,12 @@ use ringfort_replication::handshake::{
 };
 use ringfort_replication::identity::Replid;
 use ringfort_server::outgoing::{self, Backoff};
-use ringfort_server::tasks::{Answer, call_on, on_core, sleep_ms};
+use ringfort_server::tasks::{Answer, call_on, on_worker, sleep_ms};
 use ringfort_server::{ConnectionKind, Role, Wait};
 
 use super::load::Loader;
 use super::{Loading, Replication};
-use crate::data::core::{Connection, Core, CoreHandle};
+use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 /// The version announced to the primary: the newest release whose RDB format this node reads.
 /// Valkey checks it, and so does Ringfort ([`super::serve::READS_FIELD_TIMES`]). Given an older
@@ -214,7 +214,7 @@ impl PrimaryLink {
     fn loader(&mut self) -> Option<&mut Loader> {
         match &mut self.phase {
             LinkPhase::Receive(receive) => match &mut receive.sink {
-                Sink::Shards(loader) => Some(loader),
+                Sink::Workers(loader) => Some(loader),
                 Sink::File { .. } => None,
             },
             _ => None,
@@ -239,38 +239,38 @@ fn is_drained(connection: &Connection) -> bool {
 
 /// Suspends the link until [`release`], after its started commands have finished. The data then
 /// matches the end of the log. The hold also applies to a link that is established later.
-pub async fn hold(core: &CoreHandle) {
-    on_core(core, 0, |core| core.replication.link_holds += 1).await;
-    while !on_core(core, 0, |core| core.link_is_drained()).await {
-        sleep_ms(core, 1).await;
+pub async fn hold(worker: &WorkerHandle) {
+    on_worker(worker, 0, |worker| worker.replication.link_holds += 1).await;
+    while !on_worker(worker, 0, |worker| worker.link_is_drained()).await {
+        sleep_ms(worker, 1).await;
     }
 }
 
-pub async fn release(core: &CoreHandle) {
-    on_core(core, 0, Core::end_hold).await;
+pub async fn release(worker: &WorkerHandle) {
+    on_worker(worker, 0, Worker::end_hold).await;
 }
 
 /// Keeps a link to the primary until `attempt` is superseded. Runs on worker 0. A lost link is
 /// reconnected immediately, before the backlog is overwritten. After a failed attempt, or an error
 /// caused by the primary, it waits first ([`backoff`]).
-pub async fn follow(core: CoreHandle, attempt: u64) {
+pub async fn follow(worker: WorkerHandle, attempt: u64) {
     loop {
         // The previous link's snapshot must be installed before a new link receives anything.
-        while core.borrow().replication.finishing_sync {
-            sleep_ms(&core, 10).await;
+        while worker.borrow().replication.finishing_sync {
+            sleep_ms(&worker, 10).await;
         }
-        refused::wait_for_new_replid(&core, attempt).await;
-        let Some(following) = current(&core, attempt) else { return };
-        let ended = connect_once(&core, &following).await;
+        refused::wait_for_new_replid(&worker, attempt).await;
+        let Some(following) = current(&worker, attempt) else { return };
+        let ended = connect_once(&worker, &following).await;
         if let Some(ended) = ended {
             ended.await;
         }
-        let Some(following) = current(&core, attempt) else { return };
-        set_state(&core.borrow().shared.replication, LinkState::Connect);
+        let Some(following) = current(&worker, attempt) else { return };
+        set_state(&worker.borrow().shared.replication, LinkState::Connect);
         if !following.linked || following.at_fault {
-            sleep_ms(&core, following.backoff.pause_ms()).await;
+            sleep_ms(&worker, following.backoff.pause_ms()).await;
         }
-        let following = &mut core.borrow_mut().replication.following;
+        let following = &mut worker.borrow_mut().replication.following;
         // The primary may have changed meanwhile.
         if let Some(following) = following.as_mut().filter(|now| now.attempt == attempt) {
             following.linked = false;
@@ -281,8 +281,8 @@ pub async fn follow(core: CoreHandle, attempt: u64) {
     }
 }
 
-fn current(core: &CoreHandle, attempt: u64) -> Option<Following> {
-    core.borrow().replication.following.clone().filter(|following| following.attempt == attempt)
+fn current(worker: &WorkerHandle, attempt: u64) -> Option<Following> {
+    worker.borrow().replication.following.clone().filter(|following| following.attempt == attempt)
 }
 
 fn set_state(replication: &Replication, state: LinkState) {
@@ -298,16 +298,16 @@ fn set_state(replication: &Replication, state: LinkState) {
 
 /// Connects to the primary and starts the handshake. Returns a future that completes when the link
 /// ends, or `None` if no link was made.
-async fn connect_once(core: &CoreHandle, following: &Following) -> Option<Answer> {
-    let config = core.borrow().config.clone();
-    set_state(&core.borrow().shared.replication, LinkState::Connecting);
+async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<Answer> {
+    let config = worker.borrow().config.clone();
+    set_state(&worker.borrow().shared.replication, LinkState::Connecting);
     crate::notice!("Connecting to MASTER {}:{}", following.host, following.port);
     crate::notice!("MASTER <-> REPLICA sync started");
     let timeout = Duration::from_secs(config.replication.repl_timeout_seconds.into());
     let source = config.network.bind_source_addr.to_string().parse().ok();
     let is_tls = config.tls.tls_replication;
     let socket = match outgoing::open(
-        core,
+        worker,
         &following.host,
         following.port,
         is_tls,
@@ -325,14 +325,16 @@ async fn connect_once(core: &CoreHandle, following: &Following) -> Option<Answer
             return None;
         }
     };
-    let control = core.borrow().cluster.as_ref().map(|cluster| cluster.control);
+    let control = worker.borrow().cluster.as_ref().map(|cluster| cluster.control);
     let cluster_node_id = match control {
-        Some(control) => Some(call_on(core, control, |control| control.my_id()).await.to_string()),
+        Some(control) => {
+            Some(call_on(worker, control, |control| control.my_id()).await.to_string())
+        }
         None => None,
     };
-    current(core, following.attempt)?;
-    let mut core = core.borrow_mut();
-    let replication = Arc::clone(&core.shared.replication);
+    current(worker, following.attempt)?;
+    let mut worker = worker.borrow_mut();
+    let replication = Arc::clone(&worker.shared.replication);
     set_state(&replication, LinkState::Handshake);
     let (replid, offset) = (replication.identity().replid(), replication.log.end());
     crate::notice!("Trying a partial resynchronization (request {replid}:{}).", offset + 1);
@@ -352,12 +354,12 @@ async fn connect_once(core: &CoreHandle, following: &Following) -> Option<Answer
         ask: SyncRequest::Continue { replid, offset },
         failover: following.failover,
     });
-    let (ended, answer) = core.server.calls.expect();
-    core.attach_link(socket, handshake, ended);
+    let (ended, answer) = worker.server.calls.expect();
+    worker.attach_link(socket, handshake, ended);
     Some(answer)
 }
 
-impl Core {
+impl Worker {
     fn attach_link(&mut self, socket: Stream, handshake: Handshake, ended: u64) {
         let mut session = Session::own();
         session.caller.is_primary = true;
@@ -466,7 +468,7 @@ impl Core {
                     && replication.identity().adopt(replid, end)
                 {
                     crate::notice!("Master replication ID changed to {replid}");
-                    self.post_all(Core::close_replicas);
+                    self.post_all(Worker::close_replicas);
                 }
                 crate::notice!(
                     "MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization."
@@ -639,7 +641,7 @@ impl Core {
             && self.shared.replication.loading.mode.load(Relaxed) != Loading::NO
         {
             let fault = "the link to the primary was lost during the snapshot transfer";
-            self.fail_sync(receive.claim.number, fault);
+            self.fail_sync(receive.load_guard.number, fault);
         }
         crate::warning!("Connection with master lost.");
         set_state(&self.shared.replication, LinkState::Connect);
@@ -666,7 +668,7 @@ impl Core {
         drained
     }
 
-    /// Starts closing the link, if there is one. It has ended once [`Core::has_link`] returns
+    /// Starts closing the link, if there is one. It has ended once [`Worker::has_link`] returns
     /// false.
     pub fn close_link(&mut self) {
         if let Some(index) = self.replication.link_index {

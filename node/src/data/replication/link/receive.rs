@@ -22,18 +22,18 @@ use ringfort_replication::bulk::{BulkReader, PayloadProgress};
 use ringfort_replication::identity::Replid;
 use ringfort_server::Role;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::{Answer, blocking, on_all_cores, sleep_ms};
+use ringfort_server::tasks::{Answer, blocking, on_all_workers, sleep_ms};
 
 use super::super::load::{self, Duplicates, LoadFailure, Loader, StreamPosition};
 use super::super::{Loading, role, snapshot, stored};
 use super::{LinkPhase, LinkState, set_state};
 use crate::config::DisklessLoad;
-use crate::data::core::{Connection, Core, CoreHandle};
 use crate::data::file_sink::{FileResult, FileSink};
+use crate::data::worker::{Connection, Worker, WorkerHandle};
 use crate::startup::temporary_files;
 
 pub(super) struct Receive {
-    pub(super) claim: load::LoadGuard,
+    pub(super) load_guard: load::LoadGuard,
     bulk: BulkReader,
     pub(super) sink: Sink,
     replid: Replid,
@@ -41,7 +41,7 @@ pub(super) struct Receive {
 }
 
 pub(super) enum Sink {
-    Shards(Box<Loader>),
+    Workers(Box<Loader>),
     /// A file that keeps a temporary name until its data is installed, because a save may overwrite
     /// `dbfilename` at any time.
     File {
@@ -61,13 +61,13 @@ impl Receive {
     /// Returns whether the payload arrives faster than it can be loaded or written to disk.
     pub(super) fn is_ahead(&self) -> bool {
         match &self.sink {
-            Sink::Shards(loader) => loader.is_ahead(),
+            Sink::Workers(loader) => loader.is_ahead(),
             Sink::File { sink, .. } => sink.queued_bytes() > FILE_QUEUE_BYTES_MAX,
         }
     }
 }
 
-impl Core {
+impl Worker {
     /// Prepares to receive a full sync. Returns `None` if another load is in progress.
     pub(super) fn begin_receive(
         &mut self,
@@ -76,15 +76,15 @@ impl Core {
         offset: u64,
     ) -> Option<()> {
         let replication = Arc::clone(&self.shared.replication);
-        let Some(claim) = self.claim_load() else {
+        let Some(load_guard) = self.try_begin_load() else {
             let fault = "another load is in progress";
             crate::warning!("Cannot accept the MASTER synchronization DB: {fault}");
             replication.link().last_fault = fault.to_owned();
             return None;
         };
         set_state(&replication, LinkState::Sync);
-        let is_empty = self.shared.shards.iter().all(|core| core.keys.load(Relaxed) == 0)
-            && self.shard.is_empty();
+        let is_empty = self.shared.workers.iter().all(|worker| worker.keys.load(Relaxed) == 0)
+            && self.keyspace.is_empty();
         let by_file = match self.config.replication.repl_diskless_load {
             DisklessLoad::Disabled => true,
             DisklessLoad::OnEmptyDb => !is_empty,
@@ -97,19 +97,20 @@ impl Core {
             let sink = FileSink::create(
                 self,
                 path.clone(),
-                |core, _| core.resume_link_if_taken(),
-                move |core, done| core.file_ended(call, done),
+                |worker, _| worker.resume_link_if_taken(),
+                move |worker, done| worker.file_ended(call, done),
             );
             Sink::File { sink, call, done, path }
         } else {
             let mode = if is_empty { Loading::REFUSING } else { Loading::SERVING };
             replication.loading.begin(mode, 0, now_s);
             replication.update_loading();
-            Sink::Shards(Box::new(Loader::new(self, &claim, false, false)))
+            Sink::Workers(Box::new(Loader::new(self, &load_guard, false, false)))
         };
         let link = connection.purpose.link_mut()?;
         let bulk = BulkReader::new();
-        link.phase = LinkPhase::Receive(Box::new(Receive { claim, bulk, sink, replid, offset }));
+        link.phase =
+            LinkPhase::Receive(Box::new(Receive { load_guard, bulk, sink, replid, offset }));
         Some(())
     }
 
@@ -123,18 +124,18 @@ impl Core {
     ) -> Option<usize> {
         let link = connection.purpose.link_mut()?;
         let LinkPhase::Receive(receive) = &mut link.phase else { return Some(0) };
-        let Receive { claim, bulk, sink, replid, .. } = &mut **receive;
+        let Receive { load_guard, bulk, sink, replid, .. } = &mut **receive;
         let had_begun = bulk.has_begun();
         let mut fault = None;
         let mut pushed = bulk.push(data, &mut |payload| match sink {
-            Sink::Shards(loader) => {
+            Sink::Workers(loader) => {
                 if fault.is_none() {
                     fault = loader.feed(self, payload).err();
                 }
             }
             Sink::File { sink, .. } => sink.write([bytes::Bytes::copy_from_slice(payload)]),
         });
-        if let Sink::Shards(loader) = sink
+        if let Sink::Workers(loader) = sink
             && let Some(ended) = loader.take_end()
             && pushed.is_ok()
             && let Err(error) = bulk.payload_ended(ended)
@@ -155,7 +156,7 @@ impl Core {
         };
         match progress {
             Err(fault) => {
-                self.refuse_sync(claim.number, *replid, &fault);
+                self.refuse_sync(load_guard.number, *replid, &fault);
                 None
             }
             Ok(PayloadProgress::More) => Some(data.len()),
@@ -226,7 +227,7 @@ impl Core {
             && let LinkPhase::Receive(receive) = &link.phase
             && matches!(receive.sink, Sink::File { call: its_call, .. } if its_call == call)
         {
-            let load = receive.claim.number;
+            let load = receive.load_guard.number;
             self.fail_sync(load, error);
             self.close_connection(index);
         }
@@ -259,73 +260,74 @@ impl Core {
 }
 
 /// Installs a completely received snapshot as the dataset, then starts applying the stream.
-async fn finish_sync(core: CoreHandle, index: u32, generation: u32, receive: Receive) {
-    let Receive { claim, mut sink, replid, offset, .. } = receive;
+async fn finish_sync(worker: WorkerHandle, index: u32, generation: u32, receive: Receive) {
+    let Receive { load_guard, mut sink, replid, offset, .. } = receive;
     // A small snapshot arrives in one read, but must still honour `key-load-delay`.
-    while let Sink::Shards(loader) = &mut sink
+    while let Sink::Workers(loader) = &mut sink
         && loader.rests()
-        && core.borrow_mut().server.connection_of(index, generation).is_some()
+        && worker.borrow_mut().server.connection_of(index, generation).is_some()
     {
-        sleep_ms(&core, 10).await;
-        loader.keep_pace(core.borrow().config.persistence.key_load_delay);
+        sleep_ms(&worker, 10).await;
+        loader.keep_pace(worker.borrow().config.persistence.key_load_delay);
     }
-    let replication = Arc::clone(&core.borrow().shared.replication);
-    let result = put_in_place(&core, &claim, sink, replid, offset).await;
-    let mut core = core.borrow_mut();
-    core.replication.finishing_sync = false;
+    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let result = put_in_place(&worker, &load_guard, sink, replid, offset).await;
+    let mut worker = worker.borrow_mut();
+    worker.replication.finishing_sync = false;
     replication.loading.end();
     replication.update_loading();
-    core.post_all(|core| pause::end(core, PauseBy::Loading));
-    core.rewrite_if_due();
-    if core.server.connection_of(index, generation).is_none() {
+    worker.post_all(|worker| pause::end(worker, PauseBy::Loading));
+    worker.rewrite_if_due();
+    if worker.server.connection_of(index, generation).is_none() {
         // The link has closed. The next one resumes from the data's current offset.
         if let Err(fault) = result {
-            core.refuse_sync(claim.number, replid, &fault);
+            worker.refuse_sync(load_guard.number, replid, &fault);
         }
         return;
     }
     match result {
         Err(fault) => {
-            core.refuse_sync(claim.number, replid, &fault);
-            core.close_connection(index);
+            worker.refuse_sync(load_guard.number, replid, &fault);
+            worker.close_connection(index);
         }
         Ok(()) => {
             crate::notice!("MASTER <-> REPLICA sync: Finished with success");
-            let Some(mut connection) = core.server.take_connection(index) else { return };
-            core.become_streaming(index, &mut connection);
-            if let Some(following) = &mut core.replication.following {
+            let Some(mut connection) = worker.server.take_connection(index) else { return };
+            worker.become_streaming(index, &mut connection);
+            if let Some(following) = &mut worker.replication.following {
                 following.backoff.succeeded();
             }
-            core.server.put_connection(index, connection);
-            core.server.list_dirty(index);
-            core.server.resume.push(index);
+            worker.server.put_connection(index, connection);
+            worker.server.list_dirty(index);
+            worker.server.resume.push(index);
         }
     }
 }
 
 async fn put_in_place(
-    core: &CoreHandle,
-    claim: &load::LoadGuard,
+    worker: &WorkerHandle,
+    load_guard: &load::LoadGuard,
     sink: Sink,
     replid: Replid,
     offset: u64,
 ) -> Result<(), LoadFailure> {
     match sink {
-        Sink::Shards(mut loader) => {
-            loader.finish(&mut core.borrow_mut())?;
-            snapshot::interrupt(core).await;
+        Sink::Workers(mut loader) => {
+            loader.finish(&mut worker.borrow_mut())?;
+            snapshot::interrupt(worker).await;
             let position = loader.position;
-            let result = take_over(core, claim, Duplicates::Refuse, position, replid, offset).await;
-            snapshot::release(core);
+            let result =
+                take_over(worker, load_guard, Duplicates::Refuse, position, replid, offset).await;
+            snapshot::release(worker);
             Ok(result?)
         }
         Sink::File { sink, done, path, .. } => {
             sink.finish();
             let done: FileResult = *done.await.downcast().expect("the file sink's result");
             done?;
-            let result = load_received(core, claim, &path, replid, offset).await;
+            let result = load_received(worker, load_guard, &path, replid, offset).await;
             if result.is_err() {
-                let _ = blocking(core, move || std::fs::remove_file(&path)).await;
+                let _ = blocking(worker, move || std::fs::remove_file(&path)).await;
             }
             result
         }
@@ -334,28 +336,28 @@ async fn put_in_place(
 
 /// Loads the received RDB file, and keeps the file once its data is installed.
 async fn load_received(
-    core: &CoreHandle,
-    claim: &load::LoadGuard,
+    worker: &WorkerHandle,
+    load_guard: &load::LoadGuard,
     path: &Path,
     replid: Replid,
     offset: u64,
 ) -> Result<(), LoadFailure> {
-    let file = load::open(core, path).await?;
+    let file = load::open(worker, path).await?;
     // Verify the whole file before flushing the old data.
-    load::read_file(core, &file, claim, false, true).await?;
+    load::read_file(worker, &file, load_guard, false, true).await?;
     // A snapshot taken before the new data is installed would be empty but carry the old
     // replication offset.
-    snapshot::interrupt(core).await;
-    let result = replace_data(core, claim, &file, replid, offset).await;
+    snapshot::interrupt(worker).await;
+    let result = replace_data(worker, load_guard, &file, replid, offset).await;
     if result.is_ok() {
-        stored::keep_received(core, path).await;
+        stored::keep_received(worker, path).await;
     }
-    snapshot::release(core);
+    snapshot::release(worker);
     result
 }
 
 fn log_payload_start(bulk: &BulkReader, sink: &Sink) {
-    let is_parsed = matches!(sink, Sink::Shards(_));
+    let is_parsed = matches!(sink, Sink::Workers(_));
     let to = if is_parsed { "parser" } else { "disk" };
     match bulk.announced_bytes() {
         Some(bytes) => {
@@ -372,8 +374,8 @@ fn log_payload_start(bulk: &BulkReader, sink: &Sink) {
 
 /// Flushes the databases and loads the verified file.
 async fn replace_data(
-    core: &CoreHandle,
-    claim: &load::LoadGuard,
+    worker: &WorkerHandle,
+    load_guard: &load::LoadGuard,
     file: &Arc<std::fs::File>,
     replid: Replid,
     offset: u64,
@@ -384,20 +386,21 @@ async fn replace_data(
     crate::notice!("MASTER <-> REPLICA sync: Flushing old data");
     crate::notice!("MASTER <-> REPLICA sync: Loading DB in memory");
     let until_ms = ringfort_net::clock::monotonic_us() / 1000 + PATIENCE_MS;
-    let hold = move |core: &mut Core| {
-        pause::start(core, PauseBy::Loading, until_ms, PauseMode::Write);
+    let hold = move |worker: &mut Worker| {
+        pause::start(worker, PauseBy::Loading, until_ms, PauseMode::Write);
     };
-    on_all_cores(core, hold).await;
-    let replication = Arc::clone(&core.borrow().shared.replication);
-    let now_s = core.borrow().server.now.wall_ms / 1000;
+    on_all_workers(worker, hold).await;
+    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let now_s = worker.borrow().server.now.wall_ms / 1000;
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     replication.loading.begin(Loading::REFUSING, bytes, now_s);
     replication.update_loading();
     replication.is_whole.store(false, Relaxed);
-    role::empty_data(core).await;
-    match load::read_file(core, file, claim, false, false).await {
+    role::empty_data(worker).await;
+    match load::read_file(worker, file, load_guard, false, false).await {
         Ok((position, _)) => {
-            Ok(take_over(core, claim, Duplicates::KeepLast, position, replid, offset).await?)
+            Ok(take_over(worker, load_guard, Duplicates::KeepLast, position, replid, offset)
+                .await?)
         }
         Err(error) => {
             // The old data is gone, so a partial resynchronization must not be attempted.
@@ -410,22 +413,22 @@ async fn replace_data(
 
 /// Installs the loaded data and adopts the primary's replication ID and offset.
 async fn take_over(
-    core: &CoreHandle,
-    claim: &load::LoadGuard,
+    worker: &WorkerHandle,
+    load_guard: &load::LoadGuard,
     duplicates: Duplicates,
     position: StreamPosition,
     replid: Replid,
     offset: u64,
 ) -> Result<(), String> {
-    load::commit(core, claim, duplicates, |core| {
-        let replication = Arc::clone(&core.shared.replication);
+    load::commit(worker, load_guard, duplicates, |worker| {
+        let replication = Arc::clone(&worker.shared.replication);
         replication.identity().replace(replid);
         replication.append_only.close(&replication);
         replication.log.start(offset);
         replication.is_whole.store(true, Relaxed);
         replication.has_evicted.store(false, Relaxed);
-        core.replication.stream_database = position.database.unwrap_or(0) as usize;
-        core.post_all(Core::close_replicas);
+        worker.replication.stream_database = position.database.unwrap_or(0) as usize;
+        worker.post_all(Worker::close_replicas);
     })
     .await
 }

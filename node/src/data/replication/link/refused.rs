@@ -15,40 +15,40 @@ use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::tasks::sleep_ms;
 
 use super::{Following, current};
-use crate::data::core::CoreHandle;
+use crate::data::worker::WorkerHandle;
 
 /// The interval between requests for the primary's replid.
 const PAUSE_MS: u64 = 5000;
 
 /// Waits until the primary's replication ID differs from the one whose data could not be loaded.
-pub(super) async fn wait_for_new_replid(core: &CoreHandle, attempt: u64) {
-    let refused = || core.borrow().shared.replication.link().refused;
+pub(super) async fn wait_for_new_replid(worker: &WorkerHandle, attempt: u64) {
+    let refused = || worker.borrow().shared.replication.link().refused;
     while let Some(replid) = refused()
-        && let Some(following) = current(core, attempt)
+        && let Some(following) = current(worker, attempt)
     {
-        if replid_of(core, &following).await.is_some_and(|found| found != replid) {
-            core.borrow().shared.replication.link().refused = None;
+        if replid_of(worker, &following).await.is_some_and(|found| found != replid) {
+            worker.borrow().shared.replication.link().refused = None;
             return;
         }
-        sleep_ms(core, PAUSE_MS).await;
+        sleep_ms(worker, PAUSE_MS).await;
     }
 }
 
 /// Fetches the primary's replication ID from its INFO. Returns `None` if that fails.
-async fn replid_of(core: &CoreHandle, following: &Following) -> Option<Replid> {
+async fn replid_of(worker: &WorkerHandle, following: &Following) -> Option<Replid> {
     let target = {
-        let settings = &core.borrow().config.replication;
+        let settings = &worker.borrow().config.replication;
         let user = settings.masteruser.to_string();
         Target {
             host: following.host.clone(),
             port: following.port,
-            is_tls: core.borrow().config.tls.tls_replication,
+            is_tls: worker.borrow().config.tls.tls_replication,
             user: (!user.is_empty()).then(|| user.into_bytes()),
             password: settings.masterauth.as_option().map(|password| password.to_vec()),
             ..Target::default()
         }
     };
-    let answer = ask(core, &target, [&b"INFO"[..], b"replication"], PAUSE_MS).await.ok()?;
+    let answer = ask(worker, &target, [&b"INFO"[..], b"replication"], PAUSE_MS).await.ok()?;
     let Value::Bulk(text) = answer else { return None };
     let value =
         text.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"master_replid:"));

@@ -8,14 +8,14 @@ use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 
 use ringfort_core::clients::session::Session;
-use ringfort_server::tasks::next_round;
+use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionKind, Role, Wait};
 
 use super::{LinkPhase, PrimaryLink};
-use crate::data::core::{Connection, Core, CoreHandle};
+use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 pub struct Replay {
-    core: CoreHandle,
+    worker: WorkerHandle,
     index: u32,
     generation: u32,
     /// The other end of the socket pair, which keeps the connection open.
@@ -37,9 +37,9 @@ pub(super) struct FileReplayState {
 }
 
 impl Replay {
-    pub fn begin(core: &CoreHandle) -> std::io::Result<Replay> {
+    pub fn begin(worker: &WorkerHandle) -> std::io::Result<Replay> {
         let (socket, peer) = UnixStream::pair()?;
-        let mut borrowed = core.borrow_mut();
+        let mut borrowed = worker.borrow_mut();
         let mut session = Session::own();
         session.caller.is_primary = true;
         let mut link = PrimaryLink::new(LinkPhase::Stream, 0, borrowed.server.now.mono_ms());
@@ -49,21 +49,21 @@ impl Replay {
             server.attach_own(socket.into(), session, ConnectionKind::Link(Box::new(link)));
         server.insert_connection(index, connection);
         let generation = server.generation(index);
-        Ok(Replay { core: Rc::clone(core), index, generation, _peer: peer })
+        Ok(Replay { worker: Rc::clone(worker), index, generation, _peer: peer })
     }
 
     /// Runs the commands in the next bytes of the file. An incomplete command waits for more input.
     pub async fn run(&mut self, bytes: &[u8]) -> Result<(), ReplayError> {
-        self.core.borrow_mut().feed(self.index, bytes);
+        self.worker.borrow_mut().feed(self.index, bytes);
         loop {
-            next_round().await;
+            next_iteration().await;
             // Input that waited for a task runs only after the tasks of an iteration.
-            if self.core.borrow().server.resume.contains(&self.index) {
+            if self.worker.borrow().server.resume.contains(&self.index) {
                 continue;
             }
-            let is_through = self.with_connection(|core, connection| {
+            let is_through = self.with_connection(|worker, connection| {
                 if connection.wait == Wait::None {
-                    core.break_link_after_error(connection);
+                    worker.break_link_after_error(connection);
                 }
                 let link =
                     connection.purpose.link_mut().expect("the connection was created as a link");
@@ -79,18 +79,18 @@ impl Replay {
         }
     }
 
-    fn with_connection<T>(&self, work: impl FnOnce(&mut Core, &mut Connection) -> T) -> T {
-        let mut core = self.core.borrow_mut();
-        let is_open = core.server.connection_of(self.index, self.generation).is_some();
-        let connection = core.server.take_connection(self.index).filter(|_| is_open);
+    fn with_connection<T>(&self, work: impl FnOnce(&mut Worker, &mut Connection) -> T) -> T {
+        let mut worker = self.worker.borrow_mut();
+        let is_open = worker.server.connection_of(self.index, self.generation).is_some();
+        let connection = worker.server.take_connection(self.index).filter(|_| is_open);
         let mut connection = connection.expect("only Replay::end closes the connection");
-        let result = work(&mut core, &mut connection);
-        core.server.put_connection(self.index, connection);
+        let result = work(&mut worker, &mut connection);
+        worker.server.put_connection(self.index, connection);
         result
     }
 
     pub fn end(self) {
-        self.core.borrow_mut().close_connection(self.index);
+        self.worker.borrow_mut().close_connection(self.index);
     }
 }
 

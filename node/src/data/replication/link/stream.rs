@@ -31,8 +31,8 @@ use ringfort_server::{Flow, Wait};
 
 use super::PrimaryLink;
 use crate::data::cluster::{drop_keys, parse_slot};
-use crate::data::core::{Connection, Core};
 use crate::data::route::Prepared;
+use crate::data::worker::{Connection, Worker};
 
 /// Commands of newer Redis versions that are skipped, because they set metadata that this node does
 /// not store: eviction exemptions and the producer state of streams.
@@ -46,7 +46,7 @@ enum StreamAction {
     Fault(String),
 }
 
-impl Core {
+impl Worker {
     /// Filters a command from the primary. Returns `None` if it should run normally; otherwise it
     /// has been handled here, and the result says how the link continues.
     pub fn refuse_streamed(
@@ -67,7 +67,7 @@ impl Core {
             }
             let slots = trimmed_slots(args).filter(|_| !connection.session.in_transaction())?;
             return Some(self.start_task(index, connection, |client| async move {
-                drop_keys(&client.core, &slots).await;
+                drop_keys(&client.worker, &slots).await;
                 Vec::new()
             }));
         };

@@ -16,14 +16,14 @@ use ringfort_core::store::SnapshotPart;
 use ringfort_replication::rdb::writer;
 use ringfort_server::Role;
 
-use crate::data::core::Core;
 use crate::data::file_sink::FileSink;
 use crate::data::replication::serve::WaitingReplica;
+use crate::data::worker::Worker;
 
 /// Merges the chunks of all workers into one RDB stream.
 pub(super) struct ChunkMerger {
-    takers: Vec<Taker>,
-    shards_left: usize,
+    sinks: Vec<Sink>,
+    workers_left: usize,
     /// The worker whose last chunk ended inside an entry. Meanwhile, other workers' chunks queue in
     /// `waiting`.
     open: Option<usize>,
@@ -45,19 +45,19 @@ pub(super) struct ChunkMerger {
 
 /// A piece of one worker's part of the snapshot.
 pub(super) struct Chunk {
-    pub(super) shard: usize,
+    pub(super) keyspace: usize,
     pub(super) captured: SnapshotPart,
     /// The CRC of the chunk's bytes, if checksums are enabled.
     pub(super) crc: u64,
 }
 
-struct Taker {
-    kind: TakerKind,
+struct Sink {
+    kind: SinkKind,
     sent_bytes: u64,
     failed: bool,
 }
 
-pub(super) enum TakerKind {
+pub(super) enum SinkKind {
     Replica(WaitingReplica),
     File(Option<FileSink>),
 }
@@ -66,17 +66,17 @@ impl ChunkMerger {
     /// Creates a merger that completes the call `done` when `shards` workers have finished.
     /// `checksum` is the initial CRC, or `None` to disable checksums.
     pub(super) fn new(
-        takers: Vec<TakerKind>,
-        shards: usize,
+        sinks: Vec<SinkKind>,
+        workers: usize,
         sizes: Vec<DatabaseSize>,
         checksum: Option<u64>,
         mark: [u8; 40],
         done: u64,
     ) -> ChunkMerger {
-        let taker = |kind| Taker { kind, sent_bytes: 0, failed: false };
+        let sink = |kind| Sink { kind, sent_bytes: 0, failed: false };
         ChunkMerger {
-            takers: takers.into_iter().map(taker).collect(),
-            shards_left: shards,
+            sinks: sinks.into_iter().map(sink).collect(),
+            workers_left: workers,
             open: None,
             waiting: VecDeque::new(),
             database: None,
@@ -91,67 +91,67 @@ impl ChunkMerger {
     }
 
     /// Writes framing bytes, such as the RDB header, to all sinks.
-    pub(super) fn write(&mut self, core: &mut Core, bytes: Vec<u8>) {
+    pub(super) fn write(&mut self, worker: &mut Worker, bytes: Vec<u8>) {
         self.checksum = self.checksum.map(|crc| crc64::checksum(crc, &bytes));
-        self.hand_over(core, vec![bytes.into()], false);
+        self.hand_over(worker, vec![bytes.into()], false);
     }
 
-    fn hand_over(&mut self, core: &mut Core, pieces: Vec<Bytes>, ended: bool) {
+    fn hand_over(&mut self, worker: &mut Worker, pieces: Vec<Bytes>, ended: bool) {
         self.total_bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
-        for taker in self.takers.iter_mut().filter(|taker| !taker.failed) {
-            match &taker.kind {
-                TakerKind::Replica(waiting) => {
+        for sink in self.sinks.iter_mut().filter(|sink| !sink.failed) {
+            match &sink.kind {
+                SinkKind::Replica(waiting) => {
                     let (waiting, mut pieces, streamer) =
-                        (waiting.clone(), pieces.clone(), core.server.id);
+                        (waiting.clone(), pieces.clone(), worker.server.id);
                     if ended {
                         pieces.push(self.mark.to_vec().into());
                     }
-                    core.post(waiting.core, move |core| {
-                        core.add_payload(&waiting, pieces, ended, streamer);
+                    worker.post(waiting.worker, move |worker| {
+                        worker.add_payload(&waiting, pieces, ended, streamer);
                     });
                 }
-                TakerKind::File(Some(sink)) => sink.write(pieces.iter().cloned()),
-                TakerKind::File(None) => {}
+                SinkKind::File(Some(file)) => file.write(pieces.iter().cloned()),
+                SinkKind::File(None) => {}
             }
         }
         if ended {
-            for taker in &mut self.takers {
-                if let TakerKind::File(sink) = &mut taker.kind
-                    && let Some(sink) = sink.take()
+            for sink in &mut self.sinks {
+                if let SinkKind::File(file) = &mut sink.kind
+                    && let Some(file) = file.take()
                 {
-                    sink.finish();
+                    file.finish();
                 }
             }
         }
     }
 
     /// Writes a chunk, or queues it while another worker's entry is incomplete.
-    pub(super) fn chunk(&mut self, core: &mut Core, chunk: Chunk) {
+    pub(super) fn chunk(&mut self, worker: &mut Worker, chunk: Chunk) {
         self.waiting.push_back(chunk);
-        self.write_waiting(core);
+        self.write_waiting(worker);
     }
 
     /// Writes the queued chunks that would not interrupt an incomplete entry. If no sink is left,
     /// all are drained.
-    fn write_waiting(&mut self, core: &mut Core) {
+    fn write_waiting(&mut self, worker: &mut Worker) {
         let is_wanted = self.is_wanted();
         let can_go = |open: Option<usize>, chunk: &Chunk| {
-            !is_wanted || open.is_none_or(|shard| shard == chunk.shard)
+            !is_wanted || open.is_none_or(|keyspace| keyspace == chunk.keyspace)
         };
         while let Some(at) = self.waiting.iter().position(|chunk| can_go(self.open, chunk)) {
             let chunk = self.waiting.remove(at).expect("the index was just found");
-            self.open = chunk.captured.is_open.then_some(chunk.shard);
-            self.write_chunk(core, chunk);
+            self.open = chunk.captured.is_open.then_some(chunk.keyspace);
+            self.write_chunk(worker, chunk);
         }
-        self.give_back(core);
+        self.give_back(worker);
     }
 
     fn is_wanted(&self) -> bool {
-        self.takers.iter().any(|taker| !taker.failed)
+        self.sinks.iter().any(|sink| !sink.failed)
     }
 
-    fn write_chunk(&mut self, core: &mut Core, chunk: Chunk) {
-        let Chunk { shard, captured: SnapshotPart { database, bytes, .. }, crc } = chunk;
+    fn write_chunk(&mut self, worker: &mut Worker, chunk: Chunk) {
+        let Chunk { keyspace, captured: SnapshotPart { database, bytes, .. }, crc } = chunk;
         let length = bytes.len();
         if self.database != Some(database) {
             self.database = Some(database);
@@ -161,23 +161,23 @@ impl ChunkMerger {
                 let size = self.sizes[database];
                 writer::write_resize(&mut frame, size.keys, size.expiring);
             }
-            self.write(core, frame);
+            self.write(worker, frame);
         }
         self.checksum = self.checksum.map(|sum| crc64::combine(sum, crc, length as u64));
-        self.hand_over(core, bytes.into_list(), false);
-        self.owed.push_back((self.total_bytes, shard, length as i64));
+        self.hand_over(worker, bytes.into_list(), false);
+        self.owed.push_back((self.total_bytes, keyspace, length as i64));
     }
 
     /// Returns credit to the workers for the bytes that the slowest sink has sent.
-    fn give_back(&mut self, core: &mut Core) {
-        let alive = self.takers.iter().filter(|taker| !taker.failed);
-        let sent = alive.map(|taker| taker.sent_bytes).min().unwrap_or(u64::MAX);
-        while let Some((end, shard, bytes)) = self.owed.front().copied()
+    fn give_back(&mut self, worker: &mut Worker) {
+        let alive = self.sinks.iter().filter(|sink| !sink.failed);
+        let sent = alive.map(|sink| sink.sent_bytes).min().unwrap_or(u64::MAX);
+        while let Some((end, keyspace, bytes)) = self.owed.front().copied()
             && end <= sent
         {
             self.owed.pop_front();
-            core.post(shard, move |core| {
-                if let Some(producer) = &mut core.replication.snapshot.producer {
+            worker.post(keyspace, move |worker| {
+                if let Some(producer) = &mut worker.replication.snapshot.producer {
                     producer.credit += bytes;
                 }
             });
@@ -185,62 +185,62 @@ impl ChunkMerger {
     }
 
     /// Cancels the snapshot by failing all sinks.
-    pub(super) fn abandon(&mut self, core: &mut Core) {
-        for taker in self.takers.iter_mut().filter(|taker| !taker.failed) {
-            taker.failed = true;
-            match &mut taker.kind {
-                TakerKind::Replica(waiting) => {
+    pub(super) fn abandon(&mut self, worker: &mut Worker) {
+        for sink in self.sinks.iter_mut().filter(|sink| !sink.failed) {
+            sink.failed = true;
+            match &mut sink.kind {
+                SinkKind::Replica(waiting) => {
                     let waiting = waiting.clone();
-                    core.post(waiting.core, move |core| core.fail_payload(&waiting));
+                    worker.post(waiting.worker, move |worker| worker.fail_payload(&waiting));
                 }
-                TakerKind::File(sink) => drop(sink.take()),
+                SinkKind::File(file) => drop(file.take()),
             }
         }
-        self.discard_output(core);
+        self.discard_output(worker);
     }
 
     /// Tells all workers to discard their output, because the last sink has failed.
-    fn discard_output(&mut self, core: &mut Core) {
-        core.post_all(|core| {
-            snapshot::give_up(&mut core.shard);
-            core.replication.snapshot.hurry();
+    fn discard_output(&mut self, worker: &mut Worker) {
+        worker.post_all(|worker| {
+            snapshot::give_up(&mut worker.keyspace);
+            worker.replication.snapshot.hurry();
         });
-        self.write_waiting(core);
+        self.write_waiting(worker);
     }
 
     /// Records that the sink matched by `is_it` has sent `bytes`. `usize::MAX` means that it has
     /// failed.
-    pub(super) fn taker_sent(
+    pub(super) fn sink_sent(
         &mut self,
-        core: &mut Core,
+        worker: &mut Worker,
         bytes: usize,
-        is_it: impl Fn(&TakerKind) -> bool,
+        is_it: impl Fn(&SinkKind) -> bool,
     ) {
-        let Some(taker) = self.takers.iter_mut().find(|taker| is_it(&taker.kind)) else { return };
+        let Some(sink) = self.sinks.iter_mut().find(|sink| is_it(&sink.kind)) else { return };
         if bytes == usize::MAX {
-            taker.failed = true;
+            sink.failed = true;
         } else {
-            taker.sent_bytes += bytes as u64;
+            sink.sent_bytes += bytes as u64;
         }
         if self.is_wanted() {
-            self.give_back(core);
+            self.give_back(worker);
         } else {
-            self.discard_output(core);
+            self.discard_output(worker);
         }
     }
 
     /// Records that one worker has delivered its whole part, and ends the RDB after the last one.
-    pub(super) fn shard_ended(&mut self, core: &mut Core) {
-        self.shards_left -= 1;
-        if self.shards_left == 0 {
-            self.end(core);
-            core.server.calls.finish(self.done, Box::new(()));
+    pub(super) fn worker_ended(&mut self, worker: &mut Worker) {
+        self.workers_left -= 1;
+        if self.workers_left == 0 {
+            self.end(worker);
+            worker.server.calls.finish(self.done, Box::new(()));
         }
     }
 
-    fn end(&mut self, core: &mut Core) {
+    fn end(&mut self, worker: &mut Worker) {
         let mut frame = Vec::new();
         writer::write_end(&mut frame, self.checksum);
-        self.hand_over(core, vec![frame.into()], true);
+        self.hand_over(worker, vec![frame.into()], true);
     }
 }

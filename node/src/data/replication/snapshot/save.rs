@@ -9,78 +9,81 @@ use ringfort_core::rdb::Format;
 use ringfort_replication::log::Reader;
 use ringfort_server::lock;
 
-use super::gather::TakerKind;
+use super::gather::SinkKind;
 use super::timeline::SnapshotPurpose;
 use super::{
     CHUNK_BYTES, FrozenDataset, HELD_BYTES_MIN, REFERENCE_BYTES_MIN, SnapshotOptions, WantedBy,
-    claim, cut, file_taker, give_up, interrupt, release, snapshot_frozen, stream,
+    cut, file_sink, give_up, interrupt, release, snapshot_frozen, stream, try_reserve,
 };
-use crate::data::core::{Core, CoreHandle};
 use crate::data::file_sink::FileResult;
+use crate::data::worker::{Worker, WorkerHandle};
 
 /// Saves the dataset to the configured RDB file. Fails if a load or another snapshot is in
 /// progress.
-pub async fn save(core: &CoreHandle) -> Result<(), String> {
-    if core.borrow().is_data_partial() {
+pub async fn save(worker: &WorkerHandle) -> Result<(), String> {
+    if worker.borrow().is_data_partial() {
         return Err("the data is being loaded".to_owned());
     }
-    if !claim(&core.borrow()) {
+    if !try_reserve(&worker.borrow()) {
         return Err("another snapshot is in progress".to_owned());
     }
-    let result = save_claimed(core, None).await;
-    release(core);
+    let result = save_locked(worker, None).await;
+    release(worker);
     result
 }
 
 /// Saves immediately, cancelling any running snapshot. That snapshot's replicas must request a new
 /// sync.
-pub async fn save_before_all(core: &CoreHandle) -> Result<(), String> {
-    interrupt(core).await;
-    let result = save_claimed(core, None).await;
-    release(core);
+pub async fn save_before_all(worker: &WorkerHandle) -> Result<(), String> {
+    interrupt(worker).await;
+    let result = save_locked(worker, None).await;
+    release(worker);
     result
 }
 
 /// Saves the RDB file. The caller must have claimed the streamer, and passes `still` if it has also
 /// locked all stripes.
-pub async fn save_claimed(core: &CoreHandle, still: Option<&FrozenDataset>) -> Result<(), String> {
+pub async fn save_locked(
+    worker: &WorkerHandle,
+    still: Option<&FrozenDataset>,
+) -> Result<(), String> {
     let (snapshot_options, path, started_ms) = {
-        let core = core.borrow();
-        let persistence = &core.config.persistence;
+        let worker = worker.borrow();
+        let persistence = &worker.config.persistence;
         let path = PathBuf::from(std::ffi::OsStr::new(&*persistence.dbfilename.to_string()));
-        let mut report = lock(&core.shared.replication.snapshot);
-        report.saving_since_ms = Some(core.server.now.mono_ms());
-        report.last_try_s = core.server.now.wall_ms / 1000;
+        let mut report = lock(&worker.shared.replication.snapshot);
+        report.saving_since_ms = Some(worker.server.now.mono_ms());
+        report.last_try_s = worker.server.now.wall_ms / 1000;
         (
-            core.snapshot_options_for_file(SnapshotPurpose::Save, false),
+            worker.snapshot_options_for_file(SnapshotPurpose::Save, false),
             path,
-            core.server.now.mono_ms(),
+            worker.server.now.mono_ms(),
         )
     };
     let cut = match still {
-        Some(still) => snapshot_frozen(core, still, snapshot_options).await,
-        None => cut(core, snapshot_options).await,
+        Some(still) => snapshot_frozen(worker, still, snapshot_options).await,
+        None => cut(worker, snapshot_options).await,
     };
     let dirty = cut.dirty;
-    let (sink, answer) = file_taker(&mut core.borrow_mut(), path);
+    let (sink, answer) = file_sink(&mut worker.borrow_mut(), path);
     if let Some(still) = still {
-        still.lend(core, true).await;
+        still.lend(worker, true).await;
     }
-    stream(core, cut, vec![TakerKind::File(Some(sink))], [0; 40]).await;
+    stream(worker, cut, vec![SinkKind::File(Some(sink))], [0; 40]).await;
     if let Some(still) = still {
-        still.lend(core, false).await;
+        still.lend(worker, false).await;
     }
     let done: FileResult = *answer.await.downcast().expect("the file sink's result");
-    let core = core.borrow();
-    let replication = Arc::clone(&core.shared.replication);
+    let worker = worker.borrow();
+    let replication = Arc::clone(&worker.shared.replication);
     let mut report = lock(&replication.snapshot);
     report.saving_since_ms = None;
     report.since_snapshot_point().end(done.is_ok());
-    report.last_save_took_s = Some((core.server.now.mono_ms() - started_ms) / 1000);
+    report.last_save_took_s = Some((worker.server.now.mono_ms() - started_ms) / 1000);
     let result = match done {
         Ok(_) => {
             report.last_save_failed = false;
-            report.last_save_s = core.server.now.wall_ms / 1000;
+            report.last_save_s = worker.server.now.wall_ms / 1000;
             report.saves += 1;
             report.dirty_saved = dirty;
             crate::notice!("DB saved on disk");
@@ -93,44 +96,44 @@ pub async fn save_claimed(core: &CoreHandle, still: Option<&FrozenDataset>) -> R
         }
     };
     drop(report);
-    core.update_restrictions();
+    worker.update_restrictions();
     result
 }
 
 /// A callback that runs at the snapshot point of an AOF base, while the data is frozen. It receives
 /// a log reader at that point and the database selected in a replica's stream.
 pub trait AtSnapshotPoint:
-    FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String>
+    FnOnce(&Worker, Option<Reader>, Option<u32>) -> Result<(), String>
 {
 }
 
-impl<F: FnOnce(&Core, Option<Reader>, Option<u32>) -> Result<(), String>> AtSnapshotPoint for F {}
+impl<F: FnOnce(&Worker, Option<Reader>, Option<u32>) -> Result<(), String>> AtSnapshotPoint for F {}
 
 /// Writes a snapshot to `path` as an AOF base. The caller must have claimed the streamer.
 /// `is_logged` says whether the log continues after it.
 pub async fn write_base(
-    core: &CoreHandle,
+    worker: &WorkerHandle,
     path: PathBuf,
     is_logged: bool,
     at_snapshot_point: impl AtSnapshotPoint,
 ) -> Result<(), String> {
     let snapshot_options =
-        core.borrow().snapshot_options_for_file(SnapshotPurpose::Rewrite, is_logged);
-    let still = FrozenDataset::begin(core).await;
-    let mut cut = snapshot_frozen(core, &still, snapshot_options).await;
-    let begun = at_snapshot_point(&core.borrow(), cut.readers.pop().flatten(), cut.database);
+        worker.borrow().snapshot_options_for_file(SnapshotPurpose::Rewrite, is_logged);
+    let still = FrozenDataset::begin(worker).await;
+    let mut cut = snapshot_frozen(worker, &still, snapshot_options).await;
+    let begun = at_snapshot_point(&worker.borrow(), cut.readers.pop().flatten(), cut.database);
     if begun.is_err() {
-        give_up(&mut core.borrow_mut());
+        give_up(&mut worker.borrow_mut());
     }
-    still.end(core).await;
-    let (sink, answer) = file_taker(&mut core.borrow_mut(), path);
-    stream(core, cut, vec![TakerKind::File(Some(sink))], [0; 40]).await;
+    still.end(worker).await;
+    let (sink, answer) = file_sink(&mut worker.borrow_mut(), path);
+    stream(worker, cut, vec![SinkKind::File(Some(sink))], [0; 40]).await;
     let done: FileResult = *answer.await.downcast().expect("the file sink's result");
-    lock(&core.borrow().shared.replication.snapshot).since_snapshot_point().end(done.is_ok());
+    lock(&worker.borrow().shared.replication.snapshot).since_snapshot_point().end(done.is_ok());
     begun.and(done.map(drop))
 }
 
-impl Core {
+impl Worker {
     /// Returns the options for a snapshot to a file. `is_logged` says whether the log continues
     /// after it.
     fn snapshot_options_for_file(
@@ -158,13 +161,13 @@ impl Core {
 
     /// Starts a BGSAVE. Returns false if another snapshot or a load is in progress.
     pub fn start_save(&mut self) -> bool {
-        if self.is_data_partial() || !claim(self) {
+        if self.is_data_partial() || !try_reserve(self) {
             return false;
         }
         let handle = self.server.handle();
         crate::notice!("Background saving started");
         {
-            let keys = self.shared.shards.iter().map(|core| core.keys.load(Relaxed));
+            let keys = self.shared.workers.iter().map(|worker| worker.keys.load(Relaxed));
             let mut report = lock(&self.shared.replication.snapshot);
             report.saving_since_ms = Some(self.server.now.mono_ms());
             report.wanted_by = WantedBy::BackgroundSave;
@@ -174,15 +177,15 @@ impl Core {
         self.server.spawn(async move {
             // Only a background save has no caller to report a failure to, so clients learn of it
             // through rejected writes.
-            if save_claimed(&handle, None).await.is_ok() {
+            if save_locked(&handle, None).await.is_ok() {
                 crate::notice!("Background saving terminated with success");
             } else if lock(&handle.borrow().shared.replication.snapshot).was_preempted() {
                 crate::notice!("Background saving was cancelled");
             } else {
                 crate::warning!("Background saving error");
-                let core = handle.borrow();
-                lock(&core.shared.replication.snapshot).last_save_failed = true;
-                core.update_restrictions();
+                let worker = handle.borrow();
+                lock(&worker.shared.replication.snapshot).last_save_failed = true;
+                worker.update_restrictions();
             }
             release(&handle);
         });

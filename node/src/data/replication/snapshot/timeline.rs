@@ -37,19 +37,19 @@ impl Timeline {
         purpose: SnapshotPurpose,
         began_us: u64,
         offset: u64,
-        cores: usize,
+        workers: usize,
     ) -> Timeline {
-        let sweeps = vec![Sweep::default(); cores];
+        let sweeps = vec![Sweep::default(); workers];
         Timeline { purpose, offset, began_s: wall_clock_ms() / 1000, began_us, sweeps, end: None }
     }
 
-    pub(super) fn brought(&mut self, core: usize, keys: u64, bytes: usize) {
-        self.sweeps[core].keys += keys;
-        self.sweeps[core].bytes += bytes;
+    pub(super) fn brought(&mut self, worker: usize, keys: u64, bytes: usize) {
+        self.sweeps[worker].keys += keys;
+        self.sweeps[worker].bytes += bytes;
     }
 
-    pub(super) fn swept(&mut self, core: usize) {
-        self.sweeps[core].ended_us = Some(monotonic_us());
+    pub(super) fn swept(&mut self, worker: usize) {
+        self.sweeps[worker].ended_us = Some(monotonic_us());
     }
 
     pub(super) fn end(&mut self, is_taken: bool) {
@@ -71,11 +71,11 @@ impl Timeline {
             "snapshot_last_offset": self.offset,
             "snapshot_last_usec": until_us - self.began_us,
         );
-        for (core, Sweep { keys, bytes, ended_us }) in self.sweeps.iter().enumerate() {
+        for (worker, Sweep { keys, bytes, ended_us }) in self.sweeps.iter().enumerate() {
             let us = ended_us.unwrap_or(until_us) - self.began_us;
             write_field(
                 text,
-                &format!("snapshot_core{core}"),
+                &format!("snapshot_core{worker}"),
                 &format_args!("keys={keys},bytes={bytes},usec={us}"),
             );
         }

@@ -4,27 +4,27 @@
 mod sync {
     pub(super) use loom::sync::atomic::{AtomicU8, Ordering};
 }
-#[path = "claim.rs"]
-mod claim;
+#[path = "lock.rs"]
+mod lock;
 
-use claim::StripeLock;
+use lock::StripeLock;
 use loom::cell::UnsafeCell;
 use loom::sync::Arc;
 use loom::thread;
 
 /// A lock and the data it protects. Loom fails if two threads access the data concurrently or
 /// without synchronization.
-struct Block {
-    claim: StripeLock,
+struct Stripe {
+    lock: StripeLock,
     changes: UnsafeCell<usize>,
 }
 
 // SAFETY: loom runs its threads one at a time, and fails on unsynchronized access to `changes`.
-unsafe impl Sync for Block {}
+unsafe impl Sync for Stripe {}
 
-impl Block {
-    fn new() -> Arc<Block> {
-        Arc::new(Block { claim: StripeLock::new(), changes: UnsafeCell::new(0) })
+impl Stripe {
+    fn new() -> Arc<Stripe> {
+        Arc::new(Stripe { lock: StripeLock::new(), changes: UnsafeCell::new(0) })
     }
 
     fn change(&self) {
@@ -36,35 +36,35 @@ impl Block {
 #[test]
 fn locked_stripe_is_used_by_one_worker_at_a_time() {
     loom::model(|| {
-        let block = Block::new();
-        let cores: Vec<_> = (0..2)
-            .map(|core| {
-                let block = Arc::clone(&block);
+        let stripe = Stripe::new();
+        let workers: Vec<_> = (0..2)
+            .map(|worker| {
+                let stripe = Arc::clone(&stripe);
                 thread::spawn(move || {
                     let mut taken = 0;
                     for _ in 0..2 {
-                        if !block.claim.try_take() {
+                        if !stripe.lock.try_lock() {
                             continue;
                         }
                         taken += 1;
-                        block.change();
-                        if core == 0 {
-                            block.claim.park();
-                            block.change();
+                        stripe.change();
+                        if worker == 0 {
+                            stripe.lock.park();
+                            stripe.change();
                             taken += 1;
-                            block.claim.free();
+                            stripe.lock.free();
                         } else {
-                            block.claim.give_back();
+                            stripe.lock.unlock();
                         }
                     }
                     taken
                 })
             })
             .collect();
-        let changes: usize = cores.into_iter().map(|core| core.join().unwrap()).sum();
-        assert!(block.claim.try_take() && changes > 0);
+        let changes: usize = workers.into_iter().map(|worker| worker.join().unwrap()).sum();
+        assert!(stripe.lock.try_lock() && changes > 0);
         // SAFETY: all other threads have been joined.
-        assert_eq!(block.changes.with(|changes| unsafe { *changes }), changes);
+        assert_eq!(stripe.changes.with(|changes| unsafe { *changes }), changes);
     });
 }
 
@@ -73,13 +73,13 @@ fn locked_stripe_is_used_by_one_worker_at_a_time() {
 #[test]
 fn waiter_on_parked_stripe_is_always_reported() {
     loom::model(|| {
-        let block = Block::new();
-        assert!(block.claim.try_take());
-        block.claim.park();
-        assert!(block.claim.is_parked());
-        let theirs = Arc::clone(&block);
-        let waits = thread::spawn(move || theirs.claim.want());
-        let is_told = block.claim.free();
+        let stripe = Stripe::new();
+        assert!(stripe.lock.try_lock());
+        stripe.lock.park();
+        assert!(stripe.lock.is_parked());
+        let theirs = Arc::clone(&stripe);
+        let waits = thread::spawn(move || theirs.lock.want());
+        let is_told = stripe.lock.free();
         assert_eq!(waits.join().unwrap(), is_told);
     });
 }

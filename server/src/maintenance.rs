@@ -12,7 +12,7 @@ use crate::server::Server;
 use crate::tracking;
 
 #[derive(Debug, Default)]
-pub struct Upkeep {
+pub struct Maintenance {
     /// When maintenance is next due, in monotonic microseconds.
     due_us: u64,
     /// Set by DEBUG PAUSE-CRON.
@@ -56,7 +56,7 @@ impl Meter {
     }
 }
 
-impl Upkeep {
+impl Maintenance {
     /// Returns when maintenance is next due, in monotonic microseconds.
     pub fn due_us(&self) -> u64 {
         self.due_us
@@ -76,7 +76,7 @@ impl Upkeep {
 pub(crate) fn note_stand_still<R: Role>(role: &mut R) {
     const NOTABLE_US: u64 = 100_000;
     let server = role.server();
-    let (now_us, due_us) = (server.now.mono_us, server.upkeep.due_us);
+    let (now_us, due_us) = (server.now.mono_us, server.maintenance.due_us);
     if now_us > due_us + NOTABLE_US && due_us > 0 {
         role.on_freeze((now_us - due_us) / 1000);
     }
@@ -85,15 +85,15 @@ pub(crate) fn note_stand_still<R: Role>(role: &mut R) {
 /// Runs the periodic maintenance if it is due. Called in every iteration.
 pub(crate) fn run_if_due<R: Role>(role: &mut R) {
     let server = role.server_mut();
-    if server.now.mono_us < server.upkeep.due_us {
+    if server.now.mono_us < server.maintenance.due_us {
         return;
     }
     const PERIOD_US_MAX: u64 = 100_000;
     let period_us = (1_000_000 / server.settings.hz.max(1)).min(PERIOD_US_MAX);
-    server.upkeep.due_us = server.now.mono_us + period_us;
+    server.maintenance.due_us = server.now.mono_us + period_us;
     server.measure();
     pause::end_if_due(role);
-    if role.server().upkeep.is_paused {
+    if role.server().maintenance.is_paused {
         return;
     }
     role.run_periodic_work();
@@ -111,19 +111,25 @@ pub(crate) fn run_if_due<R: Role>(role: &mut R) {
 impl<R: Role> Server<R> {
     fn measure(&mut self) {
         use std::sync::atomic::Ordering::Relaxed;
-        let startup_bytes = &self.shared.cores[self.id].startup_bytes;
+        let startup_bytes = &self.shared.workers[self.id].startup_bytes;
         if startup_bytes.load(Relaxed) == 0 {
             startup_bytes.store(ringfort_heap::thread_bytes() as i64, Relaxed);
         }
         let cpu_us = process::cpu_times(libc::RUSAGE_THREAD).total_us();
         let spin_us = self.stats.spin_us;
-        let spun_us = spin_us.saturating_sub(self.upkeep.spin_us);
-        self.stats.busy_us += cpu_us.saturating_sub(self.upkeep.cpu_us).saturating_sub(spun_us);
-        (self.upkeep.cpu_us, self.upkeep.spin_us) = (cpu_us, spin_us);
+        let spun_us = spin_us.saturating_sub(self.maintenance.spin_us);
+        self.stats.busy_us +=
+            cpu_us.saturating_sub(self.maintenance.cpu_us).saturating_sub(spun_us);
+        (self.maintenance.cpu_us, self.maintenance.spin_us) = (cpu_us, spin_us);
         let stats = &self.stats;
-        let totals =
-            [stats.commands, stats.input_bytes, stats.output_bytes, stats.rounds, stats.busy_us];
-        self.upkeep.meter.sample(self.now.mono_us, totals);
+        let totals = [
+            stats.commands,
+            stats.input_bytes,
+            stats.output_bytes,
+            stats.iterations,
+            stats.busy_us,
+        ];
+        self.maintenance.meter.sample(self.now.mono_us, totals);
     }
 
     /// How long client `index` has neither sent nor received anything. Zero for a connection that
@@ -156,13 +162,13 @@ fn size_buffers<R: Role>(role: &mut R) {
     /// Growing again takes only a few event loop iterations, so the period can be short.
     const TRIM_PERIOD_US: u64 = 2_000_000;
     let server = role.server_mut();
-    let limit_bytes = server.settings.buffer_limit_bytes(server.cores).unwrap_or(usize::MAX);
+    let limit_bytes = server.settings.buffer_limit_bytes(server.workers).unwrap_or(usize::MAX);
     server.ring.limit_receive_buffers(limit_bytes);
     server.buffers.set_limit(limit_bytes);
-    if server.now.mono_us < server.upkeep.trim_due_us {
+    if server.now.mono_us < server.maintenance.trim_due_us {
         return;
     }
-    server.upkeep.trim_due_us = server.now.mono_us + TRIM_PERIOD_US;
+    server.maintenance.trim_due_us = server.now.mono_us + TRIM_PERIOD_US;
     trim_buffers(role);
 }
 
@@ -188,8 +194,8 @@ fn close_idle_clients<R: Role>(role: &mut R) {
     }
     for _ in 0..LOOKED_AT.min(places) {
         let server = role.server_mut();
-        let index = server.upkeep.next_client % places;
-        server.upkeep.next_client = index + 1;
+        let index = server.maintenance.next_client % places;
+        server.maintenance.next_client = index + 1;
         if server.idle_ms(index) > timeout_ms {
             role.close_connection(index);
         }

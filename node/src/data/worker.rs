@@ -11,10 +11,10 @@ use ringfort_core::store::{Hasher, OwnedStripes};
 use ringfort_server::facts::Version;
 use ringfort_server::{Server, tasks};
 
-use super::claims::BlockWaits;
 use super::cluster::WorkerCluster;
 use super::cron::CronState;
 use super::defrag::DefragSchedule;
+use super::locks::StripeWaits;
 use super::memory_use::MemoryUse;
 use super::pubsub::PubSub;
 use super::replication::WorkerReplication;
@@ -24,33 +24,33 @@ use super::shared::Shared;
 use crate::config::Config;
 
 /// A handle to the worker that a task runs on.
-pub type CoreHandle = tasks::Handle<Core>;
+pub type WorkerHandle = tasks::Handle<Worker>;
 
-pub type Connection = ringfort_server::Connection<Core>;
+pub type Connection = ringfort_server::Connection<Worker>;
 
 /// One worker's counters for INFO.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct CoreStats {
+pub struct WorkerStats {
     /// The number of commands that had to wait for a stripe lock.
-    pub claim_waits: u64,
+    pub lock_waits: u64,
     /// The number of transactions and scripts that held their locks as a task.
     pub transactions: u64,
     pub pubsub_messages: u64,
 }
 
-pub struct Core {
-    pub server: Server<Core>,
+pub struct Worker {
+    pub server: Server<Worker>,
     pub shared: Arc<Shared>,
     pub config: Arc<Version<Config>>,
     /// The configuration values that the hot paths need, precomputed.
     pub settings: Settings,
-    pub stats: CoreStats,
+    pub stats: WorkerStats,
 
-    pub shard: Keyspace,
-    /// Set while the running code is part of an unfinished atomic unit; see [`Core::inside`].
+    pub keyspace: Keyspace,
+    /// Set while the running code is part of an unfinished atomic unit; see [`Worker::inside`].
     pub is_inside: bool,
-    pub block_waits: BlockWaits,
-    /// The number of pipelined commands whose stripes are still locked; see [`Core::end_command`].
+    pub stripe_waits: StripeWaits,
+    /// The number of pipelined commands whose stripes are still locked; see [`Worker::end_command`].
     pub commands_together: u32,
     /// Publishing connections that wait because the channel to some worker is full.
     pub backlogged: Vec<u32>,
@@ -65,30 +65,33 @@ pub struct Core {
     pub cluster: Option<WorkerCluster>,
 }
 
-impl Core {
-    pub fn new(server: Server<Core>, shared: Arc<Shared>, config: Arc<Version<Config>>) -> Self {
-        let (id, cores) = (server.id, server.cores);
+impl Worker {
+    pub fn new(server: Server<Worker>, shared: Arc<Shared>, config: Arc<Version<Config>>) -> Self {
+        let (id, workers) = (server.id, server.workers);
         let hasher = Hasher::new(shared.hash_seeds);
         let seed = shared.hash_seeds[0] ^ (id as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let settings = Settings::from_config(&config);
-        let mut shard = match cores {
+        let mut keyspace = match workers {
             1 => Keyspace::new(hasher, settings.databases, seed),
-            _ => {
-                Keyspace::of_core(hasher, &shared.databases, OwnedStripes::of_core(id, cores), seed)
-            }
+            _ => Keyspace::of_worker(
+                hasher,
+                &shared.databases,
+                OwnedStripes::of_worker(id, workers),
+                seed,
+            ),
         };
-        shard.settings = settings.shard.clone();
-        shard.settings.is_replica = shared.replication.is_replica();
-        shard.tracking.set_limit(config.clients.tracking_table_max_keys as usize);
-        Core {
+        keyspace.settings = settings.keyspace.clone();
+        keyspace.settings.is_replica = shared.replication.is_replica();
+        keyspace.tracking.set_limit(config.clients.tracking_table_max_keys as usize);
+        Worker {
             server,
             shared,
             config,
             settings,
-            stats: CoreStats::default(),
-            shard,
+            stats: WorkerStats::default(),
+            keyspace,
             is_inside: false,
-            block_waits: BlockWaits::default(),
+            stripe_waits: StripeWaits::default(),
             commands_together: 0,
             backlogged: Vec::new(),
             pubsub: PubSub::default(),
@@ -105,12 +108,12 @@ impl Core {
     pub fn configure(&mut self, config: Arc<Version<Config>>) {
         self.server.configure(config.server_settings());
         self.settings = Settings::from_config(&config);
-        let old = std::mem::replace(&mut self.shard.settings, self.settings.shard.clone());
+        let old = std::mem::replace(&mut self.keyspace.settings, self.settings.keyspace.clone());
         // These settings come from DEBUG, the role and CLIENT PAUSE, not from the configuration.
-        self.shard.settings.active_expire = old.active_expire;
-        self.shard.settings.is_replica = old.is_replica;
-        self.shard.settings.writes_held = old.writes_held;
-        self.shard.tracking.set_limit(config.clients.tracking_table_max_keys as usize);
+        self.keyspace.settings.active_expire = old.active_expire;
+        self.keyspace.settings.is_replica = old.is_replica;
+        self.keyspace.settings.writes_held = old.writes_held;
+        self.keyspace.tracking.set_limit(config.clients.tracking_table_max_keys as usize);
         (self.cron.eviction_is_due, self.cron.unevicted_bytes) = (true, None);
         self.config = config;
         self.configure_cluster();
@@ -119,9 +122,9 @@ impl Core {
     /// Performs CONFIG RESETSTAT on this worker.
     pub fn reset_statistics(&mut self) {
         self.server.reset_statistics();
-        self.stats = CoreStats::default();
-        self.shard.stats = ringfort_core::keyspace::view::ShardStats {
-            dirty: self.shard.stats.dirty,
+        self.stats = WorkerStats::default();
+        self.keyspace.stats = ringfort_core::keyspace::view::KeyspaceStats {
+            dirty: self.keyspace.stats.dirty,
             ..Default::default()
         };
     }

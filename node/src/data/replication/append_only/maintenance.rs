@@ -6,17 +6,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::AofPosition;
 use ringfort_server::facts::Change;
-use ringfort_server::tasks::{blocking_io, on_core, sleep_ms};
+use ringfort_server::tasks::{blocking_io, on_worker, sleep_ms};
 
 use super::super::{link, lock, snapshot};
 use super::rewrite::Rewrite;
 use crate::config::{AppendFsync, Config};
-use crate::data::core::{Core, CoreHandle};
+use crate::data::worker::{Worker, WorkerHandle};
 
 /// A replica stops applying its primary's stream while its AOF is more than this many bytes behind.
 const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
 
-impl Core {
+impl Worker {
     /// Passes the current fsync settings to the appender. Call this when the configuration changes
     /// and when a snapshot starts or ends.
     pub fn configure_appender(&self) {
@@ -53,13 +53,13 @@ impl Core {
 
 /// Starts or stops the AOF after `appendonly` has changed. `inside` means that this runs in a
 /// transaction, which a rewrite has to wait for.
-pub async fn reconfigure(core: &CoreHandle, inside: bool, turn: Change<Config>) {
-    let replication = Arc::clone(&core.borrow().shared.replication);
+pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Config>) {
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     let file = &replication.append_only;
-    let is_wanted = core.borrow().config.persistence.appendonly;
+    let is_wanted = worker.borrow().config.persistence.appendonly;
     lock(&file.report).schedule(is_wanted && file.appender().is_none());
     if is_wanted {
-        core.borrow_mut().rewrite_if_due();
+        worker.borrow_mut().rewrite_if_due();
         if inside || lock(&file.report).is_scheduled {
             crate::notice!(
                 "AOF was enabled. An AOF background was scheduled to start when possible."
@@ -68,12 +68,12 @@ pub async fn reconfigure(core: &CoreHandle, inside: bool, turn: Change<Config>) 
         return;
     }
     let closed = file.close(&replication);
-    core.borrow_mut().wake_ack_waiters();
+    worker.borrow_mut().wake_ack_waiters();
     let under_way = {
         let report = lock(&file.report);
         report.since_ms.inspect(|_| {
             crate::notice!("Killing running AOF rewrite child: cancelling its snapshot");
-            snapshot::give_up(&mut core.borrow_mut());
+            snapshot::give_up(&mut worker.borrow_mut());
         })
     };
     if inside {
@@ -84,18 +84,18 @@ pub async fn reconfigure(core: &CoreHandle, inside: bool, turn: Change<Config>) 
     drop(turn);
     // Flush before replying, because the client may then copy the files. A failure is logged.
     if let Some(closed) = closed {
-        let _ = blocking_io(core, move || closed.flush()).await;
+        let _ = blocking_io(worker, move || closed.flush()).await;
     }
     while under_way.is_some() && lock(&file.report).since_ms == under_way {
-        sleep_ms(core, 1).await;
+        sleep_ms(worker, 1).await;
     }
 }
 
 /// Writes and syncs the whole log to the AOF, if there is one.
-pub async fn sync(core: &CoreHandle) -> Result<(), String> {
-    let appender = core.borrow().shared.replication.append_only.appender();
+pub async fn sync(worker: &WorkerHandle) -> Result<(), String> {
+    let appender = worker.borrow().shared.replication.append_only.appender();
     let Some(appender) = appender else { return Ok(()) };
-    blocking_io(core, move || appender.flush()).await
+    blocking_io(worker, move || appender.flush()).await
 }
 
 /// Returns whether the first rewrite is still running after a short wait. Used at shutdown: exiting
@@ -103,11 +103,11 @@ pub async fn sync(core: &CoreHandle) -> Result<(), String> {
 ///
 /// After a failed rewrite this instead awaits one more attempt, unless `is_forced`. If that fails
 /// too, waiting would not help, and the node may exit.
-pub async fn is_awaiting_base(core: &CoreHandle, is_forced: bool) -> bool {
+pub async fn is_awaiting_base(worker: &WorkerHandle, is_forced: bool) -> bool {
     const PATIENCE_US: u64 = 2_000_000;
-    let replication = Arc::clone(&core.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     let report = &replication.append_only.report;
-    if !lacks_base(&core.borrow()) {
+    if !lacks_base(&worker.borrow()) {
         return false;
     }
     let failures = {
@@ -117,9 +117,9 @@ pub async fn is_awaiting_base(core: &CoreHandle, is_forced: bool) -> bool {
         }
         report.failures_in_a_row
     };
-    core.borrow_mut().rewrite_if_due();
+    worker.borrow_mut().rewrite_if_due();
     let deadline_us = monotonic_us() + PATIENCE_US;
-    while lacks_base(&core.borrow()) {
+    while lacks_base(&worker.borrow()) {
         if lock(report).failures_in_a_row > failures {
             crate::warning!("The initial AOF cannot be written, so no AOF has the current data.");
             return false;
@@ -127,24 +127,24 @@ pub async fn is_awaiting_base(core: &CoreHandle, is_forced: bool) -> bool {
         if (failures == 0 || is_forced) && monotonic_us() >= deadline_us {
             return true;
         }
-        sleep_ms(core, 5).await;
+        sleep_ms(worker, 5).await;
     }
     false
 }
 
 /// Rewrites the AOF before the promotion of a replica that has evicted keys or accepted writes.
 /// Those changes are not in the log, so only a rewrite can store them. Writes must be paused.
-pub async fn store_local_writes(core: &CoreHandle) {
-    if !core.borrow().config.persistence.appendonly {
+pub async fn store_local_writes(worker: &WorkerHandle) {
+    if !worker.borrow().config.persistence.appendonly {
         return;
     }
     crate::notice!("The promotion waits for an AOF rewrite that stores this replica's own changes");
-    snapshot::interrupt(core).await;
-    let rewrite = Rewrite::begin(&core.borrow());
-    if rewrite.run(core).await.is_err() {
+    snapshot::interrupt(worker).await;
+    let rewrite = Rewrite::begin(&worker.borrow());
+    if rewrite.run(worker).await.is_err() {
         // Commands appended to the old files would be replayed on the wrong data. The rewrite is
         // retried in the background.
-        let replication = &core.borrow().shared.replication;
+        let replication = &worker.borrow().shared.replication;
         replication.append_only.close(replication);
     }
 }
@@ -152,32 +152,33 @@ pub async fn store_local_writes(core: &CoreHandle) {
 /// Waits before a promotion until the AOF has a base with the current data; otherwise a crash would
 /// lose acknowledged writes. Stops waiting if the rewrite fails, so that a bad disk cannot block a
 /// failover.
-pub async fn wait_for_base(core: &CoreHandle) {
-    let is_coming = |core: &Core| {
-        lacks_base(core) && lock(&core.shared.replication.append_only.report).failures_in_a_row == 0
+pub async fn wait_for_base(worker: &WorkerHandle) {
+    let is_coming = |worker: &Worker| {
+        lacks_base(worker)
+            && lock(&worker.shared.replication.append_only.report).failures_in_a_row == 0
     };
-    if is_coming(&core.borrow()) {
+    if is_coming(&worker.borrow()) {
         crate::notice!("The promotion waits until the AOF has the current data");
     }
-    while is_coming(&core.borrow()) {
-        sleep_ms(core, 1).await;
+    while is_coming(&worker.borrow()) {
+        sleep_ms(worker, 1).await;
     }
 }
 
-fn lacks_base(core: &Core) -> bool {
-    core.config.persistence.appendonly
-        && !core.is_data_partial()
-        && core.shared.replication.append_only.synced().is_none()
+fn lacks_base(worker: &Worker) -> bool {
+    worker.config.persistence.appendonly
+        && !worker.is_data_partial()
+        && worker.shared.replication.append_only.synced().is_none()
 }
 
 /// Flushes the AOF at shutdown and appends the replication offset. Client writes must have stopped.
-pub async fn end(core: &CoreHandle) {
-    link::hold(core).await;
-    let replication = Arc::clone(&core.borrow().shared.replication);
+pub async fn end(worker: &WorkerHandle) {
+    link::hold(worker).await;
+    let replication = Arc::clone(&worker.borrow().shared.replication);
     // Read these on the link's worker, so that a full sync cannot change them halfway.
-    let last = on_core(core, 0, move |core| {
+    let last = on_worker(worker, 0, move |worker| {
         let (replid, offset) = (replication.identity().replid(), replication.log.end());
-        let database = core.replication.stream_database as u32;
+        let database = worker.replication.stream_database as u32;
         // After its own writes or evictions, a replica's data matches no offset in the stream.
         let is_exact = !replication.has_diverged();
         let line = move |checksum| AofPosition { replid, offset, database, checksum }.line();
@@ -186,7 +187,7 @@ pub async fn end(core: &CoreHandle) {
     let Some((appender, line)) = last.await else { return };
     crate::notice!("Calling fsync() on the AOF file.");
     let flush = move || line.map_or_else(|| appender.flush(), |line| appender.flush_with(line));
-    if let Err(error) = blocking_io(core, flush).await {
+    if let Err(error) = blocking_io(worker, flush).await {
         crate::warning!("Fail to fsync the AOF file: {error}.");
     }
 }

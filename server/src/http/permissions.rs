@@ -16,19 +16,19 @@ use crate::role::Role;
 use crate::server::Server;
 
 /// An HTTP client whose request is being answered.
-pub struct Visitor<R: Role> {
+pub struct HttpClient<R: Role> {
     pub client: Client<R>,
     pub(super) resource: Resource,
 }
 
-impl<R: Role> Visitor<R> {
+impl<R: Role> HttpClient<R> {
     /// Returns whether the client's user may currently run `command`, given as space-separated
     /// words. A renamed command counts as forbidden.
     pub fn may_run(&self, command: &str) -> bool {
         let check = |role: &mut R, connection: &mut Connection<R>| {
             with_command(role.server_mut(), command, |server, command| {
                 let user = connection.session.restricted_user();
-                user.is_none_or(|user| server.check_rights(user, command, 0).is_ok())
+                user.is_none_or(|user| server.check_permissions(user, command, 0).is_ok())
             })
         };
         self.client.with_connection(check) == Some(true)
@@ -71,7 +71,7 @@ pub(super) fn log_in<R: Role>(
     }
     let command = command_behind(resource);
     let enforce = |server: &mut Server<R>, command: &Command| {
-        server.enforce_rights(connection, command, Context::TopLevel).is_ok()
+        server.enforce_permissions(connection, command, Context::TopLevel).is_ok()
     };
     if with_command(server, command, enforce) {
         return Ok(());

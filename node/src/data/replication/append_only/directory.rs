@@ -16,7 +16,7 @@ use ringfort_replication::append_only::{Manifest, ManifestEntry, RdbToCommands, 
 use ringfort_server::lock;
 
 use crate::aof::layout::AofLayout;
-use crate::data::core::Core;
+use crate::data::worker::Worker;
 use crate::disk::{self, rename};
 use crate::startup::temporary_files;
 
@@ -28,13 +28,13 @@ pub struct AofDirectory {
 }
 
 impl AofDirectory {
-    pub fn of(core: &Core) -> AofDirectory {
-        let persistence = &core.config.persistence;
+    pub fn of(worker: &Worker) -> AofDirectory {
+        let persistence = &worker.config.persistence;
         let file = persistence.appendfilename.to_string();
         let directory = persistence.appenddirname.as_path().to_owned();
         AofDirectory {
             layout: AofLayout { directory, legacy_path: PathBuf::from(&file), file },
-            known_files: Arc::clone(&core.shared.replication.append_only.known_files),
+            known_files: Arc::clone(&worker.shared.replication.append_only.known_files),
         }
     }
 

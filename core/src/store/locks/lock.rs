@@ -22,16 +22,16 @@ impl StripeLock {
 
     /// Tries once to take the lock. Returns `false` if it is already held.
     #[inline]
-    pub fn try_take(&self) -> bool {
+    pub fn try_lock(&self) -> bool {
         // Load first: unlike a failed exchange, a load does not take the cache line away from the
         // holder.
         self.0.load(Relaxed) == FREE
             && self.0.compare_exchange(FREE, TAKEN, Acquire, Relaxed).is_ok()
     }
 
-    /// Releases a lock taken with [`StripeLock::try_take`].
+    /// Releases a lock taken with [`StripeLock::try_lock`].
     #[inline]
-    pub fn give_back(&self) {
+    pub fn unlock(&self) {
         self.0.store(FREE, Release);
     }
 

@@ -16,17 +16,17 @@ use ringfort_server::outgoing::encoded;
 use ringfort_server::{Flow, Role, Unblock, Wait};
 
 use super::blocked::Blocked;
-use super::lane::{Exclusivity, LaneKind, Origin, PendingCommand, UpstreamState};
 use super::routing::KeyPartition;
+use super::upstream::{Exclusivity, Origin, PendingCommand, UpstreamKind, UpstreamState};
 use super::{Connection, Proxy};
 
 /// How long an unused exclusive upstream stays connected.
 const UNUSED_MS: u64 = 30_000;
 
 #[derive(Default)]
-pub struct OwnLanes {
+pub struct OwnUpstreams {
     /// Each client's exclusive upstream, by the client's connection index.
-    clients: HashMap<u32, OwnLane>,
+    clients: HashMap<u32, OwnUpstream>,
     /// Unused upstreams, each with the time since which it has been unused, in milliseconds on the
     /// monotonic clock.
     spare: Vec<(usize, u64)>,
@@ -39,7 +39,7 @@ pub struct OwnLanes {
 }
 
 #[derive(Clone, Copy)]
-struct OwnLane {
+struct OwnUpstream {
     number: usize,
     /// The slot or server of the client's watched keys, set by its first WATCH.
     watched: Option<KeyPartition>,
@@ -53,66 +53,66 @@ struct OwnLane {
 impl Proxy {
     /// Returns the client's exclusive upstream of this kind, assigning one if necessary. Any WATCH
     /// on its previous upstream is lost.
-    pub(super) fn own_lane(&mut self, client: u32, kind: LaneKind) -> usize {
-        let old = self.own_lanes.clients.get(&client).copied();
+    pub(super) fn own_upstream(&mut self, client: u32, kind: UpstreamKind) -> usize {
+        let old = self.own_upstreams.clients.get(&client).copied();
         if let Some(own) = old {
-            if self.lane(own.number).kind == kind {
+            if self.upstream(own.number).kind == kind {
                 return own.number;
             }
             self.release(client);
         }
-        let spare = &self.own_lanes.spare;
+        let spare = &self.own_upstreams.spare;
         let fitting = spare.iter().position(|(number, _)| {
-            self.lanes[*number].as_ref().is_some_and(|lane| lane.kind == kind)
+            self.upstreams[*number].as_ref().is_some_and(|upstream| upstream.kind == kind)
         });
-        let number = match (fitting, self.own_lanes.closed.pop()) {
+        let number = match (fitting, self.own_upstreams.closed.pop()) {
             (Some(at), closed) => {
-                self.own_lanes.closed.extend(closed);
-                self.own_lanes.spare.swap_remove(at).0
+                self.own_upstreams.closed.extend(closed);
+                self.own_upstreams.spare.swap_remove(at).0
             }
             (None, Some(closed)) => {
-                self.lane(closed).kind = kind;
+                self.upstream(closed).kind = kind;
                 closed
             }
-            (None, None) => self.add_lane(kind),
+            (None, None) => self.add_upstream(kind),
         };
-        let own = OwnLane {
+        let own = OwnUpstream {
             number,
             watched: old.and_then(|own| own.watched),
             holds: false,
             is_broken: old.is_some_and(|own| own.holds || own.is_broken),
         };
-        self.own_lanes.clients.insert(client, own);
+        self.own_upstreams.clients.insert(client, own);
         number
     }
 
     /// Returns the client's exclusive upstream for a command that is being retried. An EXEC is
     /// instead answered with nil, and `None` is returned.
-    pub(super) fn own_lane_again(
+    pub(super) fn own_upstream_again(
         &mut self,
         client: u32,
-        kind: LaneKind,
+        kind: UpstreamKind,
         waiting: &PendingCommand,
     ) -> Option<usize> {
         if waiting.alone == Exclusivity::Exec {
             // The WATCH was made on another connection, so the transaction must abort.
-            self.own_lane_answered(waiting, false);
+            self.own_upstream_answered(waiting, false);
             self.answer(waiting.origin, null_array(kind.protocol));
             return None;
         }
-        Some(self.own_lane(client, kind))
+        Some(self.own_upstream(client, kind))
     }
 
     /// Updates the client's blocking and WATCH state after a command on its exclusive upstream was
     /// answered, and releases the upstream if possible.
-    pub(super) fn own_lane_answered(&mut self, waiting: &PendingCommand, is_error: bool) {
+    pub(super) fn own_upstream_answered(&mut self, waiting: &PendingCommand, is_error: bool) {
         let Origin::Client { index, generation, .. } = waiting.origin else { return };
         if let Some(client) = self.server.connection_of(index, generation)
             && let Some(call) = client.blocked_on.take()
         {
             self.server.calls.finish(call, Box::new(()));
         }
-        let Some(own) = self.own_lanes.clients.get_mut(&index) else { return };
+        let Some(own) = self.own_upstreams.clients.get_mut(&index) else { return };
         match waiting.alone {
             Exclusivity::Watch if !is_error => own.holds = true,
             Exclusivity::Watch if !own.holds && !own.is_broken => own.watched = None,
@@ -127,16 +127,16 @@ impl Proxy {
 
     /// Returns the client's exclusive upstream to the pool, sending UNWATCH if necessary.
     fn release(&mut self, client: u32) {
-        let Some(own) = self.own_lanes.clients.remove(&client) else { return };
+        let Some(own) = self.own_upstreams.clients.remove(&client) else { return };
         if own.holds {
             self.submit(own.number, b"*1\r\n$7\r\nUNWATCH\r\n", self.discarded_reply());
         }
-        self.own_lanes.spare.push((own.number, self.server.now.mono_ms()));
+        self.own_upstreams.spare.push((own.number, self.server.now.mono_ms()));
     }
 
     /// Marks any WATCH on this upstream as lost, because its connection has ended.
     pub(super) fn break_watches(&mut self, number: usize) {
-        for own in self.own_lanes.clients.values_mut().filter(|own| own.number == number) {
+        for own in self.own_upstreams.clients.values_mut().filter(|own| own.number == number) {
             own.is_broken |= std::mem::take(&mut own.holds);
         }
     }
@@ -154,11 +154,11 @@ impl Proxy {
         }
         self.server.feed_monitors(connection, command);
         let node = self.node_of(place, false);
-        let kind = self.lane_kind(index, connection, node.unwrap_or(0), false);
+        let kind = self.upstream_kind(index, connection, node.unwrap_or(0), false);
         let waiting = PendingCommand { alone: Exclusivity::Blocked, ..self.owe(index, connection) };
         if node.is_some() {
-            let lane = self.own_lane(index, kind);
-            self.submit_args(lane, &command.args, waiting);
+            let upstream = self.own_upstream(index, kind);
+            self.submit_args(upstream, &command.args, waiting);
         } else {
             self.retry_unroutable(
                 kind,
@@ -171,7 +171,7 @@ impl Proxy {
 
         let (call, ended) = self.server.calls.expect();
         connection.blocked_on = Some(call);
-        self.own_lanes.blocked.insert(call, Blocked::new((*command).into(), waiting, node));
+        self.own_upstreams.blocked.insert(call, Blocked::new((*command).into(), waiting, node));
         let handle = self.server.handle();
         self.server.spawn(async move {
             ended.await;
@@ -181,9 +181,9 @@ impl Proxy {
     }
 
     /// Returns the exclusive upstream of the client that sent a command.
-    pub(super) fn lane_of_client(&self, origin: Origin) -> Option<usize> {
+    pub(super) fn upstream_of_client(&self, origin: Origin) -> Option<usize> {
         let Origin::Client { index, .. } = origin else { return None };
-        Some(self.own_lanes.clients.get(&index)?.number)
+        Some(self.own_upstreams.clients.get(&index)?.number)
     }
 
     /// Returns the client that sent a command, if it is still waiting for the reply.
@@ -195,7 +195,8 @@ impl Proxy {
     /// Ends the tracking of a blocking command, after its reply or CLIENT UNBLOCK. In the latter
     /// case, answers the client.
     fn unblock(&mut self, call: u64) {
-        let Some(Blocked { command, waiting, .. }) = self.own_lanes.blocked.remove(&call) else {
+        let Some(Blocked { command, waiting, .. }) = self.own_upstreams.blocked.remove(&call)
+        else {
             return;
         };
         let Origin::Client { index, generation, .. } = waiting.origin else { return };
@@ -212,7 +213,7 @@ impl Proxy {
 
     /// Fails the blocking commands that their users may no longer run, after an ACL change.
     pub(super) fn unblock_forbidden(&mut self) {
-        let blocked = std::mem::take(&mut self.own_lanes.blocked);
+        let blocked = std::mem::take(&mut self.own_upstreams.blocked);
         for Blocked { command, waiting, .. } in blocked.values() {
             let Some(client) = self.waiting_client(waiting) else { continue };
             let Some(user) = client.session.restricted_user().cloned() else { continue };
@@ -223,7 +224,7 @@ impl Proxy {
                 self.fail_wait(waiting, &error);
             }
         }
-        self.own_lanes.blocked.extend(blocked);
+        self.own_upstreams.blocked.extend(blocked);
         // Close before the ACL change is acknowledged. Otherwise a node could pop the next element
         // for an upstream that no client reads.
         self.close_faulty();
@@ -242,14 +243,16 @@ impl Proxy {
         if let Some(call) = client.blocked_on.take() {
             self.server.calls.finish(call, Box::new(()));
         }
-        let own = self.own_lanes.clients.get(&index).copied();
-        self.drop_own_lane(index);
+        let own = self.own_upstreams.clients.get(&index).copied();
+        self.drop_own_upstream(index);
         if let Some(own) = own.filter(|own| own.watched.is_some()) {
-            let kind = self.lane(own.number).kind;
-            self.own_lanes.clients.insert(index, OwnLane { holds: false, is_broken: true, ..own });
+            let kind = self.upstream(own.number).kind;
+            self.own_upstreams
+                .clients
+                .insert(index, OwnUpstream { holds: false, is_broken: true, ..own });
             // Use a new upstream, because the old one is about to be closed.
-            let number = self.add_lane(kind);
-            if let Some(own) = self.own_lanes.clients.get_mut(&index) {
+            let number = self.add_upstream(kind);
+            if let Some(own) = self.own_upstreams.clients.get_mut(&index) {
                 own.number = number;
             }
         }
@@ -257,36 +260,36 @@ impl Proxy {
     }
 
     /// Closes the client's exclusive upstream and discards its pending replies.
-    fn drop_own_lane(&mut self, client: u32) {
-        if let Some(own) = self.own_lanes.clients.remove(&client) {
-            self.lane(own.number).forget_waiting();
-            self.close_lane(own.number);
+    fn drop_own_upstream(&mut self, client: u32) {
+        if let Some(own) = self.own_upstreams.clients.remove(&client) {
+            self.upstream(own.number).forget_waiting();
+            self.close_upstream(own.number);
         }
     }
 
     /// Closes the connection of an unused upstream, after which the upstream can be reused.
-    fn close_lane(&mut self, number: usize) {
-        let lane = self.lane(number);
-        if let UpstreamState::Open { index, generation } = lane.state {
-            lane.is_dropped = true;
+    fn close_upstream(&mut self, number: usize) {
+        let upstream = self.upstream(number);
+        if let UpstreamState::Open { index, generation } = upstream.state {
+            upstream.is_dropped = true;
             self.faulty.push((index, generation));
         } else {
-            lane.end();
-            self.own_lanes.closed.push(number);
+            upstream.end();
+            self.own_upstreams.closed.push(number);
         }
     }
 
     /// Makes an unused upstream available for reuse once its connection has closed.
-    pub(super) fn lane_closed(&mut self, number: usize) {
-        self.own_lanes.closed.push(number);
+    pub(super) fn upstream_closed(&mut self, number: usize) {
+        self.own_upstreams.closed.push(number);
     }
 
     /// Forwards a SELECT to the client's exclusive upstream if it is watching keys, so that they
     /// stay watched.
     pub(super) fn select_while_watching(&mut self, connection: &Connection) {
         let database = connection.session.database;
-        if let Some((number, ..)) = self.watching_lane(connection.token.0 as u32) {
-            self.lane(number).kind.database = database as u16;
+        if let Some((number, ..)) = self.watching_upstream(connection.token.0 as u32) {
+            self.upstream(number).kind.database = database as u16;
             let select = encoded([&b"SELECT"[..], database.to_string().as_bytes()]);
             self.submit(number, &select, self.discarded_reply());
         }
@@ -309,20 +312,20 @@ impl Proxy {
     /// Ends the client's WATCH, if any, and releases its exclusive upstream.
     pub(super) fn end_watching(&mut self, connection: &mut Connection) {
         let client = connection.token.0 as u32;
-        if self.watching_lane(client).is_some() {
+        if self.watching_upstream(client).is_some() {
             self.release(client);
         }
     }
 
     /// If the client is watching keys, returns its upstream's number, whether the WATCH is still
     /// intact, and the keys' slot or server.
-    pub(super) fn watching_lane(&self, client: u32) -> Option<(usize, bool, KeyPartition)> {
-        let own = self.own_lanes.clients.get(&client)?;
+    pub(super) fn watching_upstream(&self, client: u32) -> Option<(usize, bool, KeyPartition)> {
+        let own = self.own_upstreams.clients.get(&client)?;
         Some((own.number, !own.is_broken, own.watched?))
     }
 
     pub(super) fn begin_watching(&mut self, client: u32, place: KeyPartition) {
-        if let Some(own) = self.own_lanes.clients.get_mut(&client) {
+        if let Some(own) = self.own_upstreams.clients.get_mut(&client) {
             own.watched.get_or_insert(place);
         }
     }
@@ -330,21 +333,21 @@ impl Proxy {
     /// Releases or closes the exclusive upstream of a client that has disconnected.
     pub(super) fn forget_client(&mut self, client: u32) {
         self.held.remove(&client);
-        let Some(own) = self.own_lanes.clients.get(&client).copied() else { return };
-        if self.lane(own.number).is_idle() {
+        let Some(own) = self.own_upstreams.clients.get(&client).copied() else { return };
+        if self.upstream(own.number).is_idle() {
             self.release(client);
         } else {
-            self.drop_own_lane(client);
+            self.drop_own_upstream(client);
         }
     }
 
     /// Periodically closes exclusive upstreams that have been unused for `UNUSED_MS`.
-    pub(super) fn close_unused_lanes(&mut self) {
+    pub(super) fn close_unused_upstreams(&mut self) {
         let now_ms = self.server.now.mono_ms();
         let is_old = |(_, since_ms): &(usize, u64)| now_ms >= since_ms + UNUSED_MS;
-        while let Some(at) = self.own_lanes.spare.iter().position(is_old) {
-            let (number, _) = self.own_lanes.spare.swap_remove(at);
-            self.close_lane(number);
+        while let Some(at) = self.own_upstreams.spare.iter().position(is_old) {
+            let (number, _) = self.own_upstreams.spare.swap_remove(at);
+            self.close_upstream(number);
         }
     }
 }

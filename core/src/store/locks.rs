@@ -22,11 +22,11 @@ use std::hint::spin_loop;
 use std::sync::Arc;
 
 use super::prefetch::prefetch_to_write;
-use crate::slot::BLOCKS;
+use crate::slot::STRIPES;
 use crate::store::number_set::{NumberCells, NumberSet};
-use claim::StripeLock;
+use lock::StripeLock;
 
-mod claim;
+mod lock;
 mod sync {
     pub(super) use std::sync::atomic::{AtomicU8, Ordering};
 }
@@ -41,7 +41,7 @@ pub struct StripeLocks(Box<[StripeLock]>);
 
 impl StripeLocks {
     pub fn new() -> StripeLocks {
-        StripeLocks((0..BLOCKS).map(|_| StripeLock::new()).collect())
+        StripeLocks((0..STRIPES).map(|_| StripeLock::new()).collect())
     }
 }
 
@@ -55,7 +55,7 @@ impl Default for StripeLocks {
 pub struct LockSet {
     /// `None` if this is the only worker. It then has access to all stripes that its tasks have not
     /// parked.
-    claims: Option<Arc<StripeLocks>>,
+    locks: Option<Arc<StripeLocks>>,
     has: NumberCells,
     /// The worker is using a task's parked stripes, which stay locked afterwards. See
     /// [`LockSet::enter`].
@@ -70,102 +70,102 @@ pub struct SavedLockSet {
 }
 
 /// The number of lock attempts in one burst of spinning, which takes about a microsecond.
-const LOOKS: u32 = 50;
+const GUARDS: u32 = 50;
 
 impl LockSet {
     /// Creates the lock set for a node's only worker, which needs no locks.
     pub fn of_all() -> LockSet {
         LockSet {
-            claims: None,
-            has: NumberCells::new(NumberSet::all(BLOCKS)),
+            locks: None,
+            has: NumberCells::new(NumberSet::all(STRIPES)),
             is_inside: Cell::new(false),
         }
     }
 
     /// Creates an empty lock set for one of several workers.
-    pub fn new(claims: Arc<StripeLocks>) -> LockSet {
-        LockSet { claims: Some(claims), has: NumberCells::default(), is_inside: Cell::new(false) }
+    pub fn new(locks: Arc<StripeLocks>) -> LockSet {
+        LockSet { locks: Some(locks), has: NumberCells::default(), is_inside: Cell::new(false) }
     }
 
     #[inline]
-    pub fn has(&self, block: usize) -> bool {
-        self.has.contains(block)
+    pub fn has(&self, stripe: usize) -> bool {
+        self.has.contains(stripe)
     }
 
     /// Whether locking can be skipped: this is the only worker, and no task has parked a stripe.
     #[inline]
     pub fn has_everything(&self) -> bool {
-        self.claims.is_none() && self.has.get() == NumberSet::FULL
+        self.locks.is_none() && self.has.get() == NumberSet::FULL
     }
 
-    pub fn has_all(&self, blocks: &NumberSet) -> bool {
-        self.has.get().has_all(blocks)
+    pub fn has_all(&self, stripes: &NumberSet) -> bool {
+        self.has.get().has_all(stripes)
     }
 
     /// Tries once to lock a stripe, without spinning. Returns whether this worker now holds the
     /// lock.
     #[inline]
-    pub fn try_lock_once(&self, block: usize) -> bool {
-        if self.has(block) {
+    pub fn try_lock_once(&self, stripe: usize) -> bool {
+        if self.has(stripe) {
             return true;
         }
-        let is_taken = self.claims.as_ref().is_some_and(|claims| claims.0[block].try_take());
+        let is_taken = self.locks.as_ref().is_some_and(|locks| locks.0[stripe].try_lock());
         if is_taken {
-            self.has.insert(block);
+            self.has.insert(stripe);
         }
         is_taken
     }
 
     /// Whether a task has parked the stripe, so that spinning on its lock is useless.
-    pub fn is_parked(&self, block: usize) -> bool {
-        !self.has(block) && self.claims.as_ref().is_none_or(|claims| claims.0[block].is_parked())
+    pub fn is_parked(&self, stripe: usize) -> bool {
+        !self.has(stripe) && self.locks.as_ref().is_none_or(|locks| locks.0[stripe].is_parked())
     }
 
     /// Tries to lock a stripe, spinning briefly if another worker holds it. Returns whether this
     /// worker now holds the lock.
     #[inline]
-    pub fn try_take(&self, block: usize) -> bool {
-        if self.has(block) {
+    pub fn try_lock(&self, stripe: usize) -> bool {
+        if self.has(stripe) {
             return true;
         }
         // With a single worker, a stripe is unavailable only if a task has parked it.
-        let Some(claims) = &self.claims else { return false };
-        if !claims.0[block].try_take() && !LockSet::look_again(claims, block) {
+        let Some(locks) = &self.locks else { return false };
+        if !locks.0[stripe].try_lock() && !LockSet::look_again(locks, stripe) {
             return false;
         }
-        self.has.insert(block);
+        self.has.insert(stripe);
         true
     }
 
     #[cold]
-    fn look_again(claims: &StripeLocks, block: usize) -> bool {
-        let looks = || {
-            (0..LOOKS).any(|_| {
+    fn look_again(locks: &StripeLocks, stripe: usize) -> bool {
+        let counter = || {
+            (0..GUARDS).any(|_| {
                 spin_loop();
-                claims.0[block].try_take()
+                locks.0[stripe].try_lock()
             })
         };
-        if claims.0[block].is_parked() {
+        if locks.0[stripe].is_parked() {
             return false;
         }
-        if looks() {
+        if counter() {
             return true;
         }
         // The lock holder may be waiting for the CPU that this thread runs on.
         std::thread::yield_now();
-        looks()
+        counter()
     }
 
     /// Locks all of these stripes or none, and returns whether it succeeded. The worker must hold
     /// no other locks. To avoid deadlocks, it locks in ascending order and gives up after spinning
     /// briefly.
-    pub fn try_lock_all(&self, blocks: &NumberSet) -> bool {
-        if self.claims.is_none() {
-            return self.has_all(blocks);
+    pub fn try_lock_all(&self, stripes: &NumberSet) -> bool {
+        if self.locks.is_none() {
+            return self.has_all(stripes);
         }
-        let has_all = blocks.iter().all(|block| self.try_take(block));
+        let has_all = stripes.iter().all(|stripe| self.try_lock(stripe));
         if !has_all {
-            self.give_back();
+            self.unlock();
         }
         has_all
     }
@@ -173,65 +173,65 @@ impl LockSet {
     /// Registers this worker as waiting, if a task has parked one of these stripes: [`LockSet::free`]
     /// will then report a waiter. Returns `false` if none is parked, in which case the caller
     /// should retry soon.
-    pub fn want(&self, blocks: &NumberSet) -> bool {
-        match &self.claims {
-            Some(claims) => blocks.iter().any(|block| claims.0[block].want()),
-            None => !self.has_all(blocks),
+    pub fn want(&self, stripes: &NumberSet) -> bool {
+        match &self.locks {
+            Some(locks) => stripes.iter().any(|stripe| locks.0[stripe].want()),
+            None => !self.has_all(stripes),
         }
     }
 
     /// Unlocks all stripes, except between [`LockSet::enter`] and [`LockSet::leave`]. The caller must not
     /// keep references into them.
     #[inline]
-    pub(crate) fn give_back(&self) {
-        if let Some(claims) = &self.claims
+    pub(crate) fn unlock(&self) {
+        if let Some(locks) = &self.locks
             && !self.is_inside.get()
         {
-            self.has.drain(|block| claims.0[block].give_back());
+            self.has.drain(|stripe| locks.0[stripe].unlock());
         }
     }
 
     /// Parks locked stripes for a task. They stay locked while the task is suspended.
-    pub(crate) fn park(&self, blocks: &NumberSet) {
-        debug_assert!(self.has_all(blocks) && !self.is_inside.get());
-        if let Some(claims) = &self.claims {
-            blocks.iter().for_each(|block| claims.0[block].park());
+    pub(crate) fn park(&self, stripes: &NumberSet) {
+        debug_assert!(self.has_all(stripes) && !self.is_inside.get());
+        if let Some(locks) = &self.locks {
+            stripes.iter().for_each(|stripe| locks.0[stripe].park());
         }
-        self.has.set(self.has.get().without(blocks));
+        self.has.set(self.has.get().without(stripes));
     }
 
     /// Gives this worker access to a task's parked stripes until [`LockSet::leave`]. Used while the
     /// task runs, or when the task has lent the stripes to this worker.
-    pub(crate) fn enter(&self, blocks: &NumberSet) -> SavedLockSet {
+    pub(crate) fn enter(&self, stripes: &NumberSet) -> SavedLockSet {
         let has = self.has.get();
-        self.has.set(has.union(*blocks));
-        SavedLockSet { has, entered: *blocks, was_inside: self.is_inside.replace(true) }
+        self.has.set(has.union(*stripes));
+        SavedLockSet { has, entered: *stripes, was_inside: self.is_inside.replace(true) }
     }
 
     pub(crate) fn leave(&self, before: &SavedLockSet) {
         // Unlock the stripes that were locked since `enter`.
         let taken = self.has.get().without(&before.has).without(&before.entered);
-        if let Some(claims) = &self.claims {
-            taken.iter().for_each(|block| claims.0[block].give_back());
+        if let Some(locks) = &self.locks {
+            taken.iter().for_each(|stripe| locks.0[stripe].unlock());
         }
         self.has.set(before.has);
         self.is_inside.set(before.was_inside);
     }
 
     /// Unlocks stripes that a task has parked. Returns whether a worker may be waiting for one.
-    pub(crate) fn free(&self, blocks: &NumberSet) -> bool {
-        let Some(claims) = &self.claims else {
-            self.has.set(self.has.get().union(*blocks));
+    pub(crate) fn free(&self, stripes: &NumberSet) -> bool {
+        let Some(locks) = &self.locks else {
+            self.has.set(self.has.get().union(*stripes));
             return true;
         };
-        blocks.iter().fold(false, |is_wanted, block| claims.0[block].free() | is_wanted)
+        stripes.iter().fold(false, |is_wanted, stripe| locks.0[stripe].free() | is_wanted)
     }
 
     /// Prefetches the lock word of a stripe that will be locked soon.
     #[inline]
-    pub(super) fn prefetch(&self, block: usize) {
-        if let Some(claims) = &self.claims {
-            prefetch_to_write(&claims.0[block]);
+    pub(super) fn prefetch(&self, stripe: usize) {
+        if let Some(locks) = &self.locks {
+            prefetch_to_write(&locks.0[stripe]);
         }
     }
 }
@@ -239,7 +239,7 @@ impl LockSet {
 impl Drop for LockSet {
     fn drop(&mut self) {
         self.is_inside.set(false);
-        self.give_back();
+        self.unlock();
     }
 }
 
@@ -247,54 +247,54 @@ impl Drop for LockSet {
 mod tests {
     use super::*;
 
-    fn set(blocks: impl IntoIterator<Item = usize>) -> NumberSet {
-        blocks.into_iter().collect()
+    fn set(stripes: impl IntoIterator<Item = usize>) -> NumberSet {
+        stripes.into_iter().collect()
     }
 
     fn two() -> (LockSet, LockSet) {
-        let claims = Arc::new(StripeLocks::new());
-        (LockSet::new(claims.clone()), LockSet::new(claims))
+        let locks = Arc::new(StripeLocks::new());
+        (LockSet::new(locks.clone()), LockSet::new(locks))
     }
 
     #[test]
     fn stripe_lock_is_exclusive() {
         let (one, other) = two();
-        assert!(one.try_take(3) && one.try_take(200) && one.try_take(3));
-        assert!(!other.try_take(3) && other.try_take(4));
+        assert!(one.try_lock(3) && one.try_lock(200) && one.try_lock(3));
+        assert!(!other.try_lock(3) && other.try_lock(4));
         assert!(one.has(3) && !one.has(4) && other.has(4));
-        one.give_back();
-        assert!(!one.has(3) && other.try_take(3) && other.try_take(200));
+        one.unlock();
+        assert!(!one.has(3) && other.try_lock(3) && other.try_lock(200));
     }
 
     #[test]
     fn multiple_stripes_are_locked_all_or_none() {
         let (one, other) = two();
-        assert!(one.try_take(5));
+        assert!(one.try_lock(5));
         assert!(!other.try_lock_all(&set([4, 5, 6])));
-        assert!(one.try_take(4) && one.try_take(6));
-        one.give_back();
+        assert!(one.try_lock(4) && one.try_lock(6));
+        one.unlock();
         assert!(other.try_lock_all(&set([4, 5, 6])) && other.has_all(&set([4, 6])));
     }
 
     #[test]
     fn parked_stripes_stay_locked_between_uses() {
         let ((one, other), alone) = (two(), LockSet::of_all());
-        let blocks = set([1, 2]);
-        for hold in [&one, &alone] {
-            assert!(hold.try_lock_all(&blocks));
-            hold.park(&blocks);
-            assert!(!hold.try_take(1) && hold.want(&blocks));
-            assert!(hold.try_take(3));
-            let before = hold.enter(&blocks);
-            assert!(hold.has_all(&blocks) && hold.try_take(4));
-            hold.give_back();
-            assert!(hold.has_all(&blocks));
-            hold.leave(&before);
-            assert!(hold.has(3) && !hold.has(1));
-            hold.free(&blocks);
-            hold.give_back();
-            assert!(!hold.want(&blocks) && hold.try_take(4));
-            hold.give_back();
+        let stripes = set([1, 2]);
+        for lock_set in [&one, &alone] {
+            assert!(lock_set.try_lock_all(&stripes));
+            lock_set.park(&stripes);
+            assert!(!lock_set.try_lock(1) && lock_set.want(&stripes));
+            assert!(lock_set.try_lock(3));
+            let before = lock_set.enter(&stripes);
+            assert!(lock_set.has_all(&stripes) && lock_set.try_lock(4));
+            lock_set.unlock();
+            assert!(lock_set.has_all(&stripes));
+            lock_set.leave(&before);
+            assert!(lock_set.has(3) && !lock_set.has(1));
+            lock_set.free(&stripes);
+            lock_set.unlock();
+            assert!(!lock_set.want(&stripes) && lock_set.try_lock(4));
+            lock_set.unlock();
         }
         assert!(other.try_lock_all(&set([1, 2, 3, 4])));
     }
@@ -302,12 +302,12 @@ mod tests {
     #[test]
     fn freeing_parked_stripes_reports_waiters() {
         let (one, other) = two();
-        let blocks = set([1, 2]);
+        let stripes = set([1, 2]);
         for is_wanted in [true, false] {
-            assert!(one.try_lock_all(&blocks) && !other.want(&blocks));
-            one.park(&blocks);
+            assert!(one.try_lock_all(&stripes) && !other.want(&stripes));
+            one.park(&stripes);
             assert!(!is_wanted || other.want(&set([2, 3])) && other.want(&set([2])));
-            assert_eq!(one.free(&blocks), is_wanted);
+            assert_eq!(one.free(&stripes), is_wanted);
         }
     }
 }

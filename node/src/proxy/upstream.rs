@@ -19,7 +19,7 @@ use super::routing::NodeNumber;
 /// The properties of an upstream. Clients share one only if all of these match, because the
 /// protocol, the database and READONLY are per-connection state at the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LaneKind {
+pub struct UpstreamKind {
     pub node: NodeNumber,
     pub protocol: Protocol,
     pub database: u16,
@@ -98,8 +98,8 @@ pub enum UpstreamState {
     },
 }
 
-pub struct Lane {
-    pub kind: LaneKind,
+pub struct Upstream {
+    pub kind: UpstreamKind,
     pub state: UpstreamState,
     /// The number of connection attempts, used to recognize the result of an abandoned one.
     pub attempts: u32,
@@ -160,9 +160,9 @@ pub struct Answered {
 const WAITING_MAX: usize = 20_000;
 const BYTES_MAX: usize = 64 << 20;
 
-impl Lane {
-    pub fn new(kind: LaneKind) -> Lane {
-        Lane {
+impl Upstream {
+    pub fn new(kind: UpstreamKind) -> Upstream {
+        Upstream {
             kind,
             state: UpstreamState::Closed,
             attempts: 0,
@@ -278,7 +278,7 @@ impl Lane {
     pub fn receive(
         &mut self,
         data: &[u8],
-        mut answer: impl FnMut(&mut Lane, &[u8]) -> Result<(), String>,
+        mut answer: impl FnMut(&mut Upstream, &[u8]) -> Result<(), String>,
     ) -> Result<(), String> {
         let text = |error: ReplyError| format!("sent an invalid RESP reply ({error})");
         if self.partial.is_empty() {
@@ -349,7 +349,7 @@ impl Lane {
     }
 
     /// Returns the bytes of the command that was just answered. Valid until
-    /// [`Lane::forget_answered`].
+    /// [`Upstream::forget_answered`].
     pub fn answered_command(&self, waiting: &PendingCommand) -> &[u8] {
         &self.bytes[self.head..self.head + waiting.bytes]
     }
@@ -391,12 +391,12 @@ impl Lane {
         });
         let unanswered = unanswered.collect();
         let held_up = std::mem::take(&mut self.held_up);
-        *self = Lane {
+        *self = Upstream {
             attempts: self.attempts,
             pushed: self.pushed,
             is_listed: self.is_listed,
             held_up,
-            ..Lane::new(self.kind)
+            ..Upstream::new(self.kind)
         };
         unanswered
     }
@@ -406,15 +406,15 @@ impl Lane {
 mod tests {
     use super::*;
 
-    fn lane() -> Lane {
-        let kind = LaneKind {
+    fn upstream() -> Upstream {
+        let kind = UpstreamKind {
             node: 0,
             protocol: Protocol::Resp2,
             database: 0,
             reads_copies: false,
             number: 0,
         };
-        Lane::new(kind)
+        Upstream::new(kind)
     }
 
     fn waiting(part: u32, before: u32) -> PendingCommand {
@@ -433,17 +433,21 @@ mod tests {
 
     /// Feeds `data` to the upstream in pieces of `step` bytes, and returns each matched command's
     /// part number with its text and reply.
-    fn answers(lane: &mut Lane, data: &[u8], step: usize) -> Result<Vec<(u32, String)>, String> {
+    fn answers(
+        upstream: &mut Upstream,
+        data: &[u8],
+        step: usize,
+    ) -> Result<Vec<(u32, String)>, String> {
         let mut found = Vec::new();
         for piece in data.chunks(step) {
-            lane.receive(piece, |lane, reply| {
-                let Some(answered) = lane.answered(reply)? else { return Ok(()) };
-                let command = lane.answered_command(&answered.waiting).to_vec();
+            upstream.receive(piece, |upstream, reply| {
+                let Some(answered) = upstream.answered(reply)? else { return Ok(()) };
+                let command = upstream.answered_command(&answered.waiting).to_vec();
                 let Origin::Part { part, .. } = answered.waiting.origin else { panic!() };
                 let error = answered.error.unwrap_or_default();
                 let text = [&command, &b" "[..], reply, &error].concat();
                 found.push((part, String::from_utf8(text).unwrap().replace("\r\n", ".")));
-                lane.forget_answered(&answered.waiting);
+                upstream.forget_answered(&answered.waiting);
                 Ok(())
             })?;
         }
@@ -453,13 +457,13 @@ mod tests {
     #[test]
     fn replies_are_matched_to_commands_in_order() {
         for step in 1..40 {
-            let mut lane = lane();
-            lane.greetings = 1;
-            lane.push(b"GET a", waiting(1, 0), 0);
-            lane.push(b"MULTI..EXEC", waiting(2, 2), 0);
-            assert_eq!(lane.take_unsent(), b"GET aMULTI..EXEC");
-            lane.push(b"GET b", waiting(3, 0), 0);
-            assert_eq!(lane.take_unsent(), b"GET b");
+            let mut upstream = upstream();
+            upstream.greetings = 1;
+            upstream.push(b"GET a", waiting(1, 0), 0);
+            upstream.push(b"MULTI..EXEC", waiting(2, 2), 0);
+            assert_eq!(upstream.take_unsent(), b"GET aMULTI..EXEC");
+            upstream.push(b"GET b", waiting(3, 0), 0);
+            assert_eq!(upstream.take_unsent(), b"GET b");
             let data =
                 b"+OK\r\n$1\r\nx\r\n>1\r\n+hi\r\n+OK\r\n-ERR no\r\n-EXECABORT\r\n$2\r\nyz\r\n";
             let expected = [
@@ -467,25 +471,25 @@ mod tests {
                 (2, "MULTI..EXEC -EXECABORT.-ERR no.".to_owned()),
                 (3, "GET b $2.yz.".to_owned()),
             ];
-            assert_eq!(answers(&mut lane, data, step).unwrap(), expected);
-            assert!(lane.is_idle());
-            assert!(answers(&mut lane, b":1\r\n", step).is_err(), "no command is pending");
+            assert_eq!(answers(&mut upstream, data, step).unwrap(), expected);
+            assert!(upstream.is_idle());
+            assert!(answers(&mut upstream, b":1\r\n", step).is_err(), "no command is pending");
         }
     }
 
     #[test]
     fn unanswered_commands_are_returned_on_disconnect() {
-        let mut lane = lane();
-        lane.push(b"SET a 1", waiting(1, 0), 0);
-        lane.push(b"SET b 1", waiting(2, 0), 0);
-        lane.take_unsent();
-        lane.push(b"SET c 1", waiting(3, 0), 0);
-        answers(&mut lane, b"+OK\r\n+O", 3).unwrap();
+        let mut upstream = upstream();
+        upstream.push(b"SET a 1", waiting(1, 0), 0);
+        upstream.push(b"SET b 1", waiting(2, 0), 0);
+        upstream.take_unsent();
+        upstream.push(b"SET c 1", waiting(3, 0), 0);
+        answers(&mut upstream, b"+OK\r\n+O", 3).unwrap();
         let ended: Vec<_> =
-            lane.end().into_iter().map(|(command, _, was_sent)| (command, was_sent)).collect();
+            upstream.end().into_iter().map(|(command, _, was_sent)| (command, was_sent)).collect();
         assert_eq!(ended, [(b"SET b 1".to_vec(), true), (b"SET c 1".to_vec(), false)]);
-        lane.push(b"GET d", waiting(4, 0), 0);
-        assert_eq!(lane.take_unsent(), b"GET d");
-        assert_eq!(answers(&mut lane, b"$-1\r\n", 9).unwrap(), [(4, "GET d $-1.".to_owned())]);
+        upstream.push(b"GET d", waiting(4, 0), 0);
+        assert_eq!(upstream.take_unsent(), b"GET d");
+        assert_eq!(answers(&mut upstream, b"$-1\r\n", 9).unwrap(), [(4, "GET d $-1.".to_owned())]);
     }
 }

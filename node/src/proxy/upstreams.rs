@@ -8,22 +8,22 @@ use ringfort_server::outgoing::{self, Backoff};
 use ringfort_server::{ConnectionKind, Role, Wait, os_error_text};
 
 use super::Proxy;
-use super::lane::{Lane, LaneKind, Origin, PendingCommand, UpstreamState};
 use super::retry::RetryTarget;
 use super::routing::NodeNumber;
 use super::subscriptions::Publisher;
+use super::upstream::{Origin, PendingCommand, Upstream, UpstreamKind, UpstreamState};
 
 /// The purpose of a connection to a node.
 pub enum Link {
     /// The connection carries replies for the upstream with this number.
-    Lane(usize),
+    Upstream(usize),
     /// The connection carries Pub/Sub messages.
     Publisher(Box<Publisher>),
 }
 
 /// A command that could not be sent.
 pub struct UnsentCommand {
-    pub kind: LaneKind,
+    pub kind: UpstreamKind,
     pub command: Vec<u8>,
     pub waiting: PendingCommand,
     pub reason: String,
@@ -33,7 +33,7 @@ pub struct UnsentCommand {
 pub struct Node {
     pub address: Address,
     /// The shared upstreams to this node, each with its number.
-    lanes: Vec<(LaneKind, usize)>,
+    upstreams: Vec<(UpstreamKind, usize)>,
     backoff: Backoff,
 }
 
@@ -48,31 +48,31 @@ impl Proxy {
     }
 
     pub(super) fn add_node(&mut self, address: Address) {
-        self.nodes.push(Node { address, lanes: Vec::new(), backoff: Backoff::new(10, 1000) });
+        self.nodes.push(Node { address, upstreams: Vec::new(), backoff: Backoff::new(10, 1000) });
     }
 
     #[inline]
-    pub(super) fn lane(&mut self, number: usize) -> &mut Lane {
-        self.lanes[number].as_deref_mut().expect("the upstream is not being received from")
+    pub(super) fn upstream(&mut self, number: usize) -> &mut Upstream {
+        self.upstreams[number].as_deref_mut().expect("the upstream is not being received from")
     }
 
     /// Returns the number of the shared upstream of this kind, creating it if necessary.
     #[inline]
-    pub(super) fn shared_lane(&mut self, kind: LaneKind) -> usize {
+    pub(super) fn shared_upstream(&mut self, kind: UpstreamKind) -> usize {
         let node = &self.nodes[usize::from(kind.node)];
-        match node.lanes.iter().find(|(own, _)| *own == kind) {
+        match node.upstreams.iter().find(|(own, _)| *own == kind) {
             Some((_, number)) => *number,
             None => {
-                let number = self.add_lane(kind);
-                self.nodes[usize::from(kind.node)].lanes.push((kind, number));
+                let number = self.add_upstream(kind);
+                self.nodes[usize::from(kind.node)].upstreams.push((kind, number));
                 number
             }
         }
     }
 
-    pub(super) fn add_lane(&mut self, kind: LaneKind) -> usize {
-        self.lanes.push(Some(Box::new(Lane::new(kind))));
-        self.lanes.len() - 1
+    pub(super) fn add_upstream(&mut self, kind: UpstreamKind) -> usize {
+        self.upstreams.push(Some(Box::new(Upstream::new(kind))));
+        self.upstreams.len() - 1
     }
 
     /// Queues a command on an upstream, to be sent at the end of the event loop iteration.
@@ -80,11 +80,11 @@ impl Proxy {
     pub(super) fn submit(&mut self, number: usize, command: &[u8], waiting: PendingCommand) {
         let now_us = self.server.now.mono_us;
         let is_grouped = self.shared.connection_name.is_some();
-        let lane = self.lane(number);
-        if let UpstreamState::Resting { until_ms, reason } = &lane.state
+        let upstream = self.upstream(number);
+        if let UpstreamState::Resting { until_ms, reason } = &upstream.state
             && now_us / 1000 < *until_ms
         {
-            let (kind, reason) = (lane.kind, reason.clone());
+            let (kind, reason) = (upstream.kind, reason.clone());
             self.hold_client(waiting.origin);
             // Defer the failure, because the client's connection may be the one whose commands are
             // running.
@@ -95,11 +95,11 @@ impl Proxy {
                 reason,
             });
         }
-        if is_grouped && !lane.is_ready() {
+        if is_grouped && !upstream.is_ready() {
             return self.submit_later(number, command, waiting);
         }
-        lane.push(command, waiting, now_us);
-        if !std::mem::replace(&mut lane.is_listed, true) {
+        upstream.push(command, waiting, now_us);
+        if !std::mem::replace(&mut upstream.is_listed, true) {
             self.listed.push(number);
         }
     }
@@ -108,9 +108,9 @@ impl Proxy {
     /// must not be queued without a connection, because its slot may move meanwhile.
     #[cold]
     fn submit_later(&mut self, number: usize, command: &[u8], waiting: PendingCommand) {
-        let lane = self.lane(number);
-        let kind = lane.kind;
-        if !matches!(lane.state, UpstreamState::Connecting | UpstreamState::Open { .. }) {
+        let upstream = self.upstream(number);
+        let kind = upstream.kind;
+        if !matches!(upstream.state, UpstreamState::Connecting | UpstreamState::Open { .. }) {
             self.connect(number);
         }
         let reason = "ERR timed out connecting to the node".to_owned();
@@ -123,17 +123,17 @@ impl Proxy {
 
     /// Writes this iteration's queued commands to their connections, and connects upstreams that
     /// have none. With groups, the lease is checked again just before writing.
-    pub(super) fn flush_lanes(&mut self) {
+    pub(super) fn flush_upstreams(&mut self) {
         for number in std::mem::take(&mut self.listed) {
-            let node = self.lane(number).kind.node;
+            let node = self.upstream(number).kind.node;
             let may_send = self.holds_lease(node);
-            let lane =
-                self.lanes[number].as_deref_mut().expect("no upstream is being received from");
-            lane.is_listed = false;
-            match lane.state {
+            let upstream =
+                self.upstreams[number].as_deref_mut().expect("no upstream is being received from");
+            upstream.is_listed = false;
+            match upstream.state {
                 UpstreamState::Open { .. } if !may_send => self.take_back(number),
                 // Wait for the setup replies: the node may reject the login or the SELECT.
-                UpstreamState::Open { .. } if lane.greetings > 0 => {}
+                UpstreamState::Open { .. } if upstream.greetings > 0 => {}
                 UpstreamState::Open { index, generation } => {
                     if let Some(connection) = self.server.connection(index) {
                         if connection.ended {
@@ -141,12 +141,12 @@ impl Proxy {
                             self.faulty.push((index, generation));
                             continue;
                         }
-                        connection.output.extend_from_slice(lane.take_unsent());
+                        connection.output.extend_from_slice(upstream.take_unsent());
                         self.server.list_dirty(index);
                     }
                 }
                 UpstreamState::Connecting => {}
-                UpstreamState::Closed | UpstreamState::Resting { .. } if lane.is_idle() => {}
+                UpstreamState::Closed | UpstreamState::Resting { .. } if upstream.is_idle() => {}
                 UpstreamState::Closed | UpstreamState::Resting { .. } => self.connect(number),
             }
         }
@@ -156,9 +156,9 @@ impl Proxy {
     /// to its node without a lease.
     #[cold]
     fn take_back(&mut self, number: usize) {
-        let lane = self.lane(number);
-        let (kind, unsent) = (lane.kind, lane.take_back_unsent());
-        let held_up = std::mem::take(&mut lane.held_up);
+        let upstream = self.upstream(number);
+        let (kind, unsent) = (upstream.kind, upstream.take_back_unsent());
+        let held_up = std::mem::take(&mut upstream.held_up);
         held_up.into_iter().for_each(|client| self.server.end_wait(client, Wait::Backlog));
         for (command, waiting) in unsent {
             self.lose(kind, command, waiting, false, "has not renewed this proxy's lease");
@@ -166,53 +166,53 @@ impl Proxy {
     }
 
     fn connect(&mut self, number: usize) {
-        let lane = self.lane(number);
-        lane.state = UpstreamState::Connecting;
-        lane.attempts += 1;
-        let (attempt, node) = (lane.attempts, usize::from(lane.kind.node));
+        let upstream = self.upstream(number);
+        upstream.state = UpstreamState::Connecting;
+        upstream.attempts += 1;
+        let (attempt, node) = (upstream.attempts, usize::from(upstream.kind.node));
         let address = self.nodes[node].address.clone();
         let handle = self.server.handle();
         self.server.spawn(async move {
             let opened = super::connect::open(&handle, &address).await;
             let mut proxy = handle.borrow_mut();
-            let lane = proxy.lane(number);
+            let upstream = proxy.upstream(number);
             // This attempt may have been abandoned in the meantime.
-            if lane.attempts != attempt || lane.state != UpstreamState::Connecting {
+            if upstream.attempts != attempt || upstream.state != UpstreamState::Connecting {
                 return;
             }
             match opened {
                 Ok(socket) => proxy.opened(number, socket),
                 Err(error) => {
                     let reason = format!("cannot be reached ({})", os_error_text(&error));
-                    proxy.lane_ended(number, Some(reason));
+                    proxy.upstream_ended(number, Some(reason));
                 }
             }
         });
     }
 
     fn opened(&mut self, number: usize, socket: Stream) {
-        let kind = self.lane(number).kind;
+        let kind = self.upstream(number).kind;
         let (greetings, hello) = self.greeting(kind);
         let session = Session::own();
-        let purpose = ConnectionKind::Link(Box::new(Link::Lane(number)));
+        let purpose = ConnectionKind::Link(Box::new(Link::Upstream(number)));
         let (index, mut connection) = self.server.attach_own(socket, session, purpose);
         connection.output = hello;
         self.server.insert_connection(index, connection);
         let generation = self.server.generation(index);
         let now_ms = self.server.now.mono_ms();
-        let lane = self.lane(number);
-        lane.state = UpstreamState::Open { index, generation };
-        (lane.greetings, lane.quiet_since_ms) = (greetings, now_ms);
+        let upstream = self.upstream(number);
+        upstream.state = UpstreamState::Open { index, generation };
+        (upstream.greetings, upstream.quiet_since_ms) = (greetings, now_ms);
         self.server.list_dirty(index);
-        let lane = self.lane(number);
-        if !std::mem::replace(&mut lane.is_listed, true) {
+        let upstream = self.upstream(number);
+        if !std::mem::replace(&mut upstream.is_listed, true) {
             self.listed.push(number);
         }
     }
 
     /// Returns the number of setup commands (AUTH, HELLO, SELECT and so on) for a new connection,
     /// and their encoding.
-    pub(super) fn greeting(&self, kind: LaneKind) -> (usize, Vec<u8>) {
+    pub(super) fn greeting(&self, kind: UpstreamKind) -> (usize, Vec<u8>) {
         let backends = &self.shared.backends;
         let database = kind.database.to_string();
         let mut commands: Vec<Vec<&[u8]>> = Vec::new();
@@ -238,30 +238,33 @@ impl Proxy {
     }
 
     /// Handles bytes received from a node on the upstream `number`.
-    pub(super) fn lane_received(&mut self, number: usize, data: &[u8]) {
-        let mut lane = self.lanes[number].take().expect("receiving is not reentrant");
-        if lane.fault.is_some() {
+    pub(super) fn upstream_received(&mut self, number: usize, data: &[u8]) {
+        let mut upstream = self.upstreams[number].take().expect("receiving is not reentrant");
+        if upstream.fault.is_some() {
             // After a fault, replies can no longer be matched to commands.
-            self.lanes[number] = Some(lane);
+            self.upstreams[number] = Some(upstream);
             return;
         }
-        let was_greeting = lane.greetings > 0;
-        lane.quiet_since_ms = self.server.now.mono_ms();
-        let received = lane.receive(data, |lane, reply| self.replied(lane, reply));
-        let has_room = !lane.held_up.is_empty() && lane.has_room();
-        let held_up = if has_room { std::mem::take(&mut lane.held_up) } else { Vec::new() };
+        let was_greeting = upstream.greetings > 0;
+        upstream.quiet_since_ms = self.server.now.mono_ms();
+        let received = upstream.receive(data, |upstream, reply| self.replied(upstream, reply));
+        let has_room = !upstream.held_up.is_empty() && upstream.has_room();
+        let held_up = if has_room { std::mem::take(&mut upstream.held_up) } else { Vec::new() };
         held_up.into_iter().for_each(|client| self.server.end_wait(client, Wait::Backlog));
-        self.nodes[usize::from(lane.kind.node)].backoff.succeeded();
+        self.nodes[usize::from(upstream.kind.node)].backoff.succeeded();
         if let Err(fault) = received {
-            lane.fault = Some(fault);
-            if let UpstreamState::Open { index, generation } = lane.state {
+            upstream.fault = Some(fault);
+            if let UpstreamState::Open { index, generation } = upstream.state {
                 self.faulty.push((index, generation));
             }
         }
-        if was_greeting && lane.greetings == 0 && !std::mem::replace(&mut lane.is_listed, true) {
+        if was_greeting
+            && upstream.greetings == 0
+            && !std::mem::replace(&mut upstream.is_listed, true)
+        {
             self.listed.push(number);
         }
-        self.lanes[number] = Some(lane);
+        self.upstreams[number] = Some(upstream);
     }
 
     /// Closes the connections marked as faulty, such as those with protocol errors or timeouts.
@@ -275,23 +278,23 @@ impl Proxy {
 
     /// Handles an upstream connection that was closed or could not be opened. Its unanswered
     /// commands are retried or fail.
-    pub(super) fn lane_ended(&mut self, number: usize, reason: Option<String>) {
+    pub(super) fn upstream_ended(&mut self, number: usize, reason: Option<String>) {
         let now_ms = self.server.now.mono_ms();
-        let lane = self.lane(number);
-        let kind = lane.kind;
-        let is_idle = lane.is_idle();
-        let fault = lane.fault.take().or(reason);
-        let (client_id, was_dropped) = (lane.client_id, lane.is_dropped);
-        let unanswered = lane.end();
+        let upstream = self.upstream(number);
+        let kind = upstream.kind;
+        let is_idle = upstream.is_idle();
+        let fault = upstream.fault.take().or(reason);
+        let (client_id, was_dropped) = (upstream.client_id, upstream.is_dropped);
+        let unanswered = upstream.end();
         if let Some(client) = client_id.filter(|_| !unanswered.is_empty()) {
             self.give_up(kind.node, client);
         }
         if was_dropped {
-            return self.lane_closed(number);
+            return self.upstream_closed(number);
         }
         self.break_watches(number);
-        let lane = self.lane(number);
-        let held_up = std::mem::take(&mut lane.held_up);
+        let upstream = self.upstream(number);
+        let held_up = std::mem::take(&mut upstream.held_up);
         held_up.into_iter().for_each(|client| self.server.end_wait(client, Wait::Backlog));
         if is_idle && fault.is_none() {
             // Nodes close idle connections.
@@ -301,7 +304,7 @@ impl Proxy {
         let backoff = &mut self.nodes[usize::from(kind.node)].backoff;
         let until_ms = now_ms + backoff.pause_ms();
         backoff.failed();
-        self.lane(number).state = UpstreamState::Resting { until_ms, reason: reason.clone() };
+        self.upstream(number).state = UpstreamState::Resting { until_ms, reason: reason.clone() };
         self.look_again();
         for (command, waiting, was_sent) in unanswered {
             self.lose(kind, command, waiting, was_sent, &reason);
@@ -312,13 +315,13 @@ impl Proxy {
     /// with replies pending.
     pub(super) fn time_out_silent_nodes(&mut self) {
         let (now_ms, timeout_ms) = (self.server.now.mono_ms(), self.shared.backends.timeout_ms);
-        for lane in self.lanes.iter_mut().flatten() {
-            let is_silent = !lane.is_idle() && now_ms >= lane.quiet_since_ms + timeout_ms;
-            if let UpstreamState::Open { index, generation } = lane.state
+        for upstream in self.upstreams.iter_mut().flatten() {
+            let is_silent = !upstream.is_idle() && now_ms >= upstream.quiet_since_ms + timeout_ms;
+            if let UpstreamState::Open { index, generation } = upstream.state
                 && is_silent
-                && !lane.may_wait_for_long()
+                && !upstream.may_wait_for_long()
             {
-                lane.fault = Some(format!("did not answer within {timeout_ms} ms"));
+                upstream.fault = Some(format!("did not answer within {timeout_ms} ms"));
                 self.faulty.push((index, generation));
             }
         }
