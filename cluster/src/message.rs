@@ -1,6 +1,7 @@
 //! The messages of the cluster bus as values. Their binary encoding is in `wire`.
 //!
-//! Source: Valkey 9.1 `src/cluster_legacy.h` (`clusterMsg`), and the cluster specification on redis.io.
+//! Source: Valkey 9.1 `src/cluster_legacy.h` (`clusterMsg`), and the cluster specification on
+//! redis.io.
 
 use std::net::IpAddr;
 

@@ -109,8 +109,8 @@ impl Display for NodeAuxFields<'_> {
 }
 
 /// Parses nodes.conf. Returns `None` if the file is empty, as it is between its creation and the
-/// first write. The state's clock is Unix time until [`ClusterState::unix_zero_ms`] is set. Redis 7.0
-/// files have a single client port, which is taken as the TLS port if `tls_bus` is set.
+/// first write. The state's clock is Unix time until [`ClusterState::unix_zero_ms`] is set. Redis
+/// 7.0 files have a single client port, which is taken as the TLS port if `tls_bus` is set.
 pub fn parse(file: &[u8], tls_bus: bool) -> Result<Option<ClusterState>, Error> {
     if file.iter().all(|byte| *byte == b'\n') {
         return Ok(None);

@@ -2,8 +2,8 @@
 //! data. The state machine changes it, nodes.conf stores it, and CLUSTER replies are generated from
 //! it.
 //!
-//! Times are in milliseconds on the node's own clock, which starts at zero. [`ClusterState::unix_ms`]
-//! converts them to Unix time.
+//! Times are in milliseconds on the node's own clock, which starts at zero.
+//! [`ClusterState::unix_ms`] converts them to Unix time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};

@@ -2,8 +2,8 @@
 //! a worker await the result.
 //!
 //! Each job gets its own thread, because jobs are rare and a pool could fill up with blocked ones.
-//! Jobs that must not fail for lack of threads use a [`BackgroundThread`] that is started in advance. The
-//! result is handed over under a mutex, which is held only to move it.
+//! Jobs that must not fail for lack of threads use a [`BackgroundThread`] that is started in
+//! advance. The result is handed over under a mutex, which is held only to move it.
 
 use std::future::Future;
 use std::io;

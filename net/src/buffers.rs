@@ -116,8 +116,8 @@ impl BufferRing {
             self.grow_to(2 * self.allocated());
         }
         self.record_demand();
-        // SAFETY: the tail lives in the first entry of our allocation, is 2-byte aligned, and apart from this
-        // store is only read (by the kernel); AtomicU16 has the layout of u16.
+        // SAFETY: the tail lives in the first entry of our allocation, is 2-byte aligned, and apart
+        // from this store is only read (by the kernel); AtomicU16 has the layout of u16.
         let tail = unsafe { &*BufRingEntry::tail(self.entries.as_ptr()).cast::<AtomicU16>() };
         tail.store(self.tail.get(), Ordering::Release);
     }
@@ -136,7 +136,8 @@ impl BufferRing {
         self.ran_out.set(true);
     }
 
-    /// Whether the kernel has run out of buffers since the last publication and no more can be added.
+    /// Whether the kernel has run out of buffers since the last publication and no more can be
+    /// added.
     pub(crate) fn is_exhausted_at_limit(&self) -> bool {
         self.ran_out.get() && self.allocated() >= self.limit.get()
     }

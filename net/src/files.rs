@@ -84,8 +84,8 @@ impl FileExecutor {
     }
 }
 
-/// glommio panics if it cannot create a ring, probe the kernel's operations, or start the thread for
-/// its blocking calls. Trying each first turns these cases into errors.
+/// glommio panics if it cannot create a ring, probe the kernel's operations, or start the thread
+/// for its blocking calls. Trying each first turns these cases into errors.
 fn make_executor() -> Result<LocalExecutor, String> {
     let probed =
         IoUring::new(2).and_then(|ring| ring.submitter().register_probe(&mut Probe::new()));

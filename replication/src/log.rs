@@ -137,8 +137,8 @@ impl Log {
         self.append(|piece| runs.for_each(|(database, bytes)| piece.propagate(database, bytes)))
     }
 
-    /// Like [`Log::append_propagated`], for a transaction of `commands` commands. Wraps them in MULTI
-    /// and EXEC if there is more than one.
+    /// Like [`Log::append_propagated`], for a transaction of `commands` commands. Wraps them in
+    /// MULTI and EXEC if there is more than one.
     pub fn append_transaction<'b>(
         &self,
         commands: usize,

@@ -58,7 +58,8 @@ pub enum QueuedReply {
 pub enum ConnectionKind<R: Role> {
     /// A client, whose commands are run and answered.
     Client,
-    /// A client that has announced itself as a replica (REPLCONF). Its commands are still run and answered.
+    /// A client that has announced itself as a replica (REPLCONF). Its commands are still run and
+    /// answered.
     Announced(Box<R::Replica>),
     /// A replica of this node. It receives the replication stream instead of replies.
     Replica(Box<R::Replica>),

@@ -3,8 +3,8 @@
 //!
 //! Threads may have different roles, such as the data workers and the control thread of a cluster
 //! node. They share one mesh, so a [`Message`] does not have the receiver's role in its type. A job
-//! checks the role when it runs, and panics on a mismatch. [`WorkerId`] has the role in its type, so
-//! that the compiler catches such mistakes.
+//! checks the role when it runs, and panics on a mismatch. [`WorkerId`] has the role in its type,
+//! so that the compiler catches such mistakes.
 
 use std::any::Any;
 use std::marker::PhantomData;

@@ -154,8 +154,8 @@ pub(crate) fn begin<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     server.shared.monitors.fetch_add(1, Relaxed);
 }
 
-/// Sends `lines` to the monitors after all earlier lines of the workers in `workers` and before their
-/// later ones. Those workers must run no commands meanwhile.
+/// Sends `lines` to the monitors after all earlier lines of the workers in `workers` and before
+/// their later ones. Those workers must run no commands meanwhile.
 pub async fn feed_alone<R: Role>(
     worker: &Handle<R>,
     workers: impl Iterator<Item = usize>,

@@ -29,7 +29,8 @@ pub(crate) struct Output {
     /// Connections over their soft output limit. Its time may run out while they are otherwise
     /// idle.
     over_soft_limit: Vec<u32>,
-    /// The IDs of clients whose reply was truncated at the output limit; see [`close_on_output_limit`].
+    /// The IDs of clients whose reply was truncated at the output limit; see
+    /// [`close_on_output_limit`].
     truncated_clients: Vec<u64>,
 }
 

@@ -119,8 +119,8 @@ pub struct Server<R: Role> {
 }
 
 impl<R: Role> Server<R> {
-    /// Creates a worker's server. `workers` is the number of workers that serve clients; the mesh may
-    /// have further threads after them.
+    /// Creates a worker's server. `workers` is the number of workers that serve clients; the mesh
+    /// may have further threads after them.
     pub fn new(
         workers: usize,
         shared: Arc<Shared>,

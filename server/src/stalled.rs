@@ -1,10 +1,10 @@
 //! A larger output allowance for a client that has stopped reading its replies.
 //!
-//! A client with 1 MiB of unsent replies normally runs no commands until some are sent. Redis has no
-//! such pause, so a client may rely on commands taking effect behind replies that it has not read.
-//! If its socket makes no progress for a while, it may therefore have 16 MiB, or `maxmemory-clients`
-//! if that is more. Only one client per worker gets this allowance at a time, and none if `maxmemory` is
-//! set, where it would cause evictions.
+//! A client with 1 MiB of unsent replies normally runs no commands until some are sent. Redis has
+//! no such pause, so a client may rely on commands taking effect behind replies that it has not
+//! read. If its socket makes no progress for a while, it may therefore have 16 MiB, or
+//! `maxmemory-clients` if that is more. Only one client per worker gets this allowance at a time,
+//! and none if `maxmemory` is set, where it would cause evictions.
 
 use crate::connection::{Connection, Wait};
 use crate::input::OUTPUT_PAUSE_BYTES;

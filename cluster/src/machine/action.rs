@@ -51,8 +51,8 @@ pub enum Action {
     },
     ResumeWrites,
     /// Send the keys of these slots to a node, followed by later changes to them. Report progress
-    /// with `report_copy_progress`. Call `slots_copied` once the target has everything and writes are
-    /// paused, or `copy_failed` on failure.
+    /// with `report_copy_progress`. Call `slots_copied` once the target has everything and writes
+    /// are paused, or `copy_failed` on failure.
     CopySlots {
         name: NodeId,
         slots: SlotSet,

@@ -269,9 +269,9 @@ pub(crate) enum InjectedBug {
 }
 
 impl Machine {
-    /// Creates a machine from a new `state` or one read from nodes.conf. [`ClusterState::unix_zero_ms`]
-    /// defines time zero, and `now_ms` may be 0. Equal seeds and inputs produce equal actions. Two
-    /// nodes must not share a seed.
+    /// Creates a machine from a new `state` or one read from nodes.conf.
+    /// [`ClusterState::unix_zero_ms`] defines time zero, and `now_ms` may be 0. Equal seeds and
+    /// inputs produce equal actions. Two nodes must not share a seed.
     pub fn new(
         mut state: ClusterState,
         config: Config,

@@ -1,4 +1,5 @@
-//! Fuzzing: a state machine does not panic, whatever messages arrive and in whatever order links open and close.
+//! Fuzzing: a state machine does not panic, whatever messages arrive and in whatever order links
+//! open and close.
 
 use crate::message::{Body, Extension, Gossip, GossipNode, Header};
 use crate::slots::SlotSet;

@@ -1,8 +1,8 @@
 //! Runs a script as a stackful coroutine, so that it can yield in the middle of a call and be
 //! resumed later.
 //!
-//! The script borrows its [`Host`] only while it runs. Each call of [`ScriptCoroutine::go_on`] lends it the
-//! host again.
+//! The script borrows its [`Host`] only while it runs. Each call of [`ScriptCoroutine::go_on`]
+//! lends it the host again.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
@@ -19,8 +19,9 @@ const STACK_BYTES: usize = 8 << 20;
 
 type Running = Coroutine<(), (), (), DefaultStack>;
 
-/// Holds a script's coroutine and its reusable stack. A started coroutine keeps its `ScriptCoroutine` alive
-/// until it finishes, because its stack contains C frames, which cannot be unwound.
+/// Holds a script's coroutine and its reusable stack. A started coroutine keeps its
+/// `ScriptCoroutine` alive until it finishes, because its stack contains C frames, which cannot be
+/// unwound.
 #[derive(Default)]
 pub struct ScriptCoroutine {
     stack: Cell<Option<DefaultStack>>,
@@ -32,8 +33,8 @@ pub struct ScriptCoroutine {
 }
 
 impl ScriptCoroutine {
-    /// Creates the coroutine that [`ScriptCoroutine::go_on`] will run. Panics if the previous one has not
-    /// finished.
+    /// Creates the coroutine that [`ScriptCoroutine::go_on`] will run. Panics if the previous one
+    /// has not finished.
     pub fn begin(self: &Rc<Self>, work: impl FnOnce() + 'static) {
         let stack = self.stack.take();
         let stack = stack.unwrap_or_else(|| {

@@ -1,4 +1,5 @@
-//! Flags of scripts and functions (`no-writes`, `allow-oom` …), and the parser of a script's shebang line (`#!lua flags=…`).
+//! Flags of scripts and functions (`no-writes`, `allow-oom` …), and the parser of a script's
+//! shebang line (`#!lua flags=…`).
 
 use ringfort_core::resp::request::split_words;
 

@@ -193,8 +193,8 @@ impl Interpreter {
         }
     }
 
-    /// Prepares a call of a compiled script or function. [`Interpreter::go_on`] then runs it. Only one
-    /// call can be in progress at a time.
+    /// Prepares a call of a compiled script or function. [`Interpreter::go_on`] then runs it. Only
+    /// one call can be in progress at a time.
     pub fn begin(&mut self, function: &Reference, call: ScriptInvocation) {
         let is_function = matches!(call.name, ScriptName::Function(_));
         self.inside.protocol.set(Protocol::Resp2);

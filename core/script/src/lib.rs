@@ -32,11 +32,12 @@ pub use lua::Reference;
 
 /// The interface through which a running script calls into the node.
 pub trait Host {
-    /// Runs a command and appends its reply to `reply`. If this returns [`HostCallStatus::Later`], the
-    /// script yields and fetches the reply with [`Host::take_reply`] once it is resumed.
+    /// Runs a command and appends its reply to `reply`. If this returns [`HostCallStatus::Later`],
+    /// the script yields and fetches the reply with [`Host::take_reply`] once it is resumed.
     fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> HostCallStatus;
 
-    /// Appends the reply of the command for which [`Host::call`] returned [`HostCallStatus::Later`].
+    /// Appends the reply of the command for which [`Host::call`] returned
+    /// [`HostCallStatus::Later`].
     fn take_reply(&mut self, reply: &mut Vec<u8>);
 
     /// Decides whether the script continues, yields or aborts. Called about every ten microseconds

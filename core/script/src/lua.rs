@@ -130,8 +130,8 @@ unsafe extern "C" fn allocate(
     old_bytes: usize,
     new_bytes: usize,
 ) -> *mut c_void {
-    // SAFETY: `LuaState::new` passed this pointer to Lua, and it stays valid as long as the state. No
-    // other reference to it exists while Lua calls the allocator.
+    // SAFETY: `LuaState::new` passed this pointer to Lua, and it stays valid as long as the state.
+    // No other reference to it exists while Lua calls the allocator.
     let memory = unsafe { &mut *memory.cast::<LuaStateData>() };
     let old_bytes = if old.is_null() { 0 } else { old_bytes };
     if new_bytes == 0 {
@@ -430,7 +430,8 @@ impl Stack<'_> {
         unsafe { ffi::lua_objlen(self.lua, at) }
     }
 
-    // --- Pushing ------------------------------------------------------------------------------------------
+    // --- Pushing
+    // ------------------------------------------------------------------------------------------
 
     pub fn push_nil(&mut self) {
         // SAFETY: The state is alive; see the note on `impl Stack`.
@@ -590,7 +591,8 @@ impl Stack<'_> {
         }
     }
 
-    // --- Moving -------------------------------------------------------------------------------------------
+    // --- Moving
+    // -------------------------------------------------------------------------------------------
 
     /// Moves the top value to index `at`, shifting the values from there upwards.
     pub fn insert(&mut self, at: c_int) {
@@ -604,7 +606,8 @@ impl Stack<'_> {
         unsafe { ffi::lua_replace(self.lua, at) };
     }
 
-    // --- Raw table access -------------------------------------------------------------------------
+    // --- Raw table access
+    // -------------------------------------------------------------------------
 
     /// Replaces the key on top of the stack with its value in the table at `table`. Ignores
     /// metamethods.
@@ -684,7 +687,8 @@ impl Stack<'_> {
         unsafe { ffi::lua_setmetatable(self.lua, at) };
     }
 
-    // --- Calling ------------------------------------------------------------------------------------------
+    // --- Calling
+    // ------------------------------------------------------------------------------------------
 
     /// Makes a protected call of the function below the top `arguments` values. The function and
     /// its arguments are replaced with the results, or with the raised value on error.

@@ -89,7 +89,8 @@ impl KeyObservers {
         of_stripe.waiters.keys_of(database)
     }
 
-    // --- Watches ------------------------------------------------------------------------------------------------
+    // --- Watches
+    // ------------------------------------------------------------------------------------------------
 
     /// Adds a watch on `key`. `expired` means that the key exists but has already expired.
     pub fn watch(&self, watcher: Watcher, database: usize, key: &Key, expired: bool) {

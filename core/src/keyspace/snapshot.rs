@@ -5,8 +5,8 @@
 //! then calls [`step`] between commands until it is done. The old versions of overwritten entries
 //! are returned before the sweep continues, so that little is buffered.
 //!
-//! A large collection spans several parts. While [`SnapshotPart::is_open`] is set, the next part must
-//! follow directly.
+//! A large collection spans several parts. While [`SnapshotPart::is_open`] is set, the next part
+//! must follow directly.
 //!
 //! Not in this module: how old versions are preserved (`store::capture`), where the bytes go, their
 //! framing, and how often to step.

@@ -277,8 +277,8 @@ impl Keyspace {
         self.lock_set.unlock();
     }
 
-    /// Keeps locked stripes reserved for a task, which accesses them with [`Keyspace::enter`] whenever
-    /// it runs.
+    /// Keeps locked stripes reserved for a task, which accesses them with [`Keyspace::enter`]
+    /// whenever it runs.
     pub fn park(&mut self, stripes: &NumberSet) {
         self.lock_set.park(stripes);
     }

@@ -1,9 +1,9 @@
 //! Active defragmentation: moves keys and values out of sparsely used memory, so that it can be
 //! released.
 //!
-//! A [`DefragPass`] walks the stripes that a worker owns, in bounded steps. The data heap decides which
-//! allocations are worth moving. The node decides when a pass runs and how fast. This module has no
-//! clock.
+//! A [`DefragPass`] walks the stripes that a worker owns, in bounded steps. The data heap decides
+//! which allocations are worth moving. The node decides when a pass runs and how fast. This module
+//! has no clock.
 //!
 //! Allocations shared with a snapshot or a copy are not moved. Neither are the indexes of field
 //! expiry times and of consumer groups, because the standard library hides their nodes.

@@ -1,10 +1,11 @@
 //! Access clocks (LRU seconds, LFU counters) and eviction under `maxmemory`.
 //!
-//! An entry has 21 bits of access clock. LRU: seconds, wrapping after 24 days. LFU: 13 bits of minutes and an
-//! 8-bit logarithmic counter that decays with time. Source of the LFU rules: redis.io, "Key eviction", "The
-//! new LFU mode".
+//! An entry has 21 bits of access clock. LRU: seconds, wrapping after 24 days. LFU: 13 bits of
+//! minutes and an 8-bit logarithmic counter that decays with time. Source of the LFU rules:
+//! redis.io, "Key eviction", "The new LFU mode".
 //!
-//! The node decides how much to evict, and whether a replica evicts. This module chooses the victims.
+//! The node decides how much to evict, and whether a replica evicts. This module chooses the
+//! victims.
 
 mod pool;
 mod sampler;

@@ -1,8 +1,8 @@
 //! Propagated commands: the commands that replicas run to reproduce a write.
 //!
-//! A handler adds each propagated command to its worker's [`PropagatedCommands`], and the node appends them to
-//! the replication log. An expired or evicted key is propagated as a DEL. While no log is active,
-//! `enabled` is false and propagation costs one branch.
+//! A handler adds each propagated command to its worker's [`PropagatedCommands`], and the node
+//! appends them to the replication log. An expired or evicted key is propagated as a DEL. While no
+//! log is active, `enabled` is false and propagation costs one branch.
 //!
 //! Rules:
 //!
@@ -95,7 +95,8 @@ impl PropagatedCommands {
         })
     }
 
-    /// Like [`PropagatedCommands::iter`], but yields consecutive commands for the same database as one slice.
+    /// Like [`PropagatedCommands::iter`], but yields consecutive commands for the same database as
+    /// one slice.
     pub fn runs(&self) -> impl Iterator<Item = (usize, &[u8])> {
         self.runs_in(0..self.len())
     }

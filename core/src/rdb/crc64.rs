@@ -1,7 +1,8 @@
-//! The checksum of RDB files and DUMP payloads: CRC-64 with Jones's polynomial, reflected, starting at zero.
+//! The checksum of RDB files and DUMP payloads: CRC-64 with Jones's polynomial, reflected, starting
+//! at zero.
 //!
-//! Source: David T. Jones, "An Improved 64-bit Cyclic Redundancy Check for Protein Sequences"; `src/crc64.c` of Redis
-//! for the check value.
+//! Source: David T. Jones, "An Improved 64-bit Cyclic Redundancy Check for Protein Sequences";
+//! `src/crc64.c` of Redis for the check value.
 
 use crc_fast::{CrcAlgorithm, Digest};
 

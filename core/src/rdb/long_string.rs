@@ -2,8 +2,8 @@
 //!
 //! The buffer is allocated once, because growing it would hold the old and the new one at the same
 //! time. The announced length is not trusted until a part of the string has arrived
-//! ([`required_prefix_bytes`]), so a corrupt length reserves at most 64 times the input, in pages that are
-//! never touched.
+//! ([`required_prefix_bytes`]), so a corrupt length reserves at most 64 times the input, in pages
+//! that are never touched.
 
 use super::input::{DecodeError, Input};
 use super::lzf::{self, Decompressor};

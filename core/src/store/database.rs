@@ -124,8 +124,8 @@ impl Database {
         Database::of_only_worker(hasher, Rc::new(LockSet::of_all()))
     }
 
-    /// Creates a database for a node's only worker. It still needs `lock_set`, to stay out of stripes
-    /// that a task has parked, such as a script between two time slices.
+    /// Creates a database for a node's only worker. It still needs `lock_set`, to stay out of
+    /// stripes that a task has parked, such as a script between two time slices.
     pub(crate) fn of_only_worker(hasher: Hasher, lock_set: Rc<LockSet>) -> Database {
         Database::with(hasher, StripeAccess::alone(lock_set))
     }

@@ -2,8 +2,8 @@
 
 use super::stripe_tables::StripeTables;
 
-/// The former contents of a database. Dropping it frees everything at once; [`DetachedTables::drop_some`]
-/// frees incrementally.
+/// The former contents of a database. Dropping it frees everything at once;
+/// [`DetachedTables::drop_some`] frees incrementally.
 #[derive(Default)]
 pub struct DetachedTables {
     stripes: Vec<StripeTables>,

@@ -95,7 +95,8 @@ impl<'a> EntryRef<'a> {
 
     #[inline]
     fn header(&self) -> u64 {
-        // SAFETY: every entry is aligned to 8 and at least 8 bytes long, all of them initialised by `allocate`.
+        // SAFETY: every entry is aligned to 8 and at least 8 bytes long, all of them initialised by
+        // `allocate`.
         unsafe { self.start.cast::<u64>().read() }
     }
 
@@ -261,8 +262,8 @@ impl<'a> EntryRef<'a> {
         let low = self.header() as u32;
         let changed = low & !ACCESS_MAX | access & ACCESS_MAX;
         if changed != low {
-            // SAFETY: the first four bytes of every entry are header. No reference covers them, so this is like
-            // writing a `Cell`; neither this type nor `OwnedEntry` is `Sync`.
+            // SAFETY: the first four bytes of every entry are header. No reference covers them, so
+            // this is like writing a `Cell`; neither this type nor `OwnedEntry` is `Sync`.
             unsafe { self.start.cast::<u32>().write(changed) }
         }
     }

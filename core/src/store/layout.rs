@@ -13,8 +13,8 @@
 //! | … | value, or a pointer to a large string or collection |
 //!
 //! An 11-byte key with a 32-byte value thus takes 48 bytes. The allocation's size is not stored: it
-//! follows from the header ([`EntryShape::allocated_bytes`]). A value is overwritten in place if that
-//! size does not change.
+//! follows from the header ([`EntryShape::allocated_bytes`]). A value is overwritten in place if
+//! that size does not change.
 
 use super::value::{Packing, Type};
 use std::alloc::Layout;

@@ -170,9 +170,9 @@ impl LockSet {
         has_all
     }
 
-    /// Registers this worker as waiting, if a task has parked one of these stripes: [`LockSet::free`]
-    /// will then report a waiter. Returns `false` if none is parked, in which case the caller
-    /// should retry soon.
+    /// Registers this worker as waiting, if a task has parked one of these stripes:
+    /// [`LockSet::free`] will then report a waiter. Returns `false` if none is parked, in which
+    /// case the caller should retry soon.
     pub fn want(&self, stripes: &NumberSet) -> bool {
         match &self.locks {
             Some(locks) => stripes.iter().any(|stripe| locks.0[stripe].want()),
@@ -180,8 +180,8 @@ impl LockSet {
         }
     }
 
-    /// Unlocks all stripes, except between [`LockSet::enter`] and [`LockSet::leave`]. The caller must not
-    /// keep references into them.
+    /// Unlocks all stripes, except between [`LockSet::enter`] and [`LockSet::leave`]. The caller
+    /// must not keep references into them.
     #[inline]
     pub(crate) fn unlock(&self) {
         if let Some(locks) = &self.locks

@@ -3,8 +3,8 @@
 //! Without the lock, a worker can only read a stripe's counters and the address of a table's
 //! buckets, which it uses to prefetch entries ([`StripeAccess::whereabouts`]).
 //!
-//! Memory is allocated on first use: 6 KB for a database's [`StripeDirectory`], and 128 bytes for each
-//! stripe that has had a key. Other workers read both without a lock, so neither is freed.
+//! Memory is allocated on first use: 6 KB for a database's [`StripeDirectory`], and 128 bytes for
+//! each stripe that has had a key. Other workers read both without a lock, so neither is freed.
 
 use std::cell::UnsafeCell;
 use std::ops::Range;
@@ -66,8 +66,8 @@ struct StripeCell {
     data: UnsafeCell<StripeData>,
 }
 
-// SAFETY: only the thread that holds a stripe's lock accesses its data ([`StripeAccess::get`]). Locks
-// are taken with Acquire and released with Release, so each holder sees the previous holder's
+// SAFETY: only the thread that holds a stripe's lock accesses its data ([`StripeAccess::get`]).
+// Locks are taken with Acquire and released with Release, so each holder sees the previous holder's
 // writes.
 unsafe impl Sync for StripeCell {}
 

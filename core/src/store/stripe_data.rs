@@ -1,7 +1,7 @@
 //! The part of a database in one stripe of 64 slots: the slots' tables and the snapshot state.
 //!
-//! The form of the tables depends on the number of keys ([`super::stripe_tables`]). A worker that has
-//! `&mut` access holds the stripe's lock ([`super::locks`]). The stripe's counters are stored
+//! The form of the tables depends on the number of keys ([`super::stripe_tables`]). A worker that
+//! has `&mut` access holds the stripe's lock ([`super::locks`]). The stripe's counters are stored
 //! separately, so that all workers can read them ([`super::counters`]).
 
 use super::capture::Capture;

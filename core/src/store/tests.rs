@@ -1,4 +1,5 @@
-//! Tests of the database against a plain model, and of its guarantees about scans, expiry and memory.
+//! Tests of the database against a plain model, and of its guarantees about scans, expiry and
+//! memory.
 
 use super::*;
 use crate::slot::{SLOTS, Slot, slot_of};

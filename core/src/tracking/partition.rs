@@ -56,8 +56,8 @@ impl TablePartition {
         &self.places
     }
 
-    /// Prefetches the name of the entry at `position`. Returns whether [`TablePartition::prefetch_readers`]
-    /// is worth calling afterwards.
+    /// Prefetches the name of the entry at `position`. Returns whether
+    /// [`TablePartition::prefetch_readers`] is worth calling afterwards.
     #[inline]
     pub fn prefetch_name(&self, position: u32) -> bool {
         let entry = self.probe(position, |_| true).map(|(_, entry)| entry);

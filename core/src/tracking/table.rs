@@ -1,5 +1,5 @@
-//! The tracking table, which all workers share: partitions ([`TablePartition`]), each behind a mutex, and the
-//! limit on the number of keys.
+//! The tracking table, which all workers share: partitions ([`TablePartition`]), each behind a
+//! mutex, and the limit on the number of keys.
 //!
 //! The keys of a stripe are spread over a few partitions. If they were spread over all, a departing
 //! slot would require searching every partition. If they were all in one, keys with the same hash

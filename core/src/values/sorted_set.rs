@@ -1,5 +1,5 @@
-//! Sorted set operations on either encoding: a listpack, or a large [`SortedSet`]. [`SortedSetView`] reads a
-//! sorted set, and the free functions modify one in its entry.
+//! Sorted set operations on either encoding: a listpack, or a large [`SortedSet`].
+//! [`SortedSetView`] reads a sorted set, and the free functions modify one in its entry.
 //!
 //! A sorted set is converted to the large encoding when it gets more or longer members than the
 //! limits allow. It is never converted back. Ranges by score or by member are first converted to

@@ -159,7 +159,8 @@ mod tests {
         }
     }
 
-    /// Regression: a direct write that the disk rejects as misaligned is repeated as a buffered one.
+    /// Regression: a direct write that the disk rejects as misaligned is repeated as a buffered
+    /// one.
     #[test]
     fn a_misaligned_write_falls_back_to_buffered_io() {
         let content = written_by("misaligned", |path| async move {

@@ -24,7 +24,8 @@ pub(super) const SEND_BYTES_MAX: usize = 1 << 30;
 /// flight: one for each of a few replicas.
 const SPARE_MAX: usize = 8;
 
-/// Asks for a notification that tells whether the kernel copied (IORING_SEND_ZC_REPORT_USAGE, Linux 6.2).
+/// Asks for a notification that tells whether the kernel copied (IORING_SEND_ZC_REPORT_USAGE, Linux
+/// 6.2).
 const REPORT_USAGE: u16 = 1 << 3;
 
 /// The data of one send: a single buffer or a list of pieces.

@@ -91,7 +91,8 @@ impl Ring {
             self.in_flight += 1;
             opcode::Timeout::new(time).flags(TimeoutFlags::ABS).build().user_data(limit)
         };
-        // SAFETY: the time is boxed and lives as long as the ring; it is written only here, between enters.
+        // SAFETY: the time is boxed and lives as long as the ring; it is written only here, between
+        // enters.
         unsafe { self.push(entry) };
     }
 

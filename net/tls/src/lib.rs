@@ -1,8 +1,8 @@
 //! TLS 1.2 and 1.3 on rustls, configured like Redis.
 //!
-//! [`TlsOptions`] name the files from which a [`Context`] is loaded. A context starts a [`Handshake`]
-//! for each connection. That results in a [`Cipher`], which encrypts and decrypts records. rustls
-//! provides all cryptography.
+//! [`TlsOptions`] name the files from which a [`Context`] is loaded. A context starts a
+//! [`Handshake`] for each connection. That results in a [`Cipher`], which encrypts and decrypts
+//! records. rustls provides all cryptography.
 //!
 //! This crate has no sockets or threads. A handshake is given a reader and writer, and a cipher is
 //! given bytes.

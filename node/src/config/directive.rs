@@ -2,8 +2,8 @@
 //! `Config`.
 //!
 //! The directives are declared in `table/`, one file per topic, with [`directives!`]. A row has the
-//! typed field, the directive's name and optional alias, its [`ValueSyntax`], its flags, and its default
-//! in configuration file syntax.
+//! typed field, the directive's name and optional alias, its [`ValueSyntax`], its flags, and its
+//! default in configuration file syntax.
 
 use super::Config;
 use std::borrow::Cow;

@@ -16,8 +16,8 @@ pub struct CronState {
     /// The node may be over `maxmemory`: a command has allocated, the limit has changed, or this
     /// worker's last eviction slice was not enough.
     pub eviction_is_due: bool,
-    /// The lowest excess over `maxmemory` at which this worker's eviction has run out of time, since
-    /// the node was last under its limit.
+    /// The lowest excess over `maxmemory` at which this worker's eviction has run out of time,
+    /// since the node was last under its limit.
     pub unevicted_bytes: Option<u64>,
 }
 

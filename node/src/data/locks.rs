@@ -1,10 +1,10 @@
 //! Stripe locking, for single commands and for tasks that span several event loop iterations.
 //!
 //! A command locks the stripes of its keys, runs, and unlocks them ([`Worker::lock`],
-//! [`Worker::end_unit`]). If a lock is not available after a short spin, the connection waits and the
-//! worker serves the next one. A task holds a [`StripeGuard`] guard: its stripes stay locked across
-//! awaits, and it can lend each stripe to its owner worker. Locking all stripes stops all key
-//! access on the node.
+//! [`Worker::end_unit`]). If a lock is not available after a short spin, the connection waits and
+//! the worker serves the next one. A task holds a [`StripeGuard`] guard: its stripes stay locked
+//! across awaits, and it can lend each stripe to its owner worker. Locking all stripes stops all
+//! key access on the node.
 
 use std::rc::Rc;
 
@@ -67,8 +67,8 @@ impl Worker {
         command.keys().map(|key| slot_of(key).stripe()).collect()
     }
 
-    /// Tries to lock all of `stripes` until [`Worker::end_unit`]. Returns false, with none locked, if
-    /// any is unavailable.
+    /// Tries to lock all of `stripes` until [`Worker::end_unit`]. Returns false, with none locked,
+    /// if any is unavailable.
     #[inline]
     pub fn lock(&mut self, stripes: &NumberSet) -> bool {
         // Never wait for a lock while holding another one: that could deadlock.
@@ -76,7 +76,8 @@ impl Worker {
         self.keyspace.lock_set().try_lock_all(stripes)
     }
 
-    /// Tries to lock a single stripe until [`Worker::end_unit`]. Returns false if it is unavailable.
+    /// Tries to lock a single stripe until [`Worker::end_unit`]. Returns false if it is
+    /// unavailable.
     #[inline]
     pub fn lock_one(&mut self, stripe: usize) -> bool {
         if self.commands_together > 0 && !self.keyspace.lock_set().try_lock_once(stripe) {
@@ -321,8 +322,8 @@ impl StripeGuard {
         on_all_workers(worker, move |worker| worker.with_lent(&stripes, &job)).await
     }
 
-    /// Logs `propagated` as one transaction, then unlocks the stripes, so that later writes follow it
-    /// in the log.
+    /// Logs `propagated` as one transaction, then unlocks the stripes, so that later writes follow
+    /// it in the log.
     pub fn release_with(self, worker: &WorkerHandle, propagated: &mut PropagatedCommands) {
         if self.is_own {
             worker.borrow_mut().publish_transaction(propagated);

@@ -14,7 +14,8 @@ use super::worker::Worker;
 /// Keys that are evicted between two checks of the memory and the clock.
 const EVICTIONS_PER_STEP: usize = 64;
 
-/// The steps that one write may spend on keeping the excess from growing: some tens of milliseconds.
+/// The steps that one write may spend on keeping the excess from growing: some tens of
+/// milliseconds.
 const CATCH_UP_STEPS_MAX: usize = 1024;
 
 /// The excess per worker that is tolerated when nothing has been written. Commands such as INFO
@@ -85,8 +86,8 @@ impl Worker {
         if self.keyspace.settings.maxmemory_policy == MaxmemoryPolicy::NoEviction {
             return Err(Error::OUT_OF_MEMORY);
         }
-        // One large write leaves its excess to the background. A series of them, such as scripts that
-        // each add thousands of keys, must not outrun eviction.
+        // One large write leaves its excess to the background. A series of them, such as scripts
+        // that each add thousands of keys, must not outrun eviction.
         let excess_max = self.cron.unevicted_bytes.unwrap_or(u64::MAX);
         if self.evict(excess_max) { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
     }

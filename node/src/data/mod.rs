@@ -1,9 +1,9 @@
 //! The data role: the key space, its commands, transactions, blocked clients, pub/sub and
 //! replication.
 //!
-//! [`worker::Worker`] is one worker of this role. The event loop passes a command through [`role`] to
-//! [`route`], which locks the stripes of its keys ([`locks`]), checks it ([`admission`]) and runs
-//! it ([`execute`]). Sockets and everything else that all roles share are in the server crate.
+//! [`worker::Worker`] is one worker of this role. The event loop passes a command through [`role`]
+//! to [`route`], which locks the stripes of its keys ([`locks`]), checks it ([`admission`]) and
+//! runs it ([`execute`]). Sockets and everything else that all roles share are in the server crate.
 
 mod admission;
 mod client;

@@ -50,7 +50,8 @@ pub struct Worker {
     /// Set while the running code is part of an unfinished atomic unit; see [`Worker::inside`].
     pub is_inside: bool,
     pub stripe_waits: StripeWaits,
-    /// The number of pipelined commands whose stripes are still locked; see [`Worker::end_command`].
+    /// The number of pipelined commands whose stripes are still locked; see
+    /// [`Worker::end_command`].
     pub commands_together: u32,
     /// Publishing connections that wait because the channel to some worker is full.
     pub backlogged: Vec<u32>,

@@ -219,7 +219,8 @@ impl Upstream {
         (front.alone == Exclusivity::Blocked).then(|| (self.answered_command(front), *front))
     }
 
-    /// Marks the oldest command as unblocked by the proxy. See [`PendingCommand::is_unblocked_for_move`].
+    /// Marks the oldest command as unblocked by the proxy. See
+    /// [`PendingCommand::is_unblocked_for_move`].
     pub fn call_back(&mut self) {
         if let Some(front) = self.waiting.front_mut() {
             front.is_unblocked_for_move = true;

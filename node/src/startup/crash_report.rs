@@ -28,7 +28,8 @@ pub fn set_enabled(is_on: bool) {
 pub fn watch() {
     BEFORE.get_or_init(|| {
         SIGNALS.map(|signal| {
-            // SAFETY: all-zero bytes are a valid `sigaction`: integers and function pointers that may be null.
+            // SAFETY: all-zero bytes are a valid `sigaction`: integers and function pointers that
+            // may be null.
             let (mut action, mut before): (libc::sigaction, libc::sigaction) =
                 unsafe { std::mem::zeroed() };
             action.sa_sigaction = report as *const () as usize;

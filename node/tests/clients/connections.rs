@@ -1,4 +1,5 @@
-//! Stock tools and client libraries work, over TCP (IPv4, IPv6, several addresses) and Unix sockets.
+//! Stock tools and client libraries work, over TCP (IPv4, IPv6, several addresses) and Unix
+//! sockets.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};

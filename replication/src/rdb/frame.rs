@@ -127,8 +127,8 @@ impl RdbParser {
     }
 
     /// The fast path for a verbatim string entry, which is nearly every item of a full sync. It
-    /// avoids passing a [`ParsedStep`] up the calls, which dominates the cost (64 ns instead of 34 for a
-    /// 47-byte entry). Returns `None` if the next item is something else or incomplete.
+    /// avoids passing a [`ParsedStep`] up the calls, which dominates the cost (64 ns instead of 34
+    /// for a 47-byte entry). Returns `None` if the next item is something else or incomplete.
     #[inline(always)]
     pub(super) fn plain_entry<'a>(&self, unread: &'a [u8]) -> Option<PlainEntry<'a>> {
         if unread.first() != Some(&value::STRING) || !matches!(self.place, ParserState::Items) {

@@ -20,15 +20,15 @@
 //!
 //! [`Machine`] is the state machine of one proxy. Its inputs are replies, failures and the time.
 //! [`Machine::poll_action`] returns the actions to carry out, in order. `link` manages leases,
-//! `moves` moves slots, `requests` holds operator requests, and `map` is the workers' routing table.
-//! One thread owns the machine. It has no sockets, clock or randomness.
+//! `moves` moves slots, `requests` holds operator requests, and `map` is the workers' routing
+//! table. One thread owns the machine. It has no sockets, clock or randomness.
 //!
 //! # Requirements on the caller
 //!
 //! - A connection for client commands starts with CLIENT SETNAME [`Machine::connection_name`] and
 //!   CLIENT ID. It may carry commands once both have been answered.
-//! - Call [`RouteMap::route`] immediately before writing each command, including after a MIGRATE and on
-//!   a retry.
+//! - Call [`RouteMap::route`] immediately before writing each command, including after a MIGRATE
+//!   and on a retry.
 //! - A command is in flight until it is answered or the node closes the connection. If the caller
 //!   closes a connection with commands in flight, it must call [`Machine::given_up`] before it
 //!   reports `drained` or a failure.

@@ -13,8 +13,8 @@ use crate::store::EntryRef;
 /// The maximum age of the cached weights, in milliseconds.
 const AGE_MS_MAX: u64 = 100;
 
-/// An eviction gives up after this many stripes that other workers had locked. Evicting from the free
-/// stripes instead would spare a busy stripe, however cold its keys are.
+/// An eviction gives up after this many stripes that other workers had locked. Evicting from the
+/// free stripes instead would spare a busy stripe, however cold its keys are.
 const BUSY_STRIPES_MAX: usize = 8;
 
 /// The number of draws between refreshes while a task has parked non-empty stripes. It is low

@@ -40,7 +40,8 @@ pub struct SlotExporter {
     held_bytes_min: usize,
     /// The channel that the next call of [`SlotExporter::next`] checks first.
     next_queue: usize,
-    /// After this many more bytes have been taken, the sweep continues although changes are waiting.
+    /// After this many more bytes have been taken, the sweep continues although changes are
+    /// waiting.
     sweep_after_bytes: usize,
     /// Scratch space for parsing propagated commands.
     parsed: Batch,
@@ -91,8 +92,8 @@ pub enum ExportStep {
 }
 
 impl SlotExporter {
-    /// Starts migrating `slots`, which must be in ascending order and owned by this worker. `queues`
-    /// is the target's number of workers.
+    /// Starts migrating `slots`, which must be in ascending order and owned by this worker.
+    /// `queues` is the target's number of workers.
     pub fn new(slots: Vec<Slot>, queues: usize, held_bytes_min: usize) -> SlotExporter {
         SlotExporter {
             slots,

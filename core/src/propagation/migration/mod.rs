@@ -1,9 +1,9 @@
 //! Slot migration without IO: moves all keys of a set of slots to another node while clients modify
 //! them.
 //!
-//! On the source, a [`SlotExporter`] turns the keys and their changes into commands. On the target, an
-//! [`SlotImporter`] runs the commands in a staging key space, which clients cannot see until the node
-//! owns the slots. The two are connected only by one byte stream per target worker.
+//! On the source, a [`SlotExporter`] turns the keys and their changes into commands. On the target,
+//! an [`SlotImporter`] runs the commands in a staging key space, which clients cannot see until the
+//! node owns the slots. The two are connected only by one byte stream per target worker.
 //!
 //! Not in this module: connections and slot ownership.
 

@@ -44,8 +44,8 @@ impl StripeLock {
         self.0.load(Relaxed) >= PARKED
     }
 
-    /// Registers a waiter, which [`StripeLock::free`] will report. Returns `false` if the stripe is not
-    /// parked.
+    /// Registers a waiter, which [`StripeLock::free`] will report. Returns `false` if the stripe is
+    /// not parked.
     pub fn want(&self) -> bool {
         match self.0.compare_exchange(PARKED, WANTED, Relaxed, Relaxed) {
             Ok(_) => true,

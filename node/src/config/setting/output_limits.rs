@@ -1,4 +1,5 @@
-//! `client-output-buffer-limit`: how much unsent output a class of clients may have, and for how long.
+//! `client-output-buffer-limit`: how much unsent output a class of clients may have, and for how
+//! long.
 
 use super::loose_integer;
 use super::number::{memory_in_file, parse_memory};

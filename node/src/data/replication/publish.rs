@@ -156,8 +156,8 @@ impl Worker {
         self.log_grew();
     }
 
-    /// Appends the commands that [`Worker::append_keyless`] has buffered, if the stream is no longer
-    /// paused. Call this when a pause changes.
+    /// Appends the commands that [`Worker::append_keyless`] has buffered, if the stream is no
+    /// longer paused. Call this when a pause changes.
     pub fn append_held(&mut self) {
         if self.replication.held.is_empty() || self.server.pause.holds_stream() {
             return;

@@ -1,7 +1,7 @@
 //! Takes snapshots for full syncs, SAVE and BGSAVE, one at a time and without forking.
 //!
-//! 1. **Wait.** Replicas that need a full sync are collected ([`Worker::start_sync_if_due`]), and all
-//!    of them get the same snapshot.
+//! 1. **Wait.** Replicas that need a full sync are collected ([`Worker::start_sync_if_due`]), and
+//!    all of them get the same snapshot.
 //! 2. **Snapshot point.** One worker, the *streamer*, briefly locks all stripes. Each worker starts
 //!    its part ([`ringfort_core::keyspace::snapshot`]), and the log's end is read as the offset for
 //!    FULLRESYNC. Clients are blocked only for this step, even during SAVE, which replies at the
@@ -189,8 +189,8 @@ impl WorkerSnapshot {
     }
 }
 
-/// A guard that freezes the dataset until [`FrozenDataset::end`]: the link to the primary is held, and all
-/// stripes are locked.
+/// A guard that freezes the dataset until [`FrozenDataset::end`]: the link to the primary is held,
+/// and all stripes are locked.
 pub struct FrozenDataset {
     locked: StripeGuard,
     /// When locking began, in monotonic microseconds.

@@ -3,8 +3,8 @@
 //!
 //! - `source`, the source: every worker sends the keys that it owns, and then the changes to them.
 //! - `export`, `throttle`: how the source bounds the changes that wait to be sent.
-//! - `target`, the target: imported keys are stored separately until a slot map assigns the slots to
-//!   this node, so no client sees half a slot.
+//! - `target`, the target: imported keys are stored separately until a slot map assigns the slots
+//!   to this node, so no client sees half a slot.
 //!
 //! The source sends these `CLUSTER SYNCSLOTS` subcommands to the target's client port:
 //!

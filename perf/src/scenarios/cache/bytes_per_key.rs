@@ -43,8 +43,8 @@ fn sizes(setup: &Setup) -> Vec<(usize, bool)> {
     sizes
 }
 
-/// The bytes that a peer allocates in addition to a string: a header and a NUL. A large value stays in its
-/// query buffer, which also holds the CRLF.
+/// The bytes that a peer allocates in addition to a string: a header and a NUL. A large value stays
+/// in its query buffer, which also holds the CRLF.
 fn string_overhead(class: usize) -> usize {
     match class {
         ..=256 => 4,

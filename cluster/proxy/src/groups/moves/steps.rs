@@ -45,7 +45,8 @@ pub(super) enum MoveStep {
 }
 
 impl MoveStep {
-    /// Returns the location of the batch's slots after [`MoveStep::Advance`] or [`MoveStep::Settle`].
+    /// Returns the location of the batch's slots after [`MoveStep::Advance`] or
+    /// [`MoveStep::Settle`].
     fn next_place(&self, batch: &Batch) -> Location {
         match self {
             MoveStep::Advance(stage) => {

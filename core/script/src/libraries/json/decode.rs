@@ -192,7 +192,8 @@ impl Decoder<'_> {
         LuaError::new(format!("Expected {expected} but found {found} at character {at}"))
     }
 
-    // --- Tokens -------------------------------------------------------------------------------------------
+    // --- Tokens
+    // -------------------------------------------------------------------------------------------
 
     fn byte(&self, at: usize) -> u8 {
         self.json.get(at).copied().unwrap_or(0)

@@ -10,9 +10,9 @@
 //! A worker writes directly because copying into the page cache is cheaper than a round trip to a
 //! thread.
 //!
-//! After a **failure** ([`AofOperation`]) new writes are rejected. Unwritten data stays in the log and is
-//! retried ten times per second. A failed sync is not retried: the kernel may have dropped the
-//! dirty pages and would report success next time. Only a rewrite fixes that.
+//! After a **failure** ([`AofOperation`]) new writes are rejected. Unwritten data stays in the log
+//! and is retried ten times per second. A failed sync is not retried: the kernel may have dropped
+//! the dirty pages and would report success next time. Only a rewrite fixes that.
 
 use std::collections::VecDeque;
 use std::fs::File;

@@ -94,7 +94,8 @@ impl GroupCommit {
         has_come
     }
 
-    /// Records that the batch from [`GroupCommit::gather`] took `us` microseconds to write and sync.
+    /// Records that the batch from [`GroupCommit::gather`] took `us` microseconds to write and
+    /// sync.
     pub fn note_took(&self, us: u64) {
         let mut past = lock(&self.past);
         past.took_us = us;

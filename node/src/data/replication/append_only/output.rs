@@ -65,8 +65,8 @@ impl IncrementWriter {
         }
     }
 
-    /// Returns the log offset read so far. After a successful [`IncrementWriter::write`] it is also the
-    /// offset written.
+    /// Returns the log offset read so far. After a successful [`IncrementWriter::write`] it is also
+    /// the offset written.
     pub fn offset(&self) -> u64 {
         self.reader.offset()
     }
