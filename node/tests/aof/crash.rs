@@ -142,8 +142,8 @@ enum Command {
     Count(usize),
     Push(usize, String),
     SetField(usize, usize, String),
-    Delete(Kind, usize),
-    Expire(Kind, usize),
+    Delete(WorkloadKind, usize),
+    Expire(WorkloadKind, usize),
     /// Sets two of the client's keys atomically, in a transaction or a script.
     SetBoth(By, String),
     /// Atomically increments the two counters that all clients share.
@@ -157,7 +157,7 @@ enum By {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
+enum WorkloadKind {
     String,
     Count,
     List,
@@ -165,7 +165,13 @@ enum Kind {
     Both,
 }
 
-const KINDS: [Kind; 5] = [Kind::String, Kind::Count, Kind::List, Kind::Hash, Kind::Both];
+const KINDS: [WorkloadKind; 5] = [
+    WorkloadKind::String,
+    WorkloadKind::Count,
+    WorkloadKind::List,
+    WorkloadKind::Hash,
+    WorkloadKind::Both,
+];
 
 /// A key's value as its read command returns it, and whether the key has a TTL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,7 +180,7 @@ struct Value {
     expires: bool,
 }
 
-type Keys = BTreeMap<(Kind, usize), Value>;
+type Keys = BTreeMap<(WorkloadKind, usize), Value>;
 
 /// The commands that a client sent before one crash, and how many of them were acknowledged.
 struct Written {
@@ -235,7 +241,7 @@ impl Writer {
         }
     }
 
-    fn key(&self, kind: Kind, key: usize) -> String {
+    fn key(&self, kind: WorkloadKind, key: usize) -> String {
         format!("{}:{kind:?}:{key}", self.number)
     }
 
@@ -257,16 +263,16 @@ impl Writer {
             }
         };
         match command {
-            Command::Set(at, text) => vec![words(&["SET", &key(Kind::String, *at), text])],
-            Command::Count(at) => vec![words(&["INCR", &key(Kind::Count, *at)])],
-            Command::Push(at, text) => vec![words(&["LPUSH", &key(Kind::List, *at), text])],
+            Command::Set(at, text) => vec![words(&["SET", &key(WorkloadKind::String, *at), text])],
+            Command::Count(at) => vec![words(&["INCR", &key(WorkloadKind::Count, *at)])],
+            Command::Push(at, text) => vec![words(&["LPUSH", &key(WorkloadKind::List, *at), text])],
             Command::SetField(at, field, text) => {
-                vec![words(&["HSET", &key(Kind::Hash, *at), &field.to_string(), text])]
+                vec![words(&["HSET", &key(WorkloadKind::Hash, *at), &field.to_string(), text])]
             }
             Command::Delete(kind, at) => vec![words(&["DEL", &key(*kind, *at)])],
             Command::Expire(kind, at) => vec![words(&["EXPIRE", &key(*kind, *at), "10000"])],
             Command::SetBoth(by, text) => {
-                both(*by, [&key(Kind::Both, 0), &key(Kind::Both, 1)], "SET", text)
+                both(*by, [&key(WorkloadKind::Both, 0), &key(WorkloadKind::Both, 1)], "SET", text)
             }
             Command::CountBoth(by) => both(*by, ["left", "right"], "INCR", ""),
         }
@@ -308,8 +314,8 @@ impl Writer {
             for at in 0..KEYS {
                 let key = self.key(kind, at);
                 let reply = match kind {
-                    Kind::List => client.call(&["LRANGE", &key, "0", "-1"]),
-                    Kind::Hash => {
+                    WorkloadKind::List => client.call(&["LRANGE", &key, "0", "-1"]),
+                    WorkloadKind::Hash => {
                         let fields: Vec<String> = (0..5).map(|field| field.to_string()).collect();
                         let mut line = vec!["HMGET", &key];
                         line.extend(fields.iter().map(String::as_str));
@@ -337,23 +343,25 @@ fn part(reply: &Reply) -> String {
 
 /// Applies a command to the model of its client's keys.
 fn apply(keys: &mut Keys, command: &Command) {
-    fn value(keys: &mut Keys, kind: Kind, at: usize, parts: usize) -> &mut Value {
+    fn value(keys: &mut Keys, kind: WorkloadKind, at: usize, parts: usize) -> &mut Value {
         let empty = || Value { parts: vec![String::new(); parts], expires: false };
         keys.entry((kind, at)).or_insert_with(empty)
     }
     let one = |text: &String| Value { parts: vec![text.clone()], expires: false };
     match command {
-        Command::Set(at, text) => drop(keys.insert((Kind::String, *at), one(text))),
+        Command::Set(at, text) => drop(keys.insert((WorkloadKind::String, *at), one(text))),
         Command::Count(at) => {
-            let count = &mut value(keys, Kind::Count, *at, 1).parts[0];
+            let count = &mut value(keys, WorkloadKind::Count, *at, 1).parts[0];
             *count = (count.parse().unwrap_or(0) + 1).to_string();
         }
-        Command::Push(at, text) => value(keys, Kind::List, *at, 0).parts.insert(0, text.clone()),
+        Command::Push(at, text) => {
+            value(keys, WorkloadKind::List, *at, 0).parts.insert(0, text.clone())
+        }
         Command::SetField(at, field, text) => {
-            value(keys, Kind::Hash, *at, 5).parts[*field].clone_from(text);
+            value(keys, WorkloadKind::Hash, *at, 5).parts[*field].clone_from(text);
         }
         Command::SetBoth(_, text) => {
-            (0..2).for_each(|at| drop(keys.insert((Kind::Both, at), one(text))));
+            (0..2).for_each(|at| drop(keys.insert((WorkloadKind::Both, at), one(text))));
         }
         Command::CountBoth(_) => {}
         Command::Delete(kind, at) => drop(keys.remove(&(*kind, *at))),
