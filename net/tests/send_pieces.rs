@@ -197,9 +197,9 @@ fn sends_large_pieces_to_a_slow_reader() {
 fn order_is_kept_between_buffers_and_pieces() {
     let (mut sender, peer) = Sender::connected(COPYING);
     let reader = read_pattern(peer, 1 << 16);
-    for iteration in 0..200 {
-        sender.send([iteration, 100_000 / (iteration + 1), 3]);
-        let buffer = sender.source.bytes(iteration * 50);
+    for round in 0..200 {
+        sender.send([round, 100_000 / (round + 1), 3]);
+        let buffer = sender.source.bytes(round * 50);
         sender.ring.send(sender.slot, buffer);
         assert!(sender.ring.is_sending(sender.slot));
         match sender.next_event() {

@@ -123,7 +123,7 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
         return Err(Error::SYNTAX);
     }
     let pairs: Vec<(&[u8], &[u8])> = words.chunks(2).map(|pair| (pair[0], pair[1])).collect();
-    let permissions = SetContext {
+    let context = SetContext {
         local_client: client
             .with_connection(|_, connection| connection.is_local())
             .unwrap_or(false),
@@ -131,7 +131,7 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
     };
     let begun = begin_change(client).await;
     let old = begun.current();
-    let change = old.prepare(&pairs, permissions).map_err(refused)?;
+    let change = old.prepare(&pairs, context).map_err(refused)?;
     let moves = ["port", "bind", "tls-port"].into_iter().find(|name| change.touches(name));
     if let Some(name) = moves.filter(|name| *name != "tls-port" && old.cluster.cluster_shard_ports)
     {

@@ -47,11 +47,11 @@ struct Node {
 }
 
 impl Node {
-    fn new(keyspaces: usize) -> Node {
+    fn new(workers: usize) -> Node {
         let databases = Databases::new(DATABASES);
         let keyspace = |worker| {
             let (hasher, own) =
-                (Hasher::new([1, 2, 3, 4]), OwnedStripes::of_worker(worker, keyspaces));
+                (Hasher::new([1, 2, 3, 4]), OwnedStripes::of_worker(worker, workers));
             let mut keyspace = Keyspace::of_worker(hasher, &databases, own, worker as u64 + 1);
             keyspace.propagated.enabled = true;
             keyspace.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysRandom;
@@ -66,7 +66,7 @@ impl Node {
             limits.stream_node_max_entries = 3;
             keyspace
         };
-        let keyspaces = (0..keyspaces).map(keyspace).collect();
+        let keyspaces = (0..workers).map(keyspace).collect();
         Node { keyspaces, now: START_MS, log: Vec::new(), next: 0 }
     }
 
@@ -125,9 +125,9 @@ impl Node {
         self.collect(worker);
     }
 
-    fn collect(&mut self, keyspace: usize) {
-        self.keyspaces[keyspace].unlock_all();
-        let propagated = self.keyspaces[keyspace].propagated.take();
+    fn collect(&mut self, worker: usize) {
+        self.keyspaces[worker].unlock_all();
+        let propagated = self.keyspaces[worker].propagated.take();
         self.log.extend(propagated.iter().map(|(database, bytes)| (database, bytes.to_vec())));
     }
 
@@ -182,7 +182,7 @@ enum Step {
         after_ms: i64,
     },
     Evict {
-        keyspace: usize,
+        worker: usize,
     },
     /// Adds many keys at once, so that tables grow. `Depopulate` makes them shrink.
     Populate {
@@ -196,7 +196,7 @@ enum Step {
         count: u32,
     },
     Snapshot {
-        keyspace: usize,
+        worker: usize,
         entries: usize,
     },
 }
@@ -278,15 +278,15 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::FlushAll),
         1 => (database(), database()).prop_map(|(one, other)| Step::Swap(one, other)),
         2 => (0i64..3000).prop_map(|after_ms| Step::Expire { after_ms }),
-        1 => (0usize..4).prop_map(|keyspace| Step::Evict { keyspace }),
+        1 => (0usize..4).prop_map(|worker| Step::Evict { worker }),
         1 => (database(), 0u32..3, 1u32..600).prop_map(|(database, first, count)| {
             Step::Populate { database, first: first * 200, count }
         }),
         1 => (database(), 0u32..3, 1u32..600).prop_map(|(database, first, count)| {
             Step::Depopulate { database, first: first * 200, count }
         }),
-        16 => (0usize..4, 1usize..100).prop_map(|(keyspace, entries)| {
-            Step::Snapshot { keyspace, entries }
+        16 => (0usize..4, 1usize..100).prop_map(|(worker, entries)| {
+            Step::Snapshot { worker, entries }
         }),
     ]
 }
@@ -309,14 +309,12 @@ impl Stream {
         self.bytes.extend_from_slice(frame);
     }
 
-    fn part(&mut self, keyspace: usize, captured: SnapshotPart) {
-        self.waiting.push((keyspace, captured));
-        let fits = |open: Option<usize>, keyspace| open.is_none_or(|open| open == keyspace);
-        while let Some(at) =
-            self.waiting.iter().position(|(keyspace, _)| fits(self.open, *keyspace))
-        {
-            let (keyspace, captured) = self.waiting.remove(at);
-            self.open = captured.is_open.then_some(keyspace);
+    fn part(&mut self, worker: usize, captured: SnapshotPart) {
+        self.waiting.push((worker, captured));
+        let fits = |open: Option<usize>, worker| open.is_none_or(|open| open == worker);
+        while let Some(at) = self.waiting.iter().position(|(worker, _)| fits(self.open, *worker)) {
+            let (worker, captured) = self.waiting.remove(at);
+            self.open = captured.is_open.then_some(worker);
             self.write(captured);
         }
     }
@@ -338,7 +336,7 @@ impl Stream {
 }
 
 fn take_step(node: &mut Node, step: &Step, stream: &mut Option<Stream>) {
-    let keyspaces = node.keyspaces.len();
+    let workers = node.keyspaces.len();
     match step {
         Step::Command { database, line } => {
             let args = OwnedArgs::new(line.split(' ').map(str::as_bytes));
@@ -372,17 +370,17 @@ fn take_step(node: &mut Node, step: &Step, stream: &mut Option<Stream>) {
         }
         Step::Expire { after_ms } => {
             node.now += after_ms;
-            for keyspace in 0..keyspaces {
-                while !active_expiry::step(&mut node.keyspaces[keyspace], node.now, 50)
-                    .finished_pass
-                {}
-                node.collect(keyspace);
+            for worker in 0..workers {
+                while !active_expiry::step(&mut node.keyspaces[worker], node.now, 50).finished_pass
+                {
+                }
+                node.collect(worker);
             }
         }
-        Step::Evict { keyspace } => {
-            let keyspace = keyspace % keyspaces;
-            eviction::evict_some(&mut node.keyspaces[keyspace], node.now, 2, usize::MAX);
-            node.collect(keyspace);
+        Step::Evict { worker } => {
+            let worker = worker % workers;
+            eviction::evict_some(&mut node.keyspaces[worker], node.now, 2, usize::MAX);
+            node.collect(worker);
         }
         Step::Populate { database, first, count } => {
             for number in *first..first + count {
@@ -401,13 +399,13 @@ fn take_step(node: &mut Node, step: &Step, stream: &mut Option<Stream>) {
                 node.run(*database, &args.args(), Caller::default());
             }
         }
-        Step::Snapshot { keyspace, entries } => {
+        Step::Snapshot { worker, entries } => {
             let Some(stream) = stream else { return };
-            let keyspace = keyspace % keyspaces;
-            let part = snapshot::step(&mut node.keyspaces[keyspace], *entries, &mut Vec::new());
-            node.keyspaces[keyspace].unlock_all();
+            let worker = worker % workers;
+            let part = snapshot::step(&mut node.keyspaces[worker], *entries, &mut Vec::new());
+            node.keyspaces[worker].unlock_all();
             if let Some(captured) = part {
-                stream.part(keyspace, captured);
+                stream.part(worker, captured);
             }
         }
     }
@@ -447,8 +445,8 @@ fn finish(node: &mut Node, mut stream: Stream) -> Vec<u8> {
 }
 
 /// Loads an RDB into a new node.
-fn load(bytes: &[u8], keyspaces: usize, now: i64) -> Node {
-    let mut node = Node::new(keyspaces);
+fn load(bytes: &[u8], workers: usize, now: i64) -> Node {
+    let mut node = Node::new(workers);
     node.now = now;
     let mut reader = Reader::new(node.keyspaces[0].builder());
     let mut database = 0;
@@ -501,14 +499,14 @@ fn replay(node: &mut Node, log: &[(usize, Vec<u8>)]) {
 }
 
 fn check(
-    keyspaces: usize,
+    workers: usize,
     before: &[Step],
     during: &[Step],
     reference: usize,
     part_bytes: usize,
     compress: bool,
 ) {
-    let mut node = Node::new(keyspaces);
+    let mut node = Node::new(workers);
     let mut stream = None;
     before.iter().for_each(|step| take_step(&mut node, step, &mut stream));
     // Run twice, so that the second snapshot starts with entries of the other phase.
@@ -540,7 +538,7 @@ fn aborted_snapshot_does_not_affect_the_next_one() {
     let populate = Step::Populate { database: 1, first: 0, count: 500 };
     take_step(&mut node, &populate, &mut None);
     let mut stream = Some(cut(&mut node, 0, 1000, false));
-    let some = Step::Snapshot { keyspace: 0, entries: 20 };
+    let some = Step::Snapshot { worker: 0, entries: 20 };
     take_step(&mut node, &some, &mut stream);
     node.keyspaces.iter_mut().for_each(snapshot::give_up);
     for keyspace in &mut node.keyspaces {
@@ -577,13 +575,13 @@ proptest! {
 
     #[test]
     fn snapshot_equals_the_state_at_the_snapshot_point(
-        keyspaces in 1usize..5,
+        workers in 1usize..5,
         before in prop::collection::vec(step(), 0..60),
         during in prop::collection::vec(step(), 0..120),
         reference in prop_oneof![Just(0usize), Just(1 << 20)],
         part_bytes in prop_oneof![1usize..100, 1usize..5000],
         compress: bool,
     ) {
-        check(keyspaces, &before, &during, reference, part_bytes, compress);
+        check(workers, &before, &during, reference, part_bytes, compress);
     }
 }

@@ -88,13 +88,13 @@ mod tests {
     #[test]
     fn consumed_input_is_dropped_and_the_rest_keeps_its_order() {
         let (mut input, mut next, mut expected) = (InputBuffer::default(), 0u8, Vec::new());
-        for iteration in 0..200 {
-            for _ in 0..iteration % 7 {
+        for round in 0..200 {
+            for _ in 0..round % 7 {
                 input.keep(&[next, next], 0);
                 expected.extend([next, next]);
                 next = next.wrapping_add(1);
             }
-            let ran = expected.len().min(iteration % 5);
+            let ran = expected.len().min(round % 5);
             input.has_run(ran);
             expected.drain(..ran);
             assert_eq!(*input, expected[..]);

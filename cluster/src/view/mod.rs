@@ -100,8 +100,8 @@ impl View<'_> {
     /// one of its replicas.
     fn port_of(&self, slot: Slot, owner: &Node, node: &Node) -> u16 {
         // A replica with a different number of workers divides the slots differently.
-        let shards = owner.announced.shard_ports.map(ShardPorts::workers);
-        let ports = node.announced.shard_ports.filter(|it| Some(it.workers()) == shards);
+        let workers = owner.announced.shard_ports.map(ShardPorts::workers);
+        let ports = node.announced.shard_ports.filter(|it| Some(it.workers()) == workers);
         ports.filter(|_| !self.client.is_tls).map_or_else(|| self.port(node), |it| it.of(slot))
     }
 
@@ -109,8 +109,8 @@ impl View<'_> {
     /// ranges are split at stripe boundaries.
     fn stretches(&self, node: &Node) -> Vec<(Slot, Slot)> {
         let ranges = node.slots().ranges();
-        let shards = node.announced.shard_ports.map_or(1, ShardPorts::workers);
-        if shards == 1 || self.client.is_tls {
+        let workers = node.announced.shard_ports.map_or(1, ShardPorts::workers);
+        if workers == 1 || self.client.is_tls {
             return ranges.collect();
         }
         let in_stripes = ranges.flat_map(|(first, last)| {

@@ -136,7 +136,7 @@ pub fn free_retired() {
         }
         let mut unseen = Vec::new();
         while let Some((seen, _)) = retired.waiting.front()
-            && seen.iter().all(|(counter, epoch_guard)| counter.has_ended(*epoch_guard))
+            && seen.iter().all(|(counter, epoch)| counter.has_ended(*epoch))
         {
             unseen.extend(retired.waiting.pop_front().into_iter().flat_map(|(_, memory)| memory));
         }

@@ -116,7 +116,7 @@ impl Config {
     pub fn prepare<N: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         pairs: &[(N, V)],
-        permissions: SetContext,
+        context: SetContext,
     ) -> Result<ConfigChange, SetError> {
         // Validate all names before any value, and report the first invalid name.
         let mut chosen: Vec<(&'static Directive, &'static str)> = Vec::with_capacity(pairs.len());
@@ -132,11 +132,11 @@ impl Config {
                 return failed("can't set immutable config");
             }
             let protected_allowed =
-                self.access.enable_protected_configs.allows(permissions.local_client);
+                self.access.enable_protected_configs.allows(context.local_client);
             if directive.is(PROTECTED) && !protected_allowed {
                 return failed("can't set protected config");
             }
-            if directive.is(DENY_LOADING) && permissions.loading {
+            if directive.is(DENY_LOADING) && context.loading {
                 return Err(SetError::Loading);
             }
             let own_name = directive
@@ -173,9 +173,9 @@ impl Config {
     pub fn set<N: AsRef<[u8]>, V: AsRef<[u8]>>(
         &mut self,
         pairs: &[(N, V)],
-        permissions: SetContext,
+        context: SetContext,
     ) -> Result<Vec<&'static Directive>, SetError> {
-        let change = self.prepare(pairs, permissions)?;
+        let change = self.prepare(pairs, context)?;
         *self = change.config;
         Ok(change.changed)
     }
@@ -307,8 +307,8 @@ mod tests {
 
     #[test]
     fn deny_loading_directives_are_rejected_while_loading() {
-        let permissions = SetContext { loading: true, ..Default::default() };
-        let refused = Config::default().prepare(&[("appendonly", "no")], permissions);
+        let context = SetContext { loading: true, ..Default::default() };
+        let refused = Config::default().prepare(&[("appendonly", "no")], context);
         assert_eq!(refused.unwrap_err(), SetError::Loading);
     }
 

@@ -40,7 +40,7 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
         bytes: limits.stream_node_max_bytes,
         entries: limits.stream_node_max_entries as u64,
     };
-    let has_propagated = cx.keys.keyspace.propagated.enabled;
+    let is_propagating = cx.keys.keyspace.propagated.enabled;
     let edited = cx.keys.edit_or_create(&key, NewCollection::Stream, Growth::NONE, |entry, _| {
         with_stream(entry, |stream| {
             let log = &mut stream.log;
@@ -52,7 +52,7 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
                 AppendError::TooLarge => TOO_LARGE,
             })?;
             let trimmed = trim.map_or(0, |trim| log.trim(&trim));
-            let settled = if has_propagated { options.settle(log) } else { None };
+            let settled = if is_propagating { options.settle(log) } else { None };
             Ok((id, trimmed, settled))
         })
     });
@@ -62,7 +62,7 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
     if trimmed > 0 {
         cx.keys.notify(&key, EventClasses::STREAM, "xtrim");
     }
-    if has_propagated {
+    if is_propagating {
         let id = (!matches!(new_id, NewId::Exact(_))).then_some((options.id_at, id));
         propagate(&mut cx.keys, args, id, settled);
     }

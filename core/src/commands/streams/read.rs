@@ -147,7 +147,7 @@ impl Reader<'_> {
     /// Writes the requested entries of one stream to the reply, and updates the consumer's
     /// last-seen time. Returns `false` if there was nothing to write.
     fn read(&self, cx: &mut Cx, key: &Key, wanted: GroupReadStart) -> Result<bool, Error> {
-        let (now, has_propagated) = (cx.keys.now, cx.keys.keyspace.propagated.enabled);
+        let (now, is_propagating) = (cx.keys.now, cx.keys.keyspace.propagated.enabled);
         let reply = &mut cx.reply;
         let changes = edit(&mut cx.keys, key, |stream| {
             let Stream { log, groups } = stream;
@@ -175,7 +175,7 @@ impl Reader<'_> {
                     self.history(reply, log, &mut group, consumer, id, now)
                 }
                 GroupReadStart::New => {
-                    let claims = has_propagated.then_some(&mut changes.claims);
+                    let claims = is_propagating.then_some(&mut changes.claims);
                     self.deliver(reply, log, &mut group, consumer, now, claims);
                     changes.progress = Some((group.last_delivered_id, group.entries_read));
                 }

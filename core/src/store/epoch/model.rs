@@ -42,8 +42,8 @@ fn buckets_are_not_freed_while_being_read() {
         });
         table.at.store(1, Release);
         fence(SeqCst);
-        let epoch_guard = table.counter.under_way();
-        if epoch_guard.is_none_or(|epoch_guard| table.counter.has_ended(epoch_guard)) {
+        let epoch = table.counter.under_way();
+        if epoch.is_none_or(|epoch| table.counter.has_ended(epoch)) {
             // This write stands in for freeing the buckets: no other thread may be reading them.
             table.buckets[0].with_mut(|_| ());
         }

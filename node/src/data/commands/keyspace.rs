@@ -146,12 +146,12 @@ async fn draw_key(client: &Client, locked: &StripeGuard) -> Option<Vec<u8>> {
             .unwrap_or(0);
         // If all keys of the chosen worker have expired, try the next worker.
         for step in 0..sizes.len() {
-            let keyspace = (first + step) % sizes.len();
+            let owner = (first + step) % sizes.len();
             let draw = move |worker: &mut Worker| {
                 let key = scan::random_key_part(&mut worker.keyspace, database, now);
                 (key, worker.take_propagated())
             };
-            let (key, propagated) = locked.on_worker(&client.worker, keyspace, draw).await;
+            let (key, propagated) = locked.on_worker(&client.worker, owner, draw).await;
             if client.inside {
                 client.add_all_propagated(propagated);
             } else {

@@ -67,9 +67,9 @@ mod tests {
             for number in 0..100 {
                 let key = format!("key:{number}");
                 let channel = format!("__keyspace@{}__:{key}", number % 16);
-                let keyspace = owner_of(slot_of(key.as_bytes()), workers);
-                assert_eq!(home_of(channel.as_bytes(), workers), keyspace);
-                assert_eq!(home_of(key.as_bytes(), workers), keyspace);
+                let owner = owner_of(slot_of(key.as_bytes()), workers);
+                assert_eq!(home_of(channel.as_bytes(), workers), owner);
+                assert_eq!(home_of(key.as_bytes(), workers), owner);
             }
         }
         assert_eq!(watched_key(b"__keyevent@0__:del"), None);

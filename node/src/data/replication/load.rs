@@ -293,8 +293,8 @@ impl Loader {
     pub fn finish(&mut self, worker: &mut Worker) -> Result<(), LoadFailure> {
         let reader = self.reader.as_ref().expect("the reader is put back after each feed");
         reader.finish()?;
-        for keyspace in 0..self.batches.len() {
-            self.send(worker, keyspace);
+        for owner in 0..self.batches.len() {
+            self.send(worker, owner);
         }
         Ok(())
     }
@@ -355,17 +355,17 @@ impl Loader {
             &worker.keyspace.settings,
             worker.server.now.wall_ms,
         );
-        let keyspace = if worker.server.workers == 1 {
+        let owner = if worker.server.workers == 1 {
             0
         } else {
             slot::slot_of(&entry.key).worker(worker.server.workers)
         };
-        if keyspace == worker.server.id {
+        if owner == worker.server.id {
             let target = worker.replication.load.as_mut().expect("a load is in progress");
             target.insert(self.database, &entry.key, entry.value, entry.expire_at, access);
             return;
         }
-        let batch = &mut self.batches[keyspace];
+        let batch = &mut self.batches[owner];
         batch.bytes.extend_from_slice(&entry.key);
         let value = match entry.value {
             StoredValue::String(Cow::Owned(bytes)) if bytes.len() >= BATCH_BYTES => {
@@ -390,19 +390,19 @@ impl Loader {
             access,
         });
         if batch.bytes.len() + batch.owned_bytes >= BATCH_BYTES {
-            self.send(worker, keyspace);
+            self.send(worker, owner);
         }
     }
 
-    fn send(&mut self, worker: &mut Worker, keyspace: usize) {
-        let batch = std::mem::take(&mut self.batches[keyspace]);
+    fn send(&mut self, worker: &mut Worker, owner: usize) {
+        let batch = std::mem::take(&mut self.batches[owner]);
         if batch.entries.is_empty() {
             return;
         }
         let bytes = batch.bytes.len() + batch.owned_bytes;
         self.in_flight_bytes += bytes;
         let (reader, number) = (worker.server.id, self.number);
-        worker.post(keyspace, move |worker| {
+        worker.post(owner, move |worker| {
             if let Some(target) =
                 worker.replication.load.as_mut().filter(|target| target.number == number)
             {

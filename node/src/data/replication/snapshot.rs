@@ -518,21 +518,21 @@ impl Worker {
         if captured.bytes.is_empty() && captured.entries == 0 {
             return;
         }
-        let (streamer, keyspace) = (producer.streamer, self.server.id);
+        let (streamer, worker_id) = (producer.streamer, self.server.id);
         producer.credit -= captured.bytes.len() as i64;
         // Scale the count, because all workers produce keys in parallel.
         producer.pace.count(captured.entries * self.server.workers as u64);
         self.replication.snapshot.keep_pace(self.config.persistence.rdb_key_save_delay);
         let wants_crc = self.config.persistence.rdbchecksum;
         let crc = if wants_crc { captured.bytes.checksum(0) } else { 0 };
-        self.post(streamer, move |worker| worker.take_chunk(Chunk { keyspace, captured, crc }));
+        self.post(streamer, move |worker| worker.take_chunk(Chunk { worker_id, captured, crc }));
     }
 
     fn take_chunk(&mut self, chunk: Chunk) {
         let mut report = lock(&self.shared.replication.snapshot);
         report.keys_done += chunk.captured.entries;
         report.since_snapshot_point().brought(
-            chunk.keyspace,
+            chunk.worker_id,
             chunk.captured.entries,
             chunk.captured.bytes.len(),
         );

@@ -69,12 +69,12 @@ pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Err
     }
     let name = args.get(3).and_then(NodeId::parse).ok_or(Error::SYNTAX)?;
     if args.is(2, "run") && args.len() == 6 {
-        let keyspace = usize::try_from(number::integer(args.at(4))?).ok();
-        let keyspace = keyspace.filter(|keyspace| *keyspace < worker.borrow().server.workers);
+        let owner = usize::try_from(number::integer(args.at(4))?).ok();
+        let owner = owner.filter(|owner| *owner < worker.borrow().server.workers);
         let commands = args.at(5).to_vec();
         worker.borrow_mut().make_room_for_import()?;
         let run = move |worker: &mut Worker| worker.run_arriving(name, &commands);
-        write_importing_slots(worker, keyspace.ok_or(Error::SYNTAX)?, |_| false, run).await?;
+        write_importing_slots(worker, owner.ok_or(Error::SYNTAX)?, |_| false, run).await?;
     } else if args.is(2, "snapshot-eof") && args.len() == 4 {
         worker
             .borrow_mut()
@@ -231,9 +231,9 @@ pub async fn drop_received(worker: WorkerHandle, name: NodeId) {
     on_all_workers(&worker, stop).await;
     // Delete key by key and propagate it, because replicas store these keys with all others.
     let workers = worker.borrow().server.workers;
-    for keyspace in 0..workers {
+    for owner in 0..workers {
         let drop_some = move |worker: &mut Worker| worker.drop_some_arrived(name);
-        while write_importing_slots(&worker, keyspace, stops_key_removal, drop_some).await {
+        while write_importing_slots(&worker, owner, stops_key_removal, drop_some).await {
             next_iteration().await;
         }
     }

@@ -45,7 +45,7 @@ pub(super) struct ChunkMerger {
 
 /// A piece of one worker's part of the snapshot.
 pub(super) struct Chunk {
-    pub(super) keyspace: usize,
+    pub(super) worker_id: usize,
     pub(super) captured: SnapshotPart,
     /// The CRC of the chunk's bytes, if checksums are enabled.
     pub(super) crc: u64,
@@ -136,11 +136,11 @@ impl ChunkMerger {
     fn write_waiting(&mut self, worker: &mut Worker) {
         let is_wanted = self.is_wanted();
         let can_go = |open: Option<usize>, chunk: &Chunk| {
-            !is_wanted || open.is_none_or(|keyspace| keyspace == chunk.keyspace)
+            !is_wanted || open.is_none_or(|worker_id| worker_id == chunk.worker_id)
         };
         while let Some(at) = self.waiting.iter().position(|chunk| can_go(self.open, chunk)) {
             let chunk = self.waiting.remove(at).expect("the index was just found");
-            self.open = chunk.captured.is_open.then_some(chunk.keyspace);
+            self.open = chunk.captured.is_open.then_some(chunk.worker_id);
             self.write_chunk(worker, chunk);
         }
         self.give_back(worker);
@@ -151,7 +151,7 @@ impl ChunkMerger {
     }
 
     fn write_chunk(&mut self, worker: &mut Worker, chunk: Chunk) {
-        let Chunk { keyspace, captured: SnapshotPart { database, bytes, .. }, crc } = chunk;
+        let Chunk { worker_id, captured: SnapshotPart { database, bytes, .. }, crc } = chunk;
         let length = bytes.len();
         if self.database != Some(database) {
             self.database = Some(database);
@@ -165,18 +165,18 @@ impl ChunkMerger {
         }
         self.checksum = self.checksum.map(|sum| crc64::combine(sum, crc, length as u64));
         self.hand_over(worker, bytes.into_list(), false);
-        self.owed.push_back((self.total_bytes, keyspace, length as i64));
+        self.owed.push_back((self.total_bytes, worker_id, length as i64));
     }
 
     /// Returns credit to the workers for the bytes that the slowest sink has sent.
     fn give_back(&mut self, worker: &mut Worker) {
         let alive = self.sinks.iter().filter(|sink| !sink.failed);
         let sent = alive.map(|sink| sink.sent_bytes).min().unwrap_or(u64::MAX);
-        while let Some((end, keyspace, bytes)) = self.owed.front().copied()
+        while let Some((end, worker_id, bytes)) = self.owed.front().copied()
             && end <= sent
         {
             self.owed.pop_front();
-            worker.post(keyspace, move |worker| {
+            worker.post(worker_id, move |worker| {
                 if let Some(producer) = &mut worker.replication.snapshot.producer {
                     producer.credit += bytes;
                 }
