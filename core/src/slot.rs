@@ -43,7 +43,7 @@ impl Slot {
         self.0
     }
 
-    /// Returns the index of the slot's stripe, below [`BLOCKS`].
+    /// Returns the index of the slot's stripe, below [`STRIPES`].
     #[inline]
     pub const fn stripe(self) -> usize {
         self.0 as usize / STRIPE_SLOTS

@@ -1,6 +1,6 @@
 //! A worker's socket ring: accepts, receives and sends through the worker's own io_uring.
 //!
-//! In each event loop iteration, the caller queues sends and other operations. [`Ring::iteration`]
+//! In each event loop iteration, the caller queues sends and other operations. [`Ring::iterate`]
 //! submits them all and reaps all completions in one system call. [`Ring::next_event`] then returns
 //! the events one by one, and the caller may call any method in between. Receives are multishot,
 //! into the worker's provided buffers ([`crate::buffers`]). A connection has at most one send in
@@ -333,7 +333,7 @@ impl Ring {
         Ok(self.events_in_hand())
     }
 
-    /// Like [`Ring::iteration`], but blocks until there is a completion or other work. Meant for
+    /// Like [`Ring::iterate`], but blocks until there is a completion or other work. Meant for
     /// threads without a waker (tests, tools); workers use [`Ring::wait`].
     pub fn iterate_waiting(&mut self) -> io::Result<usize> {
         let all_armed = self.prepare_receives();
@@ -342,7 +342,7 @@ impl Ring {
         Ok(self.events_in_hand())
     }
 
-    /// Whether [`Ring::iteration`] would do anything. Makes no system call.
+    /// Whether [`Ring::iterate`] would do anything. Makes no system call.
     pub fn has_work(&mut self) -> bool {
         if self.events_in_hand() > 0 || !self.backlog.is_empty() || !self.rearm.is_empty() {
             return true;

@@ -50,7 +50,7 @@ pub struct WorkerId<R> {
 }
 
 impl<R> WorkerId<R> {
-    /// Creates the ID of worker `core`. The caller must know that this worker has role `R`.
+    /// Creates the ID of `worker`. The caller must know that this worker has role `R`.
     pub fn new(worker: usize) -> Self {
         WorkerId { worker, role: PhantomData }
     }

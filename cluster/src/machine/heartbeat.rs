@@ -277,7 +277,7 @@ impl Machine {
             self.start_handshake(header.ip.unwrap_or(peer_ip), header.ports, NodeFlags::default());
         }
         // The pong must follow any UPDATE, because the sender treats it as confirmation: see
-        // `doubt`.
+        // `confirmation`.
         if kind != HeartbeatKind::Pong && self.links.contains_key(&link) {
             let outvotes =
                 header.is_unconfirmed && self.state.last_vote_epoch >= header.config_epoch;

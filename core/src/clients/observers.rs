@@ -90,7 +90,7 @@ impl KeyObservers {
     }
 
     // --- Watches
-    // ------------------------------------------------------------------------------------------------
+    // --------------------------------------------------------------------------------------------
 
     /// Adds a watch on `key`. `expired` means that the key exists but has already expired.
     pub fn watch(&self, watcher: Watcher, database: usize, key: &Key, expired: bool) {

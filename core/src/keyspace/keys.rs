@@ -3,7 +3,7 @@
 //!
 //! A command looks keys up with [`Keys::read`] or [`Keys::write`] and modifies them. It then calls
 //! [`Keys::changed`] once per key, and propagates the write with [`Keys::propagate_verbatim`] or
-//! [`Keys::command`].
+//! [`Keys::propagate`].
 
 use crate::clients::watch::Presence;
 use crate::collections::Growth;

@@ -1,6 +1,6 @@
 //! RDB opcodes: special bytes that appear in place of an entry's type byte.
 //!
-//! Redis and Valkey give some of them different meanings: see [`Family`](super::Family).
+//! Redis and Valkey give some of them different meanings: see [`RdbFlavor`](super::RdbFlavor).
 //!
 //! Source: `src/rdb.h` of Redis 8.8 and Valkey 9.1. For newer opcodes: `src/bless.c` of Redis's
 //! main branch, the tests of Redis 8.10, and `src/replication.c` of Valkey's main branch.

@@ -1,12 +1,12 @@
 //! The key space: the keys and values of all databases, shared by the workers of a node.
 //!
 //! ```text
-//! Databases          all databases of a node                            database.rs
-//! └ Database         one worker's handle to one of them                 database.rs, sections.rs
-//!   └ Section        the part in one stripe of 64 slots                 section.rs, block.rs
-//!     └ SlotTable    the hash table of one slot, or of a small stripe   table.rs
-//!       └ Segment    a bounded part of it; most tables have only one    segment.rs, buckets.rs
-//!         └ entry    a key with its value, in one allocation            entry.rs, layout.rs
+//! Databases          all databases of a node                     database.rs
+//! └ Database         one worker's handle to one of them          database.rs, stripe_access.rs
+//!   └ StripeData     the part in one stripe of 64 slots          stripe_data.rs, stripe_tables.rs
+//!     └ SlotTable    hash table of one slot or a small stripe    table.rs
+//!       └ Segment    a bounded part; most tables have only one   segment.rs, buckets.rs
+//!         └ entry    a key with its value, in one allocation     entry.rs, layout.rs
 //! ```
 //!
 //! A worker accesses a stripe only while it holds the stripe's lock ([`locks`]). The structures

@@ -81,7 +81,7 @@ pub struct OwnedStripes {
 impl OwnedStripes {
     pub const ALL: OwnedStripes = OwnedStripes { first: 0, step: 1 };
 
-    /// Returns the stripes owned by worker number `core` out of `workers`.
+    /// Returns the stripes owned by worker number `worker` out of `workers`.
     pub fn of_worker(worker: usize, workers: usize) -> OwnedStripes {
         OwnedStripes { first: worker, step: workers }
     }
@@ -166,9 +166,9 @@ impl StripeAccess {
     pub(super) fn get(&self, stripe: usize) -> Option<&StripeData> {
         assert!(self.lock_set.has(stripe), "stripe {stripe} is accessed without its lock");
         // SAFETY: `lock_set` has the stripe's lock and never leaves its thread, so no other thread
-        // accesses the stripe. Locks are released only while the `Shard` and all its databases are
-        // borrowed mutably, so no reference returned here is alive then. On this thread `self` is
-        // the only path to the stripe, and mutable access borrows `self` mutably.
+        // accesses the stripe. Locks are released only while the `Keyspace` and all its databases
+        // are borrowed mutably, so no reference returned here is alive then. On this thread `self`
+        // is the only path to the stripe, and mutable access borrows `self` mutably.
         Some(unsafe { &*self.cell(stripe)?.data.get() })
     }
 

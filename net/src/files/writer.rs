@@ -27,7 +27,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// The maximum number of writes in flight while the next buffer is filled.
 const WRITES_MAX: usize = 4;
 
-/// A sequential file writer. It must be used on the executor of [`FileExecutor`](super::Files).
+/// A sequential file writer. It must be used on the executor of
+/// [`FileExecutor`](super::FileExecutor).
 pub struct Writer {
     file: Rc<BufferedFile>,
     buffer: Vec<u8>,

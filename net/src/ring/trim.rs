@@ -40,7 +40,7 @@ impl Ring {
         self.buffers().take_surplus();
     }
 
-    /// Frees, in the next [`Ring::iteration`], the receive buffers that were not needed since the
+    /// Frees, in the next [`Ring::iterate`], the receive buffers that were not needed since the
     /// last call. Call it every few seconds.
     pub fn trim_receive_buffers(&mut self) {
         self.completions.shrink_to_fit();

@@ -44,7 +44,7 @@ impl Ring {
 
     /// Blocks until there is a completion, [`Waker::wake`] is called, or
     /// [`clock::monotonic_us`](crate::clock::monotonic_us) reaches `until_us`. Completions are
-    /// reaped as by [`Ring::iteration`]. May return spuriously.
+    /// reaped as by [`Ring::iterate`]. May return spuriously.
     ///
     /// `has_work` is called after wakers can see that this thread sleeps, so no wake-up is lost. If
     /// it returns `true`, this method does not block.

@@ -4,7 +4,7 @@
 //!   Replies return in the same order.
 //! - Replies are only framed (`ringfort_core::resp::frame`), and are passed on without being
 //!   parsed.
-//! - A command is kept until it is answered, so that it can be retried (see `again`).
+//! - A command is kept until it is answered, so that it can be retried (see `retry`).
 //! - Backpressure: if too many commands are unanswered, clients wait.
 //!
 //! This module does no routing and has no sockets.

@@ -93,7 +93,8 @@ impl Reader {
 
     /// Returns the next item, or `None` if more bytes are needed or the RDB has ended. After an
     /// error, every call returns that error.
-    #[allow(clippy::should_implement_trait)] // Items borrow from the reader, which `Iterator` cannot express.
+    // Items borrow from the reader, which `Iterator` cannot express.
+    #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Option<RdbItem<'_>>, RdbError> {
         loop {
             if self.outcome.is_some() || self.buffer.len() - self.at < self.needs {

@@ -29,7 +29,7 @@ impl<R: Role> Connection<R> {
         self.invalidations.as_ref().map(|it| &it.inbox)
     }
 
-    /// Returns the connection's inbox, creating it if necessary. `core` is the connection's worker.
+    /// Returns the connection's inbox, creating it if necessary. `worker` serves the connection.
     pub(super) fn open_inbox(&mut self, worker: usize) -> Arc<Inbox> {
         let address = ConnectionAddress { worker, client: self.id };
         let new = || Invalidations {

@@ -37,9 +37,9 @@ impl SlotImporter {
         SlotImporter { keyspace, parsed: Batch::default() }
     }
 
-    /// Runs the commands that a [`Departure`](super::Departure) sent. `now` is in milliseconds
-    /// since the Unix epoch. Fails if a command is invalid or returns an error; the staged keys
-    /// must then be discarded.
+    /// Runs the commands that a [`SlotExporter`](super::SlotExporter) sent. `now` is in
+    /// milliseconds since the Unix epoch. Fails if a command is invalid or returns an error; the
+    /// staged keys must then be discarded.
     pub fn run(&mut self, commands: &[u8], now: i64) -> Result<(), Error> {
         let (mut at, mut database, mut out) = (0, 0, Vec::new());
         let caller = Caller { is_primary: true, ..Caller::default() };

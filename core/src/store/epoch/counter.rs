@@ -33,7 +33,7 @@ impl EpochCounter {
         Some(self.0.load(Acquire)).filter(|counter| counter % 2 == 1)
     }
 
-    /// Whether the guard that was held in epoch `epoch` has been dropped.
+    /// Whether the guard that was held in `epoch` has been dropped.
     pub fn has_ended(&self, epoch: u64) -> bool {
         self.0.load(Acquire) != epoch
     }

@@ -131,7 +131,7 @@ pub struct WorkerReplication {
     /// Commands have appended to the log in this event loop iteration.
     has_appended: bool,
     /// Keyless commands that wait for the paused stream to resume; see
-    /// [`Worker::append_keyless`](crate::data::core::Core).
+    /// [`Worker::append_keyless`](crate::data::worker::Worker).
     held: Vec<u8>,
     /// Databases that are being loaded.
     load: Option<LoadTarget>,

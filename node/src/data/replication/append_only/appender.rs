@@ -268,7 +268,7 @@ impl Appender {
         self.wake_waiting();
     }
 
-    /// Registers worker `core` to be woken when the AOF advances or fails. The worker must check
+    /// Registers `worker` to be woken when the AOF advances or fails. The worker must check
     /// once more before it sleeps.
     pub(super) fn wait(&self, worker: usize) {
         self.waiting.fetch_or(bit(worker), SeqCst);

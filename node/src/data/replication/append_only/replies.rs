@@ -53,7 +53,7 @@ impl HeldReplies {
     }
 
     /// Like [`HeldReplies::has_news`], for a worker that has announced it is about to sleep. Also
-    /// registers worker `core` to be woken by later progress.
+    /// registers `worker` to be woken by later progress.
     pub fn has_news_or_waits(&self, file: &AppendOnly, worker: usize) -> bool {
         if let Some(appender) = &self.appender
             && (!self.replies.is_empty() || self.awaited.is_some())

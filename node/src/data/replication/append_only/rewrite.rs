@@ -119,7 +119,8 @@ pub(super) struct Rewrite {
     is_first: bool,
     /// The generation of the node's appender when the rewrite began.
     generation: u64,
-    /// [`Figures::failed_syncs`](super::appender::Figures) at the snapshot point; `None` before it.
+    /// [`AppenderStats::failed_syncs`](super::appender::AppenderStats) at the snapshot point;
+    /// `None` before it.
     failed_syncs: Option<u64>,
 }
 

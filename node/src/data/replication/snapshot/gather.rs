@@ -63,7 +63,7 @@ pub(super) enum SinkKind {
 }
 
 impl ChunkMerger {
-    /// Creates a merger that completes the call `done` when `shards` workers have finished.
+    /// Creates a merger that completes the call `done` when all `workers` have finished.
     /// `checksum` is the initial CRC, or `None` to disable checksums.
     pub(super) fn new(
         sinks: Vec<SinkKind>,
