@@ -47,7 +47,7 @@ pub fn warn_about_setting(worker: &Worker) -> bool {
         crate::warning!(
             "maxmemory is {maxmemory} bytes, which leaves little or no room for keys: under load \
              the node needs about {overhead} bytes for itself with {} worker(s){backlog}. Writes \
-             may fail with OOM. Raise maxmemory or lower 'shards'",
+             may fail with OOM. Raise maxmemory or lower 'workers'",
             worker.server.workers
         );
     }

@@ -64,8 +64,8 @@ const scenes = {
     const frames = page.locator('#flames button');
     await frames.and(page.locator('[title*="reactor::run"]')).first().waitFor();
     await picture(page, 'load');
-    await frames.getByText('core 1', { exact: true }).click();
-    assert.equal(await frames.getByText('core 0', { exact: true }).count(), 0);
+    await frames.getByText('worker 1', { exact: true }).click();
+    assert.equal(await frames.getByText('worker 0', { exact: true }).count(), 0);
     isLoaded = false;
     await load;
 

@@ -183,7 +183,7 @@ async fn answer<R: Role>(http_client: &HttpClient<R>, method: Method) -> Result<
 }
 
 async fn profile<R: Role>(client: &Client<R>, seconds: u64) -> Result<Vec<String>, Refusal> {
-    let thread = |role: &mut R| (format!("core {}", role.server().id), Thread::current());
+    let thread = |role: &mut R| (format!("worker {}", role.server().id), Thread::current());
     let threads = on_all_workers(&client.worker, thread).await;
     let take = move || ringfort_profile::take(&threads, Duration::from_secs(seconds));
     let stacks = blocking_io(&client.worker, take).await;
