@@ -1,81 +1,101 @@
-# The verbs of this project; people and CI use the same ones. `make help` lists them.
+# The project's tasks. People and CI use the same targets; `make help` lists them.
 
 CARGO ?= cargo
 PORT ?= 6379
 ARGS ?=
-# How far `make fuzz` goes: cases of every property test that does not set its own number, and seeds of every
-# comparison with Redis. `make test` runs the same tests with small bounds.
+# The extent of `make fuzz`: the cases of each property test, and the seeds of each comparison with
+# Redis. `make test` runs the same tests with smaller numbers.
 CASES ?= 20000
 SEEDS ?= 100
-# The cluster that `make sim` runs; without one, all of them, quietly.
+# The seed of the one simulation that `make sim` traces. If empty, it runs SEEDS simulations.
 SEED ?=
 PRIMARIES ?= 500
 
-# Where Cargo builds, which the environment and its configuration can change. Asked for when it is needed.
+# Cargo's target directory, which its environment and configuration can change.
 TARGET_DIRECTORY = $(shell $(CARGO) metadata --no-deps --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 
-# One invocation builds through Cargo's own parallelism; make must not start verbs side by side.
+# Tools that Debian does not package are installed here.
+export PATH := $(PATH):$(CURDIR)/.tools/bin
+
+# Most integration tests wait for other processes, so more of them run at once than there are CPUs.
+export NEXTEST_TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
+NEXTEST = $(CARGO) nextest run --workspace --tests
+AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner = "sudo --preserve-env"')
+
+# Cargo uses all CPUs already.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build package test tools lint unit test-shipping loom sim sim-fleets sim-sentinels sim-large fuzz manual bench compare instructions flamegraph clean
+.PHONY: help run cluster build package test tools lint unit audit test-shipping loom sim sim-fleets \
+	sim-sentinels sim-large fuzz manual bench compare instructions flamegraph clean
 
-help: ## list the verbs
+help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
 
-run: ## build and start a node on PORT (6379), with as many shards as pay; ARGS='--option value'
+run: ## build and start a node on PORT (6379); ARGS='--option value'
 	$(CARGO) run --release -p ringfort-node --bin ringfort -- --port $(PORT) $(ARGS)
 
 cluster: build ## build and start a cluster of six nodes on PORT (7001) and up, until Ctrl-C
 	command -v redis-cli >/dev/null || scripts/install-packages redis-tools
 	RINGFORT="$${RINGFORT:-$(TARGET_DIRECTORY)/release/ringfort}" scripts/cluster $(if $(filter command line,$(origin PORT)),$(PORT),7001)
 
-build: ## optimised build of the node: target/release/ringfort
+build: ## build the optimised binary, target/release/ringfort
 	$(CARGO) build --release -p ringfort-node
 
-package: ## a static binary in an archive and in a .deb, under target/package
+package: ## build a static binary as an archive and a .deb, in target/package
 	CARGO="$(CARGO)" packaging/build "$(TARGET_DIRECTORY)"
 
-test: tools lint unit test-shipping ## everything CI checks: tools, format, lints, tests
+test: tools lint unit ## install missing tools, then run the lints and all tests that need no root
 
-tools: ## install what the tests drive (Debian's redis-server, redis-tools, clients, job queues, suites of others)
+tools: ## install the tests' dependencies: Redis, client libraries, other projects' test suites
 	scripts/install-test-tools
 	scripts/fetch-test-suites
 
-lint: ## format check, and clippy with warnings as errors
+lint: ## check the formatting, and run clippy with warnings denied
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 
-# The benches run once each as tests too, so that they and the answers they check do not rot. Most integration tests
-# wait for other processes, so more of them run at once than there are cores.
-unit: ## all tests: unit, property, model, integration, benches once each
-	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$((2 * $$(nproc)))} $(CARGO) test --workspace --tests --benches --no-fail-fast
+# The benchmarks also run once, so that they keep working and their results are checked.
+unit: export RINGFORT_SKIP_LOG = $(TARGET_DIRECTORY)/tmp/skipped-tests
+unit: ## run the unit, property, model and integration tests; ARGS='filter'
+	@rm -f "$$RINGFORT_SKIP_LOG"
+	$(NEXTEST) $(ARGS)
+	$(if $(ARGS),,$(CARGO) test --workspace --bench '*')
+	@cat "$$RINGFORT_SKIP_LOG" 2>/dev/null || true
 
-test-shipping: tools package ## the package under systemd in a fresh Debian, the containers in Podman; needs root; ARGS='-k name'
+audit: ## check the API documentation, the dependencies and the GitHub workflow
+	scripts/install-test-tools audit
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --document-private-items
+	$(CARGO) deny --all-features check bans licenses sources
+	actionlint
+
+test-shipping: tools package ## run the tests that need root: cgroups, the package, the containers; ARGS='-k name'
+	scripts/install-test-tools shipping
+	$(if $(ARGS),,$(NEXTEST) $(AS_ROOT) --run-ignored only -E 'binary(node)')
 	packaging/tests/run "$(TARGET_DIRECTORY)/package" $(ARGS)
 
-loom: ## only the model-checked tests: claims, looks, inboxes, the meeting of cores, the replication log (part of unit)
+loom: ## run only the model-checked tests of shared memory (also part of `make unit`)
 	$(CARGO) test -p ringfort-core -p ringfort-net -p ringfort-replication --lib model
 
-sim: ## run SEEDS simulated clusters, or one and print what its nodes do; SEED=…
+sim: ## run SEEDS cluster simulations, or trace one with SEED=…
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib a_thousand_clusters -- --nocapture
 
-sim-fleets: ## the same for clusters with data: nodes die while clients write and slots move; SEED=…
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib what_was_confirmed -- --nocapture
+sim-fleets: ## the same with data: nodes fail while clients write and slots migrate
+	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib confirmed_writes_survive -- --nocapture
 
-sim-sentinels: ## the same for simulated groups of sentinels; SEED=…
+sim-sentinels: ## the same for groups of sentinels
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib a_thousand_sentinels -- --nocapture
 
-sim-large: ## simulate 1,000 nodes that lose a third of their primaries: minutes, 6 GB; PRIMARIES=500
+sim-large: ## simulate 1,000 nodes that lose a third of their primaries (minutes, 6 GB); PRIMARIES=500
 	PRIMARIES=$(PRIMARIES) $(CARGO) test --release -p ringfort-cluster --lib a_thousand_nodes -- --ignored --nocapture --test-threads 1
 
-fuzz: tools ## the property tests with CASES cases each, the comparisons with Redis with SEEDS seeds
+fuzz: tools ## run the property tests with CASES cases and the comparisons with Redis with SEEDS seeds
 	PROPTEST_CASES=$(CASES) $(CARGO) test --workspace --lib
 	RINGFORT_SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --test node -- differential:: dump_restore any_command
 
-manual: ## write the manual's tables anew, from the tables of commands and directives
-	RINGFORT_WRITE_MANUAL=1 $(CARGO) test --workspace --bin ringfort the_manual_has
+manual: ## regenerate the manual's tables of commands and directives
+	RINGFORT_WRITE_MANUAL=1 $(CARGO) test --workspace --tests the_manual_has
 
-bench: ## criterion benches of the parts; ARGS='filter'
+bench: ## run the criterion microbenchmarks; ARGS='filter'
 	$(CARGO) bench -p ringfort-bench -- $(ARGS)
 
 compare: build ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
@@ -106,5 +126,5 @@ flamegraph: ## profile a node under load into perf/flamegraph-*.svg; ARGS='--ver
 	RUSTFLAGS="$(RUSTFLAGS) -C force-frame-pointers=yes" $(CARGO) build --release -p ringfort-node --target-dir "$(TARGET_DIRECTORY)/flamegraph"
 	$(CARGO) run --release -p ringfort-perf -- flamegraph --ringfort "$(TARGET_DIRECTORY)/flamegraph/release/ringfort" $(ARGS)
 
-clean: ## remove what was built
+clean: ## remove the build output
 	$(CARGO) clean

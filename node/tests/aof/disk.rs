@@ -15,6 +15,7 @@ use crate::common::cluster::member;
 use crate::common::disk::{InjectedDiskFault, cut_power, on_faulty_disk};
 use crate::common::node::TemporaryDirectory;
 use crate::common::replication::{Server, assert_same_data, config_set, digest, follow, number};
+use crate::common::skip::skip;
 use crate::common::{Client, Node, Reply, Start, eventually, transcript};
 
 fn faulty(appendfsync: &str) -> Node {
@@ -209,7 +210,7 @@ fn on_disk_of(bytes: usize, start: Start, place: &TemporaryDirectory) -> Option<
     let mount = format!("mount -t tmpfs -o size={bytes} none '{place}' && exec \"$0\" \"$@\"");
     let apart = ["unshare", if is_root { "-m" } else { "-rm" }, "sh", "-c", &mount];
     if !Command::new(apart[0]).args(&apart[1..]).arg("true").status().is_ok_and(|it| it.success()) {
-        eprintln!("skipped: this system does not allow mount namespaces");
+        skip("this system does not allow mount namespaces");
         return None;
     }
     let node = start.option("--rdbcompression", "no").option("--dir", place).through(&apart).node();

@@ -3,7 +3,8 @@
 use std::process::Command;
 
 use crate::common::check::{CheckDirectory, fixture};
-use crate::common::node::{Process, free_port, ringfort_binary};
+use crate::common::node::{Process, ringfort_binary};
+use crate::common::ports::free_port;
 
 #[test]
 fn invalid_arguments_are_reported() {

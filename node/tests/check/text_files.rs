@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::common::check::{CheckDirectory, fixture};
-use crate::common::node::free_port;
+use crate::common::ports::free_port;
 use crate::common::{Client, Start};
 
 const NODES_FILES: &str = "../../cluster/src/nodes_conf/fixtures";

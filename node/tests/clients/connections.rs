@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
 
 use crate::common::client::frame;
+use crate::common::skip::skip;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 fn printed(output: &Output) -> String {
@@ -176,7 +177,7 @@ fn every_bound_address_is_served() {
 #[test]
 fn ipv6_is_served() {
     if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
-        eprintln!("skipped: this machine has no IPv6 loopback");
+        skip("this machine has no IPv6 loopback");
         return;
     }
     let node = Start::ringfort(2).words(&["--bind", "127.0.0.1", "-::1"]).node();
@@ -210,7 +211,7 @@ fn non_loopback_address() -> Option<Ipv4Addr> {
 #[test]
 fn protected_mode_rejects_non_loopback_clients() {
     let Some(outer) = non_loopback_address() else {
-        eprintln!("skipped: this machine has no non-loopback address");
+        skip("this machine has no non-loopback address");
         return;
     };
     let bind = ["--bind".to_owned(), "127.0.0.1".to_owned(), outer.to_string()];

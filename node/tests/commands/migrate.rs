@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
-use crate::common::node::free_port;
+use crate::common::ports::free_port;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 fn migrate(client: &mut Client, to: &Node, rest: &str) -> Reply {

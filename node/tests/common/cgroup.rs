@@ -1,8 +1,7 @@
 //! Runs a node under a real memory limit, in a new cgroup.
 //!
-//! No existing cgroup is changed, and no process but the node is moved. This needs root, or with
-//! cgroup v2 a delegated subtree. Otherwise the tests fail, unless `RINGFORT_WITHOUT_CGROUPS` is
-//! set: then they compare the node's peak RSS with the limit instead, and say so on the terminal.
+//! No existing cgroup is changed, and no process but the node is moved. This needs root, or
+//! with cgroup v2 a delegated subtree.
 
 use std::fs;
 use std::io::{self, Write};
@@ -13,54 +12,24 @@ use std::time::{Duration, Instant};
 
 use super::node::{DEADLINE, Node, Start};
 
-const OPT_OUT: &str = "RINGFORT_WITHOUT_CGROUPS";
-
-/// Create it before the node, so that it is dropped after the node.
-pub struct MemoryLimit {
-    bytes: u64,
-    cgroup: Option<Cgroup>,
-}
+/// A cgroup with a memory limit. Create it before the node, so that it is dropped after the node.
+pub struct MemoryLimit(Cgroup);
 
 impl MemoryLimit {
     pub fn new(bytes: u64) -> MemoryLimit {
-        if std::env::var_os(OPT_OUT).is_some() {
-            // The test harness would capture `eprintln!`.
-            let test = thread::current().name().unwrap_or_default().to_owned();
-            let _ = writeln!(io::stderr(), "WEAKER CHECK: {test} has no cgroup ({OPT_OUT})");
-            return MemoryLimit { bytes, cgroup: None };
-        }
-        let cgroup = Cgroup::create(bytes).unwrap_or_else(|error| {
-            panic!(
-                "cannot create a cgroup with a memory limit: {error}\n\
-                 Set {OPT_OUT}=1 to check the node's peak RSS against the limit instead."
-            )
-        });
-        MemoryLimit { bytes, cgroup: Some(cgroup) }
+        MemoryLimit(Cgroup::create(bytes).expect("create a cgroup with a memory limit"))
     }
 
-    /// Whether the kernel enforces the limit, and the node can see it.
-    pub fn is_enforced(&self) -> bool {
-        self.cgroup.is_some()
-    }
-
-    /// Makes the node join the cgroup before it allocates any memory.
+    /// Makes the node join the cgroup before it allocates anything.
     pub fn apply_to(&self, start: Start) -> Start {
-        let Some(cgroup) = &self.cgroup else { return start };
-        let processes = cgroup.path.join("cgroup.procs");
+        let processes = self.0.path.join("cgroup.procs");
         start.through(&["sh", "-c", r#"echo $$ > "$0" && exec "$@""#, processes.to_str().unwrap()])
     }
 
     #[track_caller]
     pub fn assert_respected_by(&self, node: &mut Node) {
         assert!(node.is_running(), "the node has exited:\n{}", node.log());
-        match &self.cgroup {
-            Some(cgroup) => assert_eq!(cgroup.oom_kills(), Some(0), "OOM kills"),
-            None => {
-                // The kernel could reclaim the binary's pages, of which a debug build has many.
-                let peak = node.status_bytes("VmHWM") - node.status_bytes("RssFile");
-                assert!(peak <= self.bytes, "peak RSS {peak}, limit {}", self.bytes);
-            }
-        }
+        assert_eq!(self.0.oom_kills(), Some(0), "OOM kills");
     }
 }
 

@@ -4,7 +4,8 @@
 use std::process::Command;
 
 use super::client::Client;
-use super::node::{Node, Process, Start, eventually, free_port};
+use super::node::{Node, Process, Start, eventually};
+use super::ports::free_port;
 use super::replication::Server;
 use super::reply::Reply;
 

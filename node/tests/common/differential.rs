@@ -33,7 +33,7 @@ pub const SCAN_ALL: &str = "SCAN-ALL";
 /// Number of commands between two digest comparisons.
 const DIGEST_EVERY: usize = 500;
 
-/// Runs `seeds` sequences of `steps` commands against Redis and a node with `shards` workers, and
+/// Runs `seeds` sequences of `steps` commands against Redis and a node with `workers` workers, and
 /// panics on any difference.
 ///
 /// `RINGFORT_SEED=n` runs only that seed; `RINGFORT_SEEDS=n` runs `n` seeds.

@@ -1,10 +1,9 @@
 //! Injects write errors, hangs and power loss into a node's incremental AOF files, using `disk.c`.
 
 use std::fs::{self, File};
-use std::process::Command;
-use std::sync::OnceLock;
 
 use super::append_only::{aof_directory, files, kill};
+use super::preload::with_preloaded;
 use super::{Node, Random, Start};
 
 #[derive(Clone, Copy, Debug)]
@@ -26,18 +25,7 @@ impl InjectedDiskFault {
 }
 
 pub fn on_faulty_disk(start: Start) -> Start {
-    static PRELOAD: OnceLock<String> = OnceLock::new();
-    let preload = PRELOAD.get_or_init(|| {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/disk.c");
-        let library = concat!(env!("CARGO_TARGET_TMPDIR"), "/disk.so");
-        // Build under a temporary name, because a concurrent test run may be using the library.
-        let new = format!("{library}.{}", std::process::id());
-        let built = Command::new("cc").args(["-shared", "-fPIC", source, "-o", &new]).status();
-        assert!(built.expect("run cc").success());
-        fs::rename(new, library).unwrap();
-        format!("LD_PRELOAD={library}")
-    });
-    start.in_memory().through(&["env", preload])
+    with_preloaded(start.in_memory(), "common/disk.c")
 }
 
 /// Simulates power loss: kills the node and discards all AOF data that was not synced.

@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -16,6 +16,7 @@ use ringfort_tls::Context;
 use ringfort_tls::testing::CertificateDirectory;
 
 use super::client::Client;
+use super::ports::free_port;
 use super::tls::showing;
 
 /// Time limit for startup, shutdown or an awaited condition. It is generous because builds may
@@ -31,20 +32,6 @@ pub fn ringfort_binary() -> PathBuf {
 /// Returns true if `RINGFORT_BIN` points to redis-server instead of Ringfort.
 pub fn testing_redis() -> bool {
     ringfort_binary().file_name() == Some(OsStr::new("redis-server"))
-}
-
-/// Returns a currently free port below the ephemeral range. Another process may take it before the
-/// server binds it, in which case startup is retried.
-pub fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let step = NEXT.fetch_add(1, Ordering::Relaxed);
-        let start = std::process::id().wrapping_mul(97);
-        let port = 12_000 + (start.wrapping_add(step * 7) % 20_000) as u16;
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return port;
-        }
-    }
 }
 
 /// Polls `check` until it returns `Some`. Panics with `what` after the deadline.

@@ -1,7 +1,7 @@
 //! A node in cluster mode accepts and rejects the same commands as Redis 7.0, with the same error
 //! text.
 
-use crate::common::node::free_port;
+use crate::common::ports::free_port;
 use crate::common::{Node, Reply, Start, eventually};
 
 /// One command per line, all sent by the same client.

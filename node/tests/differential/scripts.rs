@@ -2,7 +2,7 @@
 
 use crate::common::Start;
 use crate::common::differential::compare;
-use crate::common::node::free_port;
+use crate::common::ports::free_port;
 use crate::common::replication::follow_port;
 use crate::common::script_commands::{computations, functions, scripts};
 

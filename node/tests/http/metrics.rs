@@ -8,7 +8,8 @@ use std::process::{Command, Stdio};
 
 use crate::common::cluster::{OURS, cluster};
 use crate::common::http::{AS_ANN, Metrics, get, request};
-use crate::common::node::{Process, free_port};
+use crate::common::node::Process;
+use crate::common::ports::free_port;
 use crate::common::proxy::{proxy_for_servers, wait_until_backend_down};
 use crate::common::replication::{Server, replica_of, wait_until_caught_up};
 use crate::common::sentinel::{GROUP, Settings, wait_until_met, watch};

@@ -22,23 +22,22 @@ const ANONYMOUS_BYTES_MAX: u64 = MAXMEMORY * 11 / 10 + 16 * MB + BUFFER_BYTES;
 const CONTAINER_BYTES: u64 = ANONYMOUS_BYTES_MAX / MB * MB + 16 * MB;
 
 #[test]
+#[ignore = "needs root: make test-shipping"]
 fn a_full_cache_on_one_worker_survives_snapshots_replicas_and_scripts() {
     check_full_cache(1);
 }
 
 #[test]
+#[ignore = "needs root: make test-shipping"]
 fn a_full_cache_on_four_workers_survives_snapshots_replicas_and_scripts() {
     check_full_cache(4);
 }
 
 #[test]
+#[ignore = "needs root: make test-shipping"]
 fn info_shows_the_container_limit_and_maxmemory_percent_uses_it() {
     for bytes in [200 * MB, 320 * MB] {
         let limit = MemoryLimit::new(bytes);
-        if !limit.is_enforced() {
-            // The user has opted out of cgroups and was warned, so there is no limit to read.
-            return;
-        }
         let node = limit.apply_to(Start::ringfort(1).option("--maxmemory", "75%")).node();
         assert_eq!(number(&node, "container_memory_limit") as u64, bytes);
         assert_eq!(number(&node, "maxmemory") as u64, bytes / 4 * 3);
@@ -49,6 +48,7 @@ fn info_shows_the_container_limit_and_maxmemory_percent_uses_it() {
 
 /// Regression: loading a collection must not hold its whole serialized form in memory as well.
 #[test]
+#[ignore = "needs root: make test-shipping"]
 fn a_node_with_one_big_hash_restarts_in_one_and_a_half_times_its_size() {
     let start = |workers| Start::ringfort(workers).option("--rdbcompression", "no");
     let source = start(1).on_disk().node();

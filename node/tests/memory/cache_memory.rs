@@ -280,14 +280,11 @@ fn a_sync_that_outgrows_its_limit_is_aborted_instead_of_evicting() {
 /// If a transfer's buffers would exceed the container's memory limit, the transfer is aborted and
 /// the process survives.
 #[test]
+#[ignore = "needs root: make test-shipping"]
 fn a_stalled_transfer_is_aborted_before_the_container_runs_out_of_memory() {
     const LIMIT: u64 = 64 * MB;
     for (workers, is_sync) in [(1, true), (4, true), (4, false)] {
         let container = MemoryLimit::new(112 * MB);
-        if !container.is_enforced() {
-            // The user has opted out of cgroups and was warned, so the node sees no limit.
-            return;
-        }
         let start = cache(workers, LIMIT).option("--rdb-key-save-delay", "1000000");
         let mut primary = container.apply_to(start).node();
         let (mut client, replica) = (primary.connect(), Server::Ours(1).node());

@@ -1,24 +1,16 @@
 //! Snapshots do not depend on how sysfs describes the disks.
 
-use std::process::Command;
-
 use crate::common::append_only::{assert_survives_a_kill, rewrite};
-use crate::common::node::TemporaryDirectory;
+use crate::common::preload::with_preloaded;
 use crate::common::replication::write_bytes;
 use crate::common::{Reply, Start};
 
 /// Regression: SAVE and the AOF work when block device MAJOR:0 is a partition.
 #[test]
 fn snapshots_are_written_when_the_first_block_device_is_a_partition() {
-    let directory = TemporaryDirectory::new();
-    let library = directory.path().join("disk_geometry.so");
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/persistence/disk_geometry.c");
-    let built = Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status();
-    assert!(built.expect("run cc").success());
-    let preload = format!("LD_PRELOAD={}", library.display());
     for (workers, appendonly) in [(1, "no"), (4, "yes")] {
         let start = Start::ringfort(workers).option("--appendonly", appendonly);
-        let mut node = start.through(&["env", &preload]).node();
+        let mut node = with_preloaded(start, "persistence/disk_geometry.c").node();
         let maps = std::fs::read_to_string(format!("/proc/{}/maps", node.pid())).unwrap();
         assert!(maps.contains("disk_geometry.so"), "the library is not loaded");
         // Enough for several direct writes and a tail.

@@ -5,7 +5,8 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Output, Stdio};
 
-use crate::common::node::{Process, TemporaryDirectory, free_port, ringfort_binary, testing_redis};
+use crate::common::node::{Process, TemporaryDirectory, ringfort_binary, testing_redis};
+use crate::common::ports::free_port;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 /// Runs the binary to completion and returns its output.
@@ -569,11 +570,9 @@ fn exiting_node_leaves_its_successors_files() {
 }
 
 #[test]
+#[ignore = "needs root: make test-shipping"]
 fn the_stock_configuration_of_debian_starts_a_node() {
-    let Ok(stock) = fs::read_to_string("/etc/redis/redis.conf") else {
-        eprintln!("skipped: /etc/redis/redis.conf is missing or unreadable");
-        return;
-    };
+    let stock = fs::read_to_string("/etc/redis/redis.conf").expect("read Debian's redis.conf");
     assert!(stock.contains("daemonize yes"));
     // The file is copied unchanged. Command-line options override the port, files and directory.
     let directory = TemporaryDirectory::new();

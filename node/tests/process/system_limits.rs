@@ -4,8 +4,8 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::process::Command;
 
+use crate::common::preload::with_preloaded;
 use crate::common::{Start, eventually};
 
 /// Configures a node with a locked-memory limit of `bytes`, which it shares with the user's other
@@ -23,19 +23,6 @@ fn locking(bytes: u64) -> String {
     format!("prlimit --memlock={bytes}:{bytes}{ordinary}")
 }
 
-/// Returns true if the kernel counts io_uring rings as locked memory, by requesting a 3 MiB ring
-/// under a 1 MiB limit. The version is no guide: 6.14 started counting them, but a 7.3 kernel did
-/// not.
-fn rings_count_as_locked() -> bool {
-    let setup = libc::SYS_io_uring_setup;
-    let ask = format!(r#"$p = "\0" x 120; print syscall({setup}, 32768, $p) < 0 ? 0 + $! : 0"#);
-    let asked =
-        Command::new("env").args(locking(1 << 20).split(' ')).args(["perl", "-e", &ask]).output();
-    let errno: i32 = String::from_utf8(asked.unwrap().stdout).unwrap().parse().expect("an answer");
-    assert!([0, libc::ENOMEM].contains(&errno), "errno {errno}");
-    errno != 0
-}
-
 /// Regression: several nodes with sixteen workers must start within the default locked-memory
 /// limit. Registered buffers count once per ring, and in units of huge pages if they lie in one.
 #[test]
@@ -51,11 +38,8 @@ fn several_nodes_of_sixteen_workers_start_with_the_default_memlock_limit() {
 /// Regression: a node that cannot create its rings must fail before it reports that it is ready.
 #[test]
 fn a_node_without_memory_for_its_rings_does_not_start_and_says_why() {
-    if !rings_count_as_locked() {
-        eprintln!("skipped: this kernel does not count rings as locked memory");
-        return;
-    }
-    let (status, log) = with_locked_memory(16, 1 << 20).refused();
+    let start = with_locked_memory(16, 1 << 20);
+    let (status, log) = with_preloaded(start, "process/no_ring_memory.c").refused();
     assert!(!status.success());
     assert!(log.contains("1024 KiB") && log.contains("ulimit -l"), "{log}");
     assert_eq!(log.matches("io_uring").count(), 1, "the error is logged once:\n{log}");
@@ -107,10 +91,9 @@ impl Drop for HalfCpu {
 /// Regression: the default number of workers must follow the container's CPU quota, not the
 /// machine's CPU count.
 #[test]
+#[ignore = "needs root: make test-shipping"]
 fn worker_count_follows_the_cgroup_cpu_quota() {
-    let Some(group) = HalfCpu::new() else {
-        return;
-    };
+    let group = HalfCpu::new().expect("create a cgroup with a CPU quota");
     let enter = format!("echo $$ > {}/cgroup.procs && exec \"$@\"", group.0.display());
     let node = Start::ringfort(0).through(&["sh", "-c", &enter, "sh"]).node();
     if !node.is_redis() {

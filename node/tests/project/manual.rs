@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::common::node::TemporaryDirectory;
+use crate::common::skip::skip;
 
 /// Commands to skip, because `cargo test` has already built the binary.
 const NOT_HERE: &[&str] = &["cargo install"];
@@ -44,7 +45,7 @@ fn check(page: &str) {
         status.unwrap().success()
     };
     if !run(&["true"]) {
-        eprintln!("{page} was skipped: this system does not allow namespaces");
+        skip("this system does not allow namespaces");
         return;
     }
     let is_done = run(&["timeout", "240", "bash", "page.sh"]);

@@ -4,7 +4,7 @@
 
 use std::thread;
 
-use crate::common::node::free_port;
+use crate::common::ports::free_port;
 use crate::common::replication::{
     PAIRS, Server, Stopped, Writer, assert_same_data, config_set, fill, follow, follow_port,
     number, replica_of, syncs, wait_for_link, wait_for_link_down, wait_until_caught_up,

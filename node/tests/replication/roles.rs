@@ -1,7 +1,8 @@
 //! Behaviour of the primary and replica roles: ROLE, INFO, CLIENT LIST, rejected reads and writes,
 //! authentication, key expiry, and invalid commands.
 
-use crate::common::node::{Process, free_port};
+use crate::common::node::Process;
+use crate::common::ports::free_port;
 use crate::common::replication::{
     PAIRS, Server, Stopped, assert_same_data, config_set, follow, follow_port, link_is_up, number,
     offset, replica_of, replication_field, syncs, wait_for_link, wait_for_link_down,

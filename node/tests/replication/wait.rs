@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::node::free_port;
+use crate::common::ports::free_port;
 use crate::common::replication::{
     PAIRS, Server, Stopped, assert_same_data, config_set, follow, follow_port, info_number_with,
     offset, replica_of, syncs, wait_for_link, write_bytes,

@@ -4,7 +4,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use crate::common::node::{Process, free_port};
+use crate::common::node::Process;
+use crate::common::ports::free_port;
 use crate::common::replication::{Server, assert_same_data, wait_for_link};
 use crate::common::{Client, Node, Reply, eventually};
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use crate::common::node::free_port;
+use crate::common::ports::free_port;
 use crate::common::replication::Server;
 use crate::common::sentinel::{GROUP, Settings, ask, group, primary_port, wait_until_met, watch};
 use crate::common::{Node, Reply, eventually};

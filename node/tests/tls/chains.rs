@@ -56,9 +56,9 @@ fn the_ca_directory_is_searched_by_the_hash_of_a_subject() {
     let named = root().subject("/O=  Two   Words/CN=Root+OU=Unit/L=Zürich");
     let old_key = named.clone().key("ec:old");
     both.install(&[old_key, leaf()]);
-    let old_root = both.certificates.text("trusted.crt");
+    let old_root = both.directory.text("trusted.crt");
     both.install(&[named, leaf()]);
-    let certificates = &both.certificates;
+    let certificates = &both.directory;
     let hash = certificates.openssl("x509 -noout -hash -in trusted.crt").trim().to_owned();
     certificates.write("old.crt", &old_root);
     for (number, (ca_file, links, is_accepted)) in [

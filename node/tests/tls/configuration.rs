@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use crate::common::node::free_port;
+use crate::common::ports::free_port;
 use crate::common::replication::{config_set, number};
 use crate::common::tls::*;
 use crate::common::{Client, Node, Reply, Start, eventually};

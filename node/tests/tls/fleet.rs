@@ -2,7 +2,7 @@
 //! otherwise, no process has a plain-text port, so all traffic must use TLS.
 
 use crate::common::cluster::{self, OURS, member, wait_until_replica_of, wait_until_settled};
-use crate::common::node::free_port;
+use crate::common::ports::free_port;
 use crate::common::replication::{
     Server, Writer, assert_same_data, config_set, fill, follow, number, wait_for_link,
 };

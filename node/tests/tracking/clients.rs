@@ -5,7 +5,8 @@ use std::fs;
 use std::process::Command;
 
 use crate::common::cluster::cluster;
-use crate::common::node::{TemporaryDirectory, free_port};
+use crate::common::node::TemporaryDirectory;
+use crate::common::ports::free_port;
 use crate::common::programs::check_script;
 use crate::common::replication::Server;
 use crate::common::tls::{CertificateDirectory, showing};
