@@ -117,59 +117,37 @@ impl ShardPorts {
     }
 }
 
-/// A node's flags, with the bit values of the wire format.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NodeFlags(pub u16);
-
-impl NodeFlags {
-    pub const PRIMARY: NodeFlags = NodeFlags(1 << 0);
-    pub const REPLICA: NodeFlags = NodeFlags(1 << 1);
-    /// The node does not answer the reporting node (`PFAIL`, shown as `fail?`).
-    pub const MAYBE_FAILED: NodeFlags = NodeFlags(1 << 2);
-    /// A majority of primaries reports that the node does not answer.
-    pub const FAILED: NodeFlags = NodeFlags(1 << 3);
-    pub const MYSELF: NodeFlags = NodeFlags(1 << 4);
-    /// The handshake is in progress, so the node's real ID is not known yet.
-    pub const HANDSHAKE: NodeFlags = NodeFlags(1 << 5);
-    pub const NO_ADDRESS: NodeFlags = NodeFlags(1 << 6);
-    /// The node must be sent a MEET.
-    pub const MEET: NodeFlags = NodeFlags(1 << 7);
-    /// A primary that has had replicas, which makes it eligible for replica migration.
-    pub const MIGRATE_TO: NodeFlags = NodeFlags(1 << 8);
-    /// A replica that does not take part in automatic failover.
-    pub const NO_FAILOVER: NodeFlags = NodeFlags(1 << 9);
-    /// The node supports heartbeat extensions.
-    pub const EXTENSIONS: NodeFlags = NodeFlags(1 << 10);
-    /// The node supports PUBLISH with a light header.
-    pub const LIGHT_PUBLISH: NodeFlags = NodeFlags(1 << 11);
-    /// The node supports module messages with a light header, and accepts a MEET from a node that
-    /// it already knows.
-    pub const LIGHT_MODULE: NodeFlags = NodeFlags(1 << 12);
-    /// A replica that sees its primary as failed.
-    pub const MY_PRIMARY_FAILED: NodeFlags = NodeFlags(1 << 13);
-    /// The node wants to be told when a vote is refused.
-    pub const AUTH_NACK: NodeFlags = NodeFlags(1 << 14);
-
-    /// Whether all of `flags` are set.
-    pub const fn has(self, flags: NodeFlags) -> bool {
-        self.0 & flags.0 == flags.0
-    }
-
-    /// Whether at least one of `flags` is set.
-    pub const fn has_any(self, flags: NodeFlags) -> bool {
-        self.0 & flags.0 != 0
-    }
-
-    pub const fn with(self, flags: NodeFlags) -> NodeFlags {
-        NodeFlags(self.0 | flags.0)
-    }
-
-    pub const fn without(self, flags: NodeFlags) -> NodeFlags {
-        NodeFlags(self.0 & !flags.0)
-    }
-
-    pub fn set(&mut self, flags: NodeFlags, on: bool) {
-        *self = if on { self.with(flags) } else { self.without(flags) };
+bitflags::bitflags! {
+    /// A node's flags, with the bit values of the wire format.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct NodeFlags: u16 {
+        const PRIMARY = 1 << 0;
+        const REPLICA = 1 << 1;
+        /// The node does not answer the reporting node (`PFAIL`, shown as `fail?`).
+        const MAYBE_FAILED = 1 << 2;
+        /// A majority of primaries reports that the node does not answer.
+        const FAILED = 1 << 3;
+        const MYSELF = 1 << 4;
+        /// The handshake is in progress, so the node's real ID is not known yet.
+        const HANDSHAKE = 1 << 5;
+        const NO_ADDRESS = 1 << 6;
+        /// The node must be sent a MEET.
+        const MEET = 1 << 7;
+        /// A primary that has had replicas, which makes it eligible for replica migration.
+        const MIGRATE_TO = 1 << 8;
+        /// A replica that does not take part in automatic failover.
+        const NO_FAILOVER = 1 << 9;
+        /// The node supports heartbeat extensions.
+        const EXTENSIONS = 1 << 10;
+        /// The node supports PUBLISH with a light header.
+        const LIGHT_PUBLISH = 1 << 11;
+        /// The node supports module messages with a light header, and accepts a MEET from a node that
+        /// it already knows.
+        const LIGHT_MODULE = 1 << 12;
+        /// A replica that sees its primary as failed.
+        const MY_PRIMARY_FAILED = 1 << 13;
+        /// The node wants to be told when a vote is refused.
+        const AUTH_NACK = 1 << 14;
     }
 }
 

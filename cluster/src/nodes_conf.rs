@@ -173,7 +173,7 @@ impl ParsedFile {
                 node.primary = if primary == "-" { None } else { Some(node_id(primary)?) };
                 let time = |text| number(text, "time").map(|ms: u64| Some(ms).filter(|ms| *ms > 0));
                 (node.ping_sent_ms, node.pong_received_ms) = (time(ping)?, time(pong)?);
-                node.is_connected = link == "connected" && !node.flags.has(NodeFlags::MYSELF);
+                node.is_connected = link == "connected" && !node.flags.contains(NodeFlags::MYSELF);
                 let config_epoch = number(config_epoch, "config epoch")?;
                 // A replica's line shows its primary's config epoch.
                 node.config_epoch = if node.primary.is_some() { 0 } else { config_epoch };
@@ -185,7 +185,7 @@ impl ParsedFile {
 
     fn take_node(&mut self, node: Node, slots: &[&str]) -> Parsed<()> {
         let id = node.id;
-        if node.flags.has(NodeFlags::MYSELF) && self.myself.replace(id).is_some() {
+        if node.flags.contains(NodeFlags::MYSELF) && self.myself.replace(id).is_some() {
             return Err("more than one node has the 'myself' flag".into());
         }
         let mut own = SlotSet::default();
@@ -340,7 +340,7 @@ fn node_flags(text: &str) -> Parsed<NodeFlags> {
             other => other,
         };
         let known = FLAG_WORDS.iter().find(|(_, known)| *known == word);
-        known.map(|(flag, _)| flags.with(*flag)).ok_or_else(|| wrong(word, "flag"))
+        known.map(|(flag, _)| flags.union(*flag)).ok_or_else(|| wrong(word, "flag"))
     })
 }
 

@@ -156,24 +156,24 @@ impl Node {
     }
 
     pub fn is_primary(&self) -> bool {
-        self.flags.has(NodeFlags::PRIMARY)
+        self.flags.contains(NodeFlags::PRIMARY)
     }
 
     pub fn is_replica(&self) -> bool {
-        self.flags.has(NodeFlags::REPLICA)
+        self.flags.contains(NodeFlags::REPLICA)
     }
 
     pub fn is_in_handshake(&self) -> bool {
-        self.flags.has(NodeFlags::HANDSHAKE)
+        self.flags.contains(NodeFlags::HANDSHAKE)
     }
 
     pub fn has_failed(&self) -> bool {
-        self.flags.has(NodeFlags::FAILED)
+        self.flags.contains(NodeFlags::FAILED)
     }
 
     /// Whether the node is marked as `FAIL` or `PFAIL`.
     pub fn is_suspect(&self) -> bool {
-        self.flags.has_any(NodeFlags::FAILED.with(NodeFlags::MAYBE_FAILED))
+        self.flags.intersects(NodeFlags::FAILED.union(NodeFlags::MAYBE_FAILED))
     }
 
     /// Whether the node votes on failures and in elections, which only primaries with slots do.
@@ -186,7 +186,7 @@ impl ClusterState {
     /// Creates a single-node cluster in which `node` is this node. Its slots are ignored; add them
     /// with [`ClusterState::assign`].
     pub fn new(mut node: Node) -> ClusterState {
-        node.flags = node.flags.with(NodeFlags::MYSELF);
+        node.flags = node.flags.union(NodeFlags::MYSELF);
         (node.slots, node.slots_len) = (SlotSet::default(), 0);
         ClusterState {
             myself: node.id,

@@ -132,7 +132,7 @@ fn categories<R: Role>(client: &Client<R>, name: Option<&[u8]>) -> Answer {
         || Error::text(format!("ERR Unknown category '{:.128}'", String::from_utf8_lossy(name)));
     let category = Acl::named(name).ok_or_else(unknown)?;
     let members =
-        rows::ALL.iter().filter(|spec| spec.is_for(R::AUDIENCE) && spec.acl.has(category));
+        rows::ALL.iter().filter(|spec| spec.is_for(R::AUDIENCE) && spec.acl.intersects(category));
     Ok(list(client, members.map(|spec| spec.name)))
 }
 

@@ -100,7 +100,7 @@ fn route<R: Role>(
     prepared: &R::Prepared,
 ) -> Flow {
     connection.wrote |= command.spec.may_write();
-    connection.acknowledges_writes |= command.spec.flags.has(Flags::WRITE);
+    connection.acknowledges_writes |= command.spec.flags.contains(Flags::WRITE);
     role.route(index, connection, command, prepared)
 }
 
@@ -120,7 +120,7 @@ fn dispatch_checked<R: Role>(
         role.server_mut().deliver_deferred_pushes(index, connection);
     }
     connection.write_invalidations();
-    if !connection.session.authenticated && !spec.flags.has(Flags::NO_AUTH) {
+    if !connection.session.authenticated && !spec.flags.contains(Flags::NO_AUTH) {
         return reject(role, connection, spec, Error::NO_AUTH);
     }
     if let Some(flow) = access::refuse(role, connection, command) {

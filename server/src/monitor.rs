@@ -211,8 +211,8 @@ pub fn write_line(lines: &mut Vec<u8>, database: usize, label: &str, command: &C
     let spec = command.spec;
     // Scripts are shown despite the flag: the code that runs one reports it before its commands.
     let is_passed_over =
-        spec.flags.has(Flags::SKIP_MONITOR) && !matches!(spec.handler, Handler::Script(_));
-    if spec.flags.has(Flags::ADMIN) || is_passed_over {
+        spec.flags.contains(Flags::SKIP_MONITOR) && !matches!(spec.handler, Handler::Script(_));
+    if spec.flags.contains(Flags::ADMIN) || is_passed_over {
         return;
     }
     let us = ringfort_net::clock::wall_clock_us();

@@ -96,7 +96,7 @@ impl Pause {
         let goes_on = |(until, _): &(u64, PauseMode)| now_ms < *until;
         let loading = pauses[PauseBy::Loading as usize].take();
         if loading.is_some_and(|pause| goes_on(&pause))
-            && concerns(&|command| !command.spec.flags.has(Flags::LOADING))
+            && concerns(&|command| !command.spec.flags.contains(Flags::LOADING))
         {
             return true;
         }

@@ -127,10 +127,13 @@ pub fn note<R: Role>(role: &mut R, command: &Command, client: u64, ns: u64) {
     let server = role.server_mut();
     let settings = &server.settings;
     if settings.latency_ms > 0 && ns / 1_000_000 >= settings.latency_ms {
-        let event = if spec.flags.has(Flags::FAST) { "fast-command" } else { "command" };
+        let event = if spec.flags.contains(Flags::FAST) { "fast-command" } else { "command" };
         server.latency.note(event, us / 1_000_000, ns / 1_000_000);
     }
-    if ns < settings.slow_ns || spec.flags.has(Flags::SKIP_SLOWLOG) || settings.slowlog_max == 0 {
+    if ns < settings.slow_ns
+        || spec.flags.contains(Flags::SKIP_SLOWLOG)
+        || settings.slowlog_max == 0
+    {
         return;
     }
     let id = server.shared.next_slow_entry.fetch_add(1, Relaxed);

@@ -195,7 +195,7 @@ impl Machine {
         }
         let mut state = ClusterState::new({
             let mut myself = self.myself().clone();
-            myself.flags = myself.flags.without(NodeFlags::MIGRATE_TO);
+            myself.flags = myself.flags.difference(NodeFlags::MIGRATE_TO);
             myself.shard_id = self.random.id();
             if is_hard {
                 myself.id = self.random.id();

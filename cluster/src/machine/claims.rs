@@ -39,11 +39,11 @@ impl Machine {
         let node = self.state.node_mut(&sender).expect("a member");
         let before = node.flags;
         let told = NodeFlags::NO_FAILOVER
-            .with(NodeFlags::LIGHT_PUBLISH)
-            .with(NodeFlags::LIGHT_MODULE)
-            .with(NodeFlags::MY_PRIMARY_FAILED)
-            .with(NodeFlags::AUTH_NACK);
-        node.flags = NodeFlags(node.flags.without(told).0 | header.flags.0 & told.0);
+            .union(NodeFlags::LIGHT_PUBLISH)
+            .union(NodeFlags::LIGHT_MODULE)
+            .union(NodeFlags::MY_PRIMARY_FAILED)
+            .union(NodeFlags::AUTH_NACK);
+        node.flags = (node.flags - told) | (header.flags & told);
         // Redis sets this flag only in heartbeats, so its absence means nothing.
         if header.reads_extensions {
             node.flags.set(NodeFlags::EXTENSIONS, true);
@@ -129,8 +129,8 @@ impl Machine {
             let node = self.state.node_mut(&sender).expect("a member");
             node.flags = node
                 .flags
-                .without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO))
-                .with(NodeFlags::REPLICA);
+                .difference(NodeFlags::PRIMARY.union(NodeFlags::MIGRATE_TO))
+                .union(NodeFlags::REPLICA);
             self.todo.persist = true;
             self.todo.health = true;
             self.todo.slots_changed = true;
@@ -167,7 +167,7 @@ impl Machine {
             return;
         }
         let had_primary = node.primary.take().is_some();
-        node.flags = node.flags.without(NodeFlags::REPLICA).with(NodeFlags::PRIMARY);
+        node.flags = node.flags.difference(NodeFlags::REPLICA).union(NodeFlags::PRIMARY);
         node.flags.set(NodeFlags::MIGRATE_TO, had_primary);
         self.todo.health = true;
         self.todo.slots_changed = true;
@@ -428,8 +428,8 @@ impl Machine {
         let myself = self.state.myself_mut();
         myself.flags = myself
             .flags
-            .without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO))
-            .with(NodeFlags::REPLICA);
+            .difference(NodeFlags::PRIMARY.union(NodeFlags::MIGRATE_TO))
+            .union(NodeFlags::REPLICA);
         (myself.primary, myself.shard_id) = (Some(primary), shard_id);
         self.end_election();
         self.strays.forget_found();

@@ -163,7 +163,7 @@ impl Machine {
                 }
             } else if node.offset > self.facts.offset {
                 ahead = Some(node.id);
-                has_candidate |= !node.flags.has(NodeFlags::NO_FAILOVER) && !node.is_suspect();
+                has_candidate |= !node.flags.contains(NodeFlags::NO_FAILOVER) && !node.is_suspect();
             }
         }
         let Some(ahead) = ahead else { return true };

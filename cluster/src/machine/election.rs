@@ -237,7 +237,7 @@ impl Machine {
             .nodes()
             .filter(|node| node.primary == myself.primary && node.id != myself.id);
         siblings.filter(|node| {
-            node.is_replica() && !node.is_suspect() && !node.flags.has(NodeFlags::NO_FAILOVER)
+            node.is_replica() && !node.is_suspect() && !node.flags.contains(NodeFlags::NO_FAILOVER)
         })
     }
 
@@ -252,7 +252,7 @@ impl Machine {
     /// Whether this replica is certain to be the best candidate: all siblings see the primary as
     /// failed, so their offsets are final, and none ranks ahead of it.
     fn is_best(&self) -> bool {
-        let agree = self.siblings().all(|node| node.flags.has(NodeFlags::MY_PRIMARY_FAILED));
+        let agree = self.siblings().all(|node| node.flags.contains(NodeFlags::MY_PRIMARY_FAILED));
         agree && self.offset() > 0 && self.rank() == 0
     }
 
@@ -264,7 +264,7 @@ impl Machine {
         let has_chance = |node: &&Node| {
             let validity_ms =
                 self.config.node_timeout_ms * self.config.replica_validity_factor.max(1);
-            node.flags.has(NodeFlags::MIGRATE_TO)
+            node.flags.contains(NodeFlags::MIGRATE_TO)
                 && node.failed_ms.is_some_and(|failed_ms| self.now_ms - failed_ms <= validity_ms)
         };
         failed.filter(|node| node.shard_id < ours).filter(has_chance).count() as u64
@@ -275,7 +275,7 @@ impl Machine {
     /// reported it.
     pub(super) fn announce_primary_failure(&mut self) {
         let flags = &mut self.state.myself_mut().flags;
-        if !flags.has(NodeFlags::MY_PRIMARY_FAILED) {
+        if !flags.contains(NodeFlags::MY_PRIMARY_FAILED) {
             flags.set(NodeFlags::MY_PRIMARY_FAILED, true);
             self.tell_siblings();
         }
@@ -481,7 +481,7 @@ impl Machine {
     pub(super) fn become_primary(&mut self) {
         let myself = self.state.myself_mut();
         myself.primary = None;
-        myself.flags = myself.flags.without(NodeFlags::REPLICA).with(NodeFlags::PRIMARY);
+        myself.flags = myself.flags.difference(NodeFlags::REPLICA).union(NodeFlags::PRIMARY);
         self.end_election();
         self.end_manual_failover();
         self.primary_lost_data = false;

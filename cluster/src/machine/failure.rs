@@ -83,7 +83,7 @@ impl Machine {
     /// Marks a suspected node as failed if a majority agrees. Reports from others are not enough
     /// while the node still answers this one.
     fn judge(&mut self, id: NodeId) {
-        if !self.state.node(&id).is_some_and(|node| node.flags.has(NodeFlags::MAYBE_FAILED)) {
+        if !self.state.node(&id).is_some_and(|node| node.flags.contains(NodeFlags::MAYBE_FAILED)) {
             return;
         }
         let agree = self.reports_len(id) + usize::from(self.myself().may_vote());
@@ -150,7 +150,7 @@ impl Machine {
 
     fn set_suspicion(&mut self, id: NodeId, is_suspect: bool) {
         let node = self.state.node_mut(&id).expect("a member");
-        if node.flags.has(NodeFlags::MAYBE_FAILED) != is_suspect {
+        if node.flags.contains(NodeFlags::MAYBE_FAILED) != is_suspect {
             node.flags.set(NodeFlags::MAYBE_FAILED, is_suspect);
             self.suspects_len =
                 if is_suspect { self.suspects_len + 1 } else { self.suspects_len - 1 };
@@ -180,7 +180,7 @@ mod tests {
         [node(2), node(3)].into_iter().for_each(|node| state.insert(node));
         let config = Config { replica_no_failover: true, ..Config::default() };
         let mut machine = Machine::new(state, config, DataFacts::default(), 1, 0);
-        let says_so = |it: &Machine| it.header().flags.has(NodeFlags::MY_PRIMARY_FAILED);
+        let says_so = |it: &Machine| it.header().flags.contains(NodeFlags::MY_PRIMARY_FAILED);
         machine.handle_fail(other, primary);
         assert!(says_so(&machine));
         machine.settle();

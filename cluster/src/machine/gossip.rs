@@ -46,12 +46,12 @@ impl Machine {
         let is_ringfort = peer.is_some_and(|peer| peer.is_ringfort);
         let names_only = known.reads_names_only || peer.is_some_and(|peer| peer.reads_names_only);
         let reads_extensions = known.reads_extensions
-            || node.is_some_and(|node| node.flags.has(NodeFlags::EXTENSIONS));
+            || node.is_some_and(|node| node.flags.contains(NodeFlags::EXTENSIONS));
         let part = if is_ringfort { OUR_PART } else { PEERS_PART };
         let wanted = (self.state.nodes_len() / part).max(ENTRIES_MIN);
         let is_of_interest = |node: &&Node| {
-            let hidden = NodeFlags::MYSELF.with(NodeFlags::HANDSHAKE).with(NodeFlags::NO_ADDRESS);
-            !node.flags.has_any(hidden.with(NodeFlags::MAYBE_FAILED))
+            let hidden = NodeFlags::MYSELF.union(NodeFlags::HANDSHAKE).union(NodeFlags::NO_ADDRESS);
+            !node.flags.intersects(hidden.union(NodeFlags::MAYBE_FAILED))
                 && Some(node.id) != receiver
                 && (node.is_connected || node.slots_len() > 0)
         };
@@ -69,7 +69,7 @@ impl Machine {
         let mut nodes: Vec<GossipNode> = picked.map(|node| self.entry(node)).collect();
         if self.has_suspects() {
             let suspects =
-                self.state.nodes().filter(|node| node.flags.has(NodeFlags::MAYBE_FAILED));
+                self.state.nodes().filter(|node| node.flags.contains(NodeFlags::MAYBE_FAILED));
             nodes.extend(suspects.map(|node| self.entry(node)));
         }
         let mut extensions =
@@ -127,7 +127,8 @@ impl Machine {
             if entry.id == self.my_id() {
                 continue;
             }
-            let has_failed = entry.flags.has_any(NodeFlags::FAILED.with(NodeFlags::MAYBE_FAILED));
+            let has_failed =
+                entry.flags.intersects(NodeFlags::FAILED.union(NodeFlags::MAYBE_FAILED));
             match self.state.node(&entry.id) {
                 Some(node) if node.is_in_handshake() => {}
                 Some(_) if has_failed => self.add_failure_report(sender, entry.id),
@@ -159,21 +160,21 @@ impl Machine {
             return;
         }
         // The sender can reach the node and we cannot, so its address may have changed.
-        if let Some(ip) = entry.ip.filter(|_| !entry.flags.has(NodeFlags::NO_ADDRESS)) {
+        if let Some(ip) = entry.ip.filter(|_| !entry.flags.contains(NodeFlags::NO_ADDRESS)) {
             self.move_node(entry.id, ip, entry.ports);
         }
     }
 
     fn add_gossiped_node(&mut self, entry: GossipNode) {
-        let hidden = NodeFlags::NO_ADDRESS.with(NodeFlags::HANDSHAKE);
+        let hidden = NodeFlags::NO_ADDRESS.union(NodeFlags::HANDSHAKE);
         if entry.ip.is_none()
-            || entry.flags.has_any(hidden)
+            || entry.flags.intersects(hidden)
             || self.state.forgotten.contains(&entry.id)
         {
             return;
         }
         // The node reports its other details itself once we have connected.
-        let role = NodeFlags(entry.flags.0 & NodeFlags::PRIMARY.with(NodeFlags::REPLICA).0);
+        let role = entry.flags & (NodeFlags::PRIMARY | NodeFlags::REPLICA);
         let mut node = Node::new(entry.id, role);
         (node.ip, node.ports) = (entry.ip, entry.ports);
         self.insert_node(node);

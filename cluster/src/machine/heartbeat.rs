@@ -67,7 +67,7 @@ impl Machine {
         let mut due = Vec::new();
         let mut next_ms = self.next_tick_ms;
         for (node, peer) in self.state.nodes().zip(self.peers.values()) {
-            if !node.flags.has(NodeFlags::MYSELF) {
+            if !node.flags.contains(NodeFlags::MYSELF) {
                 self.examine(node, peer, |care| due.push((node.id, care)));
                 if let Some(fails_ms) = self.fails_ms(node, peer).filter(|_| !node.is_suspect()) {
                     next_ms = next_ms.min(fails_ms.max(self.now_ms + 1));
@@ -139,7 +139,7 @@ impl Machine {
             return needs(PeerAction::Reconnect);
         }
         // The node answered our MEET but has not pinged us, so it may not know us yet.
-        if node.flags.has(NodeFlags::MEET)
+        if node.flags.contains(NodeFlags::MEET)
             && node.is_connected
             && node.ping_sent_ms.is_none()
             && age_ms(self.links[&link].since_ms) > handshake_ms
@@ -191,7 +191,7 @@ impl Machine {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         let Some(link) = peer.link else { return };
         let node = self.state.node_mut(&id).expect("each peer is a node");
-        let is_to_be_met = node.flags.has(NodeFlags::MEET) && kind != HeartbeatKind::Pong;
+        let is_to_be_met = node.flags.contains(NodeFlags::MEET) && kind != HeartbeatKind::Pong;
         let known = self.links.get_mut(&link).expect("a peer's links exist");
         let is_first = is_to_be_met && !std::mem::replace(&mut known.has_met, true);
         let kind = match kind {
@@ -323,7 +323,7 @@ impl Machine {
             }
             return None;
         }
-        let was_told = node.flags.has(NodeFlags::MEET);
+        let was_told = node.flags.contains(NodeFlags::MEET);
         let is_known = self.state.node(&answering).is_some();
         if is_known || is_search || (!was_told && self.state.forgotten.contains(&answering)) {
             self.remove_node(expected);
@@ -350,11 +350,10 @@ impl Machine {
     fn name_node(&mut self, made_up: NodeId, header: &Header) {
         let mut peer = self.peers.remove(&made_up).expect("each node has a peer entry");
         let mut node = self.state.remove(&made_up).expect("the node exists");
-        let role = NodeFlags::PRIMARY.with(NodeFlags::REPLICA);
+        let role = NodeFlags::PRIMARY.union(NodeFlags::REPLICA);
         node.id = header.sender;
         node.shard_id = header.sender;
-        node.flags =
-            NodeFlags(node.flags.without(NodeFlags::HANDSHAKE).0 | header.flags.0 & role.0);
+        node.flags = (node.flags - NodeFlags::HANDSHAKE) | (header.flags & role);
         for link in [peer.link, peer.inbound].into_iter().flatten() {
             self.links.get_mut(&link).expect("a peer's links exist").node = Some(node.id);
         }
@@ -399,10 +398,10 @@ impl Machine {
         let under_way = self.state.nodes().find(|node| is_same(node)).map(|node| node.id);
         if let Some(under_way) = under_way {
             let node = self.state.node_mut(&under_way).expect("found");
-            node.flags = node.flags.with(flags);
+            node.flags = node.flags.union(flags);
             return None;
         }
-        let mut node = Node::new(self.random.id(), flags.with(NodeFlags::HANDSHAKE));
+        let mut node = Node::new(self.random.id(), flags.union(NodeFlags::HANDSHAKE));
         (node.ip, node.ports) = (Some(ip), ports);
         let id = node.id;
         self.insert_node(node);

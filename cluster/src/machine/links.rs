@@ -109,8 +109,11 @@ impl Machine {
         let node = self.state.node_mut(&id).expect("a node's links are removed with it");
         node.is_connected = true;
         let waiting_since = node.ping_sent_ms;
-        let kind =
-            if node.flags.has(NodeFlags::MEET) { HeartbeatKind::Meet } else { HeartbeatKind::Ping };
+        let kind = if node.flags.contains(NodeFlags::MEET) {
+            HeartbeatKind::Meet
+        } else {
+            HeartbeatKind::Ping
+        };
         self.send_heartbeat_to(id, kind);
         // A pong on this new link cannot answer an earlier ping.
         self.peer_mut(id).asked_ms = now_ms;

@@ -51,7 +51,7 @@ impl Machine {
         for (node, peer) in self.state.nodes().zip(self.peers.values_mut()) {
             let is_orphan = node.may_vote()
                 && !node.has_failed()
-                && node.flags.has(NodeFlags::MIGRATE_TO)
+                && node.flags.contains(NodeFlags::MIGRATE_TO)
                 && !replicas.contains_key(&node.id);
             peer.orphaned_ms = is_orphan.then(|| peer.orphaned_ms.unwrap_or(self.now_ms));
             if peer.orphaned_ms.is_some_and(|since_ms| self.now_ms - since_ms > ORPHANED_MS) {

@@ -283,9 +283,10 @@ impl Machine {
         for id in &ids {
             // Discard the liveness information from before the restart.
             let node = state.node_mut(id).expect("listed");
-            let stale =
-                NodeFlags::MAYBE_FAILED.with(NodeFlags::FAILED).with(NodeFlags::MY_PRIMARY_FAILED);
-            node.flags = node.flags.without(stale);
+            let stale = NodeFlags::MAYBE_FAILED
+                .union(NodeFlags::FAILED)
+                .union(NodeFlags::MY_PRIMARY_FAILED);
+            node.flags = node.flags.difference(stale);
             node.is_connected = false;
             (node.ping_sent_ms, node.pong_received_ms, node.failed_ms) = (None, None, None);
         }
@@ -374,7 +375,7 @@ impl Machine {
             myself.announced = config.announced.clone().into();
         }
         myself.flags.set(NodeFlags::NO_FAILOVER, config.replica_no_failover);
-        myself.flags.set(NodeFlags::EXTENSIONS.with(NodeFlags::LIGHT_PUBLISH), true);
+        myself.flags.set(NodeFlags::EXTENSIONS.union(NodeFlags::LIGHT_PUBLISH), true);
         self.todo.save |= *myself != before;
         self.todo.health = true;
         if config.tls_replication != self.config.tls_replication
@@ -593,7 +594,7 @@ impl Machine {
         self.state.importing.retain(|_, from| *from != id);
         self.state.taken.take_if(|(from, _)| *from == id);
         let node = self.state.remove(&id).expect("each peer is a node");
-        self.suspects_len -= usize::from(node.flags.has(NodeFlags::MAYBE_FAILED));
+        self.suspects_len -= usize::from(node.flags.contains(NodeFlags::MAYBE_FAILED));
         self.todo.slots_changed |= !node.is_in_handshake();
         self.todo.save = true;
         self.todo.health = true;

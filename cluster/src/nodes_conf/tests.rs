@@ -180,7 +180,7 @@ prop_compose! {
         let role = if primary.is_some() { NodeFlags::REPLICA } else { NodeFlags::PRIMARY };
         let more = [NodeFlags::MAYBE_FAILED, NodeFlags::FAILED, NodeFlags::NO_FAILOVER];
         let more = more.into_iter().enumerate().filter(|(bit, _)| flags & 1 << bit != 0);
-        let mut node = Node::new(id, more.fold(role, |flags, (_, flag)| flags.with(flag)));
+        let mut node = Node::new(id, more.fold(role, |flags, (_, flag)| flags.union(flag)));
         let name = || IpOrName::parse("db_1.example").unwrap();
         node.ip = ip.map(|ip| if has_name { name() } else { ip.into() });
         node.ports = Ports { client, client_tls, bus };

@@ -50,7 +50,7 @@ impl InputGenerator {
             primary: self.is_so().then(|| self.id()),
             ip: self.is_so().then(|| self.ip().into()),
             ports: self.ports(),
-            flags: NodeFlags(self.random.next() as u16),
+            flags: NodeFlags::from_bits_retain(self.random.next() as u16),
             is_ok: self.is_so(),
             is_paused: self.is_so(),
             force_ack: self.is_so(),
@@ -69,7 +69,7 @@ impl InputGenerator {
             pong_received_s: self.random.next() as u32,
             ip: self.is_so().then(|| self.ip().into()),
             ports: self.ports(),
-            flags: NodeFlags(self.random.next() as u16),
+            flags: NodeFlags::from_bits_retain(self.random.next() as u16),
         });
         let nodes = nodes.collect();
         let extensions = (0..self.random.below(3)).map(|_| match self.random.below(3) {

@@ -52,7 +52,7 @@ pub fn info(state: &ClusterState, bus: &BusStats) -> String {
     let slots = |counts: &dyn Fn(&Node) -> bool| -> usize {
         state.nodes().filter(|node| counts(node)).map(Node::slots_len).sum()
     };
-    let is_maybe_failed = |node: &Node| node.flags.has(NodeFlags::MAYBE_FAILED);
+    let is_maybe_failed = |node: &Node| node.flags.contains(NodeFlags::MAYBE_FAILED);
     let mut text = String::new();
     let mut field = |name: &str, value: &dyn std::fmt::Display| {
         write!(text, "{name}:{value}\r\n").expect("writing to a String cannot fail");

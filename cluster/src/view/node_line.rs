@@ -50,7 +50,7 @@ impl<Names: Display> Display for NodeLine<'_, Names> {
             None => out.write_str(" -")?,
         }
         let unix_ms = |time_ms: Option<u64>| time_ms.map_or(0, |time_ms| state.unix_ms(time_ms));
-        let is_connected = node.is_connected || node.flags.has(NodeFlags::MYSELF);
+        let is_connected = node.is_connected || node.flags.contains(NodeFlags::MYSELF);
         write!(
             out,
             " {} {} {} {}",
@@ -65,7 +65,7 @@ impl<Names: Display> Display for NodeLine<'_, Names> {
                 write!(out, "-{}", last.number())?;
             }
         }
-        if node.flags.has(NodeFlags::MYSELF) {
+        if node.flags.contains(NodeFlags::MYSELF) {
             write_open_slots(out, state)?;
         }
         Ok(())
@@ -74,7 +74,7 @@ impl<Names: Display> Display for NodeLine<'_, Names> {
 
 fn write_flags(out: &mut Formatter, flags: NodeFlags) -> fmt::Result {
     let mut is_first = true;
-    for (_, word) in FLAG_WORDS.iter().filter(|(flag, _)| flags.has(*flag)) {
+    for (_, word) in FLAG_WORDS.iter().filter(|(flag, _)| flags.contains(*flag)) {
         write!(out, "{}{word}", if is_first { "" } else { "," })?;
         is_first = false;
     }

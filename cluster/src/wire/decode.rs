@@ -138,7 +138,7 @@ fn header(start: MessagePrefix, input: &mut Reader) -> Result<(Header, u16), Fie
     let extensions = input.u16()?;
     input.bytes(RESERVED_BYTES)?;
     let ports = Ports { client: start.port, client_tls: input.u16()?, bus: input.u16()? };
-    let flags = NodeFlags(input.u16()?);
+    let flags = NodeFlags::from_bits_retain(input.u16()?);
     let [state, flags_0, _, flags_2] = *input.array()?;
     let header = Header {
         sender,
@@ -181,7 +181,8 @@ fn gossip(
 fn gossip_node(input: &mut Reader) -> Result<GossipNode, FieldError> {
     let id = input.id()?;
     let (ping_sent_s, pong_received_s, ip) = (input.u32()?, input.u32()?, input.ip()?);
-    let (client, bus, flags) = (input.u16()?, input.u16()?, NodeFlags(input.u16()?));
+    let (client, bus, flags) =
+        (input.u16()?, input.u16()?, NodeFlags::from_bits_retain(input.u16()?));
     let ports = Ports { client, client_tls: input.u16()?, bus };
     input.u16()?;
     Ok(GossipNode { id, ping_sent_s, pong_received_s, ip, ports, flags })

@@ -36,7 +36,7 @@ pub fn encode(message: &Message, peer: NodeFlags) -> Option<Vec<u8>> {
         Body::EndMove { .. } => (kind::END_MOVE, None),
     };
     let is_light = matches!(body, Body::Publish { .. } | Body::PublishShard { .. })
-        && peer.has(NodeFlags::LIGHT_PUBLISH);
+        && peer.contains(NodeFlags::LIGHT_PUBLISH);
     let nodes = gossip.map_or(&[][..], |gossip| &gossip.nodes[..gossip.nodes.len().min(COUNT_MAX)]);
     let extensions = gossip.map(|gossip| extensions_for(peer, gossip)).unwrap_or_default();
 
@@ -59,7 +59,7 @@ pub fn encode(message: &Message, peer: NodeFlags) -> Option<Vec<u8>> {
                 out.ip(node.ip);
                 out.u16(node.ports.client);
                 out.u16(node.ports.bus);
-                out.u16(node.flags.0);
+                out.u16(node.flags.bits());
                 out.u16(node.ports.client_tls);
                 out.u16(0);
             }
@@ -112,7 +112,7 @@ fn write_header(out: &mut Writer, header: &Header, extensions: u16) {
     out.zeroes(RESERVED_BYTES);
     out.u16(header.ports.client_tls);
     out.u16(header.ports.bus);
-    out.u16(header.flags.0);
+    out.u16(header.flags.bits());
     let bit = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
     out.bytes(&[
         bit(!header.is_ok, 1),

@@ -15,12 +15,12 @@ use crate::message::{Extension, NodeFlags, ShardPorts};
 /// Whether a node with these flags uses Valkey's meaning of types 4 to 8. Redis does not set this
 /// flag for itself.
 fn is_valkey(peer: NodeFlags) -> bool {
-    peer.has(NodeFlags::LIGHT_PUBLISH)
+    peer.contains(NodeFlags::LIGHT_PUBLISH)
 }
 
 /// Whether a peer with these flags will interpret the extension correctly.
 pub fn is_for(peer: NodeFlags, extension: &Extension) -> bool {
-    peer.has(NodeFlags::EXTENSIONS)
+    peer.contains(NodeFlags::EXTENSIONS)
         && match extension {
             Extension::HostName(_)
             | Extension::HumanName(_)

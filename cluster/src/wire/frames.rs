@@ -102,6 +102,6 @@ impl Frames {
 /// signals it only in heartbeats.
 fn announced(before: NodeFlags, header: &Header) -> NodeFlags {
     let mut announced = before;
-    announced.set(NodeFlags::LIGHT_PUBLISH, header.flags.has(NodeFlags::LIGHT_PUBLISH));
-    if header.reads_extensions { announced.with(NodeFlags::EXTENSIONS) } else { announced }
+    announced.set(NodeFlags::LIGHT_PUBLISH, header.flags.contains(NodeFlags::LIGHT_PUBLISH));
+    if header.reads_extensions { announced.union(NodeFlags::EXTENSIONS) } else { announced }
 }

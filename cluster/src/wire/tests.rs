@@ -12,7 +12,7 @@ use crate::slots::{SET_BYTES, SlotSet};
 
 mod captured;
 
-const VALKEY: NodeFlags = NodeFlags::EXTENSIONS.with(NodeFlags::LIGHT_PUBLISH);
+const VALKEY: NodeFlags = NodeFlags::EXTENSIONS.union(NodeFlags::LIGHT_PUBLISH);
 const BYTES_MAX: usize = 1 << 24;
 
 /// Decodes all messages in `bytes`, pushing `piece` bytes at a time.
@@ -50,7 +50,7 @@ fn ports() -> impl Strategy<Value = Ports> {
 }
 
 fn flags() -> impl Strategy<Value = NodeFlags> {
-    any::<u16>().prop_map(NodeFlags)
+    any::<u16>().prop_map(NodeFlags::from_bits_retain)
 }
 
 prop_compose! {
@@ -67,7 +67,7 @@ prop_compose! {
     ) -> Header {
         Header {
             sender, current_epoch, config_epoch, offset, slots, primary, ip, ports,
-            flags: flags.with(VALKEY),
+            flags: flags.union(VALKEY),
             is_ok, is_paused, force_ack, is_ringfort,
             reads_extensions: true,
             is_returning: is_ringfort && is_returning,

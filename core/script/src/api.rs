@@ -1,6 +1,7 @@
 //! The Lua table `redis` (alias `server`): `call`, `pcall`, `log`, `register_function` and the
 //! other API functions.
 
+use ringfort_core::keyspace::digest;
 use ringfort_core::resp::Protocol;
 use sha1::{Digest, Sha1};
 
@@ -152,8 +153,8 @@ fn sha1hex(stack: &mut Stack) -> Results {
     if stack.top() != 1 {
         return Err(refuse(stack, "wrong number of arguments"));
     }
-    let digest = Sha1::digest(stack.text(1).unwrap_or_default());
-    stack.push_bytes(format!("{digest:x}").as_bytes());
+    let sha1 = Sha1::digest(stack.text(1).unwrap_or_default());
+    stack.push_bytes(digest::hex(&sha1.into()).as_bytes());
     Ok(1)
 }
 
@@ -369,7 +370,7 @@ fn read_flags(stack: &mut Stack) -> Result<FunctionFlags, &'static str> {
             break;
         }
         let flag = word.and_then(|word| FunctionFlags::named(&word.to_ascii_lowercase()));
-        flags = flags.and(flag.ok_or("unknown flag given")?);
+        flags = flags.union(flag.ok_or("unknown flag given")?);
     }
     Ok(flags)
 }

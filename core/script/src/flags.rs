@@ -3,18 +3,20 @@
 
 use ringfort_core::resp::request::split_words;
 
-/// The flags that a script declares in its shebang line, or a function in
-/// `redis.register_function`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FunctionFlags(u8);
+bitflags::bitflags! {
+    /// The flags that a script declares in its shebang line, or a function in
+    /// `redis.register_function`.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct FunctionFlags: u8 {
+        const NO_WRITES = 1;
+        const ALLOW_OOM = 2;
+        const ALLOW_STALE = 4;
+        const NO_CLUSTER = 8;
+        const ALLOW_CROSS_SLOT = 16;
+    }
+}
 
 impl FunctionFlags {
-    pub const NO_WRITES: FunctionFlags = FunctionFlags(1);
-    pub const ALLOW_OOM: FunctionFlags = FunctionFlags(2);
-    pub const ALLOW_STALE: FunctionFlags = FunctionFlags(4);
-    pub const NO_CLUSTER: FunctionFlags = FunctionFlags(8);
-    pub const ALLOW_CROSS_SLOT: FunctionFlags = FunctionFlags(16);
-
     const WORDS: [(FunctionFlags, &'static str); 5] = [
         (FunctionFlags::NO_WRITES, "no-writes"),
         (FunctionFlags::ALLOW_OOM, "allow-oom"),
@@ -27,16 +29,8 @@ impl FunctionFlags {
         Self::WORDS.iter().find(|(_, name)| *name == word).map(|(flag, _)| *flag)
     }
 
-    pub fn has(self, flag: FunctionFlags) -> bool {
-        self.0 & flag.0 != 0
-    }
-
-    pub fn and(self, other: FunctionFlags) -> FunctionFlags {
-        FunctionFlags(self.0 | other.0)
-    }
-
     pub fn words(self) -> impl Iterator<Item = &'static str> {
-        Self::WORDS.iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, word)| *word)
+        Self::WORDS.iter().filter(move |(flag, _)| self.intersects(*flag)).map(|(_, word)| *word)
     }
 }
 
@@ -67,7 +61,7 @@ pub fn read_script(source: &[u8]) -> Result<Script<'_>, String> {
         for name in names.split(',').filter(|name| !name.is_empty()) {
             let flag = FunctionFlags::named(name);
             let flag = flag.ok_or_else(|| format!("Unexpected flag in script shebang: {name}"))?;
-            flags = flags.and(flag);
+            flags = flags.union(flag);
         }
     }
     Ok(Script { flags: Some(flags), code: &source[end..] })

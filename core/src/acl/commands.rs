@@ -22,7 +22,7 @@ pub(super) struct Commands {
 /// The sorted IDs of the commands that read keys, whose replies a client may cache.
 static READS: LazyLock<Vec<usize>> = LazyLock::new(|| {
     ALL.iter()
-        .filter(|spec| spec.acl.has(Acl::READ) && !spec.keys.is_empty())
+        .filter(|spec| spec.acl.contains(Acl::READ) && !spec.keys.is_empty())
         .map(Spec::id)
         .collect()
 });
@@ -43,7 +43,7 @@ impl Commands {
         if let Some(category) = name.strip_prefix(b"@") {
             let category = Acl::named(category).ok_or(RuleErrorKind::UnknownName)?;
             ALL.iter()
-                .filter(|spec| spec.acl.has(category))
+                .filter(|spec| spec.acl.intersects(category))
                 .for_each(|spec| self.set(spec, allows));
         } else if let Some(spec) = rows::named(name) {
             self.set(spec, allows);
@@ -72,7 +72,9 @@ impl Commands {
             *id == spec.id() && args.get(1).is_some_and(|given| given.eq_ignore_ascii_case(first))
         };
         // Even a user without permissions may authenticate as another user or quit.
-        self.has(spec) || spec.flags.has(Flags::NO_AUTH) || self.first_arguments.iter().any(fits)
+        self.has(spec)
+            || spec.flags.contains(Flags::NO_AUTH)
+            || self.first_arguments.iter().any(fits)
     }
 
     /// Whether any allowed command could read `key`.

@@ -1,6 +1,7 @@
 //! Password hashes. Only the hash of a password is stored, as in Redis's ACL files.
 
 use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
 
 /// The SHA-256 of a password.
 #[derive(Clone, Copy, Eq)]
@@ -32,8 +33,7 @@ impl PasswordHash {
 /// Compares in constant time, so that timing does not reveal how much of a guess matches.
 impl PartialEq for PasswordHash {
     fn eq(&self, other: &PasswordHash) -> bool {
-        self.0.iter().zip(other.0).fold(0, |difference, (own, given)| difference | (own ^ given))
-            == 0
+        self.0.ct_eq(&other.0).into()
     }
 }
 

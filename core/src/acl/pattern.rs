@@ -42,7 +42,7 @@ impl KeyPattern {
         let (letters, text) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         let forbidden = match &letters.to_ascii_uppercase()[..] {
             _ if !is_one_word(text) => return Err(RuleErrorKind::Syntax),
-            b"" | b"%RW" | b"%WR" => KeyFlags::NONE,
+            b"" | b"%RW" | b"%WR" => KeyFlags::empty(),
             b"%R" => WRITE,
             b"%W" => READ,
             _ => return Err(RuleErrorKind::Syntax),
@@ -64,7 +64,7 @@ impl KeyPattern {
 
     /// Adds the permissions of `other`, which has the same pattern text.
     pub fn widen(&mut self, other: &KeyPattern) {
-        self.forbidden.0 &= other.forbidden.0;
+        self.forbidden &= other.forbidden;
     }
 
     pub fn rule(&self) -> Vec<u8> {
@@ -79,11 +79,12 @@ impl KeyPattern {
     }
 
     pub fn allows_all(&self, access_flags: KeyFlags) -> bool {
-        glob::is_everything(&self.text) && !self.forbidden.has(access_flags)
+        glob::is_everything(&self.text) && !self.forbidden.intersects(access_flags)
     }
 
     pub fn covers_reads_of(&self, other: &KeyPattern) -> bool {
-        self.text == other.text && (!self.forbidden.has(READ) || other.forbidden.has(READ))
+        self.text == other.text
+            && (!self.forbidden.intersects(READ) || other.forbidden.intersects(READ))
     }
 
     #[inline(never)]
@@ -108,7 +109,7 @@ pub(super) fn allow(patterns: &[KeyPattern], key: &[u8], access_flags: KeyFlags)
     let head = head_of(key);
     patterns.iter().any(|it| {
         head & it.mask == it.head
-            && !it.forbidden.has(access_flags)
+            && !it.forbidden.intersects(access_flags)
             && (matches!(it.rest, RemainingMatch::Nothing) || it.matches_rest(key))
     })
 }

@@ -228,12 +228,12 @@ impl Selector {
             Handler::Session(SessionCommand::Select) | Handler::Node(NodeCommand::Swapdb) => {
                 (1..args.len()).find(is_forbidden)
             }
-            _ if spec.flags.has(Flags::ALL_DATABASES) => {
+            _ if spec.flags.contains(Flags::ALL_DATABASES) => {
                 (allowed.range(..scope.databases).count() < scope.databases).then_some(0)
             }
             _ => {
-                let uses_own =
-                    may_have_keys(spec) || spec.acl.has(Acl::KEYSPACE | Acl::READ | Acl::WRITE);
+                let uses_own = may_have_keys(spec)
+                    || spec.acl.intersects(Acl::KEYSPACE | Acl::READ | Acl::WRITE);
                 let own = (uses_own && !allowed.contains(&scope.database)).then_some(0);
                 command.other_database_positions().find(is_forbidden).or(own)
             }
@@ -301,5 +301,5 @@ impl Selector {
 fn is_for_scripts(spec: &Spec) -> bool {
     let does_nothing =
         matches!(spec.handler, Handler::Container | Handler::Session(SessionCommand::Help));
-    spec.is_for(ProcessRole::OfData) && !spec.flags.has(Flags::NOSCRIPT) && !does_nothing
+    spec.is_for(ProcessRole::OfData) && !spec.flags.contains(Flags::NOSCRIPT) && !does_nothing
 }

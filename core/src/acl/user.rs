@@ -152,7 +152,7 @@ impl User {
     /// Whether the user may at least test for `key`, as EXISTS does. Write permission is enough for
     /// that.
     pub fn may_name(&self, key: &[u8]) -> bool {
-        !self.is_restricted || self.selectors().any(|it| it.reads(key, KeyFlags::NONE, None))
+        !self.is_restricted || self.selectors().any(|it| it.reads(key, KeyFlags::empty(), None))
     }
 
     /// Whether this user can certainly read everything that `other` can. Patterns are compared

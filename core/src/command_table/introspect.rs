@@ -100,7 +100,7 @@ fn command_list(whom: ProcessRole, reply: &mut Reply, options: &Args) -> Command
         Filter::All => true,
         // Modules are not supported.
         Filter::Module => false,
-        Filter::Category(category) => spec.acl.has(category),
+        Filter::Category(category) => spec.acl.intersects(category),
         Filter::Pattern(pattern) => glob::matches(pattern, spec.name.as_bytes(), Case::Insensitive),
     };
     let listed = |spec: &&Spec| spec.is_for(whom) && is_wanted(spec);
@@ -125,7 +125,7 @@ fn command_getkeys(
     }
     let positions = match (Command { spec, args: *args }).checked_key_positions() {
         Ok(positions) if positions.len() > 0 => positions,
-        _ if spec.flags.has(Flags::NO_MANDATORY_KEYS) => keys::KeyPositions::default(),
+        _ if spec.flags.contains(Flags::NO_MANDATORY_KEYS) => keys::KeyPositions::default(),
         _ => return Err(Error::new("ERR Invalid arguments specified for command")),
     };
     reply.array(positions.len());
@@ -143,11 +143,11 @@ fn command_getkeys(
 
 fn write_info(reply: &mut Reply, spec: &Spec) {
     let range = LegacyRange::of(spec.keys);
-    let movable = if range.incomplete { Flags::MOVABLEKEYS } else { Flags::NONE };
+    let movable = if range.incomplete { Flags::MOVABLEKEYS } else { Flags::empty() };
     reply.array(10);
     reply.text(spec.name);
     reply.int(spec.arity.into());
-    write_words(reply, (Flags(spec.flags.0 & !Flags::INTERNAL.0) | movable).words());
+    write_words(reply, ((spec.flags - Flags::INTERNAL) | movable).words());
     reply.int(range.first);
     reply.int(range.last);
     reply.int(range.step);
@@ -180,7 +180,7 @@ impl LegacyRange {
         let mut range = LegacyRange::default();
         for key_spec in key_specs {
             let &KeySpec { flags, begin, find, .. } = key_spec;
-            range.incomplete |= flags.has(KeyFlags::INCOMPLETE);
+            range.incomplete |= flags.contains(KeyFlags::INCOMPLETE);
             let (BeginSearch::Index(first), FindKeys::Range { last, step, .. }) = (begin, find)
             else {
                 range.incomplete = true;

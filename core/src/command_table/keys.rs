@@ -79,7 +79,7 @@ impl<'a> Command<'a> {
     /// For SORT, returns the position of the first option that can read other keys: GET, or BY with
     /// a `*` in its pattern.
     pub fn sort_pattern(&self) -> Option<usize> {
-        let args = Some(&self.args).filter(|_| self.spec.flags.has(Flags::PATTERN_KEYS))?;
+        let args = Some(&self.args).filter(|_| self.spec.flags.contains(Flags::PATTERN_KEYS))?;
         sort_options(args)
             .find(|at| args.is(*at, "get") || args.is(*at, "by") && args[at + 1].contains(&b'*'))
     }
@@ -111,7 +111,7 @@ impl Spec {
     pub fn key_positions(&self, args: &Args) -> KeyPositions {
         match self.only_key() {
             Some(position) => {
-                let run = KeyRun { next: position, left: 1, step: 1, flags: KeyFlags::NONE };
+                let run = KeyRun { next: position, left: 1, step: 1, flags: KeyFlags::empty() };
                 KeyPositions { runs: [run, KeyRun::default(), KeyRun::default()], current: 0 }
             }
             None => {
@@ -126,12 +126,12 @@ impl Spec {
 }
 
 fn key_specs(spec: &Spec) -> impl Iterator<Item = &KeySpec> {
-    spec.keys.iter().filter(|key_spec| !key_spec.flags.has(KeyFlags::NOT_KEY))
+    spec.keys.iter().filter(|key_spec| !key_spec.flags.contains(KeyFlags::NOT_KEY))
 }
 
 /// Returns whether the command can take any keys.
 pub fn may_have_keys(spec: &Spec) -> bool {
-    spec.keys.iter().any(|key_spec| !key_spec.flags.has(KeyFlags::NOT_KEY))
+    spec.keys.iter().any(|key_spec| !key_spec.flags.contains(KeyFlags::NOT_KEY))
 }
 
 impl KeyPositions {
@@ -179,7 +179,7 @@ fn find(key_spec: &KeySpec, args: &Args) -> Result<Option<KeyRun>, KeySpecMismat
     let begin = match key_spec.begin {
         // MIGRATE with an empty key argument takes its keys from the KEYS option.
         BeginSearch::Index(index)
-            if key_spec.flags.has(KeyFlags::INCOMPLETE)
+            if key_spec.flags.contains(KeyFlags::INCOMPLETE)
                 && args.get(index.into()).is_some_and(<[u8]>::is_empty)
                 && migrate_keys(args).is_some() =>
         {

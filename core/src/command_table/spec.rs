@@ -276,7 +276,7 @@ impl Spec {
     /// Returns whether the command can modify data or append to the replication log.
     #[inline]
     pub const fn may_write(&self) -> bool {
-        self.flags.has(Flags::WRITE.and(Flags::MAY_REPLICATE))
+        self.flags.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE))
     }
 
     #[inline]
@@ -288,9 +288,13 @@ impl Spec {
     #[inline]
     pub const fn is_for(&self, whom: ProcessRole) -> bool {
         match whom {
-            ProcessRole::OfData => !self.flags.has(Flags::ONLY_SENTINEL.and(Flags::ONLY_PROXY)),
-            ProcessRole::OfProxy => !self.flags.has(Flags::ONLY_SENTINEL),
-            ProcessRole::OfSentinel => self.flags.has(Flags::SENTINEL.and(Flags::ONLY_SENTINEL)),
+            ProcessRole::OfData => {
+                !self.flags.intersects(Flags::ONLY_SENTINEL.union(Flags::ONLY_PROXY))
+            }
+            ProcessRole::OfProxy => !self.flags.contains(Flags::ONLY_SENTINEL),
+            ProcessRole::OfSentinel => {
+                self.flags.intersects(Flags::SENTINEL.union(Flags::ONLY_SENTINEL))
+            }
         }
     }
 
@@ -410,24 +414,23 @@ const fn same(a: &[u8], b: &[u8]) -> bool {
     index == a.len() && index == b.len()
 }
 
+/// Defines a `bitflags` type whose flags have names in replies.
 macro_rules! flags {
     ($(#[$meta:meta])* $name:ident: $repr:ty { $($flag:ident = $bit:expr, $text:expr;)* }) => {
-        $(#[$meta])*
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-        pub struct $name(pub $repr);
+        bitflags::bitflags! {
+            $(#[$meta])*
+            #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+            pub struct $name: $repr {
+                $(const $flag = 1 << $bit;)*
+            }
+        }
         impl $name {
-            pub const NONE: $name = $name(0);
-            $(pub const $flag: $name = $name(1 << $bit);)*
             /// Each flag with its name in replies.
             pub const WORDS: &'static [($name, &'static str)] = &[$(($name::$flag, $text)),*];
-            #[inline]
-            pub const fn has(self, flag: $name) -> bool {
-                self.0 & flag.0 != 0
-            }
             /// Parses flag names separated by single spaces. Panics on an unknown name, which fails
             /// the build when evaluated in a constant.
             pub const fn of(words: &str) -> $name {
-                let mut flags = $name::NONE;
+                let mut flags = $name::empty();
                 let mut rest = words.as_bytes();
                 while let [_, ..] = rest {
                     let mut end = 0;
@@ -439,24 +442,14 @@ macro_rules! flags {
                     while !same(word, $name::WORDS[index].1.as_bytes()) {
                         index += 1;
                     }
-                    flags = flags.and($name::WORDS[index].0);
+                    flags = flags.union($name::WORDS[index].0);
                     rest = if let [_, next @ ..] = behind { next } else { behind };
                 }
                 flags
             }
-            /// Returns the union of both sets of flags. Unlike `|`, this works in constants.
-            pub const fn and(self, other: $name) -> $name {
-                $name(self.0 | other.0)
-            }
             /// Returns the names of the flags that are set.
             pub fn words(self) -> impl Iterator<Item = &'static str> {
-                Self::WORDS.iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, word)| *word)
-            }
-        }
-        impl std::ops::BitOr for $name {
-            type Output = $name;
-            fn bitor(self, other: $name) -> $name {
-                self.and(other)
+                Self::WORDS.iter().filter(move |(flag, _)| self.contains(*flag)).map(|(_, word)| *word)
             }
         }
     };
@@ -502,13 +495,13 @@ flags! {
 impl Flags {
     /// The flags that are used only internally and omitted from replies.
     pub const INTERNAL: Flags = Flags::MAY_REPLICATE
-        .and(Flags::PROTECTED)
-        .and(Flags::SENTINEL)
-        .and(Flags::ONLY_SENTINEL)
-        .and(Flags::ONLY_PROXY)
-        .and(Flags::PATTERN_KEYS)
-        .and(Flags::STREAMED)
-        .and(Flags::ALL_DATABASES);
+        .union(Flags::PROTECTED)
+        .union(Flags::SENTINEL)
+        .union(Flags::ONLY_SENTINEL)
+        .union(Flags::ONLY_PROXY)
+        .union(Flags::PATTERN_KEYS)
+        .union(Flags::STREAMED)
+        .union(Flags::ALL_DATABASES);
 }
 
 flags! {

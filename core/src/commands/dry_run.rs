@@ -34,7 +34,7 @@ impl DryRun {
     /// Returns an error if the command would fail regardless of the data. Only commands that write
     /// keys are checked.
     pub fn check(&mut self, command: &Command) -> Result<(), Error> {
-        if !command.spec.flags.has(Flags::WRITE) {
+        if !command.spec.flags.contains(Flags::WRITE) {
             return Ok(());
         }
         if matches!(command.spec.name, "xclaim" | "xautoclaim") {

@@ -84,7 +84,7 @@ impl Command<'_> {
     /// through its patterns.
     #[inline]
     pub fn has_pattern_keys(&self) -> bool {
-        self.spec.flags.has(Flags::PATTERN_KEYS) && sort::has_patterns(&self.args)
+        self.spec.flags.contains(Flags::PATTERN_KEYS) && sort::has_patterns(&self.args)
     }
 }
 

@@ -399,7 +399,7 @@ impl<'a> Keys<'a> {
     }
 
     fn notify_if_new(&mut self, key: &Key) {
-        if self.keyspace.settings.notify.has(EventClasses::NEW)
+        if self.keyspace.settings.notify.contains(EventClasses::NEW)
             && self.keyspace.databases[self.database].get(key).is_none()
         {
             self.notify(key, EventClasses::NEW, "new");
@@ -510,7 +510,7 @@ impl<'a> Keys<'a> {
     /// Emits a keyspace event if its class is enabled.
     #[inline]
     pub fn notify(&mut self, key: &Key, class: EventClasses, event: &'static str) {
-        if self.keyspace.settings.notify.has(class) {
+        if self.keyspace.settings.notify.intersects(class) {
             self.keyspace.events.list.push(KeyEvent {
                 database: self.database,
                 name: event,

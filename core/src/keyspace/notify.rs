@@ -2,29 +2,34 @@
 //!
 //! Source: redis.io, "Redis keyspace notifications". The node publishes the collected events.
 
-/// A set of event classes, the letters of `notify-keyspace-events`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct EventClasses(pub u32);
+bitflags::bitflags! {
+    /// A set of event classes, the letters of `notify-keyspace-events`.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct EventClasses: u32 {
+        /// K: publish to `__keyspace@<db>__:<key>`.
+        const KEYSPACE = 1 << 0;
+        /// E: publish to `__keyevent@<db>__:<event>`.
+        const KEYEVENT = 1 << 1;
+        const GENERIC = 1 << 2;
+        const STRING = 1 << 3;
+        const LIST = 1 << 4;
+        const SET = 1 << 5;
+        const HASH = 1 << 6;
+        const ZSET = 1 << 7;
+        const EXPIRED = 1 << 8;
+        const EVICTED = 1 << 9;
+        const STREAM = 1 << 10;
+        const KEY_MISS = 1 << 11;
+        const MODULE = 1 << 13;
+        const NEW = 1 << 14;
+        /// The classes that the letter `A` enables: all except key misses and new keys.
+        const ALL = Self::GENERIC.bits() | Self::STRING.bits() | Self::LIST.bits()
+            | Self::SET.bits() | Self::HASH.bits() | Self::ZSET.bits() | Self::EXPIRED.bits()
+            | Self::EVICTED.bits() | Self::STREAM.bits() | Self::MODULE.bits();
+    }
+}
 
 impl EventClasses {
-    pub const NONE: EventClasses = EventClasses(0);
-    /// K: publish to `__keyspace@<db>__:<key>`.
-    pub const KEYSPACE: EventClasses = EventClasses(1 << 0);
-    /// E: publish to `__keyevent@<db>__:<event>`.
-    pub const KEYEVENT: EventClasses = EventClasses(1 << 1);
-    pub const GENERIC: EventClasses = EventClasses(1 << 2);
-    pub const STRING: EventClasses = EventClasses(1 << 3);
-    pub const LIST: EventClasses = EventClasses(1 << 4);
-    pub const SET: EventClasses = EventClasses(1 << 5);
-    pub const HASH: EventClasses = EventClasses(1 << 6);
-    pub const ZSET: EventClasses = EventClasses(1 << 7);
-    pub const EXPIRED: EventClasses = EventClasses(1 << 8);
-    pub const EVICTED: EventClasses = EventClasses(1 << 9);
-    pub const STREAM: EventClasses = EventClasses(1 << 10);
-    pub const KEY_MISS: EventClasses = EventClasses(1 << 11);
-    pub const MODULE: EventClasses = EventClasses(1 << 13);
-    pub const NEW: EventClasses = EventClasses(1 << 14);
-
     /// Each class with its letter, in the order CONFIG GET writes them.
     const LETTERS: [(EventClasses, char); 14] = [
         (EventClasses::GENERIC, 'g'),
@@ -43,41 +48,23 @@ impl EventClasses {
         (EventClasses::KEY_MISS, 'm'),
     ];
 
-    /// The classes that the letter `A` enables: all except key misses and new keys.
-    pub const ALL: EventClasses = EventClasses(
-        EventClasses::GENERIC.0
-            | EventClasses::STRING.0
-            | EventClasses::LIST.0
-            | EventClasses::SET.0
-            | EventClasses::HASH.0
-            | EventClasses::ZSET.0
-            | EventClasses::EXPIRED.0
-            | EventClasses::EVICTED.0
-            | EventClasses::STREAM.0
-            | EventClasses::MODULE.0,
-    );
-
-    pub fn has(self, class: EventClasses) -> bool {
-        self.0 & class.0 != 0
-    }
-
     /// Parses a `notify-keyspace-events` value. Returns `None` if it contains an unknown letter.
     pub fn parse(letters: &str) -> Option<EventClasses> {
-        letters.chars().try_fold(EventClasses::NONE, |classes, letter| {
+        letters.chars().try_fold(EventClasses::empty(), |classes, letter| {
             let class = match letter {
                 'A' => EventClasses::ALL,
                 _ => EventClasses::LETTERS.iter().find(|(_, known)| *known == letter)?.0,
             };
-            Some(EventClasses(classes.0 | class.0))
+            Some(classes | class)
         })
     }
 
     /// Formats the set as a `notify-keyspace-events` value, using the alias `A` where possible.
     pub fn letters(self) -> String {
-        let all = self.0 & EventClasses::ALL.0 == EventClasses::ALL.0;
+        let all = self.contains(EventClasses::ALL);
         let mut text = String::from(if all { "A" } else { "" });
         for (class, letter) in EventClasses::LETTERS {
-            if self.has(class) && !(all && EventClasses::ALL.has(class)) {
+            if self.contains(class) && !(all && EventClasses::ALL.contains(class)) {
                 text.push(letter);
             }
         }

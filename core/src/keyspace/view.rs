@@ -74,7 +74,7 @@ impl Default for KeyspaceSettings {
             maxmemory_samples: 5,
             lfu_log_factor: 10,
             lfu_decay_minutes: 1,
-            notify: notify::EventClasses::NONE,
+            notify: notify::EventClasses::empty(),
             string_bytes_max: 512 << 20,
             reply_bytes_max: usize::MAX,
             limits: Limits::default(),

@@ -195,9 +195,9 @@ impl<D: Data> Control<D> {
             return self.close_connection(index);
         }
         let flags = node.map_or(NodeFlags::default(), |node| node.flags);
-        let mut flags = link.frames.announced().with(flags);
+        let mut flags = link.frames.announced().union(flags);
         if is_published(&message.body) && !self.machine.is_recognised(id) {
-            flags = flags.without(NodeFlags::LIGHT_PUBLISH);
+            flags = flags.difference(NodeFlags::LIGHT_PUBLISH);
         }
         if self.machine.config().tls_bus {
             message.swap_ports_for_tls();

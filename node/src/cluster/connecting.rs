@@ -39,7 +39,7 @@ impl<D: Data> Control<D> {
         self.links.insert(attempt.link, None);
         let node = self.machine.state().node(&attempt.node);
         let is_stranger =
-            node.is_some_and(|it| it.is_in_handshake() && !it.flags.has(NodeFlags::MEET));
+            node.is_some_and(|it| it.is_in_handshake() && !it.flags.contains(NodeFlags::MEET));
         self.attempts(is_stranger).waiting.push_back(attempt);
         self.make_next_attempts(is_stranger);
     }

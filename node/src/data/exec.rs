@@ -47,7 +47,7 @@ pub fn exec(
         return worker.fail(connection, command, Error::EXEC_ABORT);
     }
     // The transaction is all-or-nothing, so check memory once, up front.
-    let wants_memory = transaction.queued.iter().any(|it| it.spec.flags.has(Flags::DENYOOM));
+    let wants_memory = transaction.queued.iter().any(|it| it.spec.flags.contains(Flags::DENYOOM));
     let has_script =
         transaction.queued.iter().any(|it| matches!(it.spec.handler, Handler::Script(_)));
     let room = match wants_memory || has_script {
@@ -108,7 +108,7 @@ fn commands_of(transaction: &Transaction) -> impl Iterator<Item = Command<'_>> +
 }
 
 fn writes(queue: &[OwnedCommand]) -> bool {
-    queue.iter().any(|it| it.spec.flags.has(Flags::WRITE))
+    queue.iter().any(|it| it.spec.flags.contains(Flags::WRITE))
 }
 
 /// Returns the stripes of the keys that a connection watches.

@@ -69,7 +69,7 @@ impl Worker {
         let Admitted { command, handler, context, first, .. } = admitted;
         let keys = context.keys(&mut self.keyspace, *first);
         let mut cx = Cx::new(keys, Reply::new(out, context.protocol));
-        let scope = Scope::data_if(command.spec.flags.has(Flags::WRITE));
+        let scope = Scope::data_if(command.spec.flags.contains(Flags::WRITE));
         if let Err(error) = handler(&mut cx, &command.args) {
             cx.reply.error(&error);
         }

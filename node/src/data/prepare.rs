@@ -89,7 +89,8 @@ impl Worker {
     ) {
         let caches = session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast);
         let looks = |it: &&Prepared| {
-            it.first_key > 0 && (caches || it.spec.is_some_and(|spec| spec.flags.has(Flags::WRITE)))
+            it.first_key > 0
+                && (caches || it.spec.is_some_and(|spec| spec.flags.contains(Flags::WRITE)))
         };
         self.prepare_pipeline(session.database, batch, rest, prepared, |one| {
             if looks(&one) {

@@ -72,7 +72,7 @@ impl Role for Worker {
     }
 
     fn may_write(&self, command: &Command) -> bool {
-        let is_read_only = |flags: FunctionFlags| flags.has(FunctionFlags::NO_WRITES);
+        let is_read_only = |flags: FunctionFlags| flags.contains(FunctionFlags::NO_WRITES);
         command.spec.may_write() && !self.declared_flags(command).is_some_and(is_read_only)
     }
 

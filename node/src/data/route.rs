@@ -65,7 +65,7 @@ impl Worker {
                 flow
             }
             Handler::Node(which) => {
-                if spec.flags.has(Flags::PROTECTED)
+                if spec.flags.contains(Flags::PROTECTED)
                     && let Err(error) = self.check_protected(connection, spec)
                 {
                     return self.reject(connection, spec, error);
@@ -113,7 +113,7 @@ impl Worker {
             if command.waits_for_keys() {
                 return key_wait::start(self, index, connection, command, handler);
             }
-        } else if spec.flags.has(Flags::DENYOOM) {
+        } else if spec.flags.contains(Flags::DENYOOM) {
             // This never fails for a primary.
             let _ = self.make_room_for(caller);
         }
@@ -169,7 +169,7 @@ impl Worker {
     /// Queues a command for EXEC, or rejects it.
     pub fn queue_command(&mut self, connection: &mut Connection, command: &Command) -> Flow {
         let spec = command.spec;
-        if spec.flags.has(Flags::NO_MULTI) {
+        if spec.flags.contains(Flags::NO_MULTI) {
             let error = Error::new("ERR Command not allowed inside a transaction");
             return self.reject(connection, spec, error);
         }
@@ -177,7 +177,7 @@ impl Worker {
         if let Err(error) = self.make_room_for(connection.session.caller) {
             return self.reject(connection, spec, error);
         }
-        if spec.flags.has(Flags::PROTECTED)
+        if spec.flags.contains(Flags::PROTECTED)
             && let Err(error) = self.check_protected(connection, spec)
         {
             return self.reject(connection, spec, error);

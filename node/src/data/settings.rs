@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::collections;
-use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::keyspace::view::{KeyspaceSettings, MaxmemoryPolicy};
 use ringfort_replication::rdb::writer;
 use ringfort_server::Client;
@@ -156,7 +155,7 @@ fn keyspace_settings(config: &Config) -> KeyspaceSettings {
         maxmemory_samples: memory.maxmemory_samples as usize,
         lfu_log_factor: memory.lfu_log_factor,
         lfu_decay_minutes: memory.lfu_decay_time_minutes,
-        notify: EventClasses(config.monitoring.notify_keyspace_events.0.into()),
+        notify: config.monitoring.notify_keyspace_events,
         string_bytes_max: config.clients.proto_max_bulk_len_bytes as usize,
         reply_bytes_max: reply_bytes_max(&config.clients.client_output_buffer_limit),
         limits: collection_limits(config),

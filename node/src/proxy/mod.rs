@@ -270,6 +270,6 @@ impl Reconfigure for Proxy {
 impl Proxy {
     /// Whether the command is read-only, and so safe to run twice.
     fn only_reads(spec: &Spec) -> bool {
-        spec.flags.has(Flags::READONLY)
+        spec.flags.contains(Flags::READONLY)
     }
 }

@@ -47,9 +47,9 @@ fn valkey_heartbeat_is_decoded() {
     assert_eq!(format!("{:?}", header.slots), "[8000..=16383]");
     assert_eq!((header.primary, header.ip), (None, None));
     assert_eq!(header.ports, Ports { client: 21_112, client_tls: 0, bus: 41_112 });
-    assert!(header.flags.has(VALKEY.with(NodeFlags::PRIMARY).with(NodeFlags::MYSELF)));
+    assert!(header.flags.contains(VALKEY.union(NodeFlags::PRIMARY).union(NodeFlags::MYSELF)));
     assert!(header.is_ok && header.reads_extensions && !header.is_paused && !header.is_ringfort);
-    let valkey = NodeFlags::PRIMARY.with(VALKEY).with(NodeFlags::LIGHT_MODULE);
+    let valkey = NodeFlags::PRIMARY.union(VALKEY).union(NodeFlags::LIGHT_MODULE);
     assert_eq!(
         gossip(&message).nodes,
         [GossipNode {
@@ -93,8 +93,8 @@ fn redis_8_secret_is_not_read_as_an_address() {
 fn redis_is_not_sent_valkey_only_extensions() {
     let mut message = one(VALKEY9_PING);
     let redis = one(REDIS8_PING).header;
-    assert!(redis.reads_extensions && !redis.flags.has(NodeFlags::EXTENSIONS));
-    let written = encode(&message, redis.flags.with(NodeFlags::EXTENSIONS)).unwrap();
+    assert!(redis.reads_extensions && !redis.flags.contains(NodeFlags::EXTENSIONS));
+    let written = encode(&message, redis.flags.union(NodeFlags::EXTENSIONS)).unwrap();
     let Body::Ping(gossip) = &mut message.body else { unreachable!() };
     gossip.extensions.retain(|extension| !matches!(extension, Extension::ClientIp(_)));
     assert_eq!(one(&written), message);

@@ -135,7 +135,7 @@ fn is_allowed_with_its_keys_alone(command: &Command, words: &[&str]) -> bool {
         denial.map(|it| it.reason)
     };
     keys.iter().for_each(|key| assert_eq!(reason("~", key), Some(DenialReason::Key), "{words:?}"));
-    let reads = command.key_uses().any(|(_, access_flags)| access_flags.has(KeyFlags::ACCESS));
+    let reads = command.key_uses().any(|(_, access_flags)| access_flags.contains(KeyFlags::ACCESS));
     assert_eq!(reason("%W~", "") == Some(DenialReason::Key), reads, "{words:?}");
     let with_all = reason("~", "");
     assert!(matches!(with_all, None | Some(DenialReason::SortPattern)), "{words:?}");

@@ -121,12 +121,12 @@ const fn assemble() -> [Spec; COUNT] {
 /// Fills in the derived fields of a declared spec.
 const fn finish(mut spec: Spec, id: usize, group: &'static str) -> Spec {
     assert!(spec.keys.len() <= KEY_SPECS_MAX);
-    assert!(spec.flags.has(Flags::BLOCKING) != matches!(spec.waits_for, WaitsFor::Nothing));
+    assert!(spec.flags.contains(Flags::BLOCKING) != matches!(spec.waits_for, WaitsFor::Nothing));
     spec.id = id as u16;
     spec.docs.group = group;
     spec.words = lookup::name_words(spec.name.as_bytes());
     spec.words_prove_match = lookup::words_prove_match(spec.name.as_bytes());
-    spec.acl = spec.acl.and(implied_categories(spec.flags, spec.acl));
+    spec.acl = spec.acl.union(implied_categories(spec.flags, spec.acl));
     if let [
         KeySpec {
             flags,
@@ -135,7 +135,7 @@ const fn finish(mut spec: Spec, id: usize, group: &'static str) -> Spec {
             ..
         },
     ] = spec.keys
-        && !flags.has(KeyFlags::NOT_KEY)
+        && !flags.contains(KeyFlags::NOT_KEY)
     {
         spec.only_key = *index;
     }
@@ -143,21 +143,21 @@ const fn finish(mut spec: Spec, id: usize, group: &'static str) -> Spec {
 }
 
 const fn implied_categories(flags: Flags, own: Acl) -> Acl {
-    let mut acl = if flags.has(Flags::FAST) { Acl::FAST } else { Acl::SLOW };
-    if flags.has(Flags::WRITE) {
-        acl = acl.and(Acl::WRITE);
+    let mut acl = if flags.contains(Flags::FAST) { Acl::FAST } else { Acl::SLOW };
+    if flags.contains(Flags::WRITE) {
+        acl = acl.union(Acl::WRITE);
     }
-    if flags.has(Flags::READONLY) && !own.has(Acl::SCRIPTING) {
-        acl = acl.and(Acl::READ);
+    if flags.contains(Flags::READONLY) && !own.contains(Acl::SCRIPTING) {
+        acl = acl.union(Acl::READ);
     }
-    if flags.has(Flags::ADMIN) {
-        acl = acl.and(Acl::ADMIN).and(Acl::DANGEROUS);
+    if flags.contains(Flags::ADMIN) {
+        acl = acl.union(Acl::ADMIN).union(Acl::DANGEROUS);
     }
-    if flags.has(Flags::PUBSUB) {
-        acl = acl.and(Acl::PUBSUB);
+    if flags.contains(Flags::PUBSUB) {
+        acl = acl.union(Acl::PUBSUB);
     }
-    if flags.has(Flags::BLOCKING) {
-        acl = acl.and(Acl::BLOCKING);
+    if flags.contains(Flags::BLOCKING) {
+        acl = acl.union(Acl::BLOCKING);
     }
     acl
 }

@@ -28,7 +28,7 @@ impl SlotImporter {
         let seed = home.next_random() | 1;
         let mut keyspace = Keyspace::new(home.hasher.clone(), home.databases.len(), seed);
         keyspace.settings = home.settings.clone();
-        keyspace.settings.notify = EventClasses::NONE;
+        keyspace.settings.notify = EventClasses::empty();
         keyspace.settings.is_replica = true;
         keyspace.propagated.enabled = home.propagated.enabled;
         for (own, others) in keyspace.databases.iter_mut().zip(&home.databases) {

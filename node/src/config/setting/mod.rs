@@ -21,7 +21,6 @@ pub use choice::*;
 pub use client_memory::ClientMemory;
 pub use directory::Directory;
 pub use host_names::HostNames;
-pub use keyspace_events::KeyspaceEvents;
 pub use max_memory::MaxMemory;
 pub use oom_score_adj::OomScoreAdjValues;
 pub use output_limits::{OutputLimit, OutputLimits};

@@ -1,7 +1,9 @@
 //! Monitoring directives.
 
+use ringfort_core::keyspace::notify::EventClasses;
+
 use crate::config::directive::*;
-use crate::config::setting::{HostNames, HttpEnabled, KeyspaceEvents, Percentiles};
+use crate::config::setting::{HostNames, HttpEnabled, Percentiles};
 
 directives! {
     /// Slow log, latency, keyspace events, metrics.
@@ -16,7 +18,7 @@ directives! {
         latency_tracking: bool = "latency-tracking", ValueSyntax::Own, 0, "yes";
         latency_tracking_info_percentiles: Percentiles = "latency-tracking-info-percentiles", ValueSyntax::Own, MULTI,
             "50 99 99.9";
-        notify_keyspace_events: KeyspaceEvents = "notify-keyspace-events", ValueSyntax::Own, 0, "";
+        notify_keyspace_events: EventClasses = "notify-keyspace-events", ValueSyntax::Own, 0, "";
         /// Ringfort only. Serve [metrics and the dashboard](monitoring.md). `auto`: only if clients
         /// need no password. `yes`: always, with authentication if needed.
         http_enabled: HttpEnabled = "http-enabled", ValueSyntax::Own, 0, "auto";

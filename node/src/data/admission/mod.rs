@@ -115,7 +115,7 @@ impl Worker {
     /// remains over `maxmemory`.
     #[inline]
     pub fn check_memory(&mut self, spec: &Spec) -> Result<(), Error> {
-        if self.settings.maxmemory == 0 || !spec.flags.has(Flags::DENYOOM) {
+        if self.settings.maxmemory == 0 || !spec.flags.contains(Flags::DENYOOM) {
             return Ok(());
         }
         // Evict for this command's allocations at the end of the iteration, even if only reads

@@ -52,7 +52,7 @@ impl Worker {
         }
         let has = |bit| restrictions & bit != 0;
         let all = || std::iter::once(spec).chain(others.clone());
-        let writes = all().any(|spec| spec.flags.has(Flags::WRITE));
+        let writes = all().any(|spec| spec.flags.contains(Flags::WRITE));
         let is_ping = matches!(spec.handler, Handler::Session(SessionCommand::Ping));
         let follows = self.shared.replication.is_replica();
         if has(restriction::UNSAVED) && !follows && (writes || is_ping) {
@@ -67,7 +67,7 @@ impl Worker {
         if has(restriction::READ_ONLY) && writes {
             return Err(Error::READ_ONLY);
         }
-        if has(restriction::STALE) && !all().all(|spec| spec.flags.has(Flags::STALE)) {
+        if has(restriction::STALE) && !all().all(|spec| spec.flags.contains(Flags::STALE)) {
             return Err(Error::PRIMARY_DOWN);
         }
         if has(restriction::LOADING) {
@@ -104,8 +104,8 @@ impl Worker {
             return Ok(());
         }
         let has = |bit| restrictions & bit != 0;
-        let writes = !flags.has(FunctionFlags::NO_WRITES);
-        if has(restriction::STALE) && !flags.has(FunctionFlags::ALLOW_STALE) {
+        let writes = !flags.contains(FunctionFlags::NO_WRITES);
+        if has(restriction::STALE) && !flags.contains(FunctionFlags::ALLOW_STALE) {
             return Err(Error::PRIMARY_DOWN);
         }
         if has(restriction::READ_ONLY) && writes {

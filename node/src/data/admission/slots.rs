@@ -111,8 +111,8 @@ impl Worker {
             if *slot.get_or_insert(own) != own {
                 return Err(Error::CROSS_SLOT);
             }
-            let writes = spec.flags.has(Flags::WRITE);
-            let asking = caller.asking || spec.flags.has(Flags::ASKING);
+            let writes = spec.flags.contains(Flags::WRITE);
+            let asking = caller.asking || spec.flags.contains(Flags::ASKING);
             if let Some(error) = cluster.map.refusal(own, writes, Caller { asking, ..caller }) {
                 return Err(error);
             }

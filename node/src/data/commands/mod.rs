@@ -59,7 +59,7 @@ pub fn start(
         connection.hold_pushes();
     }
     // As for every write, invalidations of its changes are sent after its reply.
-    if command.spec.flags.has(Flags::WRITE) {
+    if command.spec.flags.contains(Flags::WRITE) {
         connection.hold_invalidations();
     }
     worker.start_task(index, connection, move |client| run(client, which, command))

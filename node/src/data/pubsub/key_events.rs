@@ -43,12 +43,12 @@ impl Worker {
         let classes = self.keyspace.settings.notify;
         for event in std::mem::take(&mut self.keyspace.events.list) {
             let KeyEvent { database, name, key } = event;
-            if classes.has(EventClasses::KEYSPACE) {
+            if classes.contains(EventClasses::KEYSPACE) {
                 let mut channel = format!("__keyspace@{database}__:").into_bytes();
                 channel.extend_from_slice(&key);
                 self.publish_at_home(channel, name.as_bytes());
             }
-            if classes.has(EventClasses::KEYEVENT) {
+            if classes.contains(EventClasses::KEYEVENT) {
                 let channel = format!("__keyevent@{database}__:{name}").into_bytes();
                 self.publish_at_home(channel, &key);
             }

@@ -46,7 +46,7 @@ impl Worker {
     /// for it. The write succeeded on the primary, so a key that it should have changed is stale,
     /// like the destination of a RENAME whose source was evicted.
     pub(super) fn drop_keys_of_failed(&mut self, command: &Command, context: &Context) {
-        if !command.spec.flags.has(Flags::WRITE) {
+        if !command.spec.flags.contains(Flags::WRITE) {
             return;
         }
         let mut has_removed = false;

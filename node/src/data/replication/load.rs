@@ -576,8 +576,8 @@ impl Worker {
     pub fn check_loading(&self, spec: &Spec) -> Result<(), Error> {
         use ringfort_core::command_table::Flags;
         let refused = match self.shared.replication.loading.mode.load(Relaxed) {
-            Loading::REFUSING => !spec.flags.has(Flags::LOADING),
-            Loading::SERVING => spec.flags.has(Flags::NO_ASYNC_LOADING),
+            Loading::REFUSING => !spec.flags.contains(Flags::LOADING),
+            Loading::SERVING => spec.flags.contains(Flags::NO_ASYNC_LOADING),
             _ => false,
         };
         if refused { Err(Error::LOADING) } else { Ok(()) }

@@ -28,7 +28,7 @@ impl Replication {
     pub fn may_refuse(&self, spec: &Spec) -> bool {
         let restrictions = self.restrictions.load(Relaxed);
         restrictions != 0
-            && (restrictions & !restriction::OF_WRITES != 0 || spec.flags.has(Flags::WRITE))
+            && (restrictions & !restriction::OF_WRITES != 0 || spec.flags.contains(Flags::WRITE))
     }
 
     /// Whether this replica's data differs from the data that its log describes.

@@ -87,12 +87,15 @@ impl ScriptHost<'_> {
         }
         // A cluster change may wait for locks that the script holds, which would deadlock.
         let changes_cluster = matches!(spec.handler, Handler::Node(NodeCommand::Cluster))
-            && spec.flags.has(Flags::ADMIN);
+            && spec.flags.contains(Flags::ADMIN);
         let is_let = || {
             matches!(spec.handler, Handler::Node(NodeCommand::Debug | NodeCommand::ClientList))
                 && self.worker.scripts.may_debug
         };
-        if spec.flags.has(Flags::NOSCRIPT) && !is_let() || spec.is_container() || changes_cluster {
+        if spec.flags.contains(Flags::NOSCRIPT) && !is_let()
+            || spec.is_container()
+            || changes_cluster
+        {
             return Err(Error::new("ERR This Redis command is not allowed from script"));
         }
         let (worker, progress) = (&mut *self.worker, &mut *self.progress);
@@ -107,13 +110,13 @@ impl ScriptHost<'_> {
             );
             allowed.inspect_err(|_| progress.was_denied = true)?;
         }
-        let writes = spec.flags.has(Flags::WRITE);
-        if progress.reads_only && (writes || spec.flags.has(Flags::MAY_REPLICATE)) {
+        let writes = spec.flags.contains(Flags::WRITE);
+        if progress.reads_only && (writes || spec.flags.contains(Flags::MAY_REPLICATE)) {
             return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
         }
         // Once a script has written, it must not be rejected, or it would be left half done.
         if !progress.has_written {
-            if progress.out_of_memory && spec.flags.has(Flags::DENYOOM) {
+            if progress.out_of_memory && spec.flags.contains(Flags::DENYOOM) {
                 return Err(Error::OUT_OF_MEMORY);
             }
             let allowed =
@@ -140,7 +143,7 @@ impl ScriptHost<'_> {
     #[cold]
     fn check_cross_slot(&mut self, command: &Command) -> Result<(), Error> {
         let progress = &mut *self.progress;
-        if progress.flags.is_some_and(|flags| !flags.has(FunctionFlags::ALLOW_CROSS_SLOT)) {
+        if progress.flags.is_some_and(|flags| !flags.contains(FunctionFlags::ALLOW_CROSS_SLOT)) {
             for slot in command.keys().map(slot_of) {
                 if *progress.slot.get_or_insert(slot) != slot {
                     return Err(Error::new(
@@ -239,7 +242,7 @@ impl Host for ScriptHost<'_> {
             }
         };
         if let Some(running) = &self.progress.running
-            && command.spec.flags.has(Flags::WRITE)
+            && command.spec.flags.contains(Flags::WRITE)
             && !running.may_write()
         {
             return HostCallStatus::Never;

@@ -117,7 +117,7 @@ impl Worker {
     /// `busy-reply-threshold`.
     #[cold]
     pub fn busy_with_script(&self, command: &Command) -> Option<Error> {
-        if command.spec.flags.has(Flags::ALLOW_BUSY) || !self.shared.replication.is_busy() {
+        if command.spec.flags.contains(Flags::ALLOW_BUSY) || !self.shared.replication.is_busy() {
             return None;
         }
         let needs = match command.spec.handler {

@@ -100,7 +100,7 @@ impl Worker {
         if *which != ScriptCommand::Fcall {
             split(*which, args)?;
         }
-        let reads_only = command.spec.flags.has(Flags::READONLY);
+        let reads_only = command.spec.flags.contains(Flags::READONLY);
         let found = match which {
             ScriptCommand::Fcall => None,
             ScriptCommand::Eval => Some(digest(&args[1])),
@@ -126,7 +126,7 @@ impl Worker {
             let mut caller = context.caller;
             // A script whose flags allow writes cannot run on a replica of the slot.
             caller.reads_copies &=
-                reads_only || flags.is_none_or(|flags| flags.has(FunctionFlags::NO_WRITES));
+                reads_only || flags.is_none_or(|flags| flags.contains(FunctionFlags::NO_WRITES));
             self.check_keys(std::iter::once(*command), context.database, caller)?;
         }
         let out_of_memory = self.admit_script(flags, reads_only, *context, *out_of_memory)?;
@@ -145,7 +145,7 @@ impl Worker {
             ScriptName::Function(name) => &self.scripts.function_here(name).expect("found above").1,
         };
         machine.begin(function, call);
-        let has = |flag| flags.is_some_and(|flags| flags.has(flag));
+        let has = |flag| flags.is_some_and(|flags| flags.intersects(flag));
         let progress = ScriptState {
             context: *context,
             user: user.cloned(),
@@ -211,11 +211,11 @@ impl Worker {
             self.check_restrictions_of_script(FunctionFlags::NO_WRITES, context.caller)?;
             return Ok(out_of_memory);
         };
-        if self.cluster.is_some() && flags.has(FunctionFlags::NO_CLUSTER) {
+        if self.cluster.is_some() && flags.contains(FunctionFlags::NO_CLUSTER) {
             return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
         self.check_restrictions_of_script(flags, context.caller)?;
-        if flags.has(FunctionFlags::NO_WRITES) {
+        if flags.contains(FunctionFlags::NO_WRITES) {
             return Ok(false);
         }
         if reads_only {
@@ -223,7 +223,7 @@ impl Worker {
                 "ERR Can not execute a script with write flag using *_ro command.",
             ));
         }
-        if flags.has(FunctionFlags::ALLOW_OOM) {
+        if flags.contains(FunctionFlags::ALLOW_OOM) {
             return Ok(false);
         }
         if out_of_memory {

@@ -46,7 +46,7 @@ impl Undo {
         command: &Command,
     ) -> bool {
         let (propagated, events, database, now) = progress;
-        let writes = command.spec.flags.has(Flags::WRITE);
+        let writes = command.spec.flags.contains(Flags::WRITE);
         if !writes && self.first_write.is_none() {
             return true;
         }

@@ -149,7 +149,7 @@ fn is_unsupported_write(spec: &Spec, text: &str) -> bool {
     ];
     match spec.handler {
         Handler::Session(SessionCommand::Exec) => text.starts_with("EXECABORT"),
-        _ if !spec.flags.has(Flags::WRITE) => false,
+        _ if !spec.flags.contains(Flags::WRITE) => false,
         // All other errors of FUNCTION concern its options, its code or its payload.
         Handler::Node(NodeCommand::Function) => {
             !text.ends_with("already exists") && !text.ends_with("Library not found")

@@ -136,12 +136,12 @@ fn place_on_any_node(command: &Command) -> StreamAction {
         Handler::Node(Flushdb | Flushall | Swapdb | Publish | Spublish | Function) => true,
         // For example SCRIPT LOAD, which Redis replicated up to 6.2 so that EVALSHA finds its
         // script.
-        Handler::Node(_) => spec.flags.has(Flags::STREAMED),
+        Handler::Node(_) => spec.flags.contains(Flags::STREAMED),
         Handler::Keys(_) | Handler::Script(_) | Handler::Container => true,
     };
     if runs {
         StreamAction::Data
-    } else if spec.flags.has(Flags::WRITE) {
+    } else if spec.flags.contains(Flags::WRITE) {
         StreamAction::Fault(format!(
             "it sent '{}', which is not allowed in a replication stream",
             spec.name
