@@ -1,0 +1,41 @@
+# Runs the same make targets as .ci/run, each in its own job.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  make:
+    name: make ${{ matrix.target }}
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test, audit, test-shipping]
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      # The tests compare Ringfort with Debian's Redis. io_uring, namespaces and cgroups need privileges.
+      image: rust:1-bookworm
+      options: --privileged --cgroupns=host --sysctl net.ipv6.conf.lo.disable_ipv6=0 --init
+    env:
+      CARGO_INCREMENTAL: 0
+      DEBIAN_FRONTEND: noninteractive
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup component add clippy rustfmt
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest,cargo-deny
+      - uses: actions/setup-go@v5
+        if: matrix.target == 'audit'
+        with:
+          go-version: stable
+          cache: false
+      - run: go install github.com/rhysd/actionlint/cmd/actionlint@latest
+        if: matrix.target == 'audit'
+      - run: make ${{ matrix.target }}
