@@ -82,7 +82,7 @@ fn starts_with(
     let lengths = ["LLEN list", "LLEN other"].map(|line| client.run(line).integer());
     assert_eq!(lengths, file.lengths(pieces), "{what}: {}", node.log());
     let dropped = bytes.len() - end;
-    let told = format!("at offset {end}: {dropped} bytes");
+    let told = format!("at offset {end}: removing {dropped} bytes");
     assert_eq!(node.log().contains(&told), dropped > 0, "{what}: {}", node.log());
     if dropped > 0 {
         let side_file = path.with_extension(format!("aof.cut-{end}"));
@@ -225,7 +225,7 @@ fn truncated_base_stops_startup_even_without_later_writes() {
     let bytes = fs::read(base).unwrap();
     fs::write(base, &bytes[..bytes.len() - 3]).unwrap();
     let (status, log) = appending("no").in_directory_of(&node).refused();
-    assert!(!status.success() && log.contains("not the last file"), "{log}");
+    assert!(!status.success() && log.contains("not the last one"), "{log}");
 }
 
 #[test]

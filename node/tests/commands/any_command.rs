@@ -207,7 +207,7 @@ fn no_command_crashes_a_replica() {
     let replica = replica_of(&primary, Server::Ours(2));
     config_set(&replica, "replica-read-only", "no");
     try_commands(&[&primary, &replica]);
-    assert!(!replica.log().contains("cannot follow"), "{}", replica.log());
+    assert!(!replica.log().contains("cannot apply its master"), "{}", replica.log());
 }
 
 /// Before each step a large write keeps the cache full, and a snapshot starts if none is running.
