@@ -38,15 +38,16 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const COMMAND: &[u8] =
     b"*3\r\n$3\r\nSET\r\n$11\r\nkey:0000001\r\n$32\r\nvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv\r\n";
 
-/// Numbers of commands appended per event loop iteration.
+/// The batch sizes to benchmark: commands appended to the replication log per event loop iteration.
 const ROUNDS: [usize; 3] = [1, 16, 100];
 
 const BACKLOG_BYTES: u64 = 1 << 20;
 
-/// A node trims the log periodically, not after every append.
+/// The benchmark trims the replication log once per this many appends, because a node also trims it
+/// only periodically.
 const APPENDS_PER_TRIM: u64 = 64;
 
-/// The append operation that each writer thread repeats.
+/// The replication log append operation that each of the benchmark's writer threads repeats.
 trait Append: Send + Sync + 'static {
     fn append(&self, number: u64, commands: usize);
     fn end(&self) -> u64;
@@ -77,7 +78,8 @@ impl Append for Locked {
     }
 }
 
-/// A log that reserves space with an atomic add and commits in reservation order.
+/// An alternative replication log for benchmark comparison. Writers reserve space with an atomic
+/// add instead of a lock, and commit in reservation order.
 struct Reserve {
     reserved: AtomicU64,
     committed: AtomicU64,

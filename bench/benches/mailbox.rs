@@ -12,10 +12,11 @@ use std::thread;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The same flow-control window as in the node.
+/// The flow-control window of the benchmarked mailboxes between workers, in messages. The server
+/// uses the same value.
 const WINDOW_MESSAGES: u32 = 1024;
 
-/// Numbers of messages sent before the replies are read.
+/// The batch sizes to benchmark: messages sent to another thread before its replies are read.
 const BATCHES: [u64; 4] = [1, 16, 100, 1000];
 
 /// The message that stops the other thread.

@@ -12,11 +12,13 @@ use crate::class::{Class, STEP, allocated_bytes};
 use crate::extents;
 use crate::slabs::{self, FreeList, block_at};
 
-/// A class exchanges about this many bytes with the slabs at a time, and caches twice as many.
+/// A thread's allocator cache fetches or returns about this many bytes of one size class at a time,
+/// and holds up to twice as many.
 const BATCH_BYTES: usize = 4 << 10;
 const BATCH_BLOCKS_MAX: usize = 64;
 
-/// The last few extents up to this size are kept for requests of exactly their size.
+/// A thread's allocator cache keeps its last few freed large blocks (extents) of up to this size,
+/// for requests of exactly the same size.
 const EXTENT_BYTES_MAX: usize = 64 << 10;
 const EXTENTS: usize = 4;
 
@@ -24,8 +26,8 @@ const EXTENTS: usize = 4;
 struct Bin {
     list: FreeList,
     len: u32,
-    /// The most blocks that the bin may hold. It is 0 while the cache is disabled, and until the
-    /// bin is first used.
+    /// The most free blocks of one size class that a thread's allocator cache may hold. It is 0
+    /// while the cache is disabled, and until the class is first used.
     limit: u32,
 }
 
@@ -33,7 +35,8 @@ const EMPTY_BIN: Bin = Bin { list: FreeList::EMPTY, len: 0, limit: 0 };
 
 pub(crate) struct Cache {
     bins: [Cell<Bin>; Class::COUNT],
-    /// Start and size of each cached extent, the most recent first. Unused entries have size 0.
+    /// The address and size of each freed large block (extent) in a thread's allocator cache, the
+    /// most recent first. Unused entries have size 0.
     extents: Cell<[(usize, usize); EXTENTS]>,
     is_enabled: Cell<bool>,
 }
@@ -47,7 +50,8 @@ impl Cache {
         }
     }
 
-    /// Flushes the cache and enables or disables it. Returns the previous setting.
+    /// Flushes a thread's cache of free memory blocks and enables or disables it. Returns the
+    /// previous setting.
     pub(crate) fn set_enabled(&self, is_enabled: bool) -> bool {
         self.flush();
         self.is_enabled.replace(is_enabled)
@@ -136,7 +140,7 @@ impl Cache {
         release_extent(extent);
     }
 
-    /// Returns all blocks to the shared heap.
+    /// Returns all free blocks in a thread's allocator cache to the shared heap.
     pub(crate) fn flush(&self) {
         Class::all().for_each(|class| self.shrink(class, 0, 0));
         self.extents.take().into_iter().for_each(release_extent);

@@ -4,7 +4,7 @@
 
 use std::alloc::Layout;
 
-/// The largest block that comes from a slab.
+/// The largest allocation that is served from a slab of equal-sized blocks, in bytes.
 pub const SMALL_BYTES_MAX: usize = 2048;
 
 /// The size and alignment of a slab.
@@ -15,7 +15,7 @@ const FINE_STEP: usize = 8;
 const STEPPED_BYTES_MAX: usize = 1024;
 pub(crate) const STEP: usize = 16;
 
-/// The block size of each class, in ascending order.
+/// The block size of each of the allocator's size classes, in ascending order.
 const CLASS_BYTES: [u16; Class::COUNT] = {
     let (mut sizes, mut index, mut bytes) = ([0; Class::COUNT], 0, 0);
     while index < Class::COUNT {

@@ -23,29 +23,32 @@ use set::RangeSet;
 
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
-/// Huge pages are switched off and on for ranges of this size. Each range may become a mapping of
-/// its own, and a process may have only 65,530 by default.
+/// The allocator switches transparent huge pages off and on for address ranges (zones) of this
+/// size. Each zone may become a mapping of its own, and a process may have only 65,530 by default.
 const ZONE_BYTES: usize = 16 << 20;
 
-/// One system call purges about this much at most, because it holds the lock.
+/// Roughly the most free memory that one system call returns to the kernel, because the allocator's
+/// lock is held meanwhile.
 const PURGE_STEP_BYTES: usize = 4 << 20;
 
-/// The dirty bytes that idle purging keeps: this much, or 1/64 of the allocated bytes if that is
-/// more. It exceeds a huge page, so that the one being filled is not split.
+/// The free but resident (dirty) bytes that the allocator keeps when it returns idle pages to the
+/// kernel: this much, or 1/64 of the allocated bytes if that is more. It exceeds a huge page, so
+/// that the one being filled is not split.
 const DIRTY_BYTES_KEPT: usize = 3 << 20;
 
-/// With more dirty bytes than this, or 1/32 of the allocated bytes, the heap purges as it grows.
+/// If the free but resident (dirty) bytes exceed both this and 1/32 of the allocated bytes, the
+/// heap returns some to the kernel whenever it grows.
 const DIRTY_BYTES_TOLERATED: usize = 4 << 20;
 
-/// The shortest clean range that the heap grows into. Shorter ones wait until their neighbors are
-/// freed, because a few blocks in each would leave many partial pages.
+/// The shortest range of free, non-resident memory that the heap grows into. Shorter ones wait
+/// until their neighbors are freed, because a few blocks in each would leave many partial pages.
 const GROWTH_BYTES_MIN: usize = 256 << 10;
 
 /// Defragmentation does not move larger blocks. The partial pages at their ends are at most 3 % of
 /// their size.
 const MOVED_BYTES_MAX: usize = 256 << 10;
 
-/// The source of memory.
+/// The allocator's source of memory pages: the kernel, or a mock in tests.
 pub(crate) trait Pages {
     fn page_bytes(&self) -> usize;
 
@@ -63,21 +66,24 @@ pub(crate) struct Extents<P> {
     dirty: RangeSet,
     clean: RangeSet,
     allocated_bytes: usize,
-    /// The minimum of the dirty bytes since [`Self::schedule_idle_pages`].
+    /// The lowest amount of free but resident memory since the last [`Self::schedule_idle_pages`],
+    /// that is, the bytes that were not needed in that time.
     idle_bytes: usize,
-    /// The bytes that [`Self::purge_step`] has yet to purge.
+    /// The free bytes that [`Self::purge_step`] has yet to return to the kernel.
     scheduled_bytes: usize,
-    /// The starts of the zones in which a huge page was purged in part. The kernel must not
-    /// collapse their pages, because that would make the purged ones resident again.
+    /// The start addresses of the heap's ranges (zones) in which huge pages are disabled, because
+    /// part of a huge page was returned to the kernel. Collapsing their pages would make that part
+    /// resident again.
     small_page_zones: BTreeSet<usize>,
 }
 
 static EXTENTS: Mutex<Extents<Kernel>> = Mutex::new(Extents::new(Kernel));
 
-/// The locked extents of the process.
+/// A lock guard for the process-wide allocator of extents (slabs and large blocks).
 pub(crate) struct Guard {
     extents: MutexGuard<'static, Extents<Kernel>>,
-    /// The indexes must not allocate from the heap that they describe.
+    /// Sends this thread's allocations to mimalloc while the heap is locked, because the heap's
+    /// free-range indexes must not allocate from the heap that they describe.
     _scope: Scope,
 }
 
@@ -139,7 +145,8 @@ impl<P: Pages> Extents<P> {
         self.dirty.insert(start..start + bytes);
     }
 
-    /// Makes clean pages dirty, and returns a dirty range with room for the block.
+    /// Grows the heap: moves non-resident (clean) pages to the resident (dirty) free ranges, and
+    /// returns a range with room for the block. Returns `None` if out of memory.
     fn grow(&mut self, bytes: usize, align: usize) -> Option<Range<usize>> {
         let tolerated = DIRTY_BYTES_TOLERATED.max(self.allocated_bytes / 32);
         let excess = self.dirty.bytes().saturating_sub(tolerated);
@@ -170,7 +177,8 @@ impl<P: Pages> Extents<P> {
         self.scheduled_bytes = self.dirty.bytes();
     }
 
-    /// Purges one range. Returns whether more is scheduled.
+    /// Returns one range of free pages to the kernel, if any are scheduled. The result is whether
+    /// more remain scheduled.
     pub(crate) fn purge_step(&mut self) -> bool {
         if self.scheduled_bytes > 0 {
             let purged = self.purge_longest().unwrap_or(usize::MAX);
@@ -179,8 +187,9 @@ impl<P: Pages> Extents<P> {
         self.scheduled_bytes > 0
     }
 
-    /// Purges the end of the longest dirty range, which best fit would use last. Returns the
-    /// bytes purged, or `None` if the longest ranges contain no whole page.
+    /// Releases the end of the longest free, resident range to the kernel; best-fit allocation
+    /// would use it last. Returns the bytes released, or `None` if the longest ranges contain no
+    /// whole page.
     fn purge_longest(&mut self) -> Option<usize> {
         const TRIES: usize = 32;
         let page_bytes = self.pages.page_bytes();
@@ -199,8 +208,9 @@ impl<P: Pages> Extents<P> {
         Some(pages.len())
     }
 
-    /// After a purge, disables huge pages in partly purged zones and enables them in fully purged
-    /// ones. `clean` is the merged clean range that contains the purged pages.
+    /// After pages were returned to the kernel (purged), disables huge pages in partly purged
+    /// address zones and enables them in fully purged ones. `clean` is the merged non-resident
+    /// range that contains the purged pages.
     fn choose_page_sizes(&mut self, clean: &Range<usize>) {
         for edge in [clean.start, clean.end] {
             let zone = edge / ZONE_BYTES * ZONE_BYTES;

@@ -16,13 +16,16 @@ use crate::class::allocated_bytes;
 use crate::local::{LOCAL, Local};
 use crate::system::{self, REGION_BYTES};
 
-/// Larger buffers come from the data heap in any scope. mimalloc's size classes end here.
+/// Allocations larger than this come from the data heap (the allocator for keys and values), even
+/// where the thread has selected mimalloc. mimalloc's size classes end here.
 const GENERAL_BYTES_MAX: usize = 64 << 10;
 
-/// Larger blocks would fill regions poorly. mimalloc gives each of them a mapping of its own.
+/// The largest allocation that the data heap (the allocator for keys and values) serves. Larger
+/// ones would fill its mapped regions poorly, so mimalloc gives each a mapping of its own.
 const DATA_BYTES_MAX: usize = REGION_BYTES / 4;
 
-/// The process's global allocator. See the module documentation.
+/// The process's global allocator. It sends each allocation to the data heap (for keys and values)
+/// or to mimalloc, and counts the bytes. See the module documentation.
 pub struct Allocator;
 
 /// The bytes that mimalloc uses for a block: it has four size classes per doubling.
@@ -59,7 +62,7 @@ unsafe fn allocate_in(local: &Local, layout: Layout, is_data: bool) -> *mut u8 {
     block
 }
 
-/// Allocates from the data heap in any scope. Returns null if there is no memory.
+/// Allocates from the data heap in any scope. Returns null if out of memory.
 ///
 /// # Safety
 /// The layout is not empty.
@@ -104,8 +107,8 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe { deallocate(block, layout) }
     }
 
-    /// Outside the data scope, zeroed blocks of any size come from mimalloc, which leaves fresh
-    /// pages untouched.
+    /// Unless the thread has selected the heap for keys and values, zeroed blocks of any size come
+    /// from mimalloc, which leaves fresh pages untouched.
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller guarantees a non-empty layout, and a non-null block has the layout's
@@ -126,8 +129,8 @@ unsafe impl GlobalAlloc for Allocator {
         })
     }
 
-    /// Ignores the current scope: a stored value stays in the data heap, and a small reply buffer
-    /// that grows during a write command stays in mimalloc.
+    /// Resizes a block regardless of the heap that the thread has selected: a stored value stays in
+    /// the data heap, and a small reply buffer that grows during a write command stays in mimalloc.
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the caller promises a valid block, and a size that makes a valid layout. A moved
         // block is copied up to the smaller size before the old one is freed.
@@ -162,7 +165,8 @@ unsafe extern "C" {
     fn mi_arena_area(arena: libc::c_int, size: *mut usize) -> *mut c_void;
 }
 
-/// Configures both heaps. Call it before the workers start.
+/// Configures mimalloc and the data heap (the allocator for keys and values). Call it before the
+/// workers start.
 pub fn configure(uses_huge_pages: bool) {
     if !uses_huge_pages {
         system::disable_huge_pages();

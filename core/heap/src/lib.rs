@@ -34,23 +34,25 @@ pub use local::{Scope, bytes_of_other_threads, flush_cache, register_worker, thr
 
 use class::{Class, allocated_bytes};
 
-/// The state of the data heap.
+/// The allocated and resident bytes of the data heap, the allocator for keys and values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes of blocks that are in use or in a worker's cache.
+    /// Bytes of the key and value allocator's blocks that are in use or in a worker's cache of free
+    /// blocks.
     pub allocated_bytes: usize,
     /// Bytes that the heap has taken from the kernel and not returned.
     pub resident_bytes: usize,
 }
 
 impl Usage {
-    /// Resident bytes that hold nothing.
+    /// The heap's resident bytes that are not allocated: its fragmentation overhead.
     pub fn wasted_bytes(&self) -> usize {
         self.resident_bytes.saturating_sub(self.allocated_bytes)
     }
 }
 
-/// Takes each of the heap's locks in turn, so the two figures are not from one instant.
+/// Returns the data heap's allocated and resident bytes. Takes each of the heap's locks in turn, so
+/// the two figures are not from one instant.
 pub fn usage() -> Usage {
     let unused_bytes = slabs::unused_bytes();
     let extents = extents::lock();
@@ -72,13 +74,13 @@ pub fn is_worth_moving(address: usize, layout: Layout) -> bool {
     }
 }
 
-/// Schedules the free pages that were not needed since the last call for [`purge_step`]. Call it
-/// at a fixed interval.
+/// Schedules the free pages that were not needed since the last call to be returned to the kernel
+/// by [`purge_step`]. Call it at a fixed interval.
 pub fn schedule_idle_pages() {
     extents::lock().schedule_idle_pages();
 }
 
-/// Schedules all free pages for [`purge_step`].
+/// Schedules all free pages to be returned to the kernel by [`purge_step`].
 pub fn schedule_all_pages() {
     extents::lock().schedule_all_pages();
 }

@@ -48,8 +48,8 @@ impl Local {
     }
 }
 
-/// Gives the calling thread its own byte count and a cache. It must call [`flush_cache`]
-/// periodically.
+/// Gives the calling thread its own count of allocated bytes and a cache of free blocks. The thread
+/// must call [`flush_cache`] periodically.
 pub fn register_worker() {
     LOCAL.with(|local| {
         local.is_worker.set(true);
@@ -62,7 +62,8 @@ pub fn flush_cache() {
     LOCAL.with(|local| local.cache.flush());
 }
 
-/// The bytes that this worker allocated minus those that it freed, in both heaps.
+/// The bytes that this worker allocated minus those that it freed, in mimalloc and the data heap
+/// together.
 #[inline]
 pub fn thread_bytes() -> isize {
     LOCAL.with(|local| local.bytes.get())
@@ -85,13 +86,14 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// Allocates from the data heap.
+    /// Makes this thread allocate from the data heap (for keys and values) until the returned guard
+    /// is dropped.
     #[inline]
     pub fn data() -> Scope {
         Scope::data_if(true)
     }
 
-    /// Allocates from mimalloc, as outside any scope.
+    /// Makes this thread allocate from mimalloc, the default, until the returned guard is dropped.
     #[inline]
     pub fn general() -> Scope {
         Scope::data_if(false)
@@ -103,8 +105,8 @@ impl Scope {
         Scope { was_in_data_scope, is_not_send: PhantomData }
     }
 
-    /// Runs `f` in the data scope without the thread's cache, which would hand out the blocks that
-    /// defragmentation has just vacated.
+    /// Runs `f` with allocations going to the data heap, bypassing the thread's cache of free
+    /// blocks, which would hand out the blocks that defragmentation has just vacated.
     pub fn compacting<R>(f: impl FnOnce() -> R) -> R {
         let _scope = Scope::data();
         let was_enabled = LOCAL.with(|local| local.cache.set_enabled(false));

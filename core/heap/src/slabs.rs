@@ -21,7 +21,7 @@ const RANKS: usize = 8;
 /// A list of free blocks of one class, linked through their first words.
 #[derive(Clone, Copy)]
 pub(crate) struct FreeList {
-    /// The address of the first block, or 0.
+    /// The address of the free list's first block, or 0 if the list is empty.
     head: usize,
 }
 
@@ -46,7 +46,7 @@ impl FreeList {
     }
 }
 
-/// A pointer into a region; `None` for address 0.
+/// Converts the address of a heap block to a pointer. Returns `None` for address 0.
 #[inline]
 pub(crate) fn block_at(address: usize) -> Option<NonNull<u8>> {
     NonNull::new(ptr::with_exposed_provenance_mut(address))
@@ -57,9 +57,10 @@ pub(crate) fn block_at(address: usize) -> Option<NonNull<u8>> {
 struct Header {
     /// The head of the slab's [`FreeList`].
     free: AtomicUsize,
-    /// Blocks that are in use or in a worker's cache.
+    /// The number of this slab's blocks that are in use or in a worker's cache.
     used: AtomicU32,
-    /// Blocks that were ever handed out. The others are untouched, and in no list.
+    /// The number of this slab's blocks that were ever handed out. The others are untouched, and in
+    /// no free list.
     carved: AtomicU32,
 }
 
@@ -76,9 +77,10 @@ unsafe fn header(address: usize) -> &'static Header {
     unsafe { &*headers.add(address % REGION_BYTES / SLAB_BYTES) }
 }
 
-/// The slabs of one class.
+/// The allocator's slabs of one size class.
 struct Slabs {
-    /// The rank and address of each slab that has free blocks.
+    /// Each slab that has free blocks, as its rank (its share of free blocks, coarsely) and its
+    /// address, so the fullest come first.
     partial: BTreeSet<(usize, usize)>,
     free_blocks: usize,
 }

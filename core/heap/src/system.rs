@@ -13,11 +13,11 @@ use crate::extents::Pages;
 pub(crate) const REGION_BYTES: usize = 256 << 20;
 pub(crate) const HEADER_BYTES: usize = 64 << 10;
 
-/// Linux maps nothing higher unless a process asks for it.
+/// The width of a virtual address. Linux maps nothing higher unless a process asks for it.
 const ADDRESS_BITS: u32 = 48;
 
-/// One flag per aligned range of the address space, set if the range is a region. Only a page or
-/// two of this table are touched.
+/// One flag per aligned range of the address space, set if the data heap has mapped that range as
+/// one of its regions. Only a page or two of this table are touched.
 static IS_REGION: [AtomicBool; (1 << ADDRESS_BITS) / REGION_BYTES] =
     [const { AtomicBool::new(false) }; _];
 

@@ -109,7 +109,8 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
             talk.reply.first() == Some(&b'-')
         }
     };
-    /// Buffers up to this size are reused for the next command. Larger ones are freed.
+    /// The argument and reply buffers of `redis.call` are reused for the next command up to this
+    /// size. Larger ones are freed.
     const KEPT_BYTES_MAX: usize = 1 << 16;
     if talk.reply.capacity() + talk.args.memory_bytes() < KEPT_BYTES_MAX {
         inside.talk.set(talk);
@@ -123,8 +124,9 @@ fn read_command(
     stack: &mut Stack,
     args: &mut ringfort_core::resp::args::OwnedArgs,
 ) -> Result<(), &'static str> {
-    /// The same limit as for a client's request. Lua's memory limit is not enough, because a script
-    /// can pass the same string many times.
+    /// The maximum total size of the arguments of one `redis.call`, the same as for a client's
+    /// request. Lua's memory limit is not enough, because a script can pass the same string many
+    /// times.
     const BYTES_MAX: usize = 1 << 30;
     args.clear();
     if stack.top() == 0 {

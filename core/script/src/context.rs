@@ -11,13 +11,15 @@ use crate::api::RegisteredFunction;
 use crate::coroutine::ScriptCoroutine;
 use crate::lua::{LuaError, Stack};
 
-/// The context of the API functions. Each Lua state has one, which all its scripts share.
+/// The state behind the `redis.*` Lua functions. Each Lua state has one, which all its scripts
+/// share.
 pub struct ScriptContext {
     pub stage: Rc<ScriptCoroutine>,
     pub redis_version: &'static str,
     /// The RESP version of the replies that the script receives. Set by `redis.setresp`.
     pub protocol: Cell<Protocol>,
-    /// Buffers for a command and its reply, reused between calls.
+    /// Buffers for the command that a script passes to `redis.call` and for its reply, reused
+    /// between calls.
     pub talk: Cell<CallBuffers>,
     /// The functions registered so far by the library being loaded. `None` if no library is being
     /// loaded.
@@ -37,7 +39,7 @@ impl ScriptContext {
         stack.context()
     }
 
-    /// Yields until the script is resumed.
+    /// Suspends the running Lua script, and returns when the server resumes it.
     pub fn leave(&self, stack: &Stack) {
         self.used_bytes.set(stack.used_bytes());
         self.stage.leave();

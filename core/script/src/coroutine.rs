@@ -13,8 +13,8 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 
 use crate::Host;
 
-/// Far more stack than a script can use within Lua's limits on nested calls. Only touched pages use
-/// memory.
+/// The size of the native stack on which a Lua script runs. It is far more than a script can use
+/// within Lua's limits on nested calls. Only touched pages use memory.
 const STACK_BYTES: usize = 8 << 20;
 
 type Running = Coroutine<(), (), (), DefaultStack>;
@@ -26,9 +26,11 @@ type Running = Coroutine<(), (), (), DefaultStack>;
 pub struct ScriptCoroutine {
     stack: Cell<Option<DefaultStack>>,
     running: Cell<Option<Running>>,
-    /// The borrowed host. Set while the coroutine runs, except during a call into the host.
+    /// The script's interface to the server, borrowed. Set while the script's coroutine runs,
+    /// except during a call into that interface.
     host: Cell<Option<NonNull<dyn Host>>>,
-    /// The yielder of the started coroutine.
+    /// The handle through which a script's coroutine suspends itself. Set when the coroutine
+    /// starts.
     yielder: Cell<Option<NonNull<Yielder<(), ()>>>>,
 }
 
@@ -71,7 +73,8 @@ impl ScriptCoroutine {
         }
     }
 
-    /// Calls `question` with the host. Must be called from the coroutine, and is not reentrant.
+    /// Calls `question` with the host, the running script's interface to the server. Must be called
+    /// from the script's coroutine, and is not reentrant.
     pub fn ask<T>(&self, question: impl FnOnce(&mut dyn Host) -> T) -> T {
         let mut host = self.host.take().expect("called from the coroutine, and not reentrantly");
         // SAFETY: `go_on` borrows the host mutably until it returns, and does not use it meanwhile.

@@ -38,7 +38,8 @@ impl FunctionFlags {
 /// the shebang line, so line numbers are preserved.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Script<'s> {
-    /// `None` without a shebang line. The rules of Redis before 7.0 then apply.
+    /// The flags in the script's shebang line, or `None` if it has no such line. The rules of Redis
+    /// before 7.0 then apply.
     pub flags: Option<FunctionFlags>,
     pub code: &'s [u8],
 }

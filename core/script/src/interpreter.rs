@@ -30,7 +30,7 @@ pub struct Interpreter {
     sandbox: Sandbox,
     error_handler: Reference,
     outcome: Rc<RefCell<ScriptOutcome>>,
-    /// Bytes in use after the last garbage collection between scripts.
+    /// Bytes that the Lua state used after the last garbage collection between scripts.
     kept_bytes: usize,
 }
 
@@ -38,9 +38,10 @@ pub struct Interpreter {
 #[derive(Debug, Default)]
 pub struct ScriptOutcome {
     pub reply: Vec<u8>,
-    /// Whether the reply is a command's error that the error statistics have already counted.
+    /// Whether the script's reply is an error from a command that it called, which the error
+    /// statistics have already counted.
     pub is_counted: bool,
-    /// Whether the reply exceeded the size limit and was truncated.
+    /// Whether the script's reply exceeded the size limit and was truncated.
     pub is_cut: bool,
 }
 
@@ -65,8 +66,8 @@ impl fmt::Display for ScriptName {
 
 /// The parameters of one script or function call.
 pub struct ScriptInvocation<'a> {
-    /// Also selects how keys and arguments are passed: as parameters to a function, or as the
-    /// globals `KEYS` and `ARGV` to a script.
+    /// Identifies the script or function to call. Also selects how keys and arguments are passed:
+    /// as parameters to a function, or as the globals `KEYS` and `ARGV` to a script.
     pub name: ScriptName,
     pub keys: Args<'a>,
     pub args: Args<'a>,

@@ -57,17 +57,19 @@ pub trait Host {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostCallStatus {
     Done,
-    /// The reply is not ready yet. The script must yield until it is.
+    /// The reply to a command that a script called is not ready yet. The script must yield until it
+    /// is.
     Later,
-    /// The script must abort. [`Host::tick`] returns the reason.
+    /// A command that a script called gets no reply, and the script must abort. [`Host::tick`]
+    /// returns the reason.
     Never,
 }
 
-/// The host's instruction to a running script.
+/// The server's periodic instruction to a running script: continue, yield or abort.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TickAction {
     GoOn,
-    /// Yield, and continue when resumed.
+    /// The running script must yield, and continues when it is resumed.
     Leave,
     /// Abort with this error. The script cannot keep running by catching it.
     End(String),

@@ -24,7 +24,7 @@ use mlua_sys::{self as ffi, lua_State};
 /// The Lua standard libraries that are exposed to scripts, at least in part.
 #[derive(Clone, Copy, Debug)]
 pub enum Library {
-    /// The base library, including `coroutine`.
+    /// Lua's base library, including `coroutine`.
     Base,
     Table,
     String,
@@ -47,7 +47,7 @@ pub struct Reference(c_int);
 pub struct SourceLocation {
     /// Whether the function is written in C or Rust, and so has no line numbers.
     pub is_foreign: bool,
-    /// The chunk name given when the function was loaded.
+    /// The chunk name (source name) under which a Lua function was loaded.
     pub source: Vec<u8>,
     pub line: c_int,
 }
@@ -55,7 +55,7 @@ pub struct SourceLocation {
 /// The type of a Lua value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LuaType {
-    /// The stack index holds no value.
+    /// The Lua stack index holds no value (`LUA_TNONE`).
     None,
     Nil,
     Boolean,
@@ -73,7 +73,7 @@ pub enum LuaError {
     /// Raise this message, prefixed with the caller's source location as Lua's built-in functions
     /// do.
     Message(Vec<u8>),
-    /// Raise the value on top of the stack.
+    /// Raise the value on top of the Lua stack as the error.
     Value,
     /// Abort the script with this message. See [`PeriodicHook`].
     End(Vec<u8>),
@@ -110,9 +110,10 @@ const KEPT: usize = 8;
 struct LuaStateData {
     used_bytes: usize,
     limit_bytes: usize,
-    /// Whether the limit is suspended because Rust code is running.
+    /// Whether the Lua memory limit is suspended because Rust code is running.
     is_limit_suspended: bool,
-    /// The value returned by [`Stack::context`].
+    /// The embedder's data attached to a Lua state, which Rust functions called from Lua get from
+    /// [`Stack::context`].
     context: Rc<dyn Any>,
     pulse: PeriodicHook,
     kept: [u64; KEPT],
@@ -212,7 +213,8 @@ impl LuaState {
         unsafe { (*self.memory).used_bytes }
     }
 
-    /// Installs the periodic hook, to be called every `instructions` VM instructions.
+    /// Makes Lua call the periodic hook, which can suspend or abort the script, every
+    /// `instructions` VM instructions.
     pub fn watch(&mut self, instructions: c_int) {
         // SAFETY: The state is alive and not running, and the hook follows Lua's contract for
         // hooks.
@@ -478,7 +480,8 @@ impl Stack<'_> {
 
     /// Pushes a new table, preallocated for `elements` array elements and `fields` other entries.
     pub fn push_table(&mut self, elements: usize, fields: usize) {
-        /// Limits preallocation, because the declared count may exceed the actual data.
+        /// The most slots preallocated for a new Lua table, because the declared count may exceed
+        /// the actual data.
         const ROOM_MAX: usize = 1 << 16;
         let room = |count: usize| count.min(ROOM_MAX) as c_int;
         // SAFETY: The state is alive; see the note on `impl Stack`.
@@ -594,7 +597,7 @@ impl Stack<'_> {
     // --- Moving
     // -------------------------------------------------------------------------------------------
 
-    /// Moves the top value to index `at`, shifting the values from there upwards.
+    /// Moves the top value of the Lua stack to index `at`, shifting the values from there upwards.
     pub fn insert(&mut self, at: c_int) {
         // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { ffi::lua_insert(self.lua, at) };
@@ -851,7 +854,7 @@ impl Stack<'_> {
         if is_short() { Err(LuaError::new("not enough memory")) } else { Ok(()) }
     }
 
-    /// Runs the garbage collector.
+    /// Runs Lua's garbage collector.
     pub fn collect_garbage(&mut self) {
         // SAFETY: see above; no finalizers exist that could fail.
         unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCCOLLECT, 0) };
@@ -889,8 +892,8 @@ impl Stack<'_> {
         unsafe { ffi::lua_sethook(self.lua, Some(count_hook), ffi::LUA_MASKCOUNT, 1) };
     }
 
-    /// Returns the integer that a library stored in slot `at` with [`Stack::keep`]. All slots start
-    /// at 0.
+    /// Returns the integer that a Lua library stored in the Lua state under index `at` with
+    /// [`Stack::keep`]. All start at 0.
     pub fn kept(&self, at: usize) -> u64 {
         // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { (*memory_of(self.lua)).kept[at] }

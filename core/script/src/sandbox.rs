@@ -21,7 +21,8 @@ const OWN: &[&str] = &[
     "tostring", "type",
 ];
 
-/// The registry key of the table that maps each proxy to its real table.
+/// The Lua registry key of the table that maps each read-only proxy table, as scripts see it, to
+/// its real table.
 const LOCKED: &str = "locked";
 
 /// The registry key of Lua's built-in `next`.
@@ -32,7 +33,8 @@ const OWN_NEXT: &str = "next";
 pub struct Sandbox {
     /// The read-only proxy that serves as the table of globals.
     pub globals: Reference,
-    /// The real table of globals while scripts run.
+    /// The real table of Lua globals while scripts run. Scripts see it only through a read-only
+    /// proxy.
     pub names: Reference,
     /// The real table of globals while a function library is being loaded.
     loading_globals: Reference,
@@ -186,7 +188,8 @@ fn refuse_change(_: &mut Stack) -> Results {
     Err(LuaError::new("Attempt to modify a readonly table"))
 }
 
-/// If the value at `at` is a proxy, replaces it with the real table and returns `true`.
+/// If the Lua value at stack index `at` is one of the sandbox's read-only proxy tables, replaces it
+/// with the real table and returns `true`.
 fn unwrap_proxy(stack: &mut Stack, at: i32) -> bool {
     if stack.kind(at) != LuaType::Table || !stack.get_metatable(at) {
         return false;
@@ -204,8 +207,9 @@ fn unwrap_proxy(stack: &mut Stack, at: i32) -> bool {
     is_locked
 }
 
-/// Installs replacements for the built-in functions that would see a proxy as empty, would write to
-/// a proxy, or are unsafe to expose.
+/// Installs replacements for the Lua built-ins that would see the sandbox's read-only proxy tables
+/// as empty, would write to them, or are unsafe to expose. `own` and `names` are the stack indices
+/// of Lua's original globals and of the scripts' globals.
 fn set_guarded(stack: &mut Stack, own: i32, names: i32) {
     stack.get_field(own, "next");
     stack.set_field(REGISTRY, OWN_NEXT);

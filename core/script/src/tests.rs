@@ -14,8 +14,8 @@ use crate::{
 struct Echo {
     later: Vec<u8>,
     left: usize,
-    /// The number of ticks that yield before the script is aborted. With `None`, ticks never
-    /// interrupt the script.
+    /// The number of periodic checks at which the mock host makes the script yield before it aborts
+    /// it. With `None`, the script is never interrupted.
     ticks_left: Option<usize>,
     log: Vec<String>,
 }

@@ -14,8 +14,8 @@ pub(super) struct Commands {
     /// Commands that are allowed only with a given first argument (`+select|0`): the command ID and
     /// that argument.
     first_arguments: Vec<(usize, Vec<u8>)>,
-    /// The applied rules in lower case, starting with `+@all` or `-@all`. Rules superseded by later
-    /// ones are dropped.
+    /// The ACL command rules applied so far, in lower case, starting with `+@all` or `-@all`. Rules
+    /// superseded by later ones are dropped.
     rules: Vec<Vec<u8>>,
 }
 
@@ -37,7 +37,7 @@ impl Commands {
         }
     }
 
-    /// Applies a lower-case rule that starts with `+` or `-`.
+    /// Applies a lower-case ACL command rule, which starts with `+` or `-`.
     pub fn apply(&mut self, rule: &[u8]) -> Result<(), RuleErrorKind> {
         let (allows, name) = (rule[0] == b'+', &rule[1..]);
         if let Some(category) = name.strip_prefix(b"@") {

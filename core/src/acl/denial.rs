@@ -7,7 +7,7 @@ use super::User;
 use crate::command_table::Command;
 use crate::error::Error;
 
-/// A failed permission check. If several selectors deny a command, the greatest denial is reported,
+/// A failed ACL check. If several selectors deny a command, the denial that sorts last is reported,
 /// because that selector came closest to allowing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denial {
@@ -23,9 +23,10 @@ pub enum DenialReason {
     Command,
     Key,
     Channel,
-    /// The BY or GET option of SORT, which can read any key.
+    /// An ACL denial of the BY or GET option of SORT, which can read any key.
     SortPattern,
-    /// A script whose commands cannot be checked, because a proxy would forward it.
+    /// An ACL denial of a script whose commands cannot be checked, because a proxy would forward
+    /// it.
     UncheckedScript,
 }
 
@@ -86,8 +87,8 @@ impl Denial {
         format!("User {} has no permissions to {deed}", String::from_utf8_lossy(user.name()))
     }
 
-    /// Returns the error text without key or channel names, because errors end up in application
-    /// logs.
+    /// Returns the text of an ACL denial without key or channel names, because errors end up in
+    /// application logs.
     fn brief(&self, user: &User, command: &Command) -> Cow<'static, str> {
         match self.reason {
             DenialReason::Database => "No permissions to access database".into(),

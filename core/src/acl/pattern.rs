@@ -14,17 +14,17 @@ const HEAD_BYTES: usize = size_of::<u64>();
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyPattern {
-    /// The pattern's literal prefix, up to eight bytes. `mask` selects the bits of a key's head
-    /// that must equal it.
+    /// The literal prefix of an ACL key pattern, up to eight bytes, as an integer. `mask` selects
+    /// the bits of a key's first eight bytes that must equal it.
     head: u64,
     mask: u64,
-    /// The kinds of access that the pattern does not grant.
+    /// The kinds of key access (read or write) that this ACL key pattern does not grant.
     forbidden: KeyFlags,
     rest: RemainingMatch,
     pub text: Box<[u8]>,
 }
 
-/// The comparison that remains after the first eight bytes match.
+/// The comparison that remains after the first eight bytes of a key match an ACL key pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RemainingMatch {
     Nothing,
@@ -36,7 +36,7 @@ enum RemainingMatch {
 }
 
 impl KeyPattern {
-    /// Parses a rule that starts with `~` or `%`.
+    /// Parses an ACL key pattern rule, which starts with `~` or `%`.
     pub fn parse(rule: &[u8]) -> Result<KeyPattern, RuleErrorKind> {
         let mut parts = rule.splitn(2, |byte| *byte == b'~');
         let (letters, text) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());

@@ -11,7 +11,7 @@ pub enum DefaultChannels {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadRule {
-    /// The invalid rule. It may contain a password.
+    /// The text of the invalid ACL rule. It may contain a password.
     pub rule: String,
     pub fault: RuleErrorKind,
 }

@@ -30,7 +30,8 @@ pub struct CheckContext {
     pub checks_scripts: bool,
 }
 
-/// One set of permissions. `None` in a field allows all keys, channels or databases.
+/// An ACL selector: one set of permissions for commands, keys, channels and databases. `None` in a
+/// field allows all keys, channels or databases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Selector {
     commands: Commands,
@@ -39,7 +40,7 @@ pub(super) struct Selector {
     databases: Option<BTreeSet<usize>>,
 }
 
-/// Conversion from and to rules.
+/// Conversion of an ACL selector from and to rule text.
 impl Selector {
     /// Creates a selector that allows no commands and no keys.
     pub fn new(channels: DefaultChannels) -> Selector {
@@ -166,7 +167,7 @@ fn parse_database(digits: &[u8]) -> Result<usize, RuleErrorKind> {
     }
 }
 
-/// Permission checks.
+/// Checks of commands against an ACL selector's permissions.
 impl Selector {
     /// The fast path of the permission check, for single-key commands. `true` means allowed; on
     /// `false` the caller must use [`Selector::check`].

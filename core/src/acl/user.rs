@@ -19,10 +19,11 @@ pub struct User {
     /// The `skip-sanitize-payload` flag, kept only in case Redis reads the ACL file. Ringfort
     /// always validates RESTORE payloads.
     skips_sanitizing: bool,
-    /// The selector defined by the rules outside parentheses.
+    /// The ACL user's root selector: the permissions defined by the rules outside parentheses.
     root: Selector,
     others: Vec<Selector>,
-    /// Cached: true unless some selector allows everything.
+    /// Whether this ACL user's commands need a permission check: true unless one of its selectors
+    /// allows everything. Cached.
     is_restricted: bool,
 }
 

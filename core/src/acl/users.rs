@@ -66,7 +66,8 @@ impl Users {
         text: &[u8],
         channels: DefaultChannels,
     ) -> Result<Users, String> {
-        /// The most errors reported, because the file may not be an ACL file at all.
+        /// The most invalid lines reported when loading an ACL file, because it may not be an ACL
+        /// file at all.
         const FAULTS_MAX: usize = 20;
         let (mut names, mut faults) = (HashSet::new(), Vec::new());
         for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii)) {

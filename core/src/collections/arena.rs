@@ -41,14 +41,15 @@ use page::{
     capacity_for,
 };
 
-/// The low bits of a record ID, which hold the offset. The page number is in the remaining bits.
+/// The number of low bits of an arena record's ID that hold its offset in its page. The page number
+/// is in the remaining bits.
 const UNITS_BITS: u32 = (PAGE_BYTES / UNIT_BYTES).trailing_zeros();
 
 /// The maximum number of pages in an arena.
 const PAGES_MAX: usize = 1 << (u32::BITS - UNITS_BITS);
 
-/// The bytes of pages that commands may fill. The rest is reserved for garbage collection, which
-/// opens a page before it frees one, and for the unused end of the last page.
+/// The bytes of a collection's arena that commands may fill. The rest is reserved for garbage
+/// collection, which opens a page before it frees one, and for the unused end of the last page.
 pub const USABLE_BYTES: usize = (PAGES_MAX - 16) * PAGE_BYTES;
 
 /// An upper bound of the page bytes that `count` records with `payload_bytes` in total need.
@@ -59,8 +60,8 @@ pub fn bytes_for(count: usize, payload_bytes: usize) -> usize {
     record_bytes + record_bytes / 8
 }
 
-/// Identifies a record. It is valid until the record is freed or [`Arena::tidy`] reports a new ID
-/// for it.
+/// Identifies a record (one member or field) in a collection's arena. It is valid until the record
+/// is freed or [`Arena::tidy`] reports a new ID for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordId(u32);
 
@@ -98,18 +99,21 @@ impl RecordId {
 #[derive(Clone, Debug, Default)]
 pub struct Arena {
     pages: Vec<Page>,
-    /// The indexes of freed pages, for reuse.
+    /// The indexes of the arena's freed pages, for reuse.
     free_pages: Vec<u32>,
-    /// The page that new records are appended to. Meaningless while there are no pages.
+    /// The index of the arena page that new records are appended to. Meaningless while there are no
+    /// pages.
     head: usize,
-    /// External payloads, which are too long for a page. Freed entries are empty.
+    /// The record payloads that are too long for an arena page, each in its own allocation. Freed
+    /// entries are empty.
     away: Pool<CopyOnWrite<[u8]>>,
     free_external: Vec<u32>,
-    /// Bytes of live records.
+    /// Bytes of the arena's records that have not been freed.
     live: usize,
-    /// Bytes of live and dead records in all pages.
+    /// Bytes of all records in the arena's pages, including freed ones that are not yet garbage
+    /// collected.
     used: usize,
-    /// Bytes allocated for pages and external payloads.
+    /// Bytes allocated for the arena's pages and for the long payloads stored outside them.
     allocated: usize,
     tidying: CollectorState,
 }
@@ -119,7 +123,8 @@ impl Arena {
         Arena::default()
     }
 
-    /// Whether another record of any length fits. If not, [`Self::push`] may panic.
+    /// Whether the arena has room for another record of any length. If not, [`Self::push`] may
+    /// panic.
     pub fn has_room(&self) -> bool {
         self.pages.len() < PAGES_MAX - 1 || !self.free_pages.is_empty()
     }
@@ -227,7 +232,8 @@ impl Arena {
         true
     }
 
-    /// Marks a record as dead, and frees its external payload if it has one.
+    /// Marks an arena record as dead, for later garbage collection. A long payload that is stored
+    /// outside the page is freed at once.
     pub fn free(&mut self, id: RecordId) {
         let record = self.pages[id.page()].record_mut(id.at());
         let header = Header::read(record);
@@ -283,7 +289,8 @@ impl Arena {
         }
     }
 
-    /// Starts a new head page with room for `bytes`, capped at the maximum page size.
+    /// Starts a new arena page to append records to, with room for `bytes`, capped at the maximum
+    /// page size.
     fn open_page(&mut self, bytes: usize) {
         let mut page = Page::default();
         page.grow(capacity_for(bytes));
@@ -365,7 +372,8 @@ impl Arena {
     }
 }
 
-/// Bytes allocated for an external payload.
+/// Bytes allocated for a record payload that is too long for an arena page and is stored
+/// separately.
 fn external_bytes(payload: &CopyOnWrite<[u8]>) -> usize {
     if payload.is_empty() { 0 } else { payload.len() + COUNTS_BYTES }
 }

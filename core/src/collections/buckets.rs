@@ -17,49 +17,54 @@
 
 use crate::maintenance::defrag::{Defragment, Mover};
 
-/// The number of entries per bucket.
+/// The number of entries per bucket of a collection's hash index.
 pub(super) const SLOTS: usize = 12;
 
-/// The allowed bucket counts. Their sizes in bytes are allocator size classes, so no memory is
-/// wasted.
+/// The allowed bucket counts for a hash index segment. Their sizes in bytes are allocator size
+/// classes, so no memory is wasted.
 const BUCKET_COUNTS: [u16; 28] = [
     1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 40, 48, 56, 64, 80, 96, 112, 128, 160,
     192, 224, 256,
 ];
 
-/// The largest bucket count. It limits any operation on a whole segment to a few thousand entries.
+/// The largest bucket count of a hash index segment. It limits any operation on a whole segment to
+/// a few thousand entries.
 pub(super) const BUCKETS_MAX: usize = BUCKET_COUNTS[BUCKET_COUNTS.len() - 1] as usize;
 
 const TAG_BITS: u32 = 8;
 
-/// The number of buckets that may hold an entry: its home and the next three.
+/// The number of hash table buckets that may hold an entry: the one that it hashes to (its home)
+/// and the next three.
 const REACH: usize = 4;
 
-/// How many buckets are searched for a free slot.
+/// How many hash table buckets an insert searches for a free slot when the entry's own bucket is
+/// full.
 const SEARCH: usize = 48;
 
-/// The byte offset in `tags_and_info` at which the tags end and the displacements start.
+/// The byte offset in a hash bucket's `tags_and_info` at which the entries' hash tags end and their
+/// displacements (distances from their home buckets) start.
 const INFO: usize = SLOTS;
 const DISPLACEMENT_BITS: usize = 2;
 const COUNT_SHIFT: usize = SLOTS * DISPLACEMENT_BITS;
 const PASSED_SHIFT: usize = COUNT_SHIFT + 4;
 
-/// The overflow counter saturates at this value and then never changes, because the true count is
-/// unknown.
+/// A hash bucket's count of the entries that overflowed past it saturates at this value and then
+/// never changes, because the true count is unknown.
 const PASSED_MAX: u32 = 15;
 
 #[derive(Clone, Copy)]
 #[repr(C, align(64))]
 struct Bucket {
     numbers: [u32; SLOTS],
-    /// Twelve tags, followed by 32 bits: the displacements (0…23), the number of used slots
-    /// (24…27), and the number of entries that overflowed past this bucket (28…31).
+    /// A hash bucket's metadata: twelve 8-bit hash tags, followed by 32 bits: each entry's distance
+    /// from its home bucket (0…23), the number of used slots (24…27), and the number of entries
+    /// that overflowed past this bucket (28…31).
     tags_and_info: [u8; 16],
 }
 
 const _: () = assert!(size_of::<Bucket>() == 64);
 
-/// An entry's bucket and slot. Valid until entries move.
+/// The bucket of a hash index entry, and its slot within that bucket. Valid until entries move.
 #[derive(Clone, Copy)]
 struct SlotAddress {
     bucket: usize,
@@ -69,7 +74,8 @@ struct SlotAddress {
 #[derive(Clone, Default)]
 pub(super) struct Buckets {
     buckets: Box<[Bucket]>,
-    /// The number of leading bits of a position that are used.
+    /// The number of leading bits of an entry's hash (its position) that this table uses for the
+    /// bucket and the tag.
     bits: u32,
 }
 
@@ -101,7 +107,8 @@ impl Bucket {
         (self.info() >> (slot * DISPLACEMENT_BITS)) as usize & (REACH - 1)
     }
 
-    /// Iterates over the slots with the given tag and displacement.
+    /// Iterates over this hash bucket's slots whose entries have the given 8-bit hash tag and
+    /// distance from their home bucket.
     #[inline]
     fn matching(&self, tag: u8, displacement: usize) -> impl Iterator<Item = usize> {
         const LOW_BITS: u128 = u128::from_ne_bytes([0x7f; 16]);
@@ -120,7 +127,8 @@ impl Bucket {
         .filter(move |&slot| self.displacement(slot) == displacement)
     }
 
-    /// Adds an entry in the first free slot. The bucket must not be full.
+    /// Adds a record number to this hash bucket, with its hash tag and its distance from its home
+    /// bucket. The bucket must not be full.
     #[inline]
     fn push(&mut self, number: u32, tag: u8, displacement: usize) {
         let slot = self.count();
@@ -130,7 +138,7 @@ impl Bucket {
         self.set_info(info + (1 << COUNT_SHIFT));
     }
 
-    /// Removes the entry in `slot` and moves the last entry into it.
+    /// Removes the entry in `slot` of this hash bucket and moves the bucket's last entry into it.
     #[inline]
     fn take(&mut self, slot: usize) {
         let last = self.count() - 1;
@@ -175,7 +183,7 @@ impl Buckets {
         self.buckets.len()
     }
 
-    /// The number of leading position bits that are stored for each entry.
+    /// The number of leading bits of each entry's hash (its position) that this table stores.
     #[inline]
     pub(super) fn bits(&self) -> u32 {
         self.bits
@@ -192,7 +200,7 @@ impl Buckets {
         ((leading * self.count()) >> self.bits, leading as u8)
     }
 
-    /// The home bucket of a position.
+    /// Returns the bucket that the hash `position` maps to: its home bucket.
     #[inline]
     pub(super) fn home(&self, position: u64) -> usize {
         self.home_and_tag(position).0
@@ -229,14 +237,15 @@ impl Buckets {
         None
     }
 
-    /// Returns the first record number stored under `position` for which `is_it` returns true.
+    /// Returns the first record number stored under the hash `position` for which `is_it` returns
+    /// true.
     #[inline]
     pub(super) fn find(&self, position: u64, is_it: impl FnMut(u32) -> bool) -> Option<u32> {
         self.find_place(position, is_it).map(|place| self.buckets[place.bucket].numbers[place.slot])
     }
 
-    /// Inserts a record number under `position`. Returns `false` if there is no room within reach
-    /// of its home bucket.
+    /// Inserts a record number under the hash `position`. Returns `false` if there is no room
+    /// within reach of its home bucket.
     #[inline]
     pub(super) fn insert(&mut self, position: u64, number: u32) -> bool {
         let (home, tag) = self.home_and_tag(position);
@@ -290,8 +299,8 @@ impl Buckets {
         }
     }
 
-    /// Replaces the record number `old`, stored under `position`, with `new`. Returns `false` if it
-    /// is not found.
+    /// Replaces the record number `old`, stored under the hash `position`, with `new`. Returns
+    /// `false` if it is not found.
     #[inline]
     pub(super) fn replace(&mut self, position: u64, old: u32, new: u32) -> bool {
         let Some(place) = self.find_place(position, |number| number == old) else { return false };
@@ -299,7 +308,8 @@ impl Buckets {
         true
     }
 
-    /// Removes the record number stored under `position`. Returns `false` if it is not found.
+    /// Removes the record number stored under the hash `position`. Returns `false` if it is not
+    /// found.
     pub(super) fn remove(&mut self, position: u64, number: u32) -> bool {
         let Some(place) = self.find_place(position, |other| other == number) else { return false };
         let home = self.home(position);
@@ -311,8 +321,8 @@ impl Buckets {
         true
     }
 
-    /// Iterates over all entries: the leading [`bits`](Self::bits) of the position, and the record
-    /// number.
+    /// Iterates over all entries of the table: the leading [`bits`](Self::bits) of each entry's
+    /// hash, and its record number.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, u32)> {
         self.buckets.iter().enumerate().flat_map(move |(index, bucket)| {
             (0..bucket.count()).map(move |slot| {
@@ -332,18 +342,19 @@ impl Buckets {
         })
     }
 
-    /// The smallest leading-bit value whose home is this bucket.
+    /// The smallest value of a hash's stored leading bits that maps to the bucket `home`.
     #[inline]
     fn first_leading(&self, home: usize) -> u64 {
         (home << self.bits).div_ceil(self.count()) as u64
     }
 
-    /// The smallest position whose home is this bucket.
+    /// The smallest hash (position) that maps to the bucket `home`.
     pub(super) fn first_position(&self, home: usize) -> u64 {
         self.first_leading(home) << (u64::BITS - self.bits)
     }
 
-    /// Iterates over the record numbers whose home is this bucket, including those that overflowed.
+    /// Iterates over the record numbers that hash to the bucket `home`, including those that
+    /// overflowed into later buckets.
     pub(super) fn of_home(&self, home: usize) -> impl Iterator<Item = u32> {
         let mut passed = 1;
         (0..self.reach())
@@ -356,7 +367,8 @@ impl Buckets {
             })
     }
 
-    /// Returns the record number in a slot, or `None` if the slot is empty.
+    /// Returns the record number in `slot` of a hash table's `bucket`, or `None` if the slot is
+    /// empty.
     #[inline]
     pub(super) fn at(&self, bucket: usize, slot: usize) -> Option<u32> {
         let bucket = &self.buckets[bucket];
@@ -405,7 +417,7 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// Generates positions with many collisions.
+    /// Generates hash values with many collisions.
     fn position() -> impl Strategy<Value = u64> {
         prop_oneof![any::<u64>(), (0..6u64).prop_map(|place| place << 61), Just(u64::MAX)]
     }

@@ -19,8 +19,8 @@ pub const COUNTS_BYTES: usize = 2 * size_of::<usize>();
 /// A reference-counted value that is copied on write. See the module documentation.
 pub struct CopyOnWrite<T: ?Sized> {
     value: Arc<T>,
-    /// Whether other references to the value may exist. If false, there are none, because cloning
-    /// sets it in both references.
+    /// Whether other references to this copy-on-write value may exist. If false, there are none,
+    /// because cloning sets it in both references.
     may_be_shared: AtomicBool,
 }
 

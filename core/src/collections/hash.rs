@@ -15,8 +15,8 @@ use crate::maintenance::defrag::{Defragment, Mover};
 use crate::store::Hasher;
 use std::collections::BTreeSet;
 
-/// Estimated memory per entry of the expiry index: 16 bytes, in B-tree nodes that are two thirds
-/// full.
+/// Estimated memory per entry of a hash's index of field expiry times: 16 bytes, in B-tree nodes
+/// that are two thirds full.
 const EXPIRY_BYTES: usize = 32;
 
 #[derive(Clone, Default)]
@@ -80,7 +80,8 @@ impl Hash {
         self.fields.arena_bytes()
     }
 
-    /// Whether another field fits. See [`Records::has_room`].
+    /// Whether the hash has room for another field within its size limit. See
+    /// [`Records::has_room`].
     pub fn has_room(&self) -> bool {
         self.fields.has_room()
     }
@@ -312,11 +313,12 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        /// Sets a range of fields: first field, count, value length, expiry.
+        /// A test step that sets a range of hash fields: first field, count, value length, expiry.
         Set(u32, u32, usize, FieldExpiry),
         SetExpiry(u32, u32, Option<i64>),
         Remove(u32, u32),
-        /// Removes the fields that expire before a time, up to a maximum count.
+        /// A test step that removes the hash fields that expire before a time, up to a maximum
+        /// count.
         TakeDue(i64, usize),
         Clone,
     }

@@ -16,15 +16,17 @@
 use super::buckets::{BUCKETS_MAX, Buckets, SLOTS, bucket_counts, capacity};
 use crate::maintenance::defrag::{Defragment, Mover};
 
-/// The maximum length of a segment's hash prefix, in bits.
+/// The maximum length in bits of the hash prefix that selects a segment of an extendible hash
+/// index.
 const DEPTH_MAX: u32 = 28;
 
-/// Two sibling segments are merged when they have at most this many entries in total. It is well
-/// below the size at which a segment splits.
+/// Two sibling segments of an extendible hash index are merged when they have at most this many
+/// entries in total. It is well below the size at which a segment splits.
 const MERGE_LEN_MAX: usize = 600;
 
-/// The width of a scan cursor. It exceeds the maximum depth plus the bits used within a segment,
-/// and is small enough for any client: Lua formats integers of up to 46 bits exactly.
+/// The width in bits of an SSCAN, HSCAN or ZSCAN cursor. It exceeds the hash bits that select a
+/// segment of the index plus those used within it, and is small enough for any client: Lua formats
+/// integers of up to 46 bits exactly.
 const CURSOR_BITS: u32 = 46;
 
 #[derive(Clone, Default)]
@@ -37,7 +39,8 @@ pub(super) struct HashIndex {
     bucket_bytes: usize,
 }
 
-/// The entries whose hashes start with the `depth` bits of `prefix`.
+/// One segment of an extendible hash index: the entries whose hashes start with the `depth` bits of
+/// `prefix`.
 #[derive(Clone)]
 struct Segment {
     buckets: Buckets,
@@ -58,7 +61,7 @@ impl HashIndex {
             + self.directory.capacity() * size_of::<u32>()
     }
 
-    /// Returns the index of the segment that covers `hash`, or 0 if there are no segments.
+    /// Returns the index of the segment that covers `hash`, or 0 if the table has no segments.
     #[inline]
     fn segment_of(&self, hash: u64) -> usize {
         if self.depth == 0 {
@@ -215,7 +218,7 @@ impl HashIndex {
         resized.map(|resized| self.put(index, resized)).is_some()
     }
 
-    /// Replaces a segment.
+    /// Replaces the hash index's segment at `index`.
     fn put(&mut self, index: usize, segment: Segment) {
         self.bucket_bytes += segment.buckets.memory_bytes();
         let old = std::mem::replace(&mut self.segments[index], segment);
@@ -317,7 +320,8 @@ impl HashIndex {
         Some(if index == moved { other_index } else { index })
     }
 
-    /// Halves the directory repeatedly while no segment needs the full depth.
+    /// Halves the extendible hash index's directory repeatedly, while no segment needs all of the
+    /// directory's prefix bits.
     fn narrow(&mut self) {
         while self.depth > 0 && self.directory.chunks_exact(2).all(|pair| pair[0] == pair[1]) {
             self.directory = self.directory.chunks_exact(2).map(|pair| pair[0]).collect();
@@ -362,13 +366,15 @@ impl Segment {
         self.len as usize
     }
 
-    /// Converts a hash to a position within this segment by removing the prefix.
+    /// Converts a hash to a position within this hash index segment, by removing the prefix that
+    /// all of the segment's hashes share.
     #[inline]
     fn local(&self, hash: u64) -> u64 {
         hash << self.depth
     }
 
-    /// The inverse of [`Self::local`].
+    /// Converts a position within this hash index segment back to a hash, by restoring the
+    /// segment's prefix. The inverse of [`Self::local`].
     fn global(&self, position: u64) -> u64 {
         // In two steps, because the depth may be 0.
         u64::from(self.prefix) << (u64::BITS - 1 - self.depth) << 1 | position >> self.depth

@@ -31,7 +31,7 @@ pub const REGISTERS: usize = 1 << INDEX_BITS;
 
 const INDEX_BITS: u32 = 14;
 
-/// The number of hash bits from which a register's value is computed.
+/// The number of hash bits from which a HyperLogLog register's value is computed.
 const VALUE_BITS: u32 = u64::BITS - INDEX_BITS;
 
 const HEADER_BYTES: usize = 16;
@@ -44,10 +44,10 @@ const REGISTER_BITS: usize = 6;
 const REGISTER_MAX: u8 = (1 << REGISTER_BITS) - 1;
 const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * REGISTER_BITS / 8;
 
-/// The values of all registers.
+/// The values of all registers of a HyperLogLog, one byte each.
 pub type Registers = [u8; REGISTERS];
 
-/// The encoding of the registers.
+/// The encoding of a HyperLogLog's registers: sparse or dense.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     Dense,
@@ -91,7 +91,7 @@ impl HllUpdate {
 }
 
 impl<'a> HyperLogLog<'a> {
-    /// Returns `None` if `bytes` has no valid HyperLogLog header.
+    /// Creates a view of an encoded HyperLogLog. Returns `None` if `bytes` has no valid header.
     pub fn new(bytes: &'a [u8]) -> Option<HyperLogLog<'a>> {
         if bytes.len() < HEADER_BYTES || !bytes.starts_with(MAGIC) {
             return None;
@@ -108,7 +108,7 @@ impl<'a> HyperLogLog<'a> {
         self.encoding
     }
 
-    /// Returns the cached estimate, or `None` if it is stale.
+    /// Returns the cardinality cached in the HyperLogLog's header, or `None` if it is stale.
     pub fn stored_estimate(self) -> Option<u64> {
         let bytes: [u8; 8] = *self.bytes[ESTIMATE].first_chunk()?;
         (bytes[7] & OUT_OF_DATE == 0).then_some(u64::from_le_bytes(bytes))
@@ -250,17 +250,18 @@ pub fn estimate_of(registers: &Registers) -> u64 {
     histogram.estimate()
 }
 
-/// Caches `estimate` in the header and clears the stale flag.
+/// Caches the cardinality `estimate` in a HyperLogLog's header and clears the stale flag.
 pub fn store_estimate(bytes: &mut [u8], estimate: u64) {
     bytes[ESTIMATE].copy_from_slice(&estimate.to_le_bytes());
 }
 
-/// Marks the cached estimate as stale.
+/// Marks the cardinality cached in a HyperLogLog's header as stale.
 pub fn set_out_of_date(bytes: &mut [u8]) {
     bytes[ESTIMATE.end - 1] |= OUT_OF_DATE;
 }
 
-/// Runs a quick check that both encodings agree and estimate accurately. Returns whether it passed.
+/// Runs a quick check that the sparse and dense HyperLogLog encodings agree and estimate
+/// accurately. Returns whether it passed.
 pub fn self_test() -> bool {
     let (mut sparse, mut dense) = (new_empty(), new_empty());
     if make_dense(&mut dense).is_err() {

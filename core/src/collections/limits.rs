@@ -5,7 +5,8 @@ use super::arena;
 use crate::error::Error;
 use crate::resp::args::Args;
 
-/// The configured encoding limits. The defaults are the same as in Redis.
+/// The configured size limits of the compact encodings, such as `hash-max-listpack-entries`. The
+/// defaults are the same as in Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// `list-max-listpack-size`: a maximum number of elements if positive, or -1 to -5 for a

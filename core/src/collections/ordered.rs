@@ -26,10 +26,10 @@ use super::pool::Pool;
 use crate::maintenance::defrag::{Defragment, Mover};
 use node::{Inner, Leaf, before_member};
 
-/// The null node index.
+/// The node index that means "no node" in a sorted set's B+tree.
 const NIL: u32 = u32::MAX;
 
-/// Resolves record IDs to member bytes.
+/// Resolves the record IDs in a sorted set's B+tree to the members' bytes.
 pub trait Members {
     fn member(&self, id: u32) -> &[u8];
 }
@@ -40,7 +40,8 @@ pub struct Element {
     pub id: u32,
 }
 
-/// An element whose record was moved from ID `old` to ID `new`.
+/// A sorted set element whose member record was moved by garbage collection from ID `old` to ID
+/// `new`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Moved {
     pub score: f64,
@@ -52,17 +53,17 @@ pub struct Moved {
 pub struct RankTree {
     leaves: Pool<Leaf>,
     inners: Pool<Inner>,
-    /// The root's index: a leaf if `height` is 0, otherwise an inner node. [`NIL`] if the tree is
-    /// empty.
+    /// The index of the B+tree's root: a leaf if `height` is 0, otherwise an inner node. [`NIL`] if
+    /// the tree is empty.
     root: u32,
-    /// The number of levels of inner nodes.
+    /// The number of levels of inner nodes in the B+tree.
     height: u32,
     first: u32,
     last: u32,
     len: usize,
 }
 
-/// An element's leaf and its index in that leaf.
+/// The location of a sorted set element in the B+tree: its leaf and its index in that leaf.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct LeafSlot {
     leaf: u32,

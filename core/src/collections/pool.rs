@@ -11,16 +11,18 @@ use crate::maintenance::defrag::Mover;
 use std::ops::{Index, IndexMut};
 
 const CHUNK_BITS: u32 = 6;
-/// The number of items in a full chunk.
+/// The number of items in a full chunk of a pool, an array that is allocated in chunks.
 const CHUNK: usize = 1 << CHUNK_BITS;
-/// The initial capacity of the second and later chunks. The first chunk starts with one item.
+/// The initial capacity in items of a chunked array's second and later chunks. The first chunk
+/// starts with one item.
 const CHUNK_FIRST: usize = CHUNK / 4;
 
 pub struct Pool<T> {
-    /// Each chunk's length is its capacity. Slots after the last item hold placeholders.
+    /// The array's items, in copy-on-write chunks. Each chunk's length is its capacity: positions
+    /// after the last item hold placeholders.
     chunks: Vec<CopyOnWrite<[T]>>,
     len: u32,
-    /// Bytes allocated for the chunks, excluding the `chunks` vector.
+    /// Bytes allocated for the array's chunks of items, excluding the `chunks` vector itself.
     bytes: usize,
 }
 
@@ -97,7 +99,7 @@ impl<T: Clone + Default> Pool<T> {
         *chunk = resized;
     }
 
-    /// Frees the last chunk and its items. Returns `false` if there are no chunks.
+    /// Frees the last chunk and its items. Returns `false` if the pool is empty.
     pub fn drop_chunk(&mut self) -> bool {
         let Some(chunk) = self.chunks.pop() else { return false };
         self.len = (self.chunks.len() * CHUNK) as u32;

@@ -254,8 +254,9 @@ impl<L: Layout> Default for Records<L> {
 }
 
 impl<L> Clone for Records<L> {
-    /// Preserves record IDs. The arena's pages are shared, copy-on-write, but the hash index is
-    /// copied. Snapshots need no index and use [`Self::hold`] instead.
+    /// Clones a large collection's records, preserving their IDs. The arena's pages are shared,
+    /// copy-on-write, but the hash index is copied. Snapshots need no index and use [`Self::hold`]
+    /// instead.
     fn clone(&self) -> Records<L> {
         Records { arena: self.arena.clone(), index: self.index.clone(), layout: PhantomData }
     }
@@ -286,7 +287,8 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        /// Sets a range of fields: first field, count, value length, optional expiry time.
+        /// A test step that sets a range of hash fields: first field, count, value length, optional
+        /// expiry time.
         Set(u32, u32, usize, Option<i64>),
         Remove(u32, u32),
         Scan,
@@ -309,7 +311,8 @@ mod tests {
         key
     }
 
-    /// Tracks record IDs externally, as a sorted set's tree does.
+    /// A test helper that keeps its own copy of a collection's record IDs and follows their moves,
+    /// as a sorted set's tree does.
     #[derive(Default)]
     struct Owner {
         records: Records<Field>,

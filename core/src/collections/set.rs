@@ -39,7 +39,8 @@ impl Set {
         self.members.arena_bytes()
     }
 
-    /// Whether another member fits. See [`Records::has_room`].
+    /// Whether the set has room for another member within its size limit. See
+    /// [`Records::has_room`].
     pub fn has_room(&self) -> bool {
         self.members.has_room()
     }

@@ -18,28 +18,29 @@ use super::cow::{COUNTS_BYTES, CopyOnWrite};
 use crate::maintenance::defrag::Mover;
 use std::ops::{Bound, RangeBounds};
 
-/// The maximum number of children of an inner node.
+/// The maximum number of children of an inner node of the copy-on-write B+tree.
 const CHILDREN_MAX: usize = 128;
 
-/// The minimum capacity of a node, in pairs or children.
+/// The minimum capacity of a B+tree node, in key-value pairs or children.
 const ROOM_MIN: usize = 4;
 
 #[derive(Clone, Debug)]
 pub struct SortedChunks<K, V, const N: usize> {
-    /// `None` until the first insert. An empty root chunk is kept, so that a map that alternates
-    /// between zero and one pair does not allocate each time.
+    /// The root node of the B+tree, or `None` until the first insert. An empty root leaf is kept,
+    /// so that a map that alternates between zero and one pair does not allocate each time.
     root: Option<CopyOnWrite<Node<K, V, N>>>,
     len: usize,
-    /// Bytes allocated for all nodes.
+    /// Bytes allocated for all nodes of the B+tree.
     bytes: usize,
 }
 
-/// A tree node. All chunks are at the same depth, and only the root may be empty.
+/// A node of the copy-on-write B+tree. All leaves (chunks) are at the same depth, and only the root
+/// may be empty.
 #[derive(Debug)]
 enum Node<K, V, const N: usize> {
     Chunk(Vec<(K, V)>),
-    /// The children, each with a separator key: at most the child's first key, and greater than all
-    /// keys of the previous child.
+    /// A B+tree inner node's children, each with a separator key: at most the child's first key,
+    /// and greater than all keys of the previous child.
     Inner(Vec<Child<K, V, N>>),
 }
 
@@ -167,7 +168,7 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         }
     }
 
-    /// The maximum number of pairs or children.
+    /// The maximum number of key-value pairs or children that this B+tree node can hold.
     fn len_max(&self) -> usize {
         match self {
             Node::Chunk(_) => N,
@@ -447,7 +448,8 @@ fn tidy<K: Copy + Ord, V: Clone, const N: usize>(
 #[derive(Debug)]
 pub struct Range<'a, K, V, const N: usize> {
     root: Option<&'a Node<K, V, N>>,
-    /// The bounds of the part not yet looked up. `front` and `back` hold the pairs that were.
+    /// The lower bound of the keys that the range iterator has not yet looked up in the tree; `end`
+    /// is the upper bound. `front` and `back` hold the pairs already looked up.
     start: Bound<K>,
     end: Bound<K>,
     front: &'a [(K, V)],

@@ -52,7 +52,8 @@ impl Members for Records<Scored> {
     }
 }
 
-/// Resolves members by their old IDs after their records have moved.
+/// Resolves sorted set members by their old record IDs, after garbage collection has moved their
+/// records.
 struct MovedMembers<'a> {
     records: &'a Records<Scored>,
     new: HashMap<u32, u32>,
@@ -127,7 +128,8 @@ impl SortedSet {
         self.records.arena_bytes()
     }
 
-    /// Whether another member fits. See [`Records::has_room`].
+    /// Whether the sorted set has room for another member within its size limit. See
+    /// [`Records::has_room`].
     pub fn has_room(&self) -> bool {
         self.records.has_room()
     }
@@ -223,8 +225,8 @@ impl SortedSet {
         count: usize,
         mut removed: impl FnMut(&[u8], f64),
     ) {
-        /// The number of elements removed from the tree at a time, before their records are
-        /// removed.
+        /// The number of elements that a sorted set's range removal takes from the B+tree at a
+        /// time, before it removes their member records.
         const BATCH: usize = 64;
         let mut rest = count.min(self.len().saturating_sub(rank));
         if rest == 1 {
@@ -379,8 +381,8 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        /// Sets a range of members: first member, count, base score, and whether they all get that
-        /// same score.
+        /// A test step that sets the scores of a range of members: first member, count, base score,
+        /// and whether they all get that same score.
         Set(u32, u32, f64, bool),
         Remove(u32, u32),
         RemoveRange(usize, usize),

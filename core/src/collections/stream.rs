@@ -44,7 +44,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// The number of live entries.
+    /// The number of entries in the stream, excluding deleted ones.
     pub fn len(&self) -> usize {
         self.log.len() as usize
     }

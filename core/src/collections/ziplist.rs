@@ -17,7 +17,7 @@ use super::listpack::Element;
 const HEADER_BYTES: usize = 10;
 const END: u8 = 0xff;
 
-/// The header's count when the real count does not fit.
+/// The element count in a ziplist's header when the real count does not fit.
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
 /// The error for bytes that are not a valid ziplist.
@@ -76,10 +76,10 @@ impl<'a> Ziplist<'a> {
 }
 
 struct Entry<'a> {
-    /// The declared size of the previous element, in bytes.
+    /// The size of the previous element in bytes, as this ziplist element declares it.
     previous: usize,
     element: Element<'a>,
-    /// The bytes after this element.
+    /// The bytes of the ziplist after this element.
     rest: &'a [u8],
 }
 

@@ -75,7 +75,7 @@ impl Shape {
         }
     }
 
-    /// The distance from the centre to the shape's farthest point, in meters.
+    /// The distance from the centre of a geo search area to its farthest point, in meters.
     fn reach(&self) -> f64 {
         let reach = match self.extent {
             Extent::Circle { radius } => radius,
@@ -119,7 +119,7 @@ fn steps_for(mut radius: f64, latitude: f64) -> u32 {
 pub fn cover(shape: &Shape) -> Vec<Cell> {
     let bounds = shape.bounds();
     let steps = steps_for(shape.reach(), shape.center.latitude);
-    // The center of a polygon around a pole can lie outside the grid.
+    // The center of a polygon around a pole can be outside the grid.
     let latitude = shape.center.latitude.clamp(-LATITUDE_MAX, LATITUDE_MAX);
     let center = Position { latitude, ..shape.center };
     let mut cell = Cell::of(&center, steps);

@@ -4,7 +4,7 @@
 pub const LATITUDE_MAX: f64 = 85.05112878;
 pub const LONGITUDE_MAX: f64 = 180.0;
 
-/// The number of bits per coordinate in a score.
+/// The number of bits per coordinate in a geohash that is stored as a sorted set score.
 pub const STEPS_MAX: u32 = 26;
 
 /// A point on the Earth, in degrees.
@@ -21,7 +21,7 @@ pub struct Cell {
     pub steps: u32,
 }
 
-/// The edges of a cell, in degrees.
+/// The edges of a geohash cell or bounding box, in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Edges {
     pub west: f64,
@@ -150,7 +150,7 @@ impl Cell {
         Cell { bits, ..*self }
     }
 
-    /// The half-open range of scores that the cell covers.
+    /// The half-open range of sorted set scores that this geohash cell covers.
     pub fn scores(&self) -> (u64, u64) {
         let shift = 52 - self.steps * 2;
         (self.bits << shift, (self.bits + 1) << shift)

@@ -8,7 +8,7 @@ use super::hash::{Edges, Position};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Polygon {
-    /// The vertices. There are at least three.
+    /// The vertices of a geo search polygon. There are at least three.
     vertices: Vec<Position>,
 }
 
@@ -42,7 +42,7 @@ impl Polygon {
         crossed.count() % 2 == 1
     }
 
-    /// The bounding box.
+    /// The polygon's bounding box, in degrees.
     pub(super) fn bounds(&self) -> Edges {
         let longitudes = || self.vertices.iter().map(|vertex| vertex.longitude);
         let latitudes = || self.vertices.iter().map(|vertex| vertex.latitude);

@@ -6,7 +6,7 @@
 
 use crc_fast::{CrcAlgorithm, Digest};
 
-/// Continues the checksum `seed` over `bytes`. Use a seed of 0 to start.
+/// Continues the CRC-64 checksum `seed` over `bytes`. Use a seed of 0 to start.
 pub fn checksum(seed: u64, bytes: &[u8]) -> u64 {
     let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc64Redis, seed);
     digest.update(bytes);
@@ -29,10 +29,12 @@ pub fn combine(first: u64, second: u64, second_bytes: u64) -> u64 {
     shifted ^ second
 }
 
-/// The polynomial without its highest term, reflected: the lowest bit is the coefficient of x^63.
+/// The CRC-64 polynomial without its highest term, reflected: the lowest bit is the coefficient of
+/// x^63.
 const POLYNOMIAL: u64 = 0xad93_d235_94c9_35a9_u64.reverse_bits();
 
-/// Entry n is x^(8 * 2^n), the factor for appending 2^n bytes.
+/// Factors for combining CRC-64 checksums. Entry n is x^(8 * 2^n) modulo the CRC polynomial, the
+/// factor for appending 2^n bytes.
 const POWERS: [u64; 64] = {
     // x^8; x^0 is the highest bit.
     let mut power = 1 << (63 - 8);

@@ -19,10 +19,11 @@ use super::sorted_set::SortedSetDecoder;
 use super::stream::StreamDecoder;
 use super::value::{DecodeContext, StoredValue};
 
-/// A resumable decoder for one value.
+/// A decoder for one RDB value that can resume when more input arrives.
 pub struct ValueDecoder {
     type_byte: u8,
-    /// The position of the value's first byte, for errors about the value as a whole.
+    /// The position in the RDB input of the value's first byte, for errors about the value as a
+    /// whole.
     start: usize,
     partial: PartialValue,
 }
@@ -104,7 +105,8 @@ impl ValueDecoder {
         }
     }
 
-    /// The number of bytes after the last checkpoint that are already known to belong to the value.
+    /// The number of input bytes, from where decoding will resume, that are already known to belong
+    /// to the RDB value being decoded.
     pub fn announced_bytes(&self) -> usize {
         match &self.partial {
             PartialValue::String(string) => string.unread_bytes(),
@@ -150,7 +152,8 @@ impl Repeat {
     }
 }
 
-/// Parses a part into `slot`, unless an earlier call already did, and returns it.
+/// Parses one part of an RDB value and caches it in `slot`, unless an earlier attempt on incomplete
+/// input already did. Returns the part.
 #[inline]
 pub(super) fn once<'s, 'a, T>(
     slot: &'s mut Option<T>,

@@ -10,7 +10,7 @@ use super::value::{self, DecodeContext, Format, RdbFlavor, StoredValue};
 use super::{crc64, length, module, opcode};
 use crate::store::{EntryRef, Value};
 
-/// The newest version that Redis 7.0 reads.
+/// The newest RDB version that Redis 7.0 reads.
 pub const VERSION: u16 = 10;
 
 /// The RDB versions that can be read, in payloads and files. 17 is Redis 8.12. Valkey uses its own
@@ -18,7 +18,7 @@ pub const VERSION: u16 = 10;
 pub const REDIS_VERSIONS: std::ops::RangeInclusive<u16> = 1..=17;
 pub const VALKEY_VERSIONS: std::ops::RangeInclusive<u16> = 80..=82;
 
-/// The first version in which a payload may omit its checksum.
+/// The first RDB version in which a DUMP payload may omit its checksum.
 const VERSION_WITHOUT_CHECKSUM: u16 = 13;
 
 /// The version used for payloads with hash field TTLs, regardless of `rdb-compat`. A reader without
@@ -54,7 +54,7 @@ pub fn sealed(mut body: Vec<u8>, version: u16) -> Vec<u8> {
     body
 }
 
-/// A validated and decoded payload.
+/// A validated and decoded DUMP payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoadedPayload<'a> {
     pub value: StoredValue<'a>,
@@ -62,7 +62,7 @@ pub struct LoadedPayload<'a> {
     pub version: u16,
 }
 
-/// Why a payload was rejected.
+/// Why a DUMP payload was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoadError {
     /// The payload is too short, fails its checksum, or has an unsupported version.

@@ -20,7 +20,8 @@ pub enum AccessHint {
     Frequency(u8),
 }
 
-/// The maximum size of an entry's framing: expiry time, idle time, type, and two lengths.
+/// The maximum size of the framing of a key in an RDB: expiry time, idle time, type, and two
+/// lengths.
 const FRONT_BYTES_MAX: usize = 9 + 1 + length::BYTES_MAX + 1 + 2 * length::BYTES_MAX;
 
 /// Appends an entry. `expire_at` is in milliseconds since the Unix epoch. The key is written as a

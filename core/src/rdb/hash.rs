@@ -43,7 +43,7 @@ use std::borrow::Cow;
 const REDIS_WITH_TIMES: u16 = 12;
 const VALKEY_WITH_TIMES: u16 = 80;
 
-/// The time that type 22 stores for a field without expiry.
+/// The expiry time that Valkey's RDB hash type 22 stores for a field without expiry.
 const NEVER: i64 = -1;
 
 /// Returns the RDB type that [`write`] uses for this hash.
@@ -81,10 +81,11 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     }
 }
 
-/// The encoding chosen for writing a large hash.
+/// The RDB encoding chosen for writing a large hash.
 struct LargeLayout {
     type_byte: u8,
-    /// The earliest field expiry time. Used only by type 24.
+    /// The earliest expiry time of the hash's fields. Used only by RDB type 24, Redis's hash with
+    /// field expiry times.
     earliest: i64,
     compress: bool,
 }
@@ -122,7 +123,7 @@ impl LargeLayout {
 pub struct HashSlices {
     fields: RecordsSnapshot<Field>,
     layout: LargeLayout,
-    /// The next field to write, or `None` before the first slice.
+    /// The next hash field to serialize to the RDB, or `None` before the first incremental step.
     next: Option<RecordId>,
 }
 
@@ -150,13 +151,15 @@ impl Slices for HashSlices {
     }
 }
 
-/// A resumable decoder for a hash.
+/// A decoder for a hash in an RDB that can resume when more input arrives.
 pub(super) struct HashDecoder {
     fields: Fields,
     items: Repeat,
-    /// For type 24: the earliest expiry time, once it has been read.
+    /// For RDB type 24 (a hash with field expiry times): the earliest expiry time, once it has been
+    /// read.
     earliest: Option<i64>,
-    /// For type 32: the template ID and the number of values read so far.
+    /// For RDB type 32 (a hash whose field names are in a shared template): the template ID and the
+    /// number of values read so far.
     template: Option<(u64, usize)>,
 }
 
@@ -273,7 +276,7 @@ const EMPTY: &str = "empty hash";
 
 /// Builds a hash from decoded fields, keeping it packed while the limits allow.
 struct Fields {
-    /// The hash's position in the input, for errors.
+    /// The position of the hash in the RDB input, for errors.
     at: usize,
     packed: Vec<u8>,
     large: Option<Box<Hash>>,
@@ -405,7 +408,8 @@ impl Fields {
 
 /// Whether a listpack of field-value pairs has a duplicate field name.
 fn has_duplicates(listpack: Listpack, hasher: &Hasher) -> bool {
-    /// Up to this many fields, names are compared pairwise instead of by hash.
+    /// When a loaded hash has up to this many fields, the check for duplicate names compares them
+    /// pairwise instead of hashing them.
     const FEW: usize = 12;
     let names = || listpack.iter().step_by(2);
     if listpack.len() <= 2 * FEW {

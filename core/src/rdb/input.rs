@@ -3,7 +3,7 @@
 use super::module;
 use std::fmt;
 
-/// Why bytes could not be decoded. Positions are those of the [`Input`].
+/// Why RDB bytes could not be decoded. Positions are those of the [`Input`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
     /// The input is incomplete. Decoding can continue once it reaches position `needs`.
@@ -38,7 +38,8 @@ impl fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
-/// A cursor over input bytes. After an error, the position is unspecified.
+/// A cursor over the bytes of an RDB file or DUMP payload. After an error, the position is
+/// unspecified.
 #[derive(Clone, Debug)]
 pub struct Input<'a> {
     bytes: &'a [u8],
@@ -72,7 +73,8 @@ impl<'a> Input<'a> {
         self.offset + self.checkpoint
     }
 
-    /// Declares that the bytes read so far are not needed again.
+    /// Marks the current position as the one from which RDB decoding resumes after incomplete
+    /// input. The bytes read so far are not needed again.
     #[inline]
     pub(super) fn set_checkpoint(&mut self) {
         self.checkpoint = self.at;

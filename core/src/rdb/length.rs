@@ -11,21 +11,23 @@
 
 use super::input::{DecodeError, Input};
 
-/// The maximum size of an encoded length, in bytes.
+/// The maximum size of a length in RDB encoding, in bytes.
 pub const BYTES_MAX: usize = 9;
 
-/// The two top bits that mark a special encoding.
+/// The two top bits of an RDB length field that mark an integer or compressed string instead of a
+/// length.
 pub const SPECIAL: u8 = 0b1100_0000;
 
-/// A decoded length field: a length or a special string encoding.
+/// A decoded RDB length field: a length, or a marker for an integer or compressed string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Length {
     Plain(u64),
-    /// A special encoding, with the [`SPECIAL`] bits cleared.
+    /// An RDB length field that selects a special string encoding (integer or compressed), with the
+    /// [`SPECIAL`] bits cleared.
     Special(u8),
 }
 
-/// Appends `length` in its shortest form.
+/// Appends `length` in its shortest RDB encoding.
 #[inline]
 pub fn write(out: &mut Vec<u8>, length: u64) {
     if length < 1 << 6 {
@@ -41,7 +43,8 @@ pub fn write(out: &mut Vec<u8>, length: u64) {
     }
 }
 
-/// Reads a length or a special encoding.
+/// Reads an RDB length field, which may instead select a special string encoding (integer or
+/// compressed).
 #[inline]
 pub fn parse(input: &mut Input) -> Result<Length, DecodeError> {
     let first = input.byte()?;
@@ -59,7 +62,7 @@ pub fn parse(input: &mut Input) -> Result<Length, DecodeError> {
     Ok(Length::Plain(length))
 }
 
-/// Reads a length. A special encoding is an error.
+/// Reads an RDB length. A marker for a special string encoding is an error.
 #[inline]
 pub fn parse_plain(input: &mut Input) -> Result<u64, DecodeError> {
     let at = input.position();

@@ -16,7 +16,7 @@ use crate::collections::ziplist::Ziplist;
 use crate::store::{Collection, DropSome, Packing, Value};
 use crate::values::list::{self, Limit, ListRef};
 
-/// The container types of a quicklist node.
+/// The RDB container type of a quicklist node that holds one plain element instead of a listpack.
 const PLAIN: u64 = 1;
 const PACKED: u64 = 2;
 
@@ -66,7 +66,7 @@ fn write_node(out: &mut Vec<u8>, node: NodeRef, format: Format) {
 pub struct ListSlices {
     list: List,
     format: Format,
-    /// The next node to write, or `None` before the first slice.
+    /// The next list node to serialize to the RDB, or `None` before the first incremental step.
     next: Option<NodeLocation>,
 }
 
@@ -94,11 +94,11 @@ impl Slices for ListSlices {
     }
 }
 
-/// A resumable decoder for a list.
+/// A decoder for a list in an RDB that can resume when more input arrives.
 #[derive(Default)]
 pub(super) struct ListDecoder {
     list: List,
-    /// The progress through the elements or nodes.
+    /// The decoder's progress through the elements or quicklist nodes of a list in an RDB.
     items: Repeat,
 }
 

@@ -9,19 +9,20 @@ use super::input::{DecodeError, Input};
 use super::lzf::{self, Decompressor};
 use super::string::{self, Header};
 
-/// A string with at most this many encoded bytes is parsed in one piece.
+/// An RDB string with at most this many encoded bytes is parsed in one piece instead of
+/// incrementally.
 const SHORT_BYTES_MAX: usize = 64 << 10;
 
-/// The bytes of input that must arrive before a buffer of `length` bytes is allocated: at most 8
-/// MB.
+/// The bytes of a long RDB string that must arrive before its declared `length` is trusted and its
+/// buffer allocated: at most 8 MB.
 fn required_prefix_bytes(length: usize) -> usize {
     (length / 64).max(SHORT_BYTES_MAX)
 }
 
 pub(super) struct LongString {
-    /// The decoded length.
+    /// The length of the long RDB string being read, after any decompression.
     length: usize,
-    /// Bytes of input that are still to be read.
+    /// The encoded bytes of the long RDB string that are still to be read.
     unread_bytes: usize,
     decompressor: Option<Decompressor>,
     output: Output,

@@ -10,7 +10,7 @@
 
 /// Strings up to this length are not compressed.
 const INPUT_BYTES_MIN: usize = 20;
-/// The minimum number of bytes that compression must save.
+/// The minimum number of bytes that LZF compression must save for a string to be stored compressed.
 const SAVING_BYTES_MIN: usize = 4;
 
 const LITERALS_MAX: usize = 32;
@@ -55,13 +55,15 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
 
 /// A hash table from three-byte sequences to their most recent position.
 struct MatchTable {
-    /// Each slot holds a position plus one, or zero if it is empty.
+    /// The LZF compressor's hash table. Each entry holds the input position of a three-byte
+    /// sequence plus one, or zero if it is empty.
     positions: Vec<u32>,
     shift: u32,
 }
 
 impl MatchTable {
-    /// Sizes the table by the input, so that short inputs do not pay for clearing a large one.
+    /// Creates the LZF compressor's match table, sized by the input, so that short inputs do not
+    /// pay for clearing a large one.
     fn new(input_bytes: usize) -> Self {
         let bits = input_bytes.ilog2().clamp(7, 14);
         MatchTable { positions: vec![0; 1 << bits], shift: u32::BITS - bits }
@@ -139,7 +141,7 @@ pub fn decompress(input: &[u8], length: usize) -> Result<Vec<u8>, Corrupt> {
     Ok(out)
 }
 
-/// Decompresses a stream that arrives in pieces.
+/// Decompresses LZF data that arrives in pieces.
 pub(super) struct Decompressor {
     /// The declared length of the decompressed data.
     length: usize,
@@ -217,7 +219,7 @@ enum Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// The number of bytes that the run decompresses to.
+    /// The number of bytes that this LZF run (literal or back reference) decompresses to.
     #[inline]
     fn length(&self) -> usize {
         match self {

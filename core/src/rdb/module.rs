@@ -55,8 +55,8 @@ pub fn skip_aux_header(input: &mut Input) -> Result<(), DecodeError> {
 /// Skips the header of a module's per-key data. Fails if the module requires this data for loading
 /// the key.
 pub fn skip_key_data_header(input: &mut Input) -> Result<(), DecodeError> {
-    /// The flag for optional data: the lowest bit of the four bytes that identify the module and
-    /// its version.
+    /// The flag that marks a module's per-key RDB data as optional: the lowest bit of the four
+    /// bytes that identify the module and its version.
     const IS_OPTIONAL: u8 = 1;
     let at = input.position();
     let class: [u8; 4] = input.array()?;

@@ -5,12 +5,12 @@
 //! Source: `src/rdb.h` of Redis 8.8 and Valkey 9.1. For newer opcodes: `src/bless.c` of Redis's
 //! main branch, the tests of Redis 8.10, and `src/replication.c` of Valkey's main branch.
 
-/// Redis 8.12: the next key must not be evicted.
+/// The RDB opcode (Redis 8.12) that marks the next key as exempt from eviction.
 pub const KEY_NO_EVICT: u8 = 241;
 /// Redis 8.10: a template of hash field names. Followed by its ID, a count, and that many strings.
 pub const HASH_TEMPLATE: u8 = 242;
-/// Valkey 9.2: a command that ran while the RDB was generated. Sent only to replicas that announce
-/// support for it.
+/// The RDB opcode (Valkey 9.2) for a command that ran while the RDB was generated. Sent only to
+/// replicas that announce support for it.
 pub const COMMAND: u8 = 242;
 /// Redis 8.6: module data for the next key. Followed by a count and, per module, a four-byte ID and
 /// type-prefixed parts.
@@ -21,17 +21,17 @@ pub const SLOT_IMPORT: u8 = 243;
 /// Redis 7.4 and later: a slot's size. Followed by the slot, its key count and its expiring key
 /// count, as lengths.
 pub const SLOT_INFO: u8 = 244;
-/// A function library. Followed by its source code as a string.
+/// The RDB opcode for a function library. Followed by its source code as a string.
 pub const FUNCTION: u8 = 245;
-/// A function library in the format of the Redis 7.0 release candidates.
+/// The RDB opcode for a function library in the format of the Redis 7.0 release candidates.
 pub const FUNCTION_PRE_GA: u8 = 246;
 /// A module's auxiliary data. Followed by the module ID as a length, then type-prefixed parts.
 pub const MODULE_AUX: u8 = 247;
-/// The next key's idle time in seconds, as a length.
+/// The RDB opcode for the next key's LRU idle time. Followed by the seconds, as a length.
 pub const IDLE: u8 = 248;
-/// The next key's access frequency, one byte.
+/// The RDB opcode for the next key's LFU access frequency. Followed by one byte.
 pub const FREQUENCY: u8 = 249;
-/// A metadata field of the file. Followed by its name and value as strings.
+/// The RDB opcode for a metadata field of the file. Followed by its name and value as strings.
 pub const AUX: u8 = 250;
 /// A size hint for the database: its numbers of keys and of expiring keys, as lengths.
 pub const RESIZE_DATABASE: u8 = 251;
@@ -41,5 +41,6 @@ pub const EXPIRE_AT_MS: u8 = 252;
 pub const EXPIRE_AT_SECONDS: u8 = 253;
 /// Selects the database for the following keys. Followed by its number as a length.
 pub const SELECT_DATABASE: u8 = 254;
-/// The end of the file. Since version 5, followed by the checksum of all preceding bytes.
+/// The RDB opcode for the end of the file. Since version 5, followed by the checksum of all
+/// preceding bytes.
 pub const END: u8 = 255;

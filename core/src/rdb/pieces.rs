@@ -3,14 +3,17 @@
 use super::crc64;
 use bytes::Bytes;
 
-/// A byte sequence made of copied and referenced pieces. It keeps the referenced pieces alive.
+/// A byte sequence made of copied bytes and of shared buffers that it references without copying.
+/// It keeps those buffers alive.
 #[derive(Debug, Default)]
 pub struct Pieces {
-    /// All copied bytes, concatenated.
+    /// The parts of the byte sequence that were copied into it, concatenated. Shared buffers are
+    /// kept separately.
     tail: Vec<u8>,
-    /// The referenced pieces, each with the offset in `tail` at which it belongs.
+    /// The shared buffers that are part of the byte sequence without being copied, each with the
+    /// offset in `tail` (the copied bytes) at which it belongs.
     referred: Vec<(usize, Bytes)>,
-    /// The total length of the referenced pieces.
+    /// The total length of the shared buffers that the byte sequence references instead of copying.
     referred_bytes: usize,
 }
 

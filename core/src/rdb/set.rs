@@ -44,7 +44,7 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
 pub struct SetSlices {
     members: RecordsSnapshot<Member>,
     format: Format,
-    /// The next member to write, or `None` before the first slice.
+    /// The next set member to serialize to the RDB, or `None` before the first incremental step.
     next: Option<RecordId>,
 }
 
@@ -72,10 +72,10 @@ impl Slices for SetSlices {
     }
 }
 
-/// A resumable decoder for a set.
+/// A decoder for a set in an RDB that can resume when more input arrives.
 #[derive(Default)]
 pub(super) struct SetDecoder {
-    /// The members that earlier calls have read.
+    /// The partly decoded set: the members that earlier calls read before the RDB input ran out.
     set: Option<Collection>,
     members: Repeat,
 }

@@ -23,8 +23,8 @@ use crate::values::sorted_set::{SortedSetView, collect, to_large};
 use std::collections::HashSet;
 use std::ops::Range;
 
-/// The maximum number of members per slice. They are scattered in memory, so each costs a cache
-/// miss.
+/// The maximum number of sorted set members serialized in one incremental step. They are scattered
+/// in memory, so each costs a cache miss.
 const SLICE_PAIRS: usize = 512;
 
 /// Returns the RDB type that [`write`] uses for this sorted set.
@@ -56,7 +56,8 @@ fn write_pair(out: &mut Vec<u8>, member: Element, score: f64, format: Format) {
 pub struct SortedSetSlices {
     set: SortedSetSnapshot,
     format: Format,
-    /// The number of members written, or `None` before the count is written.
+    /// The number of sorted set members serialized so far, or `None` before the member count is
+    /// written.
     written: Option<usize>,
 }
 
@@ -93,12 +94,12 @@ impl Slices for SortedSetSlices {
     }
 }
 
-/// A resumable decoder for a sorted set.
+/// A decoder for a sorted set in an RDB that can resume when more input arrives.
 #[derive(Default)]
 pub(super) struct SortedSetDecoder {
     pairs: Repeat,
-    /// The concatenated members, while the set may still fit a listpack. `small_pairs` has the
-    /// range and score of each.
+    /// The members decoded so far, concatenated, while the sorted set may still fit a listpack.
+    /// `small_pairs` has the range and score of each.
     small_bytes: Vec<u8>,
     small_pairs: Vec<(Range<usize>, f64)>,
     large: Option<Box<SortedSet>>,

@@ -47,7 +47,7 @@ pub fn type_byte(format: Format) -> u8 {
     }
 }
 
-/// A resumable decoder for a stream.
+/// A decoder for a stream in an RDB that can resume when more input arrives.
 #[derive(Default)]
 pub(super) struct StreamDecoder {
     stream: Stream,
@@ -144,7 +144,7 @@ struct GroupDecoder {
     /// The number of pending entries assigned to a consumer so far.
     assigned: usize,
     consumers: Repeat,
-    /// The current consumer, and the progress through its pending entries.
+    /// The stream consumer being decoded from an RDB, and the progress through its pending entries.
     consumer: Option<(ConsumerId, Repeat)>,
     given_back: Repeat,
 }
@@ -249,7 +249,8 @@ fn parse_consumer(
 struct ProducersSkipper {
     settings: Option<()>,
     producers: Repeat,
-    /// The progress through the current producer's messages.
+    /// The progress through the current idempotent producer's messages, while a stream's
+    /// deduplication state in an RDB is skipped.
     messages: Option<Repeat>,
 }
 

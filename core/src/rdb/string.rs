@@ -8,7 +8,7 @@ use crate::collections::listpack::Element;
 use crate::text::number::parse_integer;
 use std::borrow::Cow;
 
-/// The maximum length of a string, both before and after compression.
+/// The maximum length of a string in an RDB, both before and after compression.
 pub const BYTES_MAX: u64 = 512 << 20;
 
 const INT8: u8 = 0;

@@ -11,31 +11,33 @@ use crate::collections::Limits;
 use crate::store::{Collection, Hasher, Packing, StringValue, Value};
 use std::borrow::Cow;
 
-/// The type bytes, which identify a value's type and encoding.
+/// The RDB type bytes, which identify a value's type and encoding.
 pub mod type_byte {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
     pub const SET: u8 = 2;
-    /// A sorted set with scores as decimal text.
+    /// The RDB type of a sorted set with scores as decimal text.
     pub const ZSET: u8 = 3;
     pub const HASH: u8 = 4;
-    /// A sorted set with scores as eight-byte doubles.
+    /// The RDB type of a sorted set with scores as eight-byte doubles.
     pub const ZSET_2: u8 = 5;
     pub const HASH_ZIPMAP: u8 = 9;
     pub const LIST_ZIPLIST: u8 = 10;
     pub const SET_INTSET: u8 = 11;
     pub const ZSET_ZIPLIST: u8 = 12;
     pub const HASH_ZIPLIST: u8 = 13;
-    /// A quicklist of ziplists.
+    /// The RDB type of a list stored as a quicklist of ziplists.
     pub const LIST_QUICKLIST: u8 = 14;
     pub const STREAM: u8 = 15;
-    /// This and the following types were added in RDB 10 (Redis 7.0).
+    /// The RDB type of a hash stored as a listpack. Types 16 to 19 were added in RDB 10 (Redis
+    /// 7.0).
     pub const HASH_LISTPACK: u8 = 16;
     pub const ZSET_LISTPACK: u8 = 17;
-    /// A quicklist of listpacks and plain nodes.
+    /// The RDB type of a list stored as a quicklist of listpacks and plain nodes.
     pub const LIST_QUICKLIST_2: u8 = 18;
     pub const STREAM_2: u8 = 19;
-    /// This and the next type were added in RDB 11 (Redis 7.2).
+    /// The RDB type of a set stored as a listpack. Types 20 and 21 were added in RDB 11 (Redis
+    /// 7.2).
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM_3: u8 = 21;
     /// Valkey 9 (RDB 80): a hash with field expiry times.
@@ -74,7 +76,7 @@ impl RdbFlavor {
 
 pub use type_byte::STRING;
 
-/// The options for writing values.
+/// The options for serializing values in RDB format: the target version and compression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Format {
     /// The RDB version that the reader supports. No newer type is written.
@@ -94,12 +96,13 @@ impl Format {
 /// The hasher and encoding limits needed to build decoded values.
 #[derive(Clone, Debug)]
 pub struct DecodeContext {
-    /// The process-wide hasher.
+    /// The process-wide hasher for the members and fields of decoded collections.
     pub hasher: Hasher,
     pub limits: Limits,
 }
 
-/// A decoded value. A string that was stored plain is borrowed from the input.
+/// A value decoded from an RDB or DUMP payload. A string that was stored plain is borrowed from the
+/// input.
 #[derive(Clone, Debug)]
 pub enum StoredValue<'a> {
     String(Cow<'a, [u8]>),

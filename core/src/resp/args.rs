@@ -5,7 +5,7 @@
 
 use std::ops::Index;
 
-/// The byte range of one argument in its buffer.
+/// The byte range of one command argument in its buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ArgRange {
     pub start: u32,
@@ -13,7 +13,7 @@ pub struct ArgRange {
 }
 
 impl ArgRange {
-    /// The start and exclusive end offsets.
+    /// The start and exclusive end offsets of a command argument in its buffer.
     #[inline]
     fn bounds(self) -> (usize, usize) {
         (self.start as usize, self.start as usize + self.len as usize)
@@ -28,7 +28,8 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
-    /// `ranges` must be within `buffer`. Reading an argument outside it panics.
+    /// Creates a view of a command's arguments. `ranges` must be within `buffer`. Reading an
+    /// argument outside it panics.
     pub fn new(buffer: &'a [u8], ranges: &'a [ArgRange]) -> Self {
         Args { buffer, ranges }
     }

@@ -13,7 +13,7 @@ pub struct ReplyFrame {
     /// The bytes of the reply scanned so far. While a bulk string is incomplete, this points past
     /// the received data.
     at: usize,
-    /// The number of values that the reply still lacks.
+    /// The number of RESP values that must still arrive to complete the reply being scanned.
     missing: usize,
 }
 

@@ -18,10 +18,12 @@ pub enum Protocol {
 pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     protocol: Protocol,
-    /// The length of `out` beyond which bulk strings are dropped.
+    /// The reply's size limit, as the length of the output buffer `out` beyond which bulk strings
+    /// are dropped.
     end_max: usize,
     is_cut: bool,
-    /// The offset of the last error's text (after its `-`), for the error statistics.
+    /// The offset in the reply buffer of the last error's text (after its `-`), for the error
+    /// statistics. `None` if no error was written.
     error_at: Option<usize>,
 }
 

@@ -121,24 +121,26 @@ impl Batch {
 /// The request parser for one connection.
 #[derive(Debug, Default)]
 pub struct Parser {
-    /// An incomplete command. Its ranges are relative to the start of the buffer.
+    /// The parser's progress through a command that has only partly arrived, if any. Its argument
+    /// ranges are relative to the start of the buffer.
     partial: Option<Box<Partial>>,
 }
 
 #[derive(Debug)]
 struct Partial {
     ranges: Vec<ArgRange>,
-    /// The number of arguments not yet parsed.
+    /// The number of arguments of a partly received command that are not yet parsed.
     missing: u32,
-    /// The offset at which parsing resumes.
+    /// The offset in the input buffer at which parsing of a partly received command resumes.
     at: usize,
-    /// The buffer length needed before parsing can make progress.
+    /// The input buffer length needed before parsing of a partly received command can make
+    /// progress.
     wanted: usize,
 }
 
 enum ParseProgress {
     Done(usize),
-    /// More bytes are needed.
+    /// The command is incomplete: more bytes must arrive before it can be parsed.
     Cut,
 }
 

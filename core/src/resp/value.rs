@@ -22,7 +22,7 @@ pub enum Value {
     Bulk(Vec<u8>),
     Double(f64),
     Boolean(bool),
-    /// A null, in any of its three encodings.
+    /// A RESP null, in any of its three encodings.
     Null,
     Array(Vec<Value>),
     Set(Vec<Value>),
@@ -61,7 +61,8 @@ impl Value {
 /// The size and nesting limits for one reply.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyLimits {
-    /// The maximum total size in bytes, including the memory overhead of each element.
+    /// The maximum total size of one parsed reply in bytes, including the memory overhead of each
+    /// element.
     pub bytes_max: usize,
     pub depth_max: usize,
 }
@@ -102,10 +103,11 @@ impl std::error::Error for ReplyError {}
 /// The maximum length of a line that holds a number, length or double.
 const NUMBER_BYTES_MAX: usize = 64;
 
-/// The memory overhead per element, in addition to its bytes.
+/// The memory overhead per element of a parsed reply, in addition to its bytes.
 const MEMBER_BYTES: usize = size_of::<Value>();
 
-/// The most memory reserved in advance, regardless of the declared length.
+/// The most memory that the reply parser reserves in advance, regardless of the length that a reply
+/// declares.
 const RESERVE_BYTES_MAX: usize = 1 << 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,14 +131,15 @@ struct OpenAggregate {
 #[derive(Debug)]
 pub struct ReplyParser {
     limits: ReplyLimits,
-    /// The incomplete aggregates, outermost first.
+    /// The RESP aggregates, such as arrays and maps, that the reply parser has started but not
+    /// completed, outermost first.
     open: Vec<OpenAggregate>,
     /// The bytes received so far of an incomplete line or string.
     partial: Vec<u8>,
     /// The length of the bulk string being received, including its CRLF, and whether it is
     /// verbatim.
     string: Option<(usize, bool)>,
-    /// The size of the current reply so far, for the limit.
+    /// The size so far of the reply being parsed, for checking against the maximum reply size.
     bytes: usize,
 }
 

@@ -7,7 +7,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
     Sensitive,
-    /// ASCII letters match in either case.
+    /// In a glob pattern, ASCII letters match in either case.
     Insensitive,
 }
 

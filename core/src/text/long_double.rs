@@ -11,12 +11,14 @@
 
 use std::cmp::Ordering;
 
-/// The binary exponent of the smallest subnormal number.
+/// The binary exponent of the smallest subnormal x87 `long double`.
 const EXPONENT_MIN: i32 = -16445;
-/// The binary exponent of the largest finite numbers, with the mantissa as a 64-bit integer.
+/// The binary exponent of the largest finite x87 `long double` values, with the mantissa as a
+/// 64-bit integer.
 const EXPONENT_MAX: i32 = 16320;
 
-/// The maximum length of a number's text. Longer input is rejected.
+/// The maximum length of the text of a `long double`, as INCRBYFLOAT parses it. Longer input is
+/// rejected.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 
 /// An extended-precision number, ±mantissa · 2^exponent. The mantissa's top bit is set unless the

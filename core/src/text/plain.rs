@@ -1,7 +1,8 @@
 //! Validates words from other processes before they are embedded in a file line, an INFO line, or a
 //! comma-separated message.
 
-/// The maximum length of a word, in bytes.
+/// The maximum length in bytes of a word from another process that is embedded in a file line, an
+/// INFO line or a message.
 const BYTES_MAX: usize = 1024;
 
 /// Whether `word` is safe to embed as one field: 1 to 1,024 printable ASCII characters, without

@@ -10,8 +10,8 @@
 
 use std::fmt::Write as _;
 
-/// Enough for the longest text: a sign, 17 digits, a point and `e-324`, or 17 digits and the zeros
-/// that replace a small exponent.
+/// The buffer size for a formatted sorted set score. Enough for the longest text: a sign, 17
+/// digits, a point and `e-324`, or 17 digits and the zeros that replace a small exponent.
 const TEXT_BYTES: usize = 48;
 
 /// A formatted score, stored on the stack.

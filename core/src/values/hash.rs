@@ -20,7 +20,7 @@ pub struct FieldValue<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct HashView<'a> {
     form: Form<'a>,
-    /// Fields that expire before this time are hidden.
+    /// This view of a hash hides the fields that expire before this time.
     seen_from: i64,
 }
 
@@ -53,13 +53,14 @@ impl<'a> HashView<'a> {
         expire_at.is_none_or(|at| at >= self.seen_from)
     }
 
-    /// Whether any field is hidden as expired.
+    /// Whether `hash` has any field that this view hides because it has expired.
     #[inline]
     fn hides(&self, hash: &Hash) -> bool {
         hash.next_expiry().is_some_and(|at| at < self.seen_from)
     }
 
-    /// The number of visible fields. Costs one step per hidden field.
+    /// The number of the hash's fields, excluding those that this view hides as expired. Costs one
+    /// step per hidden field.
     #[inline]
     pub fn len(&self) -> usize {
         match self.form {
@@ -94,7 +95,8 @@ impl<'a> HashView<'a> {
         }
     }
 
-    /// Calls `f` with each visible field's name, value and expiry time.
+    /// Calls `f` with the name, value and expiry time of each hash field that is not hidden as
+    /// expired.
     #[inline]
     pub fn for_each(&self, mut f: impl FnMut(Element<'a>, FieldValue<'a>)) {
         match self.form {
@@ -113,7 +115,7 @@ impl<'a> HashView<'a> {
         }
     }
 
-    /// Returns all visible field-value pairs.
+    /// Returns the hash's field-value pairs, except those hidden as expired.
     pub fn pairs(&self) -> Vec<(Element<'a>, Element<'a>)> {
         let mut pairs = Vec::with_capacity(self.len());
         self.for_each(|name, found| pairs.push((name, found.value)));

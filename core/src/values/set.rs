@@ -139,8 +139,9 @@ pub fn packing_for(first: &[u8]) -> Packing {
     }
 }
 
-/// Converts to a hash table if `more` alone exceeds the packed encoding's entry limit, even if some
-/// of those members are already present. Redis does the same.
+/// Prepares a set for adding `more` members: converts it to a hash table if `more` alone exceeds
+/// the packed encoding's entry limit, even if some of those members are already present. Redis does
+/// the same.
 #[inline]
 pub fn expect_more(entry: &mut OwnedEntry, hasher: &Hasher, limits: &Limits, more: usize) {
     let view = SetView::of(entry.get().value());
@@ -262,7 +263,8 @@ impl<'h> SetBuilder<'h> {
         SetBuilder { hasher, limits, form: Form::Intset(intset::new_empty().to_vec()) }
     }
 
-    /// Continues with a set that [`Self::finish`] has returned. Panics on any other type.
+    /// Creates a builder that adds more members to a set that [`Self::finish`] has returned. Panics
+    /// on any other type.
     pub fn resume(set: Collection, hasher: &'h Hasher, limits: Limits) -> SetBuilder<'h> {
         let form = match set {
             Collection::Packed(Packing::Intset, bytes) => Form::Intset(bytes),
@@ -273,7 +275,8 @@ impl<'h> SetBuilder<'h> {
         SetBuilder { hasher, limits, form }
     }
 
-    /// Whether another member fits. See [`Set::has_room`].
+    /// Whether the set being built has room for another member within its size limit. See
+    /// [`Set::has_room`].
     pub fn has_room(&self) -> bool {
         !matches!(&self.form, Form::Large(set) if !set.has_room())
     }

@@ -33,9 +33,9 @@ pub struct ScoreRange {
 /// One bound of a lexicographic range of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberBound<'a> {
-    /// `-`: before all members.
+    /// The lexicographic range bound `-`: before all members of a sorted set.
     First,
-    /// `+`: after all members.
+    /// The lexicographic range bound `+`: after all members of a sorted set.
     Last,
     Included(&'a [u8]),
     Excluded(&'a [u8]),

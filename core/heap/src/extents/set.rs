@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The number of tight ranges that a search tries. They may be too short once their start is
-/// aligned.
+/// How many of the shortest sufficient free ranges a best-fit search tries before it takes one that
+/// is certain to fit. They may be too short once their start is aligned.
 const UNALIGNED_TRIES: usize = 8;
 
 pub(super) struct RangeSet {
-    /// Maps the start of each range to its end.
+    /// Maps the start of each free address range to its end.
     by_start: BTreeMap<usize, usize>,
-    /// The length and start of each range.
+    /// The length and start of each free address range, ordered for best-fit search.
     by_length: BTreeSet<(usize, usize)>,
     bytes: usize,
 }

@@ -54,7 +54,7 @@ impl Pages for Model {
 
 struct Heap {
     extents: Extents<Model>,
-    /// The starts of the blocks.
+    /// The start addresses of the blocks that the test has allocated.
     blocks: Vec<usize>,
     random: u64,
 }
@@ -89,7 +89,8 @@ impl Heap {
         self.free(index);
     }
 
-    /// Allocates as a cache with random eviction does.
+    /// Simulates a cache with random eviction: frees random blocks until at most `limit` bytes are
+    /// allocated, then allocates a block of `bytes`.
     fn insert(&mut self, bytes: usize, limit: usize) {
         while self.extents.allocated_bytes() > limit {
             self.free_any();

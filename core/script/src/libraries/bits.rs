@@ -26,8 +26,8 @@ pub fn push(stack: &mut Stack) {
 /// Returns the low 32 bits of argument `at`, after rounding it to the nearest integer (ties to
 /// even).
 fn bits(stack: &Stack, at: i32) -> Result<u32, LuaError> {
-    /// Adding this value leaves no mantissa bits for a fraction, so the low bits of the sum are
-    /// those of the rounded integer.
+    /// Adding this value to a double rounds it to an integer: no mantissa bits remain for a
+    /// fraction, so the low bits of the sum are those of the rounded integer.
     const SHIFT: f64 = (3_u64 << 51) as f64;
     Ok((number(stack, at)? + SHIFT).to_bits() as u32)
 }

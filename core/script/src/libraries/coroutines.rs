@@ -2,15 +2,16 @@
 //! limits.
 //!
 //! - Lua restarts the instruction count for each coroutine, so a script made of many short
-//!   coroutines would never trigger the [periodic hook](crate::lua::Pulse). Here, every resume
-//!   calls the hook.
+//!   coroutines would never trigger the [periodic hook](crate::lua::PeriodicHook). Here, every
+//!   resume calls the hook.
 //! - Lua exits the process if memory runs out while arguments are passed to a coroutine. Here, the
 //!   memory limit does not apply to that allocation.
 
 use super::arguments::refused;
 use crate::lua::{LuaError, Results, Stack, captured};
 
-/// Installs the replacements in Lua's `coroutine` table, which is on top of the stack.
+/// Replaces the functions of Lua's `coroutine` table, which is on top of the stack, with versions
+/// that respect the script's limits.
 pub fn set(stack: &mut Stack) {
     stack.set_function(-1, "create", create);
     stack.set_function(-1, "resume", resume);

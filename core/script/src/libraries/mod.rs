@@ -20,7 +20,7 @@ pub mod kept {
     pub const JSON: usize = 1;
 }
 
-/// Resets the library settings changed by the previous script. Call this before each script.
+/// Resets the `cjson` settings changed by the previous Lua script. Call this before each script.
 pub fn begin(stack: &mut crate::lua::Stack) {
     stack.keep(kept::JSON, 0);
 }

@@ -51,7 +51,8 @@ struct Packer {
 }
 
 impl Packer {
-    /// Encodes and pops the top value. `depth` is the number of enclosing tables.
+    /// Pops the top Lua value and encodes it as MessagePack. `depth` is the number of enclosing
+    /// tables.
     fn write(&mut self, stack: &mut Stack, depth: usize) -> Result<(), LuaError> {
         self.step(stack)?;
         match stack.kind(-1) {
@@ -85,7 +86,8 @@ impl Packer {
         Ok(())
     }
 
-    /// Writes `code` and a 16-bit length, or `code + 1` and a 32-bit length if needed.
+    /// Writes a MessagePack header: the type byte `code` and a 16-bit length, or `code + 1` and a
+    /// 32-bit length if needed.
     fn write_length(&mut self, length: usize, code: u8) {
         match u16::try_from(length) {
             Ok(length) => self.write_coded(code, length.to_be_bytes()),
@@ -98,7 +100,7 @@ impl Packer {
         self.packed.extend_from_slice(&bytes);
     }
 
-    /// Writes a number in its shortest lossless encoding.
+    /// Writes a number in its shortest lossless MessagePack encoding.
     fn write_number(&mut self, number: f64) {
         let integer = truncated(number);
         if integer as f64 != number {
@@ -221,7 +223,7 @@ fn reserve(stack: &mut Stack, what: &str) -> Result<(), LuaError> {
     stack.reserve(1).map_err(|_| LuaError::new(format!("stack overflow ({what})")))
 }
 
-/// Decodes the string passed as the first argument.
+/// A MessagePack decoder for the string that a script passed as the first argument.
 struct Unpacker {
     at: usize,
     steps: usize,
@@ -229,20 +231,22 @@ struct Unpacker {
 
 /// The result of reading one MessagePack item.
 enum MsgpackItem {
-    /// A scalar value, already pushed on the Lua stack.
+    /// A decoded MessagePack scalar, already pushed on the Lua stack.
     Plain,
-    /// The header of an array with this many elements. `Map` is the same for key-value pairs.
+    /// The header of a MessagePack array with this many elements. `Map` is the same for key-value
+    /// pairs.
     List(usize),
     Map(usize),
 }
 
-/// A table that is still being filled. It is on the Lua stack, with the index or key of the next
-/// value above it.
+/// A Lua table that the MessagePack decoder is still filling. It is on the Lua stack, with the
+/// index or key of the next value above it.
 struct UnpackFrame {
     is_map: bool,
-    /// Items still to read. For a map, keys and values both count.
+    /// The items of this MessagePack array or map that are still to be read. For a map, keys and
+    /// values both count.
     left: usize,
-    /// Total number of elements, if the table is an array.
+    /// The total number of elements, if the MessagePack container being decoded is an array.
     length: usize,
 }
 
@@ -321,8 +325,8 @@ impl Unpacker {
         Ok(MsgpackItem::Plain)
     }
 
-    /// Handles a string, array or map with an explicit length. `code` is the type byte of the
-    /// 16-bit variant.
+    /// Reads a MessagePack string, array or map with an explicit length. `code` is the type byte of
+    /// the 16-bit variant.
     fn read_long(
         &mut self,
         stack: &mut Stack,
@@ -359,7 +363,8 @@ fn missing() -> LuaError {
 }
 
 impl UnpackFrame {
-    /// Adds the top value to the table. A map key stays on the stack until its value is read.
+    /// Pops a decoded MessagePack value into the Lua table being filled. A map key stays on the
+    /// stack until its value is read.
     fn put(&mut self, stack: &mut Stack) -> Result<(), LuaError> {
         self.left -= 1;
         if self.is_map {

@@ -15,21 +15,24 @@ use crate::lua::{LuaError, Stack};
 
 const CAPTURES_MAX: usize = 32;
 
-/// Maximum number of backtrack points. No reasonable pattern needs this many.
+/// The maximum number of backtrack points in one Lua pattern match. No reasonable pattern needs
+/// this many.
 const CHOICES_MAX: usize = 1 << 15;
 
 const STEPS_PER_HOOK: usize = 10_000;
 
-/// The inputs of a match. The pattern contains no NUL bytes.
+/// The subject string, pattern and Lua stack of a Lua pattern match. The pattern contains no NUL
+/// bytes.
 #[derive(Clone, Copy)]
 pub struct MatchInput<'a> {
     pub subject: &'a [u8],
     pub pattern: &'a [u8],
-    /// The Lua stack whose periodic hook is called during the match.
+    /// The Lua stack, through which a long pattern match calls the periodic hook that can suspend
+    /// or abort the script.
     pub stack: &'a Stack<'a>,
 }
 
-/// The value of a capture.
+/// The value of a capture in a Lua pattern match.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Captured {
     Part(Range<usize>),
@@ -46,7 +49,7 @@ struct Capture {
 #[derive(Clone, Copy)]
 enum CaptureEnd {
     Open,
-    /// A position capture, `()`.
+    /// A position capture, `()`, in a Lua pattern.
     Position,
     At(usize),
 }
@@ -54,19 +57,20 @@ enum CaptureEnd {
 /// A backtrack point: the action to take if the rest of the pattern fails to match. `next` is the
 /// offset of that rest in the pattern.
 enum BacktrackPoint {
-    /// Shorten a greedy repetition by one byte. It must not end before offset `least`.
+    /// When a pattern match backtracks, shorten a greedy repetition by one byte. It must not end
+    /// before offset `least`.
     Less {
         least: usize,
         at: usize,
         next: usize,
     },
-    /// Extend a lazy repetition by one byte.
+    /// When a pattern match backtracks, extend a lazy repetition by one byte.
     More {
         item: usize,
         at: usize,
         next: usize,
     },
-    /// Discard the most recently opened capture.
+    /// When a pattern match backtracks, discard the most recently opened capture.
     Unopen,
     Unclose(usize),
 }
@@ -76,7 +80,8 @@ enum BacktrackPoint {
 pub struct Matcher {
     captures: Vec<Capture>,
     choices: Vec<BacktrackPoint>,
-    /// Steps since the periodic hook was last called.
+    /// Pattern matching steps since the last call of the periodic hook that can suspend or abort
+    /// the script.
     steps: usize,
 }
 
@@ -122,7 +127,8 @@ impl Matcher {
         }
     }
 
-    /// Counts `steps` examined bytes and calls the periodic hook when it is due.
+    /// Counts `steps` bytes examined by a pattern match and, when it is due, calls the periodic
+    /// hook that can suspend or abort the script.
     #[inline]
     pub fn spend(&mut self, stack: &Stack, steps: usize) -> Result<(), LuaError> {
         self.steps += steps;

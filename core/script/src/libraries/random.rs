@@ -9,11 +9,11 @@ use crate::lua::{LuaError, Results, Stack};
 
 const MASK: u64 = (1 << 48) - 1;
 
-/// The state of an unseeded generator. The stored state is XORed with this value, so a stored zero
-/// means unseeded.
+/// The state of the `math.random` generator before it is seeded. The stored state is XORed with
+/// this value, so a stored zero means unseeded.
 const START: u64 = 0x1234_ABCD_330E;
 
-/// Installs both functions in Lua's `math` table, which is on top of the stack.
+/// Installs `random` and `randomseed` in Lua's `math` table, which is on top of the stack.
 pub fn set(stack: &mut Stack) {
     stack.set_function(-1, "random", random);
     stack.set_function(-1, "randomseed", randomseed);

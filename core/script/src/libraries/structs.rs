@@ -20,7 +20,7 @@ use memchr::memchr;
 use super::arguments::{integer_or, number, refused, text, truncated};
 use crate::lua::{LuaError, Results, Stack};
 
-/// Maximum size of an integer, in bytes.
+/// The maximum size of an integer in a format string of Lua's `struct` library, in bytes.
 const SIZE_MAX: usize = 32;
 
 pub fn push(stack: &mut Stack) {
@@ -39,16 +39,17 @@ enum FormatItem {
     Float,
     Double,
     Blank,
-    /// A fixed-length string. Length 0 packs the whole string, and unpacks as many bytes as the
-    /// preceding value specifies.
+    /// A fixed-length string in a `struct.pack` format. Length 0 packs the whole string, and
+    /// unpacks as many bytes as the preceding value specifies.
     Bytes(usize),
     Text,
-    /// A modifier such as byte order or alignment, or an unknown letter.
+    /// A modifier in a `struct.pack` format, such as byte order or alignment, or an unknown letter.
     Other(u8),
 }
 
 impl FormatItem {
-    /// Returns the item's size in bytes, or 0 if the format does not fix it.
+    /// Returns the size in bytes of an item of a `struct.pack` format, or 0 if the format does not
+    /// fix it.
     fn size(self) -> usize {
         match self {
             FormatItem::Integer { size, .. } | FormatItem::Bytes(size) => size,
@@ -60,7 +61,8 @@ impl FormatItem {
     }
 }
 
-/// A cursor over the format string, which is the first argument.
+/// A cursor over the format string that a script passed as the first argument to a `struct` library
+/// function.
 struct Format {
     at: usize,
     is_big_endian: bool,

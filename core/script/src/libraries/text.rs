@@ -9,7 +9,8 @@ use super::arguments::{integer, integer_or, refused, text};
 use super::pattern::{Captured, MatchInput, Matcher};
 use crate::lua::{LuaError, LuaType, Results, Stack, captured};
 
-/// Installs the replacements in Lua's `string` table, which is on top of the stack.
+/// Replaces `rep` and the pattern matching functions in Lua's `string` table, which is on top of
+/// the stack, with versions that respect the script's limits.
 pub fn set(stack: &mut Stack) {
     stack.set_function(-1, "find", find);
     stack.set_function(-1, "match", match_);

@@ -120,8 +120,8 @@ fn commands_access_only_the_keys_that_are_checked() {
     }
 }
 
-/// Returns whether permission for the command's own keys is enough, which fails only for SORT
-/// patterns. Also asserts that each key's permission is required.
+/// Returns whether ACL permission for the keys that the command names is enough to run it, which
+/// fails only for SORT patterns. Also asserts that each key's permission is required.
 fn is_allowed_with_its_keys_alone(command: &Command, words: &[&str]) -> bool {
     let keys: BTreeSet<&str> = command.key_positions().map(|at| words[at]).collect();
     let reason = |sign: &str, without: &str| {

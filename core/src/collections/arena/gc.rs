@@ -12,26 +12,31 @@
 use super::page::Header;
 use super::{Arena, RecordId};
 
-/// Dead bytes tolerated in addition to a quarter of all record bytes.
+/// An arena's garbage collection starts when its freed records exceed a quarter of all record bytes
+/// by this many bytes.
 const DEAD_FREE: usize = 512;
 
-/// The minimum and maximum number of records that one call scans.
+/// The minimum number of records that one step of an arena's garbage collection scans.
+/// `RECORDS_MAX` is the maximum.
 const RECORDS_MIN: usize = 8;
 const RECORDS_MAX: usize = 512;
 
-/// Bytes to scan per byte freed.
+/// The bytes that an arena's garbage collection scans for each byte freed.
 const PACE: usize = 4;
 
-/// The number of pages sampled when choosing the next page to collect.
+/// The number of arena pages sampled when choosing the next page to garbage collect.
 const CHOICE: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct CollectorState {
-    /// The page being collected, and the offset reached in it.
+    /// The index of the arena page being garbage collected and the offset reached in it, or `None`
+    /// if there is no such page.
     page: Option<(usize, usize)>,
-    /// Bytes still to scan, to keep pace with the bytes freed.
+    /// Bytes that the arena's garbage collection still has to scan, to keep pace with the bytes
+    /// freed.
     owed: usize,
-    /// The page at which the next sample starts.
+    /// The index of the arena page at which garbage collection next starts sampling for a page to
+    /// collect.
     from: usize,
 }
 
@@ -60,7 +65,7 @@ impl Arena {
         self.tidying.owed += freed_bytes * PACE;
     }
 
-    /// Stops collecting page `number`, which was just freed.
+    /// Stops garbage collecting arena page `number`, which was just freed.
     pub(super) fn on_page_freed(&mut self, number: usize) {
         if self.tidying.page.is_some_and(|(page, _)| page == number) {
             self.tidying.page = None;

@@ -4,19 +4,21 @@ use crate::collections::cow::{COUNTS_BYTES, CopyOnWrite};
 use crate::maintenance::defrag::{Defragment, Mover};
 use std::ops::Range;
 
-/// The maximum page size. Every offset in a page is less than this.
+/// The maximum size of a page in a collection's arena. Every offset in a page is less than this.
 pub(super) const PAGE_BYTES: usize = 1 << 16;
 
-/// The alignment of records, in bytes.
+/// The alignment of records in an arena page, in bytes.
 pub(super) const UNIT_BYTES: usize = 4;
 
-/// The longest payload stored inside a page. Longer ones are external.
+/// The longest record payload stored inside an arena page, in bytes. Longer ones are *external*:
+/// each has its own allocation.
 pub(super) const PAYLOAD_MAX: usize = 4 << 10;
 
-/// The size of a record that refers to an external payload.
+/// The size of an arena record that only refers to a long payload stored outside the page.
 pub(super) const EXTERNAL_RECORD_BYTES: usize = 8;
 
-/// The bytes of such a record that hold the external payload's index.
+/// In an arena record whose payload is stored outside the page, the byte range that holds the
+/// payload's index.
 const EXTERNAL_INDEX: Range<usize> = 4..8;
 
 const DEAD: u8 = 1 << 7;
@@ -27,10 +29,10 @@ const LENGTH_EXTERNAL: u16 = (1 << 14) - 1;
 
 const _: () = assert!(PAYLOAD_MAX < LENGTH_EXTERNAL as usize);
 
-/// The smallest allocation for a page, in bytes.
+/// The smallest allocation for an arena page, in bytes.
 const ALLOCATED_MIN: usize = 64;
 
-/// A record's header: its payload length and its dead flag.
+/// An arena record's header: its payload length and whether it was freed.
 #[derive(Clone, Copy)]
 pub(super) struct Header {
     length: u16,
@@ -45,7 +47,8 @@ impl Header {
         Header { length: length as u16, is_dead: false }
     }
 
-    /// Returns the payload's range within a record, if `first` is a one-byte header.
+    /// Returns the payload's byte range within an arena record whose first byte is `first`, or
+    /// `None` unless that byte is a one-byte header.
     #[inline]
     pub(super) fn short(first: u8) -> Option<Range<usize>> {
         (first & LONG == 0).then(|| 1..1 + (first as usize & SHORT_MAX))
@@ -82,7 +85,8 @@ impl Header {
         self.header_bytes()..self.header_bytes() + self.length as usize
     }
 
-    /// Returns the index of the record's external payload, or `None` if the payload is inline.
+    /// Returns the index of the record's payload among those stored outside the arena's pages, or
+    /// `None` if the payload is inline.
     #[inline]
     pub(super) fn away(self, record: &[u8]) -> Option<u32> {
         if self.length != LENGTH_EXTERNAL {
@@ -133,22 +137,22 @@ pub(super) fn capacity_for(bytes: usize) -> usize {
 /// A page of records. It grows only through [`Page::grow`]. Clones share its bytes, copy-on-write.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Page {
-    /// The whole allocation, including unused capacity.
+    /// An arena page's whole allocation, including unused capacity.
     memory: CopyOnWrite<[u8]>,
-    /// Bytes occupied by live and dead records.
+    /// Bytes of this arena page that records occupy, including freed ones.
     len: u32,
-    /// Bytes of live records.
+    /// Bytes of this arena page's records that have not been freed.
     live: u32,
 }
 
 impl Page {
-    /// The bytes of all records.
+    /// The bytes of all records in this arena page.
     #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
         &self.memory[..self.len()]
     }
 
-    /// Bytes occupied by live and dead records.
+    /// Bytes of this arena page that records occupy, including freed ones.
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.len as usize
@@ -185,7 +189,7 @@ impl Page {
         if self.memory.is_empty() { 0 } else { self.memory.len() + COUNTS_BYTES }
     }
 
-    /// Bytes of unused capacity.
+    /// Bytes of unused capacity in this arena page.
     #[inline]
     pub(super) fn room(&self) -> usize {
         self.capacity() - self.len()

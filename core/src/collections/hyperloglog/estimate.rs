@@ -2,13 +2,13 @@
 
 use super::{REGISTERS, VALUE_BITS};
 
-/// The maximum value of a register, 51.
+/// The maximum value of a HyperLogLog register, 51.
 const VALUE_MAX: usize = VALUE_BITS as usize + 1;
 
-/// 1 / (2 ln 2)
+/// The bias correction constant of the HyperLogLog estimator: 1 / (2 ln 2).
 const ALPHA: f64 = std::f64::consts::LOG2_E / 2.0;
 
-/// The number of registers that have each value.
+/// The number of HyperLogLog registers that have each value.
 pub(super) struct Histogram {
     counts: [usize; 64],
 }

@@ -2,16 +2,16 @@
 
 use super::{Corrupt, REGISTERS};
 
-/// Consecutive registers with the same value.
+/// Consecutive registers with the same value in a sparse HyperLogLog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     pub value: u8,
-    /// The number of registers, at least 1.
+    /// The number of HyperLogLog registers in this run of equal values, at least 1.
     pub len: usize,
 }
 
-/// Encoding limits: the longest non-zero run, the largest value, and the longest run of zeros that
-/// fits one byte.
+/// The longest run of non-zero registers that one sparse HyperLogLog opcode encodes. The next
+/// constants are the largest value, and the longest run of zeros that fits one byte.
 const VALUE_LEN_MAX: usize = 4;
 const VALUE_MAX: u8 = 32;
 const SHORT_ZERO_MAX: usize = 64;
@@ -19,16 +19,18 @@ const SHORT_ZERO_MAX: usize = 64;
 const IS_VALUE: u8 = 0x80;
 const IS_LONG_ZERO: u8 = 0x40;
 
-/// The number of runs that one merge pass examines.
+/// The number of runs of a sparse HyperLogLog that are examined for merging after a register
+/// changes.
 const MERGE_STEPS: usize = 5;
 
-/// A run and its location in the encoded bytes.
+/// A run of equal registers in a sparse HyperLogLog, and its location in the encoded bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RunLocation {
     pub(super) run: Run,
-    /// The index of the run's first register.
+    /// The index of the first HyperLogLog register in this run of equal values.
     first: usize,
-    /// The byte offset of the run. `before` is the offset of the previous run, if any.
+    /// The byte offset of a run of registers in a sparse HyperLogLog. `before` is the offset of the
+    /// previous run, if any.
     at: usize,
     before: Option<usize>,
 }
@@ -65,7 +67,8 @@ impl Run {
         self.value == 0 && self.len > SHORT_ZERO_MAX
     }
 
-    /// Iterates over all runs. A truncated run yields `None` and ends the iteration.
+    /// Iterates over all runs of equal registers in a sparse HyperLogLog. A truncated run yields
+    /// `None` and ends the iteration.
     pub(super) fn all(bytes: &[u8]) -> impl Iterator<Item = Option<Run>> {
         let mut rest = Some(bytes);
         std::iter::from_fn(move || {
@@ -131,8 +134,8 @@ pub(super) fn raise(
     Ok(true)
 }
 
-/// Merges adjacent runs with the same value where they fit in one run. Examines a few runs,
-/// starting at offset `from`.
+/// Merges adjacent runs of a sparse HyperLogLog that have the same value, where they fit in one
+/// run. Examines a few runs, starting at offset `from`.
 fn merge(bytes: &mut Vec<u8>, from: usize) {
     let mut at = from;
     for _ in 0..MERGE_STEPS {

@@ -4,7 +4,8 @@ use super::node::Node;
 use super::{ElementLocation, Limit, List};
 use crate::collections::listpack::Element;
 
-/// A new end node preallocates at most the list's allocated bytes divided by this.
+/// A new node at either end of a large list preallocates at most the list's allocated bytes divided
+/// by this.
 const AHEAD_DIVISOR: usize = 8;
 
 impl List {
@@ -115,7 +116,8 @@ impl List {
         }
     }
 
-    /// Returns the chunk and node index of the previous node, or `None` for the first node.
+    /// Returns the previous node of a large list, as the index of its chunk (group of nodes) and
+    /// its index there, or `None` for the first node.
     fn node_before(&self, chunk: usize, node: usize) -> Option<(usize, usize)> {
         match node.checked_sub(1) {
             Some(before) => Some((chunk, before)),

@@ -10,10 +10,10 @@ pub struct Iter<'l> {
     list: &'l List,
     chunk: usize,
     node: usize,
-    /// The remaining elements of the current node.
+    /// The elements of the current list node that the iterator has yet to return.
     elements: Elements<'l>,
     is_backwards: bool,
-    /// The number of elements not yet returned.
+    /// The number of list elements that the iterator has yet to return.
     left: usize,
 }
 

@@ -6,14 +6,16 @@
 /// in its `src/quicklist.c` for the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// The maximum total size, in bytes.
+    /// A list node's listpack may have at most this many bytes.
     Bytes(usize),
-    /// The maximum number of elements. The size is also limited to [`Limit::COUNTED_BYTES_MAX`].
+    /// A list node's listpack may have at most this many elements. Its size is also limited to
+    /// [`Limit::COUNTED_BYTES_MAX`].
     Count(usize),
 }
 
 impl Limit {
-    /// The maximum size in bytes of a node that is limited by element count.
+    /// The maximum size in bytes of a list node when `list-max-listpack-size` gives an element
+    /// count.
     const COUNTED_BYTES_MAX: usize = 8192;
 
     /// Converts a `list-max-listpack-size` value: an element count if positive, 4 to 64 KiB for -1
@@ -25,7 +27,8 @@ impl Limit {
         }
     }
 
-    /// Whether a listpack of `bytes` bytes and `count` elements is within the limit.
+    /// Whether a listpack of `bytes` bytes and `count` elements is within this
+    /// `list-max-listpack-size` limit.
     #[inline]
     pub fn admits(self, bytes: usize, count: usize) -> bool {
         match self {
@@ -51,7 +54,7 @@ impl Limit {
         }
     }
 
-    /// The maximum size in bytes of any listpack within the limit.
+    /// The maximum size in bytes of any listpack within this `list-max-listpack-size` limit.
     #[inline]
     pub fn bytes_max(self) -> usize {
         match self {

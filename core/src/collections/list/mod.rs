@@ -39,34 +39,36 @@ use node::Node;
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 
-/// The maximum number of nodes in a chunk.
+/// The maximum number of nodes (listpacks) that a large list groups into one chunk.
 const CHUNK_NODES_MAX: usize = 64;
 
-/// Adjacent chunks are merged when they have at most this many nodes in total.
+/// Adjacent chunks (groups of nodes) of a large list are merged when they have at most this many
+/// nodes in total.
 const CHUNK_NODES_JOINED: usize = 32;
 
-/// The largest listpack that is adopted as a node unchanged, in bytes. It equals the largest
-/// configurable limit.
+/// The largest listpack that a large list adopts as a node unchanged, in bytes. It equals the
+/// largest size that `list-max-listpack-size` can set.
 const NODE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Debug, Default)]
 pub struct List {
     chunks: VecDeque<Chunk>,
-    /// The number of elements.
+    /// The number of elements in the list.
     len: usize,
-    /// Bytes allocated for the nodes and for the chunks' node arrays.
+    /// Bytes allocated for a large list's nodes and for the arrays that hold them.
     allocated: usize,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Chunk {
-    /// The chunk's nodes. Never empty.
+    /// The nodes (listpacks or single large elements) in this chunk of a large list. Never empty.
     nodes: CopyOnWrite<Nodes>,
-    /// The number of elements in the chunk.
+    /// The number of list elements in all nodes of this chunk of a large list.
     len: usize,
 }
 
-/// A chunk's nodes. Cloning preserves the capacity, so that memory accounting stays correct.
+/// The nodes in one chunk of a large list. Cloning preserves the capacity, so that memory
+/// accounting stays correct.
 #[derive(Debug, Default)]
 struct Nodes(VecDeque<Node>);
 
@@ -75,7 +77,7 @@ struct Nodes(VecDeque<Node>);
 struct ElementLocation {
     chunk: usize,
     node: usize,
-    /// The element's index in its node.
+    /// A list element's index within its node (listpack).
     index: usize,
 }
 
@@ -162,7 +164,7 @@ impl List {
         })
     }
 
-    /// The number of nodes. Costs one step per chunk.
+    /// The number of nodes in the list. Costs one step per chunk of up to 64 nodes.
     pub fn node_count(&self) -> usize {
         self.chunks.iter().map(|chunk| chunk.nodes.len()).sum()
     }
@@ -288,7 +290,8 @@ impl List {
         node
     }
 
-    /// Removes a chunk if it is empty, or merges it with a neighbour if both are small.
+    /// Removes the list's chunk (group of nodes) at index `at` if it is empty, or merges it with a
+    /// neighbour if both are small.
     fn settle(&mut self, at: usize) {
         if self.chunks[at].nodes.is_empty() {
             self.remove_chunk(at);
@@ -303,7 +306,7 @@ impl List {
         self.chunks.push_back(chunk);
     }
 
-    /// Removes and returns a chunk with all its nodes.
+    /// Removes and returns the list's chunk (group of nodes) at index `at`, with all its nodes.
     fn remove_chunk(&mut self, at: usize) -> Chunk {
         let chunk = self.chunks.remove(at).expect("a chunk");
         self.len -= chunk.len;
@@ -322,7 +325,7 @@ impl List {
         self.chunks.insert(at + 1, Chunk { nodes: CopyOnWrite::new(Nodes(nodes)), len });
     }
 
-    /// Merges a chunk with a neighbour if both are small.
+    /// Merges the list's chunk (group of nodes) at index `at` with a neighbour if both are small.
     fn join_chunks(&mut self, at: usize) {
         let joins = |at: usize| match (self.chunks.get(at), self.chunks.get(at + 1)) {
             (Some(one), Some(next)) => one.nodes.len() + next.nodes.len() <= CHUNK_NODES_JOINED,
@@ -367,7 +370,7 @@ impl Clone for Nodes {
 }
 
 impl Chunk {
-    /// Bytes allocated for the chunk. Costs one step per node.
+    /// Bytes allocated for this chunk (group of nodes) of a large list. Costs one step per node.
     fn allocated(&self) -> usize {
         self.nodes.iter().map(Node::room).sum::<usize>() + self.nodes.capacity() * size_of::<Node>()
     }

@@ -7,16 +7,17 @@ use crate::collections::listpack::{self, Element, Listpack, ListpackMut, Needle}
 use crate::maintenance::defrag::{Defragment, Mover};
 use std::sync::Arc;
 
-/// Buffer capacities are rounded up to a multiple of this.
+/// The capacity of a list node's buffer is rounded up to a multiple of this.
 const ROOM_BYTES: usize = 64;
 
-/// A buffer of up to this capacity is not shrunk when elements are removed.
+/// A list node's buffer of up to this capacity is not shrunk when elements are removed.
 const ROOM_BYTES_KEPT: usize = 256;
 
 #[derive(Clone, Debug)]
 pub(super) enum Node {
     Packed(Packed),
-    /// A single large element. Clones share it, because its size is unbounded.
+    /// A list node that holds a single large element. Clones share it, because its size is
+    /// unbounded.
     Plain(Arc<[u8]>),
 }
 
@@ -162,10 +163,11 @@ impl Node {
 /// moves only the bytes before it, such as the listpack header, and not everything after it.
 #[derive(Debug)]
 pub(super) struct Packed {
-    /// Holds the listpack, from offset `start` to the end.
+    /// The buffer of a list node. It holds the node's listpack, from offset `start` to the end.
     buffer: Vec<u8>,
     start: u32,
-    /// The number of elements, cached here to avoid a cache miss on the buffer.
+    /// The number of elements in this list node's listpack, cached here to avoid a cache miss on
+    /// the buffer.
     count: u32,
 }
 
@@ -296,7 +298,7 @@ impl Packed {
 }
 
 impl Clone for Packed {
-    /// Preserves the capacity, so that memory accounting stays correct.
+    /// Copies a list node with its spare capacity, so that memory accounting stays correct.
     fn clone(&self) -> Packed {
         let mut buffer = Vec::with_capacity(self.buffer.capacity());
         buffer.extend_from_slice(&self.buffer);

@@ -136,8 +136,8 @@ impl<'a> Element<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct Needle<'n> {
     text: &'n [u8],
-    /// The text parsed as a canonical integer, so that integer elements need not be formatted for
-    /// comparison.
+    /// The search text parsed as a canonical integer, or `None` if it is not one. With it, a
+    /// listpack's integer elements need not be formatted for comparison.
     integer: Option<i64>,
 }
 
@@ -168,16 +168,16 @@ impl<'n> Needle<'n> {
         }
     }
 
-    /// Compares the last byte first, because strings in a collection often share a prefix but
-    /// rarely a suffix.
+    /// Whether `bytes` equals the search text. Compares the last byte first, because strings in a
+    /// collection often share a prefix but rarely a suffix.
     #[inline]
     fn is_text(&self, bytes: &[u8]) -> bool {
         bytes.len() == self.text.len() && bytes.last() == self.text.last() && bytes == self.text
     }
 }
 
-/// An element's total encoded size, indexed by its first byte. 0 means that the first byte does not
-/// determine it.
+/// A listpack element's total encoded size, indexed by its first byte. 0 means that the first byte
+/// does not determine it.
 const STORED_BYTES: [u8; 256] = {
     let mut bytes = [0; 256];
     let mut first = 0;

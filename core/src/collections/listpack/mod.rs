@@ -31,12 +31,12 @@ pub use element::{Element, Needle};
 pub use validate::{Invalid, validate};
 pub use view::{Iter, Listpack};
 
-/// The size of the header, which holds the total size and the element count.
+/// The size of a listpack's header, which holds the total size and the element count.
 const HEADER_BYTES: usize = 6;
 
 const END: u8 = 0xff;
 
-/// The header's count when the real count does not fit.
+/// The element count in a listpack's header when the real count does not fit.
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
 /// The largest listpack that Redis creates, in bytes.

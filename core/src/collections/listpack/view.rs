@@ -47,7 +47,7 @@ impl<'a> Listpack<'a> {
         HEADER_BYTES
     }
 
-    /// The position after the last element.
+    /// The byte offset after the listpack's last element.
     #[inline]
     pub fn end(self) -> usize {
         self.bytes.len() - 1
@@ -179,13 +179,13 @@ pub struct Iter<'a> {
 }
 
 impl Iter<'_> {
-    /// The position of the element that `next` will return.
+    /// The byte offset in the listpack of the element that `next` will return.
     #[inline]
     pub fn position(&self) -> usize {
         self.front
     }
 
-    /// The position after the element that `next_back` will return.
+    /// The byte offset in the listpack after the element that `next_back` will return.
     #[inline]
     pub fn position_back(&self) -> usize {
         self.back

@@ -3,7 +3,7 @@
 use super::node::{Child, INNER, Inner, LEAF, Leaf, before_member};
 use super::{Element, Members, NIL, RankTree};
 
-/// A full leaf shares elements with a neighbour that has fewer than this many, instead of
+/// A full B+tree leaf shares elements with a neighbour that has fewer than this many, instead of
 /// splitting. The margin keeps this from happening on every insert.
 const LEAF_SHARE_MAX: usize = LEAF - LEAF / 8;
 

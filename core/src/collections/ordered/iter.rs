@@ -15,7 +15,7 @@ pub struct Forward<'a> {
 pub struct Backward<'a> {
     tree: &'a RankTree,
     leaf: u32,
-    /// The index of the next element, plus one.
+    /// The index in the current B+tree leaf of the next element in descending order, plus one.
     end: usize,
 }
 

@@ -12,7 +12,7 @@ use std::ops::Range;
 /// 64 leaves and its reference counts fits in 64 KiB. Allocators would round anything larger up by
 /// a quarter.
 pub(super) const LEAF: usize = 83;
-/// The maximum number of children of an inner node.
+/// The maximum number of children of an inner node in a sorted set's B+tree.
 pub(super) const INNER: usize = 64;
 
 const _: () = assert!(Pool::<Leaf>::CHUNK_BYTES <= 1 << 16);
@@ -37,7 +37,7 @@ pub(super) struct Inner {
     counts: [u32; INNER],
     len: u32,
     pub(super) parent: u32,
-    /// The height above the leaves: 1 for a parent of leaves.
+    /// A B+tree inner node's height above the leaves: 1 for a parent of leaves.
     pub(super) level: u32,
 }
 
@@ -106,7 +106,7 @@ impl Default for Leaf {
 }
 
 impl Default for Inner {
-    /// Creates an empty parent of leaves.
+    /// Creates an empty B+tree inner node for the level just above the leaves.
     fn default() -> Inner {
         Inner::new(1)
     }

@@ -3,11 +3,12 @@
 use super::node::{INNER, LEAF};
 use super::{Element, LeafSlot, Members, NIL, RankTree};
 
-/// A node with fewer elements or children than this is merged or rebalanced with a neighbour.
+/// A B+tree leaf with fewer elements than this is merged or rebalanced with a neighbour.
+/// `INNER_MIN` is the same for inner nodes.
 const LEAF_MIN: usize = LEAF / 3;
 const INNER_MIN: usize = INNER / 3;
-/// Two nodes are merged if they total at most this many entries, which leaves room for inserts
-/// before the next split.
+/// Two B+tree leaves are merged if they total at most this many elements, which leaves room for
+/// inserts before the next split. `INNER_JOINED` is the same for inner nodes.
 const LEAF_JOINED: usize = LEAF / 4 * 3;
 const INNER_JOINED: usize = INNER / 4 * 3;
 

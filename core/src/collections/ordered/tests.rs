@@ -103,7 +103,8 @@ const IDS: u32 = 12_000;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Inserts an element, or updates its score if it exists.
+    /// A test step that inserts the sorted set element with this ID and score, or updates its score
+    /// if it exists.
     Put(u32, f64),
     Remove(u32),
     RemoveRange(usize, usize),

@@ -9,7 +9,8 @@
 //! A field's header is a LEB128 integer: twice the key's length, plus 1 if the field has an expiry
 //! time.
 
-/// Defines where the key is within a record.
+/// Defines where the lookup key (the member or field name) is within a record of a large set, hash
+/// or sorted set.
 pub trait Layout {
     /// Returns the key of a record that has this layout.
     fn key(record: &[u8]) -> &[u8];
@@ -81,12 +82,12 @@ impl FieldParts<'_> {
     }
 }
 
-/// The decoded header of a field's record.
+/// The decoded header of the record that stores a hash field.
 #[derive(Clone, Copy)]
 struct Head {
     expires: bool,
-    /// The offset after the header: that of the expiry time if there is one, otherwise that of the
-    /// key.
+    /// The offset after the header in a hash field's record: that of the expiry time if there is
+    /// one, otherwise that of the field name.
     at: usize,
     key_len: usize,
 }

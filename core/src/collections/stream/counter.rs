@@ -13,7 +13,8 @@ use super::id::StreamId;
 use super::log::EntryLog;
 
 impl EntryLog {
-    /// Whether a deletion may have left a gap between the remaining entries at or after `id`.
+    /// Whether a deletion may have left a gap between the stream's remaining entries at or after
+    /// `id`.
     fn may_have_gap_from(&self, id: StreamId) -> bool {
         self.len > 0
             && self.max_deleted_id != StreamId::MIN

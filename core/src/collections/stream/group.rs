@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-/// The number of pending entries or IDs per chunk. A write to a chunk that a clone shares copies
-/// this many.
+/// The number of entries or IDs per B+tree leaf in a consumer group's pending entry lists. A write
+/// to a leaf that a clone shares copies this many.
 const PENDING_PER_CHUNK: usize = 64;
 
 type Ids = SortedChunks<StreamId, (), PENDING_PER_CHUNK>;
@@ -31,23 +31,26 @@ pub struct ConsumerId(u64);
 /// [`Group::assign_pending`].
 const UNASSIGNED: ConsumerId = ConsumerId(u64::MAX);
 
-/// The delivery state of an entry that has not been acknowledged.
+/// The delivery state of a stream entry that a consumer has not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// The time of the last delivery, in milliseconds since the Unix epoch.
+    /// The time at which a pending stream entry was last delivered, in milliseconds since the Unix
+    /// epoch.
     pub delivered_at: i64,
-    /// The number of deliveries.
+    /// The number of times that a pending stream entry has been delivered.
     pub deliveries: u64,
-    /// The consumer that received the last delivery.
+    /// The consumer to which a pending stream entry was last delivered.
     pub consumer: ConsumerId,
 }
 
 #[derive(Clone, Debug)]
 pub struct Consumer {
     name: Arc<[u8]>,
-    /// The time of the last attempt to read or claim, in milliseconds since the Unix epoch.
+    /// The time of a stream consumer's last attempt to read or claim, in milliseconds since the
+    /// Unix epoch.
     pub seen_at: i64,
-    /// The time of the last read or claim that returned an entry, or `None` if there was none.
+    /// The time of a stream consumer's last read or claim that returned an entry, or `None` if
+    /// there was none.
     pub active_at: Option<i64>,
     pending: Ids,
 }
@@ -90,7 +93,8 @@ impl Consumer {
 pub struct Group {
     /// The group's read position. Later entries have not been delivered.
     pub last_delivered_id: StreamId,
-    /// The number of entries ever added up to `last_delivered_id`, or `None` if unknown.
+    /// A consumer group's read counter: the number of entries ever added to the stream up to
+    /// `last_delivered_id`, or `None` if unknown.
     pub entries_read: Option<u64>,
     pending: SortedChunks<StreamId, Pending, PENDING_PER_CHUNK>,
     names: BTreeMap<Arc<[u8]>, ConsumerId>,
@@ -337,7 +341,7 @@ mod tests {
         StreamId::new(1, seq)
     }
 
-    /// A simple reference model of a group.
+    /// A simple reference model of a stream consumer group, for tests.
     #[derive(Default)]
     struct Model {
         pending: BTreeMap<StreamId, (Vec<u8>, i64, u64)>,

@@ -8,7 +8,7 @@ use std::ops::{Bound, Deref, DerefMut};
 #[derive(Clone, Debug, Default)]
 pub struct Groups {
     groups: BTreeMap<Box<[u8]>, Box<Group>>,
-    /// Bytes allocated for all groups and their names.
+    /// Bytes allocated for all of a stream's consumer groups and their names.
     bytes: usize,
 }
 
@@ -21,7 +21,7 @@ impl Groups {
         self.groups.is_empty()
     }
 
-    /// Iterates over all groups, sorted by name.
+    /// Iterates over a stream's consumer groups, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Group)> {
         self.iter_from(Bound::Unbounded)
     }
@@ -42,7 +42,7 @@ impl Groups {
         Some(GroupMut { group, total: &mut self.bytes, before })
     }
 
-    /// Adds a group. Returns `false` and changes nothing if the name is taken.
+    /// Adds a consumer group to a stream. Returns `false` and changes nothing if the name is taken.
     pub fn insert(&mut self, name: &[u8], group: Group) -> bool {
         if self.groups.contains_key(name) {
             return false;

@@ -8,7 +8,8 @@ use std::fmt;
 /// A stream entry's ID. IDs are ordered by time, then by sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StreamId {
-    /// Milliseconds since the Unix epoch, if the ID was generated from the clock.
+    /// The first part of a stream ID: milliseconds since the Unix epoch, if the ID was generated
+    /// from the clock.
     pub ms: u64,
     pub seq: u64,
 }
@@ -18,7 +19,7 @@ impl StreamId {
     pub const MIN: StreamId = StreamId { ms: 0, seq: 0 };
     pub const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
 
-    /// The maximum length of the text form, in bytes.
+    /// The maximum length of a stream ID as text (`ms-seq`), in bytes.
     pub const TEXT_BYTES_MAX: usize = 41;
 
     pub fn new(ms: u64, seq: u64) -> Self {

@@ -14,35 +14,36 @@ use std::ops::{Bound, RangeInclusive};
 /// The limits at which a stream node is full. 0 means no limit.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeLimits {
-    /// The maximum size, in bytes.
+    /// The maximum size of a stream node in bytes, or 0 for no limit.
     pub bytes: usize,
-    /// The maximum number of entries, including deleted ones.
+    /// The maximum number of entries in a stream node, including deleted ones, or 0 for no limit.
     pub entries: u64,
 }
 
-/// The hard size limit for a node or an entry, regardless of configuration.
+/// The hard size limit for a stream node or entry, regardless of configuration.
 const NODE_BYTES_MAX: usize = 1 << 30;
 
-/// How the ID of a new entry is chosen.
+/// How XADD chooses the ID of a new stream entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewId {
-    /// `*`: the current time, or the successor of the last ID if that is greater.
+    /// XADD's `*`: the ID is the current time, or the successor of the stream's last ID if that is
+    /// greater.
     Auto {
         now_ms: u64,
     },
-    /// `ms-*`: the given time with its next free sequence number.
+    /// XADD's `ms-*`: the ID is the given time with its next free sequence number.
     AutoSequence {
         ms: u64,
     },
     Exact(StreamId),
 }
 
-/// Why an entry was not appended.
+/// Why an entry was not appended to a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendError {
     /// The ID is not greater than the stream's last ID.
     NotAfterLast,
-    /// The fields and values are too large for a node.
+    /// A new stream entry's fields and values are too large for a stream node.
     TooLarge,
 }
 
@@ -56,12 +57,12 @@ pub struct EntryLog {
     pub last_id: StreamId,
     /// The greatest ID of an explicitly deleted entry. Trimming does not update it.
     pub max_deleted_id: StreamId,
-    /// The number of entries ever added.
+    /// The number of entries ever added to the stream, including those removed since.
     pub entries_added: u64,
 }
 
 impl EntryLog {
-    /// The number of live entries.
+    /// The number of entries in the stream, excluding deleted ones.
     #[inline]
     pub fn len(&self) -> u64 {
         self.len
@@ -188,7 +189,7 @@ impl EntryLog {
 
     // Raw nodes, for saving and loading.
 
-    /// The number of nodes.
+    /// The number of nodes (listpacks of entries) in the stream.
     pub fn nodes_len(&self) -> usize {
         self.nodes.len()
     }

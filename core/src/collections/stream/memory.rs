@@ -3,13 +3,15 @@
 //! Its nodes hold up to eleven pairs. With keys inserted in ascending order, as nearly all are
 //! here, each leaf keeps six pairs and has one separator pair in its parent.
 
-/// The capacity of a node, in pairs.
+/// The capacity of a `BTreeMap` node in key-value pairs, for estimating memory use.
 const NODE_PAIRS: usize = 11;
-/// The pairs per leaf, including its separator, when keys are inserted in order.
+/// The key-value pairs per `BTreeMap` leaf, including its separator in the parent, when keys are
+/// inserted in order.
 const PAIRS_PER_LEAF: usize = 7;
-/// The size of a node's parent pointer and counters.
+/// The size of a `BTreeMap` node's parent pointer and counters, for estimating memory use.
 const NODE_HEAD_BYTES: usize = 16;
-/// The size of an inner node's child pointers. There is about one inner node per seven leaves.
+/// The size of the child pointers in a `BTreeMap` inner node. There is about one inner node per
+/// seven leaves.
 const INNER_BYTES: usize = 12 * 8;
 
 /// Estimates the bytes allocated by a `BTreeMap<K, V>` with `len` pairs.

@@ -20,18 +20,20 @@ use crate::collections::listpack::{self, Element, Invalid, Listpack, ListpackMut
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
-/// The elements in every entry besides fields and values: the flags, two ID deltas, and the element
-/// count.
+/// The listpack elements in every stream entry besides fields and values: the flags, two ID deltas,
+/// and the element count.
 const FRAME_ELEMENTS: usize = 4;
 
-/// A read-only view of a valid node: one that was built here or passed [`validate`].
+/// A read-only view of a valid stream node (a listpack of entries): one that was built here or
+/// passed [`validate`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Node<'a> {
     key: StreamId,
     listpack: Listpack<'a>,
 }
 
-/// A node's master entry: the position of its shared field names, and of the first real entry.
+/// A stream node's master entry: the position of its shared field names, and of the first real
+/// entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Master {
     field_count: usize,
@@ -39,10 +41,10 @@ pub(super) struct Master {
     pub entries_at: usize,
 }
 
-/// A decoded entry header: everything before the entry's fields or values.
+/// A decoded stream entry header: everything before the entry's fields or values.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RawEntry {
-    /// The position of the entry's first element, the flags.
+    /// The byte offset in the node's listpack of a stream entry's first element, its flags.
     at: usize,
     flags: i64,
     pub id: StreamId,
@@ -82,13 +84,13 @@ impl<'a> Node<'a> {
         self.listpack.end()
     }
 
-    /// The node's size, in bytes.
+    /// The size of the stream node's listpack, in bytes.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.listpack.bytes().len()
     }
 
-    /// The numbers of live and deleted entries.
+    /// The numbers of live and deleted entries in this stream node.
     #[inline]
     pub fn counts(&self) -> (u64, u64) {
         let first = self.listpack.first();
@@ -124,7 +126,7 @@ impl<'a> Node<'a> {
         Some(RawEntry { at, flags, id, field_count, data_at })
     }
 
-    /// The position after `entry`.
+    /// The byte offset in the stream node's listpack just after `entry`.
     #[inline]
     pub fn behind(&self, entry: &RawEntry) -> usize {
         let elements = entry.field_count * if entry.has_same_fields() { 1 } else { 2 };
@@ -196,13 +198,14 @@ pub struct Entry<'a> {
     pub id: StreamId,
     listpack: Listpack<'a>,
     field_count: usize,
-    /// The position of the master entry's field names, if this entry shares them.
+    /// The listpack offset of the field names in the stream node's master entry, or `None` if this
+    /// entry has its own field names.
     fields_at: Option<usize>,
     data_at: usize,
 }
 
 impl<'a> Entry<'a> {
-    /// The number of field-value pairs.
+    /// The number of field-value pairs in this stream entry.
     pub fn len(&self) -> usize {
         self.field_count
     }
@@ -258,7 +261,8 @@ fn take<'a>(listpack: Listpack<'a>, at: &mut usize) -> Element<'a> {
     element
 }
 
-/// Collects elements for a single insert, without allocating if there are few.
+/// Collects listpack elements for a single insert into a stream node, without allocating if there
+/// are few.
 struct Elements<'a> {
     few: [Element<'a>; Elements::FEW],
     len: usize,
@@ -367,11 +371,11 @@ pub(super) fn count_deleted(bytes: &mut Vec<u8>, count: u64) {
     edit.exchange(first..behind, 2, &counts.map(|number| Element::Integer(number as i64)));
 }
 
-/// The summary of a validated node.
+/// The facts about a stream node that validating its bytes yields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeSummary {
     pub live: u64,
-    /// The IDs of the first and last live entry, if there are any.
+    /// The IDs of the first and last live entry of a stream node, or `None` if all are deleted.
     pub edges: Option<(StreamId, StreamId)>,
 }
 

@@ -13,22 +13,24 @@ use crate::collections::sorted_chunks::SortedChunks;
 use crate::maintenance::defrag::{Defragment, Mover};
 use std::ops::{Bound, RangeBounds};
 
-/// The maximum size of the tail, in bytes: four times the default node limit.
+/// The size in bytes up to which a stream's last node (the tail) stays outside the copy-on-write
+/// map of nodes: four times the default node limit.
 const TAIL_BYTES_MAX: usize = 16 << 10;
 
 const NODES_PER_CHUNK: usize = 64;
 
-/// The overhead of a node in the map: two reference counts and the `Vec` header.
+/// The overhead of a stream node in the copy-on-write map of nodes: two reference counts and the
+/// `Vec` header.
 const SHARED_HEAD_BYTES: usize = COUNTS_BYTES + size_of::<Vec<u8>>();
 
 #[derive(Debug, Default)]
 pub(super) struct Nodes {
-    /// All nodes except the tail.
+    /// The stream's nodes (listpacks) by key, except a last node that is kept separately in `tail`.
     full: SortedChunks<StreamId, CopyOnWrite<Vec<u8>>, NODES_PER_CHUNK>,
-    /// The last node. `None` if that node is in the map, because it is too large or its successor
-    /// was removed.
+    /// The key and listpack of the stream's last node, kept outside the map of the other nodes.
+    /// `None` if that node is in the map, because it is too large or its successor was removed.
     tail: Option<(StreamId, Vec<u8>)>,
-    /// The total capacity of all nodes, in bytes.
+    /// The total capacity of all of the stream's nodes, in bytes.
     bytes: usize,
 }
 
@@ -91,8 +93,8 @@ impl Nodes {
         }
     }
 
-    /// Moves the tail into the map, if there is one, and releases the last node's spare capacity,
-    /// since it is unlikely to grow.
+    /// Moves a stream's separately stored last node (the tail), if any, into the map of nodes.
+    /// Releases the last node's spare capacity, since it is unlikely to grow.
     fn seal_tail(&mut self) {
         if let Some((key, mut bytes)) = self.tail.take() {
             self.bytes -= bytes.capacity();
@@ -106,7 +108,7 @@ impl Nodes {
         }
     }
 
-    /// Applies `edit` to the last node. Returns `None` if there are no nodes.
+    /// Applies `edit` to the last node. Returns `None` if the stream has no nodes.
     #[inline]
     pub fn edit_last<R>(&mut self, edit: impl FnOnce(StreamId, &mut Vec<u8>) -> R) -> Option<R> {
         if let Some((key, _)) = self.tail {
@@ -116,7 +118,7 @@ impl Nodes {
         self.edit_full(key, |bytes| edit(key, bytes))
     }
 
-    /// Applies `edit` to the node with `key`. Returns `None` if there is no such node.
+    /// Applies `edit` to the node with `key`. Returns `None` if that node does not exist.
     pub fn edit<R>(&mut self, key: StreamId, edit: impl FnOnce(&mut Vec<u8>) -> R) -> Option<R> {
         match &self.tail {
             Some((tail, _)) if *tail == key => self.edit_tail(edit),

@@ -13,7 +13,7 @@ pub struct Range<'a> {
     nodes: &'a Nodes,
     start: StreamId,
     end: StreamId,
-    /// The current node, its master entry, and the position of the next entry.
+    /// The stream node being iterated, its master entry, and the listpack offset of the next entry.
     current: Option<(Node<'a>, Master, usize)>,
 }
 
@@ -65,7 +65,8 @@ pub struct RangeBack<'a> {
     nodes: &'a Nodes,
     start: StreamId,
     end: StreamId,
-    /// The current node, its master entry, and the position at which the next entry ends.
+    /// The stream node being iterated backwards, its master entry, and the listpack offset at which
+    /// the next entry ends.
     current: Option<(Node<'a>, Master, usize)>,
 }
 

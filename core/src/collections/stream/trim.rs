@@ -7,7 +7,7 @@ use super::id::StreamId;
 use super::log::EntryLog;
 use super::node::{self, Node};
 
-/// The entries that a trim keeps.
+/// The entries that trimming a stream keeps (MAXLEN or MINID).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrimThreshold {
     /// Keep this many of the newest entries (MAXLEN).
@@ -19,10 +19,10 @@ pub enum TrimThreshold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
     pub keep: TrimThreshold,
-    /// Remove only whole nodes (`~`).
+    /// Whether trimming a stream removes only whole nodes (`~`).
     pub approximate: bool,
-    /// The maximum number of entries to remove, or 0 for no limit. A node that would exceed it is
-    /// kept.
+    /// The maximum number of stream entries that a trim removes (LIMIT), or 0 for no limit. A node
+    /// that would exceed it is kept.
     pub limit: u64,
 }
 

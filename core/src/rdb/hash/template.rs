@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 
 type Names = Vec<Box<[u8]>>;
 
-/// The hash templates of one RDB file, by ID.
+/// The hash templates of one RDB file, by ID: lists of field names that several hashes share.
 #[derive(Debug, Default)]
 pub struct Templates(BTreeMap<u64, Names>);
 
@@ -57,8 +57,8 @@ impl Templates {
         self.0.get(&number).ok_or_else(missing)
     }
 
-    /// Decodes a hash of type 29, 30 or 31 in one piece. Only type 32 can both be long and occur in
-    /// a file.
+    /// Decodes in one piece a hash whose field names are stored apart from its values (RDB type 29,
+    /// 30 or 31). Only type 32 can both be long and occur in a file.
     pub(super) fn parse(
         &self,
         type_byte: u8,

@@ -36,7 +36,9 @@ impl StreamSlices {
 }
 
 impl Slices for StreamSlices {
-    /// A slice ends after a node, a pending entry, or the header of a group or consumer.
+    /// Serializes the next part of a stream, of about `bytes_max` bytes, and returns whether the
+    /// stream is complete. A part ends after a node, a pending entry, or the header of a group or
+    /// consumer.
     fn write_some(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> bool {
         self.cursor.write_some(out, &self.stream, self.format, bytes_max)
     }
@@ -52,7 +54,8 @@ impl DropSome for StreamSlices {
 #[derive(Debug)]
 struct Cursor {
     place: WritePhase,
-    /// The name of the current or last written group, as an exclusive lower bound for the next one.
+    /// The name of the consumer group being serialized or last serialized, as an exclusive lower
+    /// bound for the next one.
     group: Bound<Box<[u8]>>,
 }
 
@@ -60,15 +63,16 @@ struct Cursor {
 #[derive(Clone, Copy, Debug)]
 enum WritePhase {
     Start,
-    /// The nodes from this key onwards, then the stream's counters.
+    /// Serialize the stream's nodes from this key onwards, then its counters.
     Nodes(Bound<StreamId>),
-    /// The next group after [`Cursor::group`].
+    /// Serialize the stream's next consumer group after [`Cursor::group`].
     Group,
-    /// The group's pending entries from this ID onwards, then the number of consumers.
+    /// Serialize the consumer group's pending entries from this ID onwards, then the number of
+    /// consumers.
     Pending(Bound<StreamId>),
-    /// The next consumer after this one, or the first for `None`.
+    /// Serialize the group's next consumer after this one, or the first for `None`.
     Consumer(Option<ConsumerId>),
-    /// This consumer's pending IDs, from the bound onwards.
+    /// Serialize this consumer's pending IDs, from the bound onwards.
     Ids(ConsumerId, Bound<StreamId>),
 }
 
@@ -227,7 +231,8 @@ mod tests {
     use proptest::prelude::*;
 
     const LIMITS: NodeLimits = NodeLimits { bytes: 200, entries: 7 };
-    /// An upper bound on the size of a node, a pending entry, or a group or consumer header.
+    /// An upper bound on the serialized size of a stream node, a pending entry, or a group or
+    /// consumer header in these tests.
     const PIECE_BYTES_MAX: usize = 400;
 
     #[derive(Clone, Debug)]

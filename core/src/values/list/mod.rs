@@ -17,7 +17,7 @@ pub use view::{Iter, ListRef};
 /// One end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The head, at index 0.
+    /// The head of a list, at index 0.
     Left,
     Right,
 }

@@ -48,7 +48,7 @@ enum Token<'t> {
     Colon,
     Comma,
     End,
-    /// An invalid token, with a description of the problem.
+    /// An invalid JSON token, with a description of the problem.
     Wrong(&'static str),
 }
 
@@ -72,18 +72,18 @@ impl Token<'_> {
     }
 }
 
-/// A table that is still being filled. It is on the Lua stack. For an object, the next key is above
-/// it.
+/// A Lua table that the JSON decoder is still filling. It is on the Lua stack. For an object, the
+/// next key is above it.
 enum DecodeFrame {
     List { length: usize },
     Object,
 }
 
 struct Decoder<'j> {
-    /// The input. A NUL byte ends it.
+    /// The JSON text being decoded. A NUL byte ends it.
     json: &'j [u8],
     at: usize,
-    /// Offset of the last token, or of the error within it.
+    /// The offset in the JSON text of the last token read, or of the error within that token.
     token_at: usize,
     /// Scratch buffer for strings that contain escape sequences.
     unescaped: Vec<u8>,
@@ -144,8 +144,8 @@ impl Decoder<'_> {
         }
     }
 
-    /// Pops the top value into the open table. Returns `true` if that closes the table, and `false`
-    /// if another value follows.
+    /// Pops a decoded JSON value from the Lua stack into the array or object being built. Returns
+    /// `true` if that one ends here, and `false` if another value follows.
     fn put(&mut self, stack: &mut Stack, open: &mut DecodeFrame) -> Result<bool, LuaError> {
         let expected = match open {
             DecodeFrame::List { length } => {

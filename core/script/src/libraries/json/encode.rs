@@ -37,16 +37,16 @@ struct Encoder {
     invalid_numbers: i32,
 }
 
-/// A table that is still being encoded. It is on the Lua stack. For an object, the last key is
-/// above it.
+/// A Lua table that is still being encoded as JSON. It is on the Lua stack. For an object, the last
+/// key is above it.
 enum EncodeFrame {
     List { written: usize, length: usize },
     Object { is_begun: bool },
 }
 
 impl Encoder {
-    /// Encodes and pops the top value. Uses an explicit stack instead of recursion, because the
-    /// script controls the nesting depth.
+    /// Pops the top Lua value and encodes it as JSON. Uses an explicit stack instead of recursion,
+    /// because the script controls the nesting depth.
     fn write(&mut self, stack: &mut Stack) -> Result<(), LuaError> {
         let mut open = Vec::new();
         loop {
@@ -144,7 +144,7 @@ impl Encoder {
         Ok((last > 0 && !is_sparse).then_some(last as usize))
     }
 
-    /// Writes the object key, which is just below the top of the stack.
+    /// Writes a JSON object's key, which is just below the top of the Lua stack.
     fn write_key(&mut self, stack: &Stack) -> Result<(), LuaError> {
         match stack.kind(-2) {
             LuaType::String => self.write_string(stack, -2)?,
@@ -159,7 +159,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// Writes the top value, which must not be a table.
+    /// Writes the top Lua value, which must not be a table, as JSON.
     fn write_plain(&mut self, stack: &Stack) -> Result<(), LuaError> {
         match stack.kind(-1) {
             LuaType::String => return self.write_string(stack, -1),

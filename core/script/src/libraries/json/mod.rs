@@ -10,7 +10,7 @@ mod settings;
 
 use crate::lua::{Callable, Results, Stack};
 
-/// Stack index of the upvalue that holds a function's settings table.
+/// The Lua stack index of the upvalue that holds a `cjson` function's settings table.
 const SETTINGS: i32 = crate::lua::captured(1);
 
 pub fn push(stack: &mut Stack) {

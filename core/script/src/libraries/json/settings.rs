@@ -10,7 +10,8 @@ const SHARED: &str = "cjson";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
-    /// Whether sparse arrays are encoded as objects. Otherwise they raise an error.
+    /// The `cjson` setting for whether sparse arrays are encoded as objects. Otherwise they raise
+    /// an error.
     SparseIsObject = 1,
     /// An array is sparse if its highest index exceeds its element count times this ratio. With 0,
     /// no array is sparse.
@@ -19,11 +20,12 @@ pub enum Setting {
     SparseSafe,
     EncodeDepthMax,
     DecodeDepthMax,
-    /// Significant digits of encoded numbers.
+    /// The `cjson` setting for the significant digits of encoded numbers.
     NumberPrecision,
-    /// Has no effect, because no encoding buffer is kept.
+    /// The `cjson.encode_keep_buffer` setting. It has no effect, because no encoding buffer is
+    /// kept.
     KeepsBuffer,
-    /// See [`ENCODE_INVALID`].
+    /// The `cjson` setting for how infinity and NaN are encoded. See [`ENCODE_INVALID`].
     EncodeInvalid,
     /// Whether decoding accepts numbers that are not valid JSON.
     DecodeInvalid,
