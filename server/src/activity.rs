@@ -7,8 +7,8 @@
 
 #[derive(Debug, Default)]
 pub struct Activity {
-    /// The number of the current window. Each connection remembers the window in which it was last
-    /// counted.
+    /// The sequence number of the current time window for counting active connections. Each
+    /// connection remembers the window in which it was last counted.
     window: u32,
     started_us: u64,
     counted: u32,

@@ -18,7 +18,7 @@ impl Default for BufferPool {
 impl BufferPool {
     /// The capacity of a new buffer: enough for the replies to a typical pipeline.
     pub const BYTES: usize = 1 << 12;
-    /// Larger buffers are not kept.
+    /// Output buffers larger than this are not kept in the pool for reuse.
     const BYTES_MAX: usize = 1 << 16;
     const TOTAL_BYTES_MAX: usize = 1 << 20;
 

@@ -20,11 +20,11 @@ use crate::tracking::Invalidations;
 pub enum Wait {
     /// The connection is not waiting.
     None,
-    /// Its remote commands must be answered first.
+    /// The connection waits for the replies to its commands that were forwarded to other nodes.
     Remote,
-    /// Its next command needs a stripe lock that is not available.
+    /// The connection's next command needs a stripe lock that is not available.
     Stripes,
-    /// A task is running its last command.
+    /// The connection waits for the async task that is running its last command.
     Task,
     /// Clients are paused, for example by CLIENT PAUSE.
     Paused,
@@ -37,17 +37,18 @@ pub enum Wait {
 /// How a blocked client is unblocked early, by CLIENT UNBLOCK or by the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unblock {
-    /// As if it had timed out.
+    /// The blocked client gets the same reply as if it had timed out.
     Timeout,
     Error,
-    /// The node became a replica.
+    /// The client is unblocked because the node became a replica.
     RoleChanged,
 }
 
 /// An entry in a connection's ordered queue of pending replies.
 #[derive(Debug)]
 pub enum QueuedReply {
-    /// The command is running remotely. `silent` means that its reply is discarded (CLIENT REPLY).
+    /// A placeholder for the reply to a command forwarded to another node. `silent` means that the
+    /// reply is discarded (CLIENT REPLY).
     Waiting {
         silent: bool,
     },
@@ -66,7 +67,8 @@ pub enum ConnectionKind<R: Role> {
     /// A link, whose bytes the role reads and writes itself: to the primary, on the cluster bus, or
     /// from a sentinel or proxy.
     Link(Box<R::Link>),
-    /// An outgoing connection of [`crate::outgoing`].
+    /// An outgoing connection on which this process is the client of another server; see
+    /// [`crate::outgoing`].
     Peer(Box<Peer>),
 }
 
@@ -196,9 +198,10 @@ fn reuse_reply(mut reply: Vec<u8>) {
 /// A short delay of a connection's output, to batch it with pending remote replies.
 #[derive(Clone, Copy, Debug)]
 pub struct OutputDelay {
-    /// The sequence number after the last awaited reply.
+    /// The sequence number after that of the last forwarded command whose reply the delayed output
+    /// waits for.
     end: u64,
-    /// The deadline, in monotonic microseconds.
+    /// When the delayed output is sent at the latest, in monotonic microseconds.
     pub until_us: u64,
 }
 
@@ -214,19 +217,21 @@ pub struct Connection<R: Role> {
     pub input: InputBuffer,
     /// The bytes for the next send.
     pub output: Vec<u8>,
-    /// Replies queued behind a command that runs remotely.
+    /// Replies queued, in command order, behind a command that was forwarded to another node.
     pub owed: VecDeque<QueuedReply>,
     /// Pushes held back until a reply is written, so that a subscription is confirmed before its
     /// first message.
     pub held_pushes: Option<Vec<u8>>,
     pub(crate) invalidations: Option<Invalidations>,
-    /// The size of the replies in `owed`, excluding the last entry.
+    /// The size of the replies queued behind a forwarded command (`owed`), excluding the last
+    /// entry.
     pub owed_bytes: usize,
-    /// The size of the last remote reply.
+    /// The size of the last reply to a command forwarded to another node.
     pub last_remote_reply_bytes: usize,
-    /// The sequence number of the first entry in `owed`.
+    /// The sequence number of the first entry in the queue of pending replies, `owed`.
     pub owed_first: u64,
-    /// The number of commands running remotely.
+    /// The number of this connection's commands that were forwarded to other nodes and await a
+    /// reply.
     pub remote: u32,
     pub held: Option<OutputDelay>,
     pub wait: Wait,
@@ -247,18 +252,21 @@ pub struct Connection<R: Role> {
     pub created_ms: u64,
     /// When the peer last sent something or, if it is a client, received something.
     pub active_ms: u64,
-    /// The last reading of [`Ring::send_progress`](ringfort_net::Ring::send_progress).
+    /// A number that changes whenever the peer receives more output, as last read from
+    /// [`Ring::send_progress`](ringfort_net::Ring::send_progress).
     pub(crate) send_progress: u64,
-    /// See [`crate::activity`].
+    /// The time window in which this connection was last counted as active; see
+    /// [`crate::activity`].
     pub(crate) active_window: u32,
-    /// Since when the output has been over its soft limit.
+    /// Since when the output has been over the soft `client-output-buffer-limit`. `None` while it
+    /// is not.
     pub over_soft_limit_since_ms: Option<u64>,
     pub last_command: &'static str,
     pub purpose: ConnectionKind<R>,
     /// The command (`sync` or `psync`) with which the connection became a replica, if it did.
     pub synced_by: &'static str,
-    /// While the client is blocked, the call that CLIENT UNBLOCK completes. `unblocked` records how
-    /// the wait was ended.
+    /// While the client is blocked, the ID of the one-shot wait that CLIENT UNBLOCK completes.
+    /// `unblocked` records how the wait was ended.
     pub blocked_on: Option<u64>,
     pub unblocked: Option<Unblock>,
     /// The client has run a write that WAIT can wait for.
@@ -503,7 +511,8 @@ impl<R: Role> Connection<R> {
     /// Returns whether the output should be delayed briefly for outstanding remote replies. The
     /// replies to a pipeline then go out in one send, instead of one per answering node.
     pub fn holds_output(&mut self, now_us: u64) -> bool {
-        /// The longest delay: a few round trips to a node on the same machine.
+        /// The longest that output is delayed for outstanding replies from other nodes: a few round
+        /// trips to a node on the same machine.
         const HELD_US_MAX: u64 = 500;
         /// Output of this size is sent at once, because batching more gains nothing.
         const HELD_BYTES_MAX: usize = 16 << 10;

@@ -18,8 +18,8 @@ pub(crate) struct Connections<R: Role> {
     free: Vec<u32>,
     /// Maps client IDs to connection indexes.
     clients: HashMap<u64, u32>,
-    /// Pushes for the connection whose commands are running. It is out of the table, so they wait
-    /// until it can take them between two commands.
+    /// Push messages for the connection whose commands are running. It is out of the worker's
+    /// connection table, so they wait until it can take them between two commands.
     late: Vec<DeferredPush>,
 }
 
@@ -45,7 +45,8 @@ impl<R: Role> Default for Connections<R> {
     }
 }
 
-/// Token generations are 24 bits wide.
+/// The mask for the 24-bit generation in a connection's token, which tells apart successive
+/// connections at one index.
 const GENERATION_MASK: u32 = 0x00ff_ffff;
 
 impl<R: Role> Server<R> {
@@ -197,7 +198,8 @@ pub(crate) fn kill<R: Role>(role: &mut R, index: u32, by: u64) {
     role.close_connection(index);
 }
 
-/// See [`Role::close_connection`].
+/// Closes connection `index` immediately and releases its session's state; see
+/// [`Role::close_connection`].
 pub(crate) fn close<R: Role>(role: &mut R, index: u32) {
     role.server_mut().name_slow_entries();
     let Some(mut connection) = role.server_mut().take_connection(index) else {

@@ -23,9 +23,10 @@ use crate::role::Role;
 pub enum Flow {
     /// Continue with the next command.
     Next,
-    /// Wait, then retry this command.
+    /// Suspend the connection for the given reason, then retry this command.
     Wait(Wait),
-    /// Wait, then continue with the next command.
+    /// The command was accepted. Suspend the connection for the given reason, then continue with
+    /// the next command.
     Taken(Wait),
     /// Close the connection once its replies have been sent.
     Close,
@@ -90,7 +91,8 @@ fn end_caching_exception(session: &mut Session, command: &str) {
     }
 }
 
-/// Passes a command that has passed all checks to the role.
+/// Passes a command that has passed all checks to the process's role (data node, sentinel or proxy)
+/// to run.
 #[inline]
 fn route<R: Role>(
     role: &mut R,
@@ -218,7 +220,8 @@ pub fn abort_exec<R: Role>(role: &mut R, connection: &mut Connection<R>, error: 
     answer_error(role, connection, Error::text(text))
 }
 
-/// See [`Role::reject`].
+/// Replies with `error` instead of running the command, and counts it as rejected; see
+/// [`Role::reject`].
 pub(crate) fn reject<R: Role>(
     role: &mut R,
     connection: &mut Connection<R>,

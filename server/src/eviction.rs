@@ -14,10 +14,12 @@ use crate::role::Role;
 use crate::server::Server;
 use crate::tasks::{Handle, on_all_workers, on_worker};
 
-/// A client with fewer buffered bytes than this is measured only during periodic maintenance.
+/// A client with fewer buffered bytes than this is measured for `maxmemory-clients` only during
+/// periodic maintenance.
 const LARGE_BYTES: usize = 1 << 16;
 
-/// Starts evicting clients if the node is over its limit. Other workers may finish the job later.
+/// Starts evicting clients if the node is over `maxmemory-clients`. Other workers may finish the
+/// job later.
 pub fn evict_clients<R: Role>(role: &mut R) {
     if let Some(worker) = evict_own_clients(role) {
         role.post(worker, evict_clients);
@@ -34,8 +36,8 @@ pub async fn enforce_client_limit<R: Role>(worker: &Handle<R>) {
     }
 }
 
-/// Closes this worker's clients while they are the node's largest and the node is over its limit.
-/// Returns the worker that has to continue, if any.
+/// Closes this worker's clients while they are the node's largest and the node is over
+/// `maxmemory-clients`. Returns the worker that has to continue, if any.
 fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
     let server = role.server_mut();
     let (limit, own) = (server.settings.client_bytes_max, server.id);
@@ -66,8 +68,8 @@ fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
     rival.filter(|(bytes, _)| *bytes > 0 && is_over(own_bytes)).map(|(_, worker)| worker)
 }
 
-/// Measures this worker's clients and publishes the totals. Returns the size and index of each
-/// client that counts toward the limit.
+/// Measures the memory of this worker's clients and publishes the totals. Returns the size and
+/// index of each client that counts toward `maxmemory-clients`.
 fn measure_and_publish<R: Role>(server: &mut Server<R>) -> Vec<(usize, u32)> {
     let mut clients = Vec::new();
     if server.settings.client_bytes_max > 0 {
@@ -114,9 +116,11 @@ pub fn may_exceed_client_limit<R: Role>(
     weighed.sum::<u64>() + grown as u64 > limit
 }
 
-/// Adds the growth of a client with much output to this worker's published sum, and returns whether
-/// the node now seems over its limit. Between two maintenance ticks, many clients that each stay
-/// below the limit could otherwise push keys out of a cache.
+/// Adds the growth of a client with much output to this worker's published client memory, and
+/// returns whether the node now seems over `maxmemory-clients`.
+///
+/// Between two maintenance ticks, many clients that each stay below the limit could otherwise push
+/// keys out of a cache.
 #[inline]
 pub fn count_output<R: Role>(server: &Server<R>, connection: &mut Connection<R>) -> bool {
     let limit = server.settings.client_bytes_max;
@@ -142,8 +146,8 @@ impl<R: Role> Server<R> {
     }
 }
 
-/// Returns whether a connection counts toward the limit and can be evicted. Replicas, links and
-/// CLIENT NO-EVICT clients are exempt.
+/// Returns whether a connection counts toward `maxmemory-clients` and can be evicted. Replicas,
+/// links and CLIENT NO-EVICT clients are exempt.
 fn may_be_evicted<R: Role>(connection: &Connection<R>) -> bool {
     !connection.session.no_evict && connection.purpose.is_client()
 }

@@ -45,8 +45,8 @@ impl<T> Fact<T> {
     }
 }
 
-/// A guard for a change in progress. Changes are serialized, and each starts from the result of the
-/// previous one.
+/// A guard for a change in progress to a process-wide value, such as the configuration. Changes are
+/// serialized, and each starts from the result of the previous one.
 pub struct Change<T> {
     fact: Arc<Fact<T>>,
     _alone: AsyncMutexGuard<Fact<T>>,

@@ -8,9 +8,9 @@ const RESERVE_BYTES_MAX: usize = 1 << 16;
 #[derive(Default)]
 pub struct InputBuffer {
     bytes: Vec<u8>,
-    /// The number of consumed bytes at the front. They are removed once they exceed half the
-    /// buffer, so that moving the rest takes amortized constant time. A client that does not read
-    /// its replies may have a long pipeline here.
+    /// The number of already processed bytes at the front of the input buffer. They are removed
+    /// once they exceed half the buffer, so that moving the rest takes amortized constant time. A
+    /// client that does not read its replies may have a long pipeline here.
     ran: usize,
 }
 

@@ -10,7 +10,8 @@ use ringfort_net::{Mailbox, Ring, RingOptions, Waker, cpu, mesh};
 use crate::message::Message;
 use crate::shared::Shared;
 
-/// Unreceived messages that one worker may have at another before backpressure begins.
+/// The number of unread messages that one worker may have in another worker's mailbox before
+/// backpressure begins.
 const WINDOW_MESSAGES: u32 = 1024;
 
 /// A worker's entry point, called on its own thread. It creates the role and runs it

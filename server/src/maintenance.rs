@@ -15,7 +15,7 @@ use crate::tracking;
 pub struct Maintenance {
     /// When maintenance is next due, in monotonic microseconds.
     due_us: u64,
-    /// Set by DEBUG PAUSE-CRON.
+    /// Whether periodic maintenance is suspended by DEBUG PAUSE-CRON.
     pub is_paused: bool,
     /// The connection index at which the scan for idle clients continues.
     next_client: u32,
@@ -62,7 +62,8 @@ impl Maintenance {
         self.due_us
     }
 
-    /// Returns the recent per-second rate of each metered value.
+    /// Returns the recent per-second rates of commands, input bytes, output bytes, event loop
+    /// iterations and busy microseconds.
     pub fn rates(&self) -> [f64; METERS] {
         let samples = &self.meter.samples;
         std::array::from_fn(|meter| {
@@ -157,9 +158,11 @@ impl<R: Role> Server<R> {
     }
 }
 
-/// Applies the limit on buffers, and periodically frees those that the load no longer needs.
+/// Applies the memory limit on the worker's receive buffers and spare output buffers, and
+/// periodically frees those that the load no longer needs.
 fn size_buffers<R: Role>(role: &mut R) {
-    /// Growing again takes only a few event loop iterations, so the period can be short.
+    /// The interval at which a worker frees unneeded network buffers. Growing again takes only a
+    /// few event loop iterations, so it can be short.
     const TRIM_PERIOD_US: u64 = 2_000_000;
     let server = role.server_mut();
     let limit_bytes = server.settings.buffer_limit_bytes(server.workers).unwrap_or(usize::MAX);

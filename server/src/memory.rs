@@ -8,7 +8,8 @@ use crate::role::Role;
 use crate::server::Server;
 use crate::tasks::{Handle, on_all_workers, sleep_ms};
 
-/// Free pages return to the kernel when they have been unused for a whole period.
+/// Free heap pages return to the kernel when they have been unused for a whole period of this
+/// length.
 const PERIOD_MS: u64 = 500;
 
 #[derive(Debug, Default)]

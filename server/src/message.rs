@@ -17,12 +17,13 @@ pub type Answer = Box<dyn Any + Send>;
 pub type Job<T> = Box<dyn FnOnce(&mut dyn Any) -> T + Send>;
 
 pub enum Message {
-    /// A job that runs on the receiver, without a reply.
+    /// A closure to run on the receiving worker, without a reply.
     Post(Job<()>),
-    /// A job that runs on the receiver. Its result is sent back as [`Message::Result`].
+    /// A request ID and a closure to run on the receiving worker. Its result is sent back as
+    /// [`Message::Result`].
     Call(u64, Job<Answer>),
     Result(u64, Answer),
-    /// A new connection that is assigned to the receiver.
+    /// A new client connection that is assigned to the receiving worker.
     Connection(Stream),
 }
 

@@ -17,8 +17,8 @@ use crate::role::Role;
 use crate::server::Server;
 use crate::tasks::Handle;
 
-/// The maximum bytes of lines queued for a worker that cannot keep up. Beyond this, its monitors
-/// are disconnected.
+/// The maximum bytes of MONITOR lines queued for a worker that cannot keep up. Beyond this, its
+/// monitors are disconnected.
 const LINES_BYTES_MAX: usize = 64 << 20;
 
 /// One worker's MONITOR clients, and the workers for which it has queued lines.
@@ -26,7 +26,7 @@ const LINES_BYTES_MAX: usize = 64 << 20;
 pub struct Monitors {
     /// The indexes of this worker's connections in MONITOR mode.
     connections: Vec<u32>,
-    /// For each worker, whether it has yet to be notified of queued lines.
+    /// For each worker, whether it has yet to be notified of queued MONITOR lines.
     untold: Vec<bool>,
     has_lines: bool,
 }

@@ -32,7 +32,7 @@ pub struct Target {
     pub is_tls: bool,
     /// The user to authenticate as, or `None` for the default user.
     pub user: Option<Vec<u8>>,
-    /// `None` if the target needs no password.
+    /// The password to authenticate with at the other server. `None` if it needs none.
     pub password: Option<Vec<u8>>,
     pub database: u64,
     /// Selects a separate connection for commands that are forwarded for clients.
@@ -142,7 +142,8 @@ pub(crate) struct Outgoing(HashMap<Target, TargetLink>);
 struct TargetLink {
     state: TargetState,
     backoff: Backoff,
-    /// Commands that wait for the connection to be established.
+    /// Encoded commands that wait for the outgoing connection to be established, each with the ID
+    /// of its caller's one-shot wait.
     unsent: Vec<(Vec<u8>, u64)>,
 }
 
@@ -155,7 +156,8 @@ enum TargetState {
         index: u32,
         generation: u32,
     },
-    /// Backing off: no attempt is made before `until_ms` on the monotonic clock.
+    /// Connecting to the other server has failed, and no new attempt is made before `until_ms` on
+    /// the monotonic clock.
     Resting {
         until_ms: u64,
         reason: String,
@@ -171,10 +173,11 @@ pub struct Peer {
     /// then, or they might run as another user or in another database.
     greetings: usize,
     held: Vec<(Vec<u8>, u64)>,
-    /// The calls that await a reply, in order, each with its send time in monotonic milliseconds.
+    /// The IDs of the requests that await a reply on this outgoing connection, in order, each with
+    /// its send time in monotonic milliseconds.
     waiting: VecDeque<(u64, u64)>,
     heard_ms: u64,
-    /// The reason why the connection is being closed.
+    /// The reason why the outgoing connection is being closed, if it is.
     fault: Option<OutgoingError>,
 }
 
@@ -350,9 +353,9 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Handles the timeout of call `number`. Returns its error, and the index of the connection to
-    /// close if the server has sent nothing since the request. Closing fails all other calls on it
-    /// too. A server that is merely slow keeps its connection.
+    /// Handles the timeout of request `number` to `target`. Returns its error, and the index of the
+    /// connection to close if the server has sent nothing since the request. Closing fails all
+    /// other requests on it too. A server that is merely slow keeps its connection.
     fn handle_call_timeout(
         &mut self,
         target: &Target,

@@ -24,7 +24,8 @@ pub const OUTPUT_UNLIMITED_BYTES: usize = 16 << 10;
 pub(crate) struct Output {
     /// Connections with output to send.
     dirty: Vec<u32>,
-    /// Connections whose output is delayed, ordered by their deadline in monotonic microseconds.
+    /// The deadlines (monotonic microseconds) and indexes of the connections whose output is
+    /// delayed, ordered by deadline.
     held: VecDeque<(u64, u32)>,
     /// Connections over their soft output limit. Its time may run out while they are otherwise
     /// idle.
@@ -171,7 +172,8 @@ pub fn close_on_output_limit<R: Role>(role: &mut R, id: u64) {
     role.post_all(move |role| role.server_mut().output.truncated_clients.push(id));
 }
 
-/// Also runs before messages are served, so that CLIENT LIST never shows such a client.
+/// Closes the clients whose reply was truncated at the output limit. Also runs before messages from
+/// other workers are served, so that CLIENT LIST never shows such a client.
 #[inline]
 pub(crate) fn close_truncated_clients<R: Role>(role: &mut R) {
     if role.server().output.truncated_clients.is_empty() {
@@ -210,7 +212,8 @@ impl<R: Role> Server<R> {
         !self.output.dirty.is_empty()
     }
 
-    /// Schedules a connection that is taken out of the table for this iteration's flush.
+    /// Schedules a connection, which the caller has taken out of the connection table, for the
+    /// output flush at the end of this event loop iteration.
     #[inline]
     pub fn mark_dirty(&mut self, index: u32, connection: &mut Connection<R>) {
         if !connection.is_dirty {

@@ -9,7 +9,7 @@ use crate::role::Role;
 /// Which commands a pause delays, ordered from least to most strict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PauseMode {
-    /// Commands that write or may be propagated.
+    /// The pause delays only commands that write or may be propagated.
     Write,
     All,
 }
@@ -21,13 +21,16 @@ pub enum PauseBy {
     Client,
     Failover,
     Shutdown,
-    /// This node was frozen and may have been replaced in its cluster meanwhile.
+    /// Writes are paused because this node was frozen and may have been replaced in its cluster
+    /// meanwhile.
     Doubt,
-    /// Slots are being handed over to another node.
+    /// Writes are paused because slots are being handed over to another node.
     SlotMove,
-    /// A replica is replacing its data. Commands wait that would otherwise get LOADING errors.
+    /// Clients are paused while a replica replaces its data. Their commands would otherwise get
+    /// LOADING errors.
     Loading,
-    /// A writable replica stores its clients' writes before it becomes a primary.
+    /// Writes are paused while a writable replica stores its clients' earlier writes in its AOF,
+    /// before it becomes a primary.
     Promotion,
 }
 

@@ -26,9 +26,10 @@ pub trait Role: Sized + 'static {
     /// The result of looking up a command ahead of running it. The default value means an unknown
     /// command.
     type Prepared: Default + 'static;
-    /// The state of a connection that is a replica.
+    /// The role-specific state of a connection from a replica.
     type Replica: Default + 'static;
-    /// The state of a connection whose bytes the role reads and writes itself.
+    /// The state of a link: a connection whose bytes the role reads and writes itself, such as one
+    /// to the primary or on the cluster bus.
     type Link: 'static;
 
     /// The set of commands that this role offers to its clients.
@@ -240,7 +241,8 @@ pub trait Role: Sized + 'static {
         None
     }
 
-    /// Returns whether the commands on a link must wait.
+    /// Returns whether the commands received on a link, such as the one to the primary, must wait
+    /// before they run.
     fn is_link_held(&self, _connection: &Connection<Self>) -> bool {
         false
     }
@@ -276,7 +278,7 @@ pub trait Role: Sized + 'static {
 
     // --- Services that the server provides -------------------------------------------------------
 
-    /// Sends a message to another worker.
+    /// Sends a message to worker `to`.
     fn send(&mut self, to: usize, message: Message) {
         self.before_leaving();
         self.server_mut().mailbox.send(to, message);

@@ -59,8 +59,8 @@ pub struct ServerStats {
     pub iterations: u64,
     /// The number of times the worker went to sleep.
     pub sleeps: u64,
-    /// The number of spins before sleeping. The next fields count those that found work, and their
-    /// total time.
+    /// The number of times the worker busy-polled for work before sleeping. The next fields count
+    /// the spins that found work, and their total time.
     pub spins: u64,
     pub spins_fruitful: u64,
     pub spin_us: u64,
@@ -82,7 +82,7 @@ pub struct Server<R: Role> {
     pub shared: Arc<Shared>,
     pub settings: Settings,
     pub now: Now,
-    /// When `now.wall_ms` becomes too old for the next command.
+    /// When the cached wall-clock time, `now.wall_ms`, becomes too old for the next command.
     wall_clock_due: Ticks,
     pub ring: Ring,
     pub mailbox: Mailbox<Message>,
@@ -109,7 +109,7 @@ pub struct Server<R: Role> {
     /// When the last timed command ended.
     pub timed_until: Ticks,
     pub(crate) activity: Activity,
-    /// The worker that gets the next connection on a tie.
+    /// The worker that gets the next connection if several have equally few.
     pub(crate) next_worker: usize,
     /// Set at shutdown to stop the event loop.
     pub stopped: bool,
@@ -238,7 +238,7 @@ impl<R: Role> Server<R> {
         ns
     }
 
-    /// Completes the calls whose deadline has passed.
+    /// Completes the one-shot waits (calls) whose deadline has passed, waking their tasks.
     pub(crate) fn finish_due_calls(&mut self) {
         self.calls.finish_due(self.now.mono_us);
     }

@@ -26,7 +26,7 @@ pub struct Settings {
     pub client_bytes_max: u64,
     /// `maxmemory`, which bounds the workers' buffers; 0: no limit.
     pub maxmemory_bytes: u64,
-    /// Clients may declare themselves import sources.
+    /// `import-mode`: clients may declare themselves import sources with CLIENT IMPORT-SOURCE.
     pub import_mode: bool,
     pub output_normal: OutputLimit,
     pub output_pubsub: OutputLimit,
@@ -71,7 +71,8 @@ impl Settings {
     /// The limit on one worker's receive buffers, and also on its spare output buffers. Both count
     /// against `maxmemory`, so a burst of traffic must not let them displace many keys.
     pub fn buffer_limit_bytes(&self, workers: usize) -> Option<usize> {
-        /// Below this, large values would cost too many system calls.
+        /// The lowest limit on a worker's network buffers. Below this, large values would cost too
+        /// many system calls.
         const BYTES_MIN: usize = 64 << 10;
         const MAXMEMORY_DIVISOR: usize = 64;
         let share = self.maxmemory_bytes as usize / MAXMEMORY_DIVISOR / workers;

@@ -13,7 +13,7 @@ use crate::tls::Certificates;
 pub struct WorkerCounters {
     /// Bytes allocated minus bytes freed by the worker's thread.
     pub memory_bytes: AtomicI64,
-    /// The value of `memory_bytes` just after the worker started.
+    /// The bytes that the worker's thread had allocated just after it started.
     pub startup_bytes: AtomicI64,
     /// The number of open connections assigned to the worker.
     pub connections: AtomicUsize,
@@ -41,16 +41,17 @@ pub struct Shared {
     pub certificates: Certificates,
     /// The number of MONITOR clients on all workers.
     pub monitors: AtomicUsize,
-    /// For each worker, the lines not yet delivered to its monitors.
+    /// For each worker, the MONITOR lines not yet delivered to its clients.
     pub(crate) monitor_lines: Vec<Mutex<Vec<u8>>>,
     /// The entries of ACL LOG.
     pub refusals: Mutex<crate::access::Log>,
     pub(crate) requests: crate::http::Requests,
     /// The workers are stopping, and no new connections are accepted.
     pub shutting_down: AtomicBool,
-    /// See [`Shared::keep_while_serving`].
+    /// A resource, such as the reservation of CPUs, that is held until the workers stop serving;
+    /// see [`Shared::keep_while_serving`].
     kept: Mutex<Option<Box<dyn Debug + Send>>>,
-    /// Forty hexadecimal digits, generated at each startup.
+    /// The `run_id` of INFO: forty hexadecimal digits, generated at each startup.
     pub run_id: String,
     /// The startup time, in milliseconds since the Unix epoch.
     pub started_ms: i64,

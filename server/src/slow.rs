@@ -15,12 +15,12 @@ use crate::server::Server;
 pub struct SlowEntry {
     /// The entry's ID, unique and increasing across the node.
     pub id: u64,
-    /// Microseconds since the Unix epoch.
+    /// The timestamp of the slow log entry, in microseconds since the Unix epoch.
     pub at_us: i64,
     pub took_us: u64,
     pub args: Vec<Vec<u8>>,
-    /// The client ID. Its address and name are filled in later, at the end of the iteration or by
-    /// the client's worker.
+    /// The ID of the client that ran the slow command. Its address and name are filled in later, at
+    /// the end of the iteration or by the client's worker.
     pub client: u64,
     pub peer: String,
     pub name: String,
@@ -32,17 +32,17 @@ pub struct SlowLog {
     pub entries: VecDeque<SlowEntry>,
     /// The worker whose batch of commands is being run.
     pub serving: Option<usize>,
-    /// The entry and client IDs of local entries that lack an address, because a connection is out
-    /// of the table while its commands run.
+    /// The entry ID and client ID of each slow log entry that still lacks its client's address,
+    /// because a connection is out of the connection table while its commands run.
     unnamed: Vec<(u64, u64)>,
 }
 
-/// The maximum number of arguments kept per entry, as in Redis. The next constant limits the bytes
-/// of each.
+/// The maximum number of arguments kept per slow log entry, as in Redis. The next constant limits
+/// the bytes of each.
 const ARGUMENTS_MAX: usize = 32;
 const ARGUMENT_BYTES_MAX: usize = 128;
 
-/// Samples kept per event.
+/// The number of samples that the latency monitor keeps per event.
 const SAMPLES_MAX: usize = 160;
 
 /// The latency events by name, each with its latest samples (Unix second, milliseconds) and its
@@ -59,7 +59,7 @@ pub struct LatencyEvent {
 }
 
 impl LatencyMonitor {
-    /// Adds the events of another worker.
+    /// Adds the latency events of another worker.
     pub fn merge(&mut self, other: &LatencyMonitor) {
         for (name, event) in &other.events {
             for (at_s, ms) in &event.samples {

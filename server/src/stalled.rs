@@ -18,14 +18,16 @@ const STALL_MS: u64 = 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct StalledClients {
-    /// The connection that paused last.
+    /// The index of the connection that was last paused for having too much unsent output.
     last_paused: Option<u32>,
     watched: Option<WatchedSend>,
-    /// The index and CLIENT ID of the connection that has the allowance.
+    /// The index and CLIENT ID of the one client on this worker that may exceed the usual amount of
+    /// unsent output because it has stopped reading, if any.
     favored: Option<(u32, u64)>,
 }
 
-/// The send of a paused connection, and since when its progress has been the same.
+/// The send in flight to a client that is paused for unsent output, and since when it has made no
+/// progress.
 #[derive(Debug)]
 struct WatchedSend {
     client_id: u64,
@@ -51,8 +53,9 @@ impl<R: Role> Server<R> {
         true
     }
 
-    /// Runs when a connection has received input. Waiting for the periodic work would let a client
-    /// queue more commands than the allowance can answer.
+    /// Lets a client that has stopped reading but still sends input resume with a larger limit on
+    /// unsent output. Runs when a connection has received input: waiting for the periodic work
+    /// would let it queue more commands than that limit can answer.
     #[inline]
     pub(crate) fn watch_sending_client(&mut self, connection: &mut Connection<R>) {
         if connection.wait == Wait::Output && self.stalled.last_paused == Some(connection.index()) {
@@ -60,8 +63,8 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Grants the larger output allowance to a paused client whose send has made no progress.
-    /// Called periodically.
+    /// Raises the limit on unsent output for a client that is paused at that limit and whose send
+    /// has made no progress. Called periodically.
     pub(crate) fn watch_stalled_clients(&mut self) {
         let is_in_use = self.stalled.favored.is_some_and(|(index, id)| {
             self.connection(index).is_some_and(|connection| {
@@ -79,7 +82,8 @@ impl<R: Role> Server<R> {
         self.put_connection(index, connection);
     }
 
-    /// Ends the pause of a stalled connection if the allowance is free. Returns whether it did.
+    /// Resumes a client that is paused for unsent output and has stopped reading, with a larger
+    /// limit, unless another client on this worker has that limit. Returns whether it did.
     #[cold]
     fn favor_if_stalled(&mut self, connection: &mut Connection<R>) -> bool {
         // Without a send in progress the replies wait for the AOF, not for the client.

@@ -89,7 +89,8 @@ impl Tasks {
 pub struct Calls {
     next: u64,
     waiting: HashMap<u64, Rc<RefCell<Call>>>,
-    /// The deadlines of calls in monotonic microseconds, with their call numbers.
+    /// The deadlines of pending one-shot waits (calls) in monotonic microseconds, each with its
+    /// call number.
     limits: BTreeSet<(u64, u64)>,
 }
 
@@ -100,7 +101,8 @@ struct Call {
     limit_us: Option<u64>,
 }
 
-/// A future for the result of a call; see [`on_worker`].
+/// A future for the result of a one-shot wait (a call), such as for a job on another worker; see
+/// [`on_worker`].
 pub struct Answer(Rc<RefCell<Call>>);
 
 impl Calls {
@@ -111,8 +113,8 @@ impl Calls {
         (self.next, Answer(call))
     }
 
-    /// Completes call `number` with `result` and wakes its task. Does nothing if the call is no
-    /// longer pending.
+    /// Completes the one-shot wait (call) `number` with `result` and wakes its task. Does nothing
+    /// if it is no longer pending.
     pub fn finish(&mut self, number: u64, result: Box<dyn Any + Send>) {
         if let Some(call) = self.take(number) {
             let mut call = call.borrow_mut();
@@ -123,7 +125,7 @@ impl Calls {
         }
     }
 
-    /// Cancels call `number`, because no task waits for it any more.
+    /// Cancels the one-shot wait (call) `number`, because no task waits for it any more.
     pub fn forget(&mut self, number: u64) {
         self.take(number);
     }
@@ -136,8 +138,8 @@ impl Calls {
         Some(call)
     }
 
-    /// Sets a deadline in monotonic microseconds at which call `number` completes with `()`. Call
-    /// this at most once per call.
+    /// Sets a deadline in monotonic microseconds at which the one-shot wait (call) `number`
+    /// completes with `()`. Call this at most once per wait.
     pub fn limit(&mut self, number: u64, limit_us: u64) {
         if let Some(call) = self.waiting.get(&number) {
             call.borrow_mut().limit_us = Some(limit_us);
@@ -145,12 +147,13 @@ impl Calls {
         }
     }
 
-    /// Returns the earliest deadline of any call, in monotonic microseconds.
+    /// Returns the earliest deadline of any pending one-shot wait (call), in monotonic
+    /// microseconds.
     pub fn next_limit_us(&self) -> Option<u64> {
         self.limits.first().map(|(limit_us, _)| *limit_us)
     }
 
-    /// Completes the calls whose deadline has passed.
+    /// Completes the one-shot waits (calls) whose deadline has passed, waking their tasks.
     pub fn finish_due(&mut self, now_us: u64) {
         while let Some(&(limit_us, number)) = self.limits.first()
             && limit_us <= now_us
@@ -159,8 +162,8 @@ impl Calls {
         }
     }
 
-    /// Creates a pending call. Returns its number, for [`Calls::finish`], and a future for its
-    /// result.
+    /// Creates a one-shot wait (a call). Returns its number, for [`Calls::finish`], and a future
+    /// for its result.
     pub fn expect(&mut self) -> (u64, Answer) {
         self.start()
     }
@@ -201,8 +204,8 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// The task yields after this many nanoseconds. A command can be delayed twice: before it is
-    /// read, and before its reply is sent.
+    /// A long task yields to the event loop after this many nanoseconds. It can delay a client's
+    /// command twice: before it is read, and before its reply is sent.
     const TURN_NS: u64 = 50_000;
 
     pub fn begin() -> Steps {

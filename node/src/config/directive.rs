@@ -114,7 +114,7 @@ pub trait Setting: Sized + Clone + PartialEq + Default {
 #[derive(Debug, PartialEq, Eq)]
 pub struct RewriteLine {
     pub text: Vec<u8>,
-    /// Whether to append the line if the file does not contain the directive yet.
+    /// Whether CONFIG REWRITE appends this line if the file does not contain the directive yet.
     pub force: bool,
 }
 

@@ -24,14 +24,14 @@ pub struct SetContext {
 /// A validated CONFIG SET that has not been applied yet.
 #[derive(Debug)]
 pub struct ConfigChange {
-    /// The new configuration.
+    /// The configuration as it will be after the CONFIG SET.
     pub config: Config,
     /// The directives whose value differs from before.
     pub changed: Vec<&'static Directive>,
 }
 
 impl ConfigChange {
-    /// Whether the value of the directive `name` changes.
+    /// Whether this CONFIG SET changes the value of the directive `name`.
     pub fn touches(&self, name: &str) -> bool {
         self.changed.iter().any(|directive| directive.name == name)
     }

@@ -42,7 +42,8 @@ pub struct LoadedConfig {
     pub unused: Vec<&'static str>,
     /// Whether the command line had neither a file nor an option.
     pub all_defaults: bool,
-    /// The role-specific lines (`sentinel …` or `backend …`), without their first word.
+    /// The configuration lines specific to a sentinel (`sentinel …`) or a proxy (`backend …`),
+    /// without their first word.
     pub own_lines: Vec<OwnLine>,
 }
 
@@ -95,9 +96,9 @@ impl fmt::Display for ConfigSource {
 /// tools match on.
 #[derive(Debug)]
 pub enum ConfigError {
-    /// A line is invalid or requests an unsupported feature.
+    /// A configuration line is invalid or requests an unsupported feature.
     Line { place: ConfigLine, reason: Cow<'static, str> },
-    /// A file cannot be read; `place` is the `include` that named it.
+    /// A configuration file cannot be read; `place` is the `include` line that named it, if any.
     Unreadable { path: PathBuf, error: io::Error, place: Option<ConfigLine> },
     /// The `aclfile` is invalid; the string describes the errors.
     AclFile(String),
@@ -147,7 +148,8 @@ pub struct Loader {
     config: Config,
     /// Every directive set so far, with the line that set it last.
     given: Vec<(&'static Directive, ConfigLine)>,
-    /// The keyword of role-specific lines (`sentinel` or `backend`), and the lines read so far.
+    /// The keyword that starts a sentinel's or proxy's own configuration lines (`sentinel` or
+    /// `backend`), and those lines read so far. `None` for a data node.
     own: Option<(&'static str, Vec<OwnLine>)>,
     user_lines: Vec<UserLine>,
 }

@@ -109,12 +109,13 @@ impl Client {
         }
     }
 
-    /// Counterpart of [`Client::enter`]: logs the command's writes, then unlocks the stripes.
+    /// Appends the command's writes to the replication log, then unlocks the stripes that
+    /// [`Client::enter`] locked.
     pub fn leave(&self, locked: StripeGuard) {
         locked.release_with(&self.worker, &mut self.propagated.borrow_mut());
     }
 
-    /// Propagates the command verbatim.
+    /// Queues the command verbatim for propagation to replicas and the AOF.
     pub fn add_propagated(&self, args: &Args) {
         let mut propagated = self.propagated.borrow_mut();
         propagated.enabled = self.worker.borrow().keyspace.propagated.enabled;

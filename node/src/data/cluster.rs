@@ -43,13 +43,15 @@ pub type Control = cluster::Control<NodeData>;
 pub struct WorkerCluster {
     pub control: WorkerId<Control>,
     pub map: Arc<SlotMap>,
-    /// Worker 0 only: the pending orders. `is_executing_orders` is set while one is being executed.
+    /// Worker 0 only: pending instructions from the cluster's control thread, such as to install a
+    /// slot map. `is_executing_orders` is set while one is being executed.
     orders: VecDeque<Order>,
     is_executing_orders: bool,
-    /// Worker 0 only: the slots whose keys are being deleted, one set per task. A map that assigns
-    /// such a slot to this node must wait.
+    /// Worker 0 only: the slots whose keys are being deleted, one set per task. A new slot map that
+    /// assigns such a slot to this node is not applied until then.
     removals: Vec<Rc<SlotSet>>,
-    /// Writes are paused until the next slot map arrives.
+    /// This node may have been replaced as primary, so writes are paused until the next slot map
+    /// arrives.
     is_in_doubt: bool,
     pub moves: SlotMoves,
     /// Slots of other nodes that have keys here, either because the keys are being deleted or
@@ -58,7 +60,7 @@ pub struct WorkerCluster {
     gone: SlotSet,
 }
 
-/// The control thread's view of the data role.
+/// The interface through which the cluster's control thread accesses the state of the data workers.
 pub struct NodeData(pub Arc<Shared>);
 
 impl Data for NodeData {
@@ -103,7 +105,8 @@ impl WorkerCluster {
 }
 
 impl Worker {
-    /// See [`SlotMap::feeds_replicas`].
+    /// Returns whether replicas may sync from this node. Always true outside cluster mode; see
+    /// [`SlotMap::feeds_replicas`].
     pub fn feeds_replicas(&self) -> bool {
         self.cluster.as_ref().is_none_or(|cluster| cluster.map.feeds_replicas)
     }
@@ -145,7 +148,8 @@ impl Worker {
         gone.is_some_and(|gone| !gone.is_empty() && gone.contains(slot_of(key)))
     }
 
-    /// Counts the keys of a database in this worker's stripes, excluding hidden slots.
+    /// Counts the keys of a database in this worker's stripes, excluding those in slots that belong
+    /// to other nodes.
     pub fn count_keys(&self, database: usize) -> usize {
         let keys = &self.keyspace.databases[database];
         let gone = self.cluster.iter().flat_map(|cluster| cluster.gone.iter());
@@ -213,8 +217,8 @@ impl Worker {
         next
     }
 
-    /// Starts a background task that deletes the keys of `slots`, so that later orders need not
-    /// wait for it.
+    /// Starts a background task that deletes the keys of `slots`, so that later instructions from
+    /// the cluster's control thread need not wait for it.
     fn start_removal<F>(&mut self, slots: &SlotSet, remove: impl FnOnce(WorkerHandle) -> F)
     where
         F: Future<Output = ()> + 'static,
@@ -289,7 +293,8 @@ impl Worker {
     }
 }
 
-/// Executes the control thread's pending orders in sequence. Runs on worker 0.
+/// Executes the pending instructions from the cluster's control thread in sequence, such as
+/// installing a new slot map. Runs on worker 0.
 async fn execute_orders(worker: WorkerHandle) {
     loop {
         let next = worker.borrow_mut().next_order();

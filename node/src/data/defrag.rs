@@ -12,10 +12,12 @@ use ringfort_server::tasks::sleep_ms;
 use super::worker::{Worker, WorkerHandle};
 use crate::config::Config;
 
-/// The units of work between two clock readings, which take some tens of microseconds.
+/// The units of defragmentation work between two clock readings. They take some tens of
+/// microseconds.
 const STEP_WORK: usize = 200;
 
-/// The minimum pause after a pass. Freed pages need this long to return to the kernel.
+/// The minimum pause after a defragmentation pass. Freed pages need this long to return to the
+/// kernel.
 const PAUSE_MS_MIN: u64 = 1_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
 
@@ -30,20 +32,20 @@ struct Running {
     since_ms: u64,
     cpu_percent: u32,
     wasted_bytes: usize,
-    /// The pause after this pass.
+    /// The milliseconds to wait after this defragmentation pass before starting another.
     pause_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Finished {
     at_ms: u64,
-    /// The wasted bytes at the start of that pass.
+    /// The bytes lost to fragmentation when the last finished defragmentation pass started.
     wasted_bytes: usize,
     pause_ms: u64,
 }
 
 impl DefragSchedule {
-    /// Returns the CPU share of the running pass, or 0 if none is running.
+    /// Returns the CPU share of the running defragmentation pass, or 0 if none is running.
     pub fn cpu_percent(&self) -> u32 {
         self.running.map_or(0, |running| running.cpu_percent)
     }
@@ -52,7 +54,8 @@ impl DefragSchedule {
         self.running.map_or(0, |running| now_ms.saturating_sub(running.since_ms))
     }
 
-    /// Requests a pass at `cpu_percent`. Returns whether a new pass starts now.
+    /// Requests a defragmentation pass that uses `cpu_percent` of the worker's time. Returns
+    /// whether a new pass starts now.
     ///
     /// Some fragmentation cannot be removed. While passes do not change the waste, the pause
     /// between them doubles, so an idle node stays idle.
@@ -84,7 +87,7 @@ impl DefragSchedule {
     }
 }
 
-/// The share of a worker's time that a pass should take. `None` if no pass is needed.
+/// The percentage of a worker's time that defragmentation should take. `None` if none is needed.
 fn wanted_cpu_percent(config: &Config, maxmemory: u64, heap: Usage) -> Option<u32> {
     let memory = &config.memory;
     let percent = (heap.wasted_bytes() * 100 / heap.allocated_bytes.max(1)) as u64;

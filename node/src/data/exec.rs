@@ -163,7 +163,7 @@ fn run(
 /// Applies the output limit to the reply of EXEC as a whole. When the reply exceeds it, the
 /// transaction still runs to its end, but the reply is discarded and the client is disconnected.
 struct ReplyLimit {
-    /// The offset of the reply in its buffer.
+    /// The offset at which the reply to EXEC starts in the output buffer.
     start: usize,
     bytes_max: usize,
     is_exceeded: bool,
@@ -174,8 +174,8 @@ impl ReplyLimit {
         ReplyLimit { start: buffer.len(), bytes_max, is_exceeded: false }
     }
 
-    /// Discards the reply and disconnects the client once the limit is exceeded. Call this after
-    /// each command's reply.
+    /// Discards the reply to EXEC and disconnects the client once the reply exceeds the output
+    /// buffer limit. Call this after each command's reply.
     fn enforce(&mut self, worker: &mut Worker, context: execute::Context, buffer: &mut Vec<u8>) {
         if !self.is_exceeded && buffer.len().saturating_sub(self.start) > self.bytes_max {
             self.is_exceeded = true;
@@ -379,7 +379,8 @@ fn may_change_permissions(spec: &Spec) -> bool {
     }
 }
 
-/// Runs a node command inside a transaction or script and returns its encoded reply.
+/// Runs a node-wide command, such as INFO or FLUSHALL, inside a transaction or script and returns
+/// its encoded reply.
 pub async fn run_for_node(client: &Client, which: NodeCommand, command: OwnedCommand) -> Vec<u8> {
     commands::run(client.clone(), which, command).await
 }

@@ -25,7 +25,8 @@ pub struct Context {
 }
 
 impl Context {
-    /// See [`Caller::is_script`].
+    /// Marks the context as that of a command whose reply goes to a script; see
+    /// [`Caller::is_script`].
     pub fn for_script(mut self) -> Self {
         self.caller.is_script = true;
         self

@@ -18,14 +18,14 @@ use crate::data::worker::Worker;
 use crate::disk::rename;
 use crate::startup::temporary_files;
 
-/// A message from the worker to the writer. If the channel closes before `End`, the file is
-/// discarded.
+/// A message from a worker to the background task that writes a file. If the channel closes before
+/// `End`, the file is discarded.
 enum WriterMessage {
     Bytes(Bytes),
     End,
 }
 
-/// A message from the writer to the worker.
+/// A message to a worker from the background task that writes a file for it.
 enum WriterEvent {
     Written(Vec<Bytes>),
     Done(FileResult),
@@ -114,7 +114,8 @@ async fn write_whole(
     temporary: &Path,
     path: &Path,
 ) -> io::Result<u64> {
-    /// The maximum number of buffers per progress report.
+    /// The maximum number of buffers written to the file between two progress reports to the
+    /// worker.
     const PIECES_MAX: usize = 32;
     let mut writer = Writer::create(temporary).await?;
     let mut written_bytes = 0;

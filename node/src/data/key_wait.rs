@@ -49,10 +49,12 @@ use crate::data::worker::{Connection, Worker};
 /// The state of a blocked client that all workers share.
 struct Blocked {
     waiter: Waiter,
-    /// See [`Blocked::claim`].
+    /// Set once a worker has taken the exclusive right to end this blocked client's wait; see
+    /// [`Blocked::claim`].
     locked: AtomicBool,
     home: usize,
-    /// The call on the home worker that the serving worker completes with the reply.
+    /// The ID of the one-shot wait on the blocked client's own worker. The worker that serves the
+    /// client completes it with the reply.
     served_call: u64,
     command: OwnedCommand,
     handler: KeysHandler,
@@ -102,12 +104,12 @@ impl KeyWaits {
     }
 }
 
-/// The state of a blocked client on its home worker.
+/// The state of a client blocked on keys, kept by the worker that has its connection.
 struct Parked {
     blocked: Arc<Blocked>,
     wait: KeyWait,
-    /// The call that is completed when the wait ends without data, such as on a timeout or CLIENT
-    /// UNBLOCK.
+    /// The ID of the one-shot wait that is completed when a blocked client is unblocked without
+    /// data, such as on a timeout or CLIENT UNBLOCK.
     ended_call: u64,
     served: Answer,
     ended: Answer,
@@ -367,7 +369,7 @@ impl Worker {
         });
     }
 
-    /// Unblocks this worker's clients for which `check` fails, replying with its error.
+    /// Unblocks this worker's blocked clients for which `check` fails, replying with its error.
     fn refuse_waiters(
         &mut self,
         check: impl Fn(&mut Worker, Command, Context) -> Result<(), Error>,

@@ -26,12 +26,13 @@ use crate::data::worker::{Worker, WorkerHandle};
 pub struct StripeWaits {
     connections: Vec<u32>,
     tasks: Vec<WaitingTask>,
-    /// A waiter needs a lock that is held only briefly, so retry in every iteration.
+    /// A connection or task waits for a stripe lock that is held only briefly, so the worker
+    /// retries in every event loop iteration.
     is_short: bool,
 }
 
 struct WaitingTask {
-    /// The call that is completed to make the task retry.
+    /// The ID of the one-shot wait that is completed to make the task retry its stripe locks.
     call: u64,
     stripes: NumberSet,
     /// Fail with BUSY instead of waiting for a long script.
@@ -118,7 +119,8 @@ impl Worker {
 
     #[inline]
     pub fn unlock_all(&mut self) {
-        /// Bounds the buffer of propagated commands, which keeps its capacity.
+        /// With a single worker, buffered writes are appended to the replication log before the
+        /// iteration ends once they exceed this size, because the buffer keeps its capacity.
         const UNLOGGED_BYTES_MAX: usize = 64 << 10;
         self.commands_together = 0;
         // A single worker logs all writes of an iteration together.
@@ -183,7 +185,7 @@ impl Worker {
 #[must_use]
 pub struct StripeGuard {
     pub stripes: NumberSet,
-    /// False if the locks belong to the enclosing transaction.
+    /// Whether this guard owns its stripe locks. False if they belong to the enclosing transaction.
     is_own: bool,
 }
 

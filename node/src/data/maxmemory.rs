@@ -14,12 +14,12 @@ use super::worker::Worker;
 /// Keys that are evicted between two checks of the memory and the clock.
 const EVICTIONS_PER_STEP: usize = 64;
 
-/// The steps that one write may spend on keeping the excess from growing: some tens of
-/// milliseconds.
+/// The maximum number of eviction batches that one write may run to keep the excess over
+/// `maxmemory` from growing. They take some tens of milliseconds.
 const CATCH_UP_STEPS_MAX: usize = 1024;
 
-/// The excess per worker that is tolerated when nothing has been written. Commands such as INFO
-/// need this memory only while they run.
+/// The excess over `maxmemory` per worker that causes no eviction when nothing has been written.
+/// Commands such as INFO need this memory only while they run.
 const TRANSIENT_BYTES: u64 = 32 << 10;
 
 impl Worker {
@@ -57,8 +57,9 @@ impl Worker {
         self.counted_memory_bytes() > self.settings.maxmemory
     }
 
-    /// [`Worker::make_room`] for a command of `caller`. A primary's writes are never refused, but
-    /// a replica with its own limit evicts for them.
+    /// Evicts keys to get under `maxmemory` before a command of `caller`; see
+    /// [`Worker::make_room`]. A primary's writes are never refused, but a replica with its own
+    /// limit evicts for them.
     pub fn make_room_for(&mut self, caller: Caller) -> Result<(), Error> {
         if self.settings.maxmemory == 0 {
             return Ok(());
@@ -92,9 +93,9 @@ impl Worker {
         if self.evict(excess_max) { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
     }
 
-    /// Evicts for one time slice, and longer while the excess is above `excess_max` bytes. Returns
-    /// whether a write may proceed: the node is under its limit, or keys were evicted, or can be
-    /// once their stripes are unlocked.
+    /// Evicts keys for one time slice, and longer while the node is more than `excess_max` bytes
+    /// over `maxmemory`. Returns whether a write may proceed: the node is under its limit, or keys
+    /// were evicted, or can be once their stripes are unlocked.
     fn evict(&mut self, excess_max: u64) -> bool {
         let is_replica = self.keyspace.settings.is_replica;
         let is_forbidden = match is_replica {

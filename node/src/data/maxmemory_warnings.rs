@@ -8,7 +8,8 @@ use crate::cgroup;
 /// Resident memory may reach `maxmemory` plus a tenth plus this much.
 const RSS_OVERHEAD_BYTES: u64 = 16 << 20;
 
-/// Allowance for a few connections and for the tables that the first keys need.
+/// The memory that `maxmemory` must leave for a few connections and for the tables of the first
+/// keys. With less, a warning is logged.
 const FIRST_KEYS_BYTES: u64 = 512 << 10;
 
 /// Logs a warning if `maxmemory` is unsuitable or already exceeded. Call this after loading the

@@ -21,8 +21,8 @@ use ringfort_core::tracking::InFlightBytes;
 
 use super::worker::Worker;
 
-/// How long a finished snapshot or slot migration still counts as running. Its last buffers are
-/// sent and freed later, partly by other threads.
+/// How long a finished snapshot or slot migration still counts as running for `maxmemory`
+/// accounting. Its last buffers are sent and freed later, partly by other threads.
 const LINGER_MS: u64 = 300;
 
 /// One worker's share of the node's memory. Any worker frees what another allocated, so a share may
@@ -30,8 +30,9 @@ const LINGER_MS: u64 = 300;
 #[derive(Debug, Default)]
 pub struct PublishedUse {
     dataset_bytes: AtomicI64,
-    /// Twice the overhead, plus 1 while the worker retains values. In one word, so that no reader
-    /// sees a retained value without the flag.
+    /// The worker's bytes outside the dataset, shifted left by one. The low bit is set while they
+    /// may include removed values that are yet to be sent or freed. In one word, so that no reader
+    /// sees such a value without the flag.
     overhead: AtomicI64,
 }
 
@@ -61,9 +62,11 @@ struct Sample {
 pub struct MemoryUse {
     /// The memory of the worker's Lua states.
     pub scripts_bytes: usize,
-    /// The node's overhead when no worker was retaining values. `None` before the first sample.
+    /// The node's memory outside the dataset, as of when it included no removed values that were
+    /// yet to be sent or freed. `None` before the first sample.
     normal_overhead_bytes: Cell<Option<i64>>,
-    /// A snapshot or slot migration counts as running until this time on the monotonic clock.
+    /// For `maxmemory` accounting, a snapshot or slot migration counts as running until this time
+    /// on the monotonic clock.
     transfers_until_ms: Cell<u64>,
 }
 
@@ -71,9 +74,10 @@ pub struct MemoryUse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccountedMemory {
     pub counted_bytes: u64,
-    /// The overhead's growth since workers began to retain values.
+    /// The growth of memory outside the dataset since workers began to retain removed values, for
+    /// example for a snapshot. It does not count against `maxmemory`.
     pub retained_bytes: u64,
-    /// The bytes of the log that are kept for lagging replicas, beyond the backlog.
+    /// The bytes of the replication log that are kept for lagging replicas, beyond the backlog.
     pub lagging_log_bytes: u64,
 }
 
@@ -144,8 +148,8 @@ impl Worker {
         self.account_memory().counted_bytes
     }
 
-    /// Samples memory use periodically, so that the normal overhead stays current even without
-    /// writes.
+    /// Samples memory use periodically, so that the baseline of memory outside the dataset stays
+    /// current even without writes.
     pub fn sample_memory_use(&self) {
         self.account_memory();
         let handed_over_bytes = match self.replication.snapshot.is_running() {

@@ -101,11 +101,12 @@ impl Worker {
     }
 }
 
-/// The number of commands between two levels of [`prefetch`]. Looking them up and hashing takes
-/// about as long as a cache miss.
+/// The number of pipelined commands between two stages (table, bucket, entry) of a key's
+/// [`prefetch`]. Looking them up and hashing takes about as long as a cache miss.
 const APART: usize = 8;
 
-/// The number of commands after which [`prefetch`] has requested all levels for a command.
+/// The number of pipelined commands after which [`prefetch`] has requested a key's table, bucket
+/// and entry.
 const PREFETCH_WINDOW: usize = 2 * APART;
 
 /// Advances the prefetch window by one command: requests the table of command `at`, the bucket of

@@ -157,8 +157,8 @@ impl Role for Worker {
         self.keep_replies(connection, output)
     }
 
-    /// Orders replicas last, because their sends are large and the kernel performs sends
-    /// sequentially.
+    /// Moves replicas to the end of the connections to be flushed, because their sends are large
+    /// and the kernel performs sends sequentially.
     fn order_output(&self, dirty: &mut [u32]) {
         let readers = &self.replication.readers;
         if !readers.is_empty() {

@@ -16,7 +16,8 @@ use super::{commands as node_commands, exec, key_wait, scripts};
 /// The results of looking up and hashing a command ahead of running it.
 #[derive(Clone, Copy, Default)]
 pub struct Prepared {
-    /// `None` if the command is unknown or has the wrong number of arguments.
+    /// The command's entry in the command table. `None` if it is unknown or has the wrong number of
+    /// arguments.
     pub spec: Option<&'static Spec>,
     /// The argument index of the first key, or 0 if there is none. `slot` and `hash` belong to that
     /// key.

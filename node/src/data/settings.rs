@@ -120,7 +120,8 @@ impl Worker {
 /// pub/sub hard limits. Only the client's connection knows which limit applies: a reply between the
 /// two is built in full, and the client is disconnected there.
 fn reply_bytes_max(limits: &config::OutputLimits) -> usize {
-    /// The limit to use when none is configured. Redis would continue until it runs out of memory.
+    /// The maximum size of a reply when no output buffer limit is configured. Redis would continue
+    /// until it runs out of memory.
     const UNLIMITED_BYTES: u64 = 4 << 30;
     let hard = [limits.normal, limits.pubsub].map(|limit| match limit.hard_bytes {
         0 => UNLIMITED_BYTES,

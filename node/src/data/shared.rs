@@ -24,7 +24,7 @@ use crate::startup::Signals;
 pub struct KeyspaceCounters {
     /// The number of keys in the worker's stripes, over all databases.
     pub keys: AtomicU64,
-    /// The number of changes since startup.
+    /// The number of changes to the dataset that this worker has made since startup.
     pub changes: AtomicU64,
     /// The size of the old values that a snapshot has copied from this worker's stripes and not yet
     /// sent.
@@ -42,7 +42,7 @@ pub struct Shared {
     pub running: Mutex<scripts::Running>,
     /// The peak of the node's allocated memory.
     pub peak_memory_bytes: AtomicI64,
-    /// A worker is evicting in the background.
+    /// Whether some worker is evicting keys in the background.
     pub is_evicting: CachePadded<AtomicBool>,
     /// The number of channel and pattern subscriptions of all clients. While it is zero, keyspace
     /// events need not be published.
@@ -55,7 +55,8 @@ pub struct Shared {
     pub signals: Signals,
     /// The executor that writes files.
     pub files: FileExecutor,
-    /// In its own `Arc`, so that it can outlive a borrow of the worker.
+    /// The node's replication state. In its own `Arc`, so that it can outlive a borrow of the
+    /// worker.
     pub replication: Arc<Replication>,
     /// The seeds of the key hash, which are the same on every worker.
     pub hash_seeds: [u64; 4],

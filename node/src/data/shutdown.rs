@@ -57,12 +57,13 @@ pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Erro
 #[derive(Debug, Default)]
 pub struct Shutdown {
     stage: ShutdownStage,
-    /// Do not wait for replicas any longer.
+    /// Whether the shutdown should stop waiting for replicas to catch up.
     now: bool,
-    /// The deadline of the wait for replicas, in monotonic milliseconds. `None` outside that wait.
+    /// When the shutdown stops waiting for replicas, in monotonic milliseconds. `None` outside that
+    /// wait.
     pub deadline_ms: Option<u64>,
-    /// The calls to complete if the shutdown fails or is aborted, as pairs of worker and call
-    /// number.
+    /// The tasks to wake if the shutdown fails or is aborted, as pairs of worker index and one-shot
+    /// wait ID.
     joined: Vec<(usize, u64)>,
 }
 
@@ -73,7 +74,7 @@ enum ShutdownStage {
     /// Waiting for replicas. The shutdown can still be aborted.
     Waiting,
     Aborted,
-    /// Saving, if required, and stopping the workers.
+    /// The last stage of a shutdown: saving, if required, and stopping the workers.
     Finishing,
 }
 

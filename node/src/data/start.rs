@@ -22,7 +22,7 @@ use crate::cluster::{self, SlotMap};
 use crate::config::{Config, LoadedConfig};
 use crate::{random, startup};
 
-/// The listener number of a worker's own port.
+/// The listener ID of the port that each worker has for itself with `cluster-shard-ports`.
 pub const OWN_PORT: usize = usize::MAX;
 
 /// The number of file descriptors reserved per worker.

@@ -62,7 +62,7 @@ pub struct Worker {
     pub defrag: DefragSchedule,
     pub replication: WorkerReplication,
     pub scripts: Scripts,
-    /// `None` if cluster mode is off.
+    /// This worker's cluster state. `None` if cluster mode is off.
     pub cluster: Option<WorkerCluster>,
 }
 

@@ -24,10 +24,10 @@ pub struct Images {
 
 struct Image {
     name: String,
-    /// The address range of the image's executable mapping.
+    /// The address range at which the code of this executable or shared library is mapped.
     code: Range<u64>,
-    /// The file's contents. Empty if it cannot be read, for example because the library was
-    /// replaced.
+    /// The contents of the executable or shared library. Empty if the file cannot be read, for
+    /// example because it was replaced.
     file: Bytes,
     /// Maps each function's start address to its length and symbol table index.
     functions: BTreeMap<u64, (u32, u32)>,

@@ -21,8 +21,8 @@ use sampler::Sampler;
 pub use sampler::Thread;
 
 const COLLECT_EVERY: Duration = Duration::from_millis(10);
-/// The maximum number of distinct stacks. Samples with further stacks are attributed to their
-/// thread only.
+/// The maximum number of distinct stacks in a CPU profile. Samples with further stacks are
+/// attributed to their thread only.
 const STACKS_MAX: usize = 10_000;
 
 /// Samples the named `threads`, blocking for `duration`. Returns folded stacks: lines of the form

@@ -23,7 +23,8 @@ static SLOTS: [Mutex<Option<Slot>>; 512] = [const { Mutex::new(None) }; 512];
 static TURN: Mutex<()> = Mutex::new(());
 
 struct Slot {
-    /// The pending sample and the number of stack bytes copied for it.
+    /// The profiler sample that awaits collection, if any, and the number of stack bytes copied for
+    /// it.
     sample: Option<(Sample, usize)>,
     /// The stack copy. It is mapped directly so that it does not count against `maxmemory`.
     stack: MmapMut,

@@ -14,7 +14,7 @@ use crate::shared::lock;
 const RECENT_ENTRIES: usize = 10;
 const RECENT_MS: i64 = 60_000;
 
-/// Logged names are truncated to this length, so that a denied client cannot control the log's
+/// Names in ACL LOG are truncated to this length, so that a denied client cannot control the log's
 /// memory use.
 const NAME_BYTES_MAX: usize = 4096;
 
@@ -68,8 +68,9 @@ impl Context {
 /// Identifies the client whose command is being checked.
 pub enum Sender<'c, R: Role> {
     Here(&'c Connection<R>),
-    /// A client ID. If that connection is currently taken out of the table, its holder must call
-    /// [`Server::complete_acl_log_entries`] afterwards.
+    /// The ID of the client whose permissions are checked. If its connection is currently taken out
+    /// of the worker's connection table, the holder must call [`Server::complete_acl_log_entries`]
+    /// afterwards.
     Client(u64),
 }
 
@@ -82,21 +83,21 @@ pub(super) struct Refusal<'a> {
 
 #[derive(Debug, Default)]
 pub struct Log {
-    /// The entries, newest first.
+    /// The entries of ACL LOG, newest first.
     entries: VecDeque<Entry>,
     next_id: i64,
 }
 
 #[derive(Debug)]
 struct Entry {
-    /// Reason, context, object and user.
+    /// The `reason`, `context`, `object` and `username` fields of an ACL LOG entry.
     what: [Vec<u8>; 4],
     id: i64,
     count: i64,
-    /// Milliseconds since the Unix epoch.
+    /// When the ACL LOG entry was created, in milliseconds since the Unix epoch.
     created_ms: i64,
     updated_ms: i64,
-    /// The client ID and CLIENT LIST line of the latest occurrence.
+    /// The ID and CLIENT LIST line of the client that was last denied for this ACL LOG entry.
     client: (u64, String),
 }
 

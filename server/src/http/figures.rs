@@ -23,7 +23,7 @@ pub struct MonitoringData {
     pub databases: usize,
     pub workers: Vec<WorkerLoad>,
     pub commands: CommandStats,
-    /// `latency-tracking-info-percentiles`.
+    /// The latency percentiles to report, from `latency-tracking-info-percentiles`.
     pub percentiles: Vec<f64>,
     pub shows_histograms: bool,
     pub latency: LatencyMonitor,
@@ -69,7 +69,8 @@ impl MonitoringData {
         figures
     }
 
-    /// Adds the process-wide values. Returns the number of workers.
+    /// Adds the process-wide values to the data for metrics and the dashboard. Returns the number
+    /// of workers.
     fn add_process<R: Role>(&mut self, server: &Server<R>) -> usize {
         self.started_ms = server.shared.started_ms;
         self.percentiles.clone_from(&server.settings.latency_percentiles);

@@ -29,7 +29,7 @@ use crate::tls::WarningLimiter;
 use figures::MonitoringData;
 pub use permissions::HttpClient;
 
-/// The maximum number of requests in progress or queued. Further ones get a 503 response.
+/// The maximum number of HTTP requests in progress or queued. Further ones get a 503 response.
 const REQUESTS_MAX: usize = 32;
 /// The bytes of a response sent per event loop iteration, because the kernel copies them on the
 /// worker's CPU time.
@@ -38,13 +38,13 @@ const ITERATION_BYTES: usize = 16 << 10;
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     pub enabled: Enabled,
-    /// See [`origin::check`].
+    /// The host names accepted in the HTTP `Host` header; see [`origin::check`].
     pub hosts: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Enabled {
-    /// Enabled only while the default user needs no password.
+    /// HTTP metrics and the dashboard are served only while the default user needs no password.
     #[default]
     IfOpen,
     Always,
@@ -64,10 +64,10 @@ pub struct Description {
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     under_way: AtomicUsize,
-    /// Serializes the collection of statistics, or the steps of many requests would add up within
-    /// one iteration.
+    /// Lets only one HTTP request at a time collect statistics, or the work of many would add up
+    /// within one event loop iteration.
     turn: AsyncMutex,
-    /// Limits the warnings about forbidden requests.
+    /// Rate-limits the log warnings about forbidden HTTP requests.
     forbidden: Mutex<WarningLimiter>,
 }
 

@@ -8,7 +8,8 @@ use crate::tasks::Steps;
 /// Client names are truncated to this many characters.
 const NAME_LETTERS_MAX: usize = 128;
 
-/// Renders the JSON. The response body is the concatenation of the returned strings.
+/// Renders the dashboard's data as JSON. The response body is the concatenation of the returned
+/// strings.
 pub async fn write(figures: MonitoringData) -> Vec<String> {
     let mut out = Object { parts: Vec::new(), steps: Steps::begin() };
     out.lines("info", &figures.description.info).await;

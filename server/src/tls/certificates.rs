@@ -19,7 +19,7 @@ pub struct Certificates(Arc<Mutex<CertificateState>>);
 #[derive(Default)]
 struct CertificateState {
     context: Option<Arc<Context>>,
-    /// The seconds between checks of the files. 0 disables reloading.
+    /// The seconds between checks for changed TLS certificate files. 0 disables reloading.
     reload_s: u32,
     is_watched: bool,
 }

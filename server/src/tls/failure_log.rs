@@ -7,13 +7,13 @@ use crate::role::Role;
 use crate::server::Server;
 
 const PERIOD_MS: u64 = 60_000;
-/// The maximum number of warnings per period, because a peer can vary some reasons.
+/// The maximum number of distinct warnings logged per minute, because a peer can vary some reasons.
 const WARNINGS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct WarningLimiter {
     told: Vec<String>,
-    /// The end of the period, in monotonic milliseconds.
+    /// The end of the period in which repeated warnings are suppressed, in monotonic milliseconds.
     until_ms: u64,
 }
 

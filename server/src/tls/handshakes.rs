@@ -16,8 +16,8 @@ use ringfort_tls::{PeerKind, TlsError};
 use crate::role::Role;
 use crate::server::Server;
 
-/// The number of handshakes that a worker may always have. A client over `maxclients` can receive
-/// its error only after a handshake.
+/// The number of concurrent TLS handshakes that a worker may always have. A client over
+/// `maxclients` can receive its error only after a handshake.
 const SPARE: usize = 16;
 
 /// The maximum number of handshake threads. Each uses two of the reserved file descriptors.
@@ -32,14 +32,14 @@ const NICE: i32 = 5;
 pub(crate) struct Handshakes {
     /// The handshake threads, started on demand.
     threads: Vec<Handshaker>,
-    /// The handshakes in progress by sequence number, oldest first.
+    /// The TLS handshakes in progress by sequence number, oldest first.
     under_way: BTreeMap<u64, PendingHandshake>,
     next: u64,
 }
 
 struct PendingHandshake {
     thread: usize,
-    /// The start time, in monotonic milliseconds.
+    /// When the TLS handshake started, in monotonic milliseconds.
     at_ms: u64,
 }
 

@@ -14,8 +14,8 @@ use crate::role::Role;
 /// The invalidation state of a connection that has enabled tracking or is a redirect target.
 pub(crate) struct Invalidations {
     inbox: Arc<Inbox>,
-    /// The offset in the pending output after the last flush message that replaced invalidations
-    /// for a slow client.
+    /// The offset in the pending output after the last invalidate-all message that replaced
+    /// individual invalidations for a slow tracking client. `None` if there is none.
     collapsed_at: Option<usize>,
     /// The size of the pending output if it contains invalidations. `sending` is the same for the
     /// output in flight.
@@ -29,7 +29,8 @@ impl<R: Role> Connection<R> {
         self.invalidations.as_ref().map(|it| &it.inbox)
     }
 
-    /// Returns the connection's inbox, creating it if necessary. `worker` serves the connection.
+    /// Returns the connection's inbox for client tracking invalidations, creating it if necessary.
+    /// `worker` serves the connection.
     pub(super) fn open_inbox(&mut self, worker: usize) -> Arc<Inbox> {
         let address = ConnectionAddress { worker, client: self.id };
         let new = || Invalidations {
@@ -51,7 +52,8 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// See [`Inbox::hold`].
+    /// Holds back later client tracking invalidations until the pending reply is written; see
+    /// [`Inbox::hold`].
     pub fn hold_invalidations(&self) {
         if let Some(inbox) = self.inbox() {
             inbox.hold();
@@ -116,7 +118,7 @@ impl Invalidations {
         }
     }
 
-    /// Returns whether the output in flight contains invalidations.
+    /// Returns whether the output in flight contains client tracking invalidations.
     pub fn is_sending(&self) -> bool {
         self.sending.bytes() > 0
     }

@@ -19,9 +19,10 @@ const PROFILE_SECONDS_MAX: u64 = 60;
 /// The classification of a connection's first bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ConnectionPreface {
-    /// Redis commands, or an incomplete first line.
+    /// The connection's first bytes are not an HTTP request: they are Redis commands, or an
+    /// incomplete first line.
     NoHttp,
-    /// A request whose headers are incomplete.
+    /// An HTTP request whose headers are incomplete.
     Partial,
     OtherMethod,
     Request(Method, Result<Box<Request>, Refusal>),
@@ -43,7 +44,8 @@ pub struct Request {
     pub(crate) origin: Option<String>,
     pub(crate) referer: Option<String>,
     pub(crate) fetch_site: Option<String>,
-    /// Whether the request has the `X-Ringfort` header.
+    /// Whether the HTTP request has the `X-Ringfort` header, which a request for a CPU profile must
+    /// carry.
     pub(crate) has_ringfort_header: bool,
     pub credentials: Option<Credentials>,
 }

@@ -180,9 +180,10 @@ choices! {
 
     /// The oldest server version that must be able to read the RDB files this node writes.
     pub enum RdbCompat {
-        /// Chosen per sink; Redis 7.0 if the sink's version is unknown.
+        /// The RDB version is chosen for each replica or file; that of Redis 7.0 if the reader's
+        /// version is unknown.
         Auto = "auto",
-        /// Redis 5 and 6.
+        /// Write RDB version 9, which Redis 5 and 6 can read.
         Nine = "9",
     }
 }

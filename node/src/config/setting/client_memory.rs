@@ -6,14 +6,14 @@ use ringfort_core::text::number::parse_integer;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientMemory {
-    /// A limit in bytes; 0 means no limit.
+    /// A `maxmemory-clients` limit in bytes; 0 means no limit.
     Bytes(u64),
     PercentOfMaxmemory(u8),
 }
 
 impl ClientMemory {
-    /// Returns the limit in bytes, or 0 for no limit. A limit is raised to at least 128 KiB,
-    /// because with less no client could stay connected, not even to change it.
+    /// Returns `maxmemory-clients` in bytes, or 0 for no limit. A limit is raised to at least 128
+    /// KiB, because with less no client could stay connected, not even to change it.
     pub fn limit_bytes(self, maxmemory_bytes: u64) -> u64 {
         const LEAST: u64 = 128 << 10;
         let bytes = match self {

@@ -13,12 +13,12 @@ pub struct MaxMemory {
 }
 
 impl MaxMemory {
-    /// The limit in bytes; 0 means no limit.
+    /// Returns `maxmemory` in bytes; 0 means no limit.
     pub fn bytes(self) -> u64 {
         self.bytes
     }
 
-    /// The percentage, if the limit was given as one.
+    /// Returns `maxmemory` as a percentage, or `None` if it was given in bytes.
     pub fn percent(self) -> Option<u8> {
         self.percent
     }
@@ -49,12 +49,14 @@ impl Setting for MaxMemory {
         }
     }
 
-    /// Always bytes, because clients parse the reply as a number.
+    /// Formats `maxmemory` for CONFIG GET, always in bytes, because clients parse the reply as a
+    /// number.
     fn show(&self, kind: &ValueSyntax) -> Vec<u8> {
         self.bytes.show(kind)
     }
 
-    /// Writes a percentage as a percentage, so that the next startup adapts to a resized container.
+    /// Returns the `maxmemory` line for CONFIG REWRITE. A percentage stays a percentage, so that
+    /// the next startup adapts to a resized container.
     fn lines(&self, _: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
         let value = match self.percent {
             Some(percent) => format!("{percent}%"),

@@ -15,7 +15,8 @@ pub struct OutputLimit {
     pub soft_seconds: u32,
 }
 
-/// The limits of all client classes. A directive changes only the classes that it names.
+/// The `client-output-buffer-limit` values of all client classes. Setting the directive changes
+/// only the classes that it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OutputLimits {
     pub normal: OutputLimit,
@@ -58,7 +59,8 @@ impl Setting for OutputLimits {
         Ok(limits)
     }
 
-    /// Shows the replica class as `slave`, which clients expect.
+    /// Formats `client-output-buffer-limit` for CONFIG GET. The replica class is called `slave`,
+    /// which clients expect.
     fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         let class = |name, limit: &OutputLimit| {
             let OutputLimit { hard_bytes, soft_bytes, soft_seconds } = limit;

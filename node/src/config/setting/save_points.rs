@@ -45,7 +45,8 @@ impl Setting for SavePoints {
         points.collect::<Vec<_>>().join(" ").into_bytes()
     }
 
-    /// Always writes a line, because a file without `save` would restore the defaults.
+    /// Returns the `save` lines for CONFIG REWRITE. There is always at least one, because a file
+    /// without `save` would restore the defaults.
     fn lines(&self, _: &ValueSyntax, name: &str, _: &Self) -> Vec<RewriteLine> {
         if self.0.is_empty() {
             return vec![RewriteLine::new(name, b"\"\"", true)];

@@ -4,7 +4,7 @@ use crate::config::directive::*;
 use crate::config::setting::{AclPubsubDefault, Allowed, Secret, Text};
 
 directives! {
-    /// Passwords, protected mode, users, dangerous commands.
+    /// The directives for passwords, protected mode, users and dangerous commands.
     pub struct Access in access {
         /// If no password is set, accept only local clients.
         protected_mode: bool = "protected-mode", ValueSyntax::Own, 0, "yes";

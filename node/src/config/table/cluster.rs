@@ -4,7 +4,7 @@ use crate::config::directive::*;
 use crate::config::setting::{EndpointType, Text, check};
 
 directives! {
-    /// Cluster membership, failover and announced addresses.
+    /// The directives for cluster membership, failover and announced addresses.
     pub struct Cluster in cluster {
         cluster_enabled: bool = "cluster-enabled", ValueSyntax::Own, IMMUTABLE, "no";
         cluster_config_file: Text = "cluster-config-file", TEXT, IMMUTABLE, "nodes.conf";

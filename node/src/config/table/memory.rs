@@ -4,7 +4,7 @@ use crate::config::directive::*;
 use crate::config::setting::{EvictionPolicy, MaxMemory};
 
 directives! {
-    /// Eviction, expiry, lazy freeing, defragmentation.
+    /// The directives for eviction, expiry, lazy freeing and defragmentation.
     pub struct Memory in memory {
         /// The limit for the whole node; 0 means no limit. Either bytes or a percentage, such as
         /// `75%`, of the container's memory limit or else the machine's RAM.

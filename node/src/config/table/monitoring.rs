@@ -6,7 +6,7 @@ use crate::config::directive::*;
 use crate::config::setting::{HostNames, HttpEnabled, Percentiles};
 
 directives! {
-    /// Slow log, latency, keyspace events, metrics.
+    /// The directives for the slow log, latency, keyspace events and metrics.
     pub struct Monitoring in monitoring {
         /// In microseconds; -1 disables the slow log, and 0 logs every command.
         slowlog_log_slower_than_us: i64 = "slowlog-log-slower-than" / "commandlog-execution-slower-than",

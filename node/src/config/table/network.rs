@@ -6,7 +6,7 @@ use crate::config::directive::*;
 use crate::config::setting::{Bind, Text};
 
 directives! {
-    /// Addresses, ports and socket options.
+    /// The directives for addresses, ports and socket options.
     pub struct Network in network {
         bind: Bind = "bind", ValueSyntax::Own, MULTI, "* -::*";
         /// 0 disables the plain TCP listener.

@@ -6,7 +6,7 @@ use crate::config::setting::{
 };
 
 directives! {
-    /// Snapshots and the append-only file.
+    /// The directives for RDB snapshots and the AOF.
     pub struct Persistence in persistence {
         dir: Directory = "dir", ValueSyntax::Own, PROTECTED | DENY_LOADING, ".";
         save: SavePoints = "save", ValueSyntax::Own, MULTI, "3600 1 300 100 60 10000";

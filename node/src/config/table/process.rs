@@ -6,7 +6,7 @@ use crate::config::setting::{
 };
 
 directives! {
-    /// Foreground or daemon, log, pid file, shutdown.
+    /// The directives for daemonizing, logging, the pid file and shutdown.
     pub struct Process in process {
         daemonize: bool = "daemonize", ValueSyntax::Own, IMMUTABLE, "no";
         supervised: Supervised = "supervised", ValueSyntax::Own, IMMUTABLE, "no";

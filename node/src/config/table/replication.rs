@@ -4,7 +4,7 @@ use crate::config::directive::*;
 use crate::config::setting::{DisklessLoad, PropagationError, ReplicaOf, Secret, Text};
 
 directives! {
-    /// The primary to replicate from, the backlog, and replica behaviour.
+    /// The directives for the primary to replicate from, the backlog, and replica behaviour.
     pub struct Replication in replication {
         replicaof: ReplicaOf = "replicaof" / "slaveof", ValueSyntax::Own, IMMUTABLE | MULTI, "";
         masterauth: Secret = "masterauth" / "primaryauth", OPTIONAL_TEXT, SENSITIVE, "";

@@ -4,7 +4,7 @@ use crate::config::directive::*;
 use crate::config::setting::{Secret, Text, TlsAuthClients, TlsUserField};
 
 directives! {
-    /// Ports, certificates, sessions.
+    /// The directives for TLS ports, certificates and sessions.
     pub struct Tls in tls {
         /// The TLS port, on the addresses of `bind`. See [TLS](tls.md).
         tls_port: u16 = "tls-port", number(0, 65535), 0, "0";

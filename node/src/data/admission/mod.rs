@@ -26,7 +26,8 @@ use super::worker::{Connection, Worker};
 
 pub use restrictions::restriction;
 
-/// A key command that has passed admission. The stripes of its keys are locked.
+/// A key command that has passed the checks before execution, such as those for cluster
+/// redirection. The stripes of its keys are locked.
 pub struct Admitted<'a> {
     pub command: Command<'a>,
     pub handler: KeysHandler,
@@ -44,13 +45,14 @@ impl Admitted<'_> {
     }
 }
 
-/// Proof of admission for a transaction, a script or a blocked client. Its commands are not checked
-/// again, so a transaction cannot be rejected halfway through.
+/// Proof that a transaction, a script or a blocked client has passed the checks before execution
+/// (admission). Its commands are not checked again, so a transaction cannot be rejected halfway
+/// through.
 #[derive(Clone, Copy, Debug)]
 pub struct Permit(());
 
 impl Permit {
-    /// The permit for commands that the node issues itself.
+    /// Lets commands that the node issues itself skip the checks before execution (admission).
     pub const OF_NODE: Permit = Permit(());
 
     #[inline]
@@ -81,7 +83,8 @@ impl Worker {
         Ok(Admitted { command, handler, context, first, permit: Permit(()) })
     }
 
-    /// Admits a group of commands that run atomically. The first one runs in `database`.
+    /// Runs the checks before execution, such as cluster redirection, for a group of commands that
+    /// run atomically. The first one runs in `database`.
     #[inline]
     pub fn admit_all<'a>(
         &self,

@@ -12,7 +12,7 @@ use ringfort_script::FunctionFlags;
 
 use crate::data::worker::Worker;
 
-/// The restriction bits.
+/// Bit flags for the node states in which some commands are rejected, such as loading or read-only.
 pub mod restriction {
     /// The dataset is being loaded.
     pub const LOADING: u32 = 1;
@@ -33,7 +33,7 @@ pub mod restriction {
     /// writes.
     pub const REPLICA: u32 = 128;
 
-    /// The bits that affect only write commands.
+    /// The mask of the node's restriction flags that affect only write commands.
     pub const OF_WRITES: u32 = READ_ONLY | FEW_REPLICAS | REPLICA;
 }
 

@@ -73,7 +73,8 @@ impl Worker {
         result
     }
 
-    /// Runs [`Worker::check_slots`], then [`Worker::check_open_slot`].
+    /// Fails with a cluster error or redirection unless this node can serve the keys of `commands`:
+    /// runs [`Worker::check_slots`], then [`Worker::check_open_slot`].
     #[cold]
     pub fn check_keys<'a>(
         &self,

@@ -104,8 +104,8 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     answer
 }
 
-/// Returns the number of keys in a slot that is about to be reassigned. An empty slot is closed, so
-/// that it stays empty until then.
+/// Returns the number of keys in a slot that is about to be reassigned. If there are none, the node
+/// stops serving the slot, so that it stays empty until then.
 async fn close_if_empty(client: &Client, slot: Slot) -> Result<usize, Error> {
     let worker = &client.worker;
     let locked = client.enter(NumberSet::of(slot.stripe())).await?;

@@ -104,7 +104,8 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 
 /// RANDOMKEY: picks a worker, weighted by its number of keys, then one of its keys.
 async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
-    /// The maximum number of attempts to pick a key that is not in a hidden slot.
+    /// The maximum number of attempts by RANDOMKEY to pick a key that is not in another node's
+    /// slot.
     const DRAWS: usize = 100;
     let locked = client.enter(all_stripes()).await?;
     let is_gone = |key: &[u8]| client.worker.borrow().is_gone(key);

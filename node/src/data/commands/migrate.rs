@@ -25,16 +25,17 @@ use crate::data::client::Client;
 use crate::data::locks::StripeGuard;
 use crate::data::worker::Worker;
 
-/// The number of keys sent per batch. This limits the memory for their serialized copies.
+/// The number of keys that MIGRATE sends per batch. This limits the memory for their serialized
+/// copies.
 const KEYS_TOGETHER: usize = 256;
 
-/// The longest timeout inside a transaction or script, which locks all stripes.
+/// The longest timeout of a MIGRATE inside a transaction or script, which locks all stripes.
 const TRANSACTION_TIMEOUT_MS_MAX: u64 = 1_000;
 
 struct MigrateRequest {
     target: Target,
     timeout_ms: u64,
-    /// The COPY option: do not delete the local keys.
+    /// MIGRATE's COPY option: do not delete the local keys.
     keeps: bool,
     replaces: bool,
     keys: Vec<Box<[u8]>>,
@@ -215,7 +216,8 @@ pub struct MigrateGate(Mutex<GateState>);
 #[derive(Default)]
 struct GateState {
     running: usize,
-    /// No MIGRATE starts from this time until the next gap has passed.
+    /// From this time, in microseconds, no MIGRATE starts until all running ones have ended and a
+    /// short gap has let other commands take the locks.
     closes_us: u64,
     last_end_us: u64,
 }

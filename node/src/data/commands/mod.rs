@@ -41,7 +41,7 @@ pub fn check_stored(command: &Command, dry_run: &mut DryRun) -> Result<(), Error
     }
 }
 
-/// Starts a connection's node command as a task.
+/// Starts a task for a connection's node-wide command, such as INFO or FLUSHALL.
 pub fn start(
     worker: &mut Worker,
     index: u32,
@@ -65,7 +65,8 @@ pub fn start(
     worker.start_task(index, connection, move |client| run(client, which, command))
 }
 
-/// Runs a node command, records it in the statistics, and returns its encoded reply.
+/// Runs a node-wide command such as INFO or FLUSHALL, records it in the statistics, and returns its
+/// encoded reply.
 pub async fn run(client: Client, which: NodeCommand, command: OwnedCommand) -> Vec<u8> {
     let started = ringfort_net::Ticks::now();
     let id = client.id;
@@ -86,7 +87,7 @@ pub async fn run(client: Client, which: NodeCommand, command: OwnedCommand) -> V
     reply
 }
 
-/// Dispatches a node command to its handler.
+/// Dispatches a node-wide command, such as INFO or FLUSHALL, to its handler.
 async fn answer(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     use NodeCommand::*;
     if let Some(answer) = run_on_clients(&client, which, args).await {

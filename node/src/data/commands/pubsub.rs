@@ -129,8 +129,8 @@ fn register(
     registered
 }
 
-/// Registers a subscription change with one home worker. Returns once this worker has processed the
-/// acknowledgement.
+/// Registers a subscription change with worker `home`, which routes the messages for these channels
+/// or patterns. Returns once this worker has processed the acknowledgement.
 async fn tell_home(
     worker: &WorkerHandle,
     home: usize,
@@ -172,7 +172,7 @@ async fn tell_home(
     answer.await;
 }
 
-/// Handles PUBLISH inside a transaction, or when another worker is the channel's home.
+/// Handles PUBLISH inside a transaction, or when another worker routes the channel's messages.
 async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8> {
     let kind = published_kind(which);
     let home = home_of(args.args().at(1), client.worker.borrow().server.workers);

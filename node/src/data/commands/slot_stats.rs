@@ -13,7 +13,7 @@ use crate::data::cluster::parse_slot;
 use crate::data::locks::all_stripes;
 use crate::data::worker::Worker;
 
-/// Which slots to report, and in which order.
+/// Which slots CLUSTER SLOT-STATS reports, and in which order.
 #[derive(Debug, PartialEq, Eq)]
 enum SlotSelection {
     Range(Slot, Slot),

@@ -11,7 +11,8 @@ use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::slot::{owner_of, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 
-/// Returns the home worker of a channel or shard channel.
+/// Returns the home worker of a pub/sub channel or shard channel: the worker that registers its
+/// subscriptions and routes its messages.
 pub fn home_of(channel: &[u8], workers: usize) -> usize {
     if workers == 1 {
         return 0;

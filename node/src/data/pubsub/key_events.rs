@@ -25,7 +25,8 @@ pub struct StampedEvent {
     message: Box<[u8]>,
 }
 
-/// A home worker publishes once this many events are pending, even if its mailbox is not empty.
+/// A worker publishes the keyspace events sent to it once this many are pending, even if its
+/// mailbox is not empty.
 const EVENTS_MAX: usize = 10_000;
 
 impl Worker {

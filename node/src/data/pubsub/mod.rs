@@ -53,7 +53,7 @@ impl PubSubFigures {
     }
 }
 
-/// A message sent from its home worker to a worker with subscribers.
+/// A pub/sub message, sent from the worker that routes its channel to a worker with subscribers.
 struct Published {
     kind: SubscriptionKind,
     channel: Box<[u8]>,
@@ -90,7 +90,7 @@ pub fn published_kind(which: NodeCommand) -> SubscriptionKind {
 }
 
 impl Worker {
-    /// Runs PUBLISH without a task. Returns `None` if this worker is not the channel's home.
+    /// Runs PUBLISH without a task. Returns `None` if another worker routes the channel's messages.
     pub fn publish_here(
         &mut self,
         index: u32,

@@ -15,7 +15,7 @@ use crate::data::worker::{Worker, WorkerHandle};
 
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 
-/// The calls to complete when any replica acknowledges, as pairs of worker and call number.
+/// The tasks to wake when any replica acknowledges, as pairs of worker index and one-shot wait ID.
 #[derive(Debug, Default)]
 pub struct AckWaiters(Mutex<BTreeSet<(usize, u64)>>);
 
@@ -64,11 +64,12 @@ impl Worker {
     }
 }
 
-/// A wait for the next acknowledgement; see [`next_ack`].
+/// A wait for the next acknowledgement from any replica; see [`next_ack`].
 pub struct NextAck {
     worker: WorkerHandle,
     replication: Arc<Replication>,
-    /// The worker and its call number.
+    /// The index of the worker that waits for a replica's acknowledgement, and the ID of its
+    /// one-shot wait.
     call: (usize, u64),
     answer: Answer,
 }
@@ -93,7 +94,8 @@ pub fn next_ack(worker: &WorkerHandle, deadline_ms: Option<u64>) -> Option<NextA
 }
 
 impl NextAck {
-    /// Returns the number of the call on this worker whose completion ends the wait.
+    /// Returns the ID of the one-shot wait on this worker. Completing it ends the wait for a
+    /// replica's acknowledgement.
     pub fn call(&self) -> u64 {
         self.call.1
     }
@@ -103,8 +105,8 @@ impl NextAck {
     }
 }
 
-/// Unregisters the wait. Most waits time out, and on a primary without replicas nothing else would
-/// ever remove them.
+/// Unregisters the wait for a replica's acknowledgement. Most waits time out, and on a primary
+/// without replicas nothing else would ever remove them.
 impl Drop for NextAck {
     fn drop(&mut self) {
         lock(&self.replication.acks.0).remove(&self.call);

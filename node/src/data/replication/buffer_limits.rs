@@ -17,10 +17,12 @@ use crate::data::worker::Worker;
 /// Resident memory that is not allocated: code, stacks and the allocators' free pages.
 const RESERVE_BYTES: u64 = 16 << 20;
 
-/// A transfer always gets this much, so that it can complete in a tight container.
+/// The minimum memory allowed for snapshot and replica buffers, so that a transfer can complete in
+/// a container with little memory to spare.
 const ROOM_BYTES_MIN: u64 = 8 << 20;
 
-/// The room for buffers in a container, given the bytes that count against `maxmemory`.
+/// Returns the memory that a container's limit leaves for snapshot and replica buffers, given the
+/// bytes that count against `maxmemory`.
 fn room_bytes(container_bytes: u64, counted_bytes: u64) -> u64 {
     let needed = counted_bytes + counted_bytes / 16 + RESERVE_BYTES;
     container_bytes.saturating_sub(needed).max(ROOM_BYTES_MIN)

@@ -20,7 +20,7 @@ pub fn failover_word(worker: &Worker) -> &'static str {
     lock(&worker.shared.replication.failover).stage().name()
 }
 
-/// Returns the connected replicas in the form that the state machine takes.
+/// Returns the connected replicas in the form that the state machine of the FAILOVER command takes.
 fn replicas(replication: &Replication) -> Vec<Replica> {
     let all = replication.replicas();
     all.iter()
@@ -52,8 +52,8 @@ pub async fn command(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// Feeds acknowledgements and timeouts to the state machine until it stops waiting for a replica to
-/// catch up.
+/// Feeds replica acknowledgements and timeouts to the state machine of the FAILOVER command, until
+/// it stops waiting for a replica to catch up.
 async fn watch(worker: WorkerHandle, replication: Arc<Replication>) {
     worker.borrow_mut().request_last_acks();
     loop {
@@ -76,7 +76,7 @@ async fn watch(worker: WorkerHandle, replication: Arc<Replication>) {
     }
 }
 
-/// Handles the target replica's answer to this node's request to take over.
+/// Handles the target replica's answer to this primary's request to take over during a FAILOVER.
 pub fn answered(worker: &mut Worker, granted: bool) {
     let replication = Arc::clone(&worker.shared.replication);
     {
@@ -91,8 +91,8 @@ pub fn answered(worker: &mut Worker, granted: bool) {
     worker.server.spawn(async move { run_actions(&handle).await });
 }
 
-/// Executes the state machine's pending actions until none is left. They are serialized across
-/// workers, so that the end of a pause cannot overtake its start.
+/// Executes the pending actions of the FAILOVER command's state machine until none is left. They
+/// are serialized across workers, so that the end of a pause cannot overtake its start.
 async fn run_actions(worker: &WorkerHandle) {
     let replication = Arc::clone(&worker.borrow().shared.replication);
     let _alone =

@@ -65,19 +65,20 @@ impl Drop for LoadGuard {
 
 /// One worker's part of the databases that a load is filling. They are not served yet.
 pub struct LoadTarget {
-    /// The number of the load that fills them.
+    /// The ID of the load (from a file or a full sync) that is filling these databases.
     number: u64,
     databases: Vec<Database>,
     /// The number of duplicate keys. A valid RDB has none.
     duplicates: u64,
 }
 
-/// A batch of entries sent to the worker that owns them.
+/// A batch of keys parsed from an RDB, sent to the worker that owns them.
 #[derive(Default)]
 struct LoadBatch {
     bytes: Vec<u8>,
     entries: Vec<BatchEntry>,
-    /// The size of the values that are allocated outside `bytes`.
+    /// The size of the values in a batch of loaded keys that are allocated outside its buffer,
+    /// `bytes`.
     owned_bytes: usize,
 }
 
@@ -92,16 +93,17 @@ struct BatchEntry {
 enum BatchValue {
     /// A string of this length, stored after the key in the batch's buffer.
     String(u32),
-    /// A string that is too long to be worth copying.
+    /// A string value from an RDB that is too long to be worth copying into the batch's buffer.
     LongString(Vec<u8>),
     Integer(i64),
     Collection(Collection),
 }
 
-/// A batch is sent to its worker once it reaches this many bytes.
+/// A batch of keys parsed from an RDB is sent to its worker once it reaches this many bytes.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// The reader waits while more than this many bytes are in flight to other workers.
+/// Reading an RDB pauses while more than this many bytes of parsed keys are in flight to other
+/// workers.
 const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 
 /// The position in the replication stream that an RDB records.
@@ -115,12 +117,13 @@ pub struct StreamPosition {
 /// Parses an RDB stream and distributes its entries to the workers.
 pub struct Loader {
     number: u64,
-    /// Taken out only while its items, which borrow from it, are processed.
+    /// The RDB parser. `None` only while its items, which borrow from it, are processed.
     reader: Option<Reader>,
     database: usize,
     batches: Vec<LoadBatch>,
     in_flight_bytes: usize,
-    /// The call to complete once `in_flight_bytes` is low enough to continue.
+    /// The ID of the one-shot wait of a paused RDB reader, if any. It is completed once
+    /// `in_flight_bytes` is low enough to continue.
     waited_for: Option<u64>,
     /// Whether expired keys are dropped. They are kept anyway if the RDB has a replication offset:
     /// replicas that resume from it have them too, and need the DEL that expiry propagates. A
@@ -227,7 +230,8 @@ impl Loader {
         self.rests
     }
 
-    /// Returns the call that resumes a waiting reader, if the reader may now continue.
+    /// Returns the ID of the one-shot wait that resumes a paused RDB reader, if the reader may now
+    /// continue.
     pub fn take_waited_for(&mut self) -> Option<u64> {
         if self.is_ahead() { None } else { self.waited_for.take() }
     }
@@ -466,14 +470,16 @@ impl LoadTarget {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duplicates {
     Refuse,
-    /// The later value wins. Used when the old data is already gone.
+    /// Of duplicate keys in an RDB, the later value wins. Used when the old data is already gone.
     KeepLast,
 }
 
 /// Replaces the dataset with the loaded data while all stripes are locked, and runs `inside` before
-/// unlocking them. The caller must hold the streamer ([`super::snapshot::interrupt`]), because a
-/// running snapshot would be incomplete. Fails without changing anything if duplicate keys are
-/// refused.
+/// unlocking them.
+///
+/// The caller must hold the exclusive right to take a snapshot ([`super::snapshot::interrupt`]),
+/// because a running snapshot would be incomplete. Fails without changing anything if duplicate
+/// keys are refused.
 pub async fn commit(
     worker: &WorkerHandle,
     load_guard: &LoadGuard,
@@ -486,7 +492,8 @@ pub async fn commit(
     result
 }
 
-/// Like [`commit`], for a caller that has already locked all stripes.
+/// Replaces the dataset with the loaded data like [`commit`], for a caller that has already locked
+/// all stripes.
 pub(super) async fn commit_with(
     worker: &WorkerHandle,
     locked: &StripeGuard,
@@ -601,7 +608,7 @@ pub async fn read_file(
     drops_expired: bool,
     verifies_only: bool,
 ) -> Result<(StreamPosition, u64), LoadFailure> {
-    /// The number of bytes parsed per event loop iteration.
+    /// The number of bytes of an RDB file parsed per event loop iteration.
     const FED_BYTES: usize = 256 << 10;
     let mut source =
         FileSource::new(Arc::clone(file), 0, worker.borrow().server.mailbox.waker().clone());

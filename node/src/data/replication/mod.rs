@@ -75,7 +75,7 @@ pub struct Replication {
     failover_steps: AsyncMutex,
     /// This node's replicas, in any stage.
     replicas: Mutex<Vec<Arc<Replica>>>,
-    /// For each worker, the number of its connections that receive the log.
+    /// For each worker, the number of its replica connections that receive the replication log.
     pub readers: Vec<AtomicUsize>,
     /// The number of replicas whose last acknowledgement is within `min-replicas-max-lag`.
     pub good_replicas: AtomicUsize,
@@ -96,9 +96,10 @@ pub struct Replication {
     pub has_local_writes: AtomicBool,
     /// This replica has evicted keys since its last full sync; see [`eviction`].
     pub has_evicted: AtomicBool,
-    /// See [`role::restriction`].
+    /// Bit flags for the node states in which some commands are rejected, such as loading or
+    /// read-only; see [`role::restriction`].
     pub restrictions: AtomicU32,
-    /// `replica-serve-stale-data`.
+    /// The value of `replica-serve-stale-data`.
     serves_stale: AtomicBool,
     pub snapshot: Mutex<SnapshotReport>,
     /// Replicas that wait for a full sync, in the order of their requests.
@@ -116,24 +117,25 @@ pub struct Replication {
 #[derive(Default)]
 pub struct WorkerReplication {
     pub snapshot: WorkerSnapshot,
-    /// The connections of replicas that receive the log. `log_end_seen` is the log's end when they
-    /// were last served.
+    /// The indexes of this worker's replica connections that receive the replication log.
+    /// `log_end_seen` is the log's end when they were last served.
     pub readers: Vec<u32>,
     pub log_end_seen: u64,
-    /// The log's end after this worker last appended to it.
+    /// The replication log's end offset after this worker last appended to it.
     pub log_written_to: u64,
-    /// The log's end when this worker last trimmed it.
+    /// The replication log's end offset when this worker last trimmed the backlog.
     log_trimmed_at: u64,
-    /// When this worker last found buffers too large for the container, by the monotonic clock.
+    /// When this worker last found the snapshot and replica buffers too large for the container's
+    /// memory limit, in monotonic milliseconds.
     buffers_limited_ms: u64,
     /// Replies that wait for the AOF.
     pub kept: HeldReplies,
-    /// Commands have appended to the log in this event loop iteration.
+    /// Commands have appended to the replication log in this event loop iteration.
     has_appended: bool,
-    /// Keyless commands that wait for the paused stream to resume; see
-    /// [`Worker::append_keyless`](crate::data::worker::Worker).
+    /// Encoded keyless commands, such as PING, that are appended to the replication log once its
+    /// pause ends; see [`Worker::append_keyless`](crate::data::worker::Worker).
     held: Vec<u8>,
-    /// Databases that are being loaded.
+    /// This worker's part of the databases that a load is filling. `None` if there is no load.
     load: Option<LoadTarget>,
     file_loader: Option<Loader>,
     /// The primary that this node replicates from. This and the link fields below are used only on
@@ -141,9 +143,11 @@ pub struct WorkerReplication {
     following: Option<Following>,
     next_attempt: u64,
     link_index: Option<u32>,
-    /// The number of holds that keep the link from starting new commands.
+    /// The number of active requests to suspend the link to the primary. While there are any, no
+    /// new commands from it start.
     pub link_holds: u32,
-    /// One of the holds is due to an AOF that is failing or far behind.
+    /// Whether the link to the primary is suspended because the AOF is failing or far behind. This
+    /// counts as one of `link_holds`.
     is_held_for_file: bool,
     finishing_sync: bool,
     /// The database currently selected in the primary's stream.
@@ -199,7 +203,7 @@ pub struct Loading {
     /// The number of keys read by the last load.
     pub keys_loaded: AtomicU64,
     pub keys_expired: AtomicU64,
-    /// The number of empty collections that were skipped.
+    /// The number of keys that a load skipped because their collections were empty.
     pub keys_empty: AtomicU64,
     /// The function libraries read so far by the current load.
     pub libraries: Mutex<Vec<Library>>,

@@ -6,7 +6,8 @@
 
 use crate::data::worker::Worker;
 
-/// The number of keys processed since a start time on the monotonic clock.
+/// The progress of a throttled save or load: the number of keys processed since a start time on the
+/// monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     began_us: u64,
@@ -22,8 +23,8 @@ impl Pace {
         self.keys += keys;
     }
 
-    /// Returns whether the work is ahead of schedule. A positive `delay` is microseconds per key; a
-    /// negative one means one minimal sleep per that many keys.
+    /// Returns whether a throttled save or load is ahead of schedule. A positive `delay` is
+    /// microseconds per key; a negative one means one minimal sleep per that many keys.
     pub fn is_ahead(&self, delay: i32) -> bool {
         delay != 0 && self.due_us(delay) > ringfort_net::clock::monotonic_us()
     }

@@ -297,7 +297,7 @@ impl Worker {
         })
     }
 
-    /// Registers connection `index` as a reader of the log.
+    /// Registers connection `index` as a replica that receives the replication log.
     fn add_reader(&mut self, index: u32) {
         self.replication.readers.push(index);
         self.shared.replication.readers[self.server.id]
@@ -336,9 +336,9 @@ impl Worker {
 
     // --- A full sync -----------------------------------------------------------------------------
 
-    /// Starts the full sync of a waiting replica. `reader` is its log position at the snapshot
-    /// point, and `first` is sent before the payload. With `by_file`, the replica waits until the
-    /// file is written.
+    /// Starts the full sync of a waiting replica. `reader` is its replication log position at the
+    /// snapshot point, and `first` is sent before the RDB. `streamer` is the worker that assembles
+    /// the snapshot. With `by_file`, the replica waits until the file is written.
     pub fn begin_payload(
         &mut self,
         waiting: &WaitingReplica,
@@ -369,8 +369,8 @@ impl Worker {
         self.server.list_dirty(index);
     }
 
-    /// Queues part of the snapshot for a replica; `ended` marks the last part. Notifies the
-    /// streamer if the replica has disconnected.
+    /// Queues part of the snapshot for a replica; `ended` marks the last part. Notifies `streamer`,
+    /// the worker that assembles the snapshot, if the replica has disconnected.
     pub fn add_payload(
         &mut self,
         waiting: &WaitingReplica,

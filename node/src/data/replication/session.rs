@@ -64,20 +64,21 @@ pub struct ReplicaSession {
     pub rdb_only: bool,
     /// The replica wants a snapshot without keys, containing at most the functions.
     pub(super) without_keys: bool,
-    /// The state shared with the other workers, from PSYNC on.
+    /// The replica's state that is shared with the other workers. `None` before its PSYNC.
     pub shared: Option<Arc<Replica>>,
-    /// The replica's position in the log.
+    /// The replica's read position in the replication log. `None` if it has none yet.
     pub(super) reader: Option<Reader>,
     /// The live stream starts only after the replica has acknowledged the snapshot.
     pub(super) starts_on_ack: bool,
     /// Snapshot data waiting to be sent.
     pub(super) payload: VecDeque<Bytes>,
     pub(super) payload_bytes: usize,
-    /// The rest of the snapshot is in `payload`; no more will be added.
+    /// The rest of this replica's snapshot is queued in `payload`; no more will be added.
     pub(super) payload_ended: bool,
     /// The whole snapshot has been sent.
     pub(super) payload_sent: bool,
-    /// The call to complete once `payload` is drained, so that more is read from the snapshot file.
+    /// The ID of the one-shot wait to complete once the replica's queued snapshot data (`payload`)
+    /// is drained, so that more is read from the snapshot file.
     pub(super) payload_taken: Option<u64>,
     /// The number of bytes in the send that is in flight.
     pub(super) sending_bytes: usize,
@@ -93,10 +94,11 @@ pub struct ReplicaSession {
 /// milliseconds.
 const SEND_BYTES_MAX: usize = 1 << 16;
 
-/// The maximum bytes of snapshot data per send. It is smaller because clients have priority.
+/// The maximum bytes of snapshot data per send to a replica. It is smaller than for the live stream
+/// because clients have priority.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 1 << 14;
 
-/// The maximum number of buffers per send.
+/// The maximum number of buffers per vectored send to a replica.
 const SEND_PIECES_MAX: usize = 1024;
 
 impl ReplicaSession {

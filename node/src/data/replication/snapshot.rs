@@ -59,12 +59,12 @@ pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
 const CHUNK_BYTES: usize = 8 << 10;
 const CHUNK_ENTRIES: usize = 1024;
 
-/// The bytes that all workers together may have in flight. This allows several chunks each, so that
-/// one is always ready to send.
+/// The bytes of snapshot data that all workers together may have produced but not yet sent. This
+/// allows several chunks each, so that one is always ready to send.
 const CREDIT_BYTES: i64 = 1 << 20;
 
-/// Values of at least this many bytes are sent by reference. For smaller ones a copy is cheaper
-/// than a separate buffer (measured with the `gather` example of the net crate).
+/// Values of at least this many bytes are passed to a snapshot by reference. For smaller ones a
+/// copy is cheaper than a separate buffer (measured with the `gather` example of the net crate).
 const REFERENCE_BYTES_MIN: usize = 2 << 10;
 
 /// Collections of at least this many bytes are shared with the snapshot and serialized in slices. A
@@ -74,7 +74,7 @@ const HELD_BYTES_MIN: usize = 64 << 10;
 /// The state and statistics of snapshots, as reported by INFO and LASTSAVE.
 #[derive(Debug, Default)]
 pub struct SnapshotReport {
-    /// A snapshot is in progress, including its final sweep.
+    /// A snapshot is in progress, or the workers are still finishing their scan of the keys for it.
     pub busy: bool,
     wanted_by: WantedBy,
     /// The current snapshot was cancelled, and its output is discarded.
@@ -117,22 +117,25 @@ impl SnapshotReport {
 /// The requester of the running snapshot.
 #[derive(Debug, Default)]
 enum WantedBy {
-    /// A task that waits for the result.
+    /// The snapshot was requested by a task that waits for the result.
     #[default]
     Task,
     BackgroundSave,
-    /// The client IDs of the requesting replicas that are still connected.
+    /// The snapshot is for a full sync. Holds the client IDs of the requesting replicas that are
+    /// still connected.
     Replicas(Vec<u64>),
 }
 
-/// One worker's snapshot state, as a producer and as the streamer.
+/// One worker's snapshot state: for serializing its own keys and, on the worker that coordinates
+/// the snapshot, for merging the output of all workers.
 #[derive(Default)]
 pub struct WorkerSnapshot {
     producer: Option<Producer>,
     gather: Option<ChunkMerger>,
-    /// A task has locked all stripes, and lends this worker the ones it owns.
+    /// A task has locked all stripes, and lets this worker read the ones it owns for the running
+    /// snapshot.
     is_lent: bool,
-    /// The worker has passed the snapshot point, and has no producer yet.
+    /// The worker has passed the snapshot point, but has not yet been set up to serialize its keys.
     is_starting: bool,
 }
 
@@ -140,9 +143,9 @@ struct Producer {
     streamer: usize,
     credit: i64,
     pace: Pace,
-    /// The producer is paused to honour `rdb-key-save-delay`.
+    /// Serializing keys for the snapshot is paused to honour `rdb-key-save-delay`.
     rests: bool,
-    /// The output is discarded, so the producer ignores `rdb-key-save-delay`.
+    /// The snapshot's output is discarded, so this worker ignores `rdb-key-save-delay`.
     hurries: bool,
 }
 
@@ -169,19 +172,21 @@ impl WorkerSnapshot {
         self.is_starting || self.producer.is_some() || self.gather.is_some()
     }
 
-    /// Returns whether this worker can produce a chunk now.
+    /// Returns whether this worker can serialize a chunk of the running snapshot now.
     pub fn has_work(&self) -> bool {
         self.producer.as_ref().is_some_and(|producer| producer.credit > 0 && !producer.rests)
     }
 
-    /// Pauses or resumes the producer according to `delay`, the value of `rdb-key-save-delay`.
+    /// Pauses or resumes this worker's part of the snapshot according to `delay`, the value of
+    /// `rdb-key-save-delay`.
     pub fn keep_pace(&mut self, delay: i32) {
         if let Some(producer) = &mut self.producer {
             producer.rests = !producer.hurries && producer.pace.is_ahead(delay);
         }
     }
 
-    /// Disables throttling, because the rest of the sweep produces no output.
+    /// Disables `rdb-key-save-delay` for a cancelled snapshot, whose remaining scan of the keys
+    /// produces no output.
     fn hurry(&mut self) {
         if let Some(producer) = &mut self.producer {
             (producer.hurries, producer.rests) = (true, false);
@@ -193,7 +198,7 @@ impl WorkerSnapshot {
 /// and all stripes are locked.
 pub struct FrozenDataset {
     locked: StripeGuard,
-    /// When locking began, in monotonic microseconds.
+    /// When locking all stripes to freeze the dataset began, in monotonic microseconds.
     since_us: u64,
 }
 
@@ -224,8 +229,8 @@ impl FrozenDataset {
 struct SnapshotOptions {
     purpose: SnapshotPurpose,
     options: snapshot::Options,
-    /// The readers support hash field expiry times, so the newer RDB version is used if any field
-    /// has one.
+    /// The snapshot's recipients support hash field expiry times, so the newer RDB version is used
+    /// if any field has one.
     field_times: bool,
     /// Start the replication log at the snapshot point if it is not active.
     log_it: bool,
@@ -342,8 +347,7 @@ pub async fn begin_log(worker: &WorkerHandle) {
     still.end(worker).await;
 }
 
-/// Claims the streamer, the exclusive right to take a snapshot. Returns false if a snapshot is in
-/// progress.
+/// Takes the exclusive right to take a snapshot. Returns false if a snapshot is in progress.
 pub fn try_reserve(worker: &Worker) -> bool {
     let mut report = lock(&worker.shared.replication.snapshot);
     if report.busy {
@@ -408,9 +412,9 @@ fn abandon_if_unwanted(worker: &mut Worker) {
     }
 }
 
-/// Cancels any running snapshot and claims the streamer, for example before the databases are
-/// replaced. Replicas that were receiving the snapshot are disconnected, and a partial file is
-/// deleted. Call [`release`] afterwards.
+/// Cancels any running snapshot and takes the exclusive right to start one, for example before the
+/// databases are replaced. Replicas that were receiving the snapshot are disconnected, and a
+/// partial file is deleted. Call [`release`] afterwards.
 pub async fn interrupt(worker: &WorkerHandle) {
     while !try_reserve(&worker.borrow()) {
         give_up(&mut worker.borrow_mut());
@@ -418,8 +422,8 @@ pub async fn interrupt(worker: &WorkerHandle) {
     }
 }
 
-/// Releases the streamer once all workers have finished their sweep, and starts the next pending
-/// snapshot.
+/// Releases the exclusive right to take a snapshot once all workers have finished scanning their
+/// keys, and starts the next pending snapshot.
 pub fn release(worker: &WorkerHandle) {
     let mut worker = worker.borrow_mut();
     lock(&worker.shared.replication.snapshot).busy = false;
@@ -455,7 +459,8 @@ impl SnapshotPoint {
     }
 }
 
-/// Streams a snapshot to the sinks in `sinks`. Returns when every worker has delivered its part.
+/// Streams a snapshot to the replicas and the file in `sinks`. Returns when every worker has
+/// delivered its part.
 async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>, mark: [u8; 40]) {
     let answer = {
         let mut worker = worker.borrow_mut();
@@ -512,7 +517,7 @@ impl Worker {
         }
     }
 
-    /// Sends a chunk of the running snapshot to the streamer.
+    /// Sends a chunk of the running snapshot to the worker that merges the chunks into one RDB.
     pub fn bring(&mut self, captured: SnapshotPart) {
         let Some(producer) = &mut self.replication.snapshot.producer else { return };
         if captured.bytes.is_empty() && captured.entries == 0 {
@@ -542,7 +547,7 @@ impl Worker {
         self.replication.snapshot.gather = Some(gather);
     }
 
-    /// Records that one worker has delivered its whole part.
+    /// Records that one worker has delivered its whole part of the running snapshot.
     fn take_end(&mut self) {
         let Some(mut gather) = self.replication.snapshot.gather.take() else { return };
         gather.worker_ended(self);

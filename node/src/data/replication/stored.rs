@@ -17,7 +17,7 @@ use crate::disk;
 use crate::startup::temporary_files;
 
 /// Keeps the RDB file of a completed full sync for the next startup, as the AOF base or as
-/// `dbfilename`. The caller must hold the streamer.
+/// `dbfilename`. The caller must hold the exclusive right to take a snapshot.
 pub async fn keep_received(worker: &WorkerHandle, path: &Path) {
     if append_only::begin_with(worker, path).await {
         return;

@@ -18,10 +18,11 @@ pub type Digest = [u8; 20];
 #[derive(Debug)]
 pub struct Source {
     pub text: Box<[u8]>,
-    /// See [`ringfort_script::Script::flags`].
+    /// The flags in the script's shebang line, or `None` if it has none; see
+    /// [`ringfort_script::Script::flags`].
     pub flags: Option<FunctionFlags>,
-    /// The sequence number of the last use, or [`KEPT`] for a script from SCRIPT LOAD, which is
-    /// never evicted.
+    /// The sequence number of the cached script's last use, or [`KEPT`] for a script from SCRIPT
+    /// LOAD, which is never evicted.
     used: AtomicU64,
 }
 
@@ -134,7 +135,7 @@ impl Cache {
         evicted
     }
 
-    /// Removes all scripts.
+    /// Removes all scripts from the script cache.
     pub fn clear(&self) {
         let evicted = lock(&self.known).evicted;
         *lock(&self.known) = CachedScripts { evicted, ..CachedScripts::default() };

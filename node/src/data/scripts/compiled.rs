@@ -13,7 +13,8 @@ use super::libraries::{FunctionInfo, Functions, Library, library_of};
 
 #[derive(Default)]
 pub struct Scripts {
-    /// `None` while a script owns it, and until the first script is compiled.
+    /// The worker's Lua interpreter. `None` while a running script owns it, and until the first
+    /// script is compiled.
     machine: Option<Interpreter>,
     has_machine: bool,
     scripts: HashMap<Digest, (Arc<Source>, Reference)>,
@@ -22,9 +23,10 @@ pub struct Scripts {
     /// The loaded functions, by lowercase name.
     functions: HashMap<String, (FunctionInfo, Reference)>,
     loaded: Vec<Arc<Library>>,
-    /// The version of the node's list of libraries that `loaded` reflects.
+    /// The version of the node's list of function libraries that this worker has compiled
+    /// (`loaded`), if any.
     version: Option<u64>,
-    /// Functions to free once the running script returns the interpreter.
+    /// Compiled Lua functions to free once the running script returns the interpreter.
     gone: Vec<Reference>,
     /// Set by DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call DEBUG and CLIENT LIST.
     pub may_debug: bool,

@@ -36,7 +36,8 @@ pub struct ScriptState {
     pub user: Option<Arc<User>>,
     /// One of the script's commands was denied and recorded in ACL LOG.
     pub was_denied: bool,
-    /// See [`ringfort_script::Script::flags`].
+    /// The flags that the running script or function declares, or `None` for a script without a
+    /// shebang line; see [`ringfort_script::Script::flags`].
     pub flags: Option<FunctionFlags>,
     pub reads_only: bool,
     pub has_written: bool,
@@ -47,16 +48,18 @@ pub struct ScriptState {
     /// The slot of the first key, declared or not, for scripts whose keys must all be in one slot.
     pub slot: Option<Slot>,
     pub turn_began: Ticks,
-    /// The undo log. `None` if the script has locked all stripes and is never rolled back.
+    /// The undo log for rolling back the script's writes. `None` if the script has locked all
+    /// stripes and is never rolled back.
     pub undo: Option<Undo>,
     /// The script needs more locks. It is aborted, rolled back, and restarted with all stripes
     /// locked.
     pub needs_all_stripes: bool,
     /// The command that the script's task must run while the script is suspended.
     pub asked: Option<DeferredCommand>,
-    /// The reply to that command.
+    /// The encoded reply to the command that was run for the script while it was suspended.
     pub answer: Vec<u8>,
-    /// Set once the script has run for longer than a time slice.
+    /// The script's shared state for SCRIPT KILL and BUSY errors. `None` until it has run for
+    /// longer than a time slice.
     pub running: Option<Arc<RunningScript>>,
     /// The script's propagated commands so far. They and its `events` are published when it ends.
     pub propagated: PropagatedCommands,
@@ -69,7 +72,7 @@ pub struct DeferredCommand {
     pub protocol: Protocol,
 }
 
-/// The host of a script during one time slice.
+/// The environment that runs a Lua script's Redis commands during one time slice.
 pub struct ScriptHost<'t> {
     pub worker: &'t mut Worker,
     pub progress: &'t mut ScriptState,

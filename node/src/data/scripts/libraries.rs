@@ -43,10 +43,10 @@ impl FunctionInfo {
 /// How to combine new libraries with the existing ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LibraryPolicy {
-    /// An existing library with the same name is an error.
+    /// When function libraries are added, an existing one with the same name is an error.
     Append,
     Replace,
-    /// All existing libraries are removed first.
+    /// All existing function libraries are removed before the new ones are added.
     Flush,
 }
 

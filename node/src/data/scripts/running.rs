@@ -51,7 +51,8 @@ impl KillState {
         KillState(AtomicU8::new(if has_written { KillState::WRITTEN } else { KillState::OPEN }))
     }
 
-    /// Sets the state to `fate` if it is still undecided. Returns whether the state is now `fate`.
+    /// Marks the script as having written or as killed, according to `fate`, unless it already is
+    /// one of the two. Returns whether its state is now `fate`.
     fn seal(&self, fate: u8) -> bool {
         let sealed = self.0.compare_exchange(KillState::OPEN, fate, Relaxed, Relaxed);
         sealed.is_ok() || sealed == Err(fate)

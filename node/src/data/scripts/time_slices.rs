@@ -36,7 +36,8 @@ pub struct Request<'a> {
     pub user: Option<&'a Arc<User>>,
     /// The stripes that are locked for the script.
     pub stripes: NumberSet,
-    /// The result of [`Worker::make_room_for`], which runs before the stripes are locked.
+    /// Whether the node stayed over `maxmemory` after evicting for the script
+    /// ([`Worker::make_room_for`]), which happens before the stripes are locked.
     pub out_of_memory: bool,
 }
 

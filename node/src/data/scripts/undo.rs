@@ -19,9 +19,10 @@ use crate::data::worker::Worker;
 #[derive(Default)]
 pub struct Undo {
     entries: Vec<UndoEntry>,
-    /// The keys in `entries`, by database.
+    /// The keys already saved in the script's undo log (`entries`), by database.
     known: HashMap<usize, HashSet<Box<[u8]>>>,
-    /// The numbers of propagated commands and of events before the script's first write.
+    /// The numbers of propagated commands and of keyspace events before the script's first write,
+    /// for a rollback. `None` until it writes.
     first_write: Option<(usize, usize)>,
 }
 
@@ -32,13 +33,13 @@ struct UndoEntry {
     entry: Option<OwnedEntry>,
 }
 
-/// Larger entries are not copied. A script that would change one restarts with all stripes locked,
-/// and then needs no undo log.
+/// Larger entries are not copied to a script's undo log. A script that would change one restarts
+/// with all stripes locked, and then needs no undo log.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 
 impl Undo {
-    /// Saves the entries that a key command may change. Call this before the command, with its
-    /// stripes locked. Returns false if the command could not be undone.
+    /// Saves the entries that a script's key command may change in the undo log. Call this before
+    /// the command, with its stripes locked. Returns false if the command could not be undone.
     pub fn prepare(
         &mut self,
         worker: &Worker,

@@ -14,20 +14,20 @@ use ringfort_server::lock;
 
 use super::HELD_BYTES_MIN;
 
-/// A target that has not answered for this long counts as stalled.
+/// The target of a slot migration counts as stalled if it has not answered for this long.
 const STALL_MS: u64 = 500;
 
 pub struct Export {
-    /// One per worker, which sweeps the slots that the worker owns. A worker that changes keys
-    /// reports the change to all of them.
+    /// The outgoing queues of a slot migration, one per worker, which scans the slots that it owns.
+    /// A worker that changes keys reports the change to all of them.
     pub(super) departures: Box<[Mutex<SlotExporter>]>,
-    /// When the target last answered, by the monotonic clock.
+    /// When the target of the slot migration last answered, in monotonic milliseconds.
     answered_ms: AtomicU64,
     failure: OnceLock<String>,
 }
 
 impl Export {
-    /// Creates an export with one idle departure per worker.
+    /// Creates the shared state of an outgoing slot migration, with one idle exporter per worker.
     pub fn new(workers: usize) -> Arc<Export> {
         let idle = |_| Mutex::new(SlotExporter::new(Vec::new(), 0, HELD_BYTES_MIN));
         Arc::new(Export {
@@ -49,7 +49,8 @@ impl Export {
         now_ms > self.answered_ms.load(Relaxed) + STALL_MS
     }
 
-    /// Fails the export: frees the queues and stops recording writes. The first reason is kept.
+    /// Fails the outgoing slot migration: frees its queues and stops recording writes. The first
+    /// reason is kept.
     pub(super) fn fail(&self, reason: String) {
         if self.failure.set(reason).is_ok() {
             self.departures.iter().for_each(|departure| lock(departure).end());
@@ -64,9 +65,10 @@ impl Export {
         ));
     }
 
-    /// Returns the reason as an error if the export has failed. The departures of a failed export
-    /// look as if everything had been sent, so call this after reading one and before trusting the
-    /// result.
+    /// Returns the reason as an error if the outgoing slot migration has failed.
+    ///
+    /// The queues of a failed migration look as if everything had been sent, so call this after
+    /// reading one and before trusting the result.
     pub(super) fn check(&self) -> Result<(), String> {
         self.failure.get().cloned().map_or(Ok(()), Err)
     }

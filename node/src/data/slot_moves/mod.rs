@@ -55,36 +55,38 @@ pub struct Halts {
     pub before_grant: bool,
 }
 
-/// Values of at least this many bytes are sent in parts.
+/// A slot migration sends values of at least this many bytes in parts.
 const HELD_BYTES_MIN: usize = 64 << 10;
 
 /// One worker's state of an outgoing slot migration.
 struct OutgoingMigration {
     name: NodeId,
     export: Arc<Export>,
-    /// Writes are paused for this migration.
+    /// Whether client writes are paused for this slot migration.
     holds_writes: bool,
 }
 
 /// One worker's slot migration state.
 #[derive(Default)]
 pub struct SlotMoves {
-    /// Used only on worker 0.
+    /// The steps before which DEBUG SLOTMIGRATION halts outgoing slot migrations. Used only on
+    /// worker 0.
     pub halts: Halts,
     leaving: Vec<OutgoingMigration>,
-    /// Connections whose next write waits for an export.
+    /// Connections whose next write is delayed until an outgoing slot migration catches up.
     throttled: Vec<u32>,
     arriving: Vec<target::IncomingMigration>,
-    /// Worker 0 only: outgoing migrations whose end has not been announced to the replicas.
+    /// Worker 0 only: the slots of the outgoing migrations whose end has not been announced to the
+    /// replicas, by migration name.
     told: BTreeMap<NodeId, SlotSet>,
-    /// Worker 0 of a replica only: the migrations to and from its primary that were announced and
-    /// have not ended.
+    /// Worker 0 of a replica only: the slots of the migrations to and from its primary that were
+    /// announced and have not ended, by migration name.
     at_primary: BTreeMap<NodeId, SlotSet>,
 }
 
 impl Worker {
-    /// Reports the pending propagated commands to the outgoing migrations. Call this before they
-    /// are moved elsewhere and before their stripes are unlocked.
+    /// Reports the pending propagated commands to the outgoing slot migrations. Call this before
+    /// the commands are moved elsewhere and before their stripes are unlocked.
     #[inline]
     pub fn follow_propagated(&mut self) {
         self.tell_departures(|departure, keyspace| {

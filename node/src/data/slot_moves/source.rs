@@ -25,21 +25,23 @@ use super::super::replication::{begin_log, writes_settled};
 use super::super::worker::{Worker, WorkerHandle};
 use super::{Export, HELD_BYTES_MIN, Halts, OutgoingMigration};
 
-/// The number of entries that the sweep examines per event loop iteration, during which clients
+/// The number of entries that a slot migration scans per event loop iteration, during which clients
 /// wait.
 const ENTRIES_PER_ITERATION: usize = 256;
 
-/// The number of parts that one worker pipelines, so that the target never waits for the next one.
+/// The number of batches of a slot migration that one worker pipelines, so that the target never
+/// waits for the next one.
 const PARTS_IN_FLIGHT: usize = 16;
 
-/// The milliseconds that the target has to receive the remaining changes while writes are paused.
-/// It normally needs only a few.
+/// The milliseconds that the target of a slot migration has to receive the remaining changes while
+/// writes are paused. It normally needs only a few.
 const HELD_MS: u64 = 5_000;
 
-/// How often a halted migration checks whether it may continue.
+/// How often a halted slot migration checks whether it may continue.
 const HALT_MS: u64 = 10;
 
-/// How often an export is checked for a failure and against the soft limit.
+/// How often an outgoing slot migration is checked for a failure and against the replicas' soft
+/// output buffer limit.
 const WATCH_MS: u64 = 10;
 
 #[derive(Clone)]
@@ -78,8 +80,9 @@ pub async fn give(worker: WorkerHandle, name: NodeId, slots: SlotSet, host: Stri
 }
 
 impl Destination {
-    /// Enforces the soft limit and reports a failure to the cluster, until the export ends. The
-    /// senders cannot do that, because they may be waiting for a stalled target.
+    /// Until an outgoing slot migration ends, enforces the replicas' soft output buffer limit on
+    /// its backlog and reports a failure to the cluster's control thread. The senders cannot do
+    /// that, because they may be waiting for a stalled target.
     async fn watch(&self, worker: &WorkerHandle) {
         let name = self.name;
         let mut over_since_ms = None;
@@ -165,7 +168,7 @@ impl Destination {
         });
     }
 
-    /// Opens the migration on the target. Returns the target's number of workers.
+    /// Opens the slot migration on the target node. Returns the target's number of workers.
     async fn establish(&self, worker: &WorkerHandle, slots: &SlotSet) -> Result<usize, String> {
         let control =
             worker.borrow().cluster.as_ref().expect("slots migrate only in cluster mode").control;
@@ -200,8 +203,9 @@ impl Destination {
         }
     }
 
-    /// Returns when the target has run the sweep and all changes made before the call, and few
-    /// later changes are queued. While writes are paused for the export, none are queued.
+    /// Returns when the target of a slot migration has applied the initial copy of the keys and all
+    /// changes made before the call, and few later changes are queued. While writes are paused for
+    /// the migration, none are queued.
     async fn catch_up(&self, worker: &WorkerHandle) -> Result<(), String> {
         let (here, workers) = (worker.borrow().server.id, worker.borrow().server.workers);
         let behind = Arc::new(AtomicUsize::new(workers));
@@ -221,9 +225,11 @@ impl Destination {
         self.export.check()
     }
 
-    /// Sends one worker's queues to the target, in order over its own connection. `behind` counts
-    /// the workers that have not caught up. Those that have keep sending, or their queues would
-    /// grow meanwhile.
+    /// Sends one worker's queued slot migration data to the target, in order over its own
+    /// connection.
+    ///
+    /// `behind` counts the workers that have not caught up. Those that have keep sending, or their
+    /// queues would grow meanwhile.
     async fn send_queues(&self, worker: &WorkerHandle, behind: &AtomicUsize) -> Result<(), String> {
         type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, String>> + 'a>>;
         let mut away: VecDeque<Answer<'_>> = VecDeque::new();
@@ -289,8 +295,8 @@ impl Worker {
         self.leaving(name).map(|leaving| Arc::clone(&leaving.export))
     }
 
-    /// Returns what to send next, and whether this worker has caught up once that is sent. `mark`
-    /// is set by the first call after the sweep.
+    /// Returns what to send next for slot migration `name`, and whether this worker has caught up
+    /// once that is sent. `mark` is set by the first call after the initial scan of the keys.
     fn next_export_part(
         &mut self,
         name: NodeId,
@@ -315,8 +321,9 @@ impl Worker {
         Ok((next, is_close))
     }
 
-    /// Registers an export on this worker. The control thread later orders its end, which undoes
-    /// its effects, so nothing may be done for an export that is no longer registered.
+    /// Registers the outgoing slot migration `name` on this worker. The cluster's control thread
+    /// later orders its end, which undoes its effects, so nothing may be done for a migration that
+    /// is no longer registered.
     pub fn begin_export(&mut self, name: NodeId, export: Arc<Export>) {
         if let Some(cluster) = &mut self.cluster {
             cluster.moves.leaving.push(OutgoingMigration { name, export, holds_writes: false });
@@ -330,9 +337,9 @@ impl Worker {
         }
     }
 
-    /// Extends the write pause until the cluster confirms who owns the slots, because the target
-    /// has all data and may own them from now on. Returns false if the pause or the export has
-    /// already ended.
+    /// Extends the write pause of slot migration `name` until the cluster confirms who owns the
+    /// slots, because the target has all data and may own them from now on. Returns false if the
+    /// pause or the migration has already ended.
     fn hold_writes_for_grant(&mut self, name: NodeId, until_ms: u64) -> bool {
         if self.server.now.mono_ms() >= until_ms {
             return false;
@@ -342,7 +349,8 @@ impl Worker {
         export.map(|export| lock(&export.departures[self.server.id]).end()).is_some()
     }
 
-    /// Unregisters an export on this worker: stops sending and resumes the writes that it paused.
+    /// Unregisters the outgoing slot migration `name` on this worker: stops sending and resumes the
+    /// writes that it paused.
     pub fn end_export(&mut self, name: NodeId) {
         let Some(cluster) = &mut self.cluster else { return };
         let ended = cluster.moves.leaving.extract_if(.., |leaving| leaving.name == name);

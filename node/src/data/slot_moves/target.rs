@@ -30,9 +30,10 @@ pub struct IncomingMigration {
     name: NodeId,
     slots: SlotSet,
     arrival: SlotImporter,
-    /// When progress was last reported to the control thread.
+    /// When the progress of an incoming slot migration was last reported to the cluster's control
+    /// thread.
     told_ms: u64,
-    /// The migration has failed, and its keys are being deleted.
+    /// The incoming slot migration has failed, and its keys are being deleted.
     is_over: bool,
 }
 
@@ -190,8 +191,9 @@ async fn begin(
     Err(NO_MOVE)
 }
 
-/// Handles READY, which says that everything was sent. Returns once the AOF has the imported keys,
-/// and the replicas too unless they take more than [`REPLICAS_MS`].
+/// Handles CLUSTER SYNCSLOTS READY, with which the source of slot migration `name` says that it has
+/// sent everything. Returns once the AOF has the imported keys, and the replicas too unless they
+/// take more than [`REPLICAS_MS`].
 async fn finish(worker: &WorkerHandle, name: NodeId) -> Result<(), Error> {
     let is_here = move |worker: &mut Worker| worker.arriving(name).is_some();
     if on_all_workers(worker, is_here).await.contains(&false) {
@@ -415,8 +417,8 @@ impl Worker {
         }
     }
 
-    /// Returns an import key space whose snapshot is unfinished, if any. Imported keys come first
-    /// in a snapshot.
+    /// Returns the keys imported by a slot migration that the running snapshot has not finished
+    /// writing, if any. Imported keys come first in a snapshot.
     pub fn captured_arrival(&mut self) -> Option<&mut Keyspace> {
         self.arriving_keyspaces().find(|keyspace| snapshot::is_under_way(keyspace))
     }

@@ -13,18 +13,21 @@ use ringfort_server::{Flow, Role, Wait, lock};
 
 use super::super::worker::{Connection, Worker};
 
-/// The backlog of all workers together at which writes are delayed. It absorbs bursts.
+/// The unsent bytes of a slot migration, over all workers, at which client writes are delayed. This
+/// absorbs bursts.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
-/// The backlog of one worker at which writes are delayed after its sweep. This much may be left to
-/// send when all writes are paused for the handover.
+/// The unsent bytes of a slot migration on one worker at which client writes are delayed once that
+/// worker has scanned all its keys. This much may be left to send when all writes are paused for
+/// the handover.
 const SWEPT_BACKLOG_BYTES_MAX: usize = 256 << 10;
 
-/// Delayed commands are retried after this time.
+/// Writes that are delayed by a lagging slot migration are retried after this time.
 const RETRY_MS: u64 = 1;
 
 impl Worker {
-    /// Makes the connection wait if its command writes to a slot whose export is behind.
+    /// Makes the connection wait if its command writes to a slot whose outgoing migration has too
+    /// much unsent data. Returns `None` if it may proceed.
     #[cold]
     pub fn throttle_for_export(
         &mut self,
@@ -55,8 +58,8 @@ impl Worker {
         Some(Flow::Wait(Wait::Backlog))
     }
 
-    /// Returns whether the backlog of `departure` is large enough to delay writers, provided the
-    /// target is not stalled.
+    /// Returns whether one worker's unsent slot migration data (`departure`) is large enough to
+    /// delay writers, provided the target is not stalled.
     pub(super) fn is_export_behind(&self, departure: &SlotExporter) -> bool {
         // Writers must slow down well before the export fails.
         let limit = self.server.settings.output_replica;

@@ -130,7 +130,7 @@ fn irregular(field: &str) -> Option<(&'static str, MetricKind, f64)> {
 
 /// The metric mapping for numbered INFO fields with several values, such as `db0:keys=1,expires=0`.
 pub struct Record {
-    /// The field name without its number.
+    /// The name of a numbered INFO field without its number, such as `db` for `db0`.
     pub field: &'static str,
     pub labels: &'static [(&'static str, Label)],
     /// For each value: its name in the record, the metric name, the metric type and the unit

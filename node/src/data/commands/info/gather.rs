@@ -98,7 +98,8 @@ pub struct Summary {
     pub detached_tables: usize,
     /// The memory used by the workers' Lua states.
     pub scripts_bytes: usize,
-    /// See [`ringfort_core::keyspace::snapshot::handed_over_bytes`].
+    /// The bytes of old values that writes have buffered for the running snapshot and that it has
+    /// not taken yet; see [`ringfort_core::keyspace::snapshot::handed_over_bytes`].
     pub handed_over_bytes: usize,
     /// The highest CPU share among running defragmentation passes. The next field is their longest
     /// duration.

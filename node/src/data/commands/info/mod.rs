@@ -80,7 +80,8 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| reply.verbatim("txt", &text)))
 }
 
-/// See [`Role::describe`].
+/// Collects a data node's status, such as its INFO text, for metrics and the dashboard; see
+/// [`Role::describe`].
 pub async fn describe(http_client: &HttpClient<Worker>) -> Description {
     let used_bytes = used_memory::before_task(&http_client.client).await;
     let worker = &http_client.client.worker;

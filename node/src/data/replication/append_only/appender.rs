@@ -40,28 +40,32 @@ const DELAYED_US: u64 = 2_000_000;
 
 const RETRY: Duration = Duration::from_millis(100);
 
-/// How many microseconds a worker spins while another one is writing, before it defers its replies.
+/// How many microseconds a worker spins while another one is writing the AOF, before it defers its
+/// replies.
 const SPIN_US: u64 = 20;
 
 pub struct Appender {
     log: Arc<Log>,
-    /// The open incremental file, locked during a write. `None` once the appender has finished.
+    /// The open incremental AOF file, locked during a write. `None` once the appender has finished.
     output: Mutex<Option<IncrementWriter>>,
-    /// Incremental files started by rewrites. Each takes over at its own log offset.
+    /// Incremental AOF files started by rewrites. Each becomes the current file at its own
+    /// replication log offset.
     next: Mutex<VecDeque<IncrementWriter>>,
-    /// Files that were written to since the last sync began, oldest first.
+    /// AOF files that were written to since the last fsync began, oldest first.
     unsynced: Mutex<Vec<Arc<File>>>,
-    /// Held during a sync.
+    /// Held during an fsync of the AOF.
     syncing: Mutex<()>,
-    /// The log offset up to which the files are written. `synced` is the offset up to which they
-    /// are synced.
+    /// The replication log offset up to which the AOF is written. `synced` is the offset up to
+    /// which it is fsynced.
     written: AtomicU64,
     synced: AtomicU64,
-    /// The log offset at which the appender was closed, or `u64::MAX` while it is open.
+    /// The replication log offset at which the AOF appender was closed, or `u64::MAX` while it is
+    /// open.
     last: AtomicU64,
-    /// A manifest lists the files together with a base, so a restart would load them.
+    /// Whether the AOF manifest lists this appender's files together with a base file, so that a
+    /// restart would load them.
     has_base: AtomicBool,
-    /// An [`AppendFsync`].
+    /// The `appendfsync` policy, as an [`AppendFsync`].
     policy: AtomicU8,
     is_stamped: AtomicBool,
     is_disk_busy: AtomicBool,
@@ -69,12 +73,14 @@ pub struct Appender {
     syncer: HelperThread,
     pub(super) gather: GroupCommit,
     workers: Vec<Waker>,
-    /// A bitmap of the waiting workers. The highest bit represents all workers from that index up.
+    /// A bitmap of the workers to wake when the AOF advances or fails. The highest bit represents
+    /// all workers from that index up.
     waiting: AtomicU64,
-    /// A bitmap of the failing steps. Changed only while `failure` is locked.
+    /// A bitmap of the AOF operations that are failing: preallocation, write or fsync. Changed only
+    /// while `failure` is locked.
     failing: AtomicU8,
     failure: Mutex<String>,
-    /// Called when the set of failing steps changes.
+    /// Called when an AOF operation (preallocation, write or fsync) starts or stops failing.
     tell: Box<dyn Fn() + Send + Sync>,
     pub figures: AppenderStats,
 }
@@ -82,15 +88,15 @@ pub struct Appender {
 /// AOF statistics for INFO and LATENCY.
 #[derive(Default)]
 pub struct AppenderStats {
-    /// The size of the open incremental file.
+    /// The size of the open incremental AOF file.
     pub open_bytes: AtomicU64,
-    /// The total size of the base and the earlier incremental files.
+    /// The total size of the AOF's base file and its earlier incremental files.
     pub closed_bytes: AtomicU64,
     pub is_syncing: AtomicBool,
     pub delayed_syncs: AtomicU64,
     pub failed_syncs: AtomicU64,
-    /// The slowest write since the value was last read. `slowest_sync_us` counts only syncs that
-    /// replies waited for.
+    /// The duration of the slowest AOF write since the value was last read. `slowest_sync_us`
+    /// counts only fsyncs that replies waited for.
     pub slowest_write_us: AtomicU64,
     pub slowest_sync_us: AtomicU64,
 }
@@ -98,7 +104,8 @@ pub struct AppenderStats {
 /// An AOF operation that can fail.
 #[derive(Clone, Copy)]
 enum AofOperation {
-    /// Preallocating disk space. Writes that were already accepted are still stored.
+    /// Preallocating disk space for the AOF. If this fails, writes that were already accepted are
+    /// still stored.
     Room = 1,
     Write = 2,
     Sync = 4,
@@ -176,8 +183,8 @@ impl Appender {
         Ok(appender)
     }
 
-    /// Updates the settings. `is_disk_busy` means that a snapshot is being written, which may stall
-    /// writes.
+    /// Updates the AOF settings. `is_stamped` enables timestamp annotations. `is_disk_busy` means
+    /// that a snapshot is being written, which may stall writes.
     pub(super) fn configure(&self, policy: AppendFsync, is_stamped: bool, is_disk_busy: bool) {
         self.is_stamped.store(is_stamped, Relaxed);
         self.is_disk_busy.store(is_disk_busy, Relaxed);
@@ -187,7 +194,7 @@ impl Appender {
         }
     }
 
-    /// Tells the threads to store the log up to its current end and then exit.
+    /// Tells the AOF threads to store the replication log up to its current end and then exit.
     pub(super) fn close(&self) {
         self.last.store(self.log.end(), SeqCst);
         self.writer.call();
@@ -210,7 +217,8 @@ impl Appender {
         }
     }
 
-    /// Makes [`Appender::stored`] reach `end`, by writing now or by waking the writer thread.
+    /// Gets the replication log into the AOF up to offset `end` (see [`Appender::stored`]), by
+    /// writing now or by waking the writer thread.
     #[inline]
     pub(super) fn store(&self, end: u64) {
         if self.stored() >= end || self.fails(AofOperation::Write) {
@@ -224,14 +232,15 @@ impl Appender {
         }
     }
 
-    /// Returns the log offset up to which writes are stored well enough to be acknowledged to
-    /// clients.
+    /// Returns the replication log offset up to which the AOF has stored writes well enough, under
+    /// `appendfsync`, to acknowledge them to clients.
     #[inline]
     pub(super) fn stored(&self) -> u64 {
         if self.is(AppendFsync::Always) { &self.synced } else { &self.written }.load(Acquire)
     }
 
-    /// Returns whether a failure currently keeps [`Appender::stored`] from advancing.
+    /// Returns whether an AOF failure currently keeps further writes from being acknowledged; see
+    /// [`Appender::stored`].
     pub(super) fn is_stuck(&self) -> bool {
         self.fails(AofOperation::Write)
             || self.is(AppendFsync::Always) && self.fails(AofOperation::Sync)
@@ -298,8 +307,8 @@ impl Appender {
         self.last.load(SeqCst) != u64::MAX
     }
 
-    /// Tries to write the log up to `end` on the calling worker. Returns false if the writer thread
-    /// must do it.
+    /// Tries to write the replication log up to `end` to the AOF on the calling worker. Returns
+    /// false if the writer thread must do it.
     fn write_at_once(&self, end: u64) -> bool {
         let mut since_us = None;
         while self.written.load(Acquire) < end {
@@ -315,8 +324,8 @@ impl Appender {
         true
     }
 
-    /// Writes the log up to its current end and no further, because workers may append faster than
-    /// this can write.
+    /// Writes the replication log to the AOF up to its current end and no further, because workers
+    /// may append faster than this can write.
     fn write(&self, output: &mut Option<IncrementWriter>) -> io::Result<()> {
         let Some(output) = output else { return Ok(()) };
         let began_us = monotonic_us();
@@ -365,8 +374,8 @@ impl Appender {
         true
     }
 
-    /// Records the outcome of a step. If it has started or stopped failing, logs that and notifies
-    /// the waiters.
+    /// Records the outcome of an AOF operation. If it has started or stopped failing, logs that and
+    /// notifies the waiting workers.
     fn note(&self, step: AofOperation, outcome: &io::Result<()>) {
         if outcome.is_err() == self.fails(step) {
             return;
@@ -391,23 +400,24 @@ impl Appender {
 
 /// Methods that block on the disk. Workers must not call them.
 impl Appender {
-    /// Writes the log up to its current end.
+    /// Writes the replication log to the AOF, up to its current end.
     pub(super) fn write_all(&self) -> io::Result<()> {
         self.write(&mut lock(&self.output))
     }
 
-    /// Writes and syncs the log up to its current end.
+    /// Writes the replication log to the AOF, up to its current end, and fsyncs it.
     pub(super) fn flush(&self) -> io::Result<()> {
         self.write_all().and(self.sync())
     }
 
-    /// Returns the size of the preallocated reserve, which the next incremental file needs too.
+    /// Returns the disk space preallocated past the end of the AOF, which the next incremental file
+    /// needs too.
     pub(super) fn room_bytes(&self) -> u64 {
         lock(&self.output).as_ref().map_or(0, |output| output.room_bytes)
     }
 
-    /// Flushes, then appends and syncs a final line that `line` builds from the checksum of all
-    /// files.
+    /// Flushes the AOF, then appends and fsyncs a final line that `line` builds from the checksum
+    /// of all AOF files.
     pub(super) fn flush_with(&self, line: impl FnOnce(u64) -> String) -> io::Result<()> {
         self.flush()?;
         if let Some(output) = &mut *lock(&self.output) {
@@ -432,7 +442,7 @@ impl Appender {
         self.figures.closed_bytes.store(bytes, Relaxed);
     }
 
-    /// Syncs everything that has been written.
+    /// Fsyncs everything that has been written to the AOF.
     fn sync(&self) -> io::Result<()> {
         let _alone = lock(&self.syncing);
         let written = self.written.load(Acquire);
@@ -457,8 +467,8 @@ impl Appender {
         Ok(())
     }
 
-    /// The writer thread's loop. Both threads ignore errors, which [`Appender::note`] has already
-    /// reported.
+    /// The loop of the thread that writes the AOF. Like the fsync thread it ignores errors, which
+    /// [`Appender::note`] has already reported.
     fn run_writer(&self) {
         // This first write detects a full disk.
         let _ = self.write_all();

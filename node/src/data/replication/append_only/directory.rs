@@ -23,7 +23,8 @@ use crate::startup::temporary_files;
 #[derive(Clone, Debug)]
 pub struct AofDirectory {
     pub layout: AofLayout,
-    /// See [`AppendOnly::known_files`](super::AppendOnly).
+    /// The absolute paths of the AOF files that this process has loaded or written; see
+    /// [`AppendOnly::known_files`](super::AppendOnly).
     known_files: Arc<Mutex<HashSet<PathBuf>>>,
 }
 
@@ -48,7 +49,7 @@ impl AofDirectory {
         paths.into_iter().find(|path| path.exists())
     }
 
-    /// Reads the manifest. Returns an empty one if the file does not exist.
+    /// Reads the AOF manifest. Returns an empty one if the file does not exist.
     pub fn read(&self) -> Result<Manifest, String> {
         let path = self.layout.manifest_path();
         match fs::read(&path) {
@@ -90,7 +91,7 @@ impl AofDirectory {
         Ok(manifest)
     }
 
-    /// Replaces the manifest atomically and durably.
+    /// Replaces the AOF manifest atomically and durably.
     pub fn write(&self, manifest: &Manifest) -> io::Result<()> {
         self.make()?;
         let temporary = self.path(&format!("temp-{}.manifest", self.layout.file));
@@ -105,7 +106,7 @@ impl AofDirectory {
         }
     }
 
-    /// Checks that a rewrite could begin if the working directory were `dir`.
+    /// Checks that an AOF rewrite could begin if the working directory were `dir`.
     pub fn probe(mut self, dir: &Path) -> io::Result<()> {
         self.layout.directory = dir.join(&self.layout.directory);
         self.make()?;
@@ -157,7 +158,8 @@ impl AofDirectory {
         std::path::absolute(&path).unwrap_or(path)
     }
 
-    /// Records the files that a rewrite is about to create and that no manifest lists yet.
+    /// Records in a journal the files that an AOF rewrite is about to create and that no manifest
+    /// lists yet, so that they can be deleted after a crash.
     pub fn open_journal(
         &self,
         base: &ManifestEntry,
@@ -224,7 +226,8 @@ impl AofDirectory {
     ) -> io::Result<()> {
         /// The size of the read buffer.
         const READ_BYTES: usize = 256 << 10;
-        /// Sync after this many bytes, because a large sync can stall the syncs of other files.
+        /// Fsync the new AOF base after this many bytes, because a large fsync can stall those of
+        /// other files.
         const SYNCED_BYTES: u64 = 32 << 20;
         let mut snapshot = BufReader::with_capacity(READ_BYTES, File::open(snapshot.path())?);
         let temporary = Temporary::new();

@@ -18,34 +18,37 @@ use super::super::lock;
 
 #[derive(Default)]
 pub struct GroupCommit {
-    /// The total number of replies that have waited for a sync.
+    /// The total number of replies that have waited for an fsync of the AOF.
     kept: AtomicU64,
-    /// The value of `kept` at which the syncing thread is woken.
+    /// The total count of waiting replies (`kept`) at which the AOF's fsync thread is woken.
     wanted: AtomicU64,
     thread: OnceLock<Thread>,
     past: Mutex<LastSync>,
 }
 
-/// Measurements of the last sync, used to predict the next batch.
+/// Measurements of the last AOF fsync, used to predict how many replies the next group commit
+/// covers.
 #[derive(Default)]
 struct LastSync {
-    /// The value of `kept` when the last sync began to write.
+    /// The total count of waiting replies (`kept`) when the last AOF group commit began to write.
     begun_at: u64,
-    /// The number of replies that waited for the last sync or began to wait during it.
+    /// The number of replies that waited for the last AOF fsync or began to wait during it.
     expected: u64,
     took_us: u64,
-    /// How many consecutive times the expected clients did not arrive in time. The next `rests`
-    /// syncs do not wait for them.
+    /// How many consecutive AOF group commits waited in vain for the expected clients to write. The
+    /// next `rests` commits do not wait for them.
     misses: u32,
     rests: u32,
 }
 
-/// The bounds on how long a sync waits for clients, in microseconds. It waits as long as the last
-/// sync took, but long enough for many clients to return and short enough not to be noticed.
+/// The bounds on how long an AOF fsync is delayed for more clients to write, in microseconds. It
+/// waits as long as the last fsync took, but long enough for many clients to return and short
+/// enough not to be noticed.
 const WAIT_US: RangeInclusive<u64> = 500..=2000;
 
 impl GroupCommit {
-    /// Counts one more waiting reply, and wakes the syncing thread if the batch is complete.
+    /// Counts one more reply that waits for an AOF fsync, and wakes the fsync thread if the group
+    /// commit's batch is complete.
     #[inline]
     pub fn note_kept(&self) {
         let kept = self.kept.fetch_add(1, SeqCst) + 1;
@@ -56,7 +59,8 @@ impl GroupCommit {
         }
     }
 
-    /// Blocks the syncing thread until the batch is complete or the wait times out.
+    /// Blocks the AOF's fsync thread until the expected number of replies wait for the group
+    /// commit, or the wait times out.
     pub fn gather(&self) {
         let mut past = lock(&self.past);
         if past.rests > 0 {

@@ -103,11 +103,12 @@ async fn reload_files(
     load_all(worker, load_guard, directory, &manifest).await.map(drop)
 }
 
-/// The state after the files that have been loaded so far.
+/// The checksum and replication position of the AOF files that have been loaded so far.
 #[derive(Clone, Copy, Default)]
 struct LoadedFiles {
     checksum: u64,
-    /// The replication offset that the last file ends with, if the files match its checksum.
+    /// The replication position recorded at the end of the last AOF file. `None` if there is none
+    /// or the files do not match its checksum.
     place: Option<AofPosition>,
 }
 
@@ -186,8 +187,8 @@ async fn load_one(
     blocking_io(worker, move || verify_place(&file, from, &run, checksum_before)).await
 }
 
-/// Extends the checksum over a file whose commands begin at `rdb_end`, and compares it with the
-/// one in the file's last line.
+/// Extends the checksum over an AOF file whose commands begin at `rdb_end`, and compares it with
+/// the one stored with the replication position in the file's last line.
 fn verify_place(
     file: &File,
     rdb_end: u64,
@@ -207,14 +208,15 @@ fn verify_place(
     Ok(LoadedFiles { checksum: checksum::extend(call_on, file, place_at..run.whole_bytes)?, place })
 }
 
-/// The result of replaying the commands of one file.
+/// The result of replaying the commands of one AOF file.
 struct ReplayResult {
     /// The file offset after the last complete command or transaction.
     whole_bytes: u64,
     /// The file offset of the first incomplete or invalid command. Inside a transaction it is past
     /// `whole_bytes`.
     broken_at: u64,
-    /// The `#PLACE:` annotation that the file ends with, and its offset in the file.
+    /// The replication position in the `#PLACE:` annotation that the AOF file ends with, if any,
+    /// and the annotation's offset in the file.
     place: Option<(AofPosition, u64)>,
     in_transaction: bool,
 }
@@ -225,7 +227,7 @@ async fn run_commands(
     file: &Arc<File>,
     from: u64,
 ) -> Result<ReplayResult, String> {
-    /// The number of bytes replayed per event loop iteration.
+    /// The number of AOF bytes replayed per event loop iteration.
     const FED_BYTES: usize = 128 << 10;
     let waker = worker.borrow().server.mailbox.waker().clone();
     let mut source = FileSource::new(Arc::clone(file), from, waker);

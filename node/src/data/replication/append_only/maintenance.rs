@@ -30,8 +30,8 @@ impl Worker {
         appender.configure(policy, persistence.aof_timestamp_enabled, snapshot.busy);
     }
 
-    /// Records AOF latencies, and holds the link to the primary while the AOF fails or lags. Runs
-    /// periodically on worker 0.
+    /// Records AOF latencies, and suspends applying the primary's stream while the AOF fails or
+    /// lags. Runs periodically on worker 0.
     pub fn watch_append_only(&mut self) {
         let appender = self.shared.replication.append_only.appender();
         if let Some(figures) = appender.as_ref().map(|appender| &appender.figures) {

@@ -52,11 +52,12 @@ use output::IncrementWriter;
 #[derive(Default)]
 pub struct AppendOnly {
     appender: Mutex<Option<Arc<Appender>>>,
-    /// Incremented under the lock of `appender` whenever that changes. Each worker caches both.
+    /// A counter incremented, under the lock of `appender`, whenever the AOF appender changes. Each
+    /// worker caches both.
     generation: AtomicU64,
-    /// The last reason for which writes were refused.
+    /// The last AOF error because of which writes were refused.
     failure: Mutex<String>,
-    /// Lock order: lock this before [`Replication::snapshot`].
+    /// The status of AOF rewrites. Lock order: lock this before [`Replication::snapshot`].
     pub report: Mutex<RewriteReport>,
     /// The absolute paths of the files that this process has loaded or written. A rewrite makes
     /// only these obsolete: the data of any other file was never in memory.
@@ -98,7 +99,7 @@ impl AppendOnly {
         self.generation.load(Acquire)
     }
 
-    /// Rejects or allows writes, depending on whether the current appender is failing.
+    /// Rejects or allows client writes, depending on whether the AOF is currently failing.
     fn update_restriction(&self, replication: &Replication) {
         let appender = lock(&self.appender);
         let failure = appender.as_ref().and_then(|appender| appender.failure());

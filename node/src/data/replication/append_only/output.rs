@@ -13,7 +13,8 @@ use ringfort_replication::log::Reader;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 
-/// The maximum number of buffers per vectored write. Each is at most one log block.
+/// The maximum number of buffers per vectored write to the AOF. Each is at most one block of the
+/// replication log.
 const WRITE_PIECES_MAX: usize = 16;
 
 /// Between one and two times this many bytes are preallocated past the end of the file. A full disk
@@ -26,22 +27,25 @@ const ROOM_BYTES_MIN: u64 = 16 << 10;
 pub struct IncrementWriter {
     pub file: Arc<File>,
     pub file_bytes: u64,
-    /// The size that the file can reach even if the disk is full.
+    /// The size that the AOF file can reach even if the disk is full, thanks to preallocation.
     reserved_bytes: u64,
-    /// The size of the reserve. It never shrinks, so a disk that fills up is still noticed early.
+    /// The disk space to keep preallocated past the end of the AOF. It never shrinks, so a disk
+    /// that fills up is still noticed early.
     pub room_bytes: u64,
-    /// The [checksum](super::checksum) of everything that precedes this value's first write.
+    /// The [checksum](super::checksum) of all AOF data that precedes this writer's first write.
     pub checksum_before: u64,
-    /// The CRC and the length of all writes since then.
+    /// The CRC of the bytes that this writer has appended to the AOF. `written_bytes` is their
+    /// length.
     written_crc: u64,
     written_bytes: u64,
     reader: Reader,
     sieve: AofFilter,
-    /// Data read from the log but not yet written.
+    /// Data read from the replication log but not yet written to the AOF.
     rest: VecDeque<Bytes>,
     /// The last timestamp annotation written, in Unix seconds (`aof-timestamp-enabled`).
     stamped_s: Option<i64>,
-    /// The data read so far ends with a complete command, outside a transaction.
+    /// Whether the data read so far for the AOF ends with a complete command, outside a
+    /// transaction.
     is_whole: bool,
 }
 
@@ -65,18 +69,18 @@ impl IncrementWriter {
         }
     }
 
-    /// Returns the log offset read so far. After a successful [`IncrementWriter::write`] it is also
-    /// the offset written.
+    /// Returns the replication log offset read so far for the AOF. After a successful
+    /// [`IncrementWriter::write`] it is also the offset written.
     pub fn offset(&self) -> u64 {
         self.reader.offset()
     }
 
-    /// The checksum of all files, up to the last byte written.
+    /// Returns the checksum of all AOF files, up to the last byte written.
     pub fn checksum(&self) -> u64 {
         crc64::combine(self.checksum_before, self.written_crc, self.written_bytes)
     }
 
-    /// Queues bytes that are not part of the log to be written next.
+    /// Queues bytes that are not part of the replication log to be written to the AOF next.
     pub fn add(&mut self, bytes: Vec<u8>) {
         self.rest.push_back(bytes.into());
     }
@@ -101,7 +105,7 @@ impl IncrementWriter {
         }
     }
 
-    /// Extends the preallocated reserve if necessary. Fails if the disk is full.
+    /// Extends the disk space preallocated for the AOF if necessary. Fails if the disk is full.
     pub fn keep_room(&mut self) -> io::Result<()> {
         if self.reserved_bytes <= self.file_bytes + self.room_bytes {
             self.room_bytes = self.room_bytes.max(affordable_room(&self.file));
@@ -146,8 +150,8 @@ impl IncrementWriter {
     }
 }
 
-/// Returns a reserve size in bytes that leaves most of the free space to the base and to other
-/// files.
+/// Returns how many bytes to preallocate for an incremental AOF file, leaving most of the free disk
+/// space to the base and to other files.
 pub fn affordable_room(file: &File) -> u64 {
     // Some file systems report no size.
     let disk = fstatvfs(file).ok().filter(|disk| disk.f_blocks > 0);

@@ -19,30 +19,31 @@ use crate::data::worker::{Connection, Worker};
 
 #[derive(Default)]
 pub struct HeldReplies {
-    /// The appender that the offsets below refer to, followed by its [`AppendOnly::generation`].
+    /// This worker's cached AOF appender, which its held replies wait for, or `None` without an
+    /// AOF. The next field is its [`AppendOnly::generation`].
     appender: Option<Arc<Appender>>,
     generation: u64,
-    /// The held replies, ordered by offset.
+    /// The replies held back until the AOF has their writes, ordered by replication log offset.
     replies: VecDeque<Reply>,
-    /// The end of the log when this worker last checked. It covers all writes answered in this
-    /// iteration.
+    /// The end of the replication log when this worker last checked. It covers all writes answered
+    /// in this event loop iteration.
     log_end: u64,
-    /// The log offset whose sync WAITAOF or the primary is waiting for. `synced_seen` is the last
-    /// synced offset reported to them.
+    /// The replication log offset whose fsync to the AOF a WAITAOF client or the primary is waiting
+    /// for, if any. `synced_seen` is the last synced offset reported to them.
     awaited: Option<u64>,
     synced_seen: Option<u64>,
 }
 
 struct Reply {
-    /// The reply may be sent once the log is stored up to this offset.
+    /// The reply may be sent once the AOF has stored the replication log up to this offset.
     offset: u64,
     token: Token,
     bytes: Vec<u8>,
 }
 
 impl HeldReplies {
-    /// Returns whether there is work to do: a held reply can be released, an awaited sync has
-    /// advanced, or the appender has changed.
+    /// Returns whether the AOF has made work for this worker: a held reply can be released, an
+    /// awaited fsync has advanced, or the appender has changed.
     #[inline]
     pub fn has_news(&self, file: &AppendOnly) -> bool {
         let Some(appender) = &self.appender else { return false };

@@ -29,16 +29,16 @@ use crate::disk::rename;
 /// The state of AOF rewrites, as reported by INFO.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RewriteReport {
-    /// When the running rewrite started, in monotonic milliseconds. `None` if none is running.
+    /// When the running AOF rewrite started, in monotonic milliseconds. `None` if none is running.
     pub since_ms: Option<u64>,
-    /// A rewrite is to start as soon as possible.
+    /// An AOF rewrite is to start as soon as possible.
     pub is_scheduled: bool,
     pub last_took_s: Option<u64>,
-    /// After a failure, the next rewrite waits until this time, in monotonic milliseconds.
+    /// After a failure, the next AOF rewrite waits until this time, in monotonic milliseconds.
     rests_until_ms: u64,
     pub rewrites: u64,
     pub failures_in_a_row: u64,
-    /// The total size of all files after the last rewrite or at startup.
+    /// The total size of all AOF files after the last rewrite or at startup.
     pub base_bytes: u64,
 }
 
@@ -84,8 +84,9 @@ impl Worker {
 }
 
 /// Restarts the AOF with the just-loaded RDB file of a full sync as its base. Call this on the
-/// link's worker, with the streamer claimed, before the stream resumes. Returns false if the file
-/// was not used; an enabled AOF then gets a rewrite.
+/// worker with the link to the primary, while holding the exclusive right to take a snapshot,
+/// before the stream resumes. Returns false if the file was not used; an enabled AOF then gets a
+/// rewrite.
 pub async fn begin_with(worker: &WorkerHandle, received: &Path) -> bool {
     let config = Arc::clone(&worker.borrow().config);
     if !config.persistence.appendonly || !config.persistence.aof_use_rdb_preamble {
@@ -109,18 +110,20 @@ pub async fn begin_with(worker: &WorkerHandle, received: &Path) -> bool {
     }
 }
 
-/// One AOF rewrite. Its creator must have claimed the streamer.
+/// One AOF rewrite. Its creator must hold the exclusive right to take a snapshot.
 pub(super) struct Rewrite {
     directory: AofDirectory,
-    /// Whether the log continues in an incremental file after the base.
+    /// Whether later writes are appended to an incremental AOF file after the rewritten base.
     is_logged: bool,
-    /// The appender that writes the log. A first rewrite has one only from its snapshot point on.
+    /// The appender that writes the AOF during this rewrite. The rewrite that starts an AOF has one
+    /// only from its snapshot point on.
     appender: Option<Arc<Appender>>,
     is_first: bool,
-    /// The generation of the node's appender when the rewrite began.
+    /// The AOF appender's change counter when the rewrite began.
     generation: u64,
-    /// [`AppenderStats::failed_syncs`](super::appender::AppenderStats) at the snapshot point;
-    /// `None` before it.
+    /// The count of failed AOF fsyncs
+    /// ([`AppenderStats::failed_syncs`](super::appender::AppenderStats)) at the rewrite's snapshot
+    /// point; `None` before it.
     failed_syncs: Option<u64>,
 }
 
@@ -146,7 +149,8 @@ impl Rewrite {
         }
     }
 
-    /// Runs the rewrite, records its outcome, and releases the streamer.
+    /// Runs the AOF rewrite, records its outcome, and releases the exclusive right to take a
+    /// snapshot.
     pub(super) async fn run(mut self, worker: &WorkerHandle) -> Result<(), String> {
         crate::notice!("Background append only file rewriting started");
         let result = self.write(worker, None).await;
@@ -185,8 +189,8 @@ impl Rewrite {
         self.appender.inspect(|appender| appender.note_base());
     }
 
-    /// Writes the new files and returns their total size. `received` is an existing RDB file to use
-    /// as the base.
+    /// Writes the new AOF files and returns their total size. `received` is an existing RDB file to
+    /// use as the base.
     async fn write(
         &mut self,
         worker: &WorkerHandle,
@@ -257,7 +261,8 @@ impl Rewrite {
         blocking_io(worker, finish).await
     }
 
-    /// Directs the log after the snapshot point to `file`. Called at that point.
+    /// Makes `file` the incremental AOF file for the writes after a rewrite's snapshot point.
+    /// Called at that point.
     fn go_on(
         &mut self,
         worker: &Worker,
@@ -329,11 +334,12 @@ struct RewriteFiles {
     /// The manifest with the new incremental file, but without the new base.
     manifest: Manifest,
     base: ManifestEntry,
-    /// `None` if the log does not continue in a file.
+    /// The new incremental file of an AOF rewrite. `None` if no writes are appended after the base.
     increment: Option<(ManifestEntry, File)>,
 }
 
-/// Names the new files and creates the increment. `appender` is `None` for a first rewrite.
+/// Names the new files of an AOF rewrite and creates the incremental one. `appender` is `None` for
+/// the rewrite that starts an AOF.
 fn begin(
     directory: &AofDirectory,
     is_rdb: bool,

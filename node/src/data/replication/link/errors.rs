@@ -27,14 +27,15 @@ use crate::startup::temporary_files;
 /// One worker's state for errors of replicated commands.
 #[derive(Default)]
 pub struct StreamErrors {
-    /// A handler cannot reach the connection, so the link picks this up before it runs or logs
-    /// anything else.
+    /// The error of a replicated command that must break the replication link. A command handler
+    /// cannot reach the connection, so the link picks this up before it runs or logs anything else.
     pending: Option<FatalError>,
     /// Validates commands without applying them. Created on first use.
     dry_run: Option<Box<DryRun>>,
 }
 
-/// Why the last command must break its link.
+/// An error of a command from the primary or the AOF that must end the replication link or the
+/// replay.
 struct FatalError {
     reason: String,
     /// Whether the command came from the AOF. During DEBUG LOADAOF a worker can have both a link
@@ -118,8 +119,8 @@ impl Worker {
         }
     }
 
-    /// Breaks the link if its last command failed in a way that requires it, and takes that command
-    /// out of the offset. Returns whether it did.
+    /// Closes the replication link if its last command failed in a way that requires it, and
+    /// excludes that command from the replication offset. Returns whether it did.
     #[inline]
     pub(super) fn break_link_after_error(&mut self, connection: &mut Connection) -> bool {
         let Some(link) = connection.purpose.link_mut() else { return false };

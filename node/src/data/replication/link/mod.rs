@@ -72,8 +72,8 @@ pub struct Following {
     /// The first PSYNC carries FAILOVER: this node was the primary and asks the target to take
     /// over.
     pub failover: bool,
-    /// The delay before the next attempt. It is skipped if the last link came up and the primary
-    /// was not at fault.
+    /// The delay before the next attempt to connect to the primary. It is skipped if the last link
+    /// came up and the primary was not at fault.
     pub backoff: Backoff,
     pub linked: bool,
     /// The last link ended because the primary sent something that could not be applied.
@@ -86,7 +86,7 @@ pub struct LinkReport {
     pub host: String,
     pub port: u16,
     pub state: LinkState,
-    /// When the link went down, in monotonic milliseconds.
+    /// When the link to the primary went down, in monotonic milliseconds.
     pub down_since_ms: u64,
     pub sync_total_bytes: u64,
     pub sync_read_bytes: u64,
@@ -120,7 +120,7 @@ impl LinkState {
 }
 
 impl LinkReport {
-    /// Resets the report for a new primary, with the link still down.
+    /// Resets the replication status that INFO reports for a new primary, with the link still down.
     pub fn begin(&mut self, host: String, port: u16) {
         self.host = host;
         self.port = port;
@@ -136,26 +136,31 @@ impl LinkReport {
 /// The replication state of a connection to the primary.
 pub struct PrimaryLink {
     phase: LinkPhase,
-    /// The call to complete when the connection has closed.
+    /// The ID of the one-shot wait to complete when the connection to the primary has closed.
     ended: u64,
-    /// The bytes of commands that have started but are not in the log yet.
+    /// The bytes of commands from the primary that have started but are not in this replica's
+    /// replication log yet.
     unapplied: Vec<u8>,
-    /// The number of stream bytes whose commands have started.
+    /// The number of bytes of the primary's stream whose commands have started to run.
     begun_bytes: u64,
-    /// The part of `begun_bytes` up to the last command boundary outside a transaction.
+    /// The number of bytes of the primary's stream whose commands have started, up to the last
+    /// command boundary outside a transaction.
     whole_bytes: u64,
-    /// The value of `whole_bytes` before the last command, in case that command fails.
+    /// The position in the primary's stream (`whole_bytes`) before the last command, to return to
+    /// if that command fails.
     whole_bytes_before_last: u64,
     logged_bytes: u64,
     /// The input being run contained a GETACK. `ack_asked_at` is the stream position that must be
     /// applied before it is answered.
     ack_asked: bool,
     ack_asked_at: Option<u64>,
-    /// A command of the stream has been skipped. This is logged only once.
+    /// Whether a command of the primary's stream has been skipped. This is logged only once.
     has_skipped: bool,
-    /// No further commands are started for now.
+    /// Whether the replication link is suspended, so that no further commands from the primary are
+    /// started.
     held: bool,
-    /// The socket is closed. The connection is removed once its started commands have been applied.
+    /// The socket to the primary is closed. The connection is removed once its started commands
+    /// have been applied.
     closing: bool,
     sent_ms: u64,
     last_io_ms: u64,
@@ -168,7 +173,8 @@ pub struct PrimaryLink {
 enum LinkPhase {
     Handshake(Box<Handshake>),
     Receive(Box<Receive>),
-    /// The received snapshot is being installed. Further input waits.
+    /// The snapshot received in a full sync is being installed. Further input from the primary
+    /// waits.
     Finishing,
     Stream,
 }
@@ -237,8 +243,9 @@ fn is_drained(connection: &Connection) -> bool {
     connection.wait != Wait::Task
 }
 
-/// Suspends the link until [`release`], after its started commands have finished. The data then
-/// matches the end of the log. The hold also applies to a link that is established later.
+/// Suspends the link to the primary until [`release`], after its started commands have finished.
+/// The data then matches the end of the replication log. This also applies to a link that is
+/// established later.
 pub async fn hold(worker: &WorkerHandle) {
     on_worker(worker, 0, |worker| worker.replication.link_holds += 1).await;
     while !on_worker(worker, 0, |worker| worker.link_is_drained()).await {
@@ -525,7 +532,8 @@ impl Worker {
         }
     }
 
-    /// Buffers the bytes of started commands until they can be appended to the log.
+    /// Buffers the bytes of started commands from the primary until they can be appended to the
+    /// replication log.
     pub fn note_begun(&mut self, connection: &mut Connection, bytes: &[u8]) {
         let Some(link) = connection.purpose.link_mut() else { return };
         if link.is_file() {
@@ -589,7 +597,8 @@ impl Worker {
         }
     }
 
-    /// Ends the link because the stream cannot be applied. The data and the offset stay unchanged.
+    /// Closes the link to the primary because its stream cannot be applied. The data and the
+    /// replication offset stay unchanged.
     pub fn break_link(&mut self, index: u32, connection: &mut Connection, reason: &str) {
         if connection.purpose.link_mut().is_some_and(|link| link.refuse_file(reason)) {
             return;
@@ -628,7 +637,7 @@ impl Worker {
         false
     }
 
-    /// Cleans up after the link's connection has closed.
+    /// Cleans up after the connection to the primary has closed.
     pub fn forget_link(&mut self, connection: &mut Connection) {
         self.settle_link(connection);
         let Some(link) = connection.purpose.take_link() else { return };
@@ -668,8 +677,8 @@ impl Worker {
         drained
     }
 
-    /// Starts closing the link, if there is one. It has ended once [`Worker::has_link`] returns
-    /// false.
+    /// Starts closing the link to the primary, if there is one. It has ended once
+    /// [`Worker::has_link`] returns false.
     pub fn close_link(&mut self) {
         if let Some(index) = self.replication.link_index {
             self.close_connection(index);

@@ -42,23 +42,25 @@ pub(super) struct Receive {
 
 pub(super) enum Sink {
     Workers(Box<Loader>),
-    /// A file that keeps a temporary name until its data is installed, because a save may overwrite
-    /// `dbfilename` at any time.
+    /// The RDB of a full sync goes to a file. It keeps a temporary name until its data is
+    /// installed, because a save may overwrite `dbfilename` at any time.
     File {
         sink: FileSink,
-        /// The call that is completed with the result of writing the file.
+        /// The ID of the one-shot wait that is completed with the result of writing a full sync's
+        /// RDB file.
         call: u64,
         done: Answer,
         path: PathBuf,
     },
 }
 
-/// Backpressure: the link stops receiving while more than this many bytes wait to be written to the
-/// file.
+/// Backpressure: a replica stops receiving a full sync while more than this many bytes wait to be
+/// written to the RDB file.
 const FILE_QUEUE_BYTES_MAX: usize = 8 << 20;
 
 impl Receive {
-    /// Returns whether the payload arrives faster than it can be loaded or written to disk.
+    /// Returns whether the RDB of a full sync arrives faster than it can be loaded or written to
+    /// disk.
     pub(super) fn is_ahead(&self) -> bool {
         match &self.sink {
             Sink::Workers(loader) => loader.is_ahead(),
@@ -372,7 +374,7 @@ fn log_payload_start(bulk: &BulkReader, sink: &Sink) {
     }
 }
 
-/// Flushes the databases and loads the verified file.
+/// Flushes the databases and loads the already verified RDB file of a full sync.
 async fn replace_data(
     worker: &WorkerHandle,
     load_guard: &load::LoadGuard,

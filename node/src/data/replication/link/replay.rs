@@ -18,7 +18,8 @@ pub struct Replay {
     worker: WorkerHandle,
     index: u32,
     generation: u32,
-    /// The other end of the socket pair, which keeps the connection open.
+    /// The unused end of the socket pair behind the connection that replays an AOF. It keeps that
+    /// connection open.
     _peer: UnixStream,
 }
 
@@ -26,7 +27,7 @@ pub struct Replay {
 #[derive(Debug)]
 pub struct ReplayError {
     pub reason: String,
-    /// The number of bytes before the rejected command, or before its transaction.
+    /// The number of AOF bytes replayed before the rejected command, or before its transaction.
     pub run_bytes: u64,
 }
 
@@ -52,7 +53,8 @@ impl Replay {
         Ok(Replay { worker: Rc::clone(worker), index, generation, _peer: peer })
     }
 
-    /// Runs the commands in the next bytes of the file. An incomplete command waits for more input.
+    /// Replays the commands in the next bytes of the AOF. An incomplete command waits for more
+    /// input.
     pub async fn run(&mut self, bytes: &[u8]) -> Result<(), ReplayError> {
         self.worker.borrow_mut().feed(self.index, bytes);
         loop {

@@ -40,9 +40,9 @@ const IGNORED_COMMANDS: [&str; 3] = ["bless", "xcfgset", "xidmprecord"];
 
 enum StreamAction {
     Data,
-    /// The command changes no data and is skipped.
+    /// The replicated command changes no data and is skipped.
     Beside,
-    /// The command breaks the link, for this reason.
+    /// The replicated command cannot be applied and ends the replication link, for this reason.
     Fault(String),
 }
 

@@ -24,8 +24,8 @@ use crate::data::worker::Worker;
 pub(super) struct ChunkMerger {
     sinks: Vec<Sink>,
     workers_left: usize,
-    /// The worker whose last chunk ended inside an entry. Meanwhile, other workers' chunks queue in
-    /// `waiting`.
+    /// The worker whose last snapshot chunk ended inside an RDB entry, if any. Meanwhile, other
+    /// workers' chunks queue in `waiting`.
     open: Option<usize>,
     waiting: VecDeque<Chunk>,
     /// The database currently selected in the RDB stream.
@@ -33,13 +33,15 @@ pub(super) struct ChunkMerger {
     sizes: Vec<DatabaseSize>,
     sized: Vec<bool>,
     checksum: Option<u64>,
-    /// The number of bytes passed to the sinks so far.
+    /// The number of RDB bytes passed so far to the replicas and the file that receive the
+    /// snapshot.
     total_bytes: u64,
-    /// For each chunk whose credit has not been returned: its end in `total_bytes`, its worker, and
-    /// its size.
+    /// For each snapshot chunk that still counts against its worker's limit of bytes in flight: its
+    /// end offset in the RDB, its worker, and its size.
     owed: VecDeque<(u64, usize, i64)>,
     mark: [u8; 40],
-    /// The call to complete when all workers have finished.
+    /// The ID of the one-shot wait to complete when all workers have delivered their part of the
+    /// snapshot.
     done: u64,
 }
 
@@ -63,8 +65,8 @@ pub(super) enum SinkKind {
 }
 
 impl ChunkMerger {
-    /// Creates a merger that completes the call `done` when all `workers` have finished.
-    /// `checksum` is the initial CRC, or `None` to disable checksums.
+    /// Creates a merger of snapshot chunks. It completes the one-shot wait with ID `done` when all
+    /// `workers` have finished. `checksum` is the initial CRC, or `None` to disable checksums.
     pub(super) fn new(
         sinks: Vec<SinkKind>,
         workers: usize,
@@ -125,14 +127,15 @@ impl ChunkMerger {
         }
     }
 
-    /// Writes a chunk, or queues it while another worker's entry is incomplete.
+    /// Writes a snapshot chunk to the RDB stream, or queues it while another worker's entry is
+    /// incomplete.
     pub(super) fn chunk(&mut self, worker: &mut Worker, chunk: Chunk) {
         self.waiting.push_back(chunk);
         self.write_waiting(worker);
     }
 
-    /// Writes the queued chunks that would not interrupt an incomplete entry. If no sink is left,
-    /// all are drained.
+    /// Writes the queued snapshot chunks that would not interrupt an incomplete RDB entry. If no
+    /// replica or file is left to receive them, all are drained.
     fn write_waiting(&mut self, worker: &mut Worker) {
         let is_wanted = self.is_wanted();
         let can_go = |open: Option<usize>, chunk: &Chunk| {
@@ -168,7 +171,8 @@ impl ChunkMerger {
         self.owed.push_back((self.total_bytes, worker_id, length as i64));
     }
 
-    /// Returns credit to the workers for the bytes that the slowest sink has sent.
+    /// Lets the workers produce as many more snapshot bytes as the slowest replica or file has
+    /// consumed.
     fn give_back(&mut self, worker: &mut Worker) {
         let alive = self.sinks.iter().filter(|sink| !sink.failed);
         let sent = alive.map(|sink| sink.sent_bytes).min().unwrap_or(u64::MAX);
@@ -199,7 +203,8 @@ impl ChunkMerger {
         self.discard_output(worker);
     }
 
-    /// Tells all workers to discard their output, because the last sink has failed.
+    /// Tells all workers to discard their snapshot output, because the last replica or file that
+    /// received it has failed.
     fn discard_output(&mut self, worker: &mut Worker) {
         worker.post_all(|worker| {
             snapshot::give_up(&mut worker.keyspace);
@@ -208,8 +213,8 @@ impl ChunkMerger {
         self.write_waiting(worker);
     }
 
-    /// Records that the sink matched by `is_it` has sent `bytes`. `usize::MAX` means that it has
-    /// failed.
+    /// Records that the snapshot recipient (a replica or file) matched by `is_it` has consumed
+    /// `bytes`. `usize::MAX` means that it has failed.
     pub(super) fn sink_sent(
         &mut self,
         worker: &mut Worker,

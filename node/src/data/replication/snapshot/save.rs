@@ -41,8 +41,8 @@ pub async fn save_before_all(worker: &WorkerHandle) -> Result<(), String> {
     result
 }
 
-/// Saves the RDB file. The caller must have claimed the streamer, and passes `still` if it has also
-/// locked all stripes.
+/// Saves the RDB file. The caller must hold the exclusive right to take a snapshot, and passes
+/// `still` if it has also locked all stripes.
 pub async fn save_locked(
     worker: &WorkerHandle,
     still: Option<&FrozenDataset>,
@@ -109,8 +109,8 @@ pub trait AtSnapshotPoint:
 
 impl<F: FnOnce(&Worker, Option<Reader>, Option<u32>) -> Result<(), String>> AtSnapshotPoint for F {}
 
-/// Writes a snapshot to `path` as an AOF base. The caller must have claimed the streamer.
-/// `is_logged` says whether the log continues after it.
+/// Writes a snapshot to `path` as an AOF base. The caller must hold the exclusive right to take a
+/// snapshot. `is_logged` says whether later writes are appended after it.
 pub async fn write_base(
     worker: &WorkerHandle,
     path: PathBuf,
