@@ -22,7 +22,7 @@ impl PartialOrd for NodeId {
 }
 
 impl NodeId {
-    /// The length of an ID, in bytes.
+    /// The length of a cluster node ID, in bytes.
     pub const LENGTH: usize = 40;
 
     /// Parses an ID. Returns `None` unless `text` is exactly forty digits and lower-case letters.

@@ -28,7 +28,7 @@ impl Message {
     }
 }
 
-/// The header of every bus message, in which the sender describes itself.
+/// The header of every cluster bus message, in which the sender describes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     pub sender: NodeId,
@@ -41,7 +41,8 @@ pub struct Header {
     pub slots: SlotSet,
     /// The sender's primary, if it is a replica.
     pub primary: Option<NodeId>,
-    /// The sender's announced address, if it is not to be taken from the connection.
+    /// The address that the sender of a bus message announces, or `None` if it is to be taken from
+    /// the connection.
     pub ip: Option<IpOrName>,
     pub ports: Ports,
     pub flags: NodeFlags,
@@ -63,9 +64,9 @@ pub struct Header {
     /// Whether the sender has a slot claim that a majority has not yet confirmed, so that it may
     /// lose the slots again. Bit 1 of the third flags byte.
     pub is_unconfirmed: bool,
-    /// Set in the answer to an unconfirmed claim if the sender has voted in an election whose epoch
-    /// is at least the claim's, so that the winner may own the same slots. Bit 2 of the third flags
-    /// byte.
+    /// Whether the sender has voted in a failover election whose epoch is at least that of the
+    /// receiver's unconfirmed slot claim, so that the winner may own the same slots. Set in the
+    /// answer to such a claim. Bit 2 of the third flags byte.
     pub outvotes: bool,
 }
 
@@ -157,7 +158,7 @@ pub enum Body {
     Pong(Gossip),
     /// A PING that asks the receiver to add the sender to its cluster.
     Meet(Gossip),
-    /// A majority agrees that this node has failed.
+    /// The FAIL message: a majority of primaries agrees that the node with this ID has failed.
     Fail(NodeId),
     Publish {
         channel: Vec<u8>,
@@ -177,7 +178,8 @@ pub enum Body {
     /// A replica requests a vote for the election in the header's current epoch.
     AuthRequest,
     AuthAck,
-    /// Refuses a vote. Sent only to nodes that are known to understand it.
+    /// Refuses a replica's request for a failover vote. Sent only to nodes that are known to
+    /// understand it.
     AuthNack {
         epoch: u64,
         reason: u8,
@@ -190,11 +192,12 @@ pub enum Body {
         name: NodeId,
         epoch: u64,
     },
-    /// The sender has abandoned the migration, and the slots stay where they were. Also sent to
-    /// refuse a grant.
+    /// The sender has abandoned a slot migration, and the slots stay where they were. The target
+    /// also sends it to refuse to claim the slots.
     EndMove {
         name: NodeId,
-        /// The epoch of the refused grant, or 0 if there was none.
+        /// The config epoch under which a slot migration's target refuses to claim the slots, or 0
+        /// if it was offered none.
         epoch: u64,
     },
 }
@@ -210,7 +213,8 @@ pub struct Gossip {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipNode {
     pub id: NodeId,
-    /// When the pending ping was sent, in Unix seconds, or 0 if none is pending.
+    /// When the gossip's sender sent this node a ping that is still unanswered, in Unix seconds, or
+    /// 0 if none is pending.
     pub ping_sent_s: u32,
     pub pong_received_s: u32,
     pub ip: Option<IpOrName>,
@@ -238,7 +242,7 @@ pub enum Extension {
     /// The node's per-worker ports. Sent only between Ringfort nodes, because others would not
     /// understand it.
     ShardPorts(ShardPorts),
-    /// An extension that this version does not know. It is ignored.
+    /// A cluster heartbeat extension that this version does not know. It is ignored.
     Unknown {
         kind: u16,
         body: Vec<u8>,

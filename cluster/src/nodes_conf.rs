@@ -28,7 +28,7 @@ use crate::view::node_line::{FLAG_WORDS, NodeLine};
 /// An error in a nodes.conf file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    /// The line number, starting at 1.
+    /// The number of the invalid line in nodes.conf, starting at 1.
     pub line: usize,
     pub wrong: String,
 }
@@ -129,7 +129,7 @@ pub fn parse(file: &[u8], tls_bus: bool) -> Result<Option<ClusterState>, Error> 
     found.finish().map(Some).map_err(|wrong| Error { line, wrong })
 }
 
-/// A parsed value, or an error message.
+/// A value parsed from nodes.conf, or an error message.
 type Parsed<T> = Result<T, String>;
 
 #[derive(Default)]

@@ -27,8 +27,8 @@ pub struct ClusterState {
     /// skip variables that they do not know.
     pub forgotten: BTreeSet<NodeId>,
     /// Whether a slot migration from this node is in progress. Stored in nodes.conf as
-    /// `givesSlots 1`, because a node that restarts during one has forgotten which slots it
-    /// granted.
+    /// `givesSlots 1`, because a node that restarts during one has forgotten which slots it allowed
+    /// the target to claim.
     pub gives_slots: bool,
     /// The source and slots of a migration that this node has claimed but a majority has not yet
     /// confirmed. Stored in nodes.conf as `takenFrom <id>:<first>-<last>[,…]`: a node that restarts
@@ -46,7 +46,8 @@ pub struct ClusterState {
     /// Empty if there is none.
     pub why_no_failover: String,
     pub traffic: Traffic,
-    /// The Unix time, in milliseconds, at which this node's clock was zero.
+    /// The Unix time, in milliseconds, that corresponds to zero on the clock of the cluster state's
+    /// timestamps.
     pub unix_zero_ms: u64,
     nodes: BTreeMap<NodeId, Node>,
     owners: Owners,
@@ -72,10 +73,11 @@ pub struct Node {
     pub offset: u64,
     /// Whether the outbound link to the node is up.
     pub is_connected: bool,
-    /// When the pending ping was sent, if one is unanswered.
+    /// When this node sent the cluster peer a ping that is still unanswered, or `None` if none is
+    /// pending.
     pub ping_sent_ms: Option<u64>,
     pub pong_received_ms: Option<u64>,
-    /// When the node was marked as failed.
+    /// When the cluster node was marked as `FAIL`, if it has been.
     pub failed_ms: Option<u64>,
     slots: SlotSet,
     slots_len: u16,
@@ -107,7 +109,8 @@ pub enum Health {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailReason {
-    /// The node has just started or returned, and is waiting for confirmation from the others.
+    /// The cluster state is `fail` because this node has just started or returned, and is waiting
+    /// for the others to confirm its role.
     Starting,
     /// Full coverage is required, and some slots have no owner or a failed one.
     SlotsUncovered,
@@ -123,7 +126,7 @@ pub struct Traffic {
     pub received: [u64; MESSAGE_TYPES],
 }
 
-/// The number of counted message types, from PING to FAILOVER_AUTH_NACK.
+/// The number of cluster bus message types that have counters, from PING to FAILOVER_AUTH_NACK.
 pub const MESSAGE_TYPES: usize = 12;
 
 impl Node {
@@ -347,8 +350,8 @@ struct Owners {
 
 const NOBODY: u16 = u16::MAX;
 
-/// The size at which the owner list is compacted. It exceeds the slot count, so some entries are
-/// always unused by then.
+/// The length at which the list of slot owners' node IDs is compacted. It exceeds the slot count,
+/// so some entries are always unused by then.
 const NAMES_MAX: usize = SLOTS + 1024;
 
 impl Default for Owners {

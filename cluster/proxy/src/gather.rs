@@ -11,11 +11,12 @@ use ringfort_core::text::number;
 /// The RESP encoding of the OK reply.
 const OK: &[u8] = b"+OK\r\n";
 
-/// The part of a split command that covers the keys of one destination.
+/// The part of a multi-key command, split by the proxy, that covers the keys of one slot or backend
+/// server.
 #[derive(Debug, PartialEq, Eq)]
 pub struct CommandPart<P> {
     pub place: P,
-    /// The RESP-encoded command, ready to send.
+    /// One part of a split multi-key command, RESP-encoded and ready to send to a backend.
     pub command: Vec<u8>,
 }
 
@@ -23,7 +24,7 @@ pub struct CommandPart<P> {
 #[derive(Debug)]
 pub struct Gather {
     split: Split,
-    /// For each key, in command order, the index of the part that contains it.
+    /// For each key of a split multi-key command, in order, the index of the part that contains it.
     order: Vec<u32>,
     replies: Vec<Vec<u8>>,
     missing: usize,

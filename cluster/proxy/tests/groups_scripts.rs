@@ -98,7 +98,7 @@ impl Redis {
 struct Random(u64);
 
 impl Random {
-    /// Xorshift, by George Marsaglia.
+    /// Returns a pseudorandom number below `bound`, using George Marsaglia's xorshift.
     fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -130,8 +130,8 @@ impl Random {
 
 const FOREVER_MS: u64 = 3_600_000;
 
-/// The real node and the model. They should differ only in the names of their table incarnations
-/// (`lives`).
+/// A real Redis node that runs the proxy's Lua scripts, and the simulation's model of it. They
+/// should differ only in the names of their slot table incarnations (`lives`).
 struct Pair {
     redis: Redis,
     tables: Tables,
@@ -141,8 +141,8 @@ struct Pair {
 }
 
 impl Pair {
-    /// Sends the same command to the node and the model, each with its own incarnation name, and
-    /// returns both replies.
+    /// Sends the same command to the real node and its model, and returns both replies. `command`
+    /// builds it from each side's slot table incarnation name.
     fn ask(&mut self, command: impl Fn(&str) -> Vec<Vec<u8>>) -> [Value; 2] {
         let (now_ms, theirs) = self.redis.ask_in_time(&command(&self.lives[0]));
         let keys = &mut self.keys;
@@ -151,8 +151,8 @@ impl Pair {
         [theirs, ours]
     }
 
-    /// Asserts that both sides agree on the version number and on whether a new incarnation began.
-    /// Returns the number.
+    /// Asserts that the real node and its model agree on the slot table's version number and on
+    /// whether a new incarnation began. Returns the number.
     fn note(&mut self, versions: [TableVersion; 2]) -> u64 {
         let numbers = versions.each_ref().map(|version| version.number);
         assert_eq!(numbers[0], numbers[1], "versions");
@@ -271,8 +271,8 @@ fn scripts_match_the_simulation() {
     }
 }
 
-/// Clients may still read and delete when memory is full, but only through a proxy that has a
-/// lease.
+/// A backend node that is out of memory still grants proxy leases, because clients need them to
+/// read and delete keys.
 #[test]
 fn out_of_memory_node_grants_leases() {
     let mut redis = Redis::start();
@@ -283,7 +283,8 @@ fn out_of_memory_node_grants_leases() {
     assert!(Lease::read(&reply).is_some(), "{reply:?}");
 }
 
-/// The node's table cannot change while it rejects writes, so reads can safely continue.
+/// A backend node that rejects writes still grants proxy leases, after a delay. Its slot table
+/// cannot change meanwhile, so reads can safely continue.
 #[test]
 fn node_that_rejects_writes_grants_leases_after_a_delay() {
     let mut redis = Redis::start();

@@ -12,10 +12,10 @@ use super::LinkId;
 /// that crashes can vote twice in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Write nodes.conf from the machine's state at the time this action is carried out.
+    /// Write nodes.conf from the cluster state as it is when this action is carried out.
     Persist {
-        /// If `true`, the file must be fsynced before the next action. If `false`, it is fsynced
-        /// soon afterwards and later actions need not wait.
+        /// If `true`, nodes.conf must be fsynced before the next cluster action is carried out. If
+        /// `false`, it is fsynced soon afterwards and later actions need not wait.
         synced: bool,
     },
     /// Connect to a node's bus port, and report the result with `link_up` or `link_down`.
@@ -25,7 +25,7 @@ pub enum Action {
         ip: IpOrName,
         bus_port: u16,
     },
-    /// Close a link. The caller need not report `link_down` for it.
+    /// Close a cluster bus link. The caller need not report `link_down` for it.
     Disconnect(LinkId),
     Send {
         link: LinkId,
@@ -39,8 +39,9 @@ pub enum Action {
         primary: NodeId,
         ip: IpOrName,
         ports: Ports,
-        /// Whether both nodes were already in the same shard, so that a partial sync may work.
-        /// Otherwise their histories are unrelated, and equal offsets mean nothing.
+        /// Whether this node and its new primary were already in the same shard, so that a partial
+        /// sync may work. Otherwise their replication histories are unrelated, and equal offsets
+        /// mean nothing.
         keeps_history: bool,
     },
     /// Stop replicating and start accepting writes.

@@ -26,7 +26,7 @@ pub struct KeyspaceInfo<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Ok,
-    /// A simple string.
+    /// A RESP simple string as the reply to a CLUSTER subcommand.
     Status(String),
     Integer(u64),
 }
@@ -378,8 +378,8 @@ impl Machine {
         Reply::Status(format!("{word} {}", self.myself().config_epoch))
     }
 
-    /// Takes a new config epoch unless this node's is already the highest or a slot grant is
-    /// pending. Returns whether it did.
+    /// Takes a new config epoch, unless this node's is already the highest or it is waiting for a
+    /// migration's target to claim slots. Returns whether it did.
     fn raise_epoch(&mut self) -> bool {
         if self.has_granted() {
             return false;
@@ -473,7 +473,7 @@ mod tests {
         }
     }
 
-    /// The expected replies are those of valkey-server 9.1.
+    /// Checks the replies to state-changing CLUSTER subcommands against those of valkey-server 9.1.
     #[test]
     fn replies_match_valkey() {
         let mut node = Node::new(NodeId::from_random([1; 20]), NodeFlags::PRIMARY);

@@ -181,8 +181,8 @@ impl Machine {
         node.primary.and_then(|primary| self.state.node(&primary)).unwrap_or(node).config_epoch
     }
 
-    /// Applies a primary's claim to `slots`. It gets each slot that is unowned, disclaimed, or
-    /// owned under a lower config epoch.
+    /// Applies a primary's claim to `slots`. It gets each slot that is unowned, no longer claimed
+    /// by its owner, or owned under a lower config epoch.
     fn take_claims(&mut self, claimant: NodeId, config_epoch: u64, slots: &SlotSet) {
         let myself = self.my_id();
         let my_primary = self.myself().primary.unwrap_or(myself);

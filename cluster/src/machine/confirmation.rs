@@ -28,15 +28,16 @@ pub(super) struct PendingConfirmation {
     since_ms: u64,
     /// Whether the primary has restarted, so that its data may be older than its replicas'.
     has_restarted: bool,
-    /// When a majority confirmed the primary after a restart. The timeouts for its replicas start
-    /// then.
+    /// When a majority of primaries confirmed that this restarted node is still a primary, or
+    /// `None` until then. Its wait for replicas with more data is timed from here.
     confirmed_ms: Option<u64>,
 }
 
-/// The delay after which answers from Redis and Valkey nodes count as confirmation.
+/// How long after a primary returns from an absence the pongs of Redis and Valkey nodes start to
+/// count as confirmation that it has not been replaced.
 const PEERS_DELAY_MS: u64 = 2000;
 
-/// A replica that has not answered within this time is considered absent.
+/// A restarted primary stops waiting for a replica that has not answered its ping within this time.
 const SILENCE_MS: u64 = 2000;
 
 /// How many node timeouts a restarted primary waits for a replica with more data to take over.
@@ -78,8 +79,9 @@ impl Machine {
         self.doubt.is_some_and(|doubt| !self.is_confirmed(doubt))
     }
 
-    /// Requires confirmation by a majority if the machine was not called for `still_ms`, long
-    /// enough to suggest that the process or its host was frozen.
+    /// Makes this primary refuse writes until a majority confirms its role, if the cluster state
+    /// machine did not run for `still_ms`, long enough to suggest that the process or its host was
+    /// frozen.
     pub(super) fn note_stand_still(&mut self, still_ms: u64) {
         if still_ms >= missed_after_ms(self.config.node_timeout_ms)
             && self.myself().may_vote()
@@ -113,7 +115,8 @@ impl Machine {
         }
     }
 
-    /// Whether `node` must be pinged ahead of schedule because its confirmation is needed.
+    /// Whether `node` must be pinged ahead of schedule, because its answer is needed to confirm
+    /// this node's role as a primary or its slots.
     pub(super) fn asks_whether_still_primary(&self, node: &Node, peer: &Peer) -> bool {
         if let Some(claimed_ms) = self.claimed_ms.filter(|_| node.may_vote()) {
             return peer.answered_ms.is_none_or(|asked_ms| asked_ms < claimed_ms);
@@ -130,7 +133,8 @@ impl Machine {
         peer.answered_ms.is_some_and(|asked_ms| asked_ms >= Self::counts_from_ms(peer, doubt))
     }
 
-    /// Returns the earliest send time of a ping whose answer from this peer counts as confirmation.
+    /// Returns the earliest send time of a ping whose answer from this peer helps confirm that this
+    /// node is still the primary of its slots.
     fn counts_from_ms(peer: &Peer, doubt: PendingConfirmation) -> u64 {
         if peer.is_ringfort { doubt.since_ms } else { doubt.since_ms + PEERS_DELAY_MS }
     }

@@ -6,7 +6,8 @@
 use super::Machine;
 
 impl Machine {
-    /// Updates the replica's sync status after the data side has reported new facts.
+    /// Updates this replica's sync status in the cluster state machine, after the data workers have
+    /// reported a new replication state.
     pub(super) fn note_copy(&mut self) {
         if self.myself().is_primary() || self.facts.in_step_ms.is_none() {
             return;

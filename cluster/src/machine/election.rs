@@ -30,7 +30,8 @@ pub(super) enum Candidacy {
     None,
     Waiting {
         since_ms: u64,
-        /// A random delay, chosen once, so that two equal candidates do not keep colliding.
+        /// A random delay before this replica starts a failover election. It is chosen once, so
+        /// that two equal candidates do not keep colliding.
         random_ms: u64,
     },
     Asking {
@@ -65,7 +66,7 @@ const EMPTY_REPLICA_MS: u64 = 500;
 /// An election normally finishes within this time. A replica that wins later first checks that no
 /// other node has won a newer election.
 const VOTES_MS: u64 = 500;
-/// The minimum time for which an election accepts votes. See [`Ballot`].
+/// The minimum time for which a replica's failover election accepts votes. See [`Ballot`].
 const OPEN_MS_MIN: u64 = 2000;
 
 /// The reason reported when a replica cannot fail over because it has no complete copy of the data.

@@ -11,7 +11,8 @@ use crate::message::{Body, Gossip, NodeFlags};
 
 use super::{Level, Machine};
 
-/// The largest cluster in which every suspicion is immediately sent to all nodes.
+/// The largest cluster, in nodes, in which every `PFAIL` suspicion is immediately sent to all
+/// nodes.
 const SMALL_CLUSTER: usize = 100;
 
 impl Machine {

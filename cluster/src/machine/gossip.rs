@@ -16,16 +16,17 @@ use crate::state::{Announced, Node};
 use super::{LinkId, Machine};
 
 const ENTRIES_MIN: usize = 3;
-/// A heartbeat to a Redis or Valkey node describes one in this many nodes. `OUR_PART` is the same
-/// for Ringfort nodes.
+/// A heartbeat to a Redis or Valkey node gossips about one in this many cluster nodes. `OUR_PART`
+/// is the same for Ringfort nodes.
 const PEERS_PART: usize = 10;
 const OUR_PART: usize = 20;
 
-/// A flag in the TTL of an [`Extension::Forgotten`], meaning that the node was met again. Used only
-/// between Ringfort nodes.
+/// A flag in the TTL of an [`Extension::Forgotten`], meaning that CLUSTER MEET has readmitted the
+/// forgotten node. Used only between Ringfort nodes.
 const MET_AGAIN: u64 = 1 << 63;
 
-/// How long heartbeats announce that a node was forgotten or met again.
+/// How long heartbeats announce that a node was removed by CLUSTER FORGET or readmitted by CLUSTER
+/// MEET.
 const NEWS_MS: i64 = 60_000;
 
 /// Whether the gossip's extensions are all host names, which identifies Redis 7.0. That version

@@ -36,7 +36,8 @@ pub(super) enum HeartbeatKind {
     Meet,
 }
 
-/// An action that is due for another node during the periodic check.
+/// An action that the cluster's periodic check finds due for another node, such as connecting,
+/// pinging or marking it `PFAIL`.
 enum PeerAction {
     /// Remove the node: its handshake has timed out.
     GiveUp,
@@ -50,7 +51,8 @@ enum PeerAction {
     Suspect,
 }
 
-/// The sample size for the random ping. The sampled node that has been silent longest is pinged.
+/// How many cluster nodes are sampled for the periodic random ping. The one that has been silent
+/// longest is pinged.
 const RANDOM_PICKS: usize = 5;
 const RANDOM_PING_TICKS: u64 = 10;
 
@@ -479,8 +481,8 @@ impl Machine {
         }
     }
 
-    /// Tells the data side to replicate from `primary` if its address is known. Called again once
-    /// the address becomes known.
+    /// Tells the data workers to replicate from `primary` if its address is known. Called again
+    /// once the address becomes known. `keeps_history` says whether a partial sync may work.
     pub(super) fn follow_at_its_address(&mut self, primary: NodeId, keeps_history: bool) {
         if let Some((ip, ports)) =
             self.state.node(&primary).and_then(|node| Some((node.ip?, node.ports)))

@@ -16,7 +16,8 @@ use super::{Action, Level, Machine};
 /// cluster may connect at once to one that has just started, but they soon identify themselves.
 const STRANGERS_MAX: usize = 200;
 
-/// The minimum interval between warnings about too many unidentified links.
+/// The minimum interval between warnings about too many cluster bus links from unidentified
+/// senders.
 const TELL_MS: u64 = 60_000;
 
 /// Identifies one connection of the cluster bus. IDs are not reused.
@@ -25,7 +26,7 @@ pub struct LinkId(u64);
 
 #[derive(Debug)]
 pub(super) struct Link {
-    /// The node at the other end, if known.
+    /// The node at the other end of the cluster bus link, or `None` until it is identified.
     pub(super) node: Option<NodeId>,
     pub(super) is_inbound: bool,
     pub(super) is_up: bool,
@@ -34,8 +35,8 @@ pub(super) struct Link {
     /// The local address of the connection, at which the other end reaches this node.
     pub(super) local_ip: Option<IpAddr>,
     pub(super) reads_extensions: bool,
-    /// Whether the other end supports only the host name extension. See
-    /// [`super::gossip::has_names_only`].
+    /// Whether the node at the other end of the bus link supports no heartbeat extension but the
+    /// host name, like Redis 7.0. See [`super::gossip::has_names_only`].
     pub(super) reads_names_only: bool,
     /// Whether the other end is known to associate this link with us: it has answered a ping sent
     /// after it learned our ID.
@@ -45,7 +46,7 @@ pub(super) struct Link {
     pub(super) has_met: bool,
 }
 
-/// Returns the type number of a message in the wire format.
+/// Returns the type number that a cluster bus message has in the wire format.
 pub fn number_of(body: &Body) -> usize {
     match body {
         Body::Ping(_) => 0,
@@ -169,7 +170,7 @@ impl Machine {
         self.deliver(body);
     }
 
-    /// For tests: counts a message as received, but drops it.
+    /// For tests: counts a cluster bus message as received, but drops it.
     pub fn lose(&mut self, body: &Body) {
         self.state.traffic.received[number_of(body)] += 1;
     }
@@ -303,7 +304,7 @@ impl Machine {
         LinkId(self.last_link)
     }
 
-    /// Removes a link from the state, and returns whether it existed.
+    /// Removes a cluster bus link from the state machine, and returns whether it existed.
     fn forget_link(&mut self, link: LinkId) -> bool {
         let Some(ended) = self.links.remove(&link) else { return false };
         let Some((id, peer)) = ended.node.and_then(|id| Some((id, self.peers.get_mut(&id)?)))
@@ -340,8 +341,8 @@ mod tests {
 
     const IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    /// Returns a machine and the inbound link of the cluster's other member, which has identified
-    /// itself.
+    /// Returns a test node's cluster state machine, and the inbound link from the only other
+    /// member, which has identified itself.
     fn linked() -> (Machine, LinkId) {
         let machine = |nodes: [Node; 2]| {
             let [myself, other] = nodes;

@@ -13,13 +13,13 @@ use super::{Action, Level, Machine};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ManualFailover {
     None,
-    /// This node is the primary, and is handing over to `replica`.
+    /// This node is the primary in a manual failover, and is handing over to `replica`.
     Giving {
         replica: NodeId,
         end_ms: u64,
         is_paused: bool,
     },
-    /// This node is the replica that is taking over.
+    /// This node is the replica that is taking over in a manual failover.
     Taking {
         end_ms: u64,
         stage: TakeoverStage,
@@ -28,17 +28,20 @@ pub(super) enum ManualFailover {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TakeoverStage {
-    /// The replica has not finished a sync yet. The primary need not pause writes during that sync.
+    /// The replica in a manual failover has not finished its first sync yet. The primary need not
+    /// pause writes during that sync.
     Syncing,
-    /// Waiting for the primary to report its offset after pausing writes.
+    /// The replica in a manual failover is waiting for the primary to pause writes and report its
+    /// offset.
     Asked,
-    /// Waiting for replication to reach this offset.
+    /// The replica in a manual failover is waiting for replication to reach this offset, at which
+    /// the primary paused writes.
     Behind(u64),
     Standing,
 }
 
-/// How much longer the primary pauses writes than the replica has to win, so that no write is lost
-/// in between.
+/// In a manual failover, how much longer the primary pauses writes than the replica has to win the
+/// election, so that no write is lost in between.
 const MARGIN_MS: u64 = 1000;
 
 /// How long a replica that is to take over has to finish its first sync. Clients are not paused
@@ -46,8 +49,8 @@ const MARGIN_MS: u64 = 1000;
 const SYNC_MS: u64 = 60_000;
 
 impl Machine {
-    /// Reports that the data side has paused all writes, and that the replication stream ends at
-    /// `offset`.
+    /// Reports that the data workers have paused all writes for a manual failover, and that the
+    /// replication stream ends at `offset`.
     pub fn writes_paused(&mut self, now_ms: u64, offset: u64) {
         self.advance_to(now_ms);
         self.facts.offset = offset;
@@ -176,7 +179,8 @@ mod tests {
         Node::new(NodeId::from_random([2; 20]), NodeFlags::PRIMARY)
     }
 
-    /// Returns the machine of a replica whose primary is the only one in the cluster.
+    /// Returns the cluster state machine of a test replica whose primary is the only one in the
+    /// cluster.
     fn replica() -> Machine {
         let mut myself = Node::new(NodeId::from_random([1; 20]), NodeFlags::REPLICA);
         myself.primary = Some(primary().id);
@@ -189,7 +193,8 @@ mod tests {
         machine
     }
 
-    /// Whether a vote that the replica receives at `now_ms` makes it a primary.
+    /// Whether a test replica in a manual failover becomes a primary if it receives a vote at
+    /// `now_ms`.
     fn is_won_at(now_ms: u64) -> bool {
         let mut machine = replica();
         machine.start_taking_over(true);

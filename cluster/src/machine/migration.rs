@@ -9,7 +9,8 @@ use crate::state::Health;
 
 use super::{Level, Machine};
 
-/// The number of ticks between checks for orphaned primaries.
+/// The number of cluster timer ticks between checks for primaries without replicas, for replica
+/// migration.
 const TICKS: u64 = 10;
 
 /// How long a primary must be without replicas before it gets one. After a failover, the other

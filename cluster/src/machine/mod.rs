@@ -80,28 +80,30 @@ pub struct Machine {
     config: Config,
     facts: DataFacts,
     /// When this replica was last in sync with its primary, or with an earlier primary of its
-    /// shard.
+    /// shard. `None` if it has not been.
     in_step_ms: Option<u64>,
     now_ms: u64,
     random: Random,
     links: BTreeMap<LinkId, Link>,
-    /// One entry for each node in `state`, including this node.
+    /// The local link and heartbeat state for each known cluster node, including this node.
     peers: BTreeMap<NodeId, Peer>,
-    /// Peer numbers of removed nodes, available for reuse.
+    /// The bit indexes (in sets of voters) that removed cluster nodes had, available for reuse.
     spare_numbers: Vec<u16>,
-    /// For each peer number, the node that has it or last had it.
+    /// For each bit index in sets of voters, the cluster node that has it or last had it.
     numbered: Vec<NodeId>,
     /// The number of primaries with slots at the last count. Decisions need a majority of them.
     voters_len: usize,
     /// The failure reports about each node. Reports are dropped once a node is marked as failed.
     reports: BTreeMap<NodeId, FailureReports>,
-    /// The number of nodes with the `MAYBE_FAILED` flag.
+    /// The number of cluster nodes that this node suspects of having failed (`PFAIL`, the
+    /// `MAYBE_FAILED` flag).
     suspects_len: usize,
     /// Slots that their owner no longer claims. It remains their owner until another node claims
     /// them, but this is not passed on to other nodes.
     disclaimed: SlotSet,
     strays: StrayKeys,
-    /// The node that took the last slots of this node's shard.
+    /// The node that took the last slots of this node's shard, and whose replica this node will
+    /// become. `None` if there is none.
     heir: Option<NodeId>,
     candidacy: Candidacy,
     /// When this node last voted for one of its own replicas.
@@ -112,7 +114,8 @@ pub struct Machine {
     doubt: Option<PendingConfirmation>,
     /// Atomic slot migrations, newest first.
     slot_moves: Vec<SlotMove>,
-    /// When this node made a slot claim that a majority has not yet confirmed.
+    /// When this node claimed migrated slots, while a majority of primaries has yet to confirm the
+    /// claim. `None` if no claim is pending.
     claimed_ms: Option<u64>,
     /// Whether this node has learned its own IP address since it started. The address in nodes.conf
     /// may be outdated.
@@ -120,11 +123,12 @@ pub struct Machine {
     /// Whether this node's primary has announced that it restarted with less data than this node
     /// has.
     primary_lost_data: bool,
-    /// Nodes that were recently forgotten (`true`) or met again (`false`), and when. Heartbeats
-    /// gossip these events for a while.
+    /// Nodes that were recently removed by CLUSTER FORGET (`true`) or readmitted by CLUSTER MEET
+    /// (`false`), and when. Heartbeats gossip these events for a while.
     membership_events: BTreeMap<NodeId, (bool, i64)>,
     last_link: u64,
-    /// When the warning about too many unidentified links was last logged.
+    /// When the warning about too many cluster bus links from unidentified senders was last logged,
+    /// if ever.
     crowd_told_ms: Option<u64>,
     next_tick_ms: u64,
     ticks: u64,
@@ -186,7 +190,8 @@ impl Default for Config {
     }
 }
 
-/// The replication state that the data side reports to the state machine.
+/// The node's replication offset and sync status, which the data workers report to the cluster
+/// state machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DataFacts {
     /// The replication offset of the data: bytes written as a primary, applied as a replica, or
@@ -203,39 +208,42 @@ pub struct DataFacts {
 /// State about another node that is local to this one and is not gossiped or persisted.
 #[derive(Debug, Default)]
 struct Peer {
-    /// The outbound link, on which we ping the node.
+    /// The outbound cluster bus link on which this node pings the peer, or `None` if there is none.
     link: Option<LinkId>,
-    /// The link that the node opened to us.
+    /// The cluster bus link that the peer opened to this node, or `None` if there is none.
     inbound: Option<LinkId>,
-    /// When the node was added to our state.
+    /// When the peer was added to this node's table of cluster nodes.
     since_ms: u64,
     connect_tried_ms: Option<u64>,
     looked_up_ms: Option<u64>,
-    /// When any message from the node last arrived.
+    /// When any cluster bus message from the peer last arrived.
     heard_ms: u64,
     pinged_ms: u64,
-    /// When the oldest unanswered ping was sent.
+    /// When the oldest ping that the cluster peer has not answered was sent.
     asked_ms: u64,
-    /// The node has answered a ping that was sent at or after this time.
+    /// The cluster peer has answered a ping that was sent at or after this time. `None` if it has
+    /// answered none.
     answered_ms: Option<u64>,
-    /// When we first sent the node a pong. From then on it knows our ID.
+    /// When this node first sent the cluster peer a pong, which told it this node's ID. `None`
+    /// until then.
     greeted_ms: Option<u64>,
     /// Since when the node has been a primary that had replicas and has no healthy one.
     orphaned_ms: Option<u64>,
-    /// The node's bit index in sets of voters.
+    /// The cluster peer's bit index in the bitmaps that record which voters report a failure.
     number: u16,
     /// How much earlier than necessary we ping this node if it runs Ringfort, in 256ths of a
     /// quarter of the node timeout.
     eagerness: u8,
     is_ringfort: bool,
-    /// Whether the node supports only the host name extension.
+    /// Whether the cluster peer supports no heartbeat extension but the host name, like Redis 7.0.
     reads_names_only: bool,
-    /// Whether this is a probe for an existing member: the handshake is dropped if the node turns
-    /// out to be unknown.
+    /// Whether this cluster handshake only probes an address for an existing member, and is dropped
+    /// if the node there turns out to be unknown.
     is_search: bool,
 }
 
-/// Work that is deferred while an input is handled, and done once at the end.
+/// Work, such as saving nodes.conf, that the cluster state machine defers while it handles an input
+/// and does once at the end.
 #[derive(Default)]
 struct DeferredWork {
     /// nodes.conf must be written and fsynced before any further action.
@@ -249,7 +257,8 @@ struct DeferredWork {
     health: bool,
     election: bool,
     slots_changed: bool,
-    /// Slot migrations may have finished and need a review.
+    /// Whether the cluster state machine must review its slot migrations, because some may have
+    /// finished.
     moves: bool,
     /// A heartbeat must be broadcast to all members now.
     tell_all: bool,
@@ -352,7 +361,8 @@ impl Machine {
         machine
     }
 
-    /// Returns the state from which CLUSTER replies and nodes.conf are generated.
+    /// Returns this node's view of the cluster, from which CLUSTER replies and nodes.conf are
+    /// generated.
     pub fn state(&self) -> &ClusterState {
         &self.state
     }
@@ -361,7 +371,7 @@ impl Machine {
         &self.config
     }
 
-    /// Applies new settings. May be called at any time.
+    /// Applies new cluster settings. May be called at any time.
     pub fn set_config(&mut self, config: Config) {
         let is_to_be_learnt = config.ip.is_none() && self.config.ip.is_some();
         let myself = self.state.myself_mut();
@@ -387,8 +397,9 @@ impl Machine {
         self.forget_old_moves();
     }
 
-    /// Updates the replication facts. Call it before any other input if they have changed, and when
-    /// a replica reaches the offset that a manual failover is waiting for.
+    /// Gives the cluster state machine the node's current replication offset and sync status. Call
+    /// it before any other input if they have changed, and when a replica reaches the offset that a
+    /// manual failover is waiting for.
     pub fn set_facts(&mut self, now_ms: u64, facts: DataFacts) {
         self.advance_to(now_ms);
         let had_data = self.offset() > 0;
@@ -446,7 +457,8 @@ impl Machine {
         self.settle();
     }
 
-    /// Runs timers. Call it at [`Machine::next_timeout_ms`]; calling it earlier is harmless.
+    /// Runs the cluster state machine's timers. Call it at [`Machine::next_timeout_ms`]; calling it
+    /// earlier is harmless.
     pub fn tick(&mut self, now_ms: u64) {
         self.advance_to(now_ms);
         if self.now_ms >= self.next_tick_ms {
@@ -467,20 +479,22 @@ impl Machine {
         self.next_tick_ms.min(self.election_due_ms().unwrap_or(u64::MAX))
     }
 
-    /// Returns the next action. Each action must be carried out before the next.
+    /// Returns the cluster state machine's next action, if any. Each action must be carried out
+    /// before the next.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// Advances the machine's clock. Timestamps may come from several threads, so earlier ones are
-    /// ignored.
+    /// Advances the cluster state machine's clock. Timestamps may come from several threads, so
+    /// earlier ones are ignored.
     fn advance_to(&mut self, now_ms: u64) {
         let still_ms = now_ms.saturating_sub(self.now_ms);
         self.now_ms = self.now_ms.max(now_ms);
         self.note_stand_still(still_ms);
     }
 
-    /// Performs the work that was deferred in `todo` while handling an input.
+    /// Performs the work, such as saving nodes.conf, that the cluster state machine deferred while
+    /// handling an input.
     fn settle(&mut self) {
         self.review_claim();
         // Health comes first, because elections use the voter count that it computes.
@@ -517,8 +531,8 @@ impl Machine {
         }
     }
 
-    /// Queues an action after any pending `Persist`, so that decisions are on disk before they are
-    /// visible.
+    /// Queues a cluster action after any pending write of nodes.conf, so that decisions are on disk
+    /// before they are visible.
     fn push(&mut self, action: Action) {
         self.persist_if_due();
         self.actions.push_back(action);
@@ -546,7 +560,7 @@ impl Machine {
         self.peers.get_mut(&id).expect("each node has a peer entry")
     }
 
-    /// Returns the number of voters that make a majority.
+    /// Returns how many primaries with slots make a majority of the cluster.
     fn quorum(&self) -> usize {
         self.voters_len / 2 + 1
     }

@@ -15,8 +15,9 @@ use super::slot_moves::MigrationStage;
 use super::{Level, LinkId, Machine, Peer};
 
 impl Machine {
-    /// Handles a slot grant at the target. A grant that cannot be claimed is refused, so that the
-    /// source resumes serving the slots.
+    /// At the target of slot migration `name`: handles the source's permission to claim the slots
+    /// under config epoch `epoch`. If they cannot be claimed, refuses, so that the source resumes
+    /// serving them.
     pub(super) fn handle_grant(&mut self, link: LinkId, sender: NodeId, name: NodeId, epoch: u64) {
         let known = self.slot_moves.iter().find(|each| each.name == name && each.source == sender);
         let known = known.map(|each| (each.stage, each.updated_ms, each.slots.clone()));
@@ -92,8 +93,9 @@ impl Machine {
         self.claimed_ms.is_some()
     }
 
-    /// Withdraws an unconfirmed claim that has been outvoted (see `Header::outvotes`). The slots go
-    /// back to the source, which still has all their keys.
+    /// Withdraws this node's unconfirmed claim to migrated slots, because a failover election with
+    /// at least the same epoch may override it (see `Header::outvotes`). The slots go back to the
+    /// source, which still has all their keys.
     pub(super) fn withdraw_claim(&mut self) {
         if !self.is_unconfirmed() {
             return;
@@ -117,7 +119,8 @@ impl Machine {
         self.todo.tell_all = true;
     }
 
-    /// Confirms the pending claim once a majority of voters has answered a ping sent after it.
+    /// Confirms this node's pending claim to migrated slots, once a majority of primaries has
+    /// answered a ping sent after the claim.
     pub(super) fn review_claim(&mut self) {
         // Wait while this node may have been replaced as the primary.
         let Some(claimed_ms) = self.claimed_ms.filter(|_| self.doubt.is_none()) else { return };

@@ -49,42 +49,46 @@ pub struct SlotMove {
     pub source: NodeId,
     pub target: NodeId,
     pub stage: MigrationStage,
-    /// The reason for the failure, if the migration has failed.
+    /// Why the slot migration failed. Empty unless it has failed.
     pub message: String,
     pub created_ms: u64,
     pub updated_ms: u64,
-    /// When the other end last showed activity.
+    /// When the other node in a slot migration last showed activity.
     pub heard_ms: u64,
-    /// The number of bytes waiting to be sent.
+    /// The number of bytes of a slot migration that are waiting to be sent to the target.
     pub waiting_bytes: u64,
-    /// The config epoch with which the slots were granted.
+    /// The config epoch under which the source of a slot migration has allowed the target to claim
+    /// the slots.
     epoch: u64,
-    /// Set if the target has failed after the grant, while a majority is asked whether it has seen
-    /// a claim.
+    /// Set if a slot migration's target failed after it was allowed to claim the slots, while the
+    /// source asks a majority whether it has seen such a claim.
     doubt: Option<PendingConfirmation>,
-    /// Whether the answer to the grant is overdue, so that clients get TRYAGAIN.
+    /// Whether a slot migration's target is overdue in claiming the slots handed to it, so that
+    /// clients get TRYAGAIN.
     is_withheld: bool,
 }
 
 /// The stage of a slot migration. The source's and the target's stages are each listed in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MigrationStage {
-    /// At the source: queued behind another migration.
+    /// At the source: this slot migration is queued behind another one.
     Waiting,
     Copying,
-    /// At the source: the snapshot has been sent, and changes are being streamed.
+    /// At the source of a slot migration: the snapshot has been sent, and changes are being
+    /// streamed.
     Following,
-    /// At the source: writes are paused.
+    /// At the source of a slot migration: writes are paused before the slots are handed over.
     Holding,
     Granted,
     /// At the source: the target has claimed the slots. Their keys are kept until it reports that a
     /// majority has confirmed the claim (see `strays`).
     Claimed,
-    /// At the target: receiving the snapshot.
+    /// At the target of a slot migration: receiving the snapshot of the slots.
     Receiving,
-    /// At the target: the snapshot has arrived, and changes are being applied.
+    /// At the target of a slot migration: the snapshot has arrived, and changes are being applied.
     Keeping,
-    /// At the target: all data has arrived, and the grant is awaited.
+    /// At the target of a slot migration: all data has arrived, and the source's permission to
+    /// claim the slots is awaited.
     Ready,
     Done,
     Cancelled,
@@ -92,7 +96,7 @@ pub enum MigrationStage {
 }
 
 impl MigrationStage {
-    /// Returns the stage's name as Valkey reports it.
+    /// Returns the name of this slot migration stage as Valkey reports it.
     pub fn name(self) -> &'static str {
         match self {
             MigrationStage::Waiting => "waiting-to-snapshot",
@@ -109,7 +113,8 @@ impl MigrationStage {
         }
     }
 
-    /// Whether the slots have been granted, so that the target may already own them.
+    /// Whether the source of a slot migration has allowed the target to claim the slots, so that
+    /// the target may already own them.
     fn is_given(self) -> bool {
         matches!(self, MigrationStage::Granted | MigrationStage::Claimed)
     }
@@ -123,11 +128,12 @@ impl MigrationStage {
 /// `migrate_to_successor`.
 const HOME_TICKS: u64 = 10;
 
-/// A migration that has sent its snapshot normally finishes within milliseconds. If it takes this
-/// long, the next one starts concurrently.
+/// A slot migration that has sent its snapshot normally finishes within milliseconds. If it takes
+/// this long, the next queued one starts concurrently.
 const LINGER_MS: u64 = 100;
 
-/// How long writes stay paused after a grant. After that, clients get TRYAGAIN.
+/// How long a slot migration's source keeps writes paused after allowing the target to claim the
+/// slots. After that, clients get TRYAGAIN.
 const WITHHOLD_MS: u64 = 200;
 
 impl Machine {
@@ -136,8 +142,8 @@ impl Machine {
         &self.slot_moves
     }
 
-    /// Returns this node's slots whose grant is overdue, and which the target may already have
-    /// claimed.
+    /// Returns this node's slots that a migration's target is overdue in claiming. It may already
+    /// have claimed them, so they must not be served.
     pub fn withheld(&self) -> SlotSet {
         let mut slots = SlotSet::default();
         let withheld = self.slot_moves.iter().filter(|each| each.is_withheld);
@@ -145,13 +151,15 @@ impl Machine {
         slots
     }
 
-    /// Whether a grant is unanswered. Meanwhile this node must not take a newer config epoch, which
-    /// would reclaim the granted slots.
+    /// Whether this node has allowed a migration's target to claim slots (a grant) and has no
+    /// answer yet. Meanwhile it must not take a newer config epoch, which would reclaim those
+    /// slots.
     pub(super) fn has_granted(&self) -> bool {
         self.slot_moves.iter().any(|each| each.stage == MigrationStage::Granted)
     }
 
-    /// Whether this node has granted slots to `target` in a migration that is still in progress.
+    /// Whether this node has allowed `target` to claim slots in a migration that is still in
+    /// progress.
     pub(super) fn has_given_to(&self, target: NodeId) -> bool {
         let mut given = self.slot_moves.iter().filter(|each| each.stage.is_given());
         given.any(|each| self.is_source(each) && each.target == target)
@@ -396,8 +404,9 @@ impl Machine {
         is_free
     }
 
-    /// Revokes any grants from before a restart, once a majority has confirmed this node's slots
-    /// and no claim has been seen. Taking a newer config epoch makes any such claim lose.
+    /// Revokes any permission to claim slots that this node gave a migration's target before a
+    /// restart, once a majority has confirmed this node's slots and no claim has been seen. Taking
+    /// a newer config epoch makes any such claim lose.
     pub(super) fn revoke_grants(&mut self) {
         if self.state.gives_slots && !self.is_giving() {
             self.state.gives_slots = false;
@@ -423,7 +432,8 @@ impl Machine {
         (each.heard_ms, each.waiting_bytes) = (now_ms, waiting_bytes);
     }
 
-    /// Reports, at either end, that copying has failed. Ignored once the slots have been granted.
+    /// Reports, at either end, that copying the keys of slot migration `name` has failed. Ignored
+    /// once the target has been allowed to claim the slots.
     pub fn copy_failed(&mut self, now_ms: u64, name: NodeId, why: &str) {
         self.advance_to(now_ms);
         if self.move_mut(name).is_some_and(|each| !each.stage.is_given()) {
@@ -432,8 +442,8 @@ impl Machine {
         self.settle();
     }
 
-    /// At the source: reports that the target has all data and writes are paused, so the slots can
-    /// be granted.
+    /// At the source of slot migration `name`: reports that the target has all data and writes are
+    /// paused, so the slots can be handed over.
     pub fn slots_copied(&mut self, now_ms: u64, name: NodeId) {
         self.advance_to(now_ms);
         if let Some(each) = self.move_mut(name).filter(|each| !each.stage.has_ended()) {
@@ -449,8 +459,8 @@ impl Machine {
         }
     }
 
-    /// Grants the migration's slots to the target, under a config epoch that no node is known to
-    /// have used.
+    /// Allows the target of slot migration `name` to claim the slots, under a config epoch that no
+    /// node is known to have used.
     fn grant(&mut self, name: NodeId) {
         let (current_epoch, own_epoch) = (self.state.current_epoch, self.myself().config_epoch);
         let vote_epoch = self.state.last_vote_epoch;
@@ -466,8 +476,8 @@ impl Machine {
         self.send_grant(target, name, epoch);
     }
 
-    /// Sends the grant, unless a replica of this node may have won an election and so own the
-    /// slots.
+    /// Sends `target` the permission to claim the slots of migration `name` under config epoch
+    /// `epoch`, unless a replica of this node may have won an election and so own them.
     fn send_grant(&mut self, target: NodeId, name: NodeId, epoch: u64) {
         if !self.may_have_successor() {
             self.send_to(target, Body::GrantSlots { name, epoch });
@@ -522,7 +532,8 @@ impl Machine {
         Ok(())
     }
 
-    /// At the target: reports that all keys have arrived here and at this node's replicas.
+    /// At the target of slot migration `name`: reports that all keys have arrived here and at this
+    /// node's replicas.
     pub fn slots_received(&mut self, now_ms: u64, name: NodeId) {
         self.advance_to(now_ms);
         if let Some(each) = self.move_mut(name).filter(|each| {
@@ -532,7 +543,8 @@ impl Machine {
         }
     }
 
-    /// Handles an `EndMove` message: the other end has abandoned the migration or refuses a grant.
+    /// Handles an `EndMove` message: the other node has abandoned slot migration `name`, or refuses
+    /// to claim its slots under config epoch `epoch`.
     pub(super) fn handle_end_of_move(&mut self, sender: NodeId, name: NodeId, epoch: u64) {
         if self.move_mut(name).is_some_and(|each| each.source == sender) {
             return self.end_move(
@@ -554,7 +566,8 @@ impl Machine {
         }
     }
 
-    /// Revokes a grant and fails the migration, keeping the slots on this node.
+    /// Fails slot migration `name` and revokes the target's permission to claim the slots, which
+    /// stay on this node.
     fn keep_granted(&mut self, name: NodeId, why: &str) {
         // The new epoch supersedes any claim that the target has made.
         self.take_new_epoch();
@@ -652,7 +665,8 @@ impl Machine {
         self.start_next_move();
     }
 
-    /// Returns the confirmation that a migration with a failed target is waiting for, if any.
+    /// Returns the pending check with a majority that a slot migration's failed target has not
+    /// claimed the slots, if any migration is waiting for one.
     pub(super) fn doubt_of_moves(&self) -> Option<PendingConfirmation> {
         self.slot_moves.iter().find_map(|each| each.doubt)
     }
@@ -698,7 +712,8 @@ impl Machine {
         }
     }
 
-    /// Handles the target's claim at the source. Clients are redirected to the target from now on.
+    /// At the source of slot migration `name`: handles the target's claim to the slots. Clients are
+    /// redirected to the target from now on.
     fn handle_target_claim(&mut self, name: NodeId) {
         let now_ms = self.now_ms;
         let each = self.move_mut(name).expect("the migration exists");

@@ -33,7 +33,8 @@ pub(super) struct StrayKeys {
     /// Slots that this node's shard owned until another node claimed them. This node has all their
     /// keys, so it reclaims them without delay. A replica keeps this set in case it takes over.
     given: SlotSet,
-    /// Other slots with stray keys, each with the time since which it is known to be unclaimed.
+    /// Slots in which this node found keys that it does not own and did not hand over, each with
+    /// the time since which no node is known to claim it, if so.
     found: BTreeMap<Slot, Option<u64>>,
 }
 
@@ -56,8 +57,8 @@ impl StrayKeys {
         self.given = self.given.with(slots);
     }
 
-    /// Forgets the found slots when this node becomes a replica, whose keys are determined by its
-    /// primary.
+    /// Forgets in which foreign slots this node has found keys, because it is becoming a replica
+    /// and its primary now determines its keys.
     pub(super) fn forget_found(&mut self) {
         self.found.clear();
     }
@@ -115,8 +116,8 @@ impl Machine {
         self.settle();
     }
 
-    /// Deletes stray keys or reclaims their slots, based on the slots that a member claims in
-    /// `header`.
+    /// For slots in which this node has keys but which it does not own, deletes the keys or
+    /// reclaims the slots, based on what a member claims in `header`.
     pub(super) fn settle_strays(&mut self, sender: NodeId, header: &Header) {
         if self.strays.is_empty() {
             return;

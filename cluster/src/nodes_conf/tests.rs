@@ -14,7 +14,7 @@ fn parse(file: &[u8]) -> Result<Option<ClusterState>, Error> {
     super::parse(file, false)
 }
 
-/// Files written by any release must be read, with the same meaning, by all later ones.
+/// A nodes.conf written by any release must be read, with the same meaning, by all later ones.
 #[test]
 fn files_of_released_versions_are_read() {
     let importing = include_str!("fixtures/ringfort_35cfc23_importing.conf");
@@ -81,7 +81,7 @@ fn valkey_file_is_parsed_completely() {
     assert_eq!((state.current_epoch, state.slots_assigned()), (2, 16_384));
 }
 
-/// Redis 7.0 has no shard IDs.
+/// A replica without a shard ID in nodes.conf, as Redis 7.0 writes it, gets its primary's.
 #[test]
 fn replica_without_a_shard_id_inherits_its_primarys() {
     let state = read(REDIS7);
@@ -134,7 +134,8 @@ fn errors_report_the_line_and_the_cause() {
     assert_eq!(error, "line 2: duplicate node f14115eb5d594e5bd48c68677aa487e8ef1033bd");
 }
 
-/// A node that accepted a truncated file could lose its slots, or vote twice in an epoch.
+/// A truncated nodes.conf is rejected: a node that accepted it could lose its slots, or vote twice
+/// in an epoch.
 #[test]
 fn file_truncated_at_any_byte_is_rejected() {
     for end in 1..VALKEY9.len() {

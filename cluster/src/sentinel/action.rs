@@ -1,7 +1,7 @@
 //! The actions that a sentinel's state machine asks its caller to carry out.
 
-/// Identifies a connection requested by the machine. Each attempt gets a new ID, so late reports
-/// about an earlier attempt are ignored.
+/// Identifies an outgoing connection that the sentinel state machine has requested. Each attempt
+/// gets a new ID, so late reports about an earlier attempt are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
@@ -10,12 +10,12 @@ pub struct ConnectionId(pub u64);
 /// before it is on disk, a sentinel that crashes can vote twice in one epoch.
 ///
 /// Connection actions do not wait, because otherwise every monitored process would look dead while
-/// the disk hangs. The machine sends no epochs or votes to other sentinels until `saved` has been
+/// the disk hangs. The sentinel sends no epochs or votes to other sentinels until `saved` has been
 /// called.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Durably write the configuration file from the current `lines`. Then call `saved`, unless
-    /// another `Persist` is pending by then.
+    /// Durably write the sentinel's configuration file from the current `lines`. Then call `saved`,
+    /// unless another `Persist` is pending by then.
     Persist,
     /// Open a connection, and report the result with `connected` or `disconnected`.
     Connect {
@@ -26,7 +26,8 @@ pub enum Action {
     /// Close a connection immediately, possibly losing unsent data. The caller need not report
     /// `disconnected` for it.
     Disconnect(ConnectionId),
-    /// Send a command, and pass its reply to `handle_reply`.
+    /// Send a command from the sentinel to a data node or another sentinel, and pass its reply to
+    /// `handle_reply`.
     Send {
         connection: ConnectionId,
         command: Vec<Vec<u8>>,
@@ -47,7 +48,8 @@ pub enum Action {
     },
     /// Change the log level to this value of the `loglevel` directive.
     SetLogLevel(String),
-    /// Start a script, and report its progress with `script_started` and `script_ended`.
+    /// Start a sentinel notification or client reconfiguration script, and report its progress with
+    /// `script_started` and `script_ended`.
     RunScript {
         job: u64,
         command: Vec<String>,

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// An IP address in canonical form, or a host name as given.
+    /// The host of a data node or sentinel: an IP address in canonical form, or a host name as
+    /// given.
     pub host: String,
     pub port: u16,
 }
@@ -25,7 +26,8 @@ pub(super) const LOST_AGE_MS: u64 = 1000;
 /// The resolution state of a host name.
 #[derive(Debug, Default)]
 struct ResolvedName {
-    /// The last resolved address. It is kept if a later lookup fails.
+    /// The IP address that a host name last resolved to, or `None` if it never has. It is kept if a
+    /// later lookup fails.
     ip: Option<String>,
     is_being_looked_up: bool,
     looked_up_ms: Option<u64>,

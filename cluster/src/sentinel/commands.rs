@@ -446,7 +446,8 @@ fn unknown_option(command: &str, option: &str) -> Error {
 }
 
 impl Periods {
-    /// Returns all periods with their names, in the order that SENTINEL DEBUG lists them.
+    /// Returns all of the sentinel's tunable intervals and timeouts with their names, in the order
+    /// that SENTINEL DEBUG lists them.
     fn all(&mut self) -> [(&'static str, &mut u64); 13] {
         [
             ("info-period", &mut self.info),

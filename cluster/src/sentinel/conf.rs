@@ -67,7 +67,8 @@ pub fn current_name(name: &str) -> &str {
     }
 }
 
-/// Returns the order in which a directive is read. Lower ranks are read first.
+/// Returns the position of a `sentinel` directive in the order in which the configuration is
+/// applied. Lower ranks are read first.
 fn rank(name: &str) -> u8 {
     const FIRST: [&str; 9] = [
         "announce-ip",
@@ -418,7 +419,8 @@ mod tests {
         assert_eq!(written(&read(&expected).map_err(|bad| bad.reason).unwrap()), expected);
     }
 
-    /// Files written by any release must be read, with the same meaning, by all later ones.
+    /// A sentinel configuration file written by any release must be read, with the same meaning, by
+    /// all later ones.
     #[test]
     fn files_of_released_versions_are_read() {
         let file = include_str!("fixtures/ringfort_35cfc23.conf");

@@ -70,7 +70,8 @@ impl Machine {
         opinion.hello_ms = own.out.now_ms;
     }
 
-    /// Registers the sender of a hello for its primary, and updates the sender's address.
+    /// Registers the sender of a hello message as a sentinel that monitors the primary it names,
+    /// and updates the sender's address.
     fn note_sender(&mut self, hello: &Hello) {
         let own = &mut self.own;
         let address = Address::new(hello.host.as_str(), hello.port);
@@ -226,7 +227,8 @@ mod tests {
 
     const OTHER: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
 
-    /// Creates a machine from configuration lines, with its startup actions discarded.
+    /// Creates a sentinel state machine for a test from configuration lines, with its startup
+    /// actions discarded.
     fn machine(lines: &str) -> Machine {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect();
         let lines: Vec<Vec<String>> = lines.lines().map(words).collect();
@@ -237,7 +239,8 @@ mod tests {
         machine
     }
 
-    /// Drains the machine's actions and returns the host names that it asks to resolve.
+    /// Drains the sentinel state machine's actions, and returns the host names that it asks to
+    /// resolve.
     fn look_ups(machine: &mut Machine) -> Vec<String> {
         let actions = std::iter::from_fn(|| machine.poll_action());
         let names = actions.filter_map(|action| match action {
@@ -312,7 +315,8 @@ mod tests {
         assert!(machine.primaries["m"].replicas.is_empty());
     }
 
-    /// Redis sentinels never resolve such a conflict.
+    /// A sentinel resolves a lasting conflict between two primaries with the same config epoch by
+    /// itself, because Redis sentinels never do.
     #[test]
     fn persistent_epoch_conflict_is_resolved_locally() {
         let mut machine = machine("monitor m 10.0.0.1 1 1\nconfig-epoch m 3");

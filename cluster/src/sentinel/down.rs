@@ -131,7 +131,8 @@ impl Primary {
     /// Asks the other sentinels whether they see the primary as down and, in an election, for their
     /// votes. If `now` is set, also asks those that were asked recently.
     pub fn ask_peers(&mut self, own: &mut LocalSentinel, now: bool) {
-        /// The request interval while an answer is urgent. Urgency lasts at most `HURRIES_MS`.
+        /// The interval between SENTINEL IS-MASTER-DOWN-BY-ADDR requests to another sentinel while
+        /// its answer is urgent. Urgency lasts at most `HURRIES_MS`.
         const HURRY_MS: u64 = 100;
         const HURRIES_MS: u64 = 10_000;
         let is_candidate = self.failover.is_election();

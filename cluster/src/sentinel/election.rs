@@ -24,9 +24,9 @@ pub(super) struct Vote {
 pub(super) enum ElectionOutcome {
     Open,
     Won,
-    /// This sentinel cannot win, but another one has won or still can.
+    /// This sentinel cannot win the failover leader election, but another one has won or still can.
     Lost,
-    /// No sentinel can win in this epoch.
+    /// The votes are split: no sentinel can win the failover leader election in this epoch.
     Split,
 }
 
@@ -122,7 +122,8 @@ impl Primary {
     /// Returns the earliest time at which this sentinel may start an election, or `None` if it may
     /// not in the current state.
     fn election_start_ms(&self, own: &LocalSentinel) -> Option<u64> {
-        /// The delay per rank, which is longer than a vote takes.
+        /// How long a sentinel delays its failover election for each connected sentinel with a
+        /// smaller ID. It is longer than a vote takes.
         const RANK_MS: u64 = 100;
         let mut from_ms = self.agreed_down_ms?;
         if self.failover.step != FailoverStep::None {

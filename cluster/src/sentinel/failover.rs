@@ -33,17 +33,18 @@ pub(super) enum FailoverStep {
     None,
     Election,
     Selection,
-    /// The promotion command must be sent for the chosen replica.
+    /// The failover step in which the sentinel sends the command that promotes the chosen replica.
     Order,
     /// Waiting for the chosen replica to report that it is a primary.
     Promotion,
     Reconfiguration,
-    /// This sentinel's own state switches to the promoted replica as the primary.
+    /// The last failover step, in which the sentinel starts monitoring the promoted replica as the
+    /// primary.
     Switch,
 }
 
 impl FailoverStep {
-    /// Returns the step's name as shown by SENTINEL MASTER.
+    /// Returns the name of this failover step as shown by SENTINEL MASTER.
     pub fn word(self) -> &'static str {
         match self {
             FailoverStep::None => "none",
@@ -70,17 +71,20 @@ pub(super) enum FailoverKind {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Failover {
     pub step: FailoverStep,
-    /// When the current step began.
+    /// When the current step of the sentinel's failover began.
     pub since_ms: u64,
     pub epoch: u64,
     pub kind: FailoverKind,
-    /// The process number of the replica chosen for promotion.
+    /// The sentinel's internal ID of the replica chosen for promotion, or `None` if none has been
+    /// chosen.
     promoted: Option<u64>,
     /// When this sentinel, or one that it voted for, last started a failover.
     pub attempted_ms: Option<u64>,
-    /// When to retry after a failed attempt.
+    /// When the sentinel may retry after a failed failover attempt, or `None` if no early retry is
+    /// scheduled.
     pub retry_ms: Option<u64>,
-    /// The `attempted_ms` for which the "Next failover delay" message was already logged.
+    /// The start time of the failover attempt for which "Next failover delay" was already logged,
+    /// if any, so that it is logged only once.
     pub delay_told_ms: Option<u64>,
 }
 
@@ -112,7 +116,8 @@ impl Failover {
         self.promoted == Some(number)
     }
 
-    /// Returns the process number of the promoted replica, once it has become the primary.
+    /// Returns the sentinel's internal ID of the promoted replica, or `None` until it has become
+    /// the primary.
     pub fn promoted_in_force(&self) -> Option<u64> {
         self.promoted.filter(|_| self.step >= FailoverStep::Reconfiguration)
     }
@@ -162,7 +167,8 @@ impl Primary {
         self.failover.enter(own.now_ms(), FailoverStep::None);
     }
 
-    /// Schedules an early retry, because the other sentinels wait a long time before they try.
+    /// Schedules an early retry of a failed failover, because the other sentinels wait a long time
+    /// before they try.
     fn retry_soon(&mut self, own: &mut LocalSentinel) {
         // Wait long enough for the others to notice, with jitter.
         let retry_ms = own.now_ms() + 200 + own.random.below(500);
@@ -208,7 +214,8 @@ impl Primary {
     }
 
     fn select_replica(&mut self, own: &mut LocalSentinel) {
-        /// How long to wait for the replicas' INFO from after the primary went down.
+        /// How long a failover waits, before it picks a replica, for the replicas' INFO replies
+        /// from after the primary went down.
         const PATIENCE_MS: u64 = 500;
         let down_ms = self.process.down_ms.unwrap_or(0);
         let is_waited_for = |at: usize| {

@@ -12,7 +12,8 @@ pub const CHANNEL: &str = "__sentinel__:hello";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The sender's IP address, or its host name if the sentinels resolve names.
+    /// The IP address of the sentinel that sent a hello message, or its host name if the sentinels
+    /// resolve names.
     pub host: String,
     pub port: u16,
     pub id: String,

@@ -14,9 +14,10 @@ pub enum Role {
 pub struct Info {
     pub run_id: Option<String>,
     pub role: Option<Role>,
-    /// The hosts and ports of the node's replicas.
+    /// The hosts and ports of the replicas that a monitored node lists in INFO.
     pub replicas: Vec<(String, u16)>,
-    /// The host and port of the node's primary.
+    /// The host and port of the primary that a monitored node reports in INFO, or `None` if it
+    /// reports none.
     pub primary: Option<(String, u16)>,
     pub is_linked: bool,
     /// How long the node's link to its primary has been down, in milliseconds, or 0 if it is up.

@@ -12,10 +12,11 @@ use super::action::{Action, ConnectionId};
 use super::hello;
 use super::own::{ConnectionPeer, Periods, SentinelOutput};
 
-/// The purpose of a command that is waiting for its reply.
+/// The purpose of a command that the sentinel has sent and that is waiting for its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Request {
-    /// A command whose reply is ignored, because its result shows in INFO.
+    /// A command from the sentinel to a data node whose reply is ignored, because its result shows
+    /// in INFO.
     Order,
     /// The EXEC of a transaction that contains FAILOVER.
     HandOver,
@@ -26,10 +27,10 @@ pub(super) enum Request {
         sent_ms: u64,
     },
     Info,
-    /// A hello message about the primary with this name.
+    /// The PUBLISH of a sentinel hello message about the primary with this name.
     Publish(String),
-    /// SENTINEL IS-MASTER-DOWN-BY-ADDR. `number` identifies the process that was the primary when
-    /// it was sent.
+    /// SENTINEL IS-MASTER-DOWN-BY-ADDR about the primary named `primary`. `number` is the internal
+    /// ID of the node that was the primary when it was sent.
     IsDown {
         primary: String,
         number: u64,
@@ -119,12 +120,14 @@ const WAITING_MAX: usize = 100;
 pub(super) struct Link {
     owner: ConnectionPeer,
     commands: LinkState,
-    /// The connection subscribed to hello messages. `None` for a link to another sentinel.
+    /// The sentinel's connection to a data node that is subscribed to hello messages. `None` for a
+    /// link to another sentinel.
     hellos: Option<LinkState>,
     waiting: VecDeque<Request>,
     /// The number of connection failures since the process last answered a ping.
     failures: u32,
-    /// Since when a ping has been unanswered.
+    /// Since when a monitored process has left the sentinel's ping unanswered, or `None` if no ping
+    /// is pending.
     pub unanswered_ms: Option<u64>,
     pub pinged_ms: Option<u64>,
     /// When the process last gave a valid ping reply. `replied_ms` is when it last gave any reply.
@@ -133,7 +136,7 @@ pub(super) struct Link {
     /// When the last ping that got a valid reply was sent. Unlike `alive_ms`, this is not moved
     /// forward by a reply that waited in the socket while this sentinel was frozen.
     pub valid_ping_ms: u64,
-    /// The local IP address of the command connection.
+    /// The local IP address of the sentinel's command connection to a monitored process, if known.
     pub local_ip: Option<String>,
 }
 
@@ -169,7 +172,8 @@ impl Link {
         matches!(self.commands, LinkState::Open { .. })
     }
 
-    /// Whether such a request is still waiting for its reply.
+    /// Whether the sentinel has sent a command for `request` on this link and is still waiting for
+    /// its reply.
     pub fn awaits(&self, request: &Request) -> bool {
         self.waiting.contains(request)
     }
@@ -178,7 +182,8 @@ impl Link {
         self.waiting.len()
     }
 
-    /// Opens any closed connections whose retry delay has passed. Does nothing if `ip` is unknown.
+    /// Opens the sentinel's closed connections to a monitored process, if their retry delay has
+    /// passed. Does nothing if `ip` is unknown.
     pub fn connect(&mut self, out: &mut SentinelOutput, ip: Option<&str>, port: u16) {
         let Some(ip) = ip else { return };
         let owner = self.owner.clone();
@@ -235,7 +240,8 @@ impl Link {
 
     /// Handles a connection that was closed or could not be opened, and schedules a retry.
     pub fn disconnected(&mut self, out: &mut SentinelOutput, connection: ConnectionId) {
-        /// The retry delay after the first failure. It doubles with each further failure.
+        /// The sentinel's delay before it reconnects after the first connection failure. It doubles
+        /// with each further failure.
         const PAUSE_MS: u64 = 50;
         const PAUSE_MS_MAX: u64 = 1000;
         let pause_ms = (PAUSE_MS << self.failures.min(8)).min(PAUSE_MS_MAX);
@@ -266,7 +272,8 @@ impl Link {
         }
     }
 
-    /// Closes both connections. They are reopened at the next opportunity.
+    /// Closes the sentinel's command and Pub/Sub connections to a monitored process. They are
+    /// reopened at the next opportunity.
     pub fn close(&mut self, out: &mut SentinelOutput) {
         self.links().for_each(|link| link.close(out));
         self.lose_replies();
@@ -325,8 +332,8 @@ impl Link {
         }
     }
 
-    /// Returns the request that a newly arrived reply answers, or `None` if it arrived on the hello
-    /// connection.
+    /// Returns the sentinel's request that a newly arrived reply answers, or `None` if it arrived
+    /// on the Pub/Sub connection for hello messages.
     pub fn take_reply(&mut self, now_ms: u64, connection: ConnectionId) -> Option<Request> {
         for link in self.links() {
             if let LinkState::Open { connection: own, heard_ms, .. } = link
@@ -358,7 +365,8 @@ impl Link {
         true
     }
 
-    /// Restarts the failure timeout from `now_ms`, discarding any silence so far.
+    /// Restarts a monitored process's `down-after-milliseconds` timeout from `now_ms`, discarding
+    /// any silence so far.
     pub fn forgive(&mut self, now_ms: u64) {
         self.unanswered_ms = self.unanswered_ms.map(|_| now_ms);
         (self.alive_ms, self.replied_ms) = (now_ms, now_ms);

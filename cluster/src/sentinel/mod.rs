@@ -66,7 +66,7 @@ use own::{ConnectionPeer, LocalSentinel};
 use primary::Primary;
 use process::Process;
 
-/// The interval between ticks, unless a timeout is due earlier.
+/// The interval between runs of the sentinel's timers, unless a timeout is due earlier.
 const TICK_MS: u64 = 100;
 
 pub struct Machine {
@@ -111,7 +111,7 @@ impl Machine {
         }
     }
 
-    /// Runs timers. Must be called no later than [`Machine::next_timeout_ms`].
+    /// Runs the sentinel's timers. Must be called no later than [`Machine::next_timeout_ms`].
     pub fn tick(&mut self, now_ms: u64) {
         self.begin(now_ms);
         let own = &mut self.own;
@@ -260,7 +260,8 @@ impl Machine {
         }
     }
 
-    /// Reports that the latest [`Action::Persist`] has finished, successfully or not.
+    /// Reports that the sentinel's latest configuration file write ([`Action::Persist`]) has
+    /// finished, successfully or not.
     pub fn saved(&mut self, now_ms: u64) {
         self.begin(now_ms);
         let own = &mut self.own;
@@ -308,8 +309,8 @@ fn act(primary: &mut Primary, own: &mut LocalSentinel) {
 }
 
 impl Primary {
-    /// Finds the primary or one of its replicas by process number. Also returns the index if it is
-    /// a replica.
+    /// Finds the monitored primary or one of its replicas by the sentinel's internal ID. Also
+    /// returns the index if it is a replica.
     fn process_of(&mut self, number: u64) -> Option<(Option<usize>, &mut Process)> {
         if self.process.number == number {
             return Some((None, &mut self.process));

@@ -13,9 +13,10 @@ use super::scripts::Scripts;
 /// The sentinel's global settings, named after their `sentinel …` directives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SentinelOptions {
-    /// The address to announce. If empty, the local address of each connection is announced.
+    /// The address that this sentinel announces to others. If empty, the local address of each
+    /// connection is announced.
     pub announce_ip: String,
-    /// The port to announce. If 0, the listening port is announced.
+    /// The port that this sentinel announces to others. If 0, the listening port is announced.
     pub announce_port: u16,
     pub resolve_hostnames: bool,
     pub deny_scripts_reconfig: bool,
@@ -49,7 +50,8 @@ impl Default for SentinelOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Periods {
     pub info: u64,
-    /// The maximum ping interval. Pings are more frequent when `down-after-milliseconds` is short.
+    /// The sentinel's maximum ping interval, in milliseconds. Pings are more frequent when
+    /// `down-after-milliseconds` is short.
     pub ping: u64,
     pub ask: u64,
     pub publish: u64,
@@ -86,23 +88,24 @@ impl Default for Periods {
     }
 }
 
-/// The process at the other end of a connection.
+/// The data node or other sentinel at the other end of one of this sentinel's connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionPeer {
-    /// A data node, identified by the name of its monitored primary and its process number.
+    /// A connection to a data node, identified by the name of its monitored primary and the
+    /// sentinel's internal ID for it.
     Data { primary: String, number: u64 },
     /// Another sentinel, identified by its ID.
     Fellow(String),
 }
 
-/// The machine's output: its queued actions and its next wakeup time.
+/// The sentinel state machine's output: its queued actions and its next wakeup time.
 #[derive(Debug, Default)]
 pub(super) struct SentinelOutput {
     pub now_ms: u64,
     pub actions: VecDeque<Action>,
-    /// Whether the state has changes that are not on disk yet.
+    /// Whether the sentinel's state has changes that are not in its configuration file yet.
     pub is_unsaved: bool,
-    /// The time by which `tick` must next be called.
+    /// The time by which the sentinel state machine's `tick` must next be called.
     pub wake_ms: u64,
     pub owners: BTreeMap<ConnectionId, ConnectionPeer>,
     last_number: u64,
@@ -190,7 +193,7 @@ impl LocalSentinel {
         self.out.now_ms
     }
 
-    /// Requests a lookup of `host`, unless one was done less than `age_ms` ago.
+    /// Requests a DNS lookup of `host`, unless one was done less than `age_ms` ago.
     pub fn look_up(&mut self, host: &str, age_ms: u64) {
         if self.names.begin_look_up(host, self.out.now_ms, age_ms) {
             self.out.push(Action::LookUp { host: host.to_owned() });

@@ -52,7 +52,7 @@ impl PrimarySettings {
 pub(super) enum ReconfProgress {
     #[default]
     None,
-    /// The replica was sent SLAVEOF at this time.
+    /// The sentinel sent the replica SLAVEOF at this time, to point it at the new primary.
     Told(u64),
     Syncing,
     Done,
@@ -80,7 +80,7 @@ impl Replica {
 /// Another sentinel's view of one primary. The link to that sentinel is in [`LocalSentinel`].
 #[derive(Debug, Default)]
 pub(super) struct PeerView {
-    /// Since when the other sentinel itself has been down.
+    /// Since when this sentinel has seen another sentinel as down, or `None` if it is up.
     pub down_ms: Option<u64>,
     pub says_down: bool,
     pub asked_ms: Option<u64>,
@@ -97,7 +97,8 @@ pub(super) struct Primary {
     pub settings: PrimarySettings,
     pub process: Process,
     pub replicas: Vec<Replica>,
-    /// The views of the other sentinels that monitor this primary, by sentinel ID.
+    /// What each other sentinel that monitors this primary has reported about it, such as its down
+    /// state and vote, by sentinel ID.
     pub opinions: BTreeMap<String, PeerView>,
     pub config_epoch: u64,
     /// The epoch of this sentinel's latest vote. After a restart, `voted_for` is unknown.
@@ -183,7 +184,7 @@ impl Primary {
     }
 
     /// Queues the `client-reconfig-script`, if any, to announce that the primary has moved from
-    /// `from` to `to`.
+    /// `from` to `to`. `as_whom` is this sentinel's role in the failover: leader or observer.
     pub fn run_reconfig_script(
         &self,
         own: &mut LocalSentinel,

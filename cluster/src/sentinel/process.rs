@@ -25,7 +25,7 @@ pub(super) struct Process {
     /// when it last changed.
     pub role: Role,
     pub role_ms: u64,
-    /// When the node last changed its primary.
+    /// When the monitored replica was last seen to switch to another primary.
     pub follows_ms: u64,
     /// When the node last started or finished running FAILOVER.
     pub fails_over_ms: u64,
@@ -83,7 +83,8 @@ impl Process {
         }
     }
 
-    /// Handles a ping reply. Returns `true` if the reply is valid and the node was marked as down.
+    /// Handles a monitored node's ping reply. Returns `true` if the reply is valid although the
+    /// node is marked as down.
     pub fn handle_pong(
         &mut self,
         out: &mut SentinelOutput,
@@ -152,7 +153,8 @@ impl Process {
         to: (&str, u16),
         timeout_ms: u64,
     ) -> bool {
-        /// The pause must expire by itself, in case this sentinel dies during the failover.
+        /// The longest CLIENT PAUSE in a coordinated failover. The pause must expire by itself, in
+        /// case this sentinel dies during the failover.
         const PAUSE_MS_MAX: u64 = 3000;
         let (port, timeout) = (to.1.to_string(), timeout_ms.to_string());
         let pause = timeout_ms.min(PAUSE_MS_MAX).to_string();

@@ -15,12 +15,12 @@ const TRIES_MAX: u32 = 10;
 /// The exit status with which a script asks to be retried.
 const TRY_AGAIN: i32 = 1;
 
-/// How a script's process ended.
+/// How the process of a sentinel notification or reconfiguration script ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptExit {
     Exited(i32),
     Killed(i32),
-    /// The script could not be started.
+    /// The sentinel could not start the script's process.
     NotStarted,
 }
 
@@ -31,7 +31,7 @@ pub struct Script {
     /// The script's process ID, or 0 until it is known.
     pub pid: u32,
     pub is_running: bool,
-    /// When the script started or, if it is queued, the earliest time at which it may start.
+    /// When a sentinel script started or, if it is queued, the earliest time at which it may start.
     pub since_ms: u64,
     pub tries: u32,
 }

@@ -10,9 +10,10 @@ use super::own::{LocalSentinel, PeerSentinel};
 use super::primary::{Primary, PrimarySettings, ReconfProgress};
 use super::process::Process;
 
-/// The INFO interval for a replica whose state change is being waited for.
+/// The interval at which the sentinel polls INFO from a replica while it waits for that replica's
+/// state to change.
 const INFO_HURRY_MS: u64 = 100;
-/// The INFO interval for a node whose state may be needed soon.
+/// The interval at which the sentinel polls INFO from a node whose state it may need soon.
 const INFO_CARE_MS: u64 = 1000;
 
 impl Primary {

@@ -21,7 +21,7 @@ use super::{Event, Host, Process, World};
 #[derive(Debug, Default)]
 pub(super) struct Data {
     pub(super) now: Image,
-    /// The saved image, which a restart would load.
+    /// The simulated node's saved data, like an RDB file, which a restart would load.
     pub(super) file: Image,
     pub(super) follows: Option<IpOrName>,
     pub(super) link: Link,
@@ -34,7 +34,7 @@ pub(super) struct Data {
     has_log: bool,
     /// The slots that accept writes according to the latest slot map.
     pub(super) served: SlotSet,
-    /// The slots that clients wrote to in the latest step.
+    /// The slots that simulated clients wrote to on this node in the latest simulation step.
     written: Vec<Slot>,
     /// Whether the data is complete: it came from a sync or a file, or the node was a primary.
     is_whole: bool,
@@ -46,14 +46,15 @@ pub(super) struct Data {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
     pub(super) keys: Keys,
-    /// For each incoming migration, the keys that this node does not own yet. They are replicated
-    /// too.
+    /// For each incoming slot migration, the received keys that this simulated node does not own
+    /// yet. They are replicated too.
     pub(super) arriving: BTreeMap<NodeId, Arriving>,
-    /// For each outgoing migration, its slots. They are replicated too.
+    /// The slots of each outgoing slot migration of this simulated node. They are replicated too.
     pub(super) leaving: BTreeMap<NodeId, SlotSet>,
     history: u64,
     pub(super) offset: u64,
-    /// The previous replication history, and the offset at which this one branched from it.
+    /// The ID of a simulated data set's previous replication history, and the offset at which the
+    /// current one branched from it.
     before: (u64, u64),
 }
 
@@ -62,12 +63,13 @@ pub(super) struct Image {
 pub(super) enum Link {
     #[default]
     Down,
-    /// A full sync is transferring the image. The old data is still present.
+    /// A simulated replica is receiving the snapshot `image` in a full sync. Its old data is still
+    /// present.
     Receiving {
         until_ms: u64,
         image: Image,
     },
-    /// The image is being loaded. The old data is gone.
+    /// A simulated node is loading the snapshot `image`. Its old data is gone.
     Loading {
         until_ms: u64,
         image: Image,
@@ -82,7 +84,8 @@ impl Image {
         self.before = (std::mem::replace(&mut self.history, name), self.offset);
     }
 
-    /// Whether a node with this image can partially sync from a node with the image `primary`.
+    /// Whether a simulated node with this data set can partially sync from a node with the data set
+    /// `primary`.
     fn leads_to(&self, primary: &Image) -> bool {
         let reaches = |(history, offset): (u64, u64)| {
             self.history != 0 && self.history == history && self.offset <= offset
@@ -90,8 +93,8 @@ impl Image {
         reaches((primary.history, primary.offset)) || reaches(primary.before)
     }
 
-    /// Returns the last write of each copy of `slot` in this image, whether owned or arriving by
-    /// migration.
+    /// Returns the last write of each copy of `slot` in this simulated data set, whether owned or
+    /// arriving by migration.
     fn copies(&self, slot: Slot) -> impl Iterator<Item = Write> {
         let arriving = self.arriving.values().map(move |each| each.keys.last(slot));
         std::iter::once(self.keys.last(slot)).chain(arriving)
@@ -146,7 +149,7 @@ impl Data {
         matches!(self.link, Link::Up)
     }
 
-    /// Returns the image that is in memory or is being loaded.
+    /// Returns the simulated node's data set that is in memory or is being loaded.
     fn image(&self) -> &Image {
         match &self.link {
             Link::Loading { image, .. } => image,
@@ -318,7 +321,8 @@ impl World {
         self.forgive_lost();
     }
 
-    /// Excuses the loss of confirmed writes that only dead processes had.
+    /// Stops the simulation from requiring the survival of confirmed writes that only dead
+    /// processes had.
     pub(super) fn forgive_lost(&mut self) {
         let slots: Vec<Slot> = self.writes.confirmed.slots().collect();
         for slot in slots {

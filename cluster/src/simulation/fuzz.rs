@@ -8,8 +8,8 @@ use super::*;
 
 struct InputGenerator {
     random: Random,
-    /// The node IDs to use, few enough that messages refer to the same nodes. The first is the
-    /// machine's own.
+    /// The node IDs for fuzzed bus messages, few enough that messages refer to the same nodes. The
+    /// first belongs to the node under test.
     ids: Vec<NodeId>,
 }
 

@@ -40,7 +40,7 @@ use crate::state::{ClusterState, Node};
 use network::{Network, Wire};
 use rules::{GROUP_SLOTS, Rules};
 
-/// The index of a process, in order of creation.
+/// The index of a simulated cluster node's process, in order of creation.
 type Host = usize;
 
 const BUS_PORT: u16 = 16_379;
@@ -53,7 +53,8 @@ struct World {
     events: BTreeMap<(u64, u64), Event>,
     events_len: u64,
     rules: Rules,
-    /// The chance, per thousand actions, that a process is killed after an action.
+    /// The chance, in thousandths, that a simulated node is killed after each action that it
+    /// carries out.
     kills_per_mille: u64,
     /// The minimum time before a randomly killed process restarts.
     restart_ms_min: u64,
@@ -62,7 +63,8 @@ struct World {
     cuts_claims: bool,
     fault: Option<InjectedBug>,
     writes: writes::Writes,
-    /// The chance, per thousand data steps, that a process saves its data.
+    /// The chance, in thousandths, that a simulated node saves its data to disk at each step of
+    /// writes and replication.
     saves_per_mille: u64,
     /// The maximum duration of a full sync or of loading a file.
     sync_ms_max: u64,
@@ -78,13 +80,14 @@ struct World {
 
 struct Process {
     machine: Option<Machine>,
-    /// The state that was last persisted.
+    /// The cluster state that the simulated node last persisted: its nodes.conf.
     disk: ClusterState,
     config: Config,
     ip: IpAddr,
-    /// The duration of a synced write to disk.
+    /// How long a simulated node's fsynced write of nodes.conf takes.
     sync_disk_ms: u64,
-    /// The state that is being written to disk. No other action runs until that finishes.
+    /// The cluster state that the simulated node is writing to disk, if any. No other action runs
+    /// until that finishes.
     writing: Option<ClusterState>,
     /// The number of times the process has started, used to drop events for an earlier incarnation.
     life: u32,
@@ -108,14 +111,15 @@ enum Event {
     Dial(Wire),
     /// The connecting node learns whether the connection succeeded.
     Dialled(Wire, bool),
-    /// A message arrives at this end of the connection.
+    /// A bus message arrives at the client (0) or server (1) end of a simulated connection.
     Arrive(Wire, usize, Box<Message>),
     HangUp(Wire, usize),
     /// The first host's lookup of the second host's name completes.
     LookedUp(Host, Host),
     Start(Host),
     Thawed(Host),
-    /// A synced write by this incarnation of the host completes.
+    /// A simulated host's fsynced write of nodes.conf completes. The number is the incarnation of
+    /// the process that started it.
     Written(Host, u32),
     Copy(slot_moves::Copy),
     /// All nodes write and replicate data.
@@ -194,7 +198,7 @@ impl World {
         world
     }
 
-    /// Injects this bug into all current and future machines.
+    /// Injects this bug into the cluster state machines of all current and future simulated nodes.
     fn plant(&mut self, fault: Option<InjectedBug>) {
         self.fault = fault;
         self.hosts
@@ -323,7 +327,8 @@ impl World {
         }
     }
 
-    /// Returns the host that must be unfrozen to handle `event`, if any.
+    /// Returns the simulated host that handles `event`, which must wait while that host is frozen.
+    /// Returns `None` if there is no such host.
     fn concerned(&self, event: &Event) -> Option<Host> {
         match event {
             Event::Tick(host) | Event::LookedUp(host, _) | Event::Thawed(host) => Some(*host),
@@ -354,8 +359,8 @@ impl World {
         }
     }
 
-    /// Applies `input` to a host's machine and carries out its actions. Returns `None` if the host
-    /// is not running.
+    /// Applies `input` to a simulated host's cluster state machine and carries out its actions.
+    /// Returns `None` if the host is not running.
     fn with<T>(&mut self, host: Host, input: impl FnOnce(&mut Machine) -> T) -> Option<T> {
         let process = &mut self.hosts[host];
         let machine = process.machine.as_mut()?;

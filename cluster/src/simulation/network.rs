@@ -10,7 +10,7 @@ use crate::message::{Body, Message};
 
 use super::{Event, Host, World};
 
-/// Identifies a connection. End 0 is the client and end 1 is the server.
+/// Identifies a simulated cluster bus connection. End 0 is the client and end 1 is the server.
 pub(super) type Wire = u64;
 
 const RETRY_MS: u64 = 100;
@@ -30,7 +30,7 @@ pub(super) struct Network {
     pub(super) hides_family: bool,
     /// When each host last voted for a replica of each shard.
     voted_ms: BTreeMap<(Host, NodeId), u64>,
-    /// The total number of bytes sent.
+    /// The total number of bytes sent over the simulated cluster bus.
     pub(super) bytes: u64,
 }
 
@@ -39,7 +39,7 @@ struct End {
     host: Host,
     life: u32,
     link: Option<LinkId>,
-    /// When the last message sent to this end arrives.
+    /// When the last message sent to this end of a simulated connection arrives.
     last_ms: u64,
     /// Arriving messages wait until this time, behind those that a partition has delayed.
     held_until_ms: u64,

@@ -35,9 +35,9 @@ pub(super) struct Rules {
 /// A slot's owner, its config epoch, and whether it no longer claims the slot.
 type Owner = (NodeId, u64, bool);
 
-/// The number of consecutive slots that each shard starts with.
+/// The number of consecutive slots that each simulated shard starts with.
 pub(super) const GROUP_SLOTS: u16 = 4;
-/// The number of shards whose ownership is checked at each step.
+/// The number of shards whose slot ownership the simulation checks at each step.
 const GROUPS_MAX: u16 = 5;
 
 impl Rules {
@@ -49,7 +49,8 @@ impl Rules {
         self.epochs.insert(host, epoch);
     }
 
-    /// Forgets the host's history after a restart or CLUSTER RESET.
+    /// Forgets what the simulation's invariant checker has recorded about a host, after a restart
+    /// or CLUSTER RESET.
     pub(super) fn reset(&mut self, host: Host) {
         self.epochs.remove(&host);
         self.config_epochs.remove(&host);

@@ -16,11 +16,11 @@ pub(super) struct Arriving {
     pub(super) keys: Keys,
 }
 
-/// The data side's state for outgoing slot migrations.
+/// A simulated node's state for sending the keys of outgoing slot migrations.
 #[derive(Debug, Default)]
 pub(super) struct Giving {
     sent: BTreeSet<NodeId>,
-    /// The migration for which writes are paused.
+    /// The name of the slot migration for which the simulated node has paused writes, if any.
     held_for: Option<NodeId>,
 }
 
@@ -37,7 +37,8 @@ pub(super) struct Copy {
     life: u32,
     name: NodeId,
     slots: SlotSet,
-    /// The target host, or `None` if no host has the target's address.
+    /// The simulated host that receives a slot migration, or `None` if no host has the target's
+    /// address.
     target: Option<Host>,
     step: Step,
 }
@@ -50,7 +51,8 @@ enum Step {
 }
 
 impl World {
-    /// Carries out a machine action that affects keys.
+    /// Carries out a cluster state machine action that affects a simulated host's keys, such as
+    /// copying or dropping slots.
     pub(super) fn move_keys(&mut self, host: Host, action: Action) {
         let data = &mut self.hosts[host].data;
         match action {
@@ -80,8 +82,8 @@ impl World {
         }
     }
 
-    /// Applies the machine's current slot map to clients, and adopts the received keys of slots
-    /// that this node now owns.
+    /// Applies a simulated host's current slot ownership to its clients, and adopts the migrated
+    /// keys of slots that it now owns.
     pub(super) fn take_map(&mut self, host: Host) {
         let process = &mut self.hosts[host];
         let machine = process.machine.as_ref().expect("the machine is running");
@@ -234,8 +236,8 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     }
 }
 
-/// Only the source still has the keys, so the claim in the restarted target's nodes.conf must not
-/// take effect.
+/// A migration target that restarts right after claiming the slots gives them back. Only the source
+/// still has the keys, so the claim in the target's nodes.conf must not take effect.
 #[test]
 fn target_that_restarts_after_claiming_returns_the_slots() {
     let config = Config { node_timeout_ms: 1000, ..Config::default() };

@@ -9,7 +9,7 @@
 
 use ringfort_core::slot::Slot;
 
-/// Identifies a write. The default value means no write.
+/// Identifies a client write in the cluster simulation. The default value means no write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Write(u32);
 
@@ -43,7 +43,8 @@ impl Keys {
 
 #[derive(Debug)]
 pub(super) struct Writes {
-    /// For each write, its predecessor and the length of its history.
+    /// For each simulated write, the previous write to its slot and the number of writes in its
+    /// history.
     before: Vec<(Write, u32)>,
     pub(super) confirmed: Keys,
 }
@@ -65,7 +66,7 @@ impl Writes {
         self.before[last.0 as usize].1
     }
 
-    /// Returns the last write that both histories share.
+    /// Returns the last simulated write that the histories ending in `one` and `other` share.
     pub(super) fn common(&self, mut one: Write, mut other: Write) -> Write {
         while one != other {
             let longer = if self.len(one) >= self.len(other) { &mut one } else { &mut other };

@@ -17,7 +17,8 @@ use crate::state::{ClusterState, FailReason, Health, Node, Traffic};
 pub struct BusStats {
     pub bytes_sent: u64,
     pub bytes_received: u64,
-    /// The part of `bytes_sent` that carried Pub/Sub messages.
+    /// The number of bytes of Pub/Sub messages sent on the cluster bus. They are also counted in
+    /// `bytes_sent`.
     pub published_bytes_sent: u64,
     pub published_bytes_received: u64,
     /// The number of links closed because their send buffer exceeded its limit.
@@ -114,7 +115,8 @@ fn uncovered_slots(state: &ClusterState) -> SlotSet {
     owners.fold(all, |uncovered, node| uncovered.without(node.slots()))
 }
 
-/// The maximum number of slot ranges to list. Further ones are only counted.
+/// The maximum number of uncovered slot ranges that CLUSTER INFO lists. Further ones are only
+/// counted.
 const STRETCHES_MAX: usize = 16;
 
 fn in_words(slots: &SlotSet) -> String {

@@ -11,7 +11,7 @@ pub struct Link {
     pub is_inbound: bool,
     /// When the link was created, in milliseconds since the Unix epoch.
     pub created_unix_ms: u64,
-    /// The number of bytes waiting to be sent.
+    /// The number of bytes waiting to be sent on a cluster bus link, for CLUSTER LINKS.
     pub waiting_bytes: u64,
 }
 

@@ -45,7 +45,8 @@ pub enum Endpoint {
     #[default]
     Ip,
     HostName,
-    /// No address: clients reuse the host that they are already connected to.
+    /// Cluster replies and redirections give no host: clients reuse the one that they are already
+    /// connected to.
     Unknown,
 }
 
@@ -106,7 +107,7 @@ impl View<'_> {
     }
 
     /// Returns a node's slots as ranges that each map to one port. With `cluster-shard-ports`,
-    /// ranges are split at stripe boundaries.
+    /// ranges are split at the boundaries of the 64-slot stripes that workers own.
     fn stretches(&self, node: &Node) -> Vec<(Slot, Slot)> {
         let ranges = node.slots().ranges();
         let workers = node.announced.shard_ports.map_or(1, ShardPorts::workers);

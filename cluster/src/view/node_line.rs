@@ -15,11 +15,12 @@ pub struct NodeLine<'a, Names> {
     pub node: &'a Node,
     pub ip: Option<IpOrName>,
     pub port: u16,
-    /// The text that follows the address, including its commas.
+    /// The host name and auxiliary fields that follow a node's address in a CLUSTER NODES or
+    /// nodes.conf line, including their commas.
     pub names: Names,
 }
 
-/// The names of node flags, in the order in which they are listed.
+/// The name of each node flag, in the order in which CLUSTER NODES lists them.
 pub const FLAG_WORDS: [(NodeFlags, &str); 8] = [
     (NodeFlags::MYSELF, "myself"),
     (NodeFlags::PRIMARY, "master"),

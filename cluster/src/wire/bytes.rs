@@ -4,12 +4,12 @@ use super::layout::{ID_BYTES, IP_BYTES};
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 
-/// The reason why a field cannot be decoded.
+/// The reason why a field of a cluster bus message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldError {
-    /// The input has too few or too many bytes.
+    /// A cluster bus message has too few or too many bytes for its fields.
     Length,
-    /// A node ID is invalid.
+    /// A node ID in a cluster bus message is invalid.
     Name,
 }
 

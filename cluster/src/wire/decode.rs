@@ -12,12 +12,12 @@ use crate::id::NodeId;
 use crate::message::{Body, Gossip, GossipNode, Header, Message, NodeFlags, Ports};
 use crate::slots::SlotSet;
 
-/// The first [`LIGHT_HEADER_BYTES`] bytes of a message, which all types share.
+/// The first [`LIGHT_HEADER_BYTES`] bytes of a cluster bus message, which all types share.
 #[derive(Clone, Copy, Debug)]
 pub struct MessagePrefix {
-    /// The length of the whole message, in bytes.
+    /// The length of the whole cluster bus message, in bytes.
     pub length: usize,
-    /// The message type, including the [`kind::LIGHT`] bit.
+    /// The cluster bus message type, including the [`kind::LIGHT`] bit that marks a short header.
     pub kind: u16,
     count: u16,
     port: u16,
@@ -25,7 +25,7 @@ pub struct MessagePrefix {
 }
 
 impl MessagePrefix {
-    /// Parses the start of a message. Returns `Ok(None)` if more bytes are needed.
+    /// Parses the start of a cluster bus message. Returns `Ok(None)` if more bytes are needed.
     pub fn read(bytes: &[u8]) -> Result<Option<MessagePrefix>, Error> {
         let seen = bytes.len().min(SIGNATURE.len());
         if bytes[..seen] != SIGNATURE[..seen] {
@@ -42,8 +42,8 @@ impl MessagePrefix {
         }))
     }
 
-    /// Returns the minimum and maximum length of such a message, or `None` if its type or version
-    /// is unsupported.
+    /// Returns the minimum and maximum length of a cluster bus message of this type, or `None` if
+    /// its type or version is unsupported.
     fn bounds(&self) -> Option<(usize, usize)> {
         let exactly = |body: usize| Some((HEADER_BYTES + body, HEADER_BYTES + body));
         if self.version != VERSION {
@@ -67,8 +67,8 @@ impl MessagePrefix {
         }
     }
 
-    /// Validates the announced length. Returns `Ok(false)` if the message is unsupported and should
-    /// be skipped.
+    /// Validates the length that a cluster bus message announces. Returns `Ok(false)` if the
+    /// message is unsupported and should be skipped.
     pub fn check(&self, bytes_max: usize) -> Result<bool, Error> {
         let wrong = Error::Length { kind: self.kind, announced: self.length };
         let Some((least, most)) = self.bounds() else {
@@ -88,7 +88,8 @@ fn is_light_publish(kind: u16) -> bool {
     kind == kind::PUBLISH | kind::LIGHT || kind == kind::PUBLISH_SHARD | kind::LIGHT
 }
 
-/// Decodes a message. `input` holds the bytes from after `start` to the end of the message.
+/// Decodes a cluster bus message. `input` holds the bytes from after `start` to the end of the
+/// message.
 pub fn decode(start: MessagePrefix, input: Reader) -> Result<Received, Error> {
     read(start, input).map_err(|fault| match fault {
         FieldError::Length => Error::Length { kind: start.kind, announced: start.length },
@@ -128,7 +129,8 @@ fn read(start: MessagePrefix, mut input: Reader) -> Result<Received, FieldError>
     Ok(Received::Message(Box::new(Message { header, body })))
 }
 
-/// Reads the rest of the full header. Also returns the number of extensions.
+/// Reads the part of a cluster bus message's full header that follows `start`. Also returns the
+/// number of extensions.
 fn header(start: MessagePrefix, input: &mut Reader) -> Result<(Header, u16), FieldError> {
     let (current_epoch, config_epoch, offset) = (input.u64()?, input.u64()?, input.u64()?);
     let sender = input.id()?;

@@ -99,7 +99,8 @@ fn extensions_for(peer: NodeFlags, gossip: &Gossip) -> Vec<&Extension> {
     gossip.extensions.iter().filter(|each| extension::is_for(peer, each)).take(COUNT_MAX).collect()
 }
 
-/// Writes the part of the full header that follows the light header.
+/// Writes the part of a cluster bus message's full header that follows the 16-byte prefix (the
+/// light header).
 fn write_header(out: &mut Writer, header: &Header, extensions: u16) {
     out.u64(header.current_epoch);
     out.u64(header.config_epoch);

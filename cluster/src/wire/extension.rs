@@ -12,8 +12,8 @@ use super::layout::{EXTENSION_ALIGNMENT, EXTENSION_HEADER_BYTES, extension_kind 
 use crate::announce::{is_host_name, is_name};
 use crate::message::{Extension, NodeFlags, ShardPorts};
 
-/// Whether a node with these flags uses Valkey's meaning of types 4 to 8. Redis does not set this
-/// flag for itself.
+/// Whether a node with these flags uses Valkey's meaning of heartbeat extension types 4 to 8. Redis
+/// does not set the `LIGHT_PUBLISH` flag for itself.
 fn is_valkey(peer: NodeFlags) -> bool {
     peer.contains(NodeFlags::LIGHT_PUBLISH)
 }
@@ -91,7 +91,8 @@ pub fn read(input: &mut Reader, sender: NodeFlags) -> Result<Extension, FieldErr
         .unwrap_or_else(|| Extension::Unknown { kind, body: body.to_vec() }))
 }
 
-/// Decodes an extension's body. Returns `None` if the type is unknown or the body is invalid.
+/// Decodes the body of a cluster heartbeat extension of type `number`. Returns `None` if the type
+/// is unknown or the body is invalid.
 fn meaning(number: u16, body: &[u8], sender: NodeFlags) -> Option<Extension> {
     let mut input = Reader(body);
     let name = || text(body).filter(|text| is_name(text)).map(str::to_owned);

@@ -15,15 +15,17 @@ use crate::message::{Header, NodeFlags};
 #[derive(Debug)]
 pub struct Frames {
     bytes: Vec<u8>,
-    /// The number of bytes at the front of `bytes` that have been consumed.
+    /// The number of bytes at the front of the bus link's receive buffer that have already been
+    /// decoded.
     taken: usize,
-    /// The number of future bytes that belong to a message being skipped.
+    /// The number of bytes yet to arrive of an unsupported cluster bus message, which are
+    /// discarded.
     passing: usize,
     message_bytes_max: usize,
     announced: NodeFlags,
 }
 
-/// An empty buffer with more capacity than this is freed.
+/// A bus link's receive buffer is freed when it is empty and has more capacity than this.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 
 impl Frames {
@@ -53,8 +55,8 @@ impl Frames {
         self.bytes.extend_from_slice(&bytes[passed..]);
     }
 
-    /// Returns the next message, or `None` if it is incomplete. The link must be closed after an
-    /// error.
+    /// Returns the next cluster bus message received, or `None` if it is incomplete. The link must
+    /// be closed after an error.
     pub fn take(&mut self) -> Result<Option<Received>, Error> {
         loop {
             let rest = &self.bytes[self.taken..];

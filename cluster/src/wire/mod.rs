@@ -26,7 +26,7 @@ pub use frames::Frames;
 
 use crate::message::{Body, Message};
 
-/// A decoded message from a peer.
+/// A decoded cluster bus message from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Received {
     Message(Box<Message>),
@@ -41,9 +41,9 @@ pub enum Received {
 pub enum Error {
     /// The input does not start with the cluster bus signature.
     Signature,
-    /// The message exceeds this node's size limit.
+    /// A cluster bus message announces a length above this node's limit, `bytes_max`.
     TooLong { announced: usize, bytes_max: usize },
-    /// The announced length does not match the message's type and contents.
+    /// The length that a cluster bus message announces does not match its type and contents.
     Length { kind: u16, announced: usize },
     /// The message contains an invalid node ID.
     Name { kind: u16 },

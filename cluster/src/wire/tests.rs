@@ -172,7 +172,8 @@ proptest! {
         let _ = receive(&[b"RCmb\0\0\0".as_slice(), &bytes].concat(), piece);
     }
 
-    /// A decoded message is never larger than its input, whatever lengths the input announces.
+    /// Decoding a corrupt or truncated bus message is safe: the result is never larger than the
+    /// input, whatever lengths the input announces.
     #[test]
     fn corrupt_or_truncated_message_is_handled_safely(
         message in message(),

@@ -27,8 +27,8 @@ async fn sync_later<D: Data>(control: &Handle<Control<D>>) {
 }
 
 impl<D: Data> Control<D> {
-    /// Carries out the machine's actions, stopping at one that must wait until nodes.conf is
-    /// synced.
+    /// Carries out the cluster state machine's actions, stopping at one that must wait until
+    /// nodes.conf is fsynced.
     pub(super) fn carry_out(&mut self) {
         while let Some(action) = self.machine.poll_action() {
             self.actions.push_back(action);

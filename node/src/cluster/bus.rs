@@ -23,8 +23,9 @@ use super::{Control, Data};
 /// a cluster of a thousand nodes.
 const MESSAGE_BYTES_MAX: usize = 512 << 20;
 
-/// The buffer limit for a non-member, applied separately to a partially received message and to
-/// unread output. It is about the size of a heartbeat that describes two thousand nodes.
+/// The buffer limit for a cluster bus link whose peer is not a member, applied separately to a
+/// partially received message and to unread output. It is about the size of a heartbeat that
+/// describes two thousand nodes.
 const STRANGER_BYTES_MAX: usize = 256 << 10;
 
 /// The maximum number of bytes of Pub/Sub messages queued on one link.
@@ -32,7 +33,7 @@ const PUBLISHED_BYTES_MAX: usize = 64 << 20;
 
 pub struct BusLink {
     id: LinkId,
-    /// The node at the other end, once it is known.
+    /// The node at the other end of the cluster bus link, or `None` until it is identified.
     node: Option<NodeId>,
     frames: Frames,
     published: VecDeque<Vec<u8>>,
@@ -52,7 +53,8 @@ fn is_published(body: &Body) -> bool {
 
 /// Moves queued Pub/Sub messages to a link's output, if it has nothing more urgent to send.
 pub fn send_published<D: Data>(connection: &mut Connection<Control<D>>) {
-    /// The batch size. It is small because an urgent message may have to queue behind it.
+    /// How many bytes of queued Pub/Sub messages are moved to a cluster bus link's output at a
+    /// time. It is small because an urgent message may have to queue behind them.
     const BYTES_MAX: usize = 64 << 10;
     if connection.is_sending || !connection.output.is_empty() {
         return;
@@ -82,7 +84,8 @@ impl<D: Data> Control<D> {
         self.attach_link(id, None, socket);
     }
 
-    /// Attaches an outbound connection that the machine requested.
+    /// Attaches a newly opened outbound bus connection to the link that the cluster state machine
+    /// requested.
     pub(super) fn link_opened(&mut self, id: LinkId, node: NodeId, socket: Stream) {
         let local = listen::local_ip(socket.as_raw_fd());
         // The machine may have closed the link in the meantime.
@@ -106,15 +109,15 @@ impl<D: Data> Control<D> {
         self.links.insert(id, Some(index));
     }
 
-    /// Tells the machine that a link was closed or could not be opened.
+    /// Tells the cluster state machine that a bus link was closed or could not be opened.
     pub(super) fn link_ended(&mut self, id: LinkId) {
         if self.links.remove(&id).is_some() {
             self.machine.link_down(self.now_ms(), id);
         }
     }
 
-    /// Closes all links, which the machine then reopens. Otherwise existing links would stay in
-    /// plain text after `tls-cluster yes`.
+    /// Closes all cluster bus links, which the cluster state machine then reopens. Otherwise
+    /// existing links would stay in plain text after `tls-cluster yes`.
     pub(super) fn end_all_links(&mut self) {
         for (id, index) in self.links.clone() {
             match index {
@@ -130,8 +133,8 @@ impl<D: Data> Control<D> {
         }
     }
 
-    /// Decodes bytes received on a link and queues the messages. The machine handles them after all
-    /// sockets have been served.
+    /// Decodes bytes received on a cluster bus link and queues the messages. The cluster state
+    /// machine handles them after all sockets have been served.
     pub(super) fn receive(
         &mut self,
         index: u32,

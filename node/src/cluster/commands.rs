@@ -15,7 +15,7 @@ use super::{Control, Data};
 #[derive(Clone, Copy, Debug)]
 pub struct KeyCounts {
     pub in_all: usize,
-    /// The number of keys in the slot that the command names.
+    /// The number of keys in the slot that a CLUSTER subcommand names.
     pub in_slot: usize,
 }
 
@@ -161,7 +161,8 @@ impl<D: Data> Control<D> {
         self.machine.state().myself().may_vote()
     }
 
-    /// Reports that the data side has carried out an order to follow a primary.
+    /// Tells the cluster control worker that the data workers have carried out its request to
+    /// replicate from a new primary.
     pub fn follows(&mut self) {
         self.follows_ordered -= 1;
     }

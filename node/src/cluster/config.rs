@@ -49,8 +49,8 @@ pub fn shard_ports(config: &Config, node: u16, workers: usize) -> Option<ShardPo
     ShardPorts::new(first, u16::try_from(workers).ok()?)
 }
 
-/// Builds the state machine's settings. `workers` is the number of data workers, and `bus_port` is
-/// the bus port bound at startup.
+/// Builds the cluster state machine's settings. `workers` is the number of data workers, and
+/// `bus_port` is the bus port bound at startup.
 pub fn machine_config(config: &Config, workers: usize, bus_port: u16) -> machine::Config {
     let (cluster, valkey) = (&config.cluster, &config.valkey);
     let announced = |port: u16, own: u16| if port == 0 { own } else { port };

@@ -27,7 +27,8 @@ pub(super) struct Attempt {
     pub bus_port: u16,
 }
 
-/// The running and queued connection attempts to either members or unknown nodes.
+/// The running and queued attempts to open cluster bus connections, either to members or to unknown
+/// senders of MEET.
 #[derive(Default)]
 pub(super) struct Attempts {
     under_way: usize,

@@ -13,14 +13,15 @@ use super::{Control, Data};
 
 #[derive(Default)]
 pub(super) struct Faults {
-    /// The wire type number of received messages to drop, or -2 to drop all.
+    /// The type number of received cluster bus messages that the DEBUG packet filter drops, or -2
+    /// to drop all. `None` if no filter is set.
     lost: Option<i64>,
-    /// Whether a link is closed when one of its messages is dropped.
+    /// Whether a cluster bus link is closed when the DEBUG packet filter drops one of its messages.
     closes_links: bool,
     pub(super) opens_no_links: bool,
 }
 
-/// The DEBUG subcommands that [`Control::take_fault`] handles.
+/// The DEBUG subcommands that inject cluster bus faults, which [`Control::take_fault`] handles.
 pub const FAULTS: [&str; 5] = [
     "drop-cluster-packet-filter",
     "close-cluster-link-on-packet-drop",
@@ -79,7 +80,8 @@ impl<D: Data> Control<D> {
         self.machine.link_down(self.now_ms(), link);
     }
 
-    /// Applies the packet filter to a received message, and returns whether it was dropped.
+    /// Applies the DEBUG packet filter to a received cluster bus message, and returns whether it
+    /// was dropped.
     pub(super) fn loses(&mut self, link: LinkId, received: &Received) -> bool {
         let body = match received {
             Received::Message(message) => &message.body,

@@ -17,7 +17,8 @@ use ringfort_core::slot::{SLOTS, Slot};
 
 #[derive(Clone, Debug)]
 pub struct SlotMap {
-    /// The sequence number of this map on this node.
+    /// The sequence number of this cluster slot map among those that this node has given its
+    /// workers.
     pub number: u64,
     /// The slots whose commands run here without further checks: this node owns them, they are not
     /// migrating, and the cluster is up.
@@ -27,7 +28,7 @@ pub struct SlotMap {
     copied: SlotSet,
     /// The slots that are migrating away, each with the address for ASK redirections.
     leaving: BTreeMap<Slot, Address>,
-    /// The slots that are being imported.
+    /// The slots that this node is importing (CLUSTER SETSLOT IMPORTING).
     coming: SlotSet,
     /// Owned slots that are closed to clients, because another node may have claimed them or is
     /// about to get them.
@@ -95,7 +96,7 @@ impl SlotMap {
         self.served.contains(slot)
     }
 
-    /// Closes the slot to clients until the next map.
+    /// Stops serving the slot to clients until the next cluster slot map replaces this one.
     pub fn withhold(&mut self, slot: Slot) {
         self.served.remove(slot);
         self.withheld.insert(slot);

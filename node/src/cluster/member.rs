@@ -30,7 +30,7 @@ pub struct Member {
 impl Member {
     /// Loads the cluster state and opens the bus port. Returns `Ok(None)` if cluster mode is
     /// disabled, and a log message on error. `workers` is the number of data workers. `random`
-    /// supplies a new node's ID and the machine's seed.
+    /// supplies a new node's ID and the cluster state machine's random seed.
     pub fn load(
         config: &Config,
         workers: usize,

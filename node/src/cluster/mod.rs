@@ -48,10 +48,12 @@ pub use map::SlotMap;
 pub use member::Member;
 pub use state_file::StateFile;
 
-/// A request from the control worker to the data workers. Orders are carried out one at a time.
+/// A request from the cluster control worker, which runs the bus, to the data workers. Orders are
+/// carried out one at a time.
 #[derive(Debug)]
 pub enum Order {
-    /// Make every data worker check commands against this map, then call [`Control::map_in_force`].
+    /// Make every data worker check commands against this cluster slot map, then call
+    /// [`Control::map_in_force`].
     Map(Arc<SlotMap>),
     /// Start replicating from this primary, then call [`Control::follows`].
     Follow {
@@ -78,7 +80,8 @@ pub enum Order {
     DropReceived(NodeId),
 }
 
-/// The control worker's interface to the data workers of this node.
+/// The interface through which the cluster control worker, which runs the bus, reaches this node's
+/// data workers.
 pub trait Data: Sized + 'static {
     fn facts(&self) -> DataFacts;
 
@@ -92,10 +95,11 @@ pub trait Data: Sized + 'static {
 #[derive(Default)]
 struct StateFileWrites {
     is_under_way: bool,
-    /// Set if another write is needed after the current one. The value says whether it must be
-    /// fsynced.
+    /// Set if nodes.conf must be written again after the current write. The value says whether that
+    /// write must be fsynced.
     next: Option<bool>,
-    /// Whether actions are blocked until an fsynced write completes.
+    /// Whether the cluster state machine's actions are blocked until an fsynced write of nodes.conf
+    /// completes.
     holds_actions: bool,
 }
 
@@ -110,41 +114,44 @@ pub struct Control<D: Data> {
     pub data: D,
     machine: Machine,
     file: StateFile,
-    /// The machine's actions that have not been carried out yet.
+    /// The cluster state machine's actions that have not been carried out yet.
     actions: VecDeque<Action>,
     writing: StateFileWrites,
     /// Whether a delayed fsync of nodes.conf is scheduled.
     will_sync: bool,
-    /// The connection index of each link, or `None` while it is being opened.
+    /// The connection index of each cluster bus link, or `None` while it is being opened.
     links: BTreeMap<LinkId, Option<u32>>,
-    /// The connection attempts to members (0) and to unknown nodes (1).
+    /// The attempts to open cluster bus connections to members (index 0) and to unknown senders of
+    /// MEET (index 1).
     connecting: [Attempts; 2],
-    /// The messages received in this event loop iteration.
+    /// The cluster bus messages received in this event loop iteration, each with its link.
     received: Vec<(LinkId, Received)>,
-    /// When the reason for closing a link was last logged.
+    /// When the reason for closing a cluster bus link was last logged, if ever, to rate-limit that
+    /// message.
     complained_ms: Option<u64>,
-    /// The kind of node address that clients are given.
+    /// The kind of node address that clients are given: `cluster-preferred-endpoint-type`.
     endpoint: Endpoint,
     /// The source address for outbound links, or `None` to let the kernel choose.
     source_ip: Option<IpAddr>,
     /// The port on which the bus listens. It does not change with the client ports.
     bus_port: u16,
-    /// The byte counters of the bus.
+    /// The counters of bytes sent and received on the cluster bus.
     traffic: BusStats,
-    /// The number of the latest slot map that was ordered, and of the latest in effect on all
-    /// workers.
+    /// The sequence numbers of the latest slot map sent to the data workers, and of the latest in
+    /// effect on all of them.
     maps: (u64, u64),
-    /// The number of pending orders to follow another primary. Until they are done, the reported
-    /// sync state refers to the previous one.
+    /// The number of pending requests to the data workers to replicate from another primary. Until
+    /// they are done, the reported sync state refers to the previous primary.
     follows_ordered: usize,
-    /// Calls that are waiting for a change to be written to nodes.conf and to take effect.
+    /// The call IDs of tasks that are waiting for a cluster state change to be written to
+    /// nodes.conf and to take effect.
     settled_waiters: Vec<u64>,
     faults: Faults,
 }
 
 impl<D: Data> Control<D> {
-    /// Creates the control worker's role. The member's state machine runs on the system's monotonic
-    /// clock, from which it derives Unix time.
+    /// Creates the state of the control worker, which runs the cluster bus. The cluster state
+    /// machine in `member` runs on the system's monotonic clock, from which it derives Unix time.
     pub fn new(mut server: Server<Control<D>>, data: D, member: Member) -> Control<D> {
         let Member { machine, file, endpoint, source_ip, listeners, bus_port } = member;
         listeners.into_iter().for_each(|socket| server.ring.listen(0, socket));
@@ -204,7 +211,8 @@ impl<D: Data> Control<D> {
         self.server.now.mono_ms()
     }
 
-    /// Feeds received messages and timers to the state machine, and carries out its actions.
+    /// Feeds received bus messages and timers to the cluster state machine, and carries out its
+    /// actions.
     fn advance(&mut self) {
         let now_ms = self.now_ms();
         let mut facts = self.data.facts();

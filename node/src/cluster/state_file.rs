@@ -19,17 +19,17 @@ use crate::disk::{sync_directory_of, with_suffix};
 
 pub struct StateFile {
     path: PathBuf,
-    /// The current file, which stays locked for as long as this value exists.
+    /// The current nodes.conf, open and locked with `flock` for as long as this value exists.
     locked: Arc<Mutex<File>>,
     writer: BackgroundThread,
-    /// Sends replaced files to a thread that closes them. Freeing a file takes longer than
-    /// replacing it, and nothing needs to wait for that.
+    /// Sends replaced nodes.conf files to a thread that closes them. Freeing a file takes longer
+    /// than replacing it, and nothing needs to wait for that.
     replaced: mpsc::Sender<File>,
 }
 
 impl StateFile {
-    /// Opens and locks the file, creating it if necessary, and also returns its contents. The error
-    /// is a message for the log.
+    /// Opens and locks nodes.conf, creating it if necessary, and also returns its contents. The
+    /// error is a message for the log.
     pub fn open(path: &Path) -> Result<(StateFile, String), String> {
         let name = path.display();
         let failed = |error: io::Error| {
@@ -56,8 +56,8 @@ impl StateFile {
         Ok((StateFile { path, locked: Arc::new(Mutex::new(file)), writer, replaced }, text))
     }
 
-    /// Atomically replaces the file's contents with `text` on the writer thread, with an fsync if
-    /// `synced` is set. Wakes `waker` when done.
+    /// Atomically replaces the contents of nodes.conf with `text` on the writer thread, with an
+    /// fsync if `synced` is set. Wakes `waker` when done.
     pub fn write(&self, waker: &Waker, text: String, synced: bool) -> Pending<io::Result<()>> {
         let (path, locked) = (self.path.clone(), Arc::clone(&self.locked));
         let replaced = self.replaced.clone();
@@ -71,7 +71,7 @@ impl StateFile {
         })
     }
 
-    /// Returns a blocking closure that fsyncs the current file and its directory.
+    /// Returns a blocking closure that fsyncs the current nodes.conf and its directory.
     pub fn syncer(&self) -> impl FnOnce() -> io::Result<()> + Send + 'static {
         let (path, locked) = (self.path.clone(), Arc::clone(&self.locked));
         move || {

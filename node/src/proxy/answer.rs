@@ -9,7 +9,8 @@ use super::Proxy;
 use super::retry::RetryTarget;
 use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream};
 
-/// This worker's split commands that are waiting for replies, by number.
+/// The multi-key commands that this proxy worker has split across backends and that are waiting for
+/// replies, by number.
 #[derive(Default)]
 pub struct Gathers {
     places: Vec<Option<(Gather, Origin)>>,
@@ -17,7 +18,8 @@ pub struct Gathers {
 }
 
 impl Gathers {
-    /// Registers a split command and returns its number. `origin` receives the merged reply.
+    /// Registers a multi-key command that the proxy has split across backends, and returns its
+    /// number. `origin` receives the merged reply.
     pub fn add(&mut self, gather: Gather, origin: Origin) -> u32 {
         match self.free.pop() {
             Some(number) => {
@@ -31,13 +33,14 @@ impl Gathers {
         }
     }
 
-    /// Returns the receiver of a split command's merged reply.
+    /// Returns the recipient of the merged reply to the split multi-key command `number`, if that
+    /// command is still pending.
     pub fn origin(&self, number: u32) -> Option<Origin> {
         self.places[number as usize].as_ref().map(|(_, origin)| *origin)
     }
 
-    /// Records the reply to one part. If it was the last, returns the merged reply and its
-    /// receiver.
+    /// Records a backend's reply to one part of the split multi-key command `number`. If it was the
+    /// last, returns the merged reply and its recipient.
     fn put(&mut self, number: u32, part: u32, reply: &[u8]) -> Option<(Vec<u8>, Origin)> {
         let place = &mut self.places[number as usize];
         let (gather, origin) = place.as_mut()?;
@@ -99,7 +102,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Delivers a reply to its receiver.
+    /// Delivers a backend's reply to its recipient in the proxy: a client, a split multi-key
+    /// command or a key migration.
     #[inline]
     pub(super) fn answer(&mut self, origin: Origin, reply: &[u8]) {
         match origin {

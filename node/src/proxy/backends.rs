@@ -12,13 +12,15 @@ use crate::config::OwnLine;
 #[derive(Clone, Debug)]
 pub struct Backends {
     pub kind: BackendTopology,
-    /// The user name for the nodes, or `None` for the default user.
+    /// The user name with which the proxy authenticates to backend nodes, or `None` for the default
+    /// user.
     pub user: Option<Vec<u8>>,
     pub password: Option<Vec<u8>>,
-    /// The user name and password for sentinels.
+    /// The user name and password with which the proxy authenticates to sentinels, each `None` if
+    /// not configured.
     pub sentinel_login: (Option<Vec<u8>>, Option<Vec<u8>>),
-    /// The time limit for a command including all retries, and for a node's silence while replies
-    /// are pending.
+    /// The proxy's time limit for a command including all retries, and for a backend node's silence
+    /// while replies are pending.
     pub timeout_ms: u64,
     /// The number of shared connections from each worker to each node, per protocol and database.
     /// Exclusive connections of single clients are extra.
@@ -49,7 +51,7 @@ pub enum BackendTopology {
 pub struct GroupLine {
     pub group: Group,
     pub primary: Primary,
-    /// The group's initial slots, used while the groups store no slot table.
+    /// The slots configured for a backend group, used only while the groups store no slot table.
     pub slots: Vec<RangeInclusive<u16>>,
 }
 

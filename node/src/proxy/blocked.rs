@@ -12,20 +12,22 @@ use super::retry::RetryTarget;
 use super::routing::NodeNumber;
 use super::upstream::{Origin, PendingCommand, UpstreamState};
 
-/// The interval between checks. A command is resent to the new owner of its keys at the second
-/// check that finds one. Until then, a live old node can redirect the command itself, or deliver an
-/// element that it has popped.
+/// How often the proxy checks whether the keys of blocked commands have a new owner. A command is
+/// resent to the new owner at the second check that finds one. Until then, a live old node can
+/// redirect the command itself, or deliver an element that it has popped.
 const CHECK_PERIOD_MS: u64 = 500;
 
-/// A blocking command that has no reply yet.
+/// A blocking command, such as BLPOP, that the proxy has forwarded and that has no reply yet.
 pub struct Blocked {
     pub command: OwnedCommand,
-    /// The command's state at its first attempt.
+    /// The proxy's tracking state of a blocking command, as it was when the command was first
+    /// forwarded.
     pub waiting: PendingCommand,
-    /// The node that owned the command's keys when it was last sent. After ASK, the command waits
-    /// at another node.
+    /// The backend node that owned a blocking command's keys when the proxy last sent it, if any.
+    /// After ASK, the command waits at another node.
     owner: Option<NodeNumber>,
-    /// Whether the last check found a new owner.
+    /// Whether the proxy's last periodic check found that a blocked command's keys have moved to
+    /// another backend node.
     is_displaced: bool,
 }
 
@@ -47,8 +49,8 @@ impl Blocked {
 }
 
 impl Proxy {
-    /// Checks all blocked commands for a new owner or an overdue reply, at most once per
-    /// `CHECK_PERIOD_MS`.
+    /// Checks whether the keys of each proxied blocking command have moved to another node, or its
+    /// reply is overdue. Runs at most once per `CHECK_PERIOD_MS`.
     pub(super) fn check_blocked(&mut self) {
         let now_ms = self.server.now.mono_ms();
         if now_ms < self.own_upstreams.checked_ms + CHECK_PERIOD_MS {

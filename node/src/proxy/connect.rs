@@ -11,8 +11,8 @@ use ringfort_server::outgoing::{self, Target};
 use super::{Handle, Shared};
 
 impl Shared {
-    /// Whether connections to nodes and sentinels use TLS. Either directive enables it, so that the
-    /// nodes' configuration also works for their proxies.
+    /// Whether the proxy's connections to nodes and sentinels use TLS. Either `tls-cluster` or
+    /// `tls-replication` enables it, so that the nodes' configuration also works for their proxies.
     fn uses_tls(&self) -> bool {
         let tls = &self.config.current().tls;
         tls.tls_replication || tls.tls_cluster

@@ -15,13 +15,14 @@ use super::{Connection, Proxy};
 /// The maximum number of one client's commands that may be waiting for replies from nodes.
 const REMOTE_MAX: u32 = 1024;
 
-/// The in-flight limit for commands whose replies may be large. A shared upstream must be read even
-/// if a client does not read, and a reply's size is unknown until it arrives. So this bounds the
-/// number of large replies that a slow client can make the proxy buffer.
+/// The maximum number of one client's commands with possibly large replies that the proxy keeps in
+/// flight. A shared backend connection must be read even if a client does not read, and a reply's
+/// size is unknown until it arrives. So this bounds the number of large replies that a slow client
+/// can make the proxy buffer.
 const REMOTE_LARGE_MAX: u32 = 32;
 
-/// The in-flight limit for such commands until the client's first reply has shown what size to
-/// expect.
+/// The maximum number of one client's commands with possibly large replies that the proxy keeps in
+/// flight, until the first reply has shown what size to expect.
 const REMOTE_LARGE_FIRST_MAX: u32 = 4;
 
 /// Whether a command's keys map to one slot or server, or to several.
@@ -155,8 +156,8 @@ impl Proxy {
                 || !self.held.is_empty() && self.held.contains(&index))
     }
 
-    /// Reserves the next position in the client's reply order for a forwarded command, and returns
-    /// its tracking state.
+    /// Reserves the next position in the client's reply order for a command that the proxy
+    /// forwards, and returns the record that matches the reply to it.
     #[inline]
     pub(super) fn owe(&mut self, index: u32, connection: &mut Connection) -> PendingCommand {
         connection.remote += 1;
@@ -236,8 +237,8 @@ impl Proxy {
         if !command.has_pattern_keys() || self.places.has_slots() {
             return None;
         }
-        /// The number of sample keys to test. If all map to one server, the pattern's fixed part
-        /// determines it.
+        /// The number of sample keys with which the proxy tests a SORT BY or GET pattern. If all
+        /// map to one server, the pattern's fixed part determines the server.
         const SAMPLES: usize = 64;
         let args = &command.args;
         let option = |at: &usize| args.is(*at, "by") || args.is(*at, "get");

@@ -26,24 +26,28 @@ use super::source_reads::SourceRead;
 use super::upstream::{Exclusivity, Origin, PendingCommand, UpstreamKind};
 use super::{Client, Handle, Proxy};
 
-/// The timeout for a node's reply to the state machine.
+/// How long the proxy waits for a backend node to answer a request of its resharding state machine,
+/// such as a lease renewal.
 const PATIENCE_MS: u64 = 1000;
 
-/// The groups' state machine and drain tracking, which only worker 0 has.
+/// The proxy's state machine for backend groups and slot moves, with each worker's progress in
+/// draining commands for slots about to move. Only worker 0 has it.
 pub struct Groups {
     machine: Machine,
-    /// For each worker, the serial of the latest map for which it has drained its in-flight
-    /// commands.
+    /// For each proxy worker, the serial number of the latest routing map whose closed slots have
+    /// no commands in flight on that worker.
     drained: Vec<u64>,
     told: u64,
 }
 
-/// Each worker's state for groups and moving slots.
+/// One proxy worker's state for backend groups: their primaries, and the key migrations in flight
+/// for moving slots.
 #[derive(Default)]
 pub struct Moves {
     /// The primary of each group, indexed by group number.
     nodes: Vec<NodeNumber>,
-    /// The key migrations and source reads in flight, by number.
+    /// The proxy's MIGRATE commands, and its reads at the source of a moving slot, that are in
+    /// flight, by number.
     movers: HashMap<u64, Mover>,
     last: u64,
     /// The replies to MIGRATE from this event loop iteration. They are handled later, because that
@@ -60,16 +64,16 @@ pub enum Mover {
     SourceRead(SourceRead),
 }
 
-/// A map that is still draining: for each busy upstream, the count of commands that must have been
-/// answered first.
+/// A new routing map whose closed slots may still have commands in flight: for each busy backend
+/// connection, the count of commands that must have been answered first.
 struct Draining {
     serial: u64,
     upstreams: Vec<(usize, u64)>,
 }
 
 impl Groups {
-    /// Creates the state machine for the configured groups. `id` must be alphanumeric and never
-    /// reused.
+    /// Creates the proxy's resharding state machine for the configured backend groups. `id`
+    /// identifies this proxy process, and must be alphanumeric and never reused.
     pub fn new(groups: &[GroupLine], id: String, workers: usize, now_ms: u64) -> Groups {
         let mut home = BTreeMap::new();
         for line in groups {
@@ -115,8 +119,8 @@ pub async fn leave(worker: &Handle) {
 }
 
 impl Proxy {
-    /// Applies `input` to the groups' state machine and carries out its actions. Returns `None` if
-    /// this worker does not own the machine.
+    /// Calls `input` with the proxy's resharding state machine and the current time, then carries
+    /// out the resulting actions. Returns `None` if this worker does not own the state machine.
     fn with_machine<T>(&mut self, input: impl FnOnce(&mut Machine, u64) -> T) -> Option<T> {
         let now_ms = ringfort_net::clock::monotonic_us() / 1000;
         let output = input(&mut self.groups.as_mut()?.machine, now_ms);
@@ -167,7 +171,8 @@ impl Proxy {
         }
     }
 
-    /// Whether this worker owns the groups' state machine and knows no slot's location yet.
+    /// Whether this proxy worker owns the resharding state machine and has not yet learned which
+    /// backend group has any slot.
     pub(super) fn waits_for_groups(&self) -> bool {
         let is_known = |map: &RouteMap| {
             let now_ms = self.server.now.mono_ms();
@@ -191,7 +196,8 @@ impl Proxy {
         self.move_subscriptions();
     }
 
-    /// Starts routing by `map`, and begins draining the slots that it closes.
+    /// Makes this proxy worker route by `map`, and begins draining the in-flight commands of slots
+    /// that it closes for a move.
     fn take_map(&mut self, map: RouteMap) {
         let is_new =
             !matches!(&self.places, RoutingTable::Groups(old, _) if old.serial == map.serial);
@@ -219,8 +225,8 @@ impl Proxy {
         self.note_drained();
     }
 
-    /// Unblocks commands such as BLPOP that wait on a closing slot. They are then resent to the
-    /// node that gets the slot.
+    /// Unblocks commands such as BLPOP that wait on a slot that is about to move. The proxy then
+    /// resends them to the node that gets the slot.
     fn end_waits_for_keys(&mut self) {
         for number in 0..self.upstreams.len() {
             let Some(upstream) = self.upstreams[number].as_deref_mut() else { continue };
@@ -269,8 +275,8 @@ impl Proxy {
         }
     }
 
-    /// Tells the state machine that a connection to `node`, with CLIENT ID `client`, ended with
-    /// commands unanswered.
+    /// Tells the proxy's resharding state machine that a connection to `node`, with CLIENT ID
+    /// `client`, ended with commands unanswered.
     pub(super) fn give_up(&mut self, node: NodeNumber, client: i64) {
         let Some(at) = self.moves.nodes.iter().position(|own| *own == node) else { return };
         let Some(group) = Group::new(at as u16) else { return };
@@ -279,8 +285,8 @@ impl Proxy {
         });
     }
 
-    /// Whether client commands may be sent to the node right now. Always true unless the backends
-    /// are groups.
+    /// Whether the proxy holds the lease that it needs to send client commands to the node right
+    /// now. Always true unless the backends are groups with movable slots.
     pub(super) fn holds_lease(&self, node: NodeNumber) -> bool {
         let RoutingTable::Groups(map, nodes) = &self.places else { return true };
         let group = nodes.iter().position(|own| *own == node);
@@ -370,7 +376,8 @@ impl Proxy {
         self.moves.last
     }
 
-    /// Makes a mover wait for one more reply.
+    /// Puts the key migration or source read `number` back among those in flight, so that it
+    /// receives one more reply from a backend.
     pub(super) fn keep_mover(&mut self, number: u64, mover: Mover) {
         self.moves.movers.insert(number, mover);
     }
@@ -390,7 +397,8 @@ impl Proxy {
         self.submit(upstream, command, waiting);
     }
 
-    /// Queues a node's reply to a MIGRATE or source read, to be handled by `tick_groups`.
+    /// Queues a backend's reply to request `number`, a MIGRATE or a read at the source of a moving
+    /// slot, to be handled by `tick_groups`.
     pub(super) fn mover_answered(&mut self, number: u64, reply: &[u8]) {
         self.moves.answers.push((number, reply.to_vec()));
     }

@@ -14,8 +14,8 @@ use super::{Client, Connection, Proxy, Stats, scatter_gather};
 const SECTIONS: [&str; 9] =
     ["server", "tls", "clients", "memory", "stats", "replication", "cpu", "keyspace", "proxy"];
 
-/// The timeout for a node to report its key counts. It is short because clients send INFO when they
-/// connect.
+/// How long the proxy waits for a backend node's key counts for INFO. It is short because clients
+/// send INFO when they connect.
 const PATIENCE_MS: u64 = 300;
 
 /// One worker's contribution to INFO.
@@ -35,7 +35,7 @@ struct WorkerInfo {
 struct NodeState {
     connections: usize,
     waiting: usize,
-    /// Why the last connection to the node failed, if it did.
+    /// Why the proxy's last connection to the backend node failed, or `None` if it did not.
     trouble: Option<String>,
 }
 

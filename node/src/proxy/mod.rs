@@ -55,14 +55,14 @@ type Connection = ringfort_server::Connection<Proxy>;
 type Client = ringfort_server::Client<Proxy>;
 type Handle = ringfort_server::Handle<Proxy>;
 
-/// The state that all workers share.
+/// The state that all workers of the proxy share.
 struct Shared {
     backends: Backends,
     config: Arc<Fact<Config>>,
     view: Arc<Fact<TopologyView>>,
     signals: Signals,
-    /// The client name by which groups recognize this proxy's connections. `None` unless the
-    /// backends are groups.
+    /// The CLIENT SETNAME name of this proxy's backend connections, by which slot moves recognize
+    /// them. `None` unless the backends are groups with movable slots.
     connection_name: Option<String>,
 }
 
@@ -71,18 +71,21 @@ struct Proxy {
     shared: Arc<Shared>,
     config: Arc<Version<Config>>,
     places: RoutingTable,
-    /// All nodes that this worker has ever known, indexed by node number.
+    /// All backend nodes that this proxy worker has ever known, indexed by node number.
     nodes: Vec<upstreams::Node>,
-    /// The upstreams by number. An entry is `None` while its replies are being processed.
+    /// This proxy worker's backend connections (upstreams), by number. An entry is `None` while its
+    /// replies are being processed.
     upstreams: Vec<Option<Box<Upstream>>>,
-    /// The upstreams that have commands to flush.
+    /// The numbers of the proxy's backend connections (upstreams) that have queued commands to
+    /// flush.
     listed: Vec<usize>,
     /// The index and generation of each node connection that must be closed.
     faulty: Vec<(u32, u32)>,
     lost: Vec<upstreams::UnsentCommand>,
-    /// The split commands that are waiting for replies.
+    /// The multi-key commands that the proxy has split across backends and that are waiting for
+    /// replies.
     gathers: answer::Gathers,
-    /// The commands that are waiting for a retry.
+    /// The client commands that the proxy is waiting to resend to a backend.
     again: Vec<retry::PendingRetry>,
     /// Clients with a command that may be retried. Their next command waits until all earlier ones
     /// are answered, so that it cannot overtake them.
@@ -90,7 +93,8 @@ struct Proxy {
     own_upstreams: own_upstreams::OwnUpstreams,
     subscriptions: subscriptions::Subscriptions,
     look: topology::RefreshState,
-    /// The groups' state machine. Set only on worker 0, and only if the backends are groups.
+    /// The proxy's state machine for backend groups and slot moves. Set only on worker 0, and only
+    /// if the backends are groups.
     groups: Option<groups::Groups>,
     moves: groups::Moves,
     stats: Stats,

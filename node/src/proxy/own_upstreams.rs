@@ -20,28 +20,34 @@ use super::routing::KeyPartition;
 use super::upstream::{Exclusivity, Origin, PendingCommand, UpstreamKind, UpstreamState};
 use super::{Connection, Proxy};
 
-/// How long an unused exclusive upstream stays connected.
+/// How long the proxy keeps an unused exclusive backend connection (one for a client's blocking
+/// commands or WATCH) open.
 const UNUSED_MS: u64 = 30_000;
 
 #[derive(Default)]
 pub struct OwnUpstreams {
-    /// Each client's exclusive upstream, by the client's connection index.
+    /// The backend connection that each proxy client has to itself for blocking commands or WATCH,
+    /// by the client's connection index.
     clients: HashMap<u32, OwnUpstream>,
-    /// Unused upstreams, each with the time since which it has been unused, in milliseconds on the
-    /// monotonic clock.
+    /// The pool of exclusive backend connections that no client uses: each one's number, and since
+    /// when it has been unused, in milliseconds on the monotonic clock.
     spare: Vec<(usize, u64)>,
-    /// Unused upstreams without a connection.
+    /// The numbers of exclusive upstreams (backend connections) that are unused and disconnected,
+    /// and so can be reused.
     closed: Vec<usize>,
-    /// The blocking commands in progress, keyed by the call that ends their wait.
+    /// The blocking commands that the proxy has forwarded and that are still waiting, keyed by the
+    /// call ID that ends the client's wait.
     pub blocked: HashMap<u64, Blocked>,
-    /// When the blocking commands were last checked, in milliseconds on the monotonic clock.
+    /// When the proxy last checked its blocked commands for moved keys or overdue replies, in
+    /// milliseconds on the monotonic clock.
     pub checked_ms: u64,
 }
 
 #[derive(Clone, Copy)]
 struct OwnUpstream {
     number: usize,
-    /// The slot or server of the client's watched keys, set by its first WATCH.
+    /// The slot or backend server of a proxy client's watched keys, set by its first WATCH. `None`
+    /// if it watches no keys.
     watched: Option<KeyPartition>,
     /// Whether the node has acknowledged a WATCH on this connection.
     holds: bool,
@@ -51,8 +57,8 @@ struct OwnUpstream {
 }
 
 impl Proxy {
-    /// Returns the client's exclusive upstream of this kind, assigning one if necessary. Any WATCH
-    /// on its previous upstream is lost.
+    /// Returns the number of a backend connection of this kind that the client has to itself,
+    /// assigning one if necessary. Any WATCH on its previous one is lost.
     pub(super) fn own_upstream(&mut self, client: u32, kind: UpstreamKind) -> usize {
         let old = self.own_upstreams.clients.get(&client).copied();
         if let Some(own) = old {
@@ -125,7 +131,8 @@ impl Proxy {
         }
     }
 
-    /// Returns the client's exclusive upstream to the pool, sending UNWATCH if necessary.
+    /// Returns the backend connection that the client had to itself to the pool, sending UNWATCH if
+    /// necessary.
     fn release(&mut self, client: u32) {
         let Some(own) = self.own_upstreams.clients.remove(&client) else { return };
         if own.holds {
@@ -141,7 +148,7 @@ impl Proxy {
         }
     }
 
-    /// Forwards a blocking command on an exclusive upstream.
+    /// Forwards a blocking command on a backend connection that the client has to itself.
     pub(super) fn forward_blocking(
         &mut self,
         index: u32,
@@ -180,7 +187,8 @@ impl Proxy {
         Flow::Taken(Wait::Remote)
     }
 
-    /// Returns the exclusive upstream of the client that sent a command.
+    /// Returns the number of the backend connection that the client in `origin` has to itself, if
+    /// it has one.
     pub(super) fn upstream_of_client(&self, origin: Origin) -> Option<usize> {
         let Origin::Client { index, .. } = origin else { return None };
         Some(self.own_upstreams.clients.get(&index)?.number)
@@ -295,7 +303,8 @@ impl Proxy {
         }
     }
 
-    /// Returns the tracking state for a command whose reply is discarded.
+    /// Returns the pending-command record for a command that the proxy sends to a backend and whose
+    /// reply it discards.
     fn discarded_reply(&self) -> PendingCommand {
         PendingCommand {
             origin: Origin::Nobody,

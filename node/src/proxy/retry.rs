@@ -16,7 +16,7 @@ use super::backends::BackendTopology;
 use super::routing::{NodeNumber, RoutingTable};
 use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream, UpstreamKind};
 
-/// The delay between two attempts, in microseconds.
+/// The delay before the proxy retries sending a command to a backend, in microseconds.
 pub const PAUSE_US: u64 = 10_000;
 
 /// Error texts which show that a node did not run the command. They are needed for scripts, which
@@ -37,22 +37,23 @@ pub struct PendingRetry {
     pub command: Vec<u8>,
     pub waiting: PendingCommand,
     pub to: RetryTarget,
-    /// Why the last attempt failed.
+    /// Why the proxy's last attempt to run this command at a backend failed.
     pub reason: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryTarget {
-    /// Route the command to whichever node now has its keys.
+    /// Retry the command at whichever backend node now has its keys.
     Reroute,
     /// Send the command to this node, preceded by ASKING, after an ASK redirection.
     Asked(NodeNumber),
     /// The command's keys have just been migrated from the first group to the second.
     Moved(Group, Group),
-    /// Like `Reroute`, but if the slot is moving, only the key at this position is migrated next.
+    /// Route the retried command by its keys, but if its slot is moving, migrate only the key at
+    /// this position next.
     MoveKey(usize),
-    /// Like `Reroute`, but if the slot is moving, the command reads at the source (see
-    /// `source_reads`).
+    /// Route the retried read by its keys, but if its slot is moving, serve it from the move's
+    /// source group (see `source_reads`).
     Source,
 }
 
@@ -134,7 +135,8 @@ impl Proxy {
         self.server.now.mono_us >= waiting.began_us + self.shared.backends.timeout_ms * 1000
     }
 
-    /// Queues a command to be retried after `wait_us`.
+    /// Queues a command for the proxy to resend to `to` after `wait_us` microseconds. `reason` says
+    /// why the last attempt failed.
     pub(super) fn keep(
         &mut self,
         wait_us: u64,
@@ -245,7 +247,7 @@ impl Proxy {
         }
     }
 
-    /// Routes the command again after a pause.
+    /// Queues a proxied command to be routed and sent again after a short delay.
     pub(super) fn retry_later(&mut self, again: PendingRetry) {
         let due_us = self.server.now.mono_us + PAUSE_US;
         self.again.push(PendingRetry { due_us, to: RetryTarget::Reroute, ..again });

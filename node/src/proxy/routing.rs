@@ -9,7 +9,7 @@ use ringfort_proxy::ring::Ring;
 
 use super::backends::Reads;
 
-/// The index of a node among those that this worker knows.
+/// The index of a backend node among those that this proxy worker knows.
 pub type NodeNumber = u16;
 
 pub const NOBODY: NodeNumber = NodeNumber::MAX;
@@ -21,7 +21,7 @@ pub type KeyPartition = u32;
 /// The backend topology, which worker 0 distributes to all workers.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TopologyView {
-    /// No node has answered yet.
+    /// The proxy does not know the backend topology, because no node has answered yet.
     Unknown,
     /// A cluster's slot ranges, and the measured round-trip time of each node.
     Cluster { ranges: Vec<SlotRange>, round_trips_us: Vec<(Address, u64)> },
@@ -38,9 +38,11 @@ pub enum RoutingTable {
         /// The node that serves read-only commands for each slot.
         readers: Box<[NodeNumber; SLOTS]>,
     },
-    /// The hash ring, whose server indexes are node numbers, and the live nodes.
+    /// Routing by consistent hashing: the ring, whose server indexes are backend node numbers, and
+    /// the live nodes.
     Ring(Ring, Vec<NodeNumber>),
-    /// The groups' slot map, and the primary of each group by group number.
+    /// Routing by backend groups: the map from slots to groups, and each group's primary node by
+    /// group number.
     Groups(RouteMap, Vec<NodeNumber>),
 }
 

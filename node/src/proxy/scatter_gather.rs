@@ -170,7 +170,8 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 
 /// Implements RANDOMKEY, choosing each node with a probability proportional to its key count.
 async fn random_key(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
-    /// The number of draws before returning nil, in case only the proxies' own keys exist.
+    /// How many times the proxy's RANDOMKEY draws before it returns nil, in case the backends hold
+    /// only the proxies' internal keys.
     const ATTEMPTS: usize = 20;
     let nodes = nodes(client)?;
     let size = OwnedArgs::new([&b"DBSIZE"[..]]);

@@ -24,8 +24,8 @@ pub struct SourceRead {
     awaited: Awaited,
 }
 
-/// The reply that a [`SourceRead`] expects next. The later steps hold the source's reply to the
-/// read.
+/// The reply that a [`SourceRead`], a read served by the source of a moving slot, expects next. The
+/// later steps hold the source's reply to the read.
 enum Awaited {
     Read,
     ExistsAtSource(Vec<u8>),
@@ -117,8 +117,8 @@ impl Proxy {
         true
     }
 
-    /// Asks the target whether it has any of the keys, after the source lacked some. If it has
-    /// none, the source's reply is still valid.
+    /// During a slot move, asks the target group whether it has any of a read's keys, after the
+    /// source lacked some. If it has none, the source's reply, `result`, is still valid.
     fn check_target(&mut self, again: PendingRetry, from: Group, to: Group, result: Vec<u8>) {
         let node = self.primary_of(to).filter(|_| self.is_moving(&again, from, to));
         let Some(node) = node else { return self.retry_later(again) };

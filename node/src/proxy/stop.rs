@@ -11,7 +11,7 @@ use ringfort_server::tasks::{on_all_workers, sleep_ms};
 use super::upstream::Upstream;
 use super::{Handle, Proxy, groups};
 
-/// How long to wait for the replies to in-flight commands.
+/// How long a proxy that is shutting down waits for the replies to in-flight commands.
 const PATIENCE_MS: u64 = 500;
 
 impl Proxy {
@@ -34,7 +34,7 @@ impl Proxy {
 }
 
 async fn end(worker: Handle) {
-    /// The interval between checks whether all workers are idle.
+    /// How often a proxy that is shutting down checks whether all workers are idle.
     const PAUSE_MS: u64 = 5;
     if worker.borrow().groups.is_some() {
         on_all_workers(&worker, Proxy::close_clients).await;

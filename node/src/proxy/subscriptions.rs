@@ -20,11 +20,11 @@ use super::upstream::UpstreamKind;
 use super::upstreams::Link;
 use super::{Client, Connection, Proxy};
 
-/// The home index used in the subscriber registry. Each worker has its own registry, so every
-/// channel is local.
+/// The index of the worker that owns a channel, as passed to the Pub/Sub subscriber registry. It is
+/// always 0 in the proxy, because each worker has its own registry and every channel is local.
 const HOME: usize = 0;
 
-/// The delay before reconnecting to a node.
+/// The delay before the proxy reopens its Pub/Sub connection to a backend node.
 const PAUSE_MS: u64 = 100;
 
 type Name = (u8, Box<[u8]>);
@@ -40,12 +40,14 @@ pub struct Subscriptions {
 /// A worker's subscription to one channel or pattern at the nodes.
 #[derive(Default)]
 struct NodeSubscription {
-    /// The number of subscribed clients, including those still awaiting confirmation.
+    /// The number of proxy clients subscribed to one channel or pattern, including those still
+    /// awaiting confirmation.
     users: usize,
     nodes: Vec<NodeNumber>,
     /// The nodes that have not confirmed the subscription yet.
     missing: Vec<NodeNumber>,
-    /// The calls that are waiting for all nodes to confirm.
+    /// The call IDs of clients' subscribe commands that are waiting for all backend nodes to
+    /// confirm the subscription.
     waiters: Vec<u64>,
 }
 

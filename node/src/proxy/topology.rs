@@ -20,10 +20,10 @@ use super::{Handle, Proxy};
 /// The normal interval between topology refreshes.
 const PERIOD_MS: u64 = 5000;
 
-/// The minimum interval between requested refreshes.
+/// The minimum interval between requested refreshes of the proxy's backend topology.
 const PAUSE_MS: u64 = 50;
 
-/// The timeout for a node's reply.
+/// How long the proxy waits for a backend node's reply during a topology refresh.
 const PATIENCE_MS: u64 = 1000;
 
 /// The number of consecutive failed probes after which a server is ejected from a ring.
@@ -32,11 +32,14 @@ const MISSED_MAX: u32 = 2;
 /// A worker's state for requesting topology refreshes.
 #[derive(Default)]
 pub struct RefreshState {
-    /// The call that ends the wait between two refreshes. Used only on worker 0.
+    /// The call ID with which a request wakes the proxy's topology task while it sleeps between two
+    /// refreshes. Used only on worker 0.
     call: Option<u64>,
-    /// Whether another refresh was requested during the last one.
+    /// Whether another refresh of the backend topology was requested while the last one was
+    /// running.
     is_wanted: bool,
-    /// When this worker last requested a refresh, in milliseconds on the monotonic clock.
+    /// When this proxy worker last requested a topology refresh, in milliseconds on the monotonic
+    /// clock.
     asked_ms: u64,
 }
 

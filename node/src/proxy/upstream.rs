@@ -25,11 +25,13 @@ pub struct UpstreamKind {
     pub database: u16,
     /// Whether the connection uses READONLY, so that a replica serves its reads.
     pub reads_copies: bool,
-    /// Distinguishes parallel upstreams that are otherwise the same.
+    /// Distinguishes the proxy's parallel connections to one backend node that otherwise have the
+    /// same settings.
     pub number: u8,
 }
 
-/// The receiver of a reply.
+/// Who receives a backend's reply in the proxy: a client, a split multi-key command, a key
+/// migration, or nobody.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     Client {
@@ -38,33 +40,36 @@ pub enum Origin {
         /// The position of this reply in the client's reply order.
         sequence: u64,
     },
-    /// One part of a split command.
+    /// The reply belongs to part `part` of the multi-key command `gather`, which the proxy has
+    /// split across backends.
     Part {
         gather: u32,
         part: u32,
     },
-    /// A MIGRATE or source read, identified by its mover's number.
+    /// The reply belongs to the MIGRATE, or the read at the source of a moving slot, that has this
+    /// number.
     Mover(u64),
     Nobody,
 }
 
-/// Whether, and why, a command needs an exclusive upstream.
+/// Whether, and why, a proxied command needs a backend connection that no other client shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exclusivity {
     No,
-    /// The command blocks while it waits for keys.
+    /// The command blocks while it waits for keys, so it needs a backend connection of its own.
     Blocked,
-    /// The command is a WATCH, after which the upstream stays exclusive.
+    /// The command is a WATCH, after which the client keeps the backend connection to itself.
     Watch,
     /// The command is the EXEC that ends the client's watch.
     Exec,
 }
 
-/// The tracking state of a command that has been queued or sent and is awaiting its reply.
+/// The proxy's record of a command that has been queued for or sent to a backend, and is awaiting
+/// its reply.
 #[derive(Clone, Copy, Debug)]
 pub struct PendingCommand {
     pub origin: Origin,
-    /// The length of the encoded command.
+    /// The length in bytes of a forwarded command's RESP encoding.
     pub bytes: usize,
     /// The number of replies to skip before the one for the client: those to MULTI and the queued
     /// commands of a transaction.
@@ -75,9 +80,9 @@ pub struct PendingCommand {
     /// Whether this blocking command has been unblocked by the proxy because its keys are about to
     /// move.
     pub is_unblocked_for_move: bool,
-    /// When the client sent it, in microseconds of the monotonic clock.
+    /// When the client sent the command to the proxy, in microseconds on the monotonic clock.
     pub began_us: u64,
-    /// When the command was queued on the upstream.
+    /// When the proxy queued the command on a backend connection, in microseconds.
     pub sent_us: u64,
 }
 
@@ -103,33 +108,34 @@ pub struct Upstream {
     pub state: UpstreamState,
     /// The number of connection attempts, used to recognize the result of an abandoned one.
     pub attempts: u32,
-    /// The encoded commands. Those from `head` on are unanswered, and those before `sent` have been
-    /// handed to the socket.
+    /// The RESP-encoded commands queued on a backend connection. Those from `head` on are
+    /// unanswered, and those before `sent` have been handed to the socket.
     bytes: Vec<u8>,
     head: usize,
     sent: usize,
     waiting: VecDeque<PendingCommand>,
-    /// The total number of commands ever queued.
+    /// The total number of commands ever queued on this backend connection.
     pushed: u64,
     /// The connection's CLIENT ID at the node, if it was requested.
     pub client_id: Option<i64>,
     /// The number of replies still expected for the connection's setup commands.
     pub greetings: usize,
     frame: ReplyFrame,
-    /// The received part of an incomplete reply.
+    /// The bytes received so far of a backend's incomplete reply.
     partial: Vec<u8>,
-    /// The number of replies skipped so far for the first command in `waiting`. `first_error` is
-    /// the first error among them.
+    /// The number of replies to MULTI and queued commands skipped so far for the oldest pending
+    /// transaction on a backend connection. `first_error` is the first error among them.
     passed_over: u32,
     first_error: Option<Vec<u8>>,
     /// Whether the upstream is listed for flushing at the end of the event loop iteration.
     pub is_listed: bool,
-    /// The clients whose next command is waiting for room on this upstream.
+    /// The connection indexes of the clients whose next command waits for this backend connection's
+    /// backlog to shrink.
     pub held_up: Vec<u32>,
     /// Since when the node has been silent with replies pending, in milliseconds on the monotonic
     /// clock.
     pub quiet_since_ms: u64,
-    /// The error for which the connection is being closed.
+    /// The error for which the proxy is closing this backend connection, if any.
     pub fault: Option<String>,
     /// Whether the connection is being closed because no client uses it.
     pub is_dropped: bool,
@@ -148,15 +154,16 @@ impl PendingCommand {
     }
 }
 
-/// The command that a reply has been matched to.
+/// The forwarded command that a backend's reply has been matched to.
 pub struct Answered {
     pub waiting: PendingCommand,
-    /// The first error among the skipped replies that preceded this one.
+    /// The first error among the replies to MULTI and the queued commands, which the proxy skips
+    /// before a transaction's final reply. `None` if there was none.
     pub error: Option<Vec<u8>>,
 }
 
-/// The number of unanswered commands at which backpressure starts. `BYTES_MAX` is the same limit in
-/// bytes.
+/// The number of unanswered commands on one backend connection at which clients must wait.
+/// `BYTES_MAX` is the same limit in bytes.
 const WAITING_MAX: usize = 20_000;
 const BYTES_MAX: usize = 64 << 20;
 
@@ -190,7 +197,8 @@ impl Upstream {
         self.waiting.len() >= WAITING_MAX || self.bytes.len() - self.head >= BYTES_MAX
     }
 
-    /// Whether the backlog has dropped enough for waiting clients to resume.
+    /// Whether this backend connection's backlog of unanswered commands has dropped enough for
+    /// waiting clients to resume.
     pub fn has_room(&self) -> bool {
         self.waiting.len() <= WAITING_MAX / 2 && self.bytes.len() - self.head <= BYTES_MAX / 2
     }
@@ -219,8 +227,8 @@ impl Upstream {
         (front.alone == Exclusivity::Blocked).then(|| (self.answered_command(front), *front))
     }
 
-    /// Marks the oldest command as unblocked by the proxy. See
-    /// [`PendingCommand::is_unblocked_for_move`].
+    /// Marks the oldest pending command on this backend connection as unblocked by the proxy,
+    /// because its keys are about to move. See [`PendingCommand::is_unblocked_for_move`].
     pub fn call_back(&mut self) {
         if let Some(front) = self.waiting.front_mut() {
             front.is_unblocked_for_move = true;
@@ -357,7 +365,8 @@ impl Upstream {
 
     #[inline]
     pub fn forget_answered(&mut self, waiting: &PendingCommand) {
-        /// The number of bytes of answered commands to tolerate before compacting the buffer.
+        /// How many bytes of answered commands a backend connection's send buffer may hold before
+        /// it is compacted.
         const SLACK_BYTES: usize = 1 << 16;
         self.head += waiting.bytes;
         if self.head == self.bytes.len() {

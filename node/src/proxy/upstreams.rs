@@ -13,15 +13,16 @@ use super::routing::NodeNumber;
 use super::subscriptions::Publisher;
 use super::upstream::{Origin, PendingCommand, Upstream, UpstreamKind, UpstreamState};
 
-/// The purpose of a connection to a node.
+/// The purpose of the proxy's connection to a backend node: forwarded commands, or Pub/Sub
+/// messages.
 pub enum Link {
     /// The connection carries replies for the upstream with this number.
     Upstream(usize),
-    /// The connection carries Pub/Sub messages.
+    /// The proxy's connection to a backend node on which it receives Pub/Sub messages.
     Publisher(Box<Publisher>),
 }
 
-/// A command that could not be sent.
+/// A client's command that the proxy could not send to a backend node.
 pub struct UnsentCommand {
     pub kind: UpstreamKind,
     pub command: Vec<u8>,
@@ -32,7 +33,8 @@ pub struct UnsentCommand {
 /// A worker's state for one backend node.
 pub struct Node {
     pub address: Address,
-    /// The shared upstreams to this node, each with its number.
+    /// The proxy worker's connections to this backend node that clients share, each with its
+    /// settings and its number.
     upstreams: Vec<(UpstreamKind, usize)>,
     backoff: Backoff,
 }

@@ -17,7 +17,7 @@ use crate::startup::configure_log;
 /// The exit status for a crash requested by SENTINEL SIMULATE-FAILURE.
 const SIMULATED_CRASH: i32 = 99;
 
-/// Whether an action may be carried out before the configuration file is saved.
+/// Whether a sentinel may carry out this action before its configuration file is saved.
 fn may_precede_save(action: &Action) -> bool {
     matches!(
         action,
@@ -75,8 +75,8 @@ fn ending_of(status: ExitStatus) -> ScriptExit {
 }
 
 impl Sentinel {
-    /// Moves the machine's pending actions into the queue, each tagged with the configuration
-    /// version that it must wait for.
+    /// Moves the sentinel state machine's pending actions into the action queue, each tagged with
+    /// the configuration file version that must be saved first.
     pub(super) fn collect(&mut self) {
         while let Some(action) = self.machine.poll_action() {
             match action {
@@ -86,8 +86,8 @@ impl Sentinel {
         }
     }
 
-    /// Carries out the queued actions, except those that must wait for the configuration file to be
-    /// saved.
+    /// Carries out the sentinel's queued actions, except those that must wait for its configuration
+    /// file to be saved.
     pub(super) fn carry_out(&mut self) {
         self.collect();
         let mut held = VecDeque::new();
@@ -150,7 +150,7 @@ impl Sentinel {
         }
     }
 
-    /// Starts writing the machine's current state to the configuration file. Actions that reveal
+    /// Starts writing the sentinel's current state to its configuration file. Actions that reveal
     /// that state wait until the write finishes.
     fn save(&mut self) {
         self.saving.is_under_way = true;

@@ -25,7 +25,8 @@ pub fn is_executable(path: &Path) -> bool {
         .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
-/// Runs a CLIENT or ACL command, whose implementation all roles share.
+/// Runs a CLIENT or ACL command on a sentinel, with the implementation that it shares with data
+/// nodes and proxies.
 async fn run_on_clients(client: Client<Sentinel>, which: NodeCommand, args: OwnedArgs) -> Vec<u8> {
     let answer = match crate::acl::run(&client, which, &args).await {
         None => commands::run(&client, which, &args).await,
@@ -206,7 +207,7 @@ impl Sentinel {
         change: Change,
         args: &Args,
     ) {
-        /// The only worker, which owns every channel.
+        /// The index of the sentinel's only worker, which owns every Pub/Sub channel.
         const HOME: usize = 0;
         let (subscriber, given) = (connection.subscriber(), args.from(1).iter());
         let names = subscribe::names(&self.subscribers, subscriber, kind, given);

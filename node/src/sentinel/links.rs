@@ -12,8 +12,8 @@ use ringfort_server::{Connection, ConnectionKind, Role, outgoing};
 
 use super::Sentinel;
 
-/// The limits on replies. They are generous, because even a busy node's INFO is only a few
-/// kilobytes.
+/// The size and nesting limits on replies that the sentinel reads. They are generous, because even
+/// a busy node's INFO is only a few kilobytes.
 const LIMITS: ReplyLimits = ReplyLimits { bytes_max: 16 << 20, depth_max: 8 };
 
 pub struct ReplyStream {
@@ -29,8 +29,8 @@ impl ReplyStream {
 
 impl Sentinel {
     pub(super) fn connect(&mut self, id: ConnectionId, ip: String, port: u16) {
-        /// The connect timeout. It is short because a hanging attempt would only delay the
-        /// machine's retry.
+        /// The sentinel's timeout for connecting to a monitored process. It is short because a
+        /// hanging attempt would only delay the retry.
         const TIMEOUT: Duration = Duration::from_secs(1);
         self.connections.insert(id, None);
         let source = &self.config.network.bind_source_addr;
@@ -65,7 +65,7 @@ impl Sentinel {
         self.carry_out();
     }
 
-    /// Tells the machine that a connection was closed or could not be opened.
+    /// Tells the sentinel state machine that a connection was closed or could not be opened.
     pub(super) fn connection_ended(&mut self, id: ConnectionId) {
         if self.connections.remove(&id).is_some() {
             let now_ms = self.now_ms();
@@ -87,8 +87,8 @@ impl Sentinel {
         self.server.list_dirty(index);
     }
 
-    /// Parses and queues received replies. The machine handles them after all sockets have been
-    /// served.
+    /// Parses and queues replies from a monitored process. The sentinel state machine handles them
+    /// after all sockets have been served.
     pub(super) fn receive(
         &mut self,
         index: u32,

@@ -33,16 +33,17 @@ use links::ReplyStream;
 
 pub use start::{check_file, machine, serve};
 
-/// The state of configuration file writes, which run one at a time.
+/// The state of the sentinel's configuration file writes, which run one at a time.
 #[derive(Default)]
 struct ConfigWrites {
     is_under_way: bool,
-    /// The latest version that the machine has asked to save. `ended` is the latest whose write has
-    /// finished, successfully or not.
+    /// The latest version of its configuration that the sentinel has asked to save. `ended` is the
+    /// latest whose write has finished, successfully or not.
     wanted: u64,
     ended: u64,
     has_failed: bool,
-    /// The calls that are waiting for a save, as pairs of version and call number.
+    /// The commands waiting for the sentinel's configuration file to be saved, as pairs of
+    /// configuration version and call ID.
     waiters: Vec<(u64, u64)>,
 }
 
@@ -53,16 +54,20 @@ struct Sentinel {
     /// The shared configuration, in which ACL commands change the users.
     shared_config: Arc<Fact<Config>>,
     signals: Signals,
-    /// The machine's pending actions, each with the configuration version that it must wait for.
+    /// The sentinel state machine's pending actions, each with the configuration file version that
+    /// must be saved first.
     actions: VecDeque<(u64, Action)>,
     saving: ConfigWrites,
-    /// The index of each connection by the machine's ID for it, or `None` while it is being opened.
+    /// The event loop's index of each outgoing connection, by the sentinel state machine's ID for
+    /// it. `None` while it is being opened.
     connections: BTreeMap<ConnectionId, Option<u32>>,
-    /// The replies received in this event loop iteration.
+    /// The replies that the sentinel has received from monitored processes in this event loop
+    /// iteration, each with its connection.
     received: Vec<(ConnectionId, Value)>,
-    /// The clients that subscribe to events.
+    /// The clients that subscribe to the sentinel's events over Pub/Sub.
     subscribers: Subscribers,
-    /// A sentinel has no keys to track, but some clients enable tracking on every connection.
+    /// The CLIENT TRACKING state. A sentinel has no keys to track, but some clients enable tracking
+    /// on every connection.
     tracking: Tracking,
 }
 
@@ -71,7 +76,8 @@ impl Sentinel {
         self.server.now.mono_ms()
     }
 
-    /// Feeds received replies and timers to the state machine, and carries out its actions.
+    /// Feeds received replies and timers to the sentinel state machine, and carries out its
+    /// actions.
     fn advance(&mut self) {
         let now_ms = self.now_ms();
         for (connection, reply) in std::mem::take(&mut self.received) {

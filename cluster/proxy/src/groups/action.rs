@@ -6,12 +6,13 @@ use super::map::RouteMap;
 use super::record::Group;
 use super::slot::Slot;
 
-/// Identifies a request sent to a group. Each call completes exactly once, with a reply or a
-/// failure.
+/// Identifies a request from the proxy's resharding state machine to a backend group (a primary and
+/// its replicas). Each call completes exactly once, with a reply or a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Call(pub u64);
 
-/// An action for the caller of the state machine. Actions must be carried out in order.
+/// An action that the proxy's resharding state machine asks its caller to carry out. Actions must
+/// be carried out in order.
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Send a command to the group's primary and pass the reply to `handle_reply`. Call
@@ -22,7 +23,8 @@ pub enum Action {
     /// and send only while the current map holds the leases of both groups. Otherwise report a
     /// failure.
     MoveKeys { call: Call, from: Group, to: Group, keys: Vec<Vec<u8>> },
-    /// Make all workers route by this map. If its serial is new, call `drained` once they all do.
+    /// Make all proxy workers route commands by this slot map. If its serial number is new, call
+    /// `drained` once they all do.
     InstallMap(RouteMap),
     /// Log this as a warning.
     Warn(String),
@@ -30,18 +32,19 @@ pub enum Action {
 
 #[derive(Clone, Debug)]
 pub(super) enum CallPurpose {
-    /// A lease renewal, with the time just before it was sent and the table version that it
-    /// acknowledges.
+    /// A renewal of the proxy's lease at a backend group, with the time just before it was sent and
+    /// the slot table version that it acknowledges.
     Lease { group: Group, sent_ms: u64, in_force: u64 },
-    /// Sends a group the records that it lacks.
+    /// A request that sends a backend group the slot ownership records that it lacks.
     Tell(Group),
-    /// Kills a connection that the caller has abandoned.
+    /// A CLIENT KILL at a backend group, for a connection that the proxy closed with commands in
+    /// flight.
     Kill { group: Group, client: i64 },
-    /// Writes the records for operators' move requests.
+    /// A request that stores operators' slot move requests in a backend group's slot table.
     Wish(Group),
-    /// A step in moving slots away from this group.
+    /// A request for one step of moving slots away from this backend group.
     Step(Group),
-    /// A move step that migrates keys of these slots.
+    /// A MIGRATE that moves keys of these slots away from the backend group `from`.
     Carry { from: Group, slots: Vec<Slot> },
 }
 

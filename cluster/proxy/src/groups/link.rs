@@ -15,33 +15,40 @@ use super::{LEASE_MS, MARGIN_MS, Machine, RETRY_MS, refusal};
 
 #[derive(Default)]
 pub(super) struct GroupLink {
-    /// The last known version of the group's table. Its `life` is empty until the group first
-    /// replies.
+    /// The last version of a backend group's slot table that the proxy has seen. Its `life`
+    /// (incarnation ID) is empty until the group first replies.
     pub known: TableVersion,
-    /// The group's records in version `known`.
+    /// The proxy's copy of the slot ownership records that one backend group stores, as of version
+    /// `known`.
     table: RecordTable,
-    /// Whether the group had no slot records at its last reply.
+    /// Whether the backend group stored no slot ownership records at its last reply.
     pub is_bare: bool,
     pub until_ms: u64,
     /// Whether this proxy is the one that moves slots away from this group.
     pub is_mover: bool,
-    /// Table versions that are not yet in effect, as pairs of map serial and version.
+    /// Versions of a backend group's slot table that the proxy's workers do not all route by yet,
+    /// as pairs of routing map serial and table version.
     coming: VecDeque<(u64, u64)>,
-    /// The table version that all workers route by, with no command in flight that it forbids.
+    /// The version of a backend group's slot table that all proxy workers route by, with no command
+    /// in flight that it forbids.
     in_force: u64,
-    /// The value of `in_force` that was last acknowledged to the group.
+    /// The slot table version that the proxy last acknowledged to the backend group in a lease
+    /// renewal.
     told: u64,
     is_asked: bool,
     asked_ms: u64,
     due_ms: u64,
-    /// Backoff after a failure: no renewal is sent before this time, even an urgent one.
+    /// Backoff after a failed lease renewal at a backend group: no renewal is sent before this
+    /// time, even an urgent one.
     rests_until_ms: u64,
     is_being_told: bool,
-    /// Client IDs of abandoned connections whose commands may still reach the group.
+    /// The CLIENT IDs of connections to a backend group that the proxy closed with commands in
+    /// flight. Those commands may still reach the group.
     given_up: BTreeSet<i64>,
     is_killing: bool,
     kill_due_ms: u64,
-    /// The error or invalid reply that the group returned to the last renewal.
+    /// The error or invalid reply that the backend group returned to the proxy's last lease
+    /// renewal, if any.
     pub trouble: Option<String>,
 }
 
@@ -71,8 +78,8 @@ impl GroupLink {
 }
 
 impl Machine {
-    /// Renews each lease that is due, or whose group has not yet been sent the latest acknowledged
-    /// table version.
+    /// Renews the proxy's lease at each backend group where it is due, or where a newer slot table
+    /// version can be acknowledged.
     pub(super) fn renew(&mut self) {
         let now_ms = self.now_ms;
         for group in self.links.keys().copied().collect::<Vec<Group>>() {
@@ -90,7 +97,8 @@ impl Machine {
         }
     }
 
-    /// Returns the table version that this proxy can safely acknowledge to the group.
+    /// Returns the version of the backend group's slot table that this proxy can safely acknowledge
+    /// as being in effect.
     fn acknowledged(&self, group: Group) -> u64 {
         let link = &self.links[&group];
         let is_held = |slot: &Slot| self.table.get(*slot).is_some_and(SlotRecord::is_closing);
@@ -164,10 +172,10 @@ impl Machine {
         self.tell(group);
     }
 
-    /// Sends a group the records that it lacks or has with an older epoch. Every group stores the
-    /// owner of every settled slot, so any one group can restore the map after the others have lost
-    /// it. Records of a move in progress go only to their arbiter, because more writes would delay
-    /// slots that are closing.
+    /// Sends a backend group the slot ownership records that it lacks or has with an older epoch.
+    /// Every group stores the owner of every settled slot, so any one group can restore the map
+    /// after the others have lost it. Records of a move in progress go only to the group that
+    /// decides their next change, because more writes would delay slots that are closing.
     fn tell(&mut self, group: Group) {
         let Some(link) = self.links.get_mut(&group) else { return };
         let missing = self.table.iter().filter(|(slot, record)| {
@@ -184,8 +192,8 @@ impl Machine {
         self.out.ask(group, command, CallPurpose::Tell(group));
     }
 
-    /// Handles the result of sending records to a group. After a failure, the next lease renewal
-    /// retries.
+    /// Handles the result of sending slot ownership records to a backend group. `is_done` is
+    /// `false` after a failure, which the next lease renewal retries.
     pub(super) fn handle_told(&mut self, group: Group, is_done: bool) {
         let Some(link) = self.links.get_mut(&group) else { return };
         (link.is_being_told, link.is_bare) = (false, false);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::record::{Group, Location, MoveStage, RecordTable, SlotRecord};
 use super::slot::{SLOTS, Slot};
 
-/// Where a command is sent.
+/// The backend group to which the proxy sends a command for a slot, or why it cannot send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     To(Group),
@@ -16,16 +16,18 @@ pub enum Route {
         from: Group,
         to: Group,
     },
-    /// Hold the command and retry with the next map. A closing slot reopens within seconds, usually
-    /// within milliseconds. A group without a lease is unreachable and may take longer.
-    /// [`RouteMap::is_closed`] distinguishes the two cases.
+    /// Hold the command and retry with the next routing map. A slot that is closed for a move
+    /// reopens within seconds, usually within milliseconds. A backend group at which the proxy has
+    /// no lease is unreachable and may take longer. [`RouteMap::is_closed`] distinguishes the two
+    /// cases.
     Held,
     Nowhere(UnroutableReason),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnroutableReason {
-    /// Some groups have not replied since this proxy started.
+    /// The slot's owner is unknown, because some backend groups have not replied since this proxy
+    /// started.
     NotYetKnown,
     /// No group owns the slot.
     Unclaimed,
@@ -34,7 +36,8 @@ pub enum UnroutableReason {
 }
 
 impl UnroutableReason {
-    /// Returns the message that follows the error code in the reply to a client.
+    /// Returns why the proxy cannot route a slot, as the text that follows the error code in the
+    /// reply to a client.
     pub fn text(self) -> &'static str {
         match self {
             UnroutableReason::NotYetKnown => "not all groups have replied yet",
@@ -50,11 +53,12 @@ impl UnroutableReason {
 /// map with the leases of another could send commands to the wrong group.
 #[derive(Clone, Debug)]
 pub struct RouteMap {
-    /// Increases whenever routes may have changed. Maps that differ only in their leases have the
-    /// same serial.
+    /// The version of the proxy's routing map, which increases whenever slot routes may have
+    /// changed. Maps that differ only in their leases have the same serial.
     pub serial: u64,
     routes: Arc<[Route]>,
-    /// Lease expiry times on the state machine's clock, indexed by group number.
+    /// When the proxy's lease at each backend group expires, on the resharding state machine's
+    /// clock, indexed by group number.
     leases_until_ms: Vec<u64>,
 }
 
@@ -80,8 +84,8 @@ impl RouteMap {
         }
     }
 
-    /// Whether this map closes the slot, regardless of leases. These are the slots that `drained`
-    /// refers to.
+    /// Whether this routing map holds back commands for the slot because it is about to move,
+    /// regardless of leases. These are the slots that `drained` refers to.
     pub fn is_closed(&self, slot: Slot) -> bool {
         self.routes[slot.index()] == Route::Held
     }
@@ -103,8 +107,9 @@ impl RouteMap {
         self.leases_until_ms[group.index()] = until_ms;
     }
 
-    /// Rebuilds the slot routes from `table` and increments the serial. `unclaimed` is the reason
-    /// reported for slots without a record.
+    /// Rebuilds the proxy's slot routes from the ownership records in `table`, and increments the
+    /// map's serial number. `unclaimed` is the reason reported for slots without a record.
+    /// `is_known` says whether a backend group is configured.
     pub(super) fn set_routes(
         &mut self,
         table: &RecordTable,

@@ -78,24 +78,27 @@ use moves::Mover;
 use record::RecordTable;
 use requests::MoveRequest;
 
-/// The duration of a lease, which is how long a group waits for a silent proxy. All proxies must
-/// use the same value.
+/// The duration of a proxy's lease at a backend group, which is how long a slot move waits for a
+/// silent proxy. All proxies must use the same value.
 pub const LEASE_MS: u64 = 5000;
 /// The clock drift between a proxy and a node that is tolerated during one lease.
 const MARGIN_MS: u64 = 250;
-/// The lease renewal interval while no slots are moving.
+/// The interval at which the proxy renews its lease at a backend group while no slots are moving.
 const CALM_MS: u64 = 1000;
-/// The delay before retrying after a failure.
+/// The delay before the proxy retries a failed request to a backend group, such as a lease renewal.
 const RETRY_MS: u64 = 100;
 
-/// The startup configuration of a proxy's state machine.
+/// The startup configuration of the proxy's state machine that assigns slots to backend groups and
+/// moves them.
 #[derive(Clone, Debug)]
 pub struct GroupsConfig {
     /// The ID of this proxy process. It must be alphanumeric and never reused.
     pub id: String,
-    /// All groups, including those without slots.
+    /// All of the proxy's backend groups (each a primary with its replicas), including those
+    /// without slots.
     pub groups: Vec<Group>,
-    /// The initial slot assignment, used only if the groups store no table yet.
+    /// The configured assignment of slots to backend groups, used only if the groups store no slot
+    /// table yet.
     pub home: BTreeMap<Slot, Group>,
 }
 
@@ -103,18 +106,19 @@ pub struct Machine {
     id: String,
     home: BTreeMap<Slot, Group>,
     now_ms: u64,
-    /// The merged tables of all groups: the newest record of each slot. It never regresses, even if
-    /// a group does.
+    /// The newest ownership record of each slot, merged from the slot tables of all backend groups.
+    /// It never regresses, even if a group does.
     table: RecordTable,
-    /// The source, target and stage of each move in `table`.
+    /// The source group, target group and stage of each slot move that the proxy knows of.
     moves: BTreeSet<(Group, Group, MoveStage)>,
     links: BTreeMap<Group, GroupLink>,
-    /// The moves that this proxy drives, keyed by source group.
+    /// The slot moves that this proxy drives, keyed by source backend group.
     movers: BTreeMap<Group, Mover>,
     wishes: BTreeMap<Slot, MoveRequest>,
-    /// The earliest time at which pending operator requests are written again.
+    /// The earliest time at which operators' pending slot move requests are written to the backend
+    /// groups again.
     move_requests_due_ms: u64,
-    /// The highest epoch that this proxy has written.
+    /// The highest epoch (version number) that this proxy has written in a slot ownership record.
     epoch: Epoch,
     out: GroupsOutput,
     map: RouteMap,
@@ -185,7 +189,8 @@ impl Machine {
         self.handle(now_ms, call, Some(reply));
     }
 
-    /// Reports that `call` has failed and will never get a reply.
+    /// Reports that `call`, a request from the proxy to a backend group, has failed and will never
+    /// get a reply.
     pub fn handle_failure(&mut self, now_ms: u64, call: Call) {
         self.handle(now_ms, call, None);
     }
@@ -255,7 +260,8 @@ impl Machine {
         self.go_on();
     }
 
-    /// Advances the state machine as far as its current state allows.
+    /// Advances the proxy's resharding state machine as far as possible: drives slot moves,
+    /// publishes the routing map and renews leases.
     fn go_on(&mut self) {
         self.initialize_empty_groups();
         self.write_move_requests();

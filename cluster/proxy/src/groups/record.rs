@@ -15,8 +15,8 @@ use super::slot::Slot;
 pub struct Group(u16);
 
 impl Group {
-    /// Returns `None` unless `number` is below the slot count. The bound keeps per-group tables
-    /// small.
+    /// Creates a backend group ID. Returns `None` unless `number` is below the slot count, a bound
+    /// that keeps per-group tables small.
     pub fn new(number: u16) -> Option<Group> {
         (number < super::slot::SLOTS).then_some(Group(number))
     }
@@ -32,13 +32,14 @@ impl fmt::Display for Group {
     }
 }
 
-/// Orders the records of a slot. The low bits identify the writer, so that two independent proxies
-/// do not use the same epoch for different records.
+/// The version number of a slot's ownership record; the higher one wins. The low bits identify the
+/// writer, so that two independent proxies do not use the same epoch for different records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(u64);
 
 const WRITER_BITS: u32 = 16;
-/// The Lua scripts compare epochs as doubles, which are exact up to this value.
+/// The upper bound for the epoch of a slot ownership record. The proxy's Lua scripts compare epochs
+/// as doubles, which are exact up to this value.
 const EPOCH_MAX: u64 = 1 << 53;
 
 impl Epoch {
@@ -58,15 +59,16 @@ impl fmt::Display for Epoch {
 /// The stage of a slot move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MoveStage {
-    /// An operator has requested the move. Commands still go to the source.
+    /// An operator has requested a slot move. Commands still go to the source group.
     Leaving,
     /// The proxies hold new commands for the slot until those in flight have been answered.
     Closing,
     /// The slot's keys are being migrated. A command goes to the target after its keys have been
     /// moved.
     Moving,
-    /// Its keys were moving from `to` to `from`, and are about to move back. Its commands wait as
-    /// in `Closing`, but both groups hold keys, so it cannot reopen before it is `Moving`.
+    /// A slot move is being reversed: the keys were moving from `to` to `from`, and are about to
+    /// move back. Commands wait as in `Closing`, but both groups hold keys, so the slot cannot
+    /// reopen before it is `Moving`.
     Reversing,
 }
 
@@ -92,7 +94,8 @@ impl Location {
 }
 
 impl SlotRecord {
-    /// Returns the group at which this record is replaced by compare-and-swap.
+    /// Returns the backend group that decides the next change to this slot ownership record, by
+    /// compare-and-swap: the target while keys are moving, otherwise the owner.
     pub fn arbiter(self) -> Group {
         match self.place {
             Location::Between { stage: MoveStage::Moving, to, .. } => to,
@@ -107,7 +110,8 @@ impl SlotRecord {
         )
     }
 
-    /// Parses a stored record. Returns `None` if it is malformed or in a newer format.
+    /// Parses a slot ownership record as a backend group stores it. Returns `None` if it is
+    /// malformed or in a newer format.
     pub fn read(text: &[u8]) -> Option<SlotRecord> {
         let words: Vec<&str> = std::str::from_utf8(text).ok()?.split(' ').collect();
         let group = |word: &str| Group::new(word.parse().ok()?);
@@ -149,7 +153,8 @@ impl fmt::Display for SlotRecord {
     }
 }
 
-/// The newest known record of each slot.
+/// The newest known ownership record of each slot: the backend group that has it, or the groups it
+/// is moving between.
 #[derive(Clone, Debug, Default)]
 pub struct RecordTable(BTreeMap<Slot, SlotRecord>);
 

@@ -24,7 +24,7 @@ pub(super) enum MoveRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveError {
     NoSuchGroup(Group),
-    /// The range is not an ascending range within 0 to 1023.
+    /// The slots in a move request are not an ascending range within 0 to 1023.
     NoSuchSlots,
     /// No group is known to own any of the slots.
     NotClaimed,
@@ -45,8 +45,8 @@ impl fmt::Display for MoveError {
 impl std::error::Error for MoveError {}
 
 impl MoveRequest {
-    /// Returns the location that the slot's record should change to, or `None` if no change is
-    /// needed or possible yet.
+    /// Returns the location that a slot now at `place` should get to satisfy this operator request,
+    /// or `None` if no change is needed or possible yet.
     fn next(self, place: Location) -> Option<Location> {
         use MoveStage::{Closing, Leaving, Moving, Reversing};
         match (self, place) {
@@ -122,15 +122,16 @@ impl Machine {
         Ok(())
     }
 
-    /// Returns an epoch for new records, greater than those in `than` and any that this proxy has
-    /// used.
+    /// Returns an epoch (version number) for new slot ownership records, greater than those in
+    /// `than` and any that this proxy has used.
     pub(super) fn next_epoch(&mut self, than: impl Iterator<Item = Epoch>) -> Epoch {
         let writer = u64::from(crc32fast::hash(self.id.as_bytes()));
         self.epoch = than.fold(Epoch::default(), Epoch::max).after(self.epoch, writer);
         self.epoch
     }
 
-    /// Writes pending operator requests to the groups that arbitrate their slots.
+    /// Writes operators' pending slot move requests to the backend groups that decide on changes to
+    /// those slots.
     pub(super) fn write_move_requests(&mut self) {
         let table = &self.table;
         self.wishes.retain(|slot, wish| {
@@ -178,8 +179,8 @@ impl Machine {
         places
     }
 
-    /// Asks the group to change the location of each slot, provided that its record is unchanged.
-    /// Leaves the epoch of the new records in `self.epoch`.
+    /// Asks a backend group to give each slot the new location, provided that its stored ownership
+    /// record still matches the given one. Leaves the epoch of the new records in `self.epoch`.
     pub(super) fn change(
         &mut self,
         group: Group,

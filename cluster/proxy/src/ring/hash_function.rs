@@ -22,10 +22,10 @@ pub enum HashFunction {
     /// Fifteen bits of the CRC-32, as in libmemcached. Ketama spreads servers over all 32 bits, so
     /// in combination nearly every key goes to the same server.
     Crc32,
-    /// The full CRC-32.
+    /// Hash keys with all 32 bits of the CRC-32 (nutcracker's `crc32a`).
     Crc32a,
     Fnv1_64,
-    /// Nutcracker's default.
+    /// Hash keys with 64-bit FNV-1a (`fnv1a_64`), which is nutcracker's default.
     #[default]
     Fnv1a64,
     Fnv1_32,

@@ -45,14 +45,15 @@ const WHOLE_KEYS: Answers = &[
     ("jenkins", "modula", "1303234333441223141302434330334133332332432203323331332110322113"),
 ];
 
-/// Placements with `hash_tag: "{}"`.
+/// The servers on which nutcracker places the test keys with `hash_tag: "{}"`.
 #[rustfmt::skip]
 const TAGS: Answers = &[
     ("md5", "ketama", "2441231043133143224001232342333331331331002403433343232343333033"),
     ("md5", "modula", "1343433122310243333310322333432134330231233021131113213333222023"),
 ];
 
-/// Placements with `auto_eject_hosts: true`, after the server `ant` was stopped and ejected.
+/// The servers on which nutcracker places the test keys with `auto_eject_hosts: true`, after the
+/// server `ant` was stopped and ejected.
 #[rustfmt::skip]
 const WITHOUT_ANT: Answers = &[
     ("md5", "ketama", "2141404020220014242412101040244201412100411122400022422001220220"),

@@ -30,7 +30,7 @@ pub enum Distribution {
     /// Consistent hashing: adding or removing a server remaps few keys.
     #[default]
     Ketama,
-    /// The hash modulo the sum of the weights.
+    /// A key's server is chosen by its hash modulo the sum of the servers' weights.
     Modula,
     /// Any live server, regardless of weight. Nutcracker picks one at random for each command, so a
     /// key has no fixed location. Here the key's hash picks the server, so its location is stable.
@@ -60,10 +60,11 @@ pub struct Server {
     /// The host exactly as configured, because key placement depends on the spelling. For a Unix
     /// socket, its path.
     pub host: String,
-    /// 0 for a Unix socket.
+    /// The TCP port of a server on the hash ring, or 0 for a Unix socket.
     pub port: u16,
     pub name: Option<String>,
-    /// At least 1. The weights of a pool must sum to less than 2³².
+    /// The server's weight on the hash ring, at least 1. The weights of a pool must sum to less
+    /// than 2³².
     pub weight: u32,
 }
 
@@ -71,7 +72,8 @@ impl Server {
     /// Returns the name that, with the weight, determines the server's position on the ring. It
     /// must be unique within a pool.
     pub fn ring_name(&self) -> String {
-        /// Memcached's default port, which libmemcached omits from the name.
+        /// Memcached's default port, which libmemcached omits from the server name that it hashes
+        /// onto the ring.
         const PORT_LEFT_OUT: u16 = 11211;
         match (&self.name, self.port) {
             (Some(name), _) => name.clone(),
@@ -86,7 +88,8 @@ impl Server {
 pub struct Ring {
     hash: HashFunction,
     hash_tag: Option<[u8; 2]>,
-    /// If set, a hash is reduced modulo this value before it is looked up in `points`.
+    /// If set, a key's hash is reduced modulo this value before it is looked up among the hash
+    /// ring's points.
     modulus: Option<NonZeroU32>,
     /// The ring's points, sorted by position.
     points: Vec<Point>,

@@ -20,7 +20,8 @@ type Command = Vec<Vec<u8>>;
 pub(super) struct Node {
     /// The node's primary, or `None` if it is a primary.
     pub(super) follows: Option<IpAddr>,
-    /// The primary as saved by the last CONFIG REWRITE, which applies after a restart.
+    /// The simulated node's primary as saved by the last CONFIG REWRITE, which applies after a
+    /// restart. `None` means that it restarts as a primary.
     disk: Option<IpAddr>,
     run_id: String,
     pub(super) offset: u64,
@@ -45,7 +46,8 @@ pub(super) struct Node {
 struct Client {
     listens: bool,
     transaction: Option<Vec<Command>>,
-    /// A blocked command and the commands queued behind it.
+    /// A simulated client's command that a write pause has blocked, and the commands queued behind
+    /// it.
     waiting: Vec<Command>,
 }
 
@@ -196,7 +198,8 @@ impl World {
         }
     }
 
-    /// Disconnects all subscribers, or all normal clients, except the requesting client.
+    /// Simulates CLIENT KILL: disconnects all subscribers if `listen` is set, otherwise all normal
+    /// clients, except the requesting client on `wire`.
     fn kill_clients(&mut self, node: usize, wire: Wire, listen: bool) -> Value {
         let clients = &mut self.nodes[node].clients;
         let is_meant = |(it, client): &(&Wire, &Client)| **it != wire && client.listens == listen;

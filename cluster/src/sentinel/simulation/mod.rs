@@ -30,7 +30,7 @@ use data::Node;
 use network::{Message, Network, Wire};
 use rules::Rules;
 
-/// The index of a process. Sentinels come first, then data nodes.
+/// The index of a simulated process. Sentinels come first, then data nodes.
 type Host = usize;
 
 /// The name of the first monitored primary. Further ones are "m1" and so on.
@@ -76,7 +76,8 @@ struct World {
     events: BTreeMap<(u64, u64), Event>,
     events_len: u64,
     rules: Rules,
-    /// The chance, per thousand actions, that a sentinel is killed after an action.
+    /// The chance, in thousandths, that a simulated sentinel is killed after each action that it
+    /// carries out.
     kills_per_mille: u64,
     /// The maximum time that writing a configuration file takes.
     save_ms_max: u64,
@@ -99,15 +100,15 @@ type Lines = Vec<Vec<String>>;
 
 struct Sentinel {
     machine: Option<Machine>,
-    /// The configuration file, as it was last written.
+    /// The simulated sentinel's configuration file, as it was last written.
     disk: Lines,
     is_saving: bool,
-    /// The latest version of the configuration that the machine has asked to persist. `saved` is
-    /// the version on disk.
+    /// The latest version of its configuration that a simulated sentinel has asked to persist.
+    /// `saved` is the version on disk.
     wanted: u64,
     saved: u64,
-    /// Pending tasks in order, each with the configuration version that must be on disk before it
-    /// may reveal state.
+    /// A simulated sentinel's pending actions and replies in order, each with the configuration
+    /// version that must be on disk before it may reveal state.
     tasks: VecDeque<(u64, Task)>,
     links: BTreeMap<ConnectionId, Wire>,
     tick_ms: u64,
@@ -119,15 +120,17 @@ enum Task {
     Answer {
         wire: Wire,
         reply: Value,
-        /// Whether the reply must wait until the configuration is on disk.
+        /// Whether a simulated sentinel's reply must wait until its configuration file is on disk.
         waits: bool,
-        /// The vote that the reply contains, with the primary's name.
+        /// The failover vote that a simulated sentinel's reply contains, if any, with the primary's
+        /// name.
         vote: Option<(String, Vote)>,
     },
 }
 
 impl Task {
-    /// Whether the task reveals no unsaved state, and so need not wait for the disk.
+    /// Whether a simulated sentinel's action or reply reveals no unsaved state, and so need not
+    /// wait for the disk.
     fn tells_nothing(&self) -> bool {
         use Action::*;
         match self {
@@ -138,7 +141,8 @@ impl Task {
         }
     }
 
-    /// Returns the connection of a reply. Replies on one connection must stay in order.
+    /// Returns the simulated connection if this task is a reply, otherwise `None`. Replies on one
+    /// connection must stay in order.
     fn wire(&self) -> Option<Wire> {
         match self {
             Task::Do(_) => None,
@@ -150,13 +154,14 @@ impl Task {
 #[derive(Debug)]
 enum Event {
     Tick(Host),
-    /// A configuration write finishes: the host, its incarnation, the version and the lines.
+    /// A simulated sentinel's configuration write finishes. Holds the host, its incarnation, the
+    /// configuration version and the lines written.
     Saved(Host, u32, u64, Lines),
     /// A connection request reaches its destination.
     Dial(Wire),
     /// A connection attempt times out.
     GiveUp(Wire),
-    /// Delivers the next message to this end of the connection.
+    /// Delivers the next message on a simulated connection to its client (0) or server (1) end.
     Arrive(Wire, usize),
     Start(Host),
     Continue(Host),
@@ -357,8 +362,8 @@ impl World {
         }
     }
 
-    /// Applies `input` to a sentinel's machine and carries out its actions. Returns `None` if the
-    /// sentinel is not running.
+    /// Applies `input` to a simulated sentinel's state machine and carries out its actions. Returns
+    /// `None` if the sentinel is not running.
     fn with<T>(&mut self, host: Host, input: impl FnOnce(&mut Machine) -> T) -> Option<T> {
         let output = input(self.sentinels[host].machine.as_mut()?);
         self.collect(host);
@@ -434,8 +439,8 @@ impl World {
         (vote.leader != "*").then(|| (format!("m{}", node / self.settings.nodes), vote))
     }
 
-    /// Checks the invariants and moves the machine's pending actions into the sentinel's task
-    /// queue.
+    /// Checks the invariants, and moves the pending actions of a simulated sentinel's state machine
+    /// into its task queue.
     fn collect(&mut self, host: Host) {
         let sentinel = &mut self.sentinels[host];
         let machine = sentinel.machine.as_mut().expect("the sentinel is running");
@@ -536,7 +541,8 @@ impl World {
     }
 
     fn saved(&mut self, host: Host, life: u32, version: u64, lines: Lines) {
-        /// The retry delay for reporting a finished write to a frozen process.
+        /// How long the simulation waits before it tries again to tell a frozen sentinel that its
+        /// configuration write has finished.
         const PAUSE_MS: u64 = 50;
         if self.processes[host].life != life {
             return;

@@ -7,7 +7,7 @@ use ringfort_core::resp::Value;
 
 use super::{ConnectionId, Event, Host, World};
 
-/// Identifies a connection. End 0 is the client and end 1 is the server.
+/// Identifies a simulated connection. End 0 is the client and end 1 is the server.
 pub(super) type Wire = u64;
 
 /// The timeout for a connection attempt.
@@ -19,7 +19,7 @@ pub(super) enum Message {
     Closed,
     Command(Vec<Vec<u8>>),
     Reply(Value),
-    /// A placeholder for a message that was lost.
+    /// A placeholder for a message that the simulated network has lost.
     Nothing,
 }
 
@@ -42,11 +42,11 @@ struct Connection {
 struct End {
     host: Host,
     is_closed: bool,
-    /// Messages in flight to this end.
+    /// The messages in flight to this end of a simulated connection.
     messages: VecDeque<Message>,
     /// The number of messages that are due but held back by a partition or a frozen process.
     held: usize,
-    /// When the last message sent to this end arrives.
+    /// When the last message sent to this end of a simulated connection arrives.
     last_ms: u64,
 }
 

@@ -17,10 +17,11 @@ pub(super) struct Rules {
     majority: usize,
     /// The election history of each primary, by name.
     elections: BTreeMap<String, Elections>,
-    /// Each sentinel's current epochs. `shown` has the epochs that it has announced to others.
+    /// Each simulated sentinel's current epoch and config epochs. `shown` has those that it has
+    /// announced to others.
     epochs: BTreeMap<Host, Epochs>,
     shown: BTreeMap<Host, Epochs>,
-    /// The kind of failover that an operator is currently requesting.
+    /// The kind of failover that the simulated operator is currently requesting, if any.
     pub(super) asked: Option<FailoverKind>,
 }
 
@@ -31,10 +32,12 @@ struct Epochs {
     config: BTreeMap<String, u64>,
 }
 
-/// The history of one monitored primary and its successors.
+/// The failover elections, votes and addresses that the simulation has recorded for one monitored
+/// primary and its successors.
 #[derive(Default)]
 struct Elections {
-    /// Each sentinel's votes that others have seen, by epoch.
+    /// The candidate that each simulated sentinel has told others it voted for, by sentinel and
+    /// epoch.
     votes: BTreeMap<(Host, u64), String>,
     leaders: BTreeMap<u64, Host>,
     /// The sentinels and epochs of forced failovers.
@@ -98,7 +101,8 @@ impl Rules {
         }
     }
 
-    /// Checks the invariants for an action that the machine has just emitted.
+    /// Checks the simulation's invariants for an action that the sentinel on `host` has just
+    /// emitted.
     pub(super) fn decided(&mut self, now_ms: u64, host: Host, machine: &Machine, action: &Action) {
         let Action::Event { kind, text, .. } = action else { return };
         if !["+try-failover", "+elected-leader"].contains(kind) {

@@ -137,7 +137,8 @@ fn split_vote_is_retried_soon() {
     assert!(took_ms < 1000, "{took_ms} ms");
 }
 
-/// Returns how long the failover takes if the first leader crashes at `point`.
+/// Returns how many simulated milliseconds a failover takes if the first leader sentinel crashes at
+/// the failure point `point`.
 fn replace_leader(point: &str) -> u64 {
     let mut world = quiet(Settings::default());
     let leader = world.by_rank()[0];

@@ -8,7 +8,8 @@ use crate::simulation::seeds::{check_found, seeds};
 
 use super::*;
 
-/// Shortened periods, so that runs spend little time waiting.
+/// SENTINEL DEBUG arguments that shorten the sentinels' intervals, so that simulation runs spend
+/// little time waiting.
 const PERIODS: &str = "info-period 1000 publish-period 500 tilt-period 2000 election-timeout 2000 \
                        slave-reconf-timeout 2000 min-link-reconnect-period 1000";
 
@@ -56,7 +57,8 @@ impl World {
     /// Asserts that no clients stay paused after the faults, or after a further coordinated
     /// failover.
     fn check_clients(&mut self) {
-        /// The sentinel that ordered a pause may have died, so allow time for the pause to expire.
+        /// How long the simulation waits for paused clients to resume. The sentinel that sent
+        /// CLIENT PAUSE may have died, so the pause may have to expire.
         const PATIENCE_MS: u64 = 3000;
         let took_ms = self.run_until("no node is paused", |world| rules::paused(world).is_none());
         assert!(took_ms <= PATIENCE_MS, "paused for {took_ms} ms after the faults");

@@ -23,14 +23,15 @@ use steps::MoveStep;
 /// The prefix of the name of connections that carry client commands. The proxy's ID follows it.
 pub(super) const NAME_PREFIX: &str = "ringfort-proxy:";
 
-/// The longest time that clients wait for a slot to close. After that, the slot is reopened for a
-/// while.
+/// The longest time that clients wait while a slot closes for a move, that is, while all proxies
+/// drain its commands. After that, the slot is reopened for a while.
 const CLOSING_MS_MAX: u64 = 500;
-/// The closing timeout doubles after this many failed attempts, at most twice. A silent proxy's
-/// lease has expired by then, so the cause is slow or distant nodes, whose slots would otherwise
-/// never close.
+/// The timeout for closing a slot (draining its commands before a move) doubles after this many
+/// failed attempts, at most twice. A silent proxy's lease has expired by then, so the cause is slow
+/// or distant nodes, whose slots would otherwise never close.
 const ATTEMPTS_PER_LIMIT: u32 = 5;
-/// How long a slot stays open after closing has timed out. Doubles with each further timeout.
+/// How long a slot serves clients again after draining its commands for a move has timed out.
+/// Doubles with each further timeout.
 const OPEN_MS: u64 = 1000;
 const OPEN_MS_MAX: u64 = 60_000;
 
@@ -40,23 +41,28 @@ pub(super) struct Mover {
     plan: VecDeque<MoveStep>,
     asked: Option<Call>,
     wake_ms: u64,
-    /// Whether there was no batch to move. Only a new input can change that.
+    /// Whether the last check found no slots to move away from the backend group. Only a new input
+    /// to the state machine can change that.
     is_idle: bool,
-    /// The deadline for closing the batch's slots, which bounds how long clients wait.
+    /// The deadline for draining the commands of the slots about to move, which bounds how long
+    /// clients wait. `None` unless slots are closing.
     limit_ms: Option<u64>,
-    /// The epoch of the records in the most recent change request.
+    /// The epoch (version number) of the slot ownership records in this slot move's most recent
+    /// write request.
     epoch: Epoch,
-    /// For each group, the table version in which it was seen to have the batch's records.
+    /// For each backend group, the version of its slot table that was seen to contain the records
+    /// of the slots being moved.
     versions: BTreeMap<Group, TableVersion>,
-    /// For each group, the proxies that held a lease when all of them had acknowledged that
-    /// version.
+    /// For each backend group, the IDs of the proxies that held a lease there when all of them had
+    /// acknowledged the records of the slots being moved.
     holders: BTreeMap<Group, Vec<String>>,
-    /// Slots for which the target is known to have no keys, with the target table's `life` at that
-    /// time.
+    /// The slots for which a move's target group is known to have no stale keys, with the
+    /// incarnation ID of its slot table at that time. `None` until a scan has finished.
     clean: Option<(String, BTreeSet<Slot>)>,
-    /// How many times closing has timed out since a batch last advanced.
+    /// How many times slots were reopened because draining them for a move timed out, since the
+    /// move last advanced a stage.
     openings: u32,
-    /// Attempts to close slots that have timed out since keys last began to move.
+    /// How many attempts to drain slots for a move have timed out since keys last began to move.
     failed_closings: u32,
     pub trouble: Option<String>,
     pub keys_moved: u64,
@@ -71,12 +77,14 @@ struct Batch {
 }
 
 impl Batch {
-    /// Whether the batch's slots are closed, so that clients are waiting for them.
+    /// Whether commands for this batch of moving slots are being held back, so that clients are
+    /// waiting.
     fn is_closed(&self) -> bool {
         matches!(self.stage, MoveStage::Closing | MoveStage::Reversing)
     }
 
-    /// Pairs `key` with the epoch of its slot. Returns `None` if the slot is not in the batch.
+    /// Pairs `key` with the epoch of its slot's ownership record. Returns `None` if the slot is not
+    /// in this batch of moving slots.
     fn with_epoch(&self, key: Vec<u8>) -> Option<(Vec<u8>, Epoch)> {
         let epoch = self.slots.get(&Slot::of(&key))?.epoch;
         Some((key, epoch))
@@ -94,7 +102,8 @@ impl Mover {
         self.wake_ms = now_ms + ms;
     }
 
-    /// Backs off after the slots were reopened because they did not close in time.
+    /// Delays the next attempt at a slot move, after its slots were reopened because their commands
+    /// did not drain in time.
     fn reopened(&mut self, now_ms: u64) {
         let open_ms = OPEN_MS << self.openings.min(10);
         self.openings += 1;
@@ -102,13 +111,15 @@ impl Mover {
         self.rest(now_ms, open_ms.min(OPEN_MS_MAX));
     }
 
-    /// Discards the current batch and plan, so that they are rebuilt from the slot records.
+    /// Discards the current batch of moving slots and its planned steps, so that they are rebuilt
+    /// from the slot ownership records.
     fn begin_again(&mut self) {
         (self.batch, self.limit_ms) = (None, None);
         self.plan.clear();
     }
 
-    /// Plans the steps for `batch`. `life` identifies the incarnation of the target's table.
+    /// Plans the steps that take a batch of moving slots to its next stage. `life` identifies the
+    /// incarnation of the target group's slot table.
     fn plan(&mut self, batch: Batch, life: &str, now_ms: u64) {
         let (from, to) = (batch.from, batch.to);
         let steps = match batch.stage {
@@ -181,8 +192,9 @@ impl Machine {
         moves.any(|(from, to, stage)| *from == group && self.can_move(*from, *to, *stage))
     }
 
-    /// Whether this proxy holds the leases that a move needs. A closing slot can be reopened
-    /// without a lease at the target.
+    /// Whether this proxy holds the leases at both backend groups that a slot move needs. In the
+    /// `Closing` stage the source's lease is enough, because the slot can be reopened without the
+    /// target.
     fn can_move(&self, from: Group, to: Group, stage: MoveStage) -> bool {
         let holds =
             |group: Group| self.links.get(&group).is_some_and(|link| self.now_ms < link.until_ms);
@@ -270,8 +282,8 @@ impl Machine {
         self.take_step(from, mover);
     }
 
-    /// Selects the next batch to move away from the group. Later stages come first, because clients
-    /// wait for them.
+    /// Selects the next batch of slots to move away from the backend group, if any. Moves in later
+    /// stages come first, because clients wait for them.
     fn next_batch(&self, group: Group) -> Option<Batch> {
         let moves = self.table.iter().filter_map(|(slot, record)| match record.place {
             Location::Between { stage, from, to } if from == group => {

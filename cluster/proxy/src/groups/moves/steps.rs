@@ -10,35 +10,38 @@ use crate::groups::{LEASE_MS, Machine, RETRY_MS, refusal};
 
 use super::{Batch, Mover, NAME_PREFIX};
 
-/// The COUNT argument of each SCAN.
+/// The COUNT argument of each SCAN that looks for the keys of moving slots.
 const SCAN_KEYS: usize = 1000;
 /// The maximum number of keys per MIGRATE, which blocks both nodes.
 const MOVE_KEYS_MAX: usize = 64;
-/// The polling interval for proxy acknowledgements while clients are waiting.
+/// How often a slot move polls whether all proxies have drained the slots, while clients are
+/// waiting for them.
 const SURVEY_MS: u64 = 5;
-/// The retry delay after an error reply, which may need an operator's attention.
+/// The delay before a slot move step is retried after an error reply, which may need an operator's
+/// attention.
 const REFUSED_MS: u64 = 1000;
 
 #[derive(Clone, Debug)]
 pub(super) enum MoveStep {
-    /// Write the batch's records to the group.
+    /// Write the ownership records of the moving slots to this backend group.
     Share(Group),
-    /// Wait until every proxy with a lease at the group has acknowledged those records.
+    /// Wait until every proxy with a lease at this backend group has acknowledged the ownership
+    /// records of the moving slots.
     Survey(Group),
     /// Kill the group's connections from proxies that have no lease.
     Sweep(Group),
     Kill(Group, i64),
-    /// Scan the target and delete any keys that it has in the batch's slots.
+    /// Scan the target of a slot move, and delete any stale keys that it has in the moving slots.
     Clean {
         cursor: Vec<u8>,
     },
     Remove(Group, Vec<(Vec<u8>, Epoch)>),
-    /// Scan the source and migrate all its keys in the batch's slots.
+    /// Scan the source of a slot move, and migrate all its keys in the moving slots.
     Empty {
         cursor: Vec<u8>,
     },
     Carry(Vec<Vec<u8>>),
-    /// Move the slots' records to this stage.
+    /// Update the ownership records of the moving slots to this stage of the move.
     Advance(MoveStage),
     /// Assign the slots to the target, which now has all their keys.
     Settle,
@@ -154,8 +157,8 @@ impl Machine {
         }
     }
 
-    /// Processes the reply to `step` and returns what to do next. Returns `None` for an error or an
-    /// invalid reply.
+    /// Processes a backend's reply to one step of a slot move, and returns what to do next. Returns
+    /// `None` for an error or an invalid reply.
     fn follow(
         &mut self,
         mover: &mut Mover,
@@ -252,7 +255,8 @@ impl Machine {
     }
 }
 
-/// What to do after a step.
+/// What to do after a step of a slot move: take the next step, repeat this one, or plan a new batch
+/// of slots.
 enum AfterStep {
     Step,
     Again,

@@ -12,7 +12,8 @@ use super::slot::Slot;
 /// The prefix of the proxies' own keys. They are not client data and are never moved.
 pub const PREFIX: &[u8] = b"{ringfort-proxy}:";
 
-/// All keys that the proxies store at a group.
+/// The keys in which the proxies store their slot table, leases and shared state at each backend
+/// group.
 pub const KEYS: [&str; 3] =
     ["{ringfort-proxy}:slots", "{ringfort-proxy}:leases", "{ringfort-proxy}:state"];
 
@@ -23,7 +24,8 @@ const REMOVE: &str = concat!(include_str!("begin.lua"), include_str!("remove.lua
 
 type Command = Vec<Vec<u8>>;
 
-/// The role that a proxy requests when it renews a lease.
+/// The role that a proxy requests when it renews its lease at a backend group: plain user, slot
+/// mover, or leaving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseRole {
     Guest,
@@ -33,9 +35,9 @@ pub enum LeaseRole {
     Gone,
 }
 
-/// A version of a group's table. `life` identifies the table's incarnation, which changes when
-/// another process becomes the primary or the group loses its data. Versions of different
-/// incarnations are not comparable.
+/// A version of the slot table that a backend group stores for the proxies. `life` identifies the
+/// table's incarnation, which changes when another process becomes the primary or the group loses
+/// its data. Versions of different incarnations are not comparable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableVersion {
     pub life: String,
@@ -43,12 +45,12 @@ pub struct TableVersion {
 }
 
 impl TableVersion {
-    /// Returns the ID of the primary process that wrote this version.
+    /// Returns the ID of the backend primary process that wrote this version of the slot table.
     pub fn run(&self) -> &str {
         self.life.split(':').next().unwrap_or_default()
     }
 
-    /// Parses a version from the first two elements of a script's reply.
+    /// Parses a slot table version from the first two elements of a Lua script's reply.
     fn read(reply: &Value) -> Option<TableVersion> {
         match reply.members() {
             [life, Value::Integer(number), ..] => {
@@ -68,8 +70,9 @@ fn script(text: &str, keys: &[Vec<u8>], lease_ms: u64, words: Vec<String>) -> Co
     head.into_iter().chain(ours).chain(keys.iter().cloned()).chain(words).collect()
 }
 
-/// Builds the command that acquires, renews or releases a lease. `in_force` is the acknowledged
-/// version number, in the same incarnation as `known`.
+/// Builds the EVAL that acquires, renews or releases the lease of proxy `id` at a backend group.
+/// `known` is the latest slot table version that the proxy has seen, and `in_force` is the version
+/// number that it acknowledges, in the same incarnation.
 pub fn lease(
     lease_ms: u64,
     id: &str,
@@ -90,7 +93,8 @@ pub fn lease(
 pub struct Lease<'a> {
     pub version: TableVersion,
     pub is_mover: bool,
-    /// Alternating slots and records. Empty if the proxy already knew this version.
+    /// The slot table in a lease renewal's reply, as alternating slot numbers and ownership
+    /// records. Empty if the proxy already knew this version.
     pub records: &'a [Value],
 }
 
@@ -106,7 +110,7 @@ impl Lease<'_> {
     }
 }
 
-/// The condition that a slot's stored record must meet to be replaced.
+/// The compare-and-swap condition that a slot's stored ownership record must meet to be replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     None,
@@ -147,11 +151,13 @@ pub fn survey(lease_ms: u64, version: &TableVersion) -> Command {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Survey {
-    /// The version belongs to an earlier incarnation of the table.
+    /// The slot table version asked about belongs to an earlier incarnation: the backend group has
+    /// since failed over or lost its data.
     Outlived,
-    /// The number of proxies that have not, or may not have, acknowledged the version.
+    /// The number of proxies that have not, or may not have, acknowledged a slot table version.
     Waiting(u64),
-    /// All proxies with a lease have acknowledged the version. Contains their IDs.
+    /// All proxies with a lease at the backend group have acknowledged a slot table version.
+    /// Contains their IDs.
     Settled(Vec<String>),
 }
 
@@ -171,7 +177,9 @@ impl Survey {
     }
 }
 
-/// Builds the command that deletes each key whose slot record at the group has the given epoch.
+/// Builds the EVAL that deletes stale keys at a backend group during a slot move. Each key is
+/// deleted only if its slot's ownership record still has the epoch (version) paired with the key.
+/// `lease_ms` is the duration of proxy leases, which every script takes.
 pub fn remove(lease_ms: u64, keys: &[(Vec<u8>, Epoch)]) -> Command {
     let words = keys.iter().flat_map(|(key, epoch)| [Slot::of(key).to_string(), epoch.to_string()]);
     let names: Vec<Vec<u8>> = keys.iter().map(|(key, _)| key.clone()).collect();

@@ -47,7 +47,7 @@ impl Random {
     }
 }
 
-/// The number of slots that contain test keys. Each has `KEYS_OF_TAG` keys.
+/// The number of slots that contain test keys in the proxy simulation. Each has `KEYS_OF_TAG` keys.
 const TAGS: usize = 4;
 const KEYS_OF_TAG: usize = 3;
 
@@ -85,8 +85,8 @@ struct World {
     nodes: Vec<Node>,
     wires: BTreeMap<WireId, Wire>,
     wires_len: u64,
-    /// Network partitions, as proxy, group, and whether the state machine's connections (`true`) or
-    /// the workers' (`false`) are affected.
+    /// The simulated network partitions between a proxy and a backend group. The flag says whether
+    /// the resharding state machine's connections (`true`) or the workers' (`false`) are cut.
     cuts: BTreeSet<(usize, usize, bool)>,
     /// Whether groups are unable to reach each other, so that MIGRATE fails.
     is_migration_cut: bool,
@@ -95,15 +95,16 @@ struct World {
     events_len: u64,
     /// The expected value of each key, given the commands that have run.
     truth: BTreeMap<Vec<u8>, u64>,
-    /// Whether invariants are checked. Cleared by a failover, which may lose writes.
+    /// Whether the proxy simulation checks its invariants. Cleared by a failover, which may lose
+    /// writes.
     is_strict: bool,
     fault: Option<InjectedBug>,
     is_loud: bool,
-    /// The number of commands that were answered.
+    /// The number of simulated client commands that were answered.
     answered: u64,
     /// The highest latency of any command.
     slowest_ms: u64,
-    /// The number of reads that were served by the source of a move.
+    /// The number of simulated reads that the source group served while their slot was moving.
     source_reads: u64,
     warnings: Vec<String>,
 }

@@ -60,7 +60,8 @@ impl Node {
         &self.data.keys
     }
 
-    /// Inserts a stale value for `key` if its slot belongs to group 0.
+    /// Inserts a stale value for `key` into this simulated node, if the key's slot belongs to
+    /// backend group 0.
     pub fn put_if_foreign(&mut self, key: Vec<u8>) {
         let record = self.record(super::Slot::of(&key)).expect("every slot has a record");
         if record.place == super::Location::At(super::group(0)) {

@@ -4,8 +4,8 @@ use super::{Location, Slot, SlotRecord, TAGS, World, group, slot};
 use crate::groups::MoveStage;
 
 impl World {
-    /// Returns the slot's newest record at any group, or at any proxy if all groups have evicted
-    /// it.
+    /// Returns the slot's newest ownership record at any simulated backend group, or at any proxy
+    /// if all groups have evicted it.
     fn record(&self, slot: Slot) -> Option<SlotRecord> {
         let stored = self.nodes.iter().filter_map(|node| node.record(slot));
         let known = self.proxies.iter().filter_map(|proxy| proxy.machine.as_ref()?.table.get(slot));

@@ -100,8 +100,8 @@ fn no_move_waits_for_a_proxy_that_has_left() {
     assert!(ms < 500, "the move took {ms} ms");
 }
 
-/// Asserts that `describe` reports `text` for the slots that started at group 0, and group 1 for
-/// the others.
+/// Asserts that the proxy's slot status (`describe`) reports `text` for the slots that started at
+/// backend group 0, and group 1 for the others.
 fn check_told(world: &World, text: &str) {
     let machine = world.proxies[0].machine.as_ref().expect("it runs");
     let told = machine.describe(world.now_ms);
@@ -178,7 +178,7 @@ fn lease_starts_when_it_is_requested() {
     check_harm(|| grant_a_lease_late(Some(InjectedBug::LeaseFromReply)));
 }
 
-/// Regression: slots move even if closing them takes longer than the first limit allows.
+/// Regression: slots move even if draining their commands takes longer than the initial timeout.
 #[test]
 fn slots_move_between_distant_groups() {
     let mut world = settled(2);

@@ -11,9 +11,10 @@ use crate::groups::{Action, Call, Group, Route, RouteMap};
 use super::wires::{Message, WireId};
 use super::{KEYS_OF_TAG, Machine, Slot, TAGS, World, group, key};
 
-/// The number of workers per proxy. Also the index of the state machine's own upstream connection.
+/// The number of workers per simulated proxy. Also the index of the backend connection that its
+/// resharding state machine uses.
 const WORKERS: usize = 2;
-/// The timeout for a reply from a node.
+/// How long a simulated proxy waits for a reply from a backend node.
 const ANSWER_MS_MAX: u64 = 2000;
 /// The longest time that a client waits for its command to be sent.
 const PATIENCE_MS: u64 = 3000;
@@ -29,9 +30,9 @@ pub(super) enum Event {
     },
     /// A client issues a command.
     Client,
-    /// Routes the command by the current map and sends it.
+    /// A simulated proxy routes this client command by its current slot map and sends it.
     Try(Op),
-    /// Writes a command that was routed a moment earlier.
+    /// A simulated proxy writes a command, routed a moment earlier, to this backend connection.
     Write(WireId, Vec<Vec<u8>>, Expected),
     /// Checks whether the request with this number has timed out.
     Late(WireId, u64),
@@ -42,7 +43,8 @@ pub(super) enum Event {
 pub(super) enum Expected {
     Ready,
     Call(Call),
-    /// A client's command, or the MIGRATE or removal that precedes it.
+    /// The reply that a simulated proxy awaits is to a client's command, or to the MIGRATE or
+    /// stale-key deletion that precedes it.
     Op(Op, Sent),
 }
 
@@ -59,7 +61,8 @@ pub(super) struct Op {
     worker: usize,
     command: Vec<Vec<u8>>,
     since_ms: u64,
-    /// The source and target between which the command's key has been migrated.
+    /// The source and target groups between which a simulated command's key has been migrated, or
+    /// `None` if it has not been.
     moved: Option<(Group, Group)>,
     /// Whether the last MIGRATE of the command's key failed.
     is_stuck: bool,
@@ -94,10 +97,12 @@ pub(super) struct Proxy {
     /// The events that occurred while the proxy was paused.
     pub missed: Vec<Event>,
     pub workers: [Worker; WORKERS],
-    /// Connections by group and worker index, each with whether it is ready for commands.
+    /// A simulated proxy's backend connections by group and worker index, each with whether it is
+    /// ready for commands.
     wires: BTreeMap<(usize, usize), (WireId, bool)>,
     tick_ms: u64,
-    /// The newest map. `map_ms` is the time at which the workers adopt it.
+    /// The simulated proxy's newest routing map, if any. `map_ms` is the time at which its workers
+    /// adopt it.
     newest: Option<RouteMap>,
     map_ms: u64,
     drained: u64,

@@ -5,30 +5,34 @@ use std::collections::BTreeMap;
 
 use ringfort_core::resp::Value;
 
-/// The state that a node stores for the proxies, and the node's clock.
+/// A model of the slot table and leases that a backend node stores for the proxies, with the node's
+/// clock.
 #[derive(Clone, Debug, Default)]
 pub struct Tables {
-    /// Identifies the node's process.
+    /// The run ID of the simulated backend node's process.
     pub run: u64,
     pub now_ms: u64,
     pub slots: BTreeMap<String, String>,
-    /// For each proxy, the expiry time of its lease and the version that it has acknowledged.
+    /// For each proxy ID, the expiry time of its lease and the slot table version that it has
+    /// acknowledged.
     leases: BTreeMap<String, (u64, i64)>,
     version: i64,
-    /// A backup of `slots`, and the version at which it was taken.
+    /// A backup of the simulated node's slot table, if it has one, and the table version at which
+    /// it was taken.
     copy: Option<(BTreeMap<String, String>, i64)>,
     mover: Option<(String, u64)>,
-    /// The table's incarnation: its process, its name, and the time from which `leases` is known to
-    /// be complete.
+    /// The incarnation of the simulated node's slot table, if it has begun: the process's run ID,
+    /// the incarnation's name, and the time from which `leases` is known to be complete.
     life: Option<(u64, String, u64)>,
     lives: u64,
-    /// When a lease was last recorded.
+    /// When the simulated backend node last recorded a proxy's lease.
     granted_ms: u64,
     /// Whether the node rejects writes.
     pub is_shut: bool,
 }
 
-/// If no lease was recorded for this long, the node may have been unable to record leases.
+/// If a backend node has recorded no proxy lease for this long, it may have been unable to record
+/// them.
 const QUIET_MS: u64 = 2000;
 
 fn text(text: &str) -> Value {
@@ -45,8 +49,8 @@ fn epoch(record: &str) -> u64 {
 }
 
 impl Tables {
-    /// Runs one of the scripts, identified by its return statement. `remove` deletes a key and
-    /// returns whether it existed.
+    /// Emulates one of the proxy's Lua scripts, identified by its return statement. `remove`
+    /// deletes a key and returns whether it existed.
     pub fn run(&mut self, command: &[Vec<u8>], remove: impl FnMut(&[u8]) -> bool) -> Value {
         let (script, keys) = (&command[1], text_of(&command[2]).parse::<usize>());
         let (keys, words) = command[3..].split_at(keys.expect("a count"));
@@ -88,7 +92,8 @@ impl Tables {
         }
     }
 
-    /// Deletes one of the three hashes, given the suffix of its name.
+    /// Simulates the eviction of one of the proxies' three state hashes (slots, leases, state),
+    /// given the suffix of its name.
     pub fn evict(&mut self, key: &str) {
         match key {
             "slots" => self.slots.clear(),
@@ -137,7 +142,9 @@ impl Tables {
         ])
     }
 
-    /// Records or releases the proxy's lease, and returns whether the proxy is the mover.
+    /// Records or releases the lease of proxy `id`, which acknowledges slot table version
+    /// `in_force` and requests the role `part`. Returns whether it is the proxy that moves slots
+    /// away from this group.
     fn note_lease(&mut self, lease_ms: u64, id: &str, in_force: i64, part: &str) -> bool {
         let now_ms = self.now_ms;
         if !self.leases.contains_key(id) {
