@@ -13,7 +13,7 @@ pub const SLOTS: usize = 16_384;
 /// The number of consecutive slots in a stripe. They share one lock.
 pub const STRIPE_SLOTS: usize = 64;
 
-/// The number of stripes.
+/// The number of stripes: groups of consecutive hash slots that share one lock.
 pub const STRIPES: usize = SLOTS / STRIPE_SLOTS;
 
 /// One of the 16,384 hash slots.

@@ -17,7 +17,8 @@ use crate::store::number_set::NumberSet;
 
 #[derive(Debug)]
 pub struct KeyObservers {
-    /// The number of stripes that have watches or blocked clients.
+    /// The number of stripes (groups of hash slots) that have a key under WATCH or with a blocked
+    /// client.
     followed: AtomicUsize,
     stripes: Box<[Mutex<StripeObservers>]>,
 }
@@ -99,7 +100,7 @@ impl KeyObservers {
         });
     }
 
-    /// Removes all watches of `watcher` in the given stripes.
+    /// Removes all of a client's WATCH registrations in the given stripes.
     pub fn unwatch(&self, watcher: Watcher, stripes: &NumberSet) {
         stripes.iter().for_each(|stripe| self.change(stripe, |it| it.watches.unwatch(watcher)));
     }
@@ -118,7 +119,7 @@ impl KeyObservers {
 
     // --- Blocked clients -------------------------------------------------------------------------
 
-    /// See [`Waiters::add`].
+    /// Appends a blocked client to the queue of clients waiting on `key`. See [`Waiters::add`].
     pub fn add_waiter(&self, database: usize, key: &[u8], waiter: Waiter) {
         self.change(slot_of(key).stripe(), |it| it.waiters.add(database, key, waiter));
     }

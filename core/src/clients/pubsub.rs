@@ -24,7 +24,7 @@ use ahash::{HashMap, HashSet};
 use crate::store::number_set::NumberSet;
 use crate::text::glob::{self, Case};
 
-/// The type of a subscription.
+/// The type of a Pub/Sub subscription: to a channel, a pattern or a shard channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionKind {
     Channel,
@@ -34,27 +34,30 @@ pub enum SubscriptionKind {
 
 const KINDS: usize = 3;
 
-/// Identifies a client of this worker. The worker never reuses an ID.
+/// Identifies a Pub/Sub client of this worker. The worker never reuses an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Subscriber(pub u64);
 
-/// A home worker's subscriber counts for its channels and patterns, across all workers.
+/// The node-wide subscriber counts of the Pub/Sub channels and patterns for which this worker is
+/// the home, that is, the worker that all their messages pass through.
 #[derive(Debug, Default)]
 pub struct ChannelDirectory {
     names: [HashMap<Box<[u8]>, Counts>; KINDS],
 }
 
-/// Subscriber counts as `(worker, count)` pairs. Workers without subscribers are omitted.
+/// The subscriber counts of one Pub/Sub channel or pattern, as `(worker, count)` pairs. Workers
+/// without subscribers are omitted.
 #[derive(Debug, Default)]
 struct Counts(Vec<(u16, u32)>);
 
-/// The receivers of a message.
+/// The audience of a Pub/Sub message: the number of deliveries, and the workers that have
+/// subscribers for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessageReceivers {
-    /// The number of deliveries. A client counts once for the channel and once for each of its
-    /// matching patterns.
+    /// The number of deliveries of a Pub/Sub message. A client counts once for the channel and once
+    /// for each of its matching patterns.
     pub receivers: usize,
-    /// The workers that have receivers.
+    /// The workers that have subscribers for a published Pub/Sub message.
     pub workers: NumberSet,
 }
 
@@ -119,7 +122,7 @@ impl ChannelDirectory {
         counts.map_or(0, |counts| counts.0.iter().map(|(_, count)| *count as usize).sum())
     }
 
-    /// The names that have subscribers.
+    /// Iterates over the Pub/Sub channels or patterns of this kind that have subscribers.
     pub fn names(&self, kind: SubscriptionKind) -> impl Iterator<Item = &[u8]> {
         self.names[kind as usize].keys().map(|name| &**name)
     }
@@ -137,8 +140,9 @@ impl ChannelDirectory {
 /// A channel name or pattern, shared by all its subscribers.
 type Name = Rc<[u8]>;
 
-/// The home workers whose messages a subscriber must not receive, because they do not count it yet
-/// or no longer count it. `None` if it receives from all homes.
+/// The home workers (those that route a Pub/Sub channel's messages) from which a subscriber must
+/// not receive, because they do not count it yet or no longer count it. `None` if it receives from
+/// all homes.
 type MutedHomes = Option<Box<NumberSet>>;
 
 /// The subscriptions of one worker's clients.
@@ -158,8 +162,9 @@ struct Client {
 pub type Names = (SubscriptionKind, Vec<Name>);
 
 impl Subscribers {
-    /// Subscribes `client` to `name`. The client receives no messages from a home until
-    /// [`Subscribers::hear`] is called for that home. Returns `false` if it was already subscribed.
+    /// Subscribes `client` to the Pub/Sub channel or pattern `name`, whose messages are routed by
+    /// the workers in `homes`. The client receives no messages from one of them until
+    /// [`Subscribers::hear`] is called for it. Returns `false` if it was already subscribed.
     pub fn join(
         &mut self,
         client: Subscriber,
@@ -181,8 +186,9 @@ impl Subscribers {
         true
     }
 
-    /// Records that `home` acknowledged the subscription, so the client now receives its messages.
-    /// Does nothing if the client has disconnected.
+    /// Records that `home`, a worker that routes the Pub/Sub messages for `name`, acknowledged the
+    /// subscription, so the client now receives its messages. Does nothing if the client has
+    /// disconnected.
     pub fn hear(&mut self, client: Subscriber, kind: SubscriptionKind, name: &[u8], home: usize) {
         let Some(deaf) = self.deaf(client, kind, name) else {
             return;
@@ -208,8 +214,9 @@ impl Subscribers {
         left
     }
 
-    /// Records that `home` acknowledged the unsubscription, so the client no longer receives its
-    /// messages. Removes the entry once all `homes` have acknowledged.
+    /// Records that `home`, a worker that routes the Pub/Sub messages for `name`, acknowledged the
+    /// unsubscription, so the client no longer receives its messages. Removes the subscription once
+    /// all workers in `homes` have acknowledged.
     pub fn ack_unsubscribe(
         &mut self,
         client: Subscriber,
@@ -261,8 +268,8 @@ impl Subscribers {
         self.clients.len()
     }
 
-    /// Returns this worker's clients that receive a message from `home` through a direct
-    /// subscription to `channel`.
+    /// Returns this worker's clients that receive a Pub/Sub message, routed by the worker `home`,
+    /// through a direct subscription to `channel`.
     pub fn receivers(
         &self,
         kind: SubscriptionKind,
@@ -275,8 +282,8 @@ impl Subscribers {
             .flat_map(move |listeners| hearing(listeners, home))
     }
 
-    /// Returns the patterns that match `channel`, each with its subscribers that receive messages
-    /// from `home`.
+    /// Returns the Pub/Sub patterns that match `channel`, each with its subscribers that receive
+    /// the messages routed by the worker `home`.
     pub fn matching<'a>(
         &'a self,
         channel: &'a [u8],
@@ -308,7 +315,8 @@ impl Subscribers {
     }
 }
 
-/// Returns the `listeners` that currently receive messages from `home`.
+/// Returns the subscribers in `listeners` that currently receive the Pub/Sub messages routed by the
+/// worker `home`.
 fn hearing(
     listeners: &HashMap<Subscriber, MutedHomes>,
     home: usize,
@@ -331,7 +339,8 @@ mod tests {
         workers.iter().copied().collect()
     }
 
-    /// Subscribes `client` and acknowledges the subscription from all homes.
+    /// Subscribes `client` to `name`, and acknowledges the subscription on behalf of all workers
+    /// that route its messages.
     fn subscribe(
         subscribers: &mut Subscribers,
         client: Subscriber,
@@ -343,8 +352,8 @@ mod tests {
         homes.iter().for_each(|home| subscribers.hear(client, kind, name.as_bytes(), home));
     }
 
-    /// Returns the sorted IDs of the receivers of a message from `home`. Pattern subscribers are
-    /// prefixed with `p`.
+    /// Returns the sorted IDs of the clients that receive a message to `channel` routed by the
+    /// worker `home`. Pattern subscribers are prefixed with `p`.
     fn heard(subscribers: &Subscribers, channel: &str, home: usize) -> Vec<String> {
         let channel = channel.as_bytes();
         let mut all: Vec<String> =

@@ -26,7 +26,7 @@ pub enum ReplyMode {
 /// Commands between MULTI and EXEC.
 #[derive(Debug, Default)]
 pub struct Transaction {
-    /// Add commands with [`Transaction::push`].
+    /// The commands queued since MULTI. Add to them with [`Transaction::push`].
     pub queued: Vec<OwnedCommand>,
     queued_bytes: usize,
     /// Whether a command failed to queue, in which case EXEC aborts.
@@ -88,11 +88,11 @@ pub struct Session {
     pub database: usize,
     pub protocol: Protocol,
     pub authenticated: bool,
-    /// `None` for an internal connection, such as the link to the primary. ACL rules do not apply
-    /// to those.
+    /// The connection's ACL user. `None` for an internal connection, such as the link to the
+    /// primary, to which ACL rules do not apply.
     user: Option<Arc<User>>,
-    /// The same as `user`, but set only if the user has restrictions. The ACL check for other users
-    /// is then a single comparison.
+    /// The connection's ACL user if it has restrictions, otherwise `None`. The ACL check for an
+    /// unrestricted user is then a single comparison.
     restricted_user: Option<Arc<User>>,
     pub transaction: Option<Transaction>,
     pub watched: WatchedKeys,
@@ -104,14 +104,14 @@ pub struct Session {
     pub library_version: String,
     /// The number of channel and pattern subscriptions. Shard channels are counted separately.
     pub subscriptions: usize,
-    /// How many of `subscriptions` are patterns.
+    /// How many of the client's Pub/Sub subscriptions are to patterns.
     pub patterns: usize,
     pub shard_subscriptions: usize,
     /// Approximate memory used by all subscriptions, in bytes.
     pub subscription_bytes: usize,
     pub monitor: bool,
-    /// The CLIENT TRACKING options. `caller` caches the parts of these and of `has_opted` that
-    /// command handlers need.
+    /// The connection's CLIENT TRACKING options, or `None` if tracking is off. `caller` caches the
+    /// parts of these and of `has_opted` that command handlers need.
     tracking: Option<Box<tracking::TrackingOptions>>,
     has_opted: bool,
 }
@@ -187,7 +187,7 @@ impl Session {
     }
 }
 
-/// Client-side caching.
+/// The session's state for client-side caching (CLIENT TRACKING and CLIENT CACHING).
 impl Session {
     pub fn tracking(&self) -> Option<&tracking::TrackingOptions> {
         self.tracking.as_deref()
@@ -220,7 +220,8 @@ impl Session {
         });
     }
 
-    /// The reply to CLIENT GETREDIR.
+    /// Returns the reply to CLIENT GETREDIR: the ID of the client that receives the invalidations,
+    /// 0 without a redirect, or -1 if tracking is off.
     pub fn redirect(&self) -> i64 {
         self.tracking().map_or(-1, |options| options.redirect.unwrap_or(0) as i64)
     }

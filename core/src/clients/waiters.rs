@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter(pub u64);
 
-/// A database index and a key.
+/// A key that clients are blocked on, with its database index.
 pub type WaitedKey = (usize, Box<[u8]>);
 
 /// The queues of blocked clients for one stripe.
 #[derive(Debug, Default)]
 pub struct Waiters {
-    /// Indexed by database, then by key, so that a write can look up its key without copying it. No
-    /// queue is empty.
+    /// The clients blocked on each key, in arrival order. Indexed by database, then by key, so that
+    /// a write can look up its key without copying it. No queue is empty.
     queues: BTreeMap<usize, HashMap<Box<[u8]>, VecDeque<Waiter>>>,
 }
 
@@ -30,7 +30,8 @@ impl Waiters {
         self.queues.values().map(HashMap::len).sum()
     }
 
-    /// Appends a client to a key's queue. A client that is already queued keeps its position.
+    /// Appends a client to the queue of clients blocked on `key`. A client that is already queued
+    /// keeps its position.
     pub fn add(&mut self, database: usize, key: &[u8], waiter: Waiter) {
         let queue = self.queues.entry(database).or_default().entry(key.into()).or_default();
         if !queue.contains(&waiter) {

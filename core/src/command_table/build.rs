@@ -174,7 +174,8 @@ impl KeySpec {
         KeySpec::new(flags, BeginSearch::Unknown, find)
     }
 
-    /// Makes only every `step`th argument a key.
+    /// Makes a key spec select only every `step`th argument as a key, as MSET needs to skip its
+    /// values.
     pub const fn step(mut self, step: u8) -> KeySpec {
         self.find = match self.find {
             FindKeys::Range { last, limit, .. } => FindKeys::Range { last, step, limit },
@@ -224,7 +225,7 @@ pub const fn unix_time(name: &'static str) -> Argument {
     argument(name, ArgumentKind::UnixTime)
 }
 
-/// A literal keyword without a value.
+/// Describes a command argument that is a literal keyword without a value, such as NX.
 pub const fn token(name: &'static str, word: &'static str) -> Argument {
     argument(name, ArgumentKind::PureToken).token(word)
 }
@@ -233,7 +234,7 @@ pub const fn one_of(name: &'static str, children: &'static [Argument]) -> Argume
     Argument { children, ..argument(name, ArgumentKind::OneOf) }
 }
 
-/// A group of arguments that appear together.
+/// Describes a group of command arguments that appear together (a `block` in COMMAND DOCS).
 pub const fn block(name: &'static str, children: &'static [Argument]) -> Argument {
     Argument { children, ..argument(name, ArgumentKind::Block) }
 }
@@ -292,7 +293,7 @@ impl Argument {
         self
     }
 
-    /// Marks the keyword as repeated before every value.
+    /// Marks a repeatable command argument as having its keyword repeated before every value.
     pub const fn multiple_token(mut self) -> Argument {
         self.multiple_token = true;
         self

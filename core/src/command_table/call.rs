@@ -5,7 +5,7 @@ use super::spec::Spec;
 use crate::error::Error;
 use crate::resp::args::{Args, OwnedArgs};
 
-/// A command that borrows its arguments.
+/// A command call: its entry in the command table, with borrowed arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct Command<'a> {
     pub spec: &'static Spec,

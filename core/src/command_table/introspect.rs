@@ -171,7 +171,8 @@ struct LegacyRange {
     first: i64,
     last: i64,
     step: i64,
-    /// Whether the command can have keys outside this range.
+    /// Whether the command can have keys outside the first-key, last-key and step range that
+    /// COMMAND INFO reports.
     incomplete: bool,
 }
 
@@ -342,7 +343,7 @@ fn write_arguments(reply: &mut Reply, arguments: &[Argument]) {
 }
 
 impl ArgumentKind {
-    /// Returns the type's name in COMMAND DOCS.
+    /// Returns the name of this argument type in COMMAND DOCS.
     fn word(self) -> &'static str {
         match self {
             ArgumentKind::String => "string",

@@ -105,8 +105,8 @@ impl<'a> Command<'a> {
 }
 
 impl Spec {
-    /// Like [`Command::key_positions`], but avoids copying `args` into a [`Command`] right after a
-    /// lookup.
+    /// Returns the positions of this command's keys in `args`. Unlike [`Command::key_positions`],
+    /// it avoids copying `args` into a [`Command`] right after a lookup.
     #[inline]
     pub fn key_positions(&self, args: &Args) -> KeyPositions {
         match self.only_key() {
@@ -135,8 +135,8 @@ pub fn may_have_keys(spec: &Spec) -> bool {
 }
 
 impl KeyPositions {
-    /// Yields each position with the key's access flags. The flags are not reliable for positions
-    /// from [`Command::key_positions`].
+    /// Yields the argument position of each of a command's keys, with its access flags. The flags
+    /// are not reliable for positions from [`Command::key_positions`].
     pub fn with_flags(mut self) -> impl Iterator<Item = (usize, KeyFlags)> {
         std::iter::from_fn(move || self.advance())
     }

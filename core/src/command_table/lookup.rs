@@ -9,12 +9,13 @@ use super::spec::{ProcessRole, Spec};
 use crate::error::Error;
 use crate::resp::args::Args;
 
-/// A power of two, several times the number of commands, so that collisions are rare.
+/// The size of the hash table that looks up commands by name. It is a power of two, several times
+/// the number of commands, so that collisions are rare.
 const BUCKETS: usize = 1024;
 const EMPTY: u16 = u16::MAX;
 const _: () = assert!(COMMANDS * 3 < BUCKETS);
 
-/// A hash table of command IDs, with linear probing.
+/// A hash table from command names to command IDs, with linear probing.
 static INDEX: [u16; BUCKETS] = build_index();
 
 const fn build_index() -> [u16; BUCKETS] {
@@ -50,7 +51,8 @@ pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// Like [`lookup`], for any process role.
+/// Looks up a top-level command by name, ignoring case, among those available in the process role
+/// `audience`.
 fn lookup_for(audience: ProcessRole, name: &[u8]) -> Option<&'static Spec> {
     if audience == ProcessRole::OfData {
         return lookup(name);
@@ -75,7 +77,8 @@ pub fn resolve(args: &Args) -> Result<&'static Spec, Error> {
     checked(lookup(args.at(0)), args)
 }
 
-/// Like [`resolve`], for any process role.
+/// Resolves `args` to a command and checks the arity, like [`resolve`], among the commands
+/// available in the process role `audience`.
 pub fn resolve_for(audience: ProcessRole, args: &Args) -> Result<&'static Spec, Error> {
     let spec = checked(lookup_for(audience, args.at(0)), args);
     match find(audience, args) {
@@ -147,9 +150,9 @@ pub(super) const fn name_words(name: &[u8]) -> (u64, u64) {
     }
 }
 
-/// Returns whether equal [`name_words`] and lengths prove a match with `name`. That holds if the
-/// words cover the whole name and it has only letters, since only a letter's two cases fold to that
-/// letter.
+/// Returns whether a command lookup can match `name` by comparing only its length and its packed
+/// first and last bytes ([`name_words`]). That holds if those bytes cover the whole name and it has
+/// only letters, since only a letter's two cases fold to that letter.
 pub(super) const fn words_prove_match(name: &[u8]) -> bool {
     let mut index = 0;
     while index < name.len() {

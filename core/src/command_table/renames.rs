@@ -9,18 +9,19 @@ use crate::resp::args::{Args, OwnedArgs};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renames {
-    /// Indexed by command ID: whether the command's original name is disabled.
+    /// Indexed by command ID: whether `rename-command` has disabled the command's original name.
     hidden: [bool; COUNT],
-    /// Each new name in lower case, with the command's original name.
+    /// Each name given by `rename-command`, in lower case, with the command's original name.
     names: Vec<(Vec<u8>, &'static str)>,
 }
 
 /// The result of applying `rename-command` to a call.
 pub enum RenameOutcome {
-    /// The call is not affected by any rename.
+    /// The command call is not affected by any `rename-command` directive.
     Itself,
     Nothing,
-    /// The call uses a new name. These are its arguments with the original name restored.
+    /// The call uses a name given by `rename-command`. These are its arguments with the original
+    /// name restored.
     Other(OwnedArgs),
 }
 

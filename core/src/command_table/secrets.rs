@@ -3,7 +3,7 @@
 
 use super::{Command, Handler, NodeCommand, SessionCommand};
 
-/// Directives whose values are secret.
+/// The configuration directives whose values are secret, such as passwords, and must be redacted.
 pub const SECRET_DIRECTIVES: [&str; 7] = [
     "requirepass",
     "masterauth",

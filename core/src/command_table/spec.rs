@@ -15,9 +15,10 @@ use crate::resp::args::Args;
 #[derive(Clone, Copy, Debug)]
 #[repr(C, align(64))]
 pub struct Spec {
-    /// The first and last bytes of the name, packed for fast comparison in [`mod@super::lookup`].
+    /// The first and last bytes of the command's name, packed for fast comparison in
+    /// [`mod@super::lookup`].
     pub(super) words: (u64, u64),
-    /// The lower-case name. A subcommand's name has the form `config|get`.
+    /// The command's name in lower case. A subcommand's name has the form `config|get`.
     pub name: &'static str,
     pub handler: Handler,
     pub flags: Flags,
@@ -26,12 +27,15 @@ pub struct Spec {
     /// `n`.
     pub arity: i16,
     pub split: Split,
-    /// The position returned by [`Spec::only_key`], or 0 for none.
+    /// The argument position of the command's key if it always has exactly one at a fixed position,
+    /// otherwise 0. See [`Spec::only_key`].
     pub(super) only_key: u8,
-    /// Whether equal `words` and equal lengths prove that a name matches.
+    /// Whether a lookup can match this command's name by its length and its packed first and last
+    /// bytes (`words`) alone, without a full comparison.
     pub(super) words_prove_match: bool,
     pub waits_for: WaitsFor,
-    /// The first ID and the number of the subcommands. See [`Spec::subcommands`].
+    /// The command ID of this command's first subcommand, and the number of its subcommands. See
+    /// [`Spec::subcommands`].
     pub(super) children: (u16, u16),
     pub acl: Acl,
     pub other_database: OtherDatabase,
@@ -47,7 +51,7 @@ pub struct Docs {
     pub summary: &'static str,
     pub since: &'static str,
     pub group: &'static str,
-    /// Empty if Redis documents no complexity for the command.
+    /// The command's time complexity, as COMMAND DOCS shows it. Empty if Redis documents none.
     pub complexity: &'static str,
     pub deprecated_since: Option<&'static str>,
     pub replaced_by: Option<&'static str>,
@@ -62,7 +66,8 @@ pub struct Docs {
 pub struct Argument {
     pub name: &'static str,
     pub kind: ArgumentKind,
-    /// The placeholder shown in a syntax line, if it differs from `name`.
+    /// The placeholder that stands for a command argument in a syntax line, or `None` to show the
+    /// argument's name.
     pub display: Option<&'static str>,
     pub token: Option<&'static str>,
     pub key_spec_index: Option<u8>,
@@ -130,7 +135,8 @@ pub enum SessionCommand {
     CommandList,
     CommandGetkeys,
     CommandGetkeysandflags,
-    /// The HELP subcommand of any container. The spec's name identifies the container.
+    /// The HELP subcommand of any container command, such as CONFIG HELP. The spec's name
+    /// identifies the container.
     Help,
     ClientId,
     ClientInfo,
@@ -155,11 +161,11 @@ pub enum SessionCommand {
 /// Commands that run a script, distinguished by how their first argument identifies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptCommand {
-    /// The argument is the script's source.
+    /// EVAL or EVAL_RO: the first argument is the script's source.
     Eval,
-    /// The argument is the script's SHA-1 digest.
+    /// EVALSHA or EVALSHA_RO: the first argument is the script's SHA-1 digest.
     Evalsha,
-    /// The argument is a function name.
+    /// FCALL or FCALL_RO: the first argument is a function name.
     Fcall,
 }
 
@@ -321,15 +327,16 @@ pub enum ProcessRole {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitsFor {
     Nothing,
-    /// A list to pop from.
+    /// The blocked command waits for a list to pop from.
     List,
-    /// A list to pop from. The element is then pushed to the second key.
+    /// The blocked command waits for a list to pop from, and then pushes the element to its second
+    /// key (BLMOVE).
     ListToMove,
     SortedSet,
-    /// New stream entries, if the command has the BLOCK option.
+    /// The command waits for new stream entries if it has the BLOCK option (XREAD).
     Entries,
-    /// New stream entries for a consumer group. Deleting the stream deletes the group and ends the
-    /// wait.
+    /// The blocked command waits for new stream entries for a consumer group (XREADGROUP). Deleting
+    /// the stream deletes the group and ends the wait.
     EntriesForGroup,
 }
 
@@ -347,21 +354,24 @@ pub enum OtherDatabase {
 /// multi-key commands and to commands that concern all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Split {
-    /// The command is never split.
+    /// The proxy never splits the command across several nodes.
     Never,
-    /// Each node runs it on its own keys, and the integer replies are summed (DEL, EXISTS).
+    /// The proxy sends each node the command with that node's keys, and sums the integer replies
+    /// (DEL, EXISTS).
     Sum,
-    /// Each node runs it on its own keys, and the reply elements are merged in key order (MGET).
+    /// The proxy sends each node the command with that node's keys, and merges the reply elements
+    /// in key order (MGET).
     Elements,
-    /// Each node runs it on its own key-value pairs, and the reply is OK (MSET).
+    /// The proxy sends each node the command with that node's key-value pairs, and replies OK
+    /// (MSET).
     Ok,
-    /// All nodes would give the same reply, so only one is asked (FUNCTION LIST).
+    /// All nodes would give the same reply, so the proxy asks only one (FUNCTION LIST).
     Same,
-    /// The command applies to at most one node. Errors from the idle nodes are ignored (SCRIPT
-    /// KILL).
+    /// The proxy sends the command to all nodes, although it applies to at most one, and ignores
+    /// the errors from the idle nodes (SCRIPT KILL).
     Any,
-    /// Each node returns a boolean per argument, and the replies are combined with AND (SCRIPT
-    /// EXISTS).
+    /// Each node returns a boolean per argument, and the proxy combines the replies with AND
+    /// (SCRIPT EXISTS).
     All,
 }
 

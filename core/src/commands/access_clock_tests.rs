@@ -195,7 +195,8 @@ fn the_counter_follows_a_renamed_or_moved_key() {
     test.check(&[("OBJECT FREQ j", "102")]);
 }
 
-/// As in Valkey, REPLACE deletes the key and creates a new one.
+/// As in Valkey, COPY and RESTORE with REPLACE create a new key, which does not inherit the old
+/// key's LRU or LFU state.
 #[test]
 fn copy_and_restore_create_new_keys() {
     let mut test = prepared(MaxmemoryPolicy::AllKeysLfu, "MSET k 1 j 2");

@@ -8,17 +8,17 @@ use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::text::number::{integer, parse_integer};
 
-/// How to handle a value that does not fit in its field.
+/// The OVERFLOW policy of BITFIELD: how to handle a value that does not fit in its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Overflow {
     Wrap,
-    /// Clamp the value to the field's range.
+    /// BITFIELD's `OVERFLOW SAT`: clamp the value to the field's range.
     Saturate,
-    /// Write nothing and reply with null.
+    /// BITFIELD's `OVERFLOW FAIL`: on overflow, write nothing and reply with null.
     Fail,
 }
 
-/// A field's type: `i1` to `i64`, `u1` to `u63`.
+/// The integer type of a BITFIELD field: `i1` to `i64`, or `u1` to `u63`.
 #[derive(Clone, Copy, Debug)]
 struct Type {
     signed: bool,
@@ -80,14 +80,15 @@ enum Action {
 #[derive(Clone, Copy, Debug)]
 struct Operation {
     field: Type,
-    /// The field's offset in bits.
+    /// The offset of a BITFIELD field from the start of the string, in bits.
     offset: u64,
     action: Action,
     overflow: Overflow,
 }
 
 impl Operation {
-    /// Returns the offset one past the field's last byte.
+    /// Returns the byte offset one past the last byte of the field that a BITFIELD operation
+    /// accesses.
     fn end(&self) -> usize {
         ((self.offset + u64::from(self.field.bits) - 1) >> 3) as usize + 1
     }

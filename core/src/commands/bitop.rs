@@ -12,13 +12,13 @@ enum Operation {
     Or,
     Xor,
     Not,
-    /// Bits of the first source that no other source has.
+    /// BITOP DIFF: the bits of the first source that no other source has.
     Diff,
-    /// Bits of any other source that the first source lacks.
+    /// BITOP DIFF1: the bits of any other source that the first source lacks.
     Diff1,
-    /// Bits of the first source that at least one other source has.
+    /// BITOP ANDOR: the bits of the first source that at least one other source has.
     AndOr,
-    /// Bits that exactly one source has.
+    /// BITOP ONE: the bits that exactly one source has.
     One,
 }
 
@@ -107,7 +107,8 @@ fn combine(result: &mut Vec<u8>, mask: &mut Vec<u8>, operation: Operation, sourc
     }
 }
 
-/// Computes the final result from the values accumulated by [`combine`].
+/// Turns `result` into the final result of a BITOP, after [`combine`] has accumulated all sources
+/// in `result` and `mask`.
 fn finish(result: &mut Vec<u8>, mask: &mut Vec<u8>, operation: Operation) {
     use Operation::*;
     if matches!(operation, Diff | Diff1 | AndOr | One) {
@@ -124,8 +125,8 @@ fn finish(result: &mut Vec<u8>, mask: &mut Vec<u8>, operation: Operation) {
     }
 }
 
-/// Like [`pairwise`], but also appends the rest of a longer `source`. The operation must have zero
-/// as its identity.
+/// Combines `source` into `result` byte by byte, like [`pairwise`], and appends the rest of a
+/// longer `source`. The operation must have zero as its identity.
 #[inline]
 fn merge(result: &mut Vec<u8>, source: &[u8], operation: impl Fn(u8, u8) -> u8) {
     let shared = result.len().min(source.len());

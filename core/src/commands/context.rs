@@ -10,7 +10,8 @@ use crate::resp::Reply;
 pub struct Cx<'a> {
     pub keys: Keys<'a>,
     pub reply: Reply<'a>,
-    /// Set by a command that blocks its client. See [`Cx::wait`].
+    /// The request of a command to block its client, or `None` if it does not block. See
+    /// [`Cx::wait`].
     pub wait: Option<Wait>,
 }
 
@@ -32,7 +33,8 @@ pub enum TimeoutReply {
 
 impl<'a> Cx<'a> {
     pub fn new(keys: Keys<'a>, reply: Reply<'a>) -> Cx<'a> {
-        /// A larger reply would exceed the Lua memory limit.
+        /// The maximum size of a command's reply to a script, in bytes. A larger reply would exceed
+        /// the Lua memory limit.
         const SCRIPT_REPLY_BYTES_MAX: usize = 1 << 30;
         let bytes_max = match keys.caller.is_script {
             true => SCRIPT_REPLY_BYTES_MAX,

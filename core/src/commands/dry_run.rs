@@ -15,7 +15,8 @@ use crate::resp::args::OwnedArgs;
 use crate::resp::{Protocol, Reply};
 use crate::store::Hasher;
 
-/// An empty key space, reused from one command to the next.
+/// Validates the arguments of commands by running them against an empty key space, which is reused
+/// from one command to the next.
 pub struct DryRun {
     keyspace: Keyspace,
     reply: Vec<u8>,

@@ -7,7 +7,7 @@ use crate::text::number;
 use std::ops::Range;
 
 pub struct MultiPop<E> {
-    /// The argument positions of the keys.
+    /// The argument positions of the keys of LMPOP, ZMPOP or their blocking variants.
     pub keys: Range<usize>,
     pub end: E,
     pub count: usize,

@@ -208,7 +208,8 @@ pub const PLACES: &[&str] = &[
     "GEORADIUSBYMEMBER $k x$o 1000 km STOREDIST $k",
 ];
 
-/// Omits reads of pending entries. They count as deliveries but, as in Redis, are not propagated.
+/// Templates of stream commands for the randomized replication tests. They omit reads of pending
+/// entries, which count as deliveries but, as in Redis, are not propagated.
 pub const STREAMS: &[&str] = &[
     "XADD $k * $v $v",
     "XADD $k * $v $v $v $v",

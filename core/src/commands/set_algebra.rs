@@ -168,7 +168,8 @@ fn read_all<'k, 'n>(
     Ok(views.collect())
 }
 
-/// Adds the result of the operation to `found`. Error: the result exceeds the size limit of a set.
+/// Adds the union, intersection or difference of `sets` to `found`. Fails if the result exceeds the
+/// size limit of a set.
 fn collect(
     sets: &[Option<SetView>],
     operation: Operation,
@@ -233,8 +234,9 @@ fn each_in_difference<'a>(
     });
 }
 
-/// Like [`each_in_difference`], but with one lookup per member of each set. This is faster when
-/// there are many small sets.
+/// Calls `f` with each member of `first` that is in none of `others`. Unlike
+/// [`each_in_difference`], it needs one lookup per member of each set, which is faster when there
+/// are many small sets.
 fn each_not_in_any<'a>(
     first: SetView<'a>,
     others: &[SetView],

@@ -44,7 +44,8 @@ fn assert_refused(test: &mut TestKeyspace, line: &str) {
     assert!(dump(test) == before, "{name} changed a key");
 }
 
-/// Regression: a result or an addition that exceeds the limit is an error and changes nothing.
+/// Regression: a command whose result or addition would exceed the collection size limit fails and
+/// changes nothing.
 #[test]
 fn a_command_that_would_exceed_the_limit_changes_nothing() {
     let mut test = keyspace();

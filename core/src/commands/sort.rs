@@ -22,7 +22,7 @@ use crate::values::set::SetView;
 use crate::values::sorted_set;
 use std::ops::Range;
 
-/// Maximum number of elements per RPUSH when the result of STORE is propagated.
+/// The maximum number of elements per RPUSH when the result of SORT with STORE is propagated.
 const ELEMENTS_PER_COMMAND: usize = 4096;
 
 /// Implements `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA]
@@ -63,7 +63,8 @@ fn run(cx: &mut Cx, args: &Args, may_store: bool) -> CommandResult {
     Ok(())
 }
 
-/// Whether the command may read keys that are not among its arguments.
+/// Whether a SORT command has BY or GET patterns that may read keys that are not among its
+/// arguments.
 pub fn has_patterns(args: &Args) -> bool {
     SortOptions::parse(args, true).is_ok_and(|options| options.patterns().next().is_some())
 }
@@ -71,9 +72,9 @@ pub fn has_patterns(args: &Args) -> bool {
 /// A parsed BY or GET pattern, which maps an element to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pattern<'a> {
-    /// `#`: the element itself.
+    /// The SORT pattern `#`, which yields the element itself.
     Element,
-    /// A pattern without `*`, which never yields a value.
+    /// A BY or GET pattern of SORT without `*`, which never yields a value.
     Nothing,
     Key {
         before: &'a [u8],
@@ -134,7 +135,7 @@ struct SortOptions<'a> {
     is_unsorted: bool,
     gets: Vec<Pattern<'a>>,
     offset: i64,
-    /// The LIMIT count. A negative count means no limit.
+    /// The count of SORT's LIMIT option. A negative count means no limit.
     count: i64,
     descending: bool,
     alpha: bool,
@@ -185,7 +186,7 @@ impl<'a> SortOptions<'a> {
         Ok(options)
     }
 
-    /// Returns the patterns in use that read other keys.
+    /// Returns the BY and GET patterns of a SORT command that read other keys.
     fn patterns(&self) -> impl Iterator<Item = &Pattern<'a>> {
         let by = self.by.iter().filter(|_| !self.is_unsorted);
         by.chain(&self.gets).filter(|pattern| matches!(pattern, Pattern::Key { .. }))
@@ -289,11 +290,12 @@ fn elements_of(value: Value) -> Option<Vec<Vec<u8>>> {
     })
 }
 
-/// The sort key of an element. All elements in one command use the same variant.
+/// The value by which SORT orders an element. All elements in one command use the same variant.
 enum Weight {
     Itself,
     Number(f64),
-    /// A string looked up with BY. `None` sorts first.
+    /// The string by which SORT orders an element, looked up with BY. `None`, for a missing value,
+    /// sorts first.
     Text(Option<Vec<u8>>),
 }
 
@@ -325,8 +327,8 @@ fn number(text: &[u8]) -> Result<f64, Error> {
         .ok_or(Error::new("ERR One or more scores can't be converted into double"))
 }
 
-/// Replaces `destination` with the result as a list, or deletes it if the result is empty. Returns
-/// the number of elements stored.
+/// Implements SORT's STORE option: replaces `destination` with the result as a list, or deletes it
+/// if the result is empty. Returns the number of elements stored.
 fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Pattern]) -> usize {
     let elements = if gets.is_empty() {
         sorted

@@ -10,13 +10,13 @@ use crate::text::number::integer;
 /// The unit of an expiry option, and whether it is relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpiryFormat {
-    /// EX
+    /// The EX option: expire after this many seconds.
     InSeconds,
-    /// PX
+    /// The PX option: expire after this many milliseconds.
     InMilliseconds,
-    /// EXAT
+    /// The EXAT option: expire at a Unix time in seconds.
     AtSeconds,
-    /// PXAT
+    /// The PXAT option: expire at a Unix time in milliseconds.
     AtMilliseconds,
 }
 
@@ -84,13 +84,14 @@ fn take_time<'a>(
 /// A condition of SET on the current value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
-    /// IFEQ
+    /// SET's IFEQ option: write only if the current value equals the operand.
     Equal,
-    /// IFNE
+    /// SET's IFNE option: write only if the current value does not equal the operand.
     NotEqual,
-    /// IFDEQ
+    /// SET's IFDEQ option: write only if the digest of the current value equals the operand.
     DigestEqual,
-    /// IFDNE
+    /// SET's IFDNE option: write only if the digest of the current value does not equal the
+    /// operand.
     DigestNotEqual,
 }
 
@@ -126,9 +127,9 @@ impl Comparison {
 
 #[derive(Debug, Default)]
 pub struct SetOptions<'a> {
-    /// NX
+    /// SET's NX option: write only if the key does not exist.
     pub only_absent: bool,
-    /// XX
+    /// SET's XX option: write only if the key exists.
     pub only_present: bool,
     /// The IFEQ, IFNE, IFDEQ or IFDNE condition, with its operand.
     pub comparison: Option<(Comparison, &'a [u8])>,

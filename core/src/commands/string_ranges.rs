@@ -34,8 +34,9 @@ pub(super) fn included(start: i64, end: i64, len: usize) -> Range<usize> {
     }
 }
 
-/// Like [`included`], except that reversed bounds that both clamp to index 0 select the first
-/// element.
+/// Converts the inclusive `start` and `end` to an index range clamped to `len`, with negative
+/// values counting from the end. Unlike with [`included`], reversed bounds that both clamp to index
+/// 0 select the first element.
 pub(super) fn inclusive_range_clamped(start: i64, end: i64, len: usize) -> Range<usize> {
     let from_end = |index: i64| {
         let index = if index < 0 { index.saturating_add(len as i64) } else { index };

@@ -74,7 +74,7 @@ pub struct DatabaseMemory {
     pub expiring_keys: usize,
     /// Bytes used by entries: keys, values and their metadata.
     pub entry_bytes: usize,
-    /// Bytes used by the hash tables.
+    /// Bytes used by the hash tables that index a database's keys, for MEMORY STATS.
     pub table_bytes: usize,
 }
 

@@ -22,7 +22,8 @@ use sha1::{Digest as _, Sha1};
 /// A SHA-1 hash, or the XOR of several.
 pub type Digest = [u8; 20];
 
-/// The XOR of the digests of one worker's entries, for each non-empty database.
+/// One worker's part of DEBUG DIGEST: the XOR of the digests of its keys, for each non-empty
+/// database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartialDigest {
     databases: Vec<Option<Digest>>,

@@ -87,8 +87,8 @@ fn invalidate_all(keyspace: &mut Keyspace) {
     }
 }
 
-/// Notifies clients that watch or are blocked on keys of a database. Returns the keys that have
-/// blocked clients.
+/// Notifies clients that watch or are blocked on keys of a database that was flushed or swapped.
+/// `change` returns a key's state before and after. Returns the keys that have blocked clients.
 fn notify_followers(
     keyspace: &Keyspace,
     database: usize,

@@ -39,7 +39,7 @@ pub struct Caller {
     pub is_script: bool,
     /// The client is connected with TLS, so cluster redirections name TLS ports.
     pub is_tls: bool,
-    /// The client's tracker, if CLIENT TRACKING is on.
+    /// The client's ID in the client-side caching tables, or `None` if CLIENT TRACKING is off.
     pub tracker: Option<TrackerId>,
     /// Whether the keys that this command reads are added to the tracking table.
     pub caches: bool,
@@ -53,7 +53,8 @@ impl Caller {
     }
 }
 
-/// The outcome of [`Keys::edit`].
+/// The outcome of modifying a collection with [`Keys::edit`]: the callback's result, and whether
+/// the key was removed because the collection became empty.
 #[derive(Clone, Copy, Debug)]
 pub struct EditOutcome<R> {
     pub result: R,
@@ -92,7 +93,7 @@ impl<'a> Keys<'a> {
         self.keyspace.hasher.key(bytes)
     }
 
-    /// Returns the same access with another database selected.
+    /// Returns a handle for the same command's access to keys, with `database` selected instead.
     pub fn in_database(&mut self, database: usize) -> Keys<'_> {
         Keys { keyspace: self.keyspace, database, now: self.now, caller: self.caller, first: None }
     }
@@ -110,7 +111,8 @@ impl<'a> Keys<'a> {
         Some(self.use_entry(key, found))
     }
 
-    /// Returns the entry at `found` after updating its access clock.
+    /// Returns the key's entry at the location `found`, after updating its access clock (LRU time
+    /// or LFU counter).
     #[inline(always)]
     fn use_entry(&mut self, key: &Key, found: EntryLocation) -> EntryRef<'_> {
         let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.keyspace;
@@ -165,8 +167,8 @@ impl<'a> Keys<'a> {
         Some(self.use_entry(key, found))
     }
 
-    /// The access clock for a value that replaces whatever `key` holds: that of the present entry
-    /// after one more use, or that of a new key.
+    /// Returns the access clock (LRU time or LFU counter) for a value that overwrites `key`: that
+    /// of the existing entry after one more access, or that of a new key.
     pub fn access_of_replacement(&mut self, key: &Key) -> u32 {
         let first = eviction::first_access(&self.keyspace.settings, self.now);
         self.write(key).map_or(first, |entry| entry.access())
@@ -206,19 +208,22 @@ impl<'a> Keys<'a> {
         None
     }
 
-    /// [`Keys::read`] for a string. Fails with WRONGTYPE if the key holds another type.
+    /// Looks up a string for reading, like [`Keys::read`]. Fails with WRONGTYPE if the key holds
+    /// another type.
     #[inline]
     pub fn read_string(&mut self, key: &Key) -> Result<Option<StringValue<'_>>, Error> {
         string_of(self.read(key))
     }
 
-    /// [`Keys::write`] for a string. Fails with WRONGTYPE if the key holds another type.
+    /// Looks up a string that is about to be modified, like [`Keys::write`]. Fails with WRONGTYPE
+    /// if the key holds another type.
     #[inline]
     pub fn write_string(&mut self, key: &Key) -> Result<Option<StringValue<'_>>, Error> {
         string_of(self.write(key))
     }
 
-    /// [`Keys::read`] for a collection. Fails with WRONGTYPE if the key holds another type.
+    /// Looks up a collection for reading, like [`Keys::read`]. Fails with WRONGTYPE if the key
+    /// holds another type.
     #[inline]
     pub fn read_collection(
         &mut self,
@@ -360,7 +365,9 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The write of [`Keys::set`] when the new access clock depends on the old one.
+    /// Stores a string for [`Keys::set`], deriving the new access clock (LRU time or LFU counter)
+    /// from the old entry's. Returns the state in which it found the key. Writes nothing if the key
+    /// had expired.
     #[inline(never)]
     fn set_keeping_history(&mut self, key: &Key, value: &[u8], expiry: Expiry) -> PreviousKeyState {
         let (now, caller) = (self.now, self.caller);
@@ -485,8 +492,9 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// [`Keys::touch`] for an expired key or field. The caller did not cause the change, so it gets
-    /// an invalidation even with NOLOOP.
+    /// Invalidates client caches and any WATCH of a key that expired or lost an expired field, like
+    /// [`Keys::touch`]. The calling client did not cause the change, so it gets an invalidation
+    /// even with NOLOOP.
     pub fn touch_expired(&mut self, key: &Key) {
         Keys { caller: Caller::default(), ..self.in_database(self.database) }.touch(key);
     }

@@ -30,7 +30,8 @@ bitflags::bitflags! {
 }
 
 impl EventClasses {
-    /// Each class with its letter, in the order CONFIG GET writes them.
+    /// Each keyspace event class with its letter in `notify-keyspace-events`, in the order CONFIG
+    /// GET writes them.
     const LETTERS: [(EventClasses, char); 14] = [
         (EventClasses::GENERIC, 'g'),
         (EventClasses::STRING, '$'),

@@ -18,14 +18,14 @@ use crate::text::glob::{self, Case};
 use crate::text::number;
 use std::ops::Range;
 
-/// The default for COUNT: the number of keys to examine.
+/// The default COUNT of SCAN: the number of keys to examine.
 pub(crate) const COUNT_DEFAULT: usize = 10;
 
 /// The arguments of `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanOptions {
     pub cursor: u64,
-    /// The approximate number of keys to examine. At least 1.
+    /// The COUNT of SCAN: the approximate number of keys to examine. At least 1.
     pub count: usize,
     pub filter: ScanFilter,
 }
@@ -45,8 +45,8 @@ impl ScanOptions {
         Ok(Self::parse_with(args, None)?.0)
     }
 
-    /// Like [`Self::parse`], but also accepts `lone`, a flag without a value. The returned bool
-    /// says whether the flag was present.
+    /// Parses a SCAN-style command like [`Self::parse`], but also accepts `lone`, a flag without a
+    /// value such as NOVALUES. The returned bool says whether the flag was present.
     pub fn parse_with(args: &Args, lone: Option<&str>) -> Result<(ScanOptions, bool), Error> {
         let mut has_lone = false;
         let cursor = parse_cursor(args.at(1))?;
@@ -111,7 +111,7 @@ impl ScanFilter {
 pub struct ScanProgress {
     /// The position at which the scan continues.
     pub cursor: Cursor,
-    /// The approximate number of keys that may still be examined.
+    /// The approximate number of keys that the current SCAN call may still examine.
     pub budget: usize,
     pub found: Vec<Box<[u8]>>,
 }
@@ -171,8 +171,8 @@ pub fn keys_part(
 /// RANDOMKEY: returns a uniformly random key of this worker. The node first picks a worker,
 /// weighted by [`size_part`], and retries if that worker had only expired keys.
 pub fn random_key_part(keyspace: &mut Keyspace, database: usize, now: i64) -> Option<Vec<u8>> {
-    /// If expired keys cannot be deleted (on a replica) and all keys have a TTL, return an expired
-    /// key after this many attempts.
+    /// If expired keys cannot be deleted (on a replica) and all keys have a TTL, RANDOMKEY returns
+    /// an expired key after this many attempts.
     const TRIES_MAX: usize = 100;
     let mut tries = 0;
     loop {

@@ -16,7 +16,8 @@ use crate::store::{DetachedTables, SnapshotPart};
 
 pub use crate::store::CaptureOptions as Options;
 
-/// The size of one worker's part of a database at the snapshot point.
+/// The number of keys, and of keys with a TTL, in one worker's part of a database when a snapshot
+/// starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseSize {
     pub keys: u64,
@@ -43,8 +44,8 @@ pub fn is_under_way(keyspace: &Keyspace) -> bool {
     keyspace.databases.iter().any(|database| database.is_captured())
 }
 
-/// Returns the bytes of old entry versions that writes have buffered and [`step`] has not returned
-/// yet.
+/// Returns the bytes of old entry versions that writes have buffered for the running snapshot, and
+/// that [`step`] has not returned yet.
 pub fn handed_over_bytes(keyspace: &Keyspace) -> usize {
     keyspace.databases.iter().map(|database| database.handed_over_bytes()).sum()
 }
@@ -65,9 +66,9 @@ pub fn step(
     None
 }
 
-/// Picks the database for the next step: the one whose last part ended in the middle of an entry,
-/// otherwise the one with the most buffered bytes. Buffered entries cost extra memory; entries that
-/// are not swept yet do not.
+/// Picks the database for the next step of a snapshot: the one whose last output part ended in the
+/// middle of an entry, otherwise the one with the most buffered bytes. Buffered entries cost extra
+/// memory; entries that are not serialized yet do not.
 fn next_database(keyspace: &Keyspace) -> Option<usize> {
     let databases = keyspace.databases.iter().enumerate().filter(|(_, each)| each.is_captured());
     let next = databases.max_by_key(|(_, each)| (each.is_capture_open(), each.handed_over_bytes()));

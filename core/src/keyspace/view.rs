@@ -36,13 +36,14 @@ pub struct KeyspaceSettings {
     pub string_bytes_max: usize,
     /// The maximum size of one command's reply, in bytes. See [`crate::resp::Reply::limited`].
     pub reply_bytes_max: usize,
-    /// Size limits for packed collections.
+    /// The size limits up to which collections keep a compact encoding (listpack or intset).
     pub limits: Limits,
     /// The RDB version that DUMP writes (`rdb-compat`).
     pub dump_version: u16,
     /// Whether DUMP compresses strings when that saves space (`rdbcompression`).
     pub dump_compress: bool,
-    /// On a replica expired keys are hidden, not deleted: the primary deletes them.
+    /// Whether this node is a replica. A replica hides expired keys instead of deleting them: the
+    /// primary deletes them.
     pub is_replica: bool,
     /// Writes are paused (CLIENT PAUSE), so expired keys are hidden but not deleted.
     pub writes_held: bool,
@@ -185,8 +186,8 @@ pub(crate) fn below(random: u64, bound: usize) -> usize {
 
 /// One worker's view of the key space: the stripes it owns, and locked access to all others.
 pub struct Keyspace {
-    /// The stripes that this worker has locked. The databases share this handle, so the locks
-    /// outlive everything that can reach the keys.
+    /// The stripes (groups of hash slots) that this worker has locked. The databases share this
+    /// handle, so the locks outlive everything that can reach the keys.
     lock_set: Rc<LockSet>,
     /// The stripes that this worker owns.
     pub own: OwnedStripes,
@@ -205,13 +206,14 @@ pub struct Keyspace {
     /// The database and cursor at which active expiry continues.
     pub expire_cursor: (usize, Cursor),
     pub evictor: Evictor,
-    /// Cleared at the start of each command.
+    /// The keys whose access the running command has already counted for LFU. Cleared at the start
+    /// of each command.
     pub counted_uses: CountedUses,
 }
 
 impl Keyspace {
-    /// Creates a view with its own `databases` empty databases, not shared with other workers.
-    /// `seed` must not be zero.
+    /// Creates a key space with `databases` empty databases, not shared with other workers. The
+    /// random `seed` must not be zero.
     pub fn new(hasher: Hasher, databases: usize, seed: u64) -> Self {
         let lock_set = Rc::new(LockSet::of_all());
         let databases = (0..databases)
@@ -228,8 +230,8 @@ impl Keyspace {
         )
     }
 
-    /// Creates the view of one of several workers that share databases. Call it on that worker's
-    /// thread.
+    /// Creates one worker's view of the databases that several workers share. `own` is the stripes
+    /// that it owns. Call it on that worker's thread.
     pub fn of_worker(hasher: Hasher, shared: &Databases, own: OwnedStripes, seed: u64) -> Self {
         let (lock_set, databases) = shared.reach(&hasher, own);
         let (followers, tracking) = (Arc::clone(&shared.followers), Arc::clone(&shared.tracking));
@@ -277,14 +279,15 @@ impl Keyspace {
         self.lock_set.unlock();
     }
 
-    /// Keeps locked stripes reserved for a task, which accesses them with [`Keyspace::enter`]
-    /// whenever it runs.
+    /// Keeps these stripes locked on behalf of an async task while it is suspended. The task
+    /// accesses them with [`Keyspace::enter`] whenever it runs.
     pub fn park(&mut self, stripes: &NumberSet) {
         self.lock_set.park(stripes);
     }
 
-    /// Allows access to a task's parked stripes until [`Keyspace::leave`]. The task runs either on
-    /// this worker or on one that is waiting for this worker.
+    /// Gives this worker access to the stripes that an async task keeps locked (has parked), until
+    /// [`Keyspace::leave`] restores the returned state. The task runs either on this worker or on
+    /// one that is waiting for this worker.
     pub fn enter(&mut self, stripes: &NumberSet) -> SavedLockSet {
         self.lock_set.enter(stripes)
     }
@@ -293,7 +296,8 @@ impl Keyspace {
         self.lock_set.leave(before);
     }
 
-    /// Unlocks stripes that a task had parked. Returns whether a worker may be waiting for one.
+    /// Unlocks stripes that an async task kept locked while suspended (had parked). Returns whether
+    /// a worker may be waiting for one.
     pub fn free(&mut self, stripes: &NumberSet) -> bool {
         self.lock_set.free(stripes)
     }

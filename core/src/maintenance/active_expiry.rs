@@ -18,9 +18,11 @@ const FIELDS_PER_COMMAND: usize = 128;
 pub struct ExpiryProgress {
     pub expired: usize,
     pub expired_fields: usize,
-    /// The work done: the number of entries with a TTL that were examined, plus the fields removed.
+    /// The work done by one step of active expiry: the number of keys with a TTL that were
+    /// examined, plus the hash fields removed.
     pub looked_at: usize,
-    /// The step reached the end of the last database. The next step starts a new cycle.
+    /// Whether the step of active expiry reached the end of the last database. The next step then
+    /// starts a new cycle.
     pub finished_pass: bool,
 }
 

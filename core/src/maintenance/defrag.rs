@@ -18,7 +18,8 @@ use crate::keyspace::view::Keyspace;
 use crate::store::Cursor;
 pub use mover::{Defragment, Mover};
 
-/// Counters for INFO. A hit is an allocation or key that was moved; a miss is one that was not.
+/// The active defragmentation counters for INFO. A hit is an allocation or key that was moved; a
+/// miss is one that was not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DefragStats {
     pub hits: u64,
@@ -42,9 +43,10 @@ impl DefragStats {
 pub struct DefragPass {
     database: usize,
     cursor: Cursor,
-    /// Keys that the walk has found and not yet processed. The last one is next.
+    /// Keys that the defragmentation pass has found and not yet processed. The last one is next.
     pending: Vec<Box<[u8]>>,
-    /// The number of parts of the next key's value that earlier steps have processed.
+    /// The number of parts (pages, nodes, chunks) of the next key's value that earlier
+    /// defragmentation steps have processed.
     parts_done: usize,
 }
 
@@ -55,8 +57,9 @@ impl Default for DefragPass {
 }
 
 impl DefragPass {
-    /// Does about `work` units of work (see [`Mover`]), and unlocks the stripes that it used. Call
-    /// it inside [`Scope::compacting`]. Returns whether the pass has more to do.
+    /// Runs one step of active defragmentation, of about `work` units (see [`Mover`]), and unlocks
+    /// the stripes that it used. Call it inside [`Scope::compacting`]. Returns whether the pass has
+    /// more to do.
     pub fn step(&mut self, keyspace: &mut Keyspace, work: usize) -> bool {
         let mut mover = Mover::new(work);
         while !mover.is_exhausted() && self.database < keyspace.databases.len() {

@@ -35,7 +35,7 @@ fn minutes_clock(now: i64) -> u32 {
     (now / 60_000) as u32 & MINUTES_MASK
 }
 
-/// Returns the access clock for an entry created at `now`.
+/// Returns the access clock (LRU time or LFU counter) for a key created at `now`.
 #[inline]
 pub fn first_access(settings: &KeyspaceSettings, now: i64) -> u32 {
     if settings.maxmemory_policy.is_lfu() {
@@ -154,23 +154,25 @@ pub fn score(access: u32, expire_at: Option<i64>, settings: &KeyspaceSettings, n
 /// The state that a worker keeps between evictions.
 #[derive(Debug, Default)]
 pub struct Evictor {
-    /// The policy that the pool's scores belong to.
+    /// The `maxmemory-policy` under which the candidates in the eviction pool were scored, or
+    /// `None` before the first eviction.
     policy: Option<MaxmemoryPolicy>,
     pool: EvictionPool,
     sampler: Sampler,
-    /// The key of the last victim.
+    /// The name of the key that was last chosen for eviction.
     key: Vec<u8>,
 }
 
-/// A longer key's buffer is freed after use, because it would count against `maxmemory`.
+/// The buffer for an evicted key's name is reused up to this many bytes. A larger one is freed
+/// after use, because it would count against `maxmemory`.
 const KEPT_KEY_BYTES_MAX: usize = 256;
 
 /// An eviction samples this many times `maxmemory-samples` keys. Consecutive keys are cheap to
 /// sample, and the second batch gains about 0.4 points of hit rate under LFU with Zipf traffic.
 const SAMPLES_FACTOR: usize = 2;
 
-/// The maximum number of consecutive keys sampled from one stripe. Neighbours may share a hash tag,
-/// and then they are not independent.
+/// The maximum number of consecutive keys that eviction samples from one stripe. Neighbours may
+/// share a hash tag, and then they are not independent.
 const WINDOW_MAX: usize = 8;
 
 /// The number of keys and bytes that an eviction freed.

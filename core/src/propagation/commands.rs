@@ -24,7 +24,7 @@ use crate::resp::args::Args;
 pub struct PropagatedCommands {
     pub enabled: bool,
     bytes: Vec<u8>,
-    /// The database of each command, and its end offset in `bytes`.
+    /// For each command buffered for replication: its database, and its end offset in `bytes`.
     ends: Vec<(u32, usize)>,
     /// Index ranges of consecutive commands that a replica must apply atomically. A transaction is
     /// atomic as a whole, so its ranges are not needed and are dropped.
@@ -57,8 +57,8 @@ impl PropagatedCommands {
         self.ends.push((db as u32, self.bytes.len()));
     }
 
-    /// Not inlined, so that callers contain only the `enabled` check, which is all that a node
-    /// without replicas runs.
+    /// Encodes a command and appends it to the buffer of propagated commands. Not inlined, so that
+    /// callers contain only the `enabled` check, which is all that a node without replicas runs.
     #[inline(never)]
     fn append<'p>(&mut self, db: usize, parts: impl ExactSizeIterator<Item = &'p [u8]> + Clone) {
         write_command(&mut self.bytes, parts);
@@ -80,7 +80,8 @@ impl PropagatedCommands {
         }
     }
 
-    /// Returns the index ranges of the atomic groups, in order.
+    /// Returns the index ranges of the buffered commands that a replica must apply atomically, in
+    /// order.
     pub fn joined(&self) -> &[Range<usize>] {
         &self.joined
     }
@@ -95,13 +96,15 @@ impl PropagatedCommands {
         })
     }
 
-    /// Like [`PropagatedCommands::iter`], but yields consecutive commands for the same database as
-    /// one slice.
+    /// Iterates over the RESP encoding of the buffered commands like [`PropagatedCommands::iter`],
+    /// but yields consecutive commands for the same database as one slice, with that database.
     pub fn runs(&self) -> impl Iterator<Item = (usize, &[u8])> {
         self.runs_in(0..self.len())
     }
 
-    /// Like [`PropagatedCommands::runs`], but only for the commands whose indexes are in `numbers`.
+    /// Iterates over the buffered commands whose indexes are in `numbers`. Like
+    /// [`PropagatedCommands::runs`], it yields each database with the RESP encoding of its
+    /// consecutive commands.
     pub fn runs_in(&self, numbers: Range<usize>) -> impl Iterator<Item = (usize, &[u8])> {
         let mut start = numbers.start.checked_sub(1).map_or(0, |before| self.ends[before].1);
         self.ends[numbers].chunk_by(|(one, _), (next, _)| one == next).map(move |run| {
@@ -117,13 +120,14 @@ impl PropagatedCommands {
         self.ends.len()
     }
 
-    /// The size of all commands together.
+    /// Returns the total size of the buffered propagated commands, in bytes.
     #[inline]
     pub fn bytes_len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Takes all commands out of the buffer. Does not change `enabled`.
+    /// Takes all propagated commands out of the buffer. Does not change whether propagation is
+    /// enabled.
     pub fn take(&mut self) -> PropagatedCommands {
         PropagatedCommands {
             enabled: self.enabled,
@@ -133,7 +137,8 @@ impl PropagatedCommands {
         }
     }
 
-    /// Appends the commands of another buffer, and discards the atomic groups of both.
+    /// Appends the propagated commands of another buffer. Both buffers lose their record of which
+    /// commands a replica must apply atomically.
     pub fn append_all(&mut self, later: PropagatedCommands) {
         self.joined.clear();
         if self.is_empty() {

@@ -18,8 +18,8 @@ use crate::values::sorted_set::SortedSetView;
 /// The RDB format of RESTORE payloads. Redis 7.0 and later can read it.
 pub const FORMAT: Format = Format { version: dump::VERSION, compress: false };
 
-/// The maximum number of elements per command. A field with its value counts as one element, and so
-/// does a member with its score.
+/// The maximum number of elements in each command that recreates a collection. A field with its
+/// value counts as one element, and so does a member with its score.
 const ELEMENTS_MAX: usize = 64;
 
 /// Returns the name of the command that adds elements to a value of this type. Returns `None` for

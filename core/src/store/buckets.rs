@@ -35,20 +35,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::epoch;
 use crate::maintenance::defrag::Mover;
 
-/// The number of words in a bucket.
+/// The number of 64-bit words, each of which can point to one entry, in a hash table bucket.
 pub(super) const WORDS: usize = 8;
 
-/// The allowed bucket counts: four per doubling.
+/// The bucket counts that a hash table segment may have: four sizes per doubling.
 const BUCKET_COUNTS: [u16; 33] = [
     0, 1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 40, 48, 56, 64, 80, 96, 112, 128,
     160, 192, 224, 256, 320, 384, 448, 512,
 ];
 
-/// The maximum number of entries in a segment.
+/// The maximum number of entries in a segment, the bounded part of a hash table that is resized as
+/// a unit.
 pub(super) const ENTRIES_MAX: usize = capacity(BUCKET_COUNTS[BUCKET_COUNTS.len() - 1] as usize);
 
-/// The mask of a word's payload: the pointer and the TTL flag, which this module does not
-/// interpret.
+/// The mask of the payload in a hash bucket's word: the entry pointer and the TTL flag, which this
+/// module does not interpret.
 pub(super) const PAYLOAD: u64 = POINTER | EXPIRES;
 pub(super) const POINTER: u64 = (1 << 48) - 8;
 pub(super) const EXPIRES: u64 = 1 << 48;
@@ -62,7 +63,7 @@ const MATCH: u64 = (TAG_MASK as u64) << TAG_SHIFT | DISPLACEMENT;
 /// The number of buckets that may contain a given entry: its home bucket and the next seven.
 const REACH: usize = DISPLACEMENT as usize + 1;
 
-/// A tagged pointer that owns an entry, or 0 if empty.
+/// One cell of a hash table bucket: a tagged pointer that owns an entry, or 0 if empty.
 pub(super) struct Word(AtomicU64);
 
 impl Word {
@@ -90,14 +91,16 @@ impl Bucket {
         self.0[WORDS - 1].get() != 0
     }
 
-    /// Iterates over the occupied words, which precede the first empty one.
+    /// Iterates over the occupied words (entry pointers) of a hash bucket, which precede the first
+    /// empty one.
     #[inline]
     fn filled(&self) -> impl Iterator<Item = &Word> {
         self.0.iter().take_while(|word| word.get() != 0)
     }
 }
 
-/// The location of a word. It is valid until words are moved.
+/// The location of a word (entry pointer) in a hash table's buckets. It is valid until words are
+/// moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WordLocation {
     bucket: u16,
@@ -127,7 +130,8 @@ impl Buckets {
         size_of_val(&*self.buckets)
     }
 
-    /// Returns a position's home bucket, and the tag bits that a word in that bucket must match.
+    /// Returns the home bucket (the first one probed) for the key hash `position`, and the tag bits
+    /// that a word in that bucket must match.
     #[inline]
     fn home_and_match(&self, position: u32) -> (usize, u64) {
         home_and_match(position, self.count())
@@ -151,7 +155,8 @@ impl Buckets {
         self.count().min(REACH)
     }
 
-    /// Finds the first word that matches the position's tag and for which `is_it` returns `true`.
+    /// Probes the hash buckets for the first word (entry pointer) whose tag matches the key hash
+    /// `position` and for which `is_it` returns `true`.
     #[inline]
     pub(super) fn find(
         &self,
@@ -187,15 +192,15 @@ impl Buckets {
         word
     }
 
-    /// Replaces the pointer and TTL flag of the word at `place`.
+    /// Replaces the entry pointer and TTL flag in the hash bucket word at `place`.
     #[inline]
     pub(super) fn set_payload(&mut self, place: WordLocation, payload: u64) {
         let word = &mut self.buckets[place.bucket as usize].0[place.word as usize];
         word.set(word.get() & MATCH | payload);
     }
 
-    /// Inserts a word for `position` and returns its location, or `None` if the home bucket and its
-    /// overflow buckets are full.
+    /// Inserts `payload`, an entry pointer with its TTL flag, under the key hash `position`.
+    /// Returns its location, or `None` if the home bucket and its overflow buckets are full.
     #[inline]
     pub(super) fn place(&mut self, position: u32, payload: u64) -> Option<WordLocation> {
         let (mut bucket, mut word) = self.home_and_match(position);
@@ -251,8 +256,9 @@ impl Buckets {
         }
     }
 
-    /// Copies all words into `count` new buckets. Returns `None` if they do not fit. `position_of`
-    /// returns the position of a word's entry, and is called only if rehashing is needed.
+    /// Copies all words (entry pointers) of a hash table into `count` new buckets. Returns `None`
+    /// if they do not fit. `position_of` returns the hash position of a word's entry, and is called
+    /// only if rehashing is needed.
     pub(super) fn resized(
         &self,
         count: usize,
@@ -271,8 +277,8 @@ impl Buckets {
         Some(resized)
     }
 
-    /// Moves the buckets out of sparse memory. Other workers may be prefetching from the old ones,
-    /// so those are retired like any others.
+    /// Reallocates a hash table's buckets if that reduces fragmentation. Other workers may be
+    /// prefetching from the old ones, so freeing those is deferred, as for any replaced buckets.
     pub(super) fn defragment(&mut self, mover: &mut Mover) {
         if mover.wants_value(&*self.buckets) {
             let copy = |bucket: &Bucket| {
@@ -282,7 +288,8 @@ impl Buckets {
         }
     }
 
-    /// Reconstructs the significant leading bits of a word's position from its bucket and tag.
+    /// Reconstructs the significant leading bits of an entry's key hash (its position) from its
+    /// bucket index and the tag in its word.
     #[inline]
     fn position_of_word(&self, bucket: usize, word: u64) -> u32 {
         let displacement = displacement(word);
@@ -298,23 +305,25 @@ impl Buckets {
         leading << (u32::BITS - position_bits(self.count()))
     }
 
-    /// Returns the leading bits of the smallest position whose home bucket is `home`.
+    /// Returns the significant leading bits of the smallest key hash (position) that maps to the
+    /// bucket `home`.
     #[inline]
     fn first_leading(&self, home: usize) -> u32 {
         (home << position_bits(self.count())).div_ceil(self.count()) as u32
     }
 
-    /// The home bucket of a position.
+    /// Returns the index of the bucket in which probing starts for the key hash `position`.
     pub(super) fn home(&self, position: u32) -> usize {
         self.home_and_match(position).0
     }
 
-    /// Returns the smallest position whose home bucket is `home`.
+    /// Returns the smallest key hash (position) that maps to the bucket `home`.
     pub(super) fn first_position(&self, home: usize) -> u32 {
         self.first_leading(home) << (u32::BITS - position_bits(self.count()))
     }
 
-    /// Iterates over the words whose home bucket is `home`, including those that overflowed.
+    /// Iterates over the words (entry pointers) whose keys hash to the bucket `home`, including
+    /// those that overflowed into later buckets.
     pub(super) fn words_of_home(&self, home: usize) -> impl Iterator<Item = &Word> {
         let mut passed_by = true;
         (0..self.reach())
@@ -325,7 +334,8 @@ impl Buckets {
             })
     }
 
-    /// Iterates over the words stored in one bucket, regardless of their home bucket.
+    /// Iterates over the words (entry pointers) stored in one hash bucket, including those that
+    /// overflowed into it.
     #[inline]
     pub(super) fn words_in(&self, bucket: usize) -> impl Iterator<Item = &Word> {
         self.buckets[bucket].filled()
@@ -339,7 +349,7 @@ impl Buckets {
         lies_there.then_some(WordLocation { bucket: bucket as u16, word: word as u16 })
     }
 
-    /// All words, in the order of their buckets.
+    /// Iterates over all words (entry pointers) of a hash table, in the order of their buckets.
     pub(super) fn words(&self) -> impl Iterator<Item = &Word> {
         self.buckets.iter().flat_map(Bucket::filled)
     }
@@ -384,8 +394,9 @@ pub(super) struct BucketAddress {
 impl BucketAddress {
     pub(super) const NO_BUCKETS: BucketAddress = BucketAddress { first: ptr::null(), count: 0 };
 
-    /// Packs the value into one word that workers can share atomically. The low bits of the
-    /// address, which are 0 because of alignment, store the count's index in [`BUCKET_COUNTS`].
+    /// Packs the address and number of a hash table's buckets into one word that workers can share
+    /// atomically. The low bits of the address, which are 0 because of alignment, store the count's
+    /// index in [`BUCKET_COUNTS`].
     pub(super) fn to_word(self) -> u64 {
         self.first.expose_provenance() as u64 | u64::from(PLACES[self.count])
     }
@@ -398,8 +409,8 @@ impl BucketAddress {
         }
     }
 
-    /// Returns a position's home bucket and the tag bits to match, or `None` if there are no
-    /// buckets.
+    /// Returns the bucket in which probing starts for the key hash `position`, and the tag bits to
+    /// match, or `None` if there are no buckets.
     #[inline]
     fn home(self, position: u32) -> Option<(*const Bucket, u64)> {
         if self.count == 0 {
@@ -409,7 +420,7 @@ impl BucketAddress {
         Some((self.first.wrapping_add(home), wanted))
     }
 
-    /// Prefetches the cache line of a position's home bucket.
+    /// Prefetches the cache line of the bucket in which probing starts for the key hash `position`.
     #[inline]
     pub(super) fn prefetch(self, position: u32) {
         if let Some((bucket, _)) = self.home(position) {
@@ -471,9 +482,9 @@ pub(super) const fn capacity(buckets: usize) -> usize {
     if buckets == 1 { WORDS } else { buckets * (WORDS - 1) }
 }
 
-/// Returns how many leading bits of a position are significant for this bucket count. The tag
-/// stores 15 bits and the bucket index implies the rest, so a bucket must cover fewer positions
-/// than there are tags.
+/// Returns how many leading bits of a key hash (position) a hash table with this many buckets uses.
+/// Each entry's tag stores 15 bits and the bucket index implies the rest, so a bucket must cover
+/// fewer positions than there are tags.
 #[inline]
 const fn position_bits(buckets: usize) -> u32 {
     TAG_BITS + if buckets > 16 { 4 } else { 0 } + if buckets > 256 { 4 } else { 0 }

@@ -51,32 +51,36 @@ pub struct CaptureOptions {
     /// The RDB format. Long strings are either compressed (for files) or sent by reference (for
     /// sockets), never both.
     pub format: Format,
-    /// Strings stored outside their entry are sent by reference if they have at least this many
-    /// bytes.
+    /// A snapshot sends a string that is stored outside its entry by reference, without copying it,
+    /// if it has at least this many bytes.
     pub reference_bytes_min: usize,
-    /// Collections of at least this many bytes are shared with the capture and written in slices.
+    /// A snapshot keeps a shared reference to a collection of at least this many bytes and
+    /// serializes it in slices, instead of all at once.
     pub held_bytes_min: usize,
-    /// The approximate size of an output part, in bytes. A single string may be longer.
+    /// The approximate size of each part of a snapshot's output, in bytes. A single string may be
+    /// longer.
     pub part_bytes: usize,
     /// The time of the snapshot point, in milliseconds since the Unix epoch.
     pub now: i64,
 }
 
-/// The sweeping worker's record of a stripe whose capture is in progress.
+/// A stripe whose snapshot is in progress, as recorded by the worker that serializes it.
 pub(super) struct CapturedStripe {
     stripe: usize,
     progress: Arc<CaptureProgress>,
-    /// The stripe's last part ended in the middle of an entry.
+    /// Whether the stripe's last part of snapshot output ended in the middle of an entry.
     is_open: bool,
 }
 
-/// Capture state shared between the worker that sweeps a stripe and the workers that write to it.
-/// It can be accessed without the stripe's lock.
+/// Snapshot state shared between the worker that serializes a stripe and the workers that write to
+/// it. It can be accessed without the stripe's lock.
 #[derive(Default)]
 struct CaptureProgress {
-    /// Bytes of serialized entries that the sweeping worker has not fetched yet.
+    /// Bytes of entries serialized for a snapshot that the worker producing the snapshot has not
+    /// fetched yet.
     handed_over_bytes: AtomicUsize,
-    /// The snapshot was aborted: entries are moved to the new phase without being serialized.
+    /// Whether the snapshot was aborted. Entries are then marked as done (their phase bit is set)
+    /// without being serialized.
     is_aborted: AtomicBool,
 }
 
@@ -85,20 +89,22 @@ struct CaptureProgress {
 pub(super) struct Capture {
     number: usize,
     options: CaptureOptions,
-    /// The worker's settings at the snapshot point. They determine how to interpret access clocks.
+    /// The worker's settings when the snapshot started. They determine whether the entries' access
+    /// clocks hold LRU times or LFU counters.
     settings: KeyspaceSettings,
-    /// The table in which the sweep continues, at `position`.
+    /// The index of the stripe's hash table in which the snapshot's scan continues, at `position`.
     table: usize,
     position: u32,
-    /// Tables flushed since the snapshot point, each with the position at which its sweep
-    /// continues.
+    /// Hash tables that were flushed since the snapshot started and must still be serialized, each
+    /// with the position at which its scan continues.
     emptied: Vec<FlushedTables>,
-    /// Buffers of complete entries. The last one is being filled; the others are full.
+    /// Buffers of complete RDB-encoded entries for the snapshot. The last one is being filled; the
+    /// others are full.
     parts: VecDeque<CapturePart>,
     full_bytes: usize,
     progress: Arc<CaptureProgress>,
-    /// Large entries that are written in slices. Once the first has started, it is fetched before
-    /// `parts`.
+    /// Large entries that the snapshot serializes in slices. Once the first has started, its output
+    /// is fetched before the buffers in `parts`.
     held: VecDeque<SlicedEntry>,
 }
 
@@ -111,7 +117,7 @@ struct FlushedTables {
 /// A buffer of RDB-encoded entries.
 struct CapturePart {
     bytes: Pieces,
-    /// The number of entries that end in this part.
+    /// The number of entries (keys) whose encoding ends in this part of the snapshot output.
     entries: u64,
 }
 
@@ -125,9 +131,10 @@ impl CapturePart {
     }
 }
 
-/// An entry that is written in slices.
+/// A key with a large collection, which a snapshot serializes in slices over several steps.
 struct SlicedEntry {
-    /// The encoded entry up to the start of its value. Empty once it has been fetched.
+    /// The RDB encoding of a large snapshot entry up to the start of its value. Empty once it has
+    /// been fetched.
     front: Vec<u8>,
     slices: Box<dyn Slices>,
 }
@@ -137,7 +144,8 @@ impl SlicedEntry {
         self.front.is_empty()
     }
 
-    /// Appends the next slice. Returns `true` if it was the last.
+    /// Appends the next slice of a large snapshot entry, about `bytes_max` bytes of RDB, to `out`.
+    /// Returns `true` if it was the last.
     fn write_some(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> bool {
         out.append(&mut self.front);
         self.slices.write_some(out, bytes_max)
@@ -149,15 +157,17 @@ impl SlicedEntry {
 pub struct SnapshotPart {
     /// The database's number at the snapshot point.
     pub database: usize,
-    /// The number of entries that end in this part.
+    /// The number of entries (keys) whose encoding ends in this part of the snapshot.
     pub entries: u64,
     pub bytes: Pieces,
-    /// The last entry continues in the database's next part, which must directly follow this one.
+    /// Whether this snapshot part ends in the middle of an entry. The database's next part must
+    /// then directly follow this one.
     pub is_open: bool,
 }
 
 impl Capture {
-    /// Adds the entry's current state to the snapshot, and sets its phase bit to `phase`.
+    /// Adds the entry's current state to the snapshot, and marks it as serialized by setting its
+    /// phase bit to `phase`.
     #[inline]
     pub(super) fn take(&mut self, entry: EntryRef<'_>, phase: bool) {
         entry.set_phase(phase);
@@ -207,7 +217,7 @@ impl Capture {
         self.parts.len() > 1 || self.last_part_bytes() >= self.options.part_bytes
     }
 
-    /// Removes and returns the oldest part, or an empty part if there is none.
+    /// Removes and returns the oldest buffer of snapshot output, or an empty one if there is none.
     fn pop_part(&mut self) -> CapturePart {
         let Some(part) = self.parts.pop_front() else {
             return CapturePart { bytes: Pieces::default(), entries: 0 };
@@ -227,13 +237,14 @@ impl Capture {
         self.count_handed_over();
     }
 
-    /// Whether the last part that was fetched ends in the middle of an entry.
+    /// Whether the last part of snapshot output that was fetched ends in the middle of an entry.
     fn is_open(&self) -> bool {
         self.held.front().is_some_and(SlicedEntry::has_begun)
     }
 
-    /// Builds a part from the next slices of the shared large collections. Unless an entry is half
-    /// written, the part starts with buffered complete entries.
+    /// Builds a part of snapshot output from the next slices of the large collections that are
+    /// serialized incrementally. Unless an entry is half written, the part starts with buffered
+    /// complete entries.
     fn write_held(&mut self) -> CapturePart {
         let part_bytes = self.options.part_bytes;
         let mut part = if self.is_open() { CapturePart::new(part_bytes) } else { self.pop_part() };
@@ -260,14 +271,15 @@ impl Capture {
         SnapshotPart { database: self.number, entries, bytes, is_open: self.is_open() }
     }
 
-    /// Keeps flushed tables until they have been swept.
+    /// Keeps a stripe's flushed hash tables until the running snapshot has serialized their
+    /// entries.
     pub(super) fn keep(&mut self, stripe: StripeTables) {
         // Entries before the sweep's position are already serialized.
         self.emptied.push(FlushedTables { stripe, table: self.table, position: self.position });
     }
 
-    /// Restarts the sweep after the entries moved to new tables. It skips those that are already
-    /// serialized.
+    /// Restarts a snapshot's scan of a stripe after its entries moved to new hash tables. The scan
+    /// skips those that are already serialized.
     pub(super) fn restart_sweep(&mut self) {
         (self.table, self.position) = (0, 0);
     }
@@ -284,8 +296,9 @@ impl Capture {
 }
 
 impl StripeData {
-    /// See [`Database::begin_capture`]. Flips the phase even if the stripe is empty, so that
-    /// stripes that are merged later have the same phase.
+    /// Starts the snapshot of one stripe of database `number`: see [`Database::begin_capture`].
+    /// Flips the phase bit, which marks all entries as not yet serialized, even if the stripe is
+    /// empty, so that stripes that are merged later have the same phase.
     fn begin_capture(
         &mut self,
         number: usize,
@@ -314,7 +327,9 @@ impl StripeData {
         Some(progress)
     }
 
-    /// See [`Database::capture_some`]. Leaves `self.capture` as `None` once the stripe is finished.
+    /// Returns the next part of one stripe's snapshot, after scanning up to about `entries_max`
+    /// entries: see [`Database::capture_some`]. Leaves `self.capture` as `None` once the stripe is
+    /// finished.
     fn capture_some(
         &mut self,
         entries_max: usize,
@@ -405,12 +420,14 @@ impl Database {
         !self.captured.is_empty()
     }
 
-    /// Returns the bytes of serialized entries that have not been fetched yet.
+    /// Returns the bytes of entries serialized for the running snapshot that have not been fetched
+    /// yet.
     pub fn handed_over_bytes(&self) -> usize {
         self.captured.iter().map(|captured| captured.progress.handed_over_bytes.load(Relaxed)).sum()
     }
 
-    /// Aborts the capture. The sweep must still run to its end, but produces no output.
+    /// Aborts the database's snapshot. Its scan of the entries must still run to the end, but
+    /// produces no output.
     pub fn abort_capture(&mut self) {
         for captured in &mut self.captured {
             captured.is_open = false;
@@ -418,7 +435,7 @@ impl Database {
         }
     }
 
-    /// Whether the last part ended in the middle of an entry.
+    /// Whether the last part of the database's snapshot output ended in the middle of an entry.
     pub fn is_capture_open(&self) -> bool {
         self.captured.iter().any(|captured| captured.is_open)
     }

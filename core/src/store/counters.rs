@@ -7,8 +7,8 @@ use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-/// A stripe's counters, all zero if it is empty. They have their own cache line, because other
-/// workers may be writing those of neighbouring stripes.
+/// The key and byte counts of one stripe of a database, all zero if it is empty. They have their
+/// own cache line, because other workers may be writing those of neighbouring stripes.
 #[repr(align(64))]
 #[derive(Debug, Default)]
 pub(super) struct StripeCounters {
@@ -18,9 +18,11 @@ pub(super) struct StripeCounters {
     pub(super) table_bytes: DatasetBytes,
     /// The number of hashes that have fields with a TTL.
     pub(super) field_expiries: StripeCounter,
-    /// The number of keys that a replica must expire itself.
+    /// The number of keys in a stripe that a writable replica must expire itself, because its own
+    /// clients set their TTL.
     pub(super) own_expiries: StripeCounter,
-    /// `i64::MAX` minus a lower bound of the expiry times, so that the default of 0 means "never".
+    /// `i64::MAX` minus a lower bound for the expiry times of a stripe's keys, so that the default
+    /// of 0 means "never".
     earliness: AtomicU64,
 }
 
@@ -60,7 +62,8 @@ pub fn thread_dataset_bytes() -> isize {
     DATASET_BYTES.get()
 }
 
-/// A [`StripeCounter`] that is part of [`thread_dataset_bytes`].
+/// A per-stripe byte count ([`StripeCounter`]) whose changes also count towards the size of the
+/// dataset ([`thread_dataset_bytes`]).
 #[derive(Debug, Default)]
 pub(super) struct DatasetBytes(StripeCounter);
 
@@ -100,7 +103,8 @@ impl StripeCounters {
         self.earliness.store(i64::MAX.wrapping_sub(at) as u64, Relaxed);
     }
 
-    /// Lowers the bound for the next expiry to `at`, if that is earlier.
+    /// Records that a key of the stripe expires at `at`: lowers the bound for the stripe's next
+    /// expiry, if `at` is earlier.
     #[inline]
     pub(super) fn expires_at(&self, at: i64) {
         if at < self.next_expiry() {

@@ -76,7 +76,8 @@ impl Databases {
     }
 }
 
-/// The state in which [`Database::set_string_with`] found the key.
+/// The state in which a string write ([`Database::set_string_with`]) found the key: whether it
+/// existed, and whether it had expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PreviousKeyState {
     Absent,
@@ -115,7 +116,8 @@ pub struct Database {
     prefetch_bytes: usize,
 }
 
-/// The initial prefetch length, enough for an entry with a 16-byte key and a 64-byte value.
+/// The initial number of bytes to prefetch from an entry before a lookup, enough for a 16-byte key
+/// and a 64-byte value.
 const PREFETCH_BYTES: usize = 95;
 
 impl Database {
@@ -125,7 +127,7 @@ impl Database {
     }
 
     /// Creates a database for a node's only worker. It still needs `lock_set`, to stay out of
-    /// stripes that a task has parked, such as a script between two time slices.
+    /// stripes that a suspended task keeps locked, such as a script between two time slices.
     pub(crate) fn of_only_worker(hasher: Hasher, lock_set: Rc<LockSet>) -> Database {
         Database::with(hasher, StripeAccess::alone(lock_set))
     }
@@ -232,7 +234,8 @@ impl Database {
         Some((EntryLocation { slot: key.slot, place }, entry))
     }
 
-    /// The entry of a key that has this fingerprint.
+    /// Looks up a key's entry by its fingerprint, which identifies the key by its hash instead of
+    /// its bytes.
     pub fn find_by_fingerprint(&self, fingerprint: Fingerprint) -> Option<EntryRef<'_>> {
         let Fingerprint { hash, slot } = fingerprint;
         let stripe = &self.stripes.get(slot.stripe())?.stripe;
@@ -419,8 +422,8 @@ impl Database {
     // They cover only the owned stripes that the worker has locked. That is all of them when a task
     // has locked every stripe and lends each worker its own.
 
-    /// Copies the snapshot phase of `other`, so that `other` can later [`Self::absorb`] this
-    /// database. This database must be empty.
+    /// Prepares this empty database to be merged into `other` with [`Self::absorb`]: copies the
+    /// phase bit with which snapshots of `other` mark entries as serialized.
     pub fn begin_in_phase_of(&mut self, other: &Database) {
         assert!(
             self.is_empty() && !self.is_captured(),
@@ -620,7 +623,8 @@ impl Database {
 
     // --- Prefetching ---
 
-    /// Returns an epoch guard. Hold it during all prefetch stages of a batch.
+    /// Returns an epoch guard, which keeps the hash buckets that other workers replace from being
+    /// freed. Hold it while prefetching the keys of a batch of commands.
     #[inline]
     pub fn epoch_guard(&self) -> EpochGuard {
         if self.stripes.is_shared { EpochGuard::begin() } else { EpochGuard::alone() }
@@ -634,15 +638,16 @@ impl Database {
         self.stripes.prefetch_table(key.slot);
     }
 
-    /// The second prefetch stage: the key's home bucket.
+    /// The second of three stages that prefetch a key lookup: loads the key's hash bucket into the
+    /// CPU cache.
     #[inline]
     pub fn prefetch_bucket(&self, key: &Key<'_>) {
         let (buckets, position) = self.stripes.whereabouts(key);
         buckets.prefetch(position);
     }
 
-    /// The third prefetch stage: the first `bytes` bytes of the key's entry. `_guard` comes from
-    /// [`Self::epoch_guard`].
+    /// The last of three stages that prefetch a key lookup: loads the first `bytes` bytes of the
+    /// key's entry into the CPU cache. `_guard` comes from [`Self::epoch_guard`].
     #[inline]
     pub fn prefetch_entry(&self, key: &Key<'_>, bytes: usize, _guard: &EpochGuard) {
         let (buckets, position) = self.stripes.whereabouts(key);
@@ -657,7 +662,8 @@ impl Database {
         self.prefetch_bytes
     }
 
-    /// Adjusts the prefetch length to the average entry size. Call it periodically.
+    /// Adjusts the number of bytes that lookups prefetch from an entry to the database's average
+    /// entry size. Call it periodically.
     pub fn measure(&mut self) {
         self.stripes.refresh();
         let add = |(bytes, len), sums: &StripeCounters| {

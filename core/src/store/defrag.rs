@@ -10,9 +10,10 @@ use crate::slot::STRIPE_SLOTS;
 const SCANNED_ENTRIES: usize = 64;
 
 impl Database {
-    /// Examines the next few entries of the worker's own stripes: moves their buckets, and reports
-    /// the keys to pass to [`Self::defragment_entry`]. Returns the cursor to continue from. Skips
-    /// stripes that another worker has locked.
+    /// One step of active defragmentation: examines the next few entries of the worker's own
+    /// stripes, reallocates their hash buckets, and reports the keys to pass to
+    /// [`Self::defragment_entry`]. Returns the cursor to continue from. Skips stripes that another
+    /// worker has locked.
     pub fn defragment_table(
         &mut self,
         at: Cursor,
@@ -45,8 +46,9 @@ impl Database {
         rest.map_or(Cursor::at_slot(number + 1), |position| Cursor::at(number, position))
     }
 
-    /// Moves the entry of `key` and its value, unless it is gone or its stripe is locked. This is
-    /// not a change: a snapshot in progress does not need the entry first.
+    /// Reallocates the entry of `key` and its value to reduce fragmentation, unless the key is gone
+    /// or its stripe is locked. This is not a change: a snapshot in progress does not need the
+    /// entry first.
     pub fn defragment_entry(&mut self, key: &Key<'_>, mover: &mut Mover) {
         if !self.stripes.try_lock(key.slot.stripe()) {
             return;

@@ -18,7 +18,7 @@ impl DetachedTables {
         self.stripes.push(stripe);
     }
 
-    /// Returns the number of entries not freed yet.
+    /// Returns the number of entries of a flushed database that have not been freed yet.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -27,13 +27,14 @@ impl DetachedTables {
         self.stripes.is_empty()
     }
 
-    /// Bytes that these tables and entries occupied when they were detached.
+    /// Returns the bytes that a flushed database's hash tables and entries occupied at the time of
+    /// the flush.
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
 
-    /// Frees about `entries` entries, exceeding that by at most one segment. Returns whether
-    /// anything is left.
+    /// Frees about `entries` entries of a flushed database, exceeding that by at most one hash
+    /// table segment. Returns whether anything is left.
     pub fn drop_some(&mut self, entries: usize) -> bool {
         let mut left = entries;
         while let Some(stripe) = self.stripes.last_mut() {

@@ -77,7 +77,8 @@ impl Content<'_> {
     }
 }
 
-/// A borrowed entry, valid as long as its table is not modified.
+/// A borrowed entry (a key with its value and metadata), valid as long as its hash table is not
+/// modified.
 #[derive(Clone, Copy)]
 pub struct EntryRef<'a> {
     start: NonNull<u8>,
@@ -85,7 +86,10 @@ pub struct EntryRef<'a> {
 }
 
 impl<'a> EntryRef<'a> {
+    /// Borrows the key-value entry that a raw pointer points to.
+    ///
     /// # Safety
+    ///
     /// `start` must come from [`OwnedEntry::into_raw`]. During `'a`, the entry must not be freed or
     /// modified, except for its access clock and phase.
     #[inline]
@@ -268,13 +272,15 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// Returns the snapshot phase bit. See [`super::capture`].
+    /// Returns the entry's phase bit, which tells a running snapshot whether it has already
+    /// serialized the entry. See [`super::capture`].
     #[inline]
     pub(super) fn phase(&self) -> bool {
         self.header() & PHASE_BIT != 0
     }
 
-    /// Sets the snapshot phase bit.
+    /// Sets the entry's phase bit, which tells a running snapshot whether it has already serialized
+    /// the entry.
     #[inline]
     pub(super) fn set_phase(&self, phase: bool) {
         let low = self.header() as u32;
@@ -415,7 +421,8 @@ fn read_integer(bytes: &[u8]) -> i64 {
     }
 }
 
-/// An entry that is not stored in a table. Dropping it frees it.
+/// An entry (a key with its value and metadata) that is not stored in a hash table. Dropping it
+/// frees it.
 pub struct OwnedEntry {
     start: NonNull<u8>,
 }
@@ -481,7 +488,7 @@ impl OwnedEntry {
         }
     }
 
-    /// Creates an entry for a packed collection.
+    /// Creates an entry for a small collection that is packed as a listpack or an intset.
     #[inline]
     pub fn packed(
         key: &[u8],
@@ -726,7 +733,8 @@ impl OwnedEntry {
         }
     }
 
-    /// Moves the entry and the parts of its value out of sparse memory. Nothing else changes.
+    /// Reallocates the entry and the parts of its value where that reduces fragmentation. Nothing
+    /// else changes.
     pub(super) fn defragment(&mut self, mover: &mut Mover) {
         let entry = self.get();
         let (shape, expire_at, access) = (entry.shape(), entry.expire_at(), entry.access());
@@ -805,7 +813,8 @@ impl OwnedEntry {
         }
     }
 
-    /// Like [`Self::take_large`], but for a large collection.
+    /// Takes the large collection out of the entry. As with [`Self::take_large`], the entry owns no
+    /// value until it gets new content.
     fn take_boxed(&mut self) -> LargeValue {
         let entry = self.get();
         let shape = entry.shape();
@@ -843,8 +852,9 @@ impl OwnedEntry {
         }
     }
 
-    /// Resizes the allocation for a new shape with the same key. Moves the key and the first `kept`
-    /// bytes of the value to their new offsets. The caller must write the header fields.
+    /// Resizes an entry's allocation from the layout `old` to `new`, with the same key. Moves the
+    /// key and the first `kept` bytes of the value to their new offsets. The caller must write the
+    /// header fields.
     #[inline]
     fn relayout(&mut self, old: EntryShape, new: EntryShape, kept: usize) {
         let moved = old.key_bytes + kept;
@@ -883,7 +893,10 @@ impl OwnedEntry {
         self.start
     }
 
+    /// Takes ownership of the key-value entry that a raw pointer points to.
+    ///
     /// # Safety
+    ///
     /// `start` came from [`Self::into_raw`] and is used only once.
     #[inline]
     pub(super) unsafe fn from_raw(start: NonNull<u8>) -> OwnedEntry {
@@ -1005,9 +1018,11 @@ fn allocate(shape: EntryShape) -> NonNull<u8> {
     }
 }
 
-/// Writes everything before the key.
+/// Writes the fields that precede the key in an entry's allocation: the header, long lengths and
+/// the expiry.
 ///
 /// # Safety
+///
 /// `start` has room for the shape.
 #[inline]
 unsafe fn write_front(start: NonNull<u8>, shape: EntryShape, expire_at: Option<i64>, access: u32) {

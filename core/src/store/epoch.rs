@@ -32,12 +32,12 @@ mod sync {
 mod model;
 
 static ALL: Mutex<Vec<Arc<EpochCounter>>> = Mutex::new(Vec::new());
-/// The length of `ALL`. While it is 0, retired memory is freed immediately, without taking the
-/// mutex.
+/// The number of threads registered for epoch-based reclamation: the length of `ALL`. While it is
+/// 0, retired memory is freed immediately, without taking the mutex.
 static COUNT: AtomicUsize = AtomicUsize::new(0);
 
-/// A thread's epoch counter. It is registered in `ALL` from the thread's first guard until the
-/// thread exits.
+/// A thread's counter for epoch-based memory reclamation. It is registered in the global list `ALL`
+/// from the thread's first guard until the thread exits.
 struct ThreadEpoch(Arc<EpochCounter>);
 
 impl ThreadEpoch {

@@ -10,7 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Bytes per key in addition to the key itself: its slots in both trees, and the `Arc`'s counts.
+/// The bytes that an expiry index uses per key in addition to the key itself: its items in two
+/// B-trees, and the `Arc`'s counts.
 const OVERHEAD_BYTES: usize = 96;
 
 #[derive(Clone, Debug, Default)]
@@ -21,7 +22,7 @@ pub struct ExpiryIndex {
 }
 
 impl ExpiryIndex {
-    /// Returns the number of keys.
+    /// Returns the number of keys in the expiry index.
     #[inline]
     pub fn len(&self) -> usize {
         self.by_key.len()
@@ -32,25 +33,25 @@ impl ExpiryIndex {
         self.by_key.is_empty()
     }
 
-    /// Returns the estimated memory use in bytes.
+    /// Returns the estimated memory use of the expiry index, in bytes.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.len() * OVERHEAD_BYTES + self.key_bytes
     }
 
-    /// Returns the key with the earliest time, if that time is before `now`.
+    /// Returns the key with the earliest expiry time, if that time is before `now`.
     #[inline]
     pub fn due(&self, now: i64) -> Option<&[u8]> {
         self.first().filter(|(at, _)| *at < now).map(|(_, key)| key)
     }
 
-    /// Returns the earliest time and its key.
+    /// Returns the earliest expiry time in the index and its key, or `None` if the index is empty.
     #[inline]
     pub fn first(&self) -> Option<(i64, &[u8])> {
         self.by_time.first().map(|(at, key)| (*at, &**key))
     }
 
-    /// Iterates over the keys and their times, sorted by key.
+    /// Iterates over the indexed keys and their expiry times, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], i64)> {
         self.by_key.iter().map(|(key, at)| (&**key, *at))
     }

@@ -21,22 +21,26 @@ use super::key::Hasher;
 use super::stripe_tables::StripeTables;
 use crate::slot::STRIPE_SLOTS;
 
-/// The bit offset of the time in a queue item. From high bits to low, an item holds a time, a table
-/// index and a position.
+/// The bit offset of the expiry time in a 64-bit item of the active expiry queue. From high bits to
+/// low, an item holds a time, a hash table index and the key's hash position.
 const TIME_SHIFT: u32 = u32::BITS + STRIPE_SLOTS.ilog2();
 
-/// How far before the horizon an item's time can be, in milliseconds: about 18 hours.
+/// The range of times that the active expiry queue can encode, in milliseconds (about 18 hours). It
+/// ends at the horizon, the time before which expiring keys are queued.
 const SPAN_MS: i64 = 1 << (u64::BITS - TIME_SHIFT);
 
-/// The horizon is chosen from a sample of this many windows of `WINDOW_ENTRIES` entries each.
+/// Active expiry samples this many runs of `WINDOW_ENTRIES` consecutive entries to choose its
+/// horizon, the time before which expiring keys are queued.
 const SAMPLE_WINDOWS: usize = 8;
 const WINDOW_ENTRIES: usize = 8;
 
 pub(super) struct ExpiryQueue {
     items: BinaryHeap<Reverse<u64>>,
-    /// Entries that expire before this time are queued. In milliseconds since the Unix epoch.
+    /// Keys that expire before this time are put in the active expiry queue. In milliseconds since
+    /// the Unix epoch.
     horizon: i64,
-    /// The table and position at which the scan continues; `None` once it is complete.
+    /// The hash table index and hash position at which the scan that fills the active expiry queue
+    /// continues; `None` once it is complete.
     scan: Option<(usize, u32)>,
 }
 
@@ -44,7 +48,8 @@ pub(super) struct ExpiryQueue {
 pub(super) struct ExpiryStep {
     /// Entries that expire before this time are removed.
     pub(super) now: i64,
-    /// The step ends after examining this many entries. It may exceed that by up to one segment.
+    /// A step of active expiry ends after examining this many entries. It may exceed that by up to
+    /// one hash table segment.
     pub(super) limit: usize,
     pub(super) looked_at: usize,
     pub(super) removed: Vec<OwnedEntry>,
@@ -56,14 +61,16 @@ impl ExpiryStep {
     }
 }
 
-/// Returns the number of items that a scan aims to queue. A scan also reads the buckets of keys
-/// without a TTL, so it queues a larger share if those are the majority.
+/// Returns the number of keys that a scan of a stripe aims to put in the active expiry queue. A
+/// scan also reads the buckets of keys without a TTL, so it queues a larger share if those are the
+/// majority.
 fn target_len(sums: &StripeCounters) -> usize {
     (sums.expiring.get() / 8).max(sums.len.get() / 64).max(16)
 }
 
-/// Records that an entry expires at `at`. Call it when the entry gets a TTL or its expiry time
-/// moves earlier. `position` is called only if the entry has to be queued.
+/// Tells a stripe's active expiry queue that an entry of hash table number `table` expires at `at`.
+/// Call it when the entry gets a TTL or its expiry time moves earlier. `position` returns the key's
+/// hash position, and is called only if the entry has to be queued.
 #[inline]
 pub(super) fn schedule(
     stripe: &mut StripeTables,
@@ -123,8 +130,9 @@ pub(super) fn expire(
 }
 
 impl ExpiryQueue {
-    /// Chooses a horizon and creates an empty queue whose scan has not started. The stripe must
-    /// have entries with a TTL.
+    /// Creates a stripe's empty active expiry queue, and chooses its horizon: the time before which
+    /// expiring keys will be queued. The scan that fills it has not started. The stripe must have
+    /// entries with a TTL.
     fn new(
         stripe: &StripeTables,
         sums: &StripeCounters,
@@ -156,7 +164,8 @@ impl ExpiryQueue {
         size_of::<ExpiryQueue>() + self.items.capacity() * size_of::<u64>()
     }
 
-    /// Returns the base of the items' relative times. Items at or before this time are always due.
+    /// Returns the time to which the times in the active expiry queue's items are relative. Items
+    /// at or before this time are always due.
     fn origin(&self) -> i64 {
         self.horizon.saturating_sub(SPAN_MS)
     }
@@ -167,21 +176,23 @@ impl ExpiryQueue {
         self.items.push(Reverse(item));
     }
 
-    /// Unpacks an item into its table index, position and time.
+    /// Unpacks an item of the active expiry queue into its hash table index, hash position and
+    /// expiry time.
     fn decode(&self, item: u64) -> (usize, u32, i64) {
         let time = (item >> TIME_SHIFT) as i64;
         let at = if time == 0 { i64::MIN } else { self.origin() + time };
         ((item >> u32::BITS) as usize % STRIPE_SLOTS, item as u32, at)
     }
 
-    /// Returns a lower bound for the expiry times of all entries. Valid only once the scan is
-    /// complete.
+    /// Returns a lower bound for the expiry times of all entries in the stripe. Valid only once the
+    /// scan that fills the active expiry queue is complete.
     fn next_time(&self) -> i64 {
         self.items.peek().map_or(self.horizon, |item| self.decode(item.0).2)
     }
 
-    /// Pops due items and removes their expired entries. Returns `false` if the clock has moved
-    /// back beyond the range that items can express, which makes the queue useless.
+    /// Pops the due items of a stripe's active expiry queue and removes their expired entries.
+    /// Returns `false` if the clock has moved back beyond the range that items can express, which
+    /// makes the queue useless.
     fn serve(
         &mut self,
         stripe: &mut StripeTables,
@@ -219,8 +230,9 @@ impl ExpiryQueue {
         true
     }
 
-    /// Continues the scan, one segment at a time: removes expired entries and queues those that
-    /// expire before the horizon.
+    /// Continues the scan that fills a stripe's active expiry queue, one hash table segment at a
+    /// time: removes expired entries, and queues those that expire before the queue's cutoff time
+    /// (its horizon).
     fn continue_scan(
         &mut self,
         stripe: &mut StripeTables,

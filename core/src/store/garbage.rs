@@ -24,7 +24,8 @@ thread_local! {
     static GARBAGE: RefCell<Vec<Box<dyn DropSome>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The number of a value's allocations that are freed immediately. Only the rest is queued.
+/// When a value is discarded, this many of its allocations are freed immediately. Only the rest is
+/// queued for incremental freeing.
 const AT_ONCE: usize = 64;
 
 /// Frees a small value immediately, and queues a large one for incremental freeing.

@@ -8,7 +8,7 @@ use std::hash::{BuildHasher, Hasher as _};
 pub struct Key<'a> {
     pub bytes: &'a [u8],
     pub slot: Slot,
-    /// Tables use the upper 32 bits: see [`Key::position`].
+    /// The key's hash. Hash tables use the upper 32 bits: see [`Key::position`].
     pub hash: u64,
 }
 
@@ -31,7 +31,8 @@ impl Key<'_> {
         (self.hash >> 32) as u32
     }
 
-    /// Returns the key's position in the single table of a compact stripe.
+    /// Returns the key's hash position for a compact stripe, which stores all of its 64 slots in a
+    /// single hash table.
     #[inline]
     pub(super) fn compact_position(&self) -> u32 {
         compact_position(self.slot.place_in_stripe(), self.position())
@@ -40,20 +41,22 @@ impl Key<'_> {
 
 const PLACE_BITS: u32 = STRIPE_SLOTS.ilog2();
 
-/// Maps a position within a slot to the position in a compact stripe's table. `place` is the slot's
-/// index within the stripe.
+/// Maps a key's hash position within its slot to the position in a compact stripe's hash table,
+/// which all slots of the stripe share. `place` is the slot's index within the stripe.
 #[inline]
 pub(super) fn compact_position(place: usize, position: u32) -> u32 {
     (place as u32) << (u32::BITS - PLACE_BITS) | position >> PLACE_BITS
 }
 
-/// The inverse of [`compact_position`]: returns the slot's index within the stripe, and the
-/// smallest position in that slot that maps to `compact`.
+/// Splits a position in the hash table that all slots of a compact stripe share. Returns the slot's
+/// index within the stripe, and the smallest hash position in that slot that [`compact_position`]
+/// maps to `compact`.
 pub(super) fn split_compact_position(compact: u32) -> (usize, u32) {
     ((compact >> (u32::BITS - PLACE_BITS)) as usize, compact << PLACE_BITS)
 }
 
-/// Computes the positions of keys in the tables of one stripe.
+/// Computes the positions (32-bit hashes that order a table) of keys in the hash tables of one
+/// stripe.
 #[derive(Clone, Copy)]
 pub(super) struct Positions<'a> {
     pub(super) hasher: &'a Hasher,

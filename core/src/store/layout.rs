@@ -23,13 +23,15 @@ use std::alloc::Layout;
 /// counter for LFU. The store does not interpret it.
 const ACCESS_BITS: u32 = 21;
 
-/// The largest access clock that an entry can hold. Larger values are truncated to their low bits.
+/// The largest access clock (LRU time or LFU counter) that an entry can hold. Larger values are
+/// truncated to their low bits.
 pub const ACCESS_MAX: u32 = (1 << ACCESS_BITS) - 1;
 
 pub(super) const KIND_SHIFT: u32 = 21;
 const KIND_MASK: u64 = 15;
 pub(super) const EXPIRES_BIT: u64 = 1 << 25;
-/// The snapshot phase bit. See [`super::capture`].
+/// The bit in an entry's header that tells a running snapshot whether it has already serialized the
+/// entry. See [`super::capture`].
 pub(super) const PHASE_BIT: u64 = 1 << 26;
 pub(super) const KEY_LENGTH_SHIFT: u32 = 27;
 pub(super) const KEY_LENGTH_FOLLOWS: usize = 63;
@@ -52,7 +54,7 @@ const ENTRY_ALIGN: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum StorageKind {
-    /// A string stored inline.
+    /// A string value stored in the same allocation as its key.
     Inline = 0,
     /// An integer stored inline, in 1, 2, 4 or 8 bytes.
     Integer = 1,

@@ -53,16 +53,17 @@ impl Default for StripeLocks {
 
 /// The set of stripes that one worker has currently locked.
 pub struct LockSet {
-    /// `None` if this is the only worker. It then has access to all stripes that its tasks have not
-    /// parked.
+    /// The node's stripe locks, or `None` if this is the only worker. It then has access to all
+    /// stripes except those that its suspended tasks keep locked (have parked).
     locks: Option<Arc<StripeLocks>>,
     has: NumberCells,
-    /// The worker is using a task's parked stripes, which stay locked afterwards. See
-    /// [`LockSet::enter`].
+    /// Whether the worker is using stripes that an async task keeps locked (has parked). They stay
+    /// locked afterwards. See [`LockSet::enter`].
     is_inside: Cell<bool>,
 }
 
-/// The state of a [`LockSet`] before [`LockSet::enter`], which [`LockSet::leave`] restores.
+/// A worker's locking state ([`LockSet`]), saved while it uses the stripes that an async task keeps
+/// locked. [`LockSet::enter`] returns it, and [`LockSet::leave`] restores it.
 pub struct SavedLockSet {
     has: NumberSet,
     entered: NumberSet,
@@ -92,7 +93,8 @@ impl LockSet {
         self.has.contains(stripe)
     }
 
-    /// Whether locking can be skipped: this is the only worker, and no task has parked a stripe.
+    /// Whether locking can be skipped: this is the only worker, and no suspended task keeps a
+    /// stripe locked.
     #[inline]
     pub fn has_everything(&self) -> bool {
         self.locks.is_none() && self.has.get() == NumberSet::FULL
@@ -116,7 +118,8 @@ impl LockSet {
         is_taken
     }
 
-    /// Whether a task has parked the stripe, so that spinning on its lock is useless.
+    /// Whether an async task keeps the stripe locked across suspensions (has parked it), so that
+    /// spinning on its lock is useless.
     pub fn is_parked(&self, stripe: usize) -> bool {
         !self.has(stripe) && self.locks.as_ref().is_none_or(|locks| locks.0[stripe].is_parked())
     }
@@ -170,9 +173,9 @@ impl LockSet {
         has_all
     }
 
-    /// Registers this worker as waiting, if a task has parked one of these stripes:
-    /// [`LockSet::free`] will then report a waiter. Returns `false` if none is parked, in which
-    /// case the caller should retry soon.
+    /// Registers this worker as waiting, if a suspended task keeps one of these stripes locked
+    /// (parked): [`LockSet::free`] will then report a waiter. Returns `false` if none is parked, in
+    /// which case the caller should retry soon.
     pub fn want(&self, stripes: &NumberSet) -> bool {
         match &self.locks {
             Some(locks) => stripes.iter().any(|stripe| locks.0[stripe].want()),
@@ -180,8 +183,9 @@ impl LockSet {
         }
     }
 
-    /// Unlocks all stripes, except between [`LockSet::enter`] and [`LockSet::leave`]. The caller
-    /// must not keep references into them.
+    /// Unlocks all stripes that this worker has locked, unless it is using the stripes of an async
+    /// task (between [`LockSet::enter`] and [`LockSet::leave`]). The caller must not keep
+    /// references into them.
     #[inline]
     pub(crate) fn unlock(&self) {
         if let Some(locks) = &self.locks
@@ -200,8 +204,9 @@ impl LockSet {
         self.has.set(self.has.get().without(stripes));
     }
 
-    /// Gives this worker access to a task's parked stripes until [`LockSet::leave`]. Used while the
-    /// task runs, or when the task has lent the stripes to this worker.
+    /// Gives this worker access to the stripes that an async task keeps locked (has parked), until
+    /// [`LockSet::leave`] restores the returned state. Used while the task runs, or when the task
+    /// has lent the stripes to this worker.
     pub(crate) fn enter(&self, stripes: &NumberSet) -> SavedLockSet {
         let has = self.has.get();
         self.has.set(has.union(*stripes));
@@ -218,7 +223,8 @@ impl LockSet {
         self.is_inside.set(before.was_inside);
     }
 
-    /// Unlocks stripes that a task has parked. Returns whether a worker may be waiting for one.
+    /// Unlocks stripes that an async task kept locked while suspended (had parked). Returns whether
+    /// a worker may be waiting for one.
     pub(crate) fn free(&self, stripes: &NumberSet) -> bool {
         let Some(locks) = &self.locks else {
             self.has.set(self.has.get().union(*stripes));

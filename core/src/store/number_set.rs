@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-/// The exclusive upper bound of the numbers in a set.
+/// The exclusive upper bound of the worker or stripe indexes that a [`NumberSet`] can hold.
 pub const NUMBERS_MAX: usize = 256;
 
 /// A bit set of numbers below 256, such as worker or stripe indexes.

@@ -16,14 +16,15 @@ use super::stripe_data::StripeContext;
 use crate::slot::{SLOTS, STRIPE_SLOTS, Slot};
 use std::ops::Range;
 
-/// A scan cursor: slot × 2³² + position. It is valid only in the process that created it, because
-/// positions depend on the hash seed.
+/// A cursor for scanning the key space: slot × 2³² + the key's hash position within the slot. It is
+/// valid only in the process that created it, because positions depend on the hash seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cursor(u64);
 
-/// The number of low position bits that are hidden from clients. Each value of the remaining 22
-/// bits is a *cell* of the slot. With the slot's 14 bits, a client cursor has 36 bits, and a proxy
-/// adds 10 for the node. JavaScript numbers hold 53 bits, and Lua prints 46 exactly.
+/// The number of low bits of a key's 32-bit hash position that SCAN cursors hide from clients. Each
+/// value of the remaining 22 bits is a *cell* of the slot. With the slot's 14 bits, a client cursor
+/// has 36 bits, and a proxy adds 10 for the node. JavaScript numbers hold 53 bits, and Lua prints
+/// 46 exactly.
 const CELL_BITS: u32 = 10;
 
 impl Cursor {
@@ -46,7 +47,8 @@ impl Cursor {
         if self == Cursor::END { 0 } else { self.0 >> CELL_BITS }
     }
 
-    /// Rounds the cursor up to a cell boundary.
+    /// Rounds a scan cursor up to a cell boundary: a position that the coarser SCAN cursors of
+    /// clients can represent.
     fn cell_end(self) -> Cursor {
         Cursor(self.0.next_multiple_of(1 << CELL_BITS))
     }
@@ -82,8 +84,9 @@ impl Database {
         self.scan_slots(0..SLOTS, from, limit, f)
     }
 
-    /// Like [`Self::scan`], but within a range of slots. When the range is finished, returns the
-    /// cursor at its end.
+    /// Visits about `limit` entries from a cursor onward and returns the next cursor, like
+    /// [`Self::scan`], but within a range of slots. When the range is finished, returns the cursor
+    /// at its end.
     pub fn scan_slots<'a>(
         &'a self,
         slots: Range<usize>,
@@ -114,8 +117,10 @@ impl Database {
         Cursor::at_slot(slots.end).max(from)
     }
 
-    /// Like [`Self::scan_slots`], but starts and stops on cell boundaries, as client cursors
-    /// require. An entry that exists for the whole scan is visited exactly once.
+    /// Visits about `limit` entries in a range of slots and returns the next cursor, like
+    /// [`Self::scan_slots`]. It starts and stops only on cell boundaries, the positions that the
+    /// coarser cursors of clients can represent. An entry that exists for the whole scan is visited
+    /// exactly once.
     pub fn scan_cells<'a>(
         &'a self,
         slots: Range<usize>,

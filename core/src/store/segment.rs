@@ -53,7 +53,8 @@ impl Segment {
         self.find_by(position, |entry| entry.has_key(key))
     }
 
-    /// Finds the first entry that matches the position's tag and for which `is_it` returns `true`.
+    /// Probes a hash table segment for the first entry whose tag matches the key hash `position`
+    /// and for which `is_it` returns `true`.
     #[inline(always)]
     pub(super) fn find_by(
         &self,
@@ -80,7 +81,8 @@ impl Segment {
         place: WordLocation,
         f: impl FnOnce(&mut OwnedEntry) -> R,
     ) -> R {
-        /// A guard that stores the entry back in its word, even if `f` panics.
+        /// A guard for an entry that is being modified. It stores the entry's pointer back in its
+        /// hash bucket when dropped, even after a panic.
         struct Taken<'a> {
             segment: &'a mut Segment,
             place: WordLocation,
@@ -105,7 +107,9 @@ impl Segment {
         f(&mut taken.entry)
     }
 
-    /// Calls [`OwnedEntry::overwrite_same_shape`] on the entry at `place`.
+    /// Overwrites the short string at `place` with `value` without reallocating, and sets its
+    /// access clock. Returns `false` and changes nothing if [`OwnedEntry::overwrite_same_shape`]
+    /// does not apply, for example because the lengths differ.
     #[inline]
     pub(super) fn overwrite_same_shape(
         &mut self,
@@ -163,7 +167,8 @@ impl Segment {
         unsafe { OwnedEntry::from_raw(pointer(word)) }
     }
 
-    /// Whether so few entries are left that [`Self::shrink`] is worth it.
+    /// Whether a hash table segment has so few entries left that shrinking it ([`Self::shrink`]) is
+    /// worthwhile.
     #[inline]
     pub(super) fn is_sparse(&self) -> bool {
         let count = self.buckets.count();
@@ -306,7 +311,8 @@ impl Segment {
         self.buckets.words().for_each(|word| f(entry(word)));
     }
 
-    /// Iterates over the eligible entries from word index `offset` onward, prefetching each one.
+    /// Iterates over a hash table segment's entries, or only those with a TTL if `expiring_only`,
+    /// from bucket word number `offset` onward. Prefetches each one.
     #[inline]
     pub(super) fn entries_from(
         &self,
@@ -327,9 +333,10 @@ impl Segment {
         (!expiring_only || word.get() & EXPIRES != 0).then_some(word)
     }
 
-    /// Returns the word index of a random eligible entry. All are equally likely if `index` is
-    /// uniform below their number. A large segment first probes random words, which is just as
-    /// uniform and faster than counting up to `index`.
+    /// Returns the bucket word number of a random entry of a hash table segment, among those with a
+    /// TTL if `expiring_only`. All are equally likely if `index` is uniform below their number. A
+    /// large segment first probes random words, which is just as uniform and faster than counting
+    /// up to `index`.
     pub(super) fn random_offset(
         &self,
         index: usize,
@@ -445,7 +452,7 @@ fn pointer(word: u64) -> NonNull<u8> {
     NonNull::new(pointer).expect("the word is not empty")
 }
 
-/// Returns the entry that a non-empty word points to.
+/// Returns the key-value entry that a non-empty word of a hash bucket points to.
 #[inline]
 fn entry(word: &Word) -> EntryRef<'_> {
     // SAFETY: a non-empty word owns an entry, which is modified or freed only through a `&mut` to

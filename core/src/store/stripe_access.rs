@@ -31,23 +31,27 @@ use crate::store::number_set::NumberSet;
 #[derive(Default)]
 pub struct SharedDatabase(OnceLock<Arc<StripeDirectory>>);
 
-/// The stripes of a database that has had a key.
+/// The array of a database's stripes (groups of hash slots), which all workers share. It is
+/// allocated when the database gets its first key.
 struct StripeDirectory {
     stripes: [OnceBox<StripeCell>; STRIPES],
-    /// A bit for each stripe that is allocated.
+    /// A bitmap of the database's stripes that are allocated, because they have had a key.
     used: [AtomicU64; STRIPES / 64],
-    /// For prefetching without a lock. For each stripe: 0 if it is empty, the address of its tables
-    /// if it has one per slot, or else [`COMPACT`] and the [`BucketAddress`] of its buckets.
+    /// The addresses of each stripe's hash tables, published for prefetching without a lock: 0 if
+    /// the stripe is empty, the address of its tables if it has one per slot, or else the flag
+    /// [`COMPACT`] and the [`BucketAddress`] of its single table.
     tables: [AtomicU64; STRIPES],
-    /// The [`BucketAddress`] of each slot's buckets while its stripe has a table per slot, else 0.
+    /// The address ([`BucketAddress`]) of each slot's hash buckets, published for prefetching
+    /// without a lock. It is 0 unless the slot's stripe has a hash table per slot.
     buckets: [OnceBox<[AtomicU64; STRIPE_SLOTS]>; STRIPES],
 }
 
-/// Marks a compact stripe in `StripeDirectory::tables`. No user-space address has this bit set.
+/// The flag in a stripe's published address (`StripeDirectory::tables`) that marks the stripe as
+/// compact: it has one hash table for all its slots. No user-space address has this bit set.
 const COMPACT: u64 = 1 << 63;
 
-/// A placeholder for the directory of an unused database, so that lookups need no branch for that
-/// case.
+/// An empty array of stripes that stands in for a database that never had a key, so that lookups
+/// need no branch for that case.
 static NO_STRIPES: LazyLock<Arc<StripeDirectory>> = LazyLock::new(StripeDirectory::new);
 
 impl StripeDirectory {
@@ -108,15 +112,15 @@ impl OwnedStripes {
 /// One worker's access to the stripes of a database.
 pub(super) struct StripeAccess {
     all: Arc<SharedDatabase>,
-    /// The cached directory of `all`, or [`NO_STRIPES`] until the next write or
-    /// [`StripeAccess::refresh`].
+    /// This worker's cached pointer to the shared database's array of stripes, or the empty
+    /// [`NO_STRIPES`] until the next write or [`StripeAccess::refresh`].
     directory: Arc<StripeDirectory>,
     lock_set: Rc<LockSet>,
     pub(super) own: OwnedStripes,
     /// Whether other workers access this database too.
     pub(super) is_shared: bool,
-    /// The snapshot phase of newly allocated stripes. It is the same on all workers, because they
-    /// change it while one task has locked all stripes.
+    /// The phase bit, with which snapshots mark entries as serialized, for newly allocated stripes.
+    /// It is the same on all workers, because they change it while one task has locked all stripes.
     pub(super) phase: bool,
 }
 
@@ -140,8 +144,8 @@ impl StripeAccess {
         StripeAccess { all, directory, lock_set, own, is_shared: true, phase: false }
     }
 
-    /// Picks up a directory that another worker has allocated. Until then reads are correct, but
-    /// slower and not prefetched.
+    /// Picks up the database's array of stripes if another worker has allocated it. Until then
+    /// reads are correct, but slower and not prefetched.
     pub(super) fn refresh(&mut self) {
         if let Some(directory) = self.all.0.get()
             && !Arc::ptr_eq(directory, &self.directory)
@@ -228,7 +232,8 @@ impl StripeAccess {
         }
     }
 
-    /// Like [`Self::tell`], for all slots of a stripe.
+    /// Publishes the current addresses of the hash buckets of all slots of a stripe, so that other
+    /// workers can prefetch from them. See [`Self::tell`].
     pub(super) fn publish_stripe_buckets(&self, stripe: usize) {
         if self.is_shared {
             self.publish_buckets(stripe, 0..STRIPE_SLOTS);
@@ -272,8 +277,8 @@ impl StripeAccess {
         }
     }
 
-    /// Returns a stripe's tables for prefetching on a single-worker node. Returns `None` if the
-    /// stripe never had a key or a task has parked it.
+    /// Returns a stripe's hash tables for prefetching on a single-worker node. Returns `None` if
+    /// the stripe never had a key or a suspended task keeps it locked.
     #[inline]
     fn unshared_tables(&self, stripe: usize) -> Option<&StripeTables> {
         let cell = self.directory.stripes[stripe].get().filter(|_| self.lock_set.has(stripe))?;

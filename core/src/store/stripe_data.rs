@@ -137,7 +137,8 @@ impl StripeData {
         stripe.change(sums, number, |table| table.insert(position, entry, positions))
     }
 
-    /// Rebuilds the stripe with `count` tables.
+    /// Moves a stripe's entries into `count` new hash tables: none, one for the whole stripe, or
+    /// one per slot.
     #[cold]
     fn rebuild(&mut self, StripeContext { hasher, sums }: StripeContext<'_>, count: usize) {
         self.stripe.rebuild(hasher, sums, count);
@@ -252,7 +253,8 @@ impl StripeData {
         }
     }
 
-    /// See [`super::Database::note_own_expiry`].
+    /// Records, after a write on a replica, whether the replica must delete `key` itself when it
+    /// expires. See [`super::Database::note_own_expiry`].
     pub(super) fn note_own_expiry(&mut self, sums: &StripeCounters, key: &Key<'_>, is_own: bool) {
         let expire_at = self.find(key).and_then(|(_, entry)| entry.expire_at()).filter(|_| is_own);
         if expire_at.is_some() || self.stripe.due_keys.is_some() {
@@ -262,8 +264,9 @@ impl StripeData {
         }
     }
 
-    /// This stripe's part of [`super::Database::expire_step`]. `step.removed` must be empty.
-    /// Returns `false` if the step's budget ran out before the stripe was finished.
+    /// Removes one stripe's expired keys for a step of active expiry
+    /// ([`super::Database::expire_step`]). `step.removed` must be empty. Returns `false` if the
+    /// step's budget ran out before the stripe was finished.
     pub(super) fn expire(&mut self, beside: StripeContext<'_>, step: &mut ExpiryStep) -> bool {
         let StripeContext { hasher, sums } = beside;
         let is_done = expiry_queue::expire(&mut self.stripe, hasher, sums, step);

@@ -20,19 +20,22 @@ use super::key::{Hasher, Key, Positions, compact_position, split_compact_positio
 use super::table::{SlotTable, part_with};
 use crate::slot::{STRIPE_SLOTS, Slot, slot_of};
 
-/// A compact stripe that reaches this many entries is converted to one table per slot.
+/// A compact stripe, which has one hash table for all its slots, is converted to one table per slot
+/// when it reaches this many entries.
 const COMPACT_LEN_MAX: usize = 512;
 
-/// A stripe with at most this many entries is always compact. They fit in one table even if they
-/// all have the same slot.
+/// A stripe with at most this many entries is always compact: it has one hash table for all its
+/// slots. They fit even if they all have the same slot.
 const COMPACT_LEN_ALWAYS: usize = 32;
 
 #[derive(Default)]
 pub(super) struct StripeTables {
-    /// Zero, one or [`STRIPE_SLOTS`] tables.
+    /// The stripe's hash tables: none if it is empty, one for all its slots if it has few keys, or
+    /// one per slot ([`STRIPE_SLOTS`]).
     pub(super) tables: Box<[SlotTable]>,
     pub(super) due_keys: Option<Box<ExpiryIndexes>>,
-    /// Refers to entries by table and position, so a change of form discards it.
+    /// The stripe's queue of soon-expiring keys, if active expiry has built one. It refers to
+    /// entries by hash table and position, so it is discarded when the number of tables changes.
     pub(super) expiry_queue: Option<Box<ExpiryQueue>>,
 }
 
@@ -73,7 +76,8 @@ impl StripeTables {
         self.tables.first_mut()
     }
 
-    /// The table of a key, and the key's position in it.
+    /// Returns the stripe's hash table for a key, and the key's hash position in it. Returns `None`
+    /// if the stripe has no tables.
     #[inline]
     pub(super) fn locate(&self, key: &Key<'_>) -> Option<(&SlotTable, u32)> {
         if self.is_per_slot() {
@@ -106,8 +110,8 @@ impl StripeTables {
         result
     }
 
-    /// Returns the number of tables to rebuild with before an insertion, or `None` if the current
-    /// form is sufficient.
+    /// Returns the number of hash tables that a stripe must be rebuilt with before an insertion
+    /// (one, or one per slot), or `None` if its current tables are sufficient.
     #[inline]
     pub(super) fn tables_to_grow(&self) -> Option<usize> {
         if self.is_per_slot() {
@@ -122,15 +126,16 @@ impl StripeTables {
         (is_full || is_crowded && counts.len > COMPACT_LEN_ALWAYS).then_some(STRIPE_SLOTS)
     }
 
-    /// Returns the number of tables to rebuild with for `len` entries, or `None` if the stripe
-    /// should not shrink.
+    /// Returns the smaller number of hash tables (zero or one) to rebuild a stripe of `len` entries
+    /// with, or `None` if it should not shrink.
     #[inline]
     pub(super) fn tables_to_shrink(&self, len: usize) -> Option<usize> {
         let enough = len.min(1);
         (len <= COMPACT_LEN_ALWAYS && self.tables.len() > enough).then_some(enough)
     }
 
-    /// Changes the form: moves all entries to `count` new tables.
+    /// Moves all of a stripe's entries into `count` new hash tables: none, one for the whole
+    /// stripe, or one per slot.
     pub(super) fn rebuild(&mut self, hasher: &Hasher, sums: &StripeCounters, count: usize) {
         let old =
             std::mem::replace(&mut self.tables, (0..count).map(|_| SlotTable::new()).collect());

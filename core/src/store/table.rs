@@ -14,15 +14,17 @@ use super::segment::Segment;
 use crate::keyspace::view::{below, next_random};
 use crate::maintenance::defrag::Mover;
 
-/// The maximum number of times that a range of positions is halved. Further splits would be needed
-/// only for many nearly identical hashes, which a secretly seeded hash does not produce.
+/// The maximum depth of extendible hashing: the number of times that a hash table segment's range
+/// of hashes is halved. Further splits would be needed only for many nearly identical hashes, which
+/// a secretly seeded hash does not produce.
 const DEPTH_MAX: u32 = 24;
 
-/// Two neighbouring segments are merged if together they hold at most this many entries. This is
-/// well below the size at which a segment splits.
+/// Two neighbouring segments of a hash table are merged if together they hold at most this many
+/// entries. This is well below the size at which a segment splits.
 const MERGE_LEN_MAX: usize = 1_024;
 
-/// The number of removals between two attempts to merge a segment with its buddy.
+/// The number of removals between two attempts to merge a hash table segment with its buddy, the
+/// segment that it was split from.
 const MERGE_EVERY: usize = 32;
 
 /// The hash table of one slot. This header fills an aligned half of a cache line, so reading it
@@ -33,7 +35,7 @@ pub(super) struct SlotTable(TableForm);
 const _: () = assert!(size_of::<SlotTable>() == 32);
 
 enum TableForm {
-    /// A single segment, which may be empty.
+    /// A hash table that consists of a single segment (bucket array), which may be empty.
     Single(Segment),
     Split(Box<SegmentDirectory>),
 }
@@ -46,8 +48,8 @@ pub(super) struct TableLocation {
 }
 
 struct SegmentDirectory {
-    /// Maps the leading `depth` bits of a position to an index into `parts`. Has `2^depth`
-    /// elements.
+    /// The directory of an extendible hash table: maps the leading `depth` bits of a key's hash
+    /// position to the index of its segment in `parts`. Has `2^depth` elements.
     index: Vec<u32>,
     depth: u32,
     parts: Vec<SegmentRange>,
@@ -56,15 +58,15 @@ struct SegmentDirectory {
     bucket_bytes: usize,
 }
 
-/// A segment and the range of positions that it holds: those whose leading `depth` bits equal
-/// `prefix`.
+/// A segment of an extendible hash table, and the range of key hashes (positions) that it holds:
+/// those whose leading `depth` bits equal `prefix`.
 struct SegmentRange {
     segment: Segment,
     prefix: u32,
     depth: u32,
 }
 
-/// A table's contribution to its stripe's counters.
+/// The entry and byte counts of one hash table, which are added to its stripe's counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct TableCounts {
     pub(super) len: usize,
@@ -125,7 +127,8 @@ impl SlotTable {
         }
     }
 
-    /// Calls [`Segment::find_by`] on the segment that holds `position`.
+    /// Finds the first entry whose tag matches the key hash `position` and for which `is_it`
+    /// returns `true`. See [`Segment::find_by`].
     pub(super) fn find_by(
         &self,
         position: u32,
@@ -166,7 +169,9 @@ impl SlotTable {
         }
     }
 
-    /// Calls [`OwnedEntry::overwrite_same_shape`] on the entry at `place`.
+    /// Overwrites the short string at `place` with `value` without reallocating, and sets its
+    /// access clock. Returns `false` and changes nothing if [`OwnedEntry::overwrite_same_shape`]
+    /// does not apply, for example because the lengths differ.
     #[inline]
     pub(super) fn overwrite_same_shape(
         &mut self,
@@ -243,8 +248,8 @@ impl SlotTable {
         entry
     }
 
-    /// Releases memory after removals from segment `number`: shrinks the segment, merges it, or
-    /// drops the directory.
+    /// Releases memory after removals from a hash table's segment `number`: shrinks the segment,
+    /// merges it with its neighbour, or drops the directory of segments.
     fn tidy(&mut self, number: u32, positions: Positions<'_>) {
         match &mut self.0 {
             TableForm::Single(segment) => {
@@ -294,7 +299,8 @@ impl SlotTable {
         self.segments().for_each(|segment| segment.for_each(f));
     }
 
-    /// Iterates over the eligible entries. The order is stable while the table is not modified.
+    /// Iterates over a hash table's entries, or only those with a TTL if `expiring_only`. The order
+    /// is stable while the table is not modified.
     pub(super) fn entries(&self, expiring_only: bool) -> impl Iterator<Item = EntryRef<'_>> {
         self.segments().flat_map(move |segment| segment.entries_from(0, expiring_only))
     }
@@ -338,7 +344,8 @@ impl SlotTable {
         }
     }
 
-    /// Moves the buckets of the segment that holds `position` out of sparse memory.
+    /// Reallocates the buckets of the hash table segment that holds the key hash `position`, if
+    /// that reduces fragmentation.
     pub(super) fn defragment_buckets(&mut self, position: u32, mover: &mut Mover) {
         match &mut self.0 {
             TableForm::Single(segment) => segment.defragment_buckets(mover),
@@ -349,8 +356,9 @@ impl SlotTable {
         }
     }
 
-    /// Calls [`Segment::expire`] on the segment that holds position `from`. Returns the first
-    /// position after that segment, or `None` at the end.
+    /// Removes the expired entries of the hash table segment that holds the hash position `from`,
+    /// and passes its other entries with a TTL to `keep` (see [`Segment::expire`]). Returns the
+    /// first position after that segment, or `None` at the end.
     pub(super) fn expire_segment(
         &mut self,
         from: u32,
@@ -471,20 +479,22 @@ pub(super) fn part_with(index: &mut usize, lengths: impl Iterator<Item = usize>)
 }
 
 impl SegmentRange {
-    /// Converts a table position in this part's range to a position within its segment.
+    /// Converts a key's hash position in the whole table to its position within this segment, whose
+    /// range must contain it.
     #[inline]
     fn local(&self, position: u32) -> u32 {
         position << self.depth
     }
 
-    /// Returns the smallest table position in this range that [`Self::local`] maps to `local` or
-    /// more.
+    /// Converts a hash position within this segment back to one in the whole table: the smallest
+    /// that [`Self::local`] maps to `local` or more.
     fn global(&self, local: u32) -> u32 {
         (u64::from(self.prefix) << (u32::BITS - self.depth)) as u32
             + local.div_ceil(1 << self.depth)
     }
 
-    /// Returns the first position after this part's range, or `None` for the last range.
+    /// Returns the first hash position after the range of this hash table segment, or `None` if it
+    /// is the last segment.
     fn end(&self) -> Option<u32> {
         u32::try_from((u64::from(self.prefix) + 1) << (u32::BITS - self.depth)).ok()
     }
@@ -494,7 +504,8 @@ impl SegmentRange {
         self.segment.grow(|entry| positions.of(entry.key()) << depth)
     }
 
-    /// Builds the part for the range `prefix` at `depth` from these entries.
+    /// Builds a hash table segment from `entries`, for the range of key hashes whose leading
+    /// `depth` bits equal `prefix`.
     fn of(
         entries: Vec<OwnedEntry>,
         prefix: u32,
@@ -535,7 +546,8 @@ impl SegmentDirectory {
         (number, &self.parts[number as usize])
     }
 
-    /// Calls `f` to modify a part, and updates the directory's counters.
+    /// Calls `f` to modify segment `number` of a hash table, and updates the counters in the
+    /// table's directory.
     #[inline]
     fn change<R>(&mut self, number: u32, f: impl FnOnce(&mut SegmentRange) -> R) -> R {
         let part = &mut self.parts[number as usize];
@@ -555,8 +567,9 @@ impl SegmentDirectory {
         self.bucket_bytes += segment.memory_bytes();
     }
 
-    /// Returns the index of a part, chosen in proportion to its eligible entries if `index` is
-    /// uniform below their total. `index` becomes a uniform index within that part.
+    /// Returns the index of a random hash table segment, chosen in proportion to its entries (those
+    /// with a TTL if `expiring_only`), provided that `index` is uniform below their total. `index`
+    /// becomes a uniform index within that segment.
     fn random_part(&self, index: &mut usize, expiring_only: bool, random: &mut u64) -> usize {
         // Rejection sampling takes a few attempts, unless eligible entries are rare.
         for _ in 0..self.parts.len() / 4 {
@@ -570,7 +583,8 @@ impl SegmentDirectory {
         part_with(index, self.parts.iter().map(|part| part.segment.eligible(expiring_only)))
     }
 
-    /// Splits a part into the two halves of its range.
+    /// Splits segment `number` of an extendible hash table into two, one for each half of its range
+    /// of hashes.
     fn split(&mut self, number: u32, positions: Positions<'_>) {
         let SegmentRange { prefix, depth, .. } = self.parts[number as usize];
         assert!(depth < DEPTH_MAX, "more than 64 keys share 32 bits of a hash with a secret seed");
@@ -592,7 +606,8 @@ impl SegmentDirectory {
         self.point_to(new);
     }
 
-    /// Points all index slots in the part's range to that part.
+    /// Points all directory elements of an extendible hash table that fall in the range of segment
+    /// `number` to that segment.
     fn point_to(&mut self, number: u32) {
         let SegmentRange { prefix, depth, .. } = self.parts[number as usize];
         let width = 1 << (self.depth - depth);
@@ -600,7 +615,8 @@ impl SegmentDirectory {
         self.index[first..first + width].fill(number);
     }
 
-    /// Shrinks a part's segment, or merges it with its buddy.
+    /// Shrinks segment `number` of a hash table, or merges it with its buddy, the segment that it
+    /// was split from.
     fn tidy(&mut self, number: u32, positions: Positions<'_>) {
         let mut number = number;
         let len = |directory: &SegmentDirectory| directory.parts[number as usize].segment.len();
@@ -624,9 +640,10 @@ impl SegmentDirectory {
         }
     }
 
-    /// Merges a part with its buddy, the other half of the range they were split from, and returns
-    /// the merged part's index. Returns `None` if they are too large, or if their entries are too
-    /// clustered, as happens when keys are deleted in SCAN order.
+    /// Merges segment `number` of a hash table with its buddy, the other half of the range they
+    /// were split from, and returns the merged segment's index. Returns `None` if they are too
+    /// large, or if their entries are too clustered, as happens when keys are deleted in SCAN
+    /// order.
     fn merge(&mut self, number: u32, positions: Positions<'_>) -> Option<u32> {
         let SegmentRange { prefix, depth, ref segment } = self.parts[number as usize];
         if depth == 0 {
@@ -660,7 +677,8 @@ impl SegmentDirectory {
         Some(merged)
     }
 
-    /// Halves the index repeatedly while no part needs its full depth.
+    /// Halves the directory of an extendible hash table repeatedly, while no segment needs its full
+    /// depth.
     fn narrow(&mut self) {
         while self.depth > 0 && self.index.chunks_exact(2).all(|pair| pair[0] == pair[1]) {
             self.index = self.index.chunks_exact(2).map(|pair| pair[0]).collect();

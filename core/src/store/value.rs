@@ -13,7 +13,8 @@ pub(super) const EMBSTR_BYTES_MAX: usize = 44;
 #[derive(Clone, Copy, Debug)]
 pub enum Value<'a> {
     String(StringValue<'a>),
-    /// A packed collection. It is never empty, except during an edit.
+    /// A small collection packed as a listpack or an intset. It is never empty, except during an
+    /// edit.
     Packed(Packing, &'a [u8]),
     List(&'a List),
     Set(&'a Set),
@@ -83,7 +84,7 @@ impl Packing {
     }
 }
 
-/// A collection that is not packed.
+/// A collection in its large representation, as opposed to a listpack or an intset.
 #[derive(Clone, Debug)]
 pub enum LargeValue {
     List(Box<List>),

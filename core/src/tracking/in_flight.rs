@@ -11,12 +11,14 @@ thread_local! {
     static BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
-/// A guard that counts a number of bytes as pending invalidations until it is dropped.
+/// A guard that counts a number of bytes as unsent client-side caching invalidations, which are
+/// exempt from `maxmemory`, until it is dropped.
 #[derive(Debug, Default)]
 pub struct InFlightBytes(usize);
 
 impl InFlightBytes {
-    /// Returns the bytes that this thread has added to the count, minus those it has removed.
+    /// Returns the bytes of unsent client-side caching invalidations that this thread has added,
+    /// minus those it has removed. Only the sum over all workers is meaningful.
     pub fn thread_bytes() -> isize {
         BYTES.get()
     }

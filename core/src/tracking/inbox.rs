@@ -11,8 +11,9 @@ use crate::tracking::notices::{ConnectionAddress, IterationId, Notice, Notices};
 
 pub struct Inbox {
     pub address: ConnectionAddress,
-    /// Set while there is something to drain. It is written under the mutex. A reader that locks
-    /// the key's stripe after the writer is guaranteed to see it set.
+    /// Set while a connection's inbox has client-side caching invalidations to drain. It is written
+    /// under the mutex. A reader that locks the key's stripe after the writer is guaranteed to see
+    /// it set.
     has_news: AtomicBool,
     state: Mutex<InboxState>,
 }
@@ -20,7 +21,8 @@ pub struct Inbox {
 #[derive(Default)]
 struct InboxState {
     due: Notices,
-    /// Notices that must wait for a pending reply. See [`Inbox::hold`].
+    /// Client-side caching invalidations that must not be sent before the connection's pending
+    /// reply, or `None` if none are being held back. See [`Inbox::hold`].
     held: Option<Notices>,
     last_iteration: Option<IterationId>,
     is_closed: bool,
@@ -28,8 +30,9 @@ struct InboxState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PostOutcome {
-    /// The sender must wake the connection at the end of its event loop iteration. Returned again
-    /// if another worker has posted in between.
+    /// The invalidation is the first that the sending worker posted to this connection in its
+    /// current event loop iteration, so it must wake the connection when the iteration ends.
+    /// Returned again if another worker has posted in between.
     FirstOfIteration,
     OneMore,
     Closed,
@@ -40,14 +43,15 @@ impl Inbox {
         Inbox { address, has_news: AtomicBool::new(false), state: Mutex::default() }
     }
 
-    /// Whether [`Inbox::take_all`] needs to be called.
+    /// Whether the connection has client-side caching invalidations to take with
+    /// [`Inbox::take_all`].
     #[inline]
     pub fn has_news(&self) -> bool {
         self.has_news.load(Relaxed)
     }
 
-    /// Holds back later notices until a pending reply is written. Call it when a command whose
-    /// reply is deferred has locked its keys.
+    /// Holds back a connection's later client-side caching invalidations until its pending reply is
+    /// written. Call it when a command whose reply is deferred has locked its keys.
     pub fn hold(&self) {
         let mut state = self.lock();
         state.release();
@@ -55,12 +59,14 @@ impl Inbox {
         self.has_news.store(true, Relaxed);
     }
 
-    /// Takes the notices that may be sent before the pending reply.
+    /// Takes the client-side caching invalidations that may be sent before the connection's pending
+    /// reply.
     pub fn take_due(&self) -> Notices {
         std::mem::take(&mut self.lock().due)
     }
 
-    /// Takes all notices, including those held back. Call it only when no reply is pending.
+    /// Takes all of a connection's client-side caching invalidations, including those held back for
+    /// a reply. Call it only when no reply is pending.
     pub fn take_all(&self) -> Notices {
         let mut state = self.lock();
         state.release();
@@ -82,7 +88,8 @@ impl Inbox {
         }
     }
 
-    /// Closes the inbox. Returns whether it contained notices redirected from other connections.
+    /// Closes a connection's inbox of client-side caching invalidations. Returns whether it
+    /// contained any that other connections had redirected to it.
     pub(super) fn close(&self) -> bool {
         self.lock().is_closed = true;
         self.take_all().iter().any(|notice| notice.is_redirected)

@@ -51,40 +51,43 @@ use table::{EvictionCursor, PARTS, TrackingTable};
 pub use trackers::Tracker;
 use trackers::{NoticeSender, Trackers};
 
-/// The tracking state that all workers of a node share.
+/// The client-side caching (CLIENT TRACKING) state that all workers of a node share.
 #[derive(Default)]
 pub struct SharedTracking {
     table: TrackingTable,
     trackers: Trackers,
 }
 
-/// One worker's handle to the shared tracking state.
+/// One worker's handle to the node's shared client-side caching (CLIENT TRACKING) state.
 pub struct Tracking {
     shared: Arc<SharedTracking>,
     sender: NoticeSender,
-    /// The net number of names that this worker has added to the table since it last updated the
-    /// shared count. Batching keeps reads from contending on one counter.
+    /// The net number of keys that this worker has added to the client-side caching tracking table
+    /// since it last updated the shared count. Batching keeps reads from contending on one counter.
     uncounted: isize,
     /// `tracking-table-max-keys`. 0 means no limit.
     keys_max: usize,
-    /// The table may still exceed its limit, so eviction must continue.
+    /// Whether the client-side caching tracking table may still exceed `tracking-table-max-keys`,
+    /// so that more tracked keys must be invalidated and removed.
     is_over_limit: bool,
     eviction: EvictionCursor,
-    /// The ended trackers that are being removed from the table, and the next partition to sweep.
+    /// The IDs of former CLIENT TRACKING clients that are being removed from the tracking table,
+    /// and the table's next partition to remove them from.
     sweep: (readers::RetiredTrackers, usize),
 }
 
-/// Tracking statistics for INFO.
+/// The client-side caching (CLIENT TRACKING) statistics for INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrackingStats {
     pub clients: usize,
     pub keys: usize,
-    /// The number of (key, reader) pairs.
+    /// The number of (key, client) pairs in the client-side caching tracking table
+    /// (`tracking_total_items` in INFO).
     pub items: usize,
     pub prefixes: usize,
 }
 
-/// Managing trackers.
+/// Registering and removing trackers: the clients that have CLIENT TRACKING enabled.
 impl Tracking {
     pub fn new(shared: Arc<SharedTracking>, worker: usize) -> Tracking {
         Tracking {
@@ -105,20 +108,20 @@ impl Tracking {
         self.shared.trackers.count() > 0
     }
 
-    /// Adds a tracker and returns its ID. If `id` is given, replaces that tracker but keeps its
-    /// keys and prefixes.
+    /// Registers a client that has enabled CLIENT TRACKING, and returns its tracker ID. If `id` is
+    /// given, replaces that registration but keeps its tracked keys and prefixes.
     pub fn register(&self, id: Option<TrackerId>, tracker: Tracker) -> TrackerId {
         self.shared.trackers.register(id, tracker)
     }
 
-    /// Subscribes a broadcast-mode tracker to all keys that start with `prefix`. Returns the node's
-    /// shared copy of the prefix.
+    /// Subscribes a client in CLIENT TRACKING's BCAST mode to invalidations for all keys that start
+    /// with `prefix`. Returns the node's shared copy of the prefix.
     pub fn add_prefix(&self, id: TrackerId, prefix: &[u8]) -> Arc<[u8]> {
         self.shared.trackers.write().prefixes.add(prefix, id)
     }
 
-    /// Ends a tracker, so that it gets no more notices. [`Tracking::sweep`] later removes it from
-    /// the table.
+    /// Ends CLIENT TRACKING for a client, so that it gets no more invalidations.
+    /// [`Tracking::sweep`] later removes it from the tracking table.
     pub fn end(&self, options: &TrackingOptions) {
         // Take the lock once per prefix, because writes wait for it.
         for prefix in &options.prefixes {
@@ -127,8 +130,8 @@ impl Tracking {
         self.shared.trackers.end(options.id);
     }
 
-    /// Updates a tracker's ACL user. If it may have lost access to a key, its whole cache is
-    /// flushed, because it must no longer be sent that key's name.
+    /// Updates the ACL user of a client with CLIENT TRACKING. If it may have lost access to a key,
+    /// it is told to flush its whole cache, because it must no longer be sent that key's name.
     pub fn set_user(&mut self, id: TrackerId, user: &Arc<crate::acl::User>) {
         let mut registry = self.shared.trackers.write();
         let Some(tracker) = registry.get_mut(id) else { return };
@@ -138,8 +141,8 @@ impl Tracking {
         }
     }
 
-    /// Closes a connection's inbox. If that discards redirected notices, the trackers that redirect
-    /// to it are notified.
+    /// Closes a connection's inbox of client-side caching invalidations. If that discards
+    /// redirected invalidations, the clients that redirect to the connection are notified.
     pub fn close(&mut self, inbox: &Inbox) {
         if inbox.close() {
             let is_there =
@@ -160,7 +163,8 @@ impl Tracking {
     }
 }
 
-/// Operations on keys. The caller must have locked their stripes, except when prefetching.
+/// Client-side caching operations on keys: recording reads and sending invalidations. The caller
+/// must have locked the keys' stripes, except when prefetching.
 impl Tracking {
     /// Prefetches a key's position in the tracking table. Uses only the key's slot and hash.
     #[inline]
@@ -168,14 +172,15 @@ impl Tracking {
         self.shared.table.prefetch_entry(key);
     }
 
-    /// The second prefetch stage: loads the names and readers of the table entries for a batch of
-    /// keys.
+    /// The second stage of prefetching from the client-side caching tracking table: loads the
+    /// stored names and reader sets of a batch of keys into the CPU cache.
     #[inline]
     pub fn prefetch_found<'k>(&self, keys: impl Iterator<Item = Key<'k>> + Clone) {
         self.shared.table.prefetch_found(keys);
     }
 
-    /// Records that a tracker has read `key`, whether or not the key exists.
+    /// Records in the client-side caching tracking table that client `id` has read `key`, whether
+    /// or not the key exists.
     #[inline]
     pub fn remember(&mut self, key: &Key, id: TrackerId) {
         match self.shared.table.with_part_of(key, |part| part.insert(key, id)) {
@@ -202,18 +207,21 @@ impl Tracking {
         self.sender.broadcast(&registry, database, key.bytes, spared);
     }
 
-    /// Clears the table and tells all trackers to flush their caches.
+    /// Clears the client-side caching tracking table, and tells all tracking clients to flush their
+    /// caches.
     pub fn invalidate_all(&mut self) {
         self.uncounted -= self.shared.table.clear() as isize;
         self.shared.trackers.read().all().for_each(|tracker| self.sender.flush(tracker));
     }
 }
 
-/// Maintenance. It needs no stripe locks: notices are posted under the partition's mutex, so a
-/// write that finds a name missing is ordered after them.
+/// Maintenance of the client-side caching tracking table. It needs no stripe locks: invalidations
+/// are posted under the mutex of the table's partition, so a write that finds a key missing from
+/// the table is ordered after them.
 impl Tracking {
-    /// Invalidates the tracked keys of slots that have left this node, in one partition of the
-    /// table (see [`parts_of`]). The node will not see writes to them any more.
+    /// Sends client-side caching invalidations for the tracked keys of slots that have left this
+    /// node, in partition `part` of the tracking table (see [`parts_of`]). The node will not see
+    /// writes to them any more.
     pub fn invalidate_slots(&mut self, part: usize, has_left: impl Fn(Slot) -> bool) {
         let SharedTracking { table, trackers } = &*self.shared;
         let removed = table.with_part(part, |part| {
@@ -235,7 +243,9 @@ impl Tracking {
         registry.all().filter(|it| it.is_broadcast).for_each(|it| self.sender.flush(it));
     }
 
-    /// Whether [`Tracking::end_iteration`] needs to be called.
+    /// Whether client-side caching has work for [`Tracking::end_iteration`] at the end of this
+    /// event loop iteration: connections to wake, or the tracking table's size to update or
+    /// enforce.
     #[inline]
     pub fn has_work(&self) -> bool {
         self.sender.has_posted() || self.uncounted != 0 || self.is_over_limit
@@ -246,8 +256,9 @@ impl Tracking {
         self.enforce_limit();
     }
 
-    /// Invalidates random keys while the table exceeds its limit. One call removes at most as many
-    /// as this worker added since the last call, plus a fixed number.
+    /// Invalidates and removes random tracked keys while the client-side caching tracking table
+    /// exceeds `tracking-table-max-keys`. One call removes at most as many as this worker added
+    /// since the last call, plus a fixed number.
     fn enforce_limit(&mut self) {
         const EVICTIONS_PER_ITERATION: usize = 500;
         let SharedTracking { table, trackers } = &*self.shared;
@@ -260,16 +271,16 @@ impl Tracking {
         self.is_over_limit = evicted == budget;
     }
 
-    /// Enforces the table's size limit at the end of an event loop iteration. Returns the
-    /// connections that this worker has posted to since the last call, sorted. The caller must wake
-    /// them.
+    /// Enforces `tracking-table-max-keys` at the end of an event loop iteration. Returns the
+    /// connections that this worker has posted invalidations to since the last call, sorted. The
+    /// caller must wake them.
     pub fn end_iteration(&mut self) -> Vec<ConnectionAddress> {
         self.enforce_limit();
         self.sender.end_iteration()
     }
 
-    /// Removes ended trackers from the next few partitions of the table, and frees their IDs after
-    /// the last partition. Only one worker may call this, periodically.
+    /// Removes former CLIENT TRACKING clients from the next few partitions of the tracking table,
+    /// and frees their IDs after the last partition. Only one worker may call this, periodically.
     pub fn sweep(&mut self) {
         const PARTS_AT_A_TIME: usize = PARTS / 32;
         let (SharedTracking { table, trackers }, (retired, next)) =

@@ -31,8 +31,9 @@ fn news(inbox: &Inbox) -> Vec<u8> {
     if inbox.has_news() { changes(inbox.take_all()) } else { Vec::new() }
 }
 
-/// Checks that a reply is preceded by the notices of exactly the writes it has seen. `read` returns
-/// the value and the notices sent before it. The mutex models the stripe lock.
+/// Checks that a reply is preceded by the client-side caching invalidations of exactly the writes
+/// it has seen. `read` returns the value and the invalidations sent before it. The mutex models the
+/// stripe lock.
 fn check(read: fn(&Mutex<u8>, &Inbox) -> (u8, Vec<u8>)) {
     loom::model(move || {
         let shared = Arc::new((Mutex::new(0), Inbox::new(ADDRESS)));

@@ -11,15 +11,18 @@ use crate::store::{prefetch, same_bytes};
 pub(super) struct NameBuffer {
     model: Box<[u8]>,
     bytes: Vec<u8>,
-    /// The bytes that released names still occupy in the buffer.
+    /// The bytes that removed key names still occupy in the tracking table's name buffer, until it
+    /// is compacted.
     unused_bytes: usize,
 }
 
-/// The offset of a name in the buffer.
+/// The offset of a key name in the buffer that stores the names for one partition of the
+/// client-side caching tracking table.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NameOffset(u32);
 
-/// The error returned when another name would grow the buffer beyond 4 GiB.
+/// The error returned when another key name would grow a name buffer of the client-side caching
+/// tracking table beyond 4 GiB.
 #[derive(Debug)]
 pub(super) struct NameBufferFull;
 
@@ -62,21 +65,22 @@ impl NameBuffer {
         buffer
     }
 
-    /// Prefetches the name at `at`, or for `None` the end of the buffer, where the next name will
-    /// go.
+    /// Prefetches the key name at `at` in the tracking table's name buffer, or for `None` the end
+    /// of the buffer, where the next name will go.
     #[inline]
     pub fn prefetch(&self, at: Option<NameOffset>) {
         prefetch(self.model.as_ptr());
         prefetch(self.bytes.as_ptr().wrapping_add(at.map_or(self.bytes.len(), |at| at.0 as usize)));
     }
 
-    /// Marks a name as unused. It stays readable until [`NameBuffer::compact`].
+    /// Marks a key name in the tracking table's name buffer as unused. It stays readable until
+    /// [`NameBuffer::compact`].
     pub fn release(&mut self, at: NameOffset) {
         self.unused_bytes += stored_bytes(self.pieces(at)[1]);
     }
 
-    /// Reclaims the space of released names, if they occupy more than a third of the buffer. `used`
-    /// must yield the offsets of all live names, which are updated.
+    /// Reclaims the space of released key names in the tracking table's name buffer, if they occupy
+    /// more than a third of it. `used` must yield the offsets of all live names, which are updated.
     pub fn compact<'n>(&mut self, used: impl Iterator<Item = &'n mut NameOffset>) {
         if self.unused_bytes <= self.bytes.len() / 3 {
             return;

@@ -42,14 +42,15 @@ pub(super) struct Notice<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoticeKind {
-    /// Invalidates a key that the tracker has read.
+    /// A client-side caching invalidation for one key that the client has read.
     Key,
-    /// Invalidates a key that matches a broadcast prefix. Notices with the same event loop
-    /// iteration and prefix are combined into one message.
+    /// A client-side caching invalidation for a key that matches a BCAST prefix of `prefix_bytes`
+    /// bytes. Those with the same event loop iteration and prefix are combined into one message.
     Broadcast { iteration: IterationId, database: usize, prefix_bytes: usize },
-    /// Invalidates all keys.
+    /// A client-side caching invalidation of all keys: the client must flush its cache.
     Flush,
-    /// The connection to which the tracker redirects has closed.
+    /// Tells a CLIENT TRACKING client that `client`, the connection to which it redirects its
+    /// invalidations, has closed.
     RedirectBroken { client: u64 },
 }
 
@@ -72,26 +73,28 @@ impl Notices {
         self.list.is_empty()
     }
 
-    /// Returns the approximate size of the messages for these notices, in bytes.
+    /// Returns the approximate size of the messages for these pending client-side caching
+    /// invalidations, in bytes.
     pub fn bytes(&self) -> usize {
         self.names.len() + size_of_val(&self.list[..])
     }
 
-    /// Replaces all notices with a single flush.
+    /// Replaces all pending client-side caching invalidations with a single one that flushes the
+    /// client's whole cache.
     pub fn collapse(&mut self) {
         let is_redirected = self.list.iter().any(|it| it.is_redirected);
         *self = Notices::default();
         self.push(Notice { kind: NoticeKind::Flush, name: b"", is_redirected });
     }
 
-    /// Whether a notice reports that `client`, the target of this connection's redirect, has
-    /// disconnected.
+    /// Whether one of the pending CLIENT TRACKING notices reports that `client`, the target of this
+    /// connection's REDIRECT, has disconnected.
     pub fn reports_closed_redirect(&self, client: u64) -> bool {
         self.list.iter().any(|it| it.kind == NoticeKind::RedirectBroken { client })
     }
 
-    /// Encodes the notices as messages for a session. A key that the session's user may not read is
-    /// sent as a flush.
+    /// Encodes pending client-side caching invalidations as messages for a session. A key that the
+    /// session's user may not read is sent as a flush of the whole cache.
     pub fn write(&self, session: &Session, out: &mut Vec<u8>) {
         let reply = &mut Reply::new(out, session.protocol);
         let may_read = |name: &[u8], database| {
@@ -159,8 +162,8 @@ impl NoticeKind {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct BroadcastKey<'a> {
-    /// A sort key: the first eight bytes after the common prefix of all names. Comparing whole
-    /// names would dominate the cost of a broadcast.
+    /// A sort key for the key names in a BCAST invalidation: the first eight bytes after the prefix
+    /// that all names share. Comparing whole names would dominate the cost of a broadcast.
     head: u64,
     name: &'a [u8],
     prefix_bytes: usize,

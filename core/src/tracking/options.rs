@@ -13,16 +13,19 @@ use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::text::number;
 
-/// Selects the keys for which a tracker receives invalidations.
+/// The mode of CLIENT TRACKING, which selects the keys for which the client receives invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrackingMode {
-    /// All keys that the client has read.
+    /// The default mode of CLIENT TRACKING: invalidations for all keys that the client has read.
     Default,
-    /// Only keys read directly after CLIENT CACHING YES.
+    /// The OPTIN mode of CLIENT TRACKING: invalidations only for keys read directly after CLIENT
+    /// CACHING YES.
     OptIn,
-    /// All keys that the client has read, except directly after CLIENT CACHING NO.
+    /// The OPTOUT mode of CLIENT TRACKING: invalidations for all keys that the client has read,
+    /// except directly after CLIENT CACHING NO.
     OptOut,
-    /// All keys that match one of the client's prefixes.
+    /// The BCAST mode of CLIENT TRACKING: invalidations for all keys that match one of the client's
+    /// prefixes.
     Broadcast,
 }
 
@@ -39,8 +42,8 @@ pub struct TrackingOptions {
 }
 
 impl TrackingOptions {
-    /// Returns the memory use in bytes. Excludes the prefix strings, which are shared between
-    /// clients.
+    /// Returns the memory use of a client's CLIENT TRACKING settings, in bytes. Excludes the prefix
+    /// strings, which are shared between clients.
     pub fn memory_bytes(&self) -> usize {
         size_of::<TrackingOptions>()
             + self.prefixes.len() * (size_of::<Arc<[u8]>>() + size_of::<TrackerId>())
@@ -85,8 +88,8 @@ impl<'a> TrackingRequest<'a> {
         Ok(request)
     }
 
-    /// Returns the requested mode. Fails if the options conflict with each other or with the
-    /// session's `current` settings.
+    /// Returns the mode that a CLIENT TRACKING command requests. Fails if its options conflict with
+    /// each other or with the session's `current` settings.
     pub fn mode(&self, current: Option<&TrackingOptions>) -> Result<TrackingMode, Error> {
         let cannot_switch = |what| {
             Err(Error::text(format!(

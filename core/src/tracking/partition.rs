@@ -10,11 +10,13 @@ use crate::store::{DropSome, Key, prefetch};
 
 #[derive(Debug, Default)]
 pub(super) struct TablePartition {
-    /// The table's cells. At most four fifths are occupied.
+    /// The cells of the open-addressing hash table in one partition of the client-side caching
+    /// tracking table. At most four fifths are occupied.
     places: Vec<PartitionCell>,
     names: NameBuffer,
     len: usize,
-    /// The total number of readers over all entries.
+    /// The number of (key, client) pairs in one partition of the client-side caching tracking
+    /// table.
     items: usize,
 }
 
@@ -23,7 +25,8 @@ const _: () = assert!(size_of::<PartitionCell>() == 24);
 
 #[derive(Debug)]
 pub(super) struct Entry {
-    /// The key's [`Key::position`].
+    /// The upper 32 bits of a tracked key's hash ([`Key::position`]), which determine its cell in
+    /// the tracking table.
     position: u32,
     name: NameOffset,
     readers: Readers,
@@ -56,8 +59,8 @@ impl TablePartition {
         &self.places
     }
 
-    /// Prefetches the name of the entry at `position`. Returns whether
-    /// [`TablePartition::prefetch_readers`] is worth calling afterwards.
+    /// Prefetches the stored key name of the tracking table entry with the hash `position`. Returns
+    /// whether [`TablePartition::prefetch_readers`] is worth calling afterwards.
     #[inline]
     pub fn prefetch_name(&self, position: u32) -> bool {
         let entry = self.probe(position, |_| true).map(|(_, entry)| entry);
@@ -69,7 +72,8 @@ impl TablePartition {
         self.probe(position, |_| true).inspect(|(_, entry)| entry.readers.prefetch_words());
     }
 
-    /// Adds `id` to the readers of `key`. Returns whether the key is new to the table.
+    /// Records that the tracking client `id` has read `key`. Returns whether the key is new to the
+    /// tracking table.
     #[inline]
     pub fn insert(&mut self, key: &Key, id: TrackerId) -> Result<bool, NameBufferFull> {
         match self.find(key).and_then(|at| self.places[at].as_mut()) {
@@ -87,9 +91,10 @@ impl TablePartition {
         Some(entry.readers)
     }
 
-    /// Removes `count` uniformly random entries and passes each to `evicted`. The table must have
-    /// that many. It retries on an empty cell, because taking the next entry instead would cluster
-    /// the remaining ones into ever longer runs.
+    /// Removes `count` uniformly random keys from a partition of the tracking table, and passes
+    /// each with its readers to `evicted`. The partition must have that many. It retries on an
+    /// empty cell, because taking the next entry instead would cluster the remaining ones into ever
+    /// longer runs.
     pub fn evict(
         &mut self,
         count: usize,
@@ -112,14 +117,15 @@ impl TablePartition {
         self.shrink_if_sparse();
     }
 
-    /// Removes the entries for which `goes` returns `true`, and returns their number.
+    /// Removes the keys for which `goes` returns `true` from a partition of the client-side caching
+    /// tracking table, and returns their number.
     pub fn remove_if(&mut self, mut goes: impl FnMut(&[u8], &Readers) -> bool) -> usize {
         let mut buffer = Vec::new();
         self.retain(|names, entry| !goes(names.get(entry.name, &mut buffer), &entry.readers))
     }
 
-    /// Removes the retired trackers from all entries. Returns the number of entries that were
-    /// removed because no reader was left.
+    /// Removes former CLIENT TRACKING clients from the readers of all keys in a partition of the
+    /// tracking table. Returns the number of keys that were removed because no reader was left.
     pub fn remove_readers(&mut self, retired: &RetiredTrackers) -> usize {
         self.retain(|_, entry| entry.readers.remove_retired(retired))
     }
@@ -187,8 +193,8 @@ impl TablePartition {
         self.places[at] = Some(entry);
     }
 
-    /// Removes the entry in cell `gap`, if any, and shifts later entries back. Its name stays
-    /// readable until the next compaction.
+    /// Removes the tracking table entry in cell `gap`, if any, and shifts the later entries of its
+    /// probe sequence back. Its key name stays readable until the next compaction.
     fn take(&mut self, mut gap: usize) -> Option<Entry> {
         let taken = self.places[gap].take()?;
         let mut at = self.after(gap);
@@ -240,8 +246,8 @@ mod tests {
 
     use super::*;
 
-    /// Creates a key with one of few positions, some at the very end, so that names collide and
-    /// runs wrap around.
+    /// Creates a test key with one of only a few hash values, some at the end of the hash table, so
+    /// that keys collide and probe sequences wrap around.
     fn key(bytes: &[u8]) -> Key<'_> {
         let hash = u64::MAX - (bytes.len() as u64 % 7) * (u64::MAX / 9);
         Key { bytes, slot: Default::default(), hash }

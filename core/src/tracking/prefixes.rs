@@ -35,8 +35,8 @@ impl Prefixes {
         self.by_length.values().map(HashMap::len).sum()
     }
 
-    /// Iterates over the trackers that subscribed to a prefix of `name`, each with that prefix's
-    /// length.
+    /// Iterates over the clients in CLIENT TRACKING's BCAST mode that subscribed to a prefix of the
+    /// key `name`, each with that prefix's length.
     pub fn matching(&self, name: &[u8]) -> impl Iterator<Item = (TrackerId, usize)> {
         self.by_length.range(..=name.len()).flat_map(move |(&length, all)| {
             all.get(&name[..length]).into_iter().flatten().map(move |id| (*id, length))

@@ -45,9 +45,12 @@ impl Word {
 
 #[derive(Debug)]
 pub(super) enum Readers {
-    /// The fields of a [`Word`], inlined so that the enum's tag fits in the padding.
+    /// The tracking clients that have read a key, when their IDs fit one bitmap word: bit `i`
+    /// stands for index `64 * number + i`. These are the fields of a [`Word`], inlined so that the
+    /// enum's tag fits in the padding.
     OneWord { number: u32, bits: u64 },
-    /// Several words, sorted by `number`.
+    /// The tracking clients that have read a key, as a sparse bitmap of their IDs: several 64-bit
+    /// words, sorted by word number.
     #[expect(clippy::box_collection, reason = "one pointer keeps an entry of the table small")]
     Words(Box<Vec<Word>>),
 }
@@ -58,7 +61,8 @@ impl Readers {
         Readers::OneWord { number, bits }
     }
 
-    /// Adds a reader. Returns `false` if it was already in the set.
+    /// Adds a tracking client to the set of those that have read a key. Returns `false` if it was
+    /// already in the set.
     #[inline]
     pub fn insert(&mut self, id: TrackerId) -> bool {
         let new = id.word();
@@ -80,7 +84,8 @@ impl Readers {
         true
     }
 
-    /// Removes the retired trackers. Returns `false` if no reader is left.
+    /// Removes former CLIENT TRACKING clients from the set of those that have read a key. Returns
+    /// `false` if the set is now empty.
     pub fn remove_retired(&mut self, retired: &RetiredTrackers) -> bool {
         let clear = |number: u32, bits: &mut u64| {
             *bits &= !retired.0.get(number as usize).unwrap_or(&0);
@@ -103,8 +108,8 @@ impl Readers {
         self.words().flat_map(Word::ids)
     }
 
-    /// Prefetches the boxed vector, if there is one. Returns `true` if so, in which case
-    /// [`Readers::prefetch_words`] should follow.
+    /// Prefetches the boxed vector of a tracked key's reader bitmap, if it has one. Returns `true`
+    /// if so, in which case [`Readers::prefetch_words`] should follow.
     #[inline]
     pub fn prefetch(&self) -> bool {
         let Readers::Words(words) = self else { return false };
@@ -129,7 +134,8 @@ impl Readers {
     }
 }
 
-/// The IDs of ended trackers that may still be listed as readers in the table.
+/// A bitmap of the IDs of former CLIENT TRACKING clients, which the tracking table may still list
+/// as readers of keys.
 #[derive(Debug, Default)]
 pub(super) struct RetiredTrackers(Vec<u64>);
 

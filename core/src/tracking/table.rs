@@ -18,14 +18,16 @@ use crate::store::{Key, garbage, prefetch_to_write};
 pub(super) const PARTS: usize = STRIPES;
 const PARTS_OF_STRIPE: usize = 16;
 
-/// The tracking table. It is cache-line aligned, because most event loop iterations write `keys`.
+/// The client-side caching tracking table, which maps keys to the clients that have read them. It
+/// is cache-line aligned, because most event loop iterations write its key count.
 #[repr(align(64))]
 pub(super) struct TrackingTable {
-    /// The number of keys, as of each worker's last event loop iteration.
+    /// The number of keys in the client-side caching tracking table, as of each worker's last event
+    /// loop iteration.
     keys: AtomicIsize,
     parts: [Locked; PARTS],
-    /// The address and length of each partition's cells, for prefetching without the mutex. They
-    /// rarely change.
+    /// The address and length of the cell array of each partition of the tracking table, for
+    /// prefetching without the partition's mutex. They rarely change.
     whereabouts: [(AtomicUsize, AtomicUsize); PARTS],
 }
 
@@ -33,10 +35,12 @@ pub(super) struct TrackingTable {
 #[repr(align(128))]
 struct Locked(Mutex<TablePartition>);
 
-/// The point at which a worker continues to evict from the tracking table.
+/// The point at which a worker continues to remove keys from the tracking table when it exceeds
+/// `tracking-table-max-keys`.
 pub(super) struct EvictionCursor {
     part: usize,
-    /// The number of keys evicted from the current partition.
+    /// The number of keys removed from the tracking table's current partition to enforce
+    /// `tracking-table-max-keys`.
     evicted: usize,
     random: u64,
 }
@@ -47,7 +51,8 @@ impl EvictionCursor {
     }
 }
 
-/// Returns the partitions that hold the keys of these stripes.
+/// Returns the partitions of the client-side caching tracking table that hold the keys of these
+/// stripes.
 pub fn parts_of(stripes: &NumberSet) -> NumberSet {
     stripes
         .iter()
@@ -108,8 +113,8 @@ impl TrackingTable {
         }
     }
 
-    /// Empties the table and returns the number of keys it had. Their memory is freed
-    /// incrementally.
+    /// Empties the client-side caching tracking table and returns the number of keys it had. Their
+    /// memory is freed incrementally.
     pub fn clear(&self) -> usize {
         let clear = |number| {
             let part = self.with_part(number, std::mem::take);
@@ -132,8 +137,9 @@ impl TrackingTable {
         }
     }
 
-    /// Evicts up to `budget` of the keys that exceed `keys_max`, and returns their number. The
-    /// shared key count is already reduced by it.
+    /// Removes up to `budget` of the keys by which the tracking table exceeds `keys_max`
+    /// (`tracking-table-max-keys`), passes each with its readers to `evicted`, and returns their
+    /// number. The shared key count is already reduced by it.
     pub fn evict(
         &self,
         keys_max: usize,
@@ -141,8 +147,9 @@ impl TrackingTable {
         cursor: &mut EvictionCursor,
         mut evicted: impl FnMut(&[u8], &Readers),
     ) -> usize {
-        /// Each partition loses one in this many of its keys before the next one's turn, so that
-        /// all keys are equally likely to be evicted.
+        /// When `tracking-table-max-keys` is enforced, each partition of the tracking table loses
+        /// one in this many of its keys before the next one's turn, so that all keys are equally
+        /// likely to be removed.
         const SHARE: usize = 64;
         let excess = |keys: isize| (keys.max(0) as usize).saturating_sub(keys_max).min(budget);
         // Reduce the count first, or two workers would evict for the same excess.

@@ -19,9 +19,10 @@ use crate::acl::User;
 /// The shared record of a client that has tracking enabled.
 pub struct Tracker {
     pub user: Arc<User>,
-    /// The inbox of the client's own connection.
+    /// The queue of pending invalidation messages for a tracking client's own connection.
     pub inbox: Arc<Inbox>,
-    /// The inbox of the connection that receives the invalidations instead (REDIRECT).
+    /// The invalidation queue of the connection named by CLIENT TRACKING's REDIRECT option, or
+    /// `None` if the client receives its invalidations itself.
     pub redirect: Option<Arc<Inbox>>,
     pub no_loop: bool,
     pub is_broadcast: bool,
@@ -36,15 +37,16 @@ pub(super) struct Trackers {
 #[derive(Default)]
 pub(super) struct Registry {
     by_id: Vec<Option<Tracker>>,
-    /// Unused IDs. The lowest is reused first, which keeps the bitmaps of readers short.
+    /// The unused IDs for CLIENT TRACKING clients. The lowest is reused first, which keeps the
+    /// bitmaps of each key's readers short.
     free: BTreeSet<TrackerId>,
     retired: RetiredTrackers,
     pub prefixes: Prefixes,
 }
 
 impl Trackers {
-    /// Returns the number of trackers. A relaxed load is enough: a writer locks the key's stripe
-    /// after the tracker's read did, so it sees that tracker counted.
+    /// Returns the number of clients with CLIENT TRACKING enabled. A relaxed load is enough: a
+    /// writer locks the key's stripe after the client's read did, so it sees that client counted.
     #[inline]
     pub fn count(&self) -> usize {
         self.count.load(Relaxed)
@@ -79,7 +81,8 @@ impl Trackers {
 }
 
 impl Registry {
-    /// Returns the tracker with this ID, or `None` if it has ended.
+    /// Returns the record of the CLIENT TRACKING client with this ID, or `None` if its tracking has
+    /// ended.
     pub fn get(&self, id: TrackerId) -> Option<&Tracker> {
         self.by_id[id.index()].as_ref()
     }
@@ -100,14 +103,16 @@ impl Registry {
         std::mem::take(&mut self.retired)
     }
 
-    /// Makes retired IDs available for reuse. The table must no longer contain them.
+    /// Makes the IDs of former CLIENT TRACKING clients available for reuse. The tracking table must
+    /// no longer contain them.
     pub fn free(&mut self, retired: RetiredTrackers) {
         self.free.extend(retired.iter());
     }
 }
 
-/// Posts one worker's notices to inboxes. It checks the tracker's permissions; those of the
-/// receiving connection are checked when the notice is written.
+/// Posts one worker's client-side caching invalidations to the inboxes of connections. It checks
+/// the tracking client's ACL permissions; those of the receiving connection are checked when the
+/// message is written.
 pub(super) struct NoticeSender {
     iteration: IterationId,
     receivers: BTreeSet<ConnectionAddress>,
@@ -118,8 +123,9 @@ impl NoticeSender {
         NoticeSender { iteration: IterationId::first_of(worker), receivers: BTreeSet::new() }
     }
 
-    /// Posts an invalidation of `name` to its readers. Skips a reader that has since lost
-    /// permission for the key, because its cache was flushed at that time.
+    /// Posts an invalidation of the key `name` to the tracking clients that have read it. Skips a
+    /// client that has since lost permission for the key, because its cache was flushed at that
+    /// time.
     pub fn invalidate(
         &mut self,
         registry: &Registry,
@@ -176,7 +182,8 @@ impl NoticeSender {
         self.post(&tracker.inbox, Notice { kind, name, is_redirected: false });
     }
 
-    /// Posts a notice to an inbox. Returns `false` if the connection is closed.
+    /// Posts a client-side caching invalidation to a connection's inbox. Returns `false` if the
+    /// connection is closed.
     fn post(&mut self, inbox: &Inbox, notice: Notice) -> bool {
         let posted = inbox.post(notice, self.iteration);
         if posted == PostOutcome::FirstOfIteration {

@@ -16,7 +16,8 @@ const fn admin(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
     Spec::new(name, arity).node(which).flags("admin noscript loading stale sentinel")
 }
 
-/// Each node has its own list of users.
+/// The COMMAND INFO tips for ACL subcommands that a cluster client must send to all nodes, because
+/// each node has its own list of users.
 const TO_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
 const SUBCOMMANDS: &[Spec] = &[

@@ -55,7 +55,7 @@ pub const COMMANDS: usize = count().0;
 /// The number of command IDs: top-level commands plus subcommands.
 pub const COUNT: usize = count().0 + count().1;
 
-/// The whole table, indexed by command ID. Top-level commands come first, then the subcommands,
+/// The command table, indexed by command ID. Top-level commands come first, then the subcommands,
 /// grouped by container.
 pub static ALL: [Spec; COUNT] = assemble();
 
@@ -118,7 +118,8 @@ const fn assemble() -> [Spec; COUNT] {
     all
 }
 
-/// Fills in the derived fields of a declared spec.
+/// Completes a command's spec for the command table: fills in its ID, its group and the other
+/// derived fields.
 const fn finish(mut spec: Spec, id: usize, group: &'static str) -> Spec {
     assert!(spec.keys.len() <= KEY_SPECS_MAX);
     assert!(spec.flags.contains(Flags::BLOCKING) != matches!(spec.waits_for, WaitsFor::Nothing));

@@ -41,7 +41,7 @@ enum Sort {
     Farthest,
 }
 
-/// The destination key for stored results.
+/// The destination key in which a geospatial search stores its results.
 #[derive(Clone, Copy)]
 struct Target<'a> {
     key: &'a [u8],
@@ -52,15 +52,15 @@ struct Target<'a> {
 /// The parsed arguments of a geospatial search.
 struct GeoQuery<'a> {
     center: Option<Position>,
-    /// Whether a center was given. This can be true while `center` is `None`, if the source key
-    /// does not exist.
+    /// Whether a geospatial search was given a center. This can be true while `center` is `None`,
+    /// if the source key does not exist.
     has_center: bool,
     extent: Option<(Extent, f64)>,
     with_distance: bool,
     with_hash: bool,
     with_position: bool,
     sort: Option<Sort>,
-    /// The maximum number of results, or 0 for no limit.
+    /// The COUNT of a geospatial search: the maximum number of results, or 0 for no limit.
     count: usize,
     any: bool,
     target: Option<Target<'a>>,
@@ -137,7 +137,8 @@ impl<'a> GeoQuery<'a> {
         Ok(request)
     }
 
-    /// Parses the positional arguments. Returns the index of the first option.
+    /// Parses the positional arguments of a geospatial search command. Returns the index of the
+    /// first option.
     fn parse_base(
         &mut self,
         args: &Args<'a>,

@@ -15,7 +15,7 @@ use crate::values::hash::{self, FieldValue};
 const NOT_AN_INTEGER: Error = Error::new("ERR hash value is not an integer");
 const NOT_A_FLOAT: Error = Error::new("ERR hash value is not a float");
 
-/// Maximum lengths of a formatted result, in bytes.
+/// The maximum length of a HINCRBY result in decimal, in bytes.
 const INTEGER_BYTES_MAX: usize = 20;
 const FLOAT_BYTES_MAX: usize = 5 << 10;
 

@@ -15,7 +15,8 @@ use crate::store::{Key, Type};
 use crate::text::number::integer;
 use crate::values::hash;
 
-/// The per-field reply codes.
+/// The reply code of HEXPIRE, HTTL and related commands for a hash field that does not exist. The
+/// other per-field codes follow.
 const NO_FIELD: i64 = -2;
 const NO_EXPIRY: i64 = -1;
 const REFUSED: i64 = 0;

@@ -35,8 +35,8 @@ enum FieldExpiryOption<'a> {
 #[derive(Debug, Default)]
 struct FieldOptions<'a> {
     time: Option<FieldExpiryOption<'a>>,
-    /// Whether the key must exist (XX) or must not (NX). The next field does the same for FXX and
-    /// FNX.
+    /// HSETEX's condition on the key: `Some(true)` if it must exist (XX), `Some(false)` if it must
+    /// not (NX), `None` for no condition. `fields_are_there` does the same for FXX and FNX.
     key_is_there: Option<bool>,
     fields_are_there: Option<bool>,
 }

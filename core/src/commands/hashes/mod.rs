@@ -34,15 +34,15 @@ fn view<'k>(keys: &'k mut Keys<'_>, key: &Key) -> Result<Option<HashView<'k>>, E
     Ok(value.and_then(|value| HashView::new(value, seen_from)))
 }
 
-/// Returns the time, in Unix milliseconds, such that fields with an earlier expiry are hidden from
-/// the caller.
+/// Returns the cutoff for hash field expiry, in Unix milliseconds: fields that expire earlier are
+/// hidden from the calling client.
 #[inline]
 pub(super) fn seen_from(keys: &Keys) -> i64 {
     if keys.caller.sees_expired() { i64::MIN } else { keys.now }
 }
 
-/// Checks that the hash at `key` has room to change the expiry of `count` fields. Each field is
-/// rewritten before its old copy is reclaimed.
+/// Checks that the hash at `key` stays within the collection size limit if the expiry of `count`
+/// fields changes. Each field is rewritten before its old copy is reclaimed.
 fn check_room_to_rewrite(keys: &mut Keys, key: &Key, count: usize) -> Result<(), Error> {
     let used_bytes = keys.peek(key).map_or(0, |entry| entry.value().arena_bytes());
     keys.keyspace.settings.limits.check_room(used_bytes, Growth::of(count, used_bytes))

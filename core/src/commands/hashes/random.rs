@@ -56,8 +56,8 @@ struct FieldWriter<'o, 'r> {
 }
 
 impl FieldWriter<'_, '_> {
-    /// Writes the array header for `fields` results. With values, RESP2 uses a flat array, and
-    /// RESP3 an array of pairs.
+    /// Writes the array header of an HRANDFIELD reply with `fields` results. With values, RESP2
+    /// uses a flat array, and RESP3 an array of pairs.
     fn begin(&mut self, fields: usize) {
         let is_flat = self.with_values && !self.reply.is_resp3();
         self.reply.array(if is_flat { fields * 2 } else { fields });

@@ -30,14 +30,14 @@ pub fn lpos(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 struct LposOptions {
-    /// The number of the first match to return, counted from 1.
+    /// The absolute value of LPOS's RANK: the number of the first match to return, counted from 1.
     rank: u64,
-    /// Whether to search from the tail.
+    /// Whether LPOS searches from the tail of the list, as a negative RANK requests.
     is_backwards: bool,
-    /// The maximum number of matches to return, or 0 for all. With `None`, the first match is
-    /// returned as a single value instead of an array.
+    /// The COUNT of LPOS: the maximum number of matches to return, or 0 for all. With `None`, the
+    /// first match is returned as a single value instead of an array.
     count: Option<usize>,
-    /// The maximum number of elements to examine, or 0 for all.
+    /// The MAXLEN of LPOS: the maximum number of list elements to examine, or 0 for all.
     len_max: usize,
 }
 

@@ -30,12 +30,13 @@ enum Aggregate {
     Sum,
     Min,
     Max,
-    /// The sum of the weights of the inputs that contain the member.
+    /// `AGGREGATE COUNT` of ZUNION and ZINTER: a member's score is the sum of the weights of the
+    /// inputs that contain it.
     Count,
 }
 
 impl Aggregate {
-    /// Returns the weighted score that one input contributes for a member.
+    /// Returns the weighted score that one input key of ZUNION or ZINTER contributes for a member.
     fn weigh(self, score: f64, weight: f64) -> f64 {
         if self == Aggregate::Count { weight } else { score * weight }
     }
@@ -66,13 +67,14 @@ fn zero_if_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// One input key and its weight. The value is a sorted set or a set, or `None` if the key is
-/// missing.
+/// One input key of ZUNION, ZINTER or ZDIFF, and its weight. The value is a sorted set or a set, or
+/// `None` if the key is missing.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     value: Option<Value<'a>>,
     weight: f64,
-    /// The key name, used to detect a key that is given twice.
+    /// The name of an input key of ZUNION, ZINTER or ZDIFF, used to detect a key that is given
+    /// twice.
     key: &'a [u8],
 }
 
@@ -141,7 +143,8 @@ struct CombineRequest<'a> {
     limit: usize,
 }
 
-/// The options that a command accepts.
+/// Which of the options WEIGHTS, WITHSCORES and LIMIT a sorted set union, intersection or
+/// difference command accepts.
 #[derive(Clone, Copy)]
 struct AcceptedOptions {
     weights: bool,
@@ -166,7 +169,8 @@ fn parse_keys<'a>(args: &Args<'a>, at: usize) -> Result<Args<'a>, Error> {
 }
 
 impl<'a> CombineRequest<'a> {
-    /// Parses `options`, the arguments after the keys.
+    /// Parses the options of a sorted set union, intersection or difference command: the arguments
+    /// after its keys. `takes` says which options are allowed.
     fn parse(
         keys: Args<'a>,
         options: Args,
@@ -228,7 +232,8 @@ fn look_at(keys: &mut Keys, names: Args) -> Result<Vec<bool>, Error> {
     names.iter().map(look).collect()
 }
 
-/// Borrows the values of the input keys. `are_there` is the result of [`look_at`].
+/// Borrows the values of the input keys of a sorted set union, intersection or difference.
+/// `are_there` says whether each key exists, as [`look_at`] found.
 fn sources<'a>(
     keys: &'a Keys,
     request: &CombineRequest<'a>,

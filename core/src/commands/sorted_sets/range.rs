@@ -17,7 +17,8 @@ enum RangeBy {
     Member,
 }
 
-/// The options implied by the command name. `None` leaves the choice to the arguments.
+/// The ZRANGE options that a command name implies, such as REV for ZREVRANGE. `None` leaves the
+/// choice to the arguments.
 #[derive(Clone, Copy)]
 struct ImpliedOptions {
     by: Option<RangeBy>,
@@ -25,7 +26,7 @@ struct ImpliedOptions {
     stores: bool,
 }
 
-/// The parsed arguments of a range query.
+/// The parsed arguments of a sorted set range command, such as ZRANGE.
 struct RangeQuery<'a> {
     range: Bounds<'a>,
     reverse: bool,

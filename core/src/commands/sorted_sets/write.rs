@@ -80,7 +80,8 @@ impl AddOptions {
 struct ZaddOutcome {
     pub added: usize,
     pub changed: usize,
-    /// The new score of the last member that the options did not skip.
+    /// The new score of the last member that ZADD's options did not skip, or `None` if they skipped
+    /// all.
     score: Option<f64>,
     not_a_number: bool,
 }

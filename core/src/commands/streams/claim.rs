@@ -27,7 +27,8 @@ const ATTEMPTS_PER_CLAIM: usize = 10;
 /// The parsed arguments of XCLAIM.
 struct XclaimOptions {
     ids: Vec<StreamId>,
-    /// The minimum time since the last delivery, in milliseconds.
+    /// The `min-idle-time` of XCLAIM: the minimum time since a pending entry's last delivery, in
+    /// milliseconds.
     min_idle: i64,
     delivered_at: i64,
     deliveries: Option<u64>,
@@ -37,7 +38,7 @@ struct XclaimOptions {
 }
 
 impl XclaimOptions {
-    /// Parses the arguments after the consumer name.
+    /// Parses the arguments of XCLAIM after the consumer name.
     fn parse(args: &Args, now: i64) -> Result<XclaimOptions, Error> {
         let min_idle = number::parse_integer(args.at(4)).ok_or(XCLAIM_MIN_IDLE)?.max(0);
         let ids: Vec<_> = args.from(5).iter().map_while(|text| ids::strict(text).ok()).collect();
@@ -73,8 +74,8 @@ impl XclaimOptions {
         Ok(options)
     }
 
-    /// Parses the option at `at`, which is followed by `value`. Returns `false` if it is not a
-    /// known option that takes a value.
+    /// Parses the XCLAIM option at position `at`, which is followed by `value`. Returns `false` if
+    /// it is not a known option that takes a value.
     fn valued(&mut self, args: &Args, at: usize, value: &[u8], now: i64) -> Result<bool, Error> {
         let integer = |name: &str| {
             number::parse_integer(value).ok_or_else(|| {
@@ -98,14 +99,14 @@ impl XclaimOptions {
     }
 }
 
-/// The changes made by a claim command, which must be propagated.
+/// The changes that XCLAIM or XAUTOCLAIM made to a consumer group, which must be propagated.
 #[derive(Default)]
 struct Changes {
-    /// Whether the consumer was created.
+    /// Whether XCLAIM or XAUTOCLAIM created the claiming consumer.
     created: bool,
     claims: Vec<Claim>,
-    /// The group's last delivered ID and read count, if LASTID advanced the ID and no propagated
-    /// XCLAIM carries it.
+    /// The consumer group's last delivered ID and read count, to be propagated separately. `None`
+    /// unless XCLAIM's LASTID advanced the ID and no propagated XCLAIM carries it.
     progress: Option<(StreamId, Option<u64>)>,
 }
 

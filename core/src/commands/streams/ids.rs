@@ -7,7 +7,7 @@ const INVALID: Error = Error::new("ERR Invalid stream ID specified as stream com
 const INVALID_START: Error = Error::new("ERR invalid start ID for the interval");
 const INVALID_END: Error = Error::new("ERR invalid end ID for the interval");
 
-/// The maximum length of an ID argument. Longer ones are rejected.
+/// The maximum length of a stream ID argument, in bytes. Longer ones are rejected.
 const TEXT_BYTES_MAX: usize = 127;
 
 /// Parses an explicit ID, rejecting `-` and `+`. A missing sequence number defaults to 0.

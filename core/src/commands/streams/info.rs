@@ -9,7 +9,7 @@ use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::text::number;
 
-/// The number of entries that FULL returns without a COUNT option.
+/// The number of entries that XINFO STREAM with FULL returns without a COUNT option.
 const COUNT_DEFAULT: usize = 10;
 
 /// Implements `XINFO STREAM key [FULL [COUNT n]]`.

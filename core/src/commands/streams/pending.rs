@@ -38,7 +38,8 @@ pub fn xack(cx: &mut Cx, args: &Args) -> CommandResult {
 struct Filters<'a> {
     range: RangeInclusive<StreamId>,
     count: usize,
-    /// The minimum time since the last delivery, in milliseconds.
+    /// The IDLE filter of XPENDING: the minimum time since a pending entry's last delivery, in
+    /// milliseconds.
     min_idle: i64,
     consumer: Option<&'a [u8]>,
 }

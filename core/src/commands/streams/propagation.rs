@@ -6,8 +6,8 @@ use crate::keyspace::keys::Keys;
 use crate::store::Key;
 use std::sync::Arc;
 
-/// The state of a pending entry to propagate: its new state, or its last state if the stream entry
-/// was deleted.
+/// The state of a consumer group's pending entry, to be propagated as XCLAIM: its new state, or its
+/// last state if the stream entry was deleted.
 #[derive(Debug)]
 pub(super) struct Claim {
     id: StreamId,

@@ -134,9 +134,9 @@ struct Reader<'a> {
 /// The changes that XREADGROUP made to one stream.
 #[derive(Default)]
 struct Changes {
-    /// Whether the stream was included in the reply.
+    /// Whether XREADGROUP included the stream in its reply.
     served: bool,
-    /// Whether the consumer was created.
+    /// Whether XREADGROUP created the reading consumer.
     created: bool,
     /// The group's new last delivered ID and total read count, if new entries were delivered.
     progress: Option<(StreamId, Option<u64>)>,

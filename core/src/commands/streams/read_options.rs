@@ -18,7 +18,8 @@ const NEW_IN_XREAD: Error = Error::new(
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct XreadOptions<'a> {
-    /// The maximum number of entries per stream, or 0 for no limit.
+    /// The COUNT of XREAD or XREADGROUP: the maximum number of entries per stream, or 0 for no
+    /// limit.
     pub count: usize,
     /// `None` without BLOCK. Otherwise the deadline in Unix milliseconds, or `Some(None)` to block
     /// indefinitely.
@@ -83,7 +84,7 @@ impl<'a> XreadOptions<'a> {
 /// The entries that XREADGROUP requests from a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum GroupReadStart {
-    /// The consumer's pending entries after this ID.
+    /// XREADGROUP reads the consumer's pending entries after this ID.
     After(StreamId),
     /// The entries not yet delivered to the group (`>`).
     New,

@@ -17,8 +17,8 @@ const LIMIT_EXACT: Error =
 const NO_STRATEGY: Error =
     Error::new("ERR syntax error, XTRIM must be called with a trimming strategy");
 
-/// Without LIMIT, approximate trimming removes at most this many nodes' worth of entries, or
-/// `LIMIT_DEFAULT` entries if nodes have no entry limit.
+/// Without LIMIT, approximate (`~`) trimming of a stream removes at most this many stream nodes'
+/// worth of entries, or `LIMIT_DEFAULT` entries if nodes have no entry limit.
 const NODES_DEFAULT: u64 = 100;
 const LIMIT_DEFAULT: u64 = 10_000;
 const LIMIT_MAX: u64 = 1_000_000;
@@ -145,7 +145,8 @@ impl TrimOptions {
     }
 }
 
-/// The exact threshold that reproduces an approximate trim.
+/// The exact MAXLEN or MINID threshold that reproduces an approximate (`~`) stream trim on
+/// replicas.
 #[derive(Debug)]
 pub(super) struct ExactTrim {
     threshold_at: usize,

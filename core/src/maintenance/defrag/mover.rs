@@ -4,7 +4,8 @@ use std::alloc::Layout;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Copying this many bytes counts as one unit of work. So does examining one allocation.
+/// Copying this many bytes counts as one unit of a defragmentation step's work budget. So does
+/// examining one allocation.
 const BYTES_PER_UNIT: usize = 256;
 
 /// A structure whose allocations can be moved.
@@ -21,7 +22,8 @@ pub trait Defragment {
 /// steps, a part may be skipped or visited twice, which is harmless.
 pub struct Mover {
     work_left: usize,
-    /// The index of the current value's next part. `first_part` is the first one not yet processed.
+    /// The index of the next part (page, node or chunk) of the value being defragmented.
+    /// `first_part` is the first one not yet processed.
     next_part: usize,
     first_part: usize,
     unfinished_at: Option<usize>,
@@ -49,7 +51,8 @@ impl Mover {
         (self.next_part, self.first_part, self.unfinished_at) = (0, first_part, None);
     }
 
-    /// Returns the part at which the budget ran out, or `None` if the current value is finished.
+    /// Returns the index of the value's part (page, node or chunk) at which the defragmentation
+    /// budget ran out, or `None` if the value is finished.
     pub(super) fn unfinished_at(&self) -> Option<usize> {
         self.unfinished_at
     }
@@ -66,7 +69,9 @@ impl Mover {
         self.work_left = self.work_left.saturating_sub(1);
     }
 
-    /// Calls `f` for the parts that this step covers. `f` must not call this method.
+    /// Calls `f` for those parts of a value (pages, nodes, chunks) that this defragmentation step
+    /// covers: it skips those done earlier, and stops when the budget is spent. `f` must not call
+    /// this method.
     pub(crate) fn parts<T>(
         &mut self,
         parts: impl ExactSizeIterator<Item = T>,
@@ -84,7 +89,8 @@ impl Mover {
         }
     }
 
-    /// Whether the caller should move the allocation at `address`. If so, it counts as moved.
+    /// Whether the caller should move the allocation at `address` to defragment memory. If so, it
+    /// counts as moved.
     pub(crate) fn wants(&mut self, address: usize, layout: Layout) -> bool {
         self.count_visit();
         let is_wanted = ringfort_heap::is_worth_moving(address, layout);
@@ -97,12 +103,14 @@ impl Mover {
         is_wanted
     }
 
-    /// [`Self::wants`] for the contents of a `Box`.
+    /// Whether the caller should move the contents of a `Box` to defragment memory. See
+    /// [`Self::wants`].
     pub(crate) fn wants_value<T: ?Sized>(&mut self, value: &T) -> bool {
         self.wants(std::ptr::from_ref(value).addr(), Layout::for_value(value))
     }
 
-    /// [`Self::wants`] for an `Arc`, which allocates two counts in front of its value.
+    /// Whether the caller should move an `Arc`'s allocation, which has two counts in front of the
+    /// value, to defragment memory. See [`Self::wants`].
     fn wants_arc<T: ?Sized>(&mut self, arc: &Arc<T>) -> bool {
         let layout = Layout::new::<[usize; 2]>().extend(Layout::for_value(&**arc));
         let (layout, offset) = layout.expect("the Arc was allocated with this layout");
@@ -134,8 +142,8 @@ impl Mover {
         *items = buffer.into();
     }
 
-    /// Moves an `Arc` if that is worthwhile, and returns its value. Returns `None` and does nothing
-    /// if the `Arc` is shared.
+    /// Moves an `Arc` to a new allocation if that reduces fragmentation, and returns its value.
+    /// Returns `None` and does nothing if the `Arc` is shared.
     pub(crate) fn arc<'a, T: Default>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
         Arc::get_mut(arc)?;
         if self.wants_arc(arc) {
@@ -144,7 +152,8 @@ impl Mover {
         Arc::get_mut(arc)
     }
 
-    /// [`Self::arc`] for a slice.
+    /// Moves a slice in an `Arc` to a new allocation if that reduces fragmentation, and returns the
+    /// slice. Returns `None` if the `Arc` is shared, like [`Self::arc`].
     pub(crate) fn arc_slice<'a, T: Clone>(&mut self, arc: &'a mut Arc<[T]>) -> Option<&'a mut [T]> {
         Arc::get_mut(arc)?;
         if self.wants_arc(arc) {

@@ -33,7 +33,8 @@ fn with_holes(command: &str, text_bytes: usize, elements: usize, keys: usize) ->
     test
 }
 
-/// Runs a complete pass and returns the number of steps it took.
+/// Runs a complete defragmentation pass with a budget of `work` per step, and returns the number of
+/// steps it took.
 fn run_pass(keyspace: &mut Keyspace, work: usize) -> usize {
     let mut pass = DefragPass::default();
     Scope::compacting(|| (1..).find(|_| !pass.step(keyspace, work)).unwrap())

@@ -6,12 +6,12 @@
 
 use crate::store::{Fingerprint, Hasher};
 
-/// The capacity of the pool, the same as in Redis.
+/// The number of candidates that the eviction pool holds, the same as in Redis.
 const POOL_ENTRIES: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct EvictionPool {
-    /// Sorted by ascending score.
+    /// The candidate keys for eviction, sorted by ascending score, so the best one is last.
     candidates: Vec<Candidate>,
 }
 
@@ -38,7 +38,7 @@ impl EvictionPool {
         self.candidates.insert(at, Candidate { score, database, key });
     }
 
-    /// Removes and returns the best candidate.
+    /// Removes and returns the best candidate for eviction, or `None` if the pool is empty.
     pub(super) fn pop(&mut self) -> Option<Candidate> {
         self.candidates.pop()
     }

@@ -10,25 +10,29 @@
 use crate::keyspace::view::{Keyspace, KeyspaceSettings, below};
 use crate::store::EntryRef;
 
-/// The maximum age of the cached weights, in milliseconds.
+/// The maximum age, in milliseconds, of the cached per-stripe key counts that weight the sampling
+/// for eviction.
 const AGE_MS_MAX: u64 = 100;
 
 /// An eviction gives up after this many stripes that other workers had locked. Evicting from the
 /// free stripes instead would spare a busy stripe, however cold its keys are.
 const BUSY_STRIPES_MAX: usize = 8;
 
-/// The number of draws between refreshes while a task has parked non-empty stripes. It is low
-/// because the task may release them at any time.
+/// The number of eviction samples between refreshes of the cached per-stripe key counts, while a
+/// suspended task keeps non-empty stripes locked. It is low because the task may release them at
+/// any time.
 const DRAWS_WHILE_PARKED: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
-    /// The stripes that have eligible keys and are not parked.
+    /// The stripes that eviction samples from: those that have evictable keys and are not locked by
+    /// a suspended task.
     stripes: Vec<WeightedStripe>,
-    /// The number of eligible keys in `stripes`.
+    /// The number of keys that the policy may evict, in all the stripes that are sampled.
     keys: usize,
     window: usize,
-    /// Milliseconds since the Unix epoch.
+    /// When the eviction sampler last refreshed its cached per-stripe key counts, in milliseconds
+    /// since the Unix epoch.
     refreshed_at: i64,
     draws_left: usize,
     /// Failed attempts to lock a stripe in the current eviction.
@@ -37,7 +41,8 @@ pub(super) struct Sampler {
 
 #[derive(Clone, Copy, Debug)]
 struct WeightedStripe {
-    /// The sum of the weights up to and including this one.
+    /// The sum of the eviction sampling weights of all stripes up to and including this one, for a
+    /// weighted random choice.
     weight_sum: usize,
     database: u32,
     stripe: u32,
@@ -98,7 +103,9 @@ impl Sampler {
         Some(())
     }
 
-    /// Visits up to `limit` keys of `self.stripes[index]`, and returns how many.
+    /// Passes up to `limit` keys of the stripe `self.stripes[index]` to `f` as eviction samples,
+    /// and returns how many. Returns `None` if the eviction must give up because too many stripes
+    /// were busy.
     fn visit(
         &mut self,
         keyspace: &mut Keyspace,

@@ -27,8 +27,9 @@ fn set(keyspace: &mut Keyspace, database: usize, key: &str, expiry: Expiry, acce
     keyspace.unlock_all();
 }
 
-/// Database, key prefix, number of keys, and one in how many has a TTL. There are split tables,
-/// tables per slot, compact stripes, and stripes with one key.
+/// The groups of test keys for eviction sampling: database, key prefix, number of keys, and `n` if
+/// every `n`th key has a TTL. They cover split tables, tables per slot, compact stripes, and
+/// stripes with one key.
 const GROUPS: [(usize, &str, usize, usize); 5] = [
     (0, "{huge}", 20_000, 10),
     (0, "plain", 3_000, 2),

@@ -27,21 +27,24 @@ use crate::store::{EntryRef, Key, StringValue, Value};
 pub struct SlotExporter {
     /// The slots to migrate, in ascending order.
     slots: Vec<Slot>,
-    /// The sweep's current slot, as an index into `slots`. `database` and `position` give its
-    /// progress within that slot.
+    /// The slot whose keys a slot migration is currently scanning and sending, as an index into
+    /// `slots`. `database` and `position` give its progress within that slot.
     at: usize,
     database: usize,
     position: u32,
-    /// Keys that were sent before the sweep reached them, by database.
+    /// Keys that a slot migration sent to the target before its scan reached them, by database.
     early: BTreeMap<usize, HashSet<Box<[u8]>>>,
-    /// One output queue for each worker of the target.
+    /// The commands that a slot migration has yet to send, in one queue for each worker of the
+    /// target node.
     queues: Vec<TargetQueue>,
-    /// Values of at least this many bytes are queued by reference and sent in parts.
+    /// A slot migration queues values of at least this many bytes by reference, and sends them in
+    /// parts.
     held_bytes_min: usize,
-    /// The channel that the next call of [`SlotExporter::next`] checks first.
+    /// The index of the slot migration's output queue that the next call of [`SlotExporter::next`]
+    /// checks first.
     next_queue: usize,
-    /// After this many more bytes have been taken, the sweep continues although changes are
-    /// waiting.
+    /// After this many more bytes have been taken for sending, the slot migration continues its
+    /// scan of the keys even if forwarded writes are waiting.
     sweep_after_bytes: usize,
     /// Scratch space for parsing propagated commands.
     parsed: Batch,
@@ -51,49 +54,53 @@ pub struct SlotExporter {
 struct TargetQueue {
     queue: VecDeque<QueuedPart>,
     bytes: usize,
-    /// The number of large values (`QueuedPart::Held`) in the queue.
+    /// The number of large values (`QueuedPart::Held`) in a slot migration's output queue.
     held_len: usize,
-    /// The number of items taken from the queue so far.
+    /// The number of items taken so far from a slot migration's output queue.
     taken_len: usize,
-    /// The number of commands in the last part. `database` is the one selected at its end.
+    /// The number of commands in the last batch of a slot migration's output queue. `database` is
+    /// the one selected at its end.
     commands_len: usize,
     database: usize,
 }
 
-/// A queued part: a batch of commands, or a large value with its database. Each part starts in
-/// database 0.
+/// An item in a slot migration's output queue: a batch of commands, or a large value with its
+/// database. Each item starts in database 0.
 enum QueuedPart {
     Commands(Vec<u8>),
     Held(usize, LargeValueExport),
 }
 
-/// Commands are batched into parts of about this many bytes and at most `PART_COMMANDS` commands. A
-/// target worker runs one part at a time.
+/// A slot migration batches commands into parts of about this many bytes and at most
+/// `PART_COMMANDS` commands. A worker of the target node runs one part at a time.
 const PART_BYTES: usize = 32 << 10;
 const PART_COMMANDS: usize = 200;
 
-/// One call of [`SlotExporter::sweep`] stops after about this many bytes, which it checks every few
-/// entries.
+/// One step of a slot migration's scan ([`SlotExporter::sweep`]) stops after queueing about this
+/// many bytes, which it checks every few entries.
 const SWEEP_BYTES_MAX: usize = 4 * PART_BYTES;
 const SWEEP_STRIDE_ENTRIES: usize = 16;
 
-/// The end position of each of a [`SlotExporter`]'s queues at one point in time.
+/// The end position of each output queue of a slot migration ([`SlotExporter`]) at one point in
+/// time. It tells later whether everything queued until then has been taken.
 pub struct QueueMark(Vec<usize>);
 
-/// The result of [`SlotExporter::next`].
+/// The result of one step of a slot migration's source ([`SlotExporter::next`]): commands to send,
+/// nothing yet, or nothing left.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ExportStep {
-    /// Commands for the target worker with this index.
+    /// Slot migration commands to send to the target node's worker with this index.
     Part(usize, Vec<u8>),
-    /// Progress was made, but nothing is ready to send. Call again.
+    /// The slot migration made progress, but nothing is ready to send. Call again.
     Later,
-    /// The sweep is finished and all queues are empty, until the next write.
+    /// The slot migration has scanned all keys and has nothing to send until the next write.
     Nothing,
 }
 
 impl SlotExporter {
     /// Starts migrating `slots`, which must be in ascending order and owned by this worker.
-    /// `queues` is the target's number of workers.
+    /// `queues` is the target node's number of workers. Values of at least `held_bytes_min` bytes
+    /// are sent in parts.
     pub fn new(slots: Vec<Slot>, queues: usize, held_bytes_min: usize) -> SlotExporter {
         SlotExporter {
             slots,
@@ -109,29 +116,32 @@ impl SlotExporter {
         }
     }
 
-    /// Stops sending, and ignores later writes. Call it once the target has all the data.
+    /// Ends a slot migration on the source: stops sending, and ignores later writes. Call it once
+    /// the target has all the data.
     pub fn end(&mut self) {
         *self = SlotExporter::new(Vec::new(), self.queues.len(), self.held_bytes_min);
     }
 
-    /// Whether the sweep has covered all slots. Writes may still add commands to the queues.
+    /// Whether the slot migration has scanned all keys of its slots. Writes may still add commands
+    /// to its output queues.
     pub fn is_swept(&self) -> bool {
         self.at == self.slots.len()
     }
 
-    /// Whether the queue for a target worker is non-empty. Byte counts cannot answer this, because
-    /// a queued large value has no known size.
+    /// Whether a slot migration has anything queued for the target node's worker `queue`. Byte
+    /// counts cannot answer this, because a queued large value has no known size.
     pub fn has_more(&self, queue: usize) -> bool {
         !self.queues[queue].queue.is_empty()
     }
 
-    /// Returns the total size of the queued commands, in bytes.
+    /// Returns the total size of the commands that a slot migration has queued for the target, in
+    /// bytes.
     pub fn waiting_bytes(&self) -> usize {
         self.queues.iter().map(|queue| queue.bytes).sum()
     }
 
-    /// Like [`Self::waiting_bytes`], but excludes one part per channel, which may be waiting to
-    /// fill up.
+    /// Returns the bytes that a slot migration has queued for the target, like
+    /// [`Self::waiting_bytes`], but excludes one batch per queue, which may be waiting to fill up.
     pub fn backlog_bytes(&self) -> usize {
         self.queues.iter().map(|queue| queue.bytes.saturating_sub(PART_BYTES)).sum()
     }
@@ -140,19 +150,22 @@ impl SlotExporter {
         self.slots.binary_search(&slot).is_ok()
     }
 
-    /// Returns a mark at the current end of the queues, or `None` if the sweep is not finished.
+    /// Returns the current end positions of a slot migration's output queues, or `None` if it has
+    /// not scanned all keys yet.
     pub fn mark(&self) -> Option<QueueMark> {
         let ends = self.queues.iter().map(|queue| queue.taken_len + queue.queue.len());
         self.is_swept().then(|| QueueMark(ends.collect()))
     }
 
-    /// Whether everything that was queued at the mark has been taken.
+    /// Whether everything that a slot migration had queued when `mark` was created has been taken
+    /// for sending.
     pub fn has_passed(&self, mark: &QueueMark) -> bool {
         self.queues.iter().zip(&mark.0).all(|(queue, end)| queue.taken_len >= *end)
     }
 
-    /// Forwards the propagated commands that modify keys already sent. The caller must pass all
-    /// writes to these slots before the sweep can reach the keys they modified.
+    /// Forwards to a slot migration's target the propagated commands that modify keys already sent.
+    /// The caller must pass all writes to these slots before the migration's scan can reach the
+    /// keys they modified.
     pub fn follow(&mut self, keyspace: &Keyspace, propagated: &PropagatedCommands) {
         if self.slots.is_empty() {
             return;
@@ -200,8 +213,8 @@ impl SlotExporter {
         }
     }
 
-    /// Resends the current state of a key, if the target already has it. Call it when writes passed
-    /// to [`SlotExporter::follow`] were rolled back.
+    /// Resends the current state of a key, if the slot migration's target already has it. Call it
+    /// when writes passed to [`SlotExporter::follow`] were rolled back.
     pub fn take_back(&mut self, keyspace: &Keyspace, database: usize, key: &[u8]) {
         let key = keyspace.hasher.key(key);
         if self.has_sent(database, &key) {
@@ -216,8 +229,8 @@ impl SlotExporter {
         }
     }
 
-    /// Continues the sweep until about `entries_max` entries or [`SWEEP_BYTES_MAX`] bytes are
-    /// queued.
+    /// Continues a slot migration's scan of the keys, until about `entries_max` entries or
+    /// [`SWEEP_BYTES_MAX`] bytes are queued for the target.
     pub fn sweep(&mut self, keyspace: &Keyspace, entries_max: usize) {
         let (mut sent, mut queued_bytes) = (0, 0);
         let bytes_before = self.waiting_bytes();
@@ -256,8 +269,8 @@ impl SlotExporter {
         }
     }
 
-    /// Returns the next part to send. If no part is ready, or the sweep is due, sweeps about
-    /// `entries_max` entries instead.
+    /// Returns the next batch of commands that a slot migration must send. If none is ready, or the
+    /// scan of the keys is due, scans about `entries_max` entries instead.
     pub fn next(&mut self, keyspace: &Keyspace, entries_max: usize) -> ExportStep {
         let is_swept = self.is_swept();
         // A queued large value has an unknown size, and the sweep's output would pile up behind it.
@@ -292,8 +305,8 @@ impl SlotExporter {
         }
     }
 
-    /// Takes the next commands for the target worker `queue`, in order. A large value yields about
-    /// `bytes_max` bytes per call. Returns `None` if the queue is empty.
+    /// Takes a slot migration's next commands for the target node's worker `queue`, in order. A
+    /// large value yields about `bytes_max` bytes per call. Returns `None` if the queue is empty.
     pub fn take(&mut self, queue: usize, bytes_max: usize) -> Option<Vec<u8>> {
         let queue = &mut self.queues[queue];
         match queue.queue.front_mut()? {
@@ -323,7 +336,8 @@ impl SlotExporter {
         }
     }
 
-    /// Whether the key's state, present or absent, has already been queued for the target.
+    /// Whether the key's state, present or absent, has already been queued for the slot migration's
+    /// target.
     fn has_sent(&self, database: usize, key: &Key<'_>) -> bool {
         let Ok(place) = self.slots.binary_search(&key.slot) else { return false };
         (place, database, key.position()) < (self.at, self.database, self.position)
@@ -372,8 +386,8 @@ impl SlotExporter {
 
 impl TargetQueue {
     fn push(&mut self, item: QueuedPart) {
-        /// In a queue shorter than this, parts are about to be sent, so compacting them is not
-        /// worth a copy.
+        /// In a slot migration's output queue with fewer items than this, the batches are about to
+        /// be sent, so compacting them is not worth a copy.
         const SHORT_QUEUE_LEN: usize = 4;
         // The limits count bytes of commands, so a long queue must not occupy much more. A part of
         // short commands uses a tenth of its buffer, which `shrink_to_fit` may leave in place.

@@ -22,8 +22,8 @@ pub struct SlotImporter {
 }
 
 impl SlotImporter {
-    /// Creates an empty staging area for keys that may later be merged into `home`, the current
-    /// worker's view.
+    /// Creates an empty staging area for the keys of an incoming slot migration. They may later be
+    /// merged into `home`, the current worker's key space.
     pub fn new(home: &mut Keyspace) -> SlotImporter {
         let seed = home.next_random() | 1;
         let mut keyspace = Keyspace::new(home.hasher.clone(), home.databases.len(), seed);
@@ -93,8 +93,8 @@ impl SlotImporter {
         &mut self.keyspace
     }
 
-    /// Deletes about `keys_max` staged keys and propagates the deletions. Returns `false` if no
-    /// keys were left.
+    /// Deletes about `keys_max` of the keys staged by an incoming slot migration, and propagates
+    /// the deletions. Returns `false` if no keys were left.
     pub fn drop_some(&mut self, keys_max: usize) -> bool {
         let Keyspace { databases, hasher, propagated, .. } = &mut self.keyspace;
         let filled = databases.iter_mut().enumerate().find(|(_, database)| !database.is_empty());
@@ -108,7 +108,8 @@ impl SlotImporter {
         true
     }
 
-    /// Merges the staged keys into `home`, which must have no keys in their slots.
+    /// Merges the keys staged by an incoming slot migration into the live key space `home`, which
+    /// must have no keys in their slots.
     pub fn settle(self, home: &mut Keyspace) {
         home.stats.dirty += self.keyspace.stats.dirty;
         for (own, arrived) in home.databases.iter_mut().zip(self.keyspace.databases) {

@@ -33,8 +33,8 @@ enum ExportForm {
 }
 
 impl LargeValueExport {
-    /// Captures the entry's value by reference. Returns `None` if the value uses fewer than
-    /// `bytes_min` bytes outside its entry.
+    /// Captures the entry's value by reference, so that a slot migration can send it in parts.
+    /// Returns `None` if the value uses fewer than `bytes_min` bytes outside its entry.
     pub(super) fn of(entry: &EntryRef<'_>, bytes_min: usize) -> Option<LargeValueExport> {
         let value = entry.value();
         let value = match (entry.share_large_from(bytes_min), verb_of(&value)) {

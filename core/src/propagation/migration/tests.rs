@@ -12,7 +12,8 @@ use crate::slot::Slot;
 #[derive(Clone, Debug)]
 enum Event {
     Run(Step),
-    /// Sweep this many entries, then take this many bytes of a large value.
+    /// A test step that lets the slot migration scan this many entries, then takes this many bytes
+    /// of a large value.
     Move(usize, usize),
 }
 
@@ -147,8 +148,8 @@ fn each_target_worker_receives_only_its_slots() {
     assert_eq!(source.contents(), target.contents());
 }
 
-/// Regression: changes that arrive as fast as they are taken do not starve the sweep, and the sweep
-/// does not let the queues grow.
+/// Regression: during a slot migration, writes that arrive as fast as they are sent do not starve
+/// the scan of the keys, and the scan does not let the queues grow.
 #[test]
 fn the_sweep_ends_under_continuous_writes() {
     const BACKLOG_BYTES: usize = 100_000;

@@ -14,7 +14,8 @@ impl EpochCounter {
         EpochCounter(AtomicU64::new(0))
     }
 
-    /// Marks a guard as held. The owning thread must call this before it reads any shared address.
+    /// Marks the thread as holding an epoch guard, which defers the freeing of shared memory. The
+    /// owning thread must call this before it reads any shared address.
     #[inline]
     pub fn begin(&self) {
         // Release: a thread that sees this increment concludes that the previous guard was dropped.
@@ -27,13 +28,13 @@ impl EpochCounter {
         self.0.store(self.0.load(Relaxed) + 1, Release);
     }
 
-    /// Returns the current epoch if the thread holds a guard. Call it after publishing the new
-    /// memory and issuing a fence.
+    /// For memory reclamation, returns the thread's current epoch if it holds an epoch guard,
+    /// otherwise `None`. Call it after publishing the new memory and issuing a fence.
     pub fn under_way(&self) -> Option<u64> {
         Some(self.0.load(Acquire)).filter(|counter| counter % 2 == 1)
     }
 
-    /// Whether the guard that was held in `epoch` has been dropped.
+    /// Whether the thread has dropped the memory reclamation guard that it held in `epoch`.
     pub fn has_ended(&self, epoch: u64) -> bool {
         self.0.load(Acquire) != epoch
     }

@@ -16,7 +16,8 @@ use loom::thread;
 
 struct Table {
     counter: EpochCounter,
-    /// The index of the buckets that are in use.
+    /// In the loom model of memory reclamation, the index of the bucket array, out of two, that
+    /// readers currently use.
     at: AtomicUsize,
     buckets: [UnsafeCell<()>; 2],
 }

@@ -8,7 +8,8 @@ use super::sync::Ordering::{Acquire, Relaxed, Release};
 const FREE: u8 = 0;
 const TAKEN: u8 = 1;
 const PARKED: u8 = 2;
-/// The stripe is parked, and a worker is waiting for it.
+/// The state of a stripe lock that a suspended task holds (has parked) while a worker is waiting
+/// for it.
 const WANTED: u8 = 3;
 
 /// A stripe lock. It has its own cache line, because workers contend for it.
@@ -35,7 +36,8 @@ impl StripeLock {
         self.0.store(FREE, Release);
     }
 
-    /// Marks the held lock as parked for a task, which may be resumed on another thread.
+    /// Marks the held stripe lock as parked: it stays locked for a suspended task, which may be
+    /// resumed on another thread.
     pub fn park(&self) {
         self.0.store(PARKED, Release);
     }
@@ -44,8 +46,8 @@ impl StripeLock {
         self.0.load(Relaxed) >= PARKED
     }
 
-    /// Registers a waiter, which [`StripeLock::free`] will report. Returns `false` if the stripe is
-    /// not parked.
+    /// Registers a waiter on a stripe lock that a suspended task holds (has parked), which
+    /// [`StripeLock::free`] will report. Returns `false` if the stripe is not parked.
     pub fn want(&self) -> bool {
         match self.0.compare_exchange(PARKED, WANTED, Relaxed, Relaxed) {
             Ok(_) => true,
@@ -53,7 +55,8 @@ impl StripeLock {
         }
     }
 
-    /// Releases a parked lock. Returns whether a worker is waiting for it.
+    /// Releases a stripe lock that was held for a suspended task (parked). Returns whether a worker
+    /// is waiting for it.
     pub fn free(&self) -> bool {
         self.0.swap(FREE, Release) == WANTED
     }
