@@ -102,7 +102,7 @@ pub struct Machine {
     /// them, but this is not passed on to other nodes.
     disclaimed: SlotSet,
     strays: StrayKeys,
-    /// The node that took the last slots of this node's shard, and whose replica this node will
+    /// The node that took the last slots of this node's shard, and whose replica this node may
     /// become. `None` if there is none.
     heir: Option<NodeId>,
     candidacy: Candidacy,
