@@ -27,7 +27,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, Debug)]
 enum Way {
     Copied,
-    /// Vectored sends, with at most this many pairs and this many value bytes per send.
+    /// Vectored sends, each limited to this many header-value pairs and this many value bytes.
     Pieces(usize, usize),
 }
 
@@ -89,7 +89,8 @@ fn median(
     what(&runs[runs.len() / 2])
 }
 
-/// Sends all values, and returns the wall-clock time and the CPU time that it took.
+/// Sends all values over a loopback connection with the send method `way`. Returns the wall-clock
+/// time and the CPU time that it took.
 fn run(way: Way, values: &[Bytes]) -> (Duration, Duration) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let stream = TcpStream::connect(listener.local_addr().expect("an address")).expect("connected");

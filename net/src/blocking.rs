@@ -29,7 +29,7 @@ struct ResultSlot<R> {
 }
 
 enum JobState<R> {
-    /// The job is running. Holds the waker of the task that awaits it, if any.
+    /// The background job is still running. Holds the waker of the task that awaits it, if any.
     Running(Option<std::task::Waker>),
     Done(R),
     Panicked,
@@ -51,7 +51,8 @@ pub fn run<R: Send + 'static>(
     Ok(pending)
 }
 
-/// Runs `work` on a detached, unpinned thread. `name` and errors are as for [`run`].
+/// Runs `work` on a detached thread called `name`, which is not pinned to a CPU. Limits on the
+/// name, and errors, are as for [`run`].
 pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
     let work = || {
         cpu::unpin();
@@ -65,7 +66,8 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Thr
 pub struct BackgroundThread(mpsc::Sender<Box<dyn FnOnce() + Send>>);
 
 impl BackgroundThread {
-    /// Starts the thread. `name` and errors are as for [`run`].
+    /// Starts a thread called `name` that runs queued jobs in order. Limits on the name, and
+    /// errors, are as for [`run`].
     pub fn start(name: &str) -> io::Result<BackgroundThread> {
         let (worker, work) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         let work = move || work.into_iter().for_each(|work| work());
@@ -73,8 +75,8 @@ impl BackgroundThread {
         Ok(BackgroundThread(worker))
     }
 
-    /// Like [`run`], but queues the job behind earlier ones on this thread. After one job panics,
-    /// all later ones are reported as panicked too.
+    /// Queues `work` behind earlier jobs on this background thread, and returns its future result,
+    /// as [`run`] does. After one job panics, all later ones are reported as panicked too.
     pub fn run<R: Send + 'static>(
         &self,
         waker: &Waker,
@@ -105,7 +107,7 @@ impl<R> ResultSlot<R> {
     }
 }
 
-/// Delivers the outcome when it is dropped, so that a panic is reported too.
+/// Delivers a background job's outcome to its waiter when dropped, so that a panic is reported too.
 struct CompletionGuard<R> {
     slot: Arc<ResultSlot<R>>,
     worker: Waker,

@@ -25,35 +25,40 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use io_uring::Submitter;
 use io_uring::types::BufRingEntry;
 
-/// The buffer group ID. Each ring has only one group.
+/// The io_uring buffer group ID of the receive buffers. Each ring has only one group.
 pub(crate) const GROUP: u16 = 0;
 
-/// The number of buffers that a ring starts with and never frees.
+/// The number of receive buffers that an io_uring starts with and never frees.
 const BUFFERS_MIN: usize = 4;
 
-/// The memory of the ring and of its buffers.
+/// An io_uring provided-buffer ring, and the receive buffers that it offers to the kernel.
 pub(crate) struct BufferRing {
     entries: NonNull<BufRingEntry>,
     entries_layout: Layout,
-    /// The number of entries, which is also the maximum number of buffers.
+    /// The number of entries in the io_uring buffer ring, and so the maximum number of receive
+    /// buffers.
     capacity: usize,
     buffer_bytes: u32,
-    /// The tail, including buffers that were returned but are not published yet.
+    /// The tail index of the io_uring buffer ring, including returned buffers that the kernel
+    /// cannot see yet.
     tail: Cell<u16>,
-    /// Indexed by buffer ID. `Some` from when the buffer enters the ring until a completion names
-    /// it; the kernel may write to its spare capacity during that time.
+    /// The receive buffers that are offered to the kernel, by buffer ID. An entry is `Some` from
+    /// when the buffer enters the ring until a completion names it; the kernel may write to its
+    /// spare capacity during that time.
     offered: RefCell<Vec<Option<Vec<u8>>>>,
-    /// IDs of buffers that were freed.
+    /// The IDs of freed receive buffers, available for reuse.
     unused_ids: RefCell<Vec<u16>>,
     /// The number of buffers currently held by a [`ReceiveBuffer`].
     held: Cell<usize>,
-    /// The ring does not grow beyond this many buffers.
+    /// The io_uring buffer ring does not grow beyond this many receive buffers.
     limit: Cell<usize>,
-    /// A receive has found the ring empty since the last publication.
+    /// Whether a receive has found no free buffer since buffers were last handed to the kernel.
     ran_out: Cell<bool>,
-    /// The number of buffers that were held at the last publication or have been taken since.
+    /// The number of receive buffers in use during this cycle: those still held when buffers were
+    /// last handed to the kernel, plus those filled since.
     demand: Cell<usize>,
-    /// The highest `demand` since [`BufferRing::take_surplus`].
+    /// The most receive buffers that were in use at once since the last
+    /// [`BufferRing::take_surplus`].
     peak_demand: Cell<usize>,
 }
 
@@ -109,8 +114,8 @@ impl BufferRing {
         Ok(Rc::new(ring))
     }
 
-    /// Makes the buffers that were returned since the last call available to the kernel, and adds
-    /// buffers if it ran out.
+    /// Hands the receive buffers that were returned since the last call back to the kernel, and
+    /// allocates more if the kernel ran out.
     pub(crate) fn publish(&self) {
         if self.ran_out.take() {
             self.grow_to(2 * self.allocated());
@@ -122,7 +127,8 @@ impl BufferRing {
         tail.store(self.tail.get(), Ordering::Release);
     }
 
-    /// Returns the number of buffers that are in the ring or in an unhandled completion.
+    /// Returns the number of receive buffers that are offered to the kernel or in an unhandled
+    /// completion.
     pub(crate) fn available(&self) -> usize {
         self.allocated() - self.held.get()
     }
@@ -136,19 +142,20 @@ impl BufferRing {
         self.ran_out.set(true);
     }
 
-    /// Whether the kernel has run out of buffers since the last publication and no more can be
-    /// added.
+    /// Whether the kernel has run out of receive buffers since they were last handed to it, and the
+    /// limit allows no more.
     pub(crate) fn is_exhausted_at_limit(&self) -> bool {
         self.ran_out.get() && self.allocated() >= self.limit.get()
     }
 
-    /// Limits the total size of the buffers to `bytes`, but always allows the minimum number of
-    /// buffers.
+    /// Limits the total size of the receive buffers to `bytes`, but always allows the minimum
+    /// number of buffers.
     pub(crate) fn set_limit(&self, bytes: usize) {
         self.limit.set((bytes / self.buffer_bytes as usize).max(BUFFERS_MIN).min(self.capacity));
     }
 
-    /// The number of buffers that exceed the limit or were not needed since the last call.
+    /// Returns how many receive buffers can be freed, because they exceed the limit or were not
+    /// needed since the last call.
     pub(crate) fn take_surplus(&self) -> usize {
         self.record_demand();
         let needed = self.peak_demand.take().next_power_of_two().max(BUFFERS_MIN);
@@ -170,7 +177,8 @@ impl BufferRing {
         ReceiveBuffer { memory, range: 0..bytes, origin: Some((Rc::clone(self), id)) }
     }
 
-    /// Frees buffer `id`, which a completion has named, unless the ring is at its minimum.
+    /// Frees receive buffer `id`, which the kernel returned in a completion. Offers it again
+    /// instead if only the minimum number of buffers is left.
     pub(crate) fn retire(&self, id: u16) {
         let memory = self.withdraw(id);
         if self.allocated() > BUFFERS_MIN {
@@ -237,7 +245,8 @@ impl Drop for BufferRing {
 pub struct ReceiveBuffer {
     memory: Vec<u8>,
     range: Range<usize>,
-    /// The ring and the buffer's ID in it. `None` for a TLS record that arrived in parts.
+    /// The io_uring buffer ring that this buffer returns to, and its ID there. `None` for a TLS
+    /// record that was reassembled from parts.
     origin: Option<(Rc<BufferRing>, u16)>,
 }
 

@@ -36,14 +36,15 @@ pub fn monotonic_us() -> u64 {
 pub struct Ticks(u64);
 
 impl Ticks {
-    /// Reads the counter (about 10 ns).
+    /// Reads the tick counter, a cheap monotonic clock (about 10 ns per call).
     #[inline]
     pub fn now() -> Ticks {
         // Choose the source with one relaxed load, because this runs for every command.
         Ticks(if COUNTER.load(Ordering::Relaxed) { counter() } else { Self::read() })
     }
 
-    /// The slow path, used before calibration or if the time stamp counter is unreliable.
+    /// Reads the tick counter on the slow path, used before calibration or if the CPU's time stamp
+    /// counter is unreliable.
     #[cold]
     fn read() -> u64 {
         if scale().counter { counter() } else { nanoseconds() }
@@ -56,7 +57,7 @@ impl Ticks {
         ((u128::from(ticks) * u128::from(scale().ns_per_tick_32)) >> 32) as u64
     }
 
-    /// The reading that the counter will have `ns` nanoseconds after this one.
+    /// Returns the tick counter reading `ns` nanoseconds after this one.
     pub fn plus_ns(self, ns: u32) -> Ticks {
         Ticks(self.0 + (u64::from(ns) << 32) / scale().ns_per_tick_32.max(1))
     }
@@ -66,7 +67,8 @@ impl Ticks {
         self.since_ns(earlier) / 1000
     }
 
-    /// Calibrates the counter now, which takes a few milliseconds, instead of at first use.
+    /// Measures the rate of the CPU's time stamp counter now, which takes a few milliseconds,
+    /// instead of at first use.
     pub fn calibrate() {
         COUNTER.store(scale().counter, Ordering::Relaxed);
     }

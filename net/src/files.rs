@@ -25,8 +25,8 @@ pub use writer::Writer;
 
 type Job = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
-/// A handle to the file executor. Clones share the executor, which exits when the last handle is
-/// dropped and its jobs have finished.
+/// A handle to the glommio executor thread that runs file I/O. Clones share the executor, which
+/// exits when the last handle is dropped and its jobs have finished.
 #[derive(Clone, Debug)]
 pub struct FileExecutor {
     jobs: UnboundedSender<Job>,
@@ -46,11 +46,11 @@ const IO_MEMORY_BYTES: usize = 64 << 10;
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
 
 impl FileExecutor {
-    /// Starts the executor on a thread called `name`. Call it before the workers start, because it
-    /// briefly disables huge pages for the process.
+    /// Starts the file I/O executor on a thread called `name`. Call it before the workers start,
+    /// because it briefly disables huge pages for the process.
     ///
-    /// Returns an error message if the locked memory limit is too low, or a thread or ring cannot
-    /// be created.
+    /// Returns an error message if the locked memory limit is too low, or a thread or io_uring
+    /// cannot be created.
     pub fn start(name: &str) -> Result<FileExecutor, String> {
         if let Some(limit) = locked_memory::limit().filter(|limit| *limit < LOCKED_BYTES_MIN) {
             return Err(format!(
@@ -76,7 +76,7 @@ impl FileExecutor {
         })
     }
 
-    /// Runs `job` on the executor. The future that it returns need not be `Send`.
+    /// Runs `job` on the file I/O executor thread. The future that it returns need not be `Send`.
     pub fn run<F: Future<Output = ()> + 'static>(&self, job: impl FnOnce() -> F + Send + 'static) {
         let job: Job = Box::new(move || Box::pin(job()));
         // This cannot fail: the executor runs as long as any handle exists.
@@ -84,8 +84,9 @@ impl FileExecutor {
     }
 }
 
-/// glommio panics if it cannot create a ring, probe the kernel's operations, or start the thread
-/// for its blocking calls. Trying each first turns these cases into errors.
+/// Creates a glommio executor, or returns an error message. glommio panics if it cannot create a
+/// ring, probe the kernel's operations, or start the thread for its blocking calls, so each is
+/// tried first.
 fn make_executor() -> Result<LocalExecutor, String> {
     let probed =
         IoUring::new(2).and_then(|ring| ring.submitter().register_probe(&mut Probe::new()));

@@ -23,7 +23,7 @@ use crate::stream::Stream;
 /// A handle to the TLS handshake thread. Dropping it stops the thread.
 pub struct Handshaker {
     orders: mpsc::Sender<HandshakerRequest>,
-    /// An eventfd that wakes the thread when a request is queued.
+    /// An eventfd that wakes the TLS handshake thread when a request is queued.
     bell: Arc<OwnedFd>,
 }
 
@@ -41,12 +41,13 @@ struct ActiveHandshake {
     outcome: oneshot::Sender<Result<Stream, TlsError>>,
 }
 
-/// The epoll token of the wakeup eventfd. All other tokens are handshake numbers.
+/// The epoll token of the eventfd that wakes the TLS handshake thread. All other tokens identify
+/// handshakes.
 const BELL: u64 = u64::MAX;
 
 impl Handshaker {
-    /// Starts the thread, and adds `nice` to its nice value. Fails if the system is out of threads
-    /// or file descriptors.
+    /// Starts the TLS handshake thread, and adds `nice` to its nice value. Fails if the system is
+    /// out of threads or file descriptors.
     pub fn start(nice: i32) -> io::Result<Handshaker> {
         let bell = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
@@ -78,7 +79,8 @@ impl Handshaker {
         async { awaited.await.unwrap_or(Err(TlsError::TimedOut)) }
     }
 
-    /// Aborts a handshake with [`TlsError::TimedOut`], unless it has already ended.
+    /// Aborts the TLS handshake with ID `number` with [`TlsError::TimedOut`], unless it has already
+    /// ended.
     pub fn give_up(&self, number: u64) {
         self.order(HandshakerRequest::GiveUp(number));
     }

@@ -7,7 +7,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The first kernel version that counts rings as locked memory.
+/// The first Linux version that counts io_uring memory towards the locked memory limit.
 const KERNEL_COUNTING_RINGS: (u32, u32) = (6, 14);
 
 /// Returns the locked memory limit in bytes, or `None` if it is unlimited.
@@ -15,13 +15,14 @@ pub fn limit() -> Option<u64> {
     getrlimit(Resource::Memlock).current
 }
 
-/// Returns the locked memory limit, if there is one and this kernel version counts rings towards
-/// it.
+/// Returns the locked memory limit in bytes, if there is one and Linux version `kernel` counts
+/// io_uring memory towards it. An unknown version is assumed to count it.
 pub(crate) fn limit_of_rings(kernel: Option<(u32, u32)>) -> Option<u64> {
     kernel.is_none_or(|version| version >= KERNEL_COUNTING_RINGS).then(limit).flatten()
 }
 
-/// Raises the soft limit to the hard limit, which needs no privileges.
+/// Raises the soft locked memory limit (`RLIMIT_MEMLOCK`) to the hard limit, which needs no
+/// privileges.
 pub(crate) fn raise() {
     let Rlimit { current, maximum } = getrlimit(Resource::Memlock);
     if current != maximum {

@@ -19,32 +19,36 @@ use crossbeam_queue::SegQueue;
 
 use crate::park::Waker;
 
-/// The part of a mailbox that other workers use.
+/// The shared part of a worker's mailbox: the queue to which other workers send, its flow control
+/// state and its waker.
 struct Inbox<T> {
-    /// Messages, each with the index of its sender.
+    /// Messages from other workers, each with the index of its sender.
     queue: SegQueue<(usize, T)>,
-    /// Indexed by sender.
+    /// The flow control state for each worker that sends to this mailbox, by worker index.
     flows: Box<[FlowControl]>,
     waker: Waker,
 }
 
-/// Flow control state, shared by one sender and one receiver.
+/// Flow control state for the messages from one worker to another, shared by the two.
 #[derive(Default)]
 struct FlowControl {
-    /// Messages received so far; wraps. Only the receiver writes it.
+    /// The number of messages that the receiving worker has taken from this sender; wraps. Only the
+    /// receiver writes it.
     received: AtomicU32,
-    /// The sender has exceeded its window and must be woken when `received` changes. Only the
-    /// sender writes it.
+    /// The sending worker has more unreceived messages than flow control allows, and must be woken
+    /// when `received` changes. Only the sender writes it.
     stalled: AtomicBool,
 }
 
-/// A worker's private state about another worker.
+/// A worker's private flow control counters for the messages that it exchanges with one other
+/// worker.
 #[derive(Clone, Default)]
 struct Peer {
-    /// Messages sent so far; wraps.
+    /// The number of messages sent to the other worker so far; wraps.
     sent: u32,
-    /// The last value read from [`FlowControl::received`]. It is read only when the window seems
-    /// full, because the receiver keeps writing that cache line.
+    /// How many of our messages the other worker has received, as last read from
+    /// [`FlowControl::received`]. That is read only when the flow control window seems full,
+    /// because the receiver keeps writing its cache line.
     acknowledged: u32,
     sent_since_flush: bool,
     received_since_flush: bool,
@@ -55,14 +59,15 @@ impl Peer {
         self.sent.wrapping_sub(self.acknowledged).saturating_sub(window)
     }
 
-    /// Reads the receiver's progress, and tells it whether the window is still exceeded.
+    /// Reads how many messages the receiving worker has taken, and tells it whether more than
+    /// `window` are still outstanding.
     fn synchronize(&mut self, flow: &FlowControl, window: u32) {
         self.acknowledged = flow.received.load(Relaxed);
         flow.stalled.store(self.overflow_len(window) > 0, Relaxed);
     }
 }
 
-/// One worker's end of the mesh.
+/// One worker's endpoint for exchanging messages with all other workers.
 pub struct Mailbox<T> {
     worker: usize,
     window: u32,
@@ -90,17 +95,18 @@ pub fn mesh<T: Send>(workers: usize, window: u32) -> io::Result<Vec<Mailbox<T>>>
 }
 
 impl<T: Send> Mailbox<T> {
-    /// Returns this worker's index in the mesh.
+    /// Returns the index of the worker that owns this mailbox.
     pub fn worker(&self) -> usize {
         self.worker
     }
 
-    /// Returns the number of workers in the mesh.
+    /// Returns the number of workers whose mailboxes are connected, including this one.
     pub fn workers(&self) -> usize {
         self.peers.len()
     }
 
-    /// Returns this worker's waker, for its ring and for threads outside the mesh.
+    /// Returns the waker that ends this worker's sleep, for its io_uring and for threads that have
+    /// no mailbox.
     pub fn waker(&self) -> &Waker {
         self.waker_of(self.worker)
     }
@@ -109,10 +115,8 @@ impl<T: Send> Mailbox<T> {
         &self.inboxes[worker].waker
     }
 
-    /// Sends without waiting. The receiver can see the message at once; it is woken at
-    /// [`Mailbox::flush`].
-    ///
-    /// Panics if `to` is this worker or is not in the mesh.
+    /// Sends `message` to worker `to` without waiting. The receiver can see the message at once; it
+    /// is woken at [`Mailbox::flush`]. Panics if `to` is this worker or is out of range.
     pub fn send(&mut self, to: usize, message: T) {
         assert_ne!(to, self.worker, "a worker sends only to others");
         let (inbox, peer) = (&self.inboxes[to], &mut self.peers[to]);
@@ -124,14 +128,14 @@ impl<T: Send> Mailbox<T> {
         }
     }
 
-    /// Returns how many unreceived messages to worker `to` exceed the window. Only
+    /// Returns how many unreceived messages to worker `to` exceed the flow control window. Only
     /// [`Mailbox::flush`] lowers the number, so a caller that checks after each flush misses no
     /// decrease.
     pub fn overflow_len(&self, to: usize) -> usize {
         self.peers[to].overflow_len(self.window) as usize
     }
 
-    /// Takes the oldest message, and returns it with its sender's index.
+    /// Takes the oldest message from another worker, and returns it with its sender's index.
     pub fn receive_one(&mut self) -> Option<(usize, T)> {
         let inbox = &self.inboxes[self.worker];
         let (from, message) = inbox.queue.pop()?;
@@ -175,8 +179,8 @@ impl<T: Send> Mailbox<T> {
         }
     }
 
-    /// Whether a message is waiting, or a flush would lower an overflow. Check this before
-    /// sleeping.
+    /// Whether a message from another worker is waiting, or a flush would lower
+    /// [`Mailbox::overflow_len`]. Check this before sleeping.
     pub fn has_work(&self) -> bool {
         !self.inboxes[self.worker].queue.is_empty()
             || self.peers.iter().zip(&*self.inboxes).any(|(peer, inbox)| {
@@ -247,7 +251,8 @@ mod tests {
         assert_eq!((busy.overflow_len(0), quiet.overflow_len(0)), (96, 0));
     }
 
-    /// The receiver never replies, so only flow control wakes the senders. A lost wake-up hangs.
+    /// Workers that stall on a full flow control window are woken. The receiver never replies, so
+    /// only flow control can wake them; a lost wake-up hangs the test.
     #[test]
     fn stalled_senders_are_woken() {
         const MESSAGES: u32 = 10_000;

@@ -58,7 +58,7 @@ impl Waker {
         &self.0.parked
     }
 
-    /// Returns the eventfd that the ring reads.
+    /// Returns the eventfd that the worker's io_uring reads in order to be woken.
     pub(crate) fn eventfd(&self) -> RawFd {
         self.0.eventfd.as_raw_fd()
     }

@@ -62,17 +62,18 @@ impl ConnectionSlot {
 #[derive(Clone, Copy)]
 #[repr(u8)]
 enum Operation {
-    /// A cancellation. Its completion is ignored, because the cancelled operation has its own.
+    /// An io_uring cancel request. Its completion is ignored, because the cancelled operation has
+    /// its own.
     Cancel = 0,
     Receive = 1,
     Send = 2,
     Accept = 3,
     AcceptRetry = 4,
-    /// Reads the waker's eventfd.
+    /// An io_uring read of the eventfd through which other threads wake this worker.
     Wake = 5,
-    /// The timeout of a wait.
+    /// An io_uring timeout that bounds how long the worker sleeps.
     Limit = 6,
-    /// Takes a surplus receive buffer out of the ring.
+    /// An io_uring read that consumes a surplus receive buffer, so that it can be freed.
     Trim = 7,
 }
 
@@ -102,21 +103,24 @@ struct Connection {
     /// The connection's socket, or `None` if this slot is free.
     socket: Option<OwnedFd>,
     generation: u32,
-    /// The caller wants to receive, that is, the connection is not paused.
+    /// Whether receiving is enabled on this connection, that is, it is not paused.
     wanted: bool,
     /// A multishot receive is in flight.
     receiving: bool,
-    /// The connection is queued in `Ring::rearm`.
+    /// Whether the connection is queued in `Ring::rearm` to have its io_uring receive submitted
+    /// again.
     rearming: bool,
-    /// The value of `Ring::receives` when bytes last arrived.
+    /// The io_uring's count of receive completions (`Ring::receives`) when this connection last got
+    /// bytes.
     last_receive: u64,
-    /// The `Ended` event has been delivered.
+    /// Whether the `Ended` event, which reports EOF or an error on this connection, has been
+    /// delivered.
     ended: bool,
     /// The caller has closed the connection. Its slot is freed once no operation is in flight.
     closing: bool,
-    /// The send in flight.
+    /// The connection's send operation in flight, if any.
     send: Option<Send>,
-    /// Bytes that the socket has accepted.
+    /// The total number of outgoing bytes that the kernel has accepted on this socket.
     sent_bytes: u64,
     /// Zero-copy sends are disabled, because they bring no benefit on this socket.
     copies: bool,
@@ -125,7 +129,7 @@ struct Connection {
 
 /// A worker's io_uring, with its connections, listeners and receive buffers.
 pub struct Ring {
-    /// `None` only while dropping.
+    /// The io_uring instance. `None` only while its owner is being dropped.
     uring: Option<IoUring>,
     file: RingFile,
     buffers: Option<Rc<BufferRing>>,
@@ -139,7 +143,8 @@ pub struct Ring {
     rearm: BinaryHeap<Reverse<(u64, u32)>>,
     /// The number of completions that delivered bytes, since startup.
     receives: u64,
-    /// The value of `receives` at the last [`Ring::prepare_receives`].
+    /// The count of receive completions at the last [`Ring::prepare_receives`], which rearms
+    /// stopped receives.
     receives_at_prepare: u64,
     /// The number of connections that have received bytes since the last `prepare_receives`.
     served: usize,
@@ -150,7 +155,8 @@ pub struct Ring {
     /// produce several.
     ready: VecDeque<(ConnectionSlot, Event)>,
     attached: usize,
-    /// The number of operations in flight that refer to memory or a file that this ring owns.
+    /// The number of io_uring operations in flight that refer to memory or a file that this ring
+    /// owns.
     in_flight: usize,
     enters: u64,
     wake: Option<WakeRead>,
@@ -207,7 +213,8 @@ impl Ring {
         self.file.lose();
     }
 
-    /// Takes ownership of a connection and starts receiving. Its events carry `token`.
+    /// Takes ownership of a connection and starts receiving on it through io_uring. Its events
+    /// carry `token`.
     pub fn attach(&mut self, token: Token, stream: Stream) -> ConnectionSlot {
         let Stream { socket, tls } = stream;
         // A non-blocking socket would complete with EAGAIN instead of waiting in the ring.
@@ -373,7 +380,8 @@ impl Ring {
         self.enters
     }
 
-    /// Returns the next event, or `None` once all reaped completions have been processed.
+    /// Returns the next I/O event, or `None` once all reaped io_uring completions have been
+    /// processed.
     pub fn next_event(&mut self) -> Option<Event> {
         loop {
             while let Some((slot, event)) = self.ready.pop_front() {
@@ -455,8 +463,9 @@ impl Ring {
         }
     }
 
-    /// Publishes the returned buffers and arms the receives that have stopped. Returns `false` if
-    /// more can be armed after the next enter, which therefore must not block.
+    /// Hands returned receive buffers back to the kernel, and resubmits the receives that have
+    /// stopped. Returns `false` if more can be resubmitted after the next `io_uring_enter`, which
+    /// therefore must not block.
     fn prepare_receives(&mut self) -> bool {
         let was_exhausted = self.buffers().is_exhausted_at_limit();
         let served = std::mem::take(&mut self.served);
@@ -488,7 +497,8 @@ impl Ring {
 
     // --- Submitting and reaping ---
 
-    /// Submits, waits, and moves all completions to `self.completions`.
+    /// Submits the queued io_uring operations, blocks if `wait` says so, and moves all completions
+    /// to `self.completions`.
     fn enter(&mut self, mut wait: Wait) -> io::Result<()> {
         loop {
             let uring = self.uring.as_mut().expect("present until drop");

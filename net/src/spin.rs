@@ -47,8 +47,8 @@ impl Spin {
         }
     }
 
-    /// Call this after each sleep. If work arrived so soon that a spin would have caught it,
-    /// spinning is re-enabled.
+    /// Reports that the thread has woken from a sleep. If work arrived so soon that busy polling
+    /// would have caught it, polling is re-enabled.
     pub fn woke(&mut self) {
         if let Some(started) = self.started.take()
             && Ticks::now().since_ns(started) < self.limit_ns

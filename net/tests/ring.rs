@@ -566,7 +566,7 @@ fn receive_burst(server: &mut Echo, peers: &mut [UnixStream], bytes: usize) {
     }
 }
 
-/// Trims the receive buffers and returns how many remain.
+/// Frees the server's unneeded receive buffers and returns how many remain.
 fn trim(server: &mut Echo) -> usize {
     server.ring.trim_receive_buffers();
     server.ring.iterate().unwrap();

@@ -292,7 +292,7 @@ fn zero_copy_is_disabled_when_the_kernel_copies_anyway() {
     assert_eq!(sender.ring.copied_bytes(), sender.source.made_bytes as u64);
 }
 
-/// Unix sockets refuse zero copy.
+/// A send falls back to copying if the socket refuses zero copy, as Unix sockets do.
 #[test]
 fn refused_zero_copy_falls_back() {
     let (mut sender, peer) = Sender::pair(ZERO_COPY);

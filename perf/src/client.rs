@@ -16,7 +16,7 @@ pub enum Reply {
     Error(String),
     Integer(i64),
     Bulk(Option<Vec<u8>>),
-    /// A null array is represented as an empty one.
+    /// A RESP array reply. A null array is represented as an empty one.
     Array(Vec<Reply>),
 }
 

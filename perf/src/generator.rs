@@ -94,10 +94,12 @@ pub fn run_requests(
 #[derive(Clone, Debug)]
 pub struct Requests {
     batch: Vec<u8>,
-    /// The offsets of the random numbers in `batch`. Each has [`BENCHMARK_KEY_DIGITS`] digits.
+    /// The byte offsets in the request batch at which random numbers are filled in. Each has
+    /// [`BENCHMARK_KEY_DIGITS`] digits.
     digits_at: Vec<usize>,
     count: usize,
-    /// The exclusive upper bound of the random numbers.
+    /// The exclusive upper bound of the random numbers that are filled into benchmark requests,
+    /// such as key numbers.
     numbers: u64,
     /// A command that each connection sends once, before its first batch. May be empty.
     greeting: Vec<u8>,

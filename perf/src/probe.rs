@@ -32,23 +32,27 @@ use crate::server::Server;
 
 const INTERVAL: Duration = Duration::from_millis(1);
 
-/// The latency of each GET, in microseconds from when it was due.
+/// The latency of each GET of a periodic probe, in microseconds from when it was scheduled to be
+/// sent.
 #[derive(Debug, Default)]
 pub struct ProbeSamples {
-    /// Times until the reply reached the client's socket.
+    /// For each probe GET, the microseconds from when it was due until the reply reached the
+    /// client's socket.
     pub at_socket: Vec<f64>,
-    /// Times until the client had read the reply.
+    /// For each probe GET, the microseconds from when it was due until the client had read the
+    /// reply.
     pub at_client: Vec<f64>,
 }
 
 pub struct Probe {
     task: BackgroundTask<()>,
-    /// The samples collected since the last [`Probe::take`].
+    /// The GET latency samples collected since the last [`Probe::take`].
     times: Arc<Mutex<ProbeSamples>>,
 }
 
 impl Probe {
-    /// Starts probing with random keys in `0..keys`, which must all exist.
+    /// Starts measuring the server's latency in the background, with GETs of random keys in
+    /// `0..keys`, which must all exist.
     pub fn start(server: &Server, keys: u64) -> Result<Probe, Failure> {
         let random_key = move |random: &mut Random, key: &mut Vec<u8>| {
             KeyShape::Benchmark.write(random.below(keys), key);
@@ -56,7 +60,8 @@ impl Probe {
         Probe::start_with(server, random_key)
     }
 
-    /// Starts probing with the keys that `next_key` writes into the buffer it is given.
+    /// Starts measuring the server's latency in the background, with GETs of the keys that
+    /// `next_key` writes into the buffer it is given.
     pub fn start_with(
         server: &Server,
         next_key: impl Fn(&mut Random, &mut Vec<u8>) + Send + 'static,
@@ -93,7 +98,7 @@ impl Probe {
         Ok(Probe { task, times })
     }
 
-    /// Removes and returns the samples collected so far.
+    /// Removes and returns the GET latency samples collected so far.
     pub fn take(&self) -> ProbeSamples {
         let mut times = self.times.lock().unwrap_or_else(|poison| poison.into_inner());
         std::mem::take(&mut *times)

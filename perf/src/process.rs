@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use crate::error::Failure;
 
-/// The usual `quiet` period of [`settled`]. Servers rehash and trim several times per second.
+/// How long a server's memory usage must stay unchanged to count as [`settled`], by default.
+/// Servers rehash and trim several times per second.
 pub const SETTLE_QUIET: Duration = Duration::from_millis(800);
-/// The usual `timeout` of [`settled`].
+/// How long to wait at most for a server's memory usage to have [`settled`], by default.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Returns the CPU time that all threads of process `pid` have used, in nanoseconds.

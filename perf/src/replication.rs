@@ -17,7 +17,8 @@ use crate::server::Server;
 pub const WRITER_PIPELINE: usize = 16;
 
 const SYNC_MAX: Duration = Duration::from_secs(600);
-/// Reading a process's memory usage blocks its page faults, so samples are infrequent.
+/// The interval between samples of a server's memory usage. It is long because reading the usage
+/// blocks the process's page faults.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Sends REPLICAOF, without waiting for the sync.

@@ -4,7 +4,7 @@
 /// The maximum length of a reply line. The benchmarks never receive longer ones.
 const LINE_BYTES_MAX: usize = 512;
 
-/// The replies that were completed in one chunk of the stream.
+/// The counts of the RESP replies that were completed in one chunk of received bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ReplyCounts {
     pub replies: u64,
@@ -17,7 +17,7 @@ pub struct ReplyCounts {
 pub struct ReplyCounter {
     /// The remaining bytes of the current bulk string, including its CRLF.
     value_bytes_left: usize,
-    /// The remaining elements of the current reply's arrays.
+    /// The number of array elements that remain before the current RESP reply is complete.
     elements_left: u64,
     /// The start of a line that was split across chunks. Usually empty.
     line: Vec<u8>,

@@ -26,7 +26,7 @@ const SENTINEL_FILE: &str = "sentinel.conf";
 pub struct Program {
     pub name: String,
     pub command: Vec<String>,
-    /// Whether it accepts Ringfort's own options (`--shards`, `--io-spin-us`).
+    /// Whether the server program accepts Ringfort's own options (`--shards`, `--io-spin-us`).
     pub is_ringfort: bool,
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::error::Failure;
 use crate::server::{display_command, find_on_path};
 
-/// A tool that runs for longer than this is killed, and the measurement fails.
+/// An external load tool that runs for longer than this is killed, and the measurement fails.
 const RUN_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
@@ -93,7 +93,8 @@ impl Tool {
         }
     }
 
-    /// Returns the tools on PATH. Fails if redis-benchmark is missing.
+    /// Returns the load tools (redis-benchmark, memtier) that are on PATH. Fails if redis-benchmark
+    /// is missing.
     pub fn find() -> Result<Vec<Tool>, Failure> {
         if find_on_path(Tool::RedisBenchmark.name()).is_none() {
             return Err(Failure::Setup(

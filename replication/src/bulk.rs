@@ -24,32 +24,35 @@ use memchr::memmem::Finder;
 
 const MARK_BYTES: usize = 40;
 
-/// The maximum length of the first line, which is enough for an error message.
+/// The maximum length of the line that precedes a full sync's RDB payload. It is enough for an
+/// error message.
 const HEADER_BYTES_MAX: usize = 1024;
 
 /// Whether a full sync's payload has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PayloadProgress {
-    /// All pushed bytes belong to the payload, and more are expected.
+    /// All bytes received so far belong to the full sync's RDB payload, and more are expected.
     More,
-    /// The payload ended after `consumed` bytes of this push. The rest is the replication stream.
+    /// The full sync's RDB payload ended after `consumed` bytes of this input. The rest is the
+    /// replication stream.
     Done { consumed: usize },
 }
 
 /// An error in the framing of a full sync. The cause is always the primary or the link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BulkError {
-    /// The primary sent this error instead of a payload.
+    /// The primary sent this error instead of the full sync's RDB payload.
     Refused(String),
-    /// The header line contains neither a length nor an end marker.
+    /// The line before a full sync's RDB payload contains neither a length nor an EOF marker. Holds
+    /// the line.
     WrongHeader(String),
-    /// The header line exceeds the maximum length.
+    /// The line before a full sync's RDB payload exceeds the maximum length.
     HeaderTooLong,
     /// The RDB ended after `ended` bytes, but the header announced `announced`.
     WrongLength { announced: u64, ended: u64 },
     /// The RDB is not followed by the announced end marker.
     WrongMark,
-    /// The link was lost after `received` bytes of the payload.
+    /// The link to the primary was lost after `received` bytes of the full sync's RDB payload.
     Cut { received: u64 },
 }
 
@@ -80,7 +83,7 @@ impl fmt::Display for BulkError {
 impl std::error::Error for BulkError {}
 
 enum BulkState {
-    /// Reading the header line. Holds the bytes received so far.
+    /// Reading the line that precedes a full sync's RDB payload. Holds the bytes received so far.
     Header(Vec<u8>),
     Length {
         announced: u64,
@@ -94,9 +97,10 @@ enum BulkState {
 pub struct BulkReader {
     state: BulkState,
     announced: Option<u64>,
-    /// The number of payload bytes passed on.
+    /// The number of bytes of the full sync's RDB payload that were passed to the caller.
     passed: u64,
-    /// The payload offset at which the RDB ended, once the caller has reported it.
+    /// The offset in the full sync's payload at which the RDB ended. `None` until the caller has
+    /// reported it.
     ended: Option<u64>,
 }
 
@@ -105,18 +109,19 @@ impl BulkReader {
         BulkReader { state: BulkState::Header(Vec::new()), announced: None, passed: 0, ended: None }
     }
 
-    /// Whether the header line has been received.
+    /// Whether the line that precedes the full sync's RDB payload has been received.
     pub fn has_begun(&self) -> bool {
         !matches!(self.state, BulkState::Header(_))
     }
 
-    /// Returns the announced length in bytes. Returns `None` before the header, and if an end
-    /// marker is used.
+    /// Returns the RDB length in bytes that the primary announced for a full sync. Returns `None`
+    /// before the header, and if an EOF marker is used instead.
     pub fn announced_bytes(&self) -> Option<u64> {
         self.announced
     }
 
-    /// Returns the number of payload bytes passed on so far.
+    /// Returns the number of bytes of the full sync's RDB payload that were passed to the caller so
+    /// far.
     pub fn passed_bytes(&self) -> u64 {
         self.passed
     }
@@ -196,7 +201,8 @@ impl BulkReader {
         Ok(())
     }
 
-    /// Call this when the link is lost. Fails if the payload is incomplete.
+    /// Reports that the link to the primary is lost. Fails if the full sync's RDB payload is
+    /// incomplete.
     pub fn link_lost(&self) -> Result<(), BulkError> {
         match self.state {
             BulkState::Done => Ok(()),
@@ -254,10 +260,12 @@ fn parse_header(line: &[u8]) -> Result<BulkState, BulkError> {
     }
 }
 
-/// Searches for the end marker, even if it is split between pushes.
+/// Searches for the marker that ends a diskless full sync's RDB, even if it is split between input
+/// chunks.
 struct EofMarker {
     finder: Finder<'static>,
-    /// The last bytes pushed, fewer than the marker's length. The marker may start in them.
+    /// The last bytes received in a diskless full sync, held back because the EOF marker may start
+    /// in them. Fewer than the marker's length.
     held: Vec<u8>,
 }
 
@@ -267,8 +275,8 @@ impl EofMarker {
         EofMarker { finder, held: Vec::with_capacity(2 * MARK_BYTES) }
     }
 
-    /// Passes the bytes that are certainly payload to `out`. If the marker ends in `bytes`, returns
-    /// the index after it.
+    /// Passes the bytes that are certainly RDB data to `out`. If the diskless sync's EOF marker
+    /// ends in `bytes`, returns the index after it.
     fn push(&mut self, bytes: &[u8], out: &mut impl FnMut(&[u8])) -> Option<usize> {
         const HELD_MAX: usize = MARK_BYTES - 1;
         let held = self.held.len();

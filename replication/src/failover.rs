@@ -61,7 +61,7 @@ pub struct FailoverRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     pub host: String,
-    /// The port as given in the command. An out-of-range number matches no replica.
+    /// The target replica's port as given in FAILOVER. An out-of-range number matches no replica.
     pub port: i64,
 }
 
@@ -99,7 +99,7 @@ impl Command {
     }
 }
 
-/// A connected replica.
+/// A connected replica, as the FAILOVER command sees it when choosing a target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replica {
     /// The replica's announced address, or else its connection's source address.
@@ -121,9 +121,11 @@ impl Replica {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailoverStage {
     NoFailover,
-    /// Writes are paused or being paused, and no replica is known to have caught up.
+    /// A FAILOVER is under way: writes are paused or being paused, and no replica is known to have
+    /// caught up.
     WaitingForSync,
-    /// This node has become the target's replica, and waits for the target to take over.
+    /// During FAILOVER, this node has become the target's replica, and waits for the target to take
+    /// over.
     InProgress,
 }
 
@@ -138,7 +140,8 @@ impl FailoverStage {
     }
 }
 
-/// An action for the node to perform. Actions must be performed in order.
+/// An action that the FAILOVER state machine asks the node to perform. Actions must be performed in
+/// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FailoverAction {
     /// Stop all workers from adding to the replication stream, whether by writes, expiry or
@@ -154,7 +157,7 @@ pub enum FailoverAction {
     },
     /// Become a primary again, as with REPLICAOF NO ONE, because the target did not take over.
     BecomePrimary,
-    /// Write this line to the log.
+    /// Write this line to the server log.
     Log(String),
 }
 
@@ -184,12 +187,13 @@ impl Failover {
         self.stage
     }
 
-    /// Returns the time by which [`Failover::tick`] must be called, if any.
+    /// Returns when the FAILOVER times out, and so [`Failover::tick`] must be called. `None` if no
+    /// timeout is pending.
     pub fn next_timeout_ms(&self) -> Option<u64> {
         self.deadline_ms.filter(|_| self.stage == FailoverStage::WaitingForSync)
     }
 
-    /// Returns the next action to perform.
+    /// Returns the next action that the FAILOVER state machine asks the node to perform, if any.
     pub fn poll_action(&mut self) -> Option<FailoverAction> {
         self.actions.pop_front()
     }
@@ -223,8 +227,8 @@ impl Failover {
         }
     }
 
-    /// Checks whether a replica has caught up, after new acknowledgements. `end` is the replication
-    /// log's end offset.
+    /// Checks, after new acknowledgements, whether a replica has caught up so that FAILOVER can
+    /// proceed. `end` is the replication log's end offset.
     pub fn handle_acks(&mut self, replicas: &[Replica], end: u64) {
         if self.stage != FailoverStage::WaitingForSync || !self.paused {
             return;

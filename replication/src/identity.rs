@@ -34,7 +34,7 @@ pub struct Replid([u8; Replid::LEN]);
 impl Replid {
     pub const LEN: usize = 40;
 
-    /// The all-zero ID that INFO shows when there is none.
+    /// The all-zero replication ID, which INFO shows when there is none.
     pub const NONE: Replid = Replid([b'0'; Replid::LEN]);
 
     /// Creates a replication ID from random bytes.
@@ -76,9 +76,11 @@ impl fmt::Debug for Replid {
 pub struct PsyncRequest {
     /// The replication ID as sent, without validation. `?` means none.
     pub replid: String,
-    /// The first byte that the replica lacks, counting from one. It is -1 if the ID is `?`.
+    /// The PSYNC offset: the first byte of the replication stream that the replica lacks, counting
+    /// from one. It is -1 if the replication ID is `?`.
     pub next: i64,
-    /// The sender was this node's primary, and asks this node to take over first.
+    /// Whether the PSYNC has the FAILOVER option: the sender was this node's primary, and asks this
+    /// node to take over first.
     pub failover: bool,
 }
 

@@ -37,7 +37,7 @@ use bytes::Bytes;
 use chain::Chain;
 use ringfort_core::store::garbage::DropSome;
 
-/// The size of a log block in bytes. The log grows and shrinks by whole blocks.
+/// The size of a replication log block in bytes. The log grows and shrinks by whole blocks.
 pub const BLOCK_BYTES: u64 = page::PAGE_BYTES as u64;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
@@ -46,19 +46,19 @@ const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 /// A node's replication log. It starts inactive, and appending to an inactive log does nothing.
 pub struct Log {
     state: Mutex<LogState>,
-    /// The committed end. This field, `first` and `active` mirror `state`, so that they can be read
-    /// without the lock.
+    /// The replication log's committed end offset. This field, `first` and `active` mirror `state`,
+    /// so that they can be read without the lock.
     end: AtomicU64,
     first: AtomicU64,
     active: AtomicBool,
-    /// The total size of all live blocks, in bytes.
+    /// The total size in bytes of the replication log's allocated blocks.
     memory: Arc<AtomicU64>,
 }
 
 struct LogState {
     chain: Option<Chain>,
-    /// The database that the stream has selected, or `None` if a reader may have any database
-    /// selected.
+    /// The database that the replication stream last selected, or `None` if a reader may have any
+    /// database selected.
     database: Option<u32>,
 }
 
@@ -85,8 +85,8 @@ impl Log {
         self.active.store(true, Ordering::Release);
     }
 
-    /// Deactivates the log and drops its contents. The end offset stays readable, as the offset
-    /// that the node has reached.
+    /// Deactivates the replication log and drops its contents. The end offset stays readable, as
+    /// the offset that the node has reached.
     pub fn stop(&self) {
         let mut state = self.lock();
         state.chain = None;
@@ -95,17 +95,18 @@ impl Log {
         self.active.store(false, Ordering::Release);
     }
 
-    /// Whether the log is active, that is, stores appended commands.
+    /// Whether the replication log is active, that is, stores appended commands.
     pub fn is_active(&self) -> bool {
         self.active.load(Ordering::Acquire)
     }
 
-    /// Returns the committed end offset, which is the number of bytes in the stream so far.
+    /// Returns the replication log's committed end offset, which is the number of bytes in the
+    /// replication stream so far.
     pub fn end(&self) -> u64 {
         self.end.load(Ordering::Acquire)
     }
 
-    /// The oldest offset from which the log can still be read.
+    /// The oldest offset from which the replication log can still be read.
     pub fn first(&self) -> u64 {
         self.first.load(Ordering::Acquire)
     }
@@ -117,14 +118,14 @@ impl Log {
         self.end().saturating_sub(first)
     }
 
-    /// Returns the total size of all live blocks, including those that only a slow reader still
-    /// holds.
+    /// Returns the total size of the replication log's allocated blocks, including those that only
+    /// a slow reader still holds.
     pub fn memory_bytes(&self) -> u64 {
         self.memory.load(Ordering::Relaxed)
     }
 
-    /// Returns the estimated bytes that the log takes from the allocator for its blocks' headers
-    /// and their index.
+    /// Returns the estimated bytes that the replication log takes from the allocator for its
+    /// blocks' headers and their index.
     pub fn header_bytes(&self) -> u64 {
         const PER_BLOCK: u64 = 72;
         self.memory_bytes() / BLOCK_BYTES * PER_BLOCK
@@ -157,13 +158,15 @@ impl Log {
         })
     }
 
-    /// Appends bytes from the primary unchanged. The caller must report the selected database with
-    /// [`Log::set_database`] before this node appends commands of its own.
+    /// Appends bytes from the primary to the replication log unchanged, and returns the new end
+    /// offset. The caller must report the selected database with [`Log::set_database`] before this
+    /// node appends commands of its own.
     pub fn append_raw(&self, bytes: &[u8]) -> u64 {
         self.append(|piece| piece.chain.write(bytes))
     }
 
-    /// Appends a command that needs no database (PING, REPLCONF GETACK), without a SELECT.
+    /// Appends a command that needs no database (PING, REPLCONF GETACK) to the replication log,
+    /// without a SELECT. Returns the new end offset.
     pub fn append_keyless(&self, command: &[u8]) -> u64 {
         self.append_raw(command)
     }
@@ -174,13 +177,13 @@ impl Log {
         self.lock().database = None;
     }
 
-    /// Records that every reader of the stream has `database` selected.
+    /// Records that every reader of the replication stream has `database` selected.
     pub fn set_database(&self, database: u32) {
         self.lock().database = Some(database);
     }
 
-    /// Returns the database that every reader has selected, or `None` if it is unknown, which
-    /// forces a SELECT.
+    /// Returns the database that every reader of the replication stream has selected, or `None` if
+    /// it is unknown, which forces a SELECT.
     pub fn database(&self) -> Option<u32> {
         self.lock().database
     }
@@ -192,7 +195,8 @@ impl Log {
         self.trim_before(u64::MAX, backlog_bytes);
     }
 
-    /// Like [`Log::trim`], but also keeps everything from `offset` on, even if other workers append
+    /// Releases old blocks of the replication log like [`Log::trim`], keeping the last
+    /// `backlog_bytes` bytes and also everything from `offset` on, even if other workers append
     /// concurrently.
     pub fn trim_before(&self, offset: u64, backlog_bytes: u64) {
         let mut state = self.lock();
@@ -205,8 +209,8 @@ impl Log {
         }
     }
 
-    /// Returns a reader that starts after the first `offset` bytes of the stream. Returns `None` if
-    /// `offset` is outside `first..=end`, or if the log is not active.
+    /// Returns a replication log reader that starts after the first `offset` bytes of the stream.
+    /// Returns `None` if `offset` is outside `first..=end`, or if the log is not active.
     pub fn reader_at(&self, offset: u64) -> Option<Reader> {
         Some(Reader { inner: self.lock().chain.as_ref()?.reader_at(offset)? })
     }
@@ -252,7 +256,8 @@ impl fmt::Debug for Log {
     }
 }
 
-/// The writer for one atomic append. Readers see none of its bytes until it is committed.
+/// The writer for one atomic append to the replication log. Readers see none of its bytes until it
+/// is committed.
 struct AtomicAppend<'c> {
     chain: &'c mut Chain,
     database: Option<u32>,
@@ -291,7 +296,8 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Returns the reader's offset: the number of stream bytes before its position.
+    /// Returns the replication offset of this log reader: the number of stream bytes before its
+    /// position.
     pub fn offset(&self) -> u64 {
         self.inner.offset()
     }
@@ -310,10 +316,11 @@ impl Reader {
     }
 }
 
-/// Incrementally frees the blocks that only this reader keeps alive.
+/// Incrementally frees the replication log blocks that only this reader keeps alive.
 impl DropSome for Reader {
     fn drop_some(&mut self, budget: usize) -> bool {
-        /// Returning a block to the system costs as much as freeing this many allocations.
+        /// The cost of returning a replication log block to the system, counted in freed
+        /// allocations.
         const BLOCK_COST: usize = 50;
         (0..(budget / BLOCK_COST).max(1)).all(|_| self.read(usize::MAX).is_some())
     }

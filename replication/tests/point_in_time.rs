@@ -168,7 +168,7 @@ enum Step {
         database: usize,
         line: String,
     },
-    /// One command that adds `count` elements, numbered from `first`.
+    /// A test step: one command that adds `count` elements to a collection, numbered from `first`.
     Fill {
         database: usize,
         key: String,
@@ -297,8 +297,8 @@ struct Stream {
     bytes: Vec<u8>,
     crc: u64,
     database: Option<usize>,
-    /// The worker whose last part ended in the middle of an entry. Other workers' parts stay in
-    /// `waiting` until it is complete.
+    /// The worker whose last snapshot chunk ended in the middle of an RDB entry, if any. Other
+    /// workers' chunks stay in `waiting` until the entry is complete.
     open: Option<usize>,
     waiting: Vec<(usize, SnapshotPart)>,
 }

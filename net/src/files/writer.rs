@@ -24,7 +24,7 @@ use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 /// falls back to buffered I/O.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// The maximum number of writes in flight while the next buffer is filled.
+/// The maximum number of file writes in flight while the next buffer is filled.
 const WRITES_MAX: usize = 4;
 
 /// A sequential file writer. It must be used on the executor of
@@ -88,7 +88,8 @@ impl Writer {
     }
 }
 
-/// Copies `bytes` for each attempt, because glommio does not return the buffer of a failed write.
+/// Writes `bytes` to `file` at `offset`. Copies them for each attempt, because glommio does not
+/// return the buffer of a failed write.
 async fn write(file: &BufferedFile, bytes: &[u8], offset: u64) -> io::Result<()> {
     let written = match file.write_at(bytes.to_vec(), offset).await {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
@@ -112,7 +113,7 @@ fn set_direct(file: &BufferedFile, is_direct: bool) -> io::Result<()> {
     Ok(fcntl_setfl(fd, flags)?)
 }
 
-/// glommio's own conversion drops the error number.
+/// Converts a glommio error to an `io::Error` with its errno, which glommio's own conversion drops.
 fn os_error(error: GlommioError<()>) -> io::Error {
     error.raw_os_error().map_or_else(|| error.into(), io::Error::from_raw_os_error)
 }

@@ -17,8 +17,8 @@ impl Parked {
         Parked(AtomicBool::new(false))
     }
 
-    /// Announces that this thread is about to sleep. Afterwards it sees the work of every waker
-    /// that did not see the announcement.
+    /// Sets the flag that says this thread is about to sleep. Afterwards the thread sees the work
+    /// published by every waking thread that missed the flag.
     pub(crate) fn prepare(&self) {
         self.0.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
@@ -29,8 +29,8 @@ impl Parked {
         self.0.store(false, Ordering::Relaxed);
     }
 
-    /// Returns whether the caller must wake the sleeper, and clears the flag. Call it after
-    /// publishing work.
+    /// Returns whether the target thread is asleep or about to sleep, so that the caller must wake
+    /// it, and clears its sleep flag. Call it after publishing work.
     pub(crate) fn take_wake(&self) -> bool {
         fence(Ordering::SeqCst);
         // Load first, so that the common case (awake) does not write to the sleeper's cache line.

@@ -14,7 +14,8 @@ use super::{Connection, ConnectionSlot, EndReason, Event, Ring, Token};
 use crate::buffers::ReceiveBuffer;
 use crate::stream::send_best_effort;
 
-/// The maximum number of records per batch: 1 MiB, which takes about 0.25 ms to encrypt.
+/// The maximum number of TLS records that are encrypted for one send: 1 MiB, which takes about 0.25
+/// ms.
 const BATCH_RECORDS_MAX: usize = 64;
 
 pub(super) struct Encrypted {
@@ -24,7 +25,8 @@ pub(super) struct Encrypted {
 
 struct EncryptedSend {
     plain: Payload,
-    /// The index of the first piece that is not fully encrypted. `next_sealed_bytes` of it are.
+    /// The index of the first plaintext buffer of this TLS send that is not fully encrypted. Its
+    /// first `next_sealed_bytes` bytes are.
     next: usize,
     next_sealed_bytes: usize,
 }
@@ -50,8 +52,8 @@ impl EncryptedSend {
         self.plain.piece(self.next).is_none()
     }
 
-    /// Encrypts the next record, as full as the pieces allow. Returns an empty vector if there is
-    /// no plaintext.
+    /// Encrypts the next TLS record, filled with as much pending plaintext as fits. Returns an
+    /// empty vector if there is none.
     fn next_record(&mut self, cipher: &mut Cipher) -> Result<Vec<u8>, TlsError> {
         let (mut parts, mut count, mut room) = ([&[][..]; 8], 0, PLAIN_BYTES_MAX);
         while count < parts.len()
@@ -94,7 +96,8 @@ impl Ring {
         self.open(index, ReceiveBuffer::owning(tls.unread));
     }
 
-    /// Decrypts received bytes and queues the resulting events.
+    /// Decrypts the TLS bytes that connection `index` has received, and queues the resulting
+    /// events.
     pub(super) fn open(&mut self, index: u32, mut buffer: ReceiveBuffer) {
         let connection = &mut self.connections[index as usize];
         let Some(encrypted) = &mut connection.encrypted else { return };

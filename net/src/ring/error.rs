@@ -19,7 +19,8 @@ const PROFILE: &str = "Ringfort ships a seccomp profile that allows io_uring_set
 /// The reason why an io_uring could not be created.
 #[derive(Debug)]
 pub enum RingError {
-    /// The kernel is older than [`KERNEL_MIN`]. Holds its release string.
+    /// The kernel is older than [`KERNEL_MIN`], the first version with the required io_uring
+    /// features. Holds its release string.
     KernelTooOld(String),
     /// The kernel lacks a required io_uring feature, whatever version it reports.
     Lacking(io::Error),
@@ -29,17 +30,19 @@ pub enum RingError {
     DisabledBySysctl(u32),
     /// Something other than the sysctl forbids io_uring, such as seccomp or SELinux.
     Forbidden(io::Error),
-    /// Out of memory. Holds the locked memory limit in bytes, if rings count towards one.
+    /// Creating the io_uring ran out of memory. Holds the locked memory limit in bytes, if rings
+    /// count towards one.
     Memory(io::Error, Option<u64>),
-    /// Any other error.
+    /// Creating the io_uring failed for any other reason.
     Other(io::Error),
 }
 
-/// The system settings that help to explain an error.
+/// The system settings that help to explain why an io_uring could not be created.
 struct SystemSettings {
     /// The value of the sysctl `kernel.io_uring_disabled`.
     disabled: u32,
-    /// See [`locked_memory::limit_of_rings`].
+    /// The locked memory limit in bytes. `None` if there is none or io_uring memory does not count
+    /// towards it.
     limit: Option<u64>,
 }
 

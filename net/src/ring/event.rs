@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 
 use crate::buffers::ReceiveBuffer;
 
-/// The queue and buffer sizes of a ring.
+/// The queue and buffer sizes of a worker's io_uring.
 #[derive(Clone, Copy, Debug)]
 pub struct RingOptions {
     /// The number of submission queue entries, a power of two. Queueing more operations in one
@@ -53,8 +53,8 @@ pub enum EndReason {
 /// An IO event, returned by `Ring::next_event`.
 #[derive(Debug)]
 pub enum Event {
-    /// The listener with this number accepted a connection. It is not attached yet, so it may be
-    /// handed to another worker.
+    /// The listener with this number accepted a connection. It is not attached to an io_uring yet,
+    /// so it may be handed to another worker.
     Accepted { listener: usize, socket: OwnedFd },
     /// Accepting failed with this errno, for example for lack of file descriptors. It is retried
     /// after 100 ms.
@@ -67,6 +67,7 @@ pub enum Event {
     /// A send completed, and the buffer is returned for reuse. On success, the kernel has all of
     /// it. On error, part of it may have been sent, and the connection is unusable.
     Sent { token: Token, buffer: Vec<u8>, result: io::Result<()> },
-    /// Like `Sent`, for a list of pieces. The pieces have been dropped.
+    /// A vectored send on this connection completed, and its buffers have been dropped. `result` is
+    /// as for `Sent`.
     PiecesSent { token: Token, result: io::Result<()> },
 }

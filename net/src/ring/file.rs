@@ -13,7 +13,7 @@ use io_uring::{EnterFlags, IoUring};
 #[derive(Clone, Copy)]
 pub(super) enum Wait {
     No,
-    /// Block until there is one completion.
+    /// `io_uring_enter` blocks until there is one completion.
     One,
 }
 
@@ -52,7 +52,7 @@ impl RingFile {
         RingFile { file, flags }
     }
 
-    /// See [`super::Ring::lose`].
+    /// Makes every later `io_uring_enter` fail, for tests. See [`super::Ring::lose`].
     pub(super) fn lose(&mut self) {
         self.file = -1;
     }

@@ -25,9 +25,9 @@ const NOTIFICATION_COPIED: u32 = 1 << 31;
 /// The memory and progress of one vectored send.
 pub(super) struct PieceSend {
     pieces: Vec<Bytes>,
-    /// The index of the first piece that has not been sent completely.
+    /// The index of the first buffer of a vectored send that has not been sent completely.
     next: usize,
-    /// The bytes of the piece at `next` that have been sent.
+    /// The number of bytes already sent from the vectored send's current buffer (index `next`).
     next_sent_bytes: usize,
     message: libc::msghdr,
     vectors: Vec<libc::iovec>,
@@ -82,7 +82,7 @@ impl PieceSend {
         self.next_sent_bytes = 0;
     }
 
-    /// Drops the pieces, but keeps the iovec buffer for reuse.
+    /// Drops the data buffers of a vectored send, but keeps its iovec array for reuse.
     pub(super) fn clear(&mut self) {
         self.start(Vec::new());
     }
@@ -118,7 +118,8 @@ impl PieceSend {
         (&raw const self.message, zero_copy)
     }
 
-    /// Records one completion of the operation. Returns the outcome after the last one.
+    /// Records one io_uring completion of a sendmsg, which has two with zero copy. Returns the
+    /// outcome after the last one.
     pub(super) fn complete(&mut self, result: i32, flags: u32) -> Option<PieceOutcome> {
         let operation = &mut self.operation;
         if cqueue::notif(flags) {

@@ -28,7 +28,7 @@ const SPARE_MAX: usize = 8;
 /// 6.2).
 const REPORT_USAGE: u16 = 1 << 3;
 
-/// The data of one send: a single buffer or a list of pieces.
+/// The data of one send: a single buffer, or a list of buffers for a vectored send.
 pub(super) enum Payload {
     Buffer(Vec<u8>),
     Pieces(Vec<Bytes>),
@@ -47,11 +47,12 @@ pub(super) struct BufferSend {
 
 /// The ring-wide settings, counters and spare objects for vectored sends.
 pub(super) struct PieceSending {
-    /// The minimum average piece length for zero copy, in bytes.
+    /// The minimum average buffer length, in bytes, at which a vectored send uses zero copy.
     zero_copy_bytes_min: usize,
     zero_copied_bytes: u64,
     copied_bytes: u64,
-    /// Finished sends for reuse. They stay boxed, so that taking one allocates nothing.
+    /// Finished vectored send objects, kept for reuse. They stay boxed, so that taking one
+    /// allocates nothing.
     #[allow(clippy::vec_box)]
     spare: Vec<Box<PieceSend>>,
 }
@@ -75,8 +76,8 @@ impl PieceSending {
         send
     }
 
-    /// Drops a send's pieces and keeps the object for reuse. None of its operations may be in
-    /// flight.
+    /// Drops a vectored send's buffers and keeps the object for reuse. None of its operations may
+    /// be in flight.
     fn finish(&mut self, mut send: Box<PieceSend>) {
         send.clear();
         if self.spare.len() < SPARE_MAX {
@@ -140,7 +141,7 @@ impl Ring {
         self.arm_send(index);
     }
 
-    /// Whether the connection has a send of either kind in flight.
+    /// Whether the connection has a plain or vectored send in flight.
     pub fn is_sending(&self, slot: ConnectionSlot) -> bool {
         self.connections
             .get(slot.index as usize)

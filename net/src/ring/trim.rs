@@ -59,8 +59,9 @@ impl Ring {
         }
     }
 
-    /// Frees the buffer that a trimming read was given. If the read found none, all buffers are in
-    /// use and nothing is freed.
+    /// Handles the completion of a dummy read that was submitted to shrink the receive buffer pool:
+    /// frees the buffer that the kernel picked. If it found none, all buffers are in use and
+    /// nothing is freed.
     pub(super) fn complete_trim(&mut self, completion: &cqueue::Entry) {
         self.in_flight -= 1;
         if let Some(id) = cqueue::buffer_select(completion.flags()) {

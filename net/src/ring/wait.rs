@@ -18,12 +18,13 @@ pub(super) struct WakeRead {
     pub(super) armed: bool,
 }
 
-/// The timer that ends [`Ring::wait`].
+/// The io_uring timeout that ends a worker's sleep in [`Ring::wait`].
 pub(super) struct WaitTimer {
     /// The deadline. The kernel reads it during this thread's `io_uring_enter`, when a timeout
     /// operation is submitted.
     time: Box<Timespec>,
-    /// The deadline of the timer in flight, in microseconds of the monotonic clock.
+    /// The deadline of the io_uring timeout in flight, in microseconds of the monotonic clock.
+    /// `None` if there is none.
     pub(super) armed_us: Option<u64>,
 }
 

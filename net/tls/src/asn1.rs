@@ -18,22 +18,22 @@ const GENERALIZED_TIME: u8 = 0x18;
 pub(crate) const SEQUENCE: u8 = 0x30;
 pub(crate) const SET: u8 = 0x31;
 
-/// The tag `[number]` of a primitive value.
+/// Returns the ASN.1 context-specific tag `[number]` for a primitive value.
 pub(crate) const fn primitive(number: u8) -> u8 {
     0x80 | number
 }
 
-/// The tag `[number]` of a value that contains other values.
+/// Returns the ASN.1 context-specific tag `[number]` for a value that contains other values.
 pub(crate) const fn constructed(number: u8) -> u8 {
     0xa0 | number
 }
 
-/// The unread bytes of a series of values.
+/// A parser for a series of DER values. Holds the unread bytes.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// Reads the next value, and returns its tag and content. Consumes nothing if it fails.
+    /// Reads the next DER value, and returns its tag and content. Consumes nothing if it fails.
     pub fn any(&mut self) -> Option<(u8, &'a [u8])> {
         let [tag, first, rest @ ..] = self.0 else { return None };
         let (length, rest) = match first {
@@ -51,13 +51,14 @@ impl<'a> Reader<'a> {
         Some((*tag, content))
     }
 
-    /// Reads the next value and returns its content, if it has this tag. Consumes nothing
+    /// Reads the next DER value and returns its content, if it has this tag. Consumes nothing
     /// otherwise, so it also reads optional fields.
     pub fn take(&mut self, tag: u8) -> Option<&'a [u8]> {
         (self.0.first() == Some(&tag)).then(|| self.any())?.map(|(_, content)| content)
     }
 
-    /// Like [`Reader::take`], but includes the tag and the length.
+    /// Reads the next DER value if it has this tag, like [`Reader::take`], but returns it with its
+    /// tag and length.
     pub fn take_encoded(&mut self, tag: u8) -> Option<&'a [u8]> {
         let before = self.0;
         self.take(tag)?;
@@ -68,7 +69,7 @@ impl<'a> Reader<'a> {
         self.take(tag).map(Reader)
     }
 
-    /// Reads all remaining values with `read`, which must consume input or fail.
+    /// Reads all remaining DER values with `read`, which must consume input or fail.
     pub fn all<T>(mut self, mut read: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let mut values = Vec::new();
         while !self.0.is_empty() {
@@ -77,7 +78,7 @@ impl<'a> Reader<'a> {
         Some(values)
     }
 
-    /// Fails if any input is left.
+    /// Returns `None` if any DER input is left unread.
     pub fn end(self) -> Option<()> {
         self.0.is_empty().then_some(())
     }

@@ -23,8 +23,8 @@ pub struct Certificate {
     serial: Vec<u8>,
     issuer: Name,
     pub(crate) subject: Name,
-    /// The start of the validity period. This and `not_after_s` are in seconds since the Unix
-    /// epoch.
+    /// The start of the certificate's validity period. This and `not_after_s` are in seconds since
+    /// the Unix epoch.
     pub(crate) not_before_s: u64,
     pub(crate) not_after_s: u64,
     pub(crate) key: PublicKey,
@@ -38,7 +38,8 @@ pub struct Certificate {
 /// a certificate. They come only from local files, never from a peer.
 #[derive(Debug, Default)]
 pub(crate) struct TrustSettings {
-    /// If present, all other purposes are rejected.
+    /// The purposes, as object identifiers, for which a certificate is explicitly trusted. If
+    /// present, all other purposes are rejected.
     pub trusted: Option<Vec<String>>,
     pub rejected: Vec<String>,
 }
@@ -46,7 +47,7 @@ pub(crate) struct TrustSettings {
 /// A certificate's expiry time and serial number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry {
-    /// Seconds since the Unix epoch.
+    /// When the certificate expires, in seconds since the Unix epoch.
     pub at_s: u64,
     /// The serial number in hexadecimal, as `openssl x509 -serial` prints it.
     pub serial: String,

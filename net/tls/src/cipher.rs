@@ -19,11 +19,11 @@ use crate::error::TlsError;
 use crate::record::{PLAIN_BYTES_MAX, wanted_bytes};
 use crate::traffic_keys::{KeySchedule, OpeningKey, SealingKey};
 
-/// Handshake message types.
+/// The TLS handshake message type of a NewSessionTicket.
 const NEW_SESSION_TICKET: u8 = 4;
 const KEY_UPDATE: u8 = 24;
 
-/// Alert levels.
+/// The TLS alert level "warning".
 const WARNING: u8 = 1;
 const FATAL: u8 = 2;
 
@@ -35,24 +35,26 @@ pub struct Cipher {
     sealing: SealingKey,
     opening: OpeningKey,
     schedule: KeySchedule,
-    /// The received part of an incomplete record.
+    /// The bytes received so far of an incomplete TLS record.
     partial_record: Vec<u8>,
     /// The decrypted part of an incomplete handshake message. [`IDLE_RECORDS_MAX`] bounds its size.
     partial_message: Vec<u8>,
     idle_records: u8,
-    /// The input has ended or failed, so further bytes are ignored.
+    /// Whether the TLS connection's input has ended or failed, so that further bytes are ignored.
     has_ended: bool,
-    /// The alert to send on close. `None` if it was already sent, or if the peer's own alert made
-    /// it unnecessary.
+    /// The TLS alert to send on close. `None` if it was already sent, or if the peer's own alert
+    /// made it unnecessary.
     farewell: Option<[u8; 2]>,
 }
 
 /// The result of decrypting received bytes. The caller must process the fields in order.
 #[derive(Debug, Default)]
 pub struct Decrypted {
-    /// A record that started in earlier input and is now complete, with the range of its plaintext.
+    /// A TLS record that started in earlier input and is now complete and decrypted, with the range
+    /// of its plaintext. `None` if there is none.
     pub joined: Option<(Vec<u8>, Range<usize>)>,
-    /// The range of the input buffer that now holds plaintext.
+    /// The range of the receive buffer that holds plaintext after its TLS records were decrypted in
+    /// place.
     pub in_place: Range<usize>,
     pub end: Option<InputEnd>,
 }
@@ -159,8 +161,8 @@ impl Cipher {
         Ok(())
     }
 
-    /// Appends `bytes` to the incomplete record. Once the record is complete, returns how many of
-    /// them it consumed.
+    /// Appends `bytes` to the incomplete TLS record. Returns how many of them it consumed if the
+    /// record is now complete, and otherwise `None`.
     fn append_to_partial_record(&mut self, bytes: &[u8]) -> Result<Option<usize>, Error> {
         let mut taken = 0;
         loop {

@@ -24,7 +24,7 @@ use crate::{cipher_list, private_key, sni};
 #[derive(Clone, Default)]
 pub struct TlsOptions {
     pub identity: Identity,
-    /// The identity for outgoing connections, if it differs from `identity`.
+    /// The certificate and key for outgoing TLS connections. `None` uses the server's `identity`.
     pub client_identity: Option<Identity>,
     pub authorities_file: Option<PathBuf>,
     pub authorities_directory: Option<PathBuf>,
@@ -41,8 +41,8 @@ pub struct TlsOptions {
 
 #[derive(Clone, Default)]
 pub struct Identity {
-    /// The certificate, then its intermediate CAs. A file with only the certificate is completed
-    /// from the CA certificates.
+    /// The file with this node's TLS certificate, followed by its intermediate CAs. A file with
+    /// only the certificate is completed from the CA certificates.
     pub certificate_file: PathBuf,
     pub key_file: PathBuf,
     pub pass_phrase: Option<Vec<u8>>,
@@ -61,17 +61,18 @@ pub enum ClientAuth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerKind {
     Clients,
-    /// Nodes on the cluster bus. The bus has no passwords, so they must always present a
-    /// certificate.
+    /// The TLS peers are nodes on the cluster bus. The bus has no passwords, so they must always
+    /// present a certificate.
     Nodes,
 }
 
 pub struct Context {
     pub options: TlsOptions,
-    /// The files' metadata from just before they were read, for detecting changes.
+    /// The metadata of the TLS certificate and key files from just before they were read, for
+    /// detecting changes.
     pub stamps: FileStamps,
     pub expiries: Expiries,
-    /// There are CA certificates, but no chain can end at any of them.
+    /// Whether CA certificates are configured, but none is a trust anchor at which a chain can end.
     pub lacks_anchor: bool,
     pub(crate) for_clients: Arc<ServerConfig>,
     for_nodes: Arc<ServerConfig>,
@@ -82,12 +83,13 @@ pub struct Context {
 pub struct Expiries {
     pub server: Option<Expiry>,
     pub client: Option<Expiry>,
-    /// The CA certificate that expires first.
+    /// The expiry of the CA certificate that expires first, if there is one.
     pub authority: Option<Expiry>,
 }
 
 impl TlsOptions {
-    /// Reads the current metadata of all configured files. Blocks on the file system.
+    /// Reads the current metadata of all configured TLS files, for detecting changes. Blocks on the
+    /// file system.
     pub fn stamps(&self) -> FileStamps {
         let identities = std::iter::once(&self.identity).chain(&self.client_identity);
         let files = identities.flat_map(|it| [&it.certificate_file, &it.key_file]);
@@ -188,7 +190,7 @@ impl Identity {
     }
 }
 
-/// The settings shared by the server and client configurations.
+/// The TLS settings shared by the rustls server and client configurations.
 struct CommonConfig {
     provider: Arc<CryptoProvider>,
     versions: Vec<&'static SupportedProtocolVersion>,

@@ -42,7 +42,8 @@ impl fmt::Display for TlsError {
 
 impl std::error::Error for TlsError {}
 
-/// Describes the errors that operators commonly see, and says which side must be fixed.
+/// Writes a message for a rustls error. For the errors that operators commonly see, it says which
+/// side must be fixed.
 fn describe(error: &Error, out: &mut fmt::Formatter) -> fmt::Result {
     use AlertDescription::*;
     out.write_str(match error {

@@ -33,7 +33,8 @@ impl Display for LoadError {
 impl std::error::Error for LoadError {}
 
 pub(crate) fn read(path: &Path) -> Result<String, String> {
-    /// The maximum file size: about fifty times that of a system's CA bundle.
+    /// The maximum size of a TLS certificate or key file: about fifty times that of a system's CA
+    /// bundle.
     const BYTES_MAX: u64 = 16 << 20;
     let found = fs::metadata(path).map_err(|error| error.to_string())?;
     // A pipe or a device may never end.

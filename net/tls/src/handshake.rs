@@ -141,7 +141,7 @@ impl Handshake {
         more
     }
 
-    /// Writes all pending output. Returns `false` if `wire` would block.
+    /// Writes all pending TLS handshake output. Returns `false` if `wire` would block.
     fn send(&mut self, wire: &mut impl Write) -> Result<bool, TlsError> {
         while !self.output.is_empty() {
             let Some(bytes) = self.moved(|| wire.write(&self.output))? else { return Ok(false) };
@@ -150,7 +150,7 @@ impl Handshake {
         Ok(true)
     }
 
-    /// Reads more input. Returns `false` if `wire` would block.
+    /// Reads more TLS handshake input. Returns `false` if `wire` would block.
     fn receive(&mut self, wire: &mut impl Read) -> Result<bool, TlsError> {
         if self.received_bytes >= RECEIVED_BYTES_MAX {
             return Err(TlsError::TooLong);

@@ -22,7 +22,8 @@ use crate::record::HEADER_BYTES;
 
 const CLIENT_HELLO: u8 = 1;
 const SERVER_NAME: [u8; 2] = [0, 0];
-/// The substitute extension type, from the range for private use (RFC 8446 section 11).
+/// The TLS extension type that replaces that of an invalid server name (SNI), to hide it from
+/// rustls. It is from the range for private use (RFC 8446 section 11).
 const MASKED: [u8; 2] = [0xff, 0x53];
 
 /// Hides an invalid server name from rustls. `record` must be a complete record from a client.
@@ -35,7 +36,8 @@ pub(crate) fn mask_in_record(record: &mut [u8]) {
     }
 }
 
-/// Returns `transcript` as the client sent it, with any masking undone.
+/// Returns TLS handshake bytes as the client sent them, restoring a server name (SNI) extension
+/// that was hidden from rustls.
 pub(crate) fn unmasked(transcript: &[u8]) -> Cow<'_, [u8]> {
     let mut bytes = Cow::Borrowed(transcript);
     if let Some(at) = find_invalid_name(transcript) {
@@ -44,7 +46,8 @@ pub(crate) fn unmasked(transcript: &[u8]) -> Cow<'_, [u8]> {
     bytes
 }
 
-/// The same suite with a transcript hash that undoes [`mask_in_record`].
+/// Returns the same cipher suite with a transcript hash that covers the original ClientHello, from
+/// before [`mask_in_record`] hid its invalid server name.
 pub(crate) fn unmasking(suite: SupportedCipherSuite) -> SupportedCipherSuite {
     // rustls needs `'static` suites, so they are built once.
     static SUITES: LazyLock<Vec<SupportedCipherSuite>> =
@@ -57,8 +60,9 @@ fn swap_type(message: &mut [u8], at: usize) {
     message[at..at + 2].copy_from_slice(&other);
 }
 
-/// The offset of an extension with an invalid name, masked or not, if `message` starts with a
-/// ClientHello (RFC 8446 section 4.1.2). The ClientHello may be truncated.
+/// The offset of an extension with an invalid server name (SNI), even if its type was changed to
+/// hide it, if `message` starts with a ClientHello (RFC 8446 section 4.1.2). The ClientHello may be
+/// truncated.
 fn find_invalid_name(message: &[u8]) -> Option<usize> {
     let [CLIENT_HELLO, high, middle, low, ..] = *message else { return None };
     let length = 4 + u32::from_be_bytes([0, high, middle, low]) as usize;
@@ -145,8 +149,8 @@ impl Context for UnmaskingContext {
         self.0.finish()
     }
 
-    /// rustls makes a separate call for each message from the peer, so a ClientHello starts at
-    /// `data[0]`.
+    /// Adds `data` to the TLS transcript hash, restoring a hidden server name extension. rustls
+    /// makes a separate call for each message from the peer, so a ClientHello starts at `data[0]`.
     fn update(&mut self, data: &[u8]) {
         self.0.update(&unmasked(data));
     }

@@ -18,14 +18,14 @@ pub struct CertificateDirectory(PathBuf);
 pub struct CertificateSpec<'a> {
     /// The name of the issuing certificate, or `None` for a self-signed one.
     pub issuer: Option<&'a str>,
-    /// The subject's common name. `None` uses the file's name.
+    /// The test certificate's common name. `None` uses the name of its file.
     pub common_name: Option<&'a str>,
     /// Extensions in the syntax of x509v3_config(5). Without any, OpenSSL up to 3.1 creates a
     /// version 1 certificate.
     pub extensions: &'a str,
     /// The validity period, from the start of the first year to the start of the second.
     pub years: (u32, u32),
-    /// The key type, as the argument of `-newkey`.
+    /// The test certificate's key type, as the argument of OpenSSL's `-newkey`.
     pub key: &'a str,
 }
 
@@ -113,7 +113,7 @@ impl CertificateDirectory {
         fs::write(self.0.join(file), text).unwrap();
     }
 
-    /// Returns options that present the certificate `name` and trust `ca`.
+    /// Returns TLS options that present the test certificate `name` and trust the test CA.
     pub fn options(&self, name: &str) -> TlsOptions {
         let [certificate_file, key_file] =
             ["crt", "key"].map(|it| self.0.join(format!("{name}.{it}")));

@@ -18,8 +18,8 @@ pub(crate) struct Tickets {
 }
 
 impl Tickets {
-    /// Creates an issuer with fresh keys. Tickets from another context are rejected, because it may
-    /// have trusted other CAs.
+    /// Creates an issuer of TLS session tickets with fresh keys. Tickets from another TLS context
+    /// are rejected, because it may have trusted other CAs.
     pub fn new(lifetime_s: u32) -> Result<Tickets, Error> {
         let keys = Ticketer::new()?;
         Ok(Tickets { lifetime_s: lifetime_s.min(keys.lifetime()), keys })

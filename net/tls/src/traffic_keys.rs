@@ -13,7 +13,7 @@ use rustls::{ConnectionTrafficSecrets, ContentType, Error, ProtocolVersion, Supp
 /// The version in record headers, which TLS 1.3 uses too.
 const RECORD_VERSION: ProtocolVersion = ProtocolVersion::TLSv1_2;
 
-/// The sequence number of the next record, and the key.
+/// The TLS state of one direction: the sequence number of the next record, and the traffic key.
 type Secret = (u64, ConnectionTrafficSecrets);
 
 /// The state that rustls keeps for a connection to derive its next keys.
@@ -51,7 +51,7 @@ impl KeySchedule {
 pub(crate) struct SealingKey {
     encrypter: Box<dyn MessageEncrypter>,
     number: u64,
-    /// The sequence number from which the key must no longer be used.
+    /// The TLS record sequence number from which this encryption key must no longer be used.
     pub number_max: u64,
 }
 
@@ -87,7 +87,7 @@ impl SealingKey {
         self.number >= self.number_max
     }
 
-    /// Builds a complete record: copies `payload` after the header and encrypts it in place.
+    /// Builds a complete TLS record: copies `payload` after the header and encrypts it in place.
     pub fn seal(&mut self, typ: ContentType, payload: OutboundChunks) -> Result<Vec<u8>, Error> {
         let message = OutboundPlainMessage { typ, version: RECORD_VERSION, payload };
         self.number += 1;

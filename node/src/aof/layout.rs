@@ -10,18 +10,18 @@ use ringfort_server::os_error_text;
 #[derive(Clone, Debug)]
 pub struct AofLayout {
     pub directory: PathBuf,
-    /// `appendfilename`, the prefix of all file names.
+    /// The value of `appendfilename`, which is the prefix of all AOF file names.
     pub file: String,
-    /// The single AOF of a server before Redis 7.0, next to the directory.
+    /// The path of a single-file AOF as written before Redis 7.0, next to the AOF directory.
     pub legacy_path: PathBuf,
 }
 
-/// A file that the manifest lists as a base or an increment.
+/// A file that the AOF manifest lists as a base or incremental file.
 pub struct ListedFile {
     pub entry: ManifestEntry,
     pub path: PathBuf,
-    /// Whether no later file depends on this one. Only such a file may have an incomplete end after
-    /// a crash.
+    /// Whether no later AOF file depends on this one. Only such a file may have an incomplete end
+    /// after a crash.
     pub is_last: bool,
     /// The file's size in bytes, or the reason it cannot be loaded.
     pub bytes: Result<u64, String>,
@@ -42,8 +42,9 @@ impl AofLayout {
         self.path(&format!("{}.manifest", self.file))
     }
 
-    /// The journal names the files that a rewrite creates, in the format of a manifest. After a
-    /// crash it proves that those which the manifest does not list are leftovers.
+    /// Returns the path of the AOF rewrite journal, which names the files that a rewrite creates,
+    /// in the format of a manifest. After a crash it proves that those which the manifest does not
+    /// list are leftovers.
     pub fn journal_path(&self) -> PathBuf {
         self.path(&format!("temp-{}.rewrite", self.file))
     }
@@ -53,8 +54,8 @@ impl AofLayout {
         Manifest::parse(&text).unwrap_or_default()
     }
 
-    /// Whether the legacy file has yet to be moved into the directory. A crash may have
-    /// interrupted the move after the manifest was written.
+    /// Whether a single-file AOF from before Redis 7.0 has yet to be moved into the AOF directory.
+    /// A crash may have interrupted the move after the manifest was written.
     pub fn awaits_legacy_file(&self, manifest: &Manifest) -> bool {
         let was_begun = manifest.increments.is_empty()
             && manifest.base.as_ref().is_some_and(|base| base.name == self.file)
@@ -80,7 +81,8 @@ impl AofLayout {
         files
     }
 
-    /// The names of non-empty AOF files that neither the manifest nor the journal accounts for.
+    /// The names of non-empty AOF files that are listed neither in the manifest nor in the journal
+    /// of files that a rewrite created.
     pub fn unlisted_files(&self, manifest: &Manifest) -> io::Result<Vec<String>> {
         let journal = self.journal();
         let is_accounted_for = |name: &str| {
@@ -97,7 +99,7 @@ impl AofLayout {
         Ok(names)
     }
 
-    /// Fails if the directory holds data but the manifest is missing or names no files. A node
+    /// Fails if the AOF directory holds data but the manifest is missing or names no files. A node
     /// would otherwise serve without that data.
     pub fn require_manifest(&self, manifest: &Manifest) -> Result<(), String> {
         if !manifest.is_empty() {
@@ -120,7 +122,7 @@ impl AofLayout {
         ))
     }
 
-    /// Whether creating a file with this name would destroy anything.
+    /// Whether creating a file with this name in the AOF directory would destroy existing data.
     pub fn holds_data(&self, name: &str) -> bool {
         fs::symlink_metadata(self.path(name)).is_ok_and(|it| !it.is_dir() && it.len() > 0)
     }

@@ -56,10 +56,11 @@ pub fn cut(path: &Path, range: Range<u64>) -> io::Result<PathBuf> {
 struct Window<'a> {
     file: &'a File,
     range: Range<u64>,
-    /// The offset of `piece` within the range.
+    /// The offset of the buffered chunk within the file range that is being read.
     at: u64,
     piece: Vec<u8>,
-    /// After a read error the diagnosis continues over zeros, and its result is discarded.
+    /// Receives an error from reading the damaged end of an AOF. The diagnosis then continues over
+    /// zeros, and its result is discarded.
     error: &'a mut Option<io::Error>,
 }
 

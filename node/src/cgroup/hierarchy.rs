@@ -72,7 +72,7 @@ struct CgroupMount<'a> {
 }
 
 impl CgroupMount<'_> {
-    /// Parses a line of `mountinfo`. `None` if that mount cannot have `controller`.
+    /// Parses a line of `mountinfo`. `None` if it is not a cgroup mount that may have `controller`.
     fn parse<'a>(line: &'a str, controller: &str) -> Option<CgroupMount<'a>> {
         let (mount, file_system) = line.split_once(" - ")?;
         let mut mount = mount.split(' ').skip(3);

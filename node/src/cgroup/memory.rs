@@ -10,7 +10,8 @@ use ringfort_server::process::system_memory_bytes;
 
 use super::hierarchy::{Cgroup, CgroupVersion, applicable_cgroups};
 
-/// Cgroup v1 shows "no limit" as `i64::MAX` rounded down to the page size.
+/// A cgroup memory limit of at least this many bytes means "no limit", which cgroup v1 shows as
+/// `i64::MAX` rounded down to the page size.
 const UNLIMITED_BYTES_MIN: u64 = 1 << 62;
 
 /// The container's memory limit in bytes. `None`: no limit is visible.

@@ -14,7 +14,7 @@ use super::report::{Damage, Report, counted, moment};
 
 pub struct AofReport {
     pub path: PathBuf,
-    /// The file name as given in the manifest or on the command line.
+    /// The name of the checked AOF file, as given in the manifest or on the command line.
     pub name: String,
     pub bytes: u64,
     /// Whether no later file in the manifest depends on this one.
@@ -28,10 +28,11 @@ pub struct AofReport {
     /// write after that time, if there is one.
     pub until_s: Option<i64>,
     pub later_at: Option<u64>,
-    /// The earliest and latest timestamp annotations, in Unix seconds.
+    /// The earliest and latest timestamp annotations in the AOF, in Unix seconds. `None` if it has
+    /// none.
     pub times_s: Option<(i64, i64)>,
     has_invalid_start: bool,
-    /// The cause of damage, if the first bytes reveal one.
+    /// Why the AOF is damaged, if the file's first bytes reveal a cause.
     head_damage: Option<TailDamage>,
     end: Option<AofDamage>,
 }
@@ -48,16 +49,16 @@ pub enum DamageCriteria {
 #[derive(Clone)]
 pub struct AofDamage {
     pub what: String,
-    /// The length of the valid prefix of the file.
+    /// The length in bytes of the AOF's valid prefix, before the first error.
     pub whole_bytes: u64,
     pub cause: DamageCause,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum DamageCause {
-    /// A write that a crash interrupted.
+    /// The AOF ends in a write that a crash interrupted.
     Unfinished,
-    /// Any other bytes that cannot be parsed.
+    /// The AOF has unparsable bytes that are not an interrupted write. Holds the diagnosis.
     Broken(TailDamage),
     Refused,
 }
@@ -143,8 +144,8 @@ impl AofReport {
         Ok(())
     }
 
-    /// Records an annotation line. `whole_before` is the offset of the annotation, or of the
-    /// transaction that contains it.
+    /// Records an AOF annotation line and its timestamp, if any. `whole_before` is the offset of
+    /// the annotation, or of the transaction that contains it.
     fn note_annotation(&mut self, line: &[u8], whole_before: u64) {
         self.annotations += 1;
         let Some(time_s) = scan::parse_stamp(line) else { return };

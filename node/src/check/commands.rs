@@ -18,9 +18,9 @@ use crate::data::{check_stored, validate_stored};
 pub struct Gatherer {
     parser: Parser,
     batch: Batch,
-    /// The bytes of a command that is not complete yet.
+    /// The buffered bytes of an AOF command that is not complete yet.
     begun: Vec<u8>,
-    /// Whether that command declares a length that extends past the end of the file.
+    /// Whether the incomplete AOF command declares a length that extends past the end of the file.
     is_over: bool,
 }
 
@@ -34,17 +34,17 @@ pub struct Commands {
     by_name: BTreeMap<&'static str, u64>,
     highest_database: u32,
     dry_run: DryRun,
-    /// The offset of the open transaction's MULTI, if there is one.
+    /// The AOF offset of the open transaction's MULTI. `None` outside a transaction.
     transaction_at: Option<u64>,
     /// The name and offset of the last command that remains if the file is truncated at its first
     /// error.
     last_good: Option<(&'static str, u64)>,
 }
 
-/// A well-formed command that makes a node's startup fail.
+/// A well-formed AOF command that a node would reject, which makes its startup fail.
 pub struct RejectedCommand {
     pub what: String,
-    /// The offset of the command, or of the transaction that contains it.
+    /// The AOF offset of the rejected command, or of the transaction that contains it.
     pub whole_bytes: u64,
 }
 
@@ -97,7 +97,7 @@ impl Commands {
         }
     }
 
-    /// Validates a stored command. Returns its name, or the reason a node would reject it.
+    /// Validates a command from an AOF. Returns its name, or the reason a node would reject it.
     fn judge(&mut self, args: &Args) -> Result<&'static str, String> {
         let spec = validate_stored(args, self.transaction_at.is_some())?;
         if let Some(spec) = spec {

@@ -29,7 +29,8 @@ impl CheckedFile {
         Ok(CheckedFile { path: path.to_owned(), bytes: file.metadata()?.len(), file })
     }
 
-    /// Reads up to `PIECE_BYTES` from `offset`. The result is empty at the end of the file.
+    /// Reads up to `PIECE_BYTES` of the checked file from `offset`. The result is empty at the end
+    /// of the file.
     pub fn piece(&self, offset: u64) -> io::Result<Vec<u8>> {
         let mut piece = vec![0; self.bytes.saturating_sub(offset).min(PIECE_BYTES) as usize];
         self.file.read_exact_at(&mut piece, offset).map(|()| piece)

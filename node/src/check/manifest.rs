@@ -13,7 +13,7 @@ use crate::config::read_file;
 
 #[derive(Default)]
 pub struct AofFiles {
-    /// The manifest and its path; `None` if a single file was specified.
+    /// The path and contents of the AOF manifest; `None` if a single AOF file is checked.
     manifest: Option<(PathBuf, Manifest)>,
     /// An error in the manifest, or a listed file that cannot be read.
     pub damage: Option<Damage>,

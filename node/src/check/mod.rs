@@ -31,8 +31,9 @@ use manifest::AofFiles;
 use rdb::Rdb;
 use report::{Report, complain, print, say};
 
-/// Runs a check and returns its exit code. `args` includes the program name. Returns `None` if the
-/// command line does not ask for a check.
+/// Runs the file checker (`ringfort check`, `redis-check-rdb` or `redis-check-aof`) and returns its
+/// exit code. `args` includes the program name. Returns `None` if the command line does not ask for
+/// a check.
 pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let (tool, request) = arguments::read(args)?;
     // Disable logging, because a function library may write to the log while it is loaded.

@@ -54,13 +54,15 @@ pub struct Rdb {
 
 #[derive(Clone, Default)]
 struct Key {
-    /// The key, truncated to the displayed length plus one byte that signals truncation.
+    /// A key name for the RDB report, truncated to the displayed length plus one byte that signals
+    /// truncation.
     name: Vec<u8>,
     database: u32,
     type_name: &'static str,
 }
 
-/// State that is needed only while the file is read.
+/// The RDB checker's state while it reads a file: the key hashes seen, the current database and the
+/// time.
 struct Reading {
     hasher: Hasher,
     seen: HashSet<u64>,

@@ -12,7 +12,7 @@ use super::input::failure;
 use super::report::{moment, print, say};
 use crate::aof::tail;
 
-/// Truncates the file at its first error, after confirmation. Returns whether the file is now
+/// Truncates an AOF at its first error, after the user confirms. Returns whether the file is now
 /// valid.
 pub fn fix(file: &AofReport, judged: DamageCriteria) -> bool {
     let name = &file.name;
@@ -46,8 +46,8 @@ pub fn fix(file: &AofReport, judged: DamageCriteria) -> bool {
     cut(file, harm.whole_bytes, "")
 }
 
-/// Truncates the file to its `until_s` timestamp. Returns whether any bytes were removed, or `None`
-/// on failure.
+/// Truncates an AOF to the time given to `--truncate-to-timestamp`. Returns whether any bytes were
+/// removed, or `None` on failure.
 pub fn truncate_to_timestamp(file: &AofReport, judged: DamageCriteria) -> Option<bool> {
     let (name, until_s) = (&file.name, file.until_s?);
     // Ignore damage in the part that will be removed.

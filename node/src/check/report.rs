@@ -41,7 +41,7 @@ impl Report {
         self.facts.push((label.to_owned(), text.to_string()));
     }
 
-    /// Adds one line per text, with the label on the first line only.
+    /// Adds one line per text to a file check's report, with the label on the first line only.
     pub fn add_all(&mut self, label: &str, texts: impl IntoIterator<Item = String>) {
         for (at, text) in texts.into_iter().enumerate() {
             self.add(if at == 0 { label } else { "" }, text);

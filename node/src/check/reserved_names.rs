@@ -10,7 +10,8 @@ use ringfort_replication::append_only::scan::begins_with_rdb;
 use super::input::CheckedFile;
 use super::kind::{self, FileKind};
 
-/// Returns the file type that a reserved name implies, or else the type detected from the content.
+/// Returns the file type that a conventional name such as `nodes.conf` or `*.acl` implies, or else
+/// the type detected from the content.
 pub fn kind_of(input: &CheckedFile) -> io::Result<FileKind> {
     let name = input.path.file_name().unwrap_or_default().to_string_lossy();
     match by_name(&name) {

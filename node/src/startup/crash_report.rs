@@ -17,7 +17,7 @@ const SIGNALS: [c_int; 5] =
 /// The value of `crash-log-enabled`.
 static IS_ON: AtomicBool = AtomicBool::new(true);
 static IS_REPORTED: AtomicBool = AtomicBool::new(false);
-/// The previous action for each of [`SIGNALS`].
+/// The signal action that each of [`SIGNALS`] had before the crash handler was installed.
 static BEFORE: OnceLock<[libc::sigaction; SIGNALS.len()]> = OnceLock::new();
 
 pub fn set_enabled(is_on: bool) {

@@ -10,7 +10,8 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-/// The byte with which the child signals readiness to the parent. No message contains it.
+/// The byte with which a daemonized child tells its waiting parent that it is ready. No error
+/// message contains it.
 const READY: u8 = 0;
 
 /// The child's pipe to the waiting parent. Standard output and error go there until the child is

@@ -9,7 +9,7 @@ use crate::cgroup;
 #[derive(Debug)]
 pub struct WorkerLayout {
     pub workers: usize,
-    /// One CPU per worker, or none if the workers are not pinned.
+    /// The CPU that each worker is pinned to. Empty if the workers are not pinned.
     pub pinned: PinnedCpus,
     /// Whether there are more workers than usable CPUs, so that a spinning worker would delay
     /// another.

@@ -42,7 +42,8 @@ pub struct Signals {
 
 #[derive(Default)]
 struct Shared {
-    /// The latest [`ShutdownSignal`] that has not been taken yet, or 0.
+    /// The latest [`ShutdownSignal`] that the server has not picked up yet, as a number, or 0 if
+    /// there is none.
     news: AtomicU8,
     /// Whether a shutdown requested by a signal is in progress.
     pending: AtomicBool,

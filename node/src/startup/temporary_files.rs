@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The PID and random token in this process's file names. Initialized at startup, after daemonizing
-/// and while a file descriptor is sure to be available.
+/// The PID and random token that mark this process's temporary file names. Initialized at startup,
+/// after daemonizing and while a file descriptor is sure to be available.
 static OWNER: LazyLock<String> = LazyLock::new(|| {
     format!("{}-{:08x}", std::process::id(), u32::from_ne_bytes(crate::random::bytes()))
 });

@@ -120,7 +120,8 @@ fn command_format_base_contains_all_data() {
     }
 }
 
-/// Not compared with Redis, because Redis 7.0 has no hash field TTLs.
+/// An AOF base that is written as commands keeps hash field TTLs. Not compared with Redis, because
+/// Redis 7.0 has none.
 #[test]
 fn command_format_base_keeps_hash_field_ttls() {
     let mut node = start(2).node();

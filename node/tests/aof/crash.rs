@@ -50,7 +50,8 @@ fn power_loss_leaves_a_consistent_prefix_with_everysec() {
 #[derive(PartialEq)]
 enum Crash {
     Kill,
-    /// Kills the node and also truncates the AOF at a random byte of its unsynced tail.
+    /// Simulates power loss: kills the node and also truncates the AOF at a random byte of its
+    /// unsynced tail.
     PowerCut,
 }
 

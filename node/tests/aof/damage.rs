@@ -14,9 +14,9 @@ use crate::common::{Node, Random};
 /// A generated AOF. Each piece is a command or a transaction that pushes one element to `list`.
 struct File {
     bytes: Vec<u8>,
-    /// The end offset of each piece, preceded by 0.
+    /// The end offset of each command or transaction in the generated AOF, preceded by 0.
     ends: Vec<usize>,
-    /// Indexes of the pieces that are transactions.
+    /// The indexes of the generated AOF's entries that are transactions instead of single commands.
     transactions: Vec<usize>,
 }
 
@@ -41,15 +41,16 @@ impl File {
         file
     }
 
-    /// Returns the number of complete pieces in the first `length` bytes, and the end offset of the
-    /// last one.
+    /// Returns the number of complete commands and transactions in the first `length` bytes of the
+    /// AOF, and the end offset of the last one.
     fn whole(&self, length: usize) -> (usize, usize) {
         let pieces =
             self.ends.iter().rposition(|end| *end <= length).expect("`ends` starts with 0");
         (pieces, self.ends[pieces])
     }
 
-    /// Returns the lengths of `list` and `other` after the first `pieces` pieces.
+    /// Returns the expected lengths of the lists `list` and `other` after loading the first
+    /// `pieces` commands and transactions of the AOF.
     fn lengths(&self, pieces: usize) -> [i64; 2] {
         let transactions = self.transactions.iter().filter(|piece| **piece < pieces).count();
         [pieces as i64, transactions as i64]
@@ -64,8 +65,8 @@ fn killed() -> (Node, PathBuf) {
     (node, path)
 }
 
-/// Restarts the node with `bytes` as its AOF. Asserts that it loads the pieces that are complete
-/// within `length` bytes, and that it logs and saves the dropped tail.
+/// Restarts the node with `bytes` as its AOF. Asserts that it loads the commands and transactions
+/// that are complete within `length` bytes, and that it logs and saves the dropped tail.
 #[track_caller]
 fn starts_with(
     node: &mut Node,

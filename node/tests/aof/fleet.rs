@@ -60,7 +60,8 @@ fn redis_and_ringfort_can_alternate_on_one_aof_directory() {
     }
 }
 
-/// The format of Redis 6.2 and earlier: one file with an RDB preamble followed by commands.
+/// An AOF in the format of Redis 6.2 and earlier (one file with an RDB preamble followed by
+/// commands) is loaded and becomes the base file.
 #[test]
 fn a_single_file_with_a_preamble_becomes_the_base() {
     let redis = durable(Start::redis()).node();

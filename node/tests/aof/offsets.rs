@@ -71,7 +71,8 @@ fn an_edited_aof_causes_a_full_sync() {
     }
 }
 
-/// Regression: the offset is bound to every file of the manifest, not only to the last one.
+/// Regression: the replication offset stored in an AOF is valid only if every file of the manifest
+/// is unchanged, not only the last one.
 #[test]
 fn a_restored_base_or_a_dropped_increment_causes_a_full_sync() {
     let mut primary = durable(2).node();
@@ -97,7 +98,8 @@ fn a_restored_base_or_a_dropped_increment_causes_a_full_sync() {
     assert!(restart(&mut primary, &replica, drop_line));
 }
 
-/// Regression: an RDB without a checksum may have been edited, so its offset must be ignored.
+/// Regression: an RDB without a checksum may have been edited, so its replication offset must be
+/// ignored.
 #[test]
 fn an_rdb_without_a_checksum_causes_a_full_sync() {
     let start = Server::Ours(1).start().option("--rdbchecksum", "no");

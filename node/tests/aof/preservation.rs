@@ -40,7 +40,7 @@ fn assert_refused_by_startup_and_check(node: &Node, reason: &str) {
     assert_eq!(contents(&directory), before);
 }
 
-/// Regression: without a manifest, startup must refuse instead of replacing the files.
+/// Regression: if AOF files exist without a manifest, startup must fail instead of replacing them.
 #[test]
 fn files_without_a_manifest_stop_startup() {
     let mut node = killed();
@@ -73,7 +73,8 @@ fn an_empty_base_rdb_stops_startup() {
     assert_refused_by_startup_and_check(&node, "the base RDB is empty");
 }
 
-/// Regression: moving a legacy file into the directory must not overwrite one that is there.
+/// Regression: moving a single-file AOF from before Redis 7.0 into the AOF directory must not
+/// overwrite a file there.
 #[test]
 fn legacy_file_does_not_overwrite_a_file_of_the_same_name() {
     let start = appending("no").in_memory();

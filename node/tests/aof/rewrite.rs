@@ -20,8 +20,9 @@ fn overwrite(client: &mut Client, mebibytes: usize) {
     (0..16 * mebibytes).for_each(|_| assert_eq!(client.call(&["SET", "key", &value]), Reply::ok()));
 }
 
-/// Pub/sub messages enter the replication log while the snapshot point is being taken, so the AOF
-/// writer may already be past that offset when it is notified.
+/// AOF rewrites under load lose no write. Pub/sub messages enter the replication log while the
+/// snapshot's offset is being chosen, so the AOF writer may already be past that offset when it is
+/// notified.
 #[test]
 fn rewrites_under_load_lose_nothing() {
     for (seed, appendfsync) in [(1, "everysec"), (2, "always")] {

@@ -404,8 +404,9 @@ fn client_holding(node: &Node, admin: &mut Client, bytes: usize) -> Client {
     client
 }
 
-/// Regression: CONFIG SET applies a lower limit before it replies. It evicts the largest clients
-/// and no more than necessary, even if clients of equal size are on different workers.
+/// Regression: CONFIG SET applies a lower `maxmemory-clients` before it replies. It evicts the
+/// largest clients and no more than necessary, even if clients of equal size are on different
+/// workers.
 #[test]
 fn a_lower_limit_evicts_just_enough_clients_at_once() {
     for workers in [1, 4] {
@@ -420,8 +421,8 @@ fn a_lower_limit_evicts_just_enough_clients_at_once() {
     }
 }
 
-/// Regression: replies count toward the limit when they are produced, not at the next maintenance
-/// tick, by which time they may have caused keys to be evicted.
+/// Regression: replies count toward `maxmemory-clients` when they are produced, not at the next
+/// maintenance tick, by which time they may have caused keys to be evicted.
 #[test]
 fn a_client_is_evicted_as_soon_as_its_replies_exceed_the_limit() {
     for workers in [1, 4] {

@@ -140,8 +140,9 @@ fn a_client_that_is_reading_a_reply_is_not_idle() {
     assert_eq!(reader.run("GET none"), Reply::NullBulk);
 }
 
-/// Regression: a stalled client gets more room when it sends, without waiting for the periodic
-/// work. With `maxmemory-clients`, the room is as large as that limit.
+/// Regression: a client that is throttled for not reading its replies may buffer more output as
+/// soon as it sends again, without waiting for periodic maintenance. With `maxmemory-clients`, it
+/// may buffer up to that limit.
 #[test]
 fn a_stalled_client_that_keeps_sending_is_served_up_to_maxmemory_clients() {
     let node = Start::ringfort(1).option("--maxmemory-clients", "200mb").node();

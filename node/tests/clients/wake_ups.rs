@@ -12,10 +12,10 @@ use crate::common::{Client, Node, Random, Reply};
 
 const CONNECTIONS: usize = 8;
 
-/// How long the process is stopped: longer than any worker timer.
+/// How long the test suspends the server process: longer than any worker timer.
 const OFF: Duration = Duration::from_millis(110);
 
-/// A reply that takes longer than this after the last stop is considered lost.
+/// A reply that takes longer than this after the server was last suspended is considered lost.
 const LOST: Duration = Duration::from_secs(10);
 
 /// Requests that involve one key, several workers, or no keys.

@@ -42,7 +42,8 @@ fn begin_halted_move(source: &Node, target: &Node) {
     });
 }
 
-/// Regression: an export ends under continuous writes, and the writes do not pile up in its queues.
+/// Regression: an outgoing slot migration finishes under continuous writes, and the writes do not
+/// pile up in its queues.
 #[test]
 fn an_export_keeps_up_with_writers() {
     const WRITERS: usize = 4;
@@ -88,7 +89,8 @@ fn an_export_keeps_up_with_writers() {
     }
 }
 
-/// Regression: with a stalled target the export fails at the limit, and writes continue.
+/// Regression: if the target stalls, an outgoing slot migration fails at the output buffer limit,
+/// and writes continue.
 #[test]
 fn an_export_to_a_stalled_target_fails_at_the_output_limit() {
     for (workers, limit, kind) in

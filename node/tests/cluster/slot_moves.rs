@@ -375,7 +375,8 @@ fn a_value_of_two_hundred_megabytes_moves_while_others_are_served() {
     assert!(client.run("TTL {b}big").integer() > 9000);
 }
 
-/// Returns how many times a node is killed. Set `RINGFORT_SEEDS` for a longer run.
+/// Returns how many times the slot migration crash test kills a node. Set `RINGFORT_SEEDS` for a
+/// longer run.
 fn deaths() -> usize {
     std::env::var("RINGFORT_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(4)
 }
@@ -493,8 +494,9 @@ fn cluster_updates_continue_while_keys_of_lost_slots_are_deleted() {
     assert_eq!(client.run("CLUSTER GETKEYSINSLOT 3300 10").texts(), ["{b}new"]);
 }
 
-/// Regression: the write pause must not time out while the slot grant waits for nodes.conf to be
-/// written. Writes acknowledged in that window would be deleted with the slot.
+/// Regression: a slot migration's write pause must not time out while the handover of the slot
+/// waits for nodes.conf to be written. Writes acknowledged in that window would be deleted with the
+/// slot.
 #[test]
 fn no_write_is_acknowledged_while_a_slot_grant_is_pending() {
     let mut nodes = cluster(&[OURS, OURS], &[]);

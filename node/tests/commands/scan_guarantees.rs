@@ -166,7 +166,8 @@ fn stable_keys_are_never_missed_with_four_workers() {
     check_growth(4);
 }
 
-/// The table that the cursor points into grows or shrinks about a hundredfold between two calls.
+/// A SCAN cursor stays valid if the hash table that it points into grows or shrinks about a
+/// hundredfold between two calls.
 #[test]
 fn a_cursor_survives_growth_and_shrinking_between_two_calls() {
     for workers in [1, 4] {

@@ -56,7 +56,8 @@ fn signals_use_the_configured_shutdown_flags() {
     assert_eq!(node.wait().code(), Some(0), "{}", node.log());
 }
 
-/// No client writes after the limit is lowered, so every worker must evict in the background.
+/// After `maxmemory` is lowered, every worker must evict in the background, although no client
+/// writes.
 #[test]
 fn lowering_maxmemory_evicts_on_every_worker() {
     let mut node = Node::ringfort(4);
@@ -158,7 +159,8 @@ fn info_reports_ids_listeners_and_average_ttl() {
     assert!(cycles("eventloop_cycles") > 0 && cycles("eventloop_duration_cmd_sum") > 0);
 }
 
-/// The client uses keys of all workers and disconnects before the slow log is read.
+/// The slow log shows a client's address even if the client used keys of all workers and has since
+/// disconnected.
 #[test]
 fn slow_log_keeps_addresses_of_disconnected_clients() {
     let node = Node::ringfort(4);

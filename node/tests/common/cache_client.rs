@@ -10,10 +10,11 @@ use super::{Client, Node, Random, Reply};
 const KEYS: usize = 12_000;
 const PIPELINE: usize = 16;
 
-/// Does the same as MULTI, EXISTS, the command in ARGV, EXEC.
+/// A Lua script that atomically runs EXISTS on its key and then the command in ARGV, and returns
+/// both replies.
 const SCRIPT: &[u8] = b"return {redis.call('EXISTS', KEYS[1]), redis.call(unpack(ARGV))}";
 
-/// All values are slices of this text.
+/// Random letters from which all test values are sliced.
 static TEXT: LazyLock<Vec<u8>> =
     LazyLock::new(|| Random::new(0).bytes(1 << 20).iter().map(|byte| b'a' + byte % 26).collect());
 
@@ -33,9 +34,9 @@ struct CachedElement {
 
 enum Operation {
     Read,
-    /// Replaces the value.
+    /// A test operation that replaces a key's value with these elements.
     Write(Vec<CachedElement>),
-    /// Adds to the value, which may have been evicted.
+    /// A test operation that adds an element to a key's value, which may have been evicted.
     Extend(CachedElement),
 }
 
@@ -54,7 +55,8 @@ pub struct CacheClient {
 }
 
 impl CacheClient {
-    /// Clients with different seeds use different keys.
+    /// Creates a client that runs a random cache workload against `node`. Clients with different
+    /// seeds use different keys.
     pub fn new(node: &Node, seed: u64) -> CacheClient {
         CacheClient {
             client: node.connect(),
@@ -137,7 +139,8 @@ impl CacheClient {
         }
     }
 
-    /// Applies the operation to the model, given its last reply.
+    /// Checks an operation's last reply against the expected value of `key`, and updates that
+    /// value.
     fn check(&mut self, key: usize, operation: &Operation, reply: &Reply) {
         match operation {
             Operation::Write(items) => {

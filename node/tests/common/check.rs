@@ -12,7 +12,7 @@ pub struct CheckDirectory(TemporaryDirectory);
 
 pub struct CheckOutput {
     pub status: i32,
-    /// Standard output, then standard error.
+    /// The output of a file check: standard output, then standard error.
     pub text: String,
 }
 

@@ -9,7 +9,8 @@ use super::ports::free_port;
 use super::replication::Server;
 use super::reply::Reply;
 
-/// Longer than a node usually stalls on a busy machine.
+/// The `cluster-node-timeout` of test clusters: longer than a node usually stalls on a busy
+/// machine.
 const NODE_TIMEOUT_MS: &str = "4000";
 
 /// Configures a node in cluster mode that has not joined a cluster yet.
@@ -205,8 +206,8 @@ pub fn wait_until_no_migration(node: &Node) {
 pub struct Application(Process);
 
 impl Application {
-    /// Starts the application. A write counts as confirmed once WAIT reports `copies` replicas, or
-    /// on its reply if `copies` is 0.
+    /// Starts a Python client that keeps writing to the cluster of `node`. A write counts as
+    /// confirmed once WAIT reports `copies` replicas, or on its reply if `copies` is 0.
     pub fn start(node: &Node, copies: usize) -> Application {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python/redis_cluster.py");
         let mut python = Command::new("/usr/bin/python3");
@@ -216,7 +217,8 @@ impl Application {
         application
     }
 
-    /// Waits until more writes have been confirmed, at least one per thousand slots.
+    /// Waits until the background cluster client has had more writes confirmed, at least one per
+    /// thousand slots.
     pub fn wait_for_more(&mut self) {
         let rounds = |log: String| log.matches("round").count();
         let before = rounds(self.0.log());

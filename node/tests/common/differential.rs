@@ -24,13 +24,13 @@ pub struct SequenceStep {
 
 pub type Generator = fn(&mut Random, usize) -> Vec<SequenceStep>;
 
-/// Number of connections that a sequence may use.
+/// The number of connections that a generated command sequence may use.
 pub const CONNECTIONS: usize = 2;
 
 /// A pseudo-command that runs a full SCAN iteration with the given options.
 pub const SCAN_ALL: &str = "SCAN-ALL";
 
-/// Number of commands between two digest comparisons.
+/// The number of commands between two comparisons of the servers' DEBUG DIGEST.
 const DIGEST_EVERY: usize = 500;
 
 /// Runs `seeds` sequences of `steps` commands against Redis and a node with `workers` workers, and
@@ -50,7 +50,8 @@ pub struct SystemUnderTest<'n> {
     pub data: &'n Node,
 }
 
-/// Like [`compare`], for nodes that are already running.
+/// Like [`compare`], runs generated command sequences against Redis and Ringfort and panics on any
+/// difference, but uses Ringfort nodes that are already running.
 pub fn compare_nodes(
     name: &str,
     ours: &SystemUnderTest,
@@ -125,7 +126,8 @@ fn play(
 
 struct Side {
     connections: Vec<Client>,
-    /// A connection outside the sequence. It is never in a transaction and always uses database 0.
+    /// A connection for inspecting the server, which the generated commands do not use. It is never
+    /// in a transaction and always uses database 0.
     observer: Client,
 }
 

@@ -53,9 +53,9 @@ pub fn marked(snapshot: &[u8], mark: &[u8]) -> Vec<u8> {
 
 /// How the mock responds to PSYNC.
 pub enum MockPsyncReply {
-    /// Sends these bytes and closes the connection.
+    /// The mock primary answers PSYNC with these bytes and closes the connection.
     ThenClose(Vec<u8>),
-    /// Sends these bytes and keeps the connection open.
+    /// The mock primary answers PSYNC with these bytes and keeps the connection open.
     KeepOpen(Vec<u8>),
 }
 
@@ -63,7 +63,7 @@ pub enum MockPsyncReply {
 pub type PsyncArguments = (String, i64);
 type Script = Box<dyn FnMut(usize, &PsyncArguments) -> MockPsyncReply + Send>;
 
-/// The replication ID that the mock reports in INFO, and the number of INFO requests.
+/// The replication ID that the mock primary reports in INFO, and the number of INFO requests.
 pub struct Info {
     replid: Mutex<String>,
     asked: AtomicUsize,
@@ -224,7 +224,7 @@ fn read_command(reader: &mut impl BufRead) -> std::io::Result<Option<Vec<String>
     Ok(Some(words))
 }
 
-/// Starts a replica of the mock and waits until it has loaded the valid snapshot.
+/// Starts a replica of the mock primary and waits until it has loaded the mock's snapshot.
 pub fn linked(primary: &FakePrimary) -> Node {
     let replica = Server::Ours(2).node();
     follow_port(&replica, primary.port);

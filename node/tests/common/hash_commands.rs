@@ -4,8 +4,8 @@ use super::differential::{CONNECTIONS, Script, SequenceStep};
 use super::random::Random;
 use super::words::{Word, cased, float, integer, key, spoil, value, words};
 
-/// Number of field names: few enough that commands collide, but above the listpack limits set
-/// below.
+/// The number of distinct hash field names in generated commands: few enough that commands collide,
+/// but above the listpack limits that the test sets.
 const FIELDS: usize = 24;
 
 pub fn hashes(random: &mut Random, steps: usize) -> Vec<SequenceStep> {

@@ -6,10 +6,11 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The ports lie below the ephemeral range.
+/// The TCP ports that tests may use. They lie below the ephemeral range.
 const PORTS: std::ops::Range<u32> = 12_000..32_000;
 
-/// Leaves a node room for its workers' ports.
+/// The distance between the ports given to test nodes, which leaves each node room for its workers'
+/// ports.
 const STEP: u32 = 7;
 
 thread_local! {

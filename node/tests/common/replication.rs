@@ -206,7 +206,8 @@ pub struct Writer {
     thread: Option<JoinHandle<()>>,
 }
 
-/// Number of keys that expire during the test.
+/// The number of keys with a short TTL that the background writer uses. They expire during the
+/// test.
 const SHORT_LIVED: usize = 50;
 
 impl Writer {
@@ -225,7 +226,7 @@ impl Writer {
         Writer { stop, written, thread: Some(thread) }
     }
 
-    /// Waits until `count` more commands have been answered.
+    /// Waits until the server has answered `count` more commands of the background writer.
     pub fn wait_for_more(&self, count: u64) {
         let from = self.written.load(Ordering::Relaxed);
         eventually("random commands are answered", || {

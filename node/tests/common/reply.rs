@@ -12,11 +12,11 @@ pub enum Reply {
     Error(String),
     Integer(i64),
     Bulk(Vec<u8>),
-    /// `$-1`
+    /// The RESP2 null bulk string, `$-1`.
     NullBulk,
-    /// `*-1`
+    /// The RESP2 null array, `*-1`.
     NullArray,
-    /// RESP3's `_`
+    /// The RESP3 null, `_`.
     Null,
     Array(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),

@@ -223,7 +223,8 @@ impl Commands {
         }
     }
 
-    /// Returns the next command, or several that must run consecutively.
+    /// Returns the next generated command for a test script, or several that must run
+    /// consecutively.
     fn run(&mut self, random: &mut Random) -> Vec<Vec<Word>> {
         loop {
             let kind = random.below(self.kinds.len());
@@ -254,7 +255,7 @@ impl Commands {
 #[derive(PartialEq, Eq)]
 enum Comparability {
     Whole,
-    /// The elements, in any order.
+    /// Two servers' replies to the command must have the same elements, in any order.
     Parts,
     Type,
 }

@@ -7,7 +7,8 @@ use super::reply::Reply;
 /// The name under which the sentinels monitor the primary.
 pub const GROUP: &str = "group";
 
-/// Long enough that a node on a busy machine is not considered down.
+/// The test sentinels' `down-after-milliseconds`: long enough that a node on a busy machine is not
+/// considered down.
 pub const DOWN_AFTER_MS: u64 = 4000;
 
 /// Settings of a sentinel.

@@ -11,7 +11,8 @@ use super::random::Random;
 use super::reply::Reply;
 use super::words::{Word, cased, command, spoil, words};
 
-/// Includes two keys in the same slot, and one that holds a string.
+/// The keys of generated stream commands. They include two in the same slot, and one that holds a
+/// string.
 const KEYS: &[&str] = &["stream", "stream", "stream", "{stream}2", "other", "other", "string"];
 const GROUPS: &[&str] = &["group", "group", "second", "third"];
 const CONSUMERS: &[&str] = &["alice", "bob", "carol"];
@@ -38,8 +39,9 @@ pub fn streams(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     script.finish()
 }
 
-/// Like `spoil`, but leaves some commands intact: a changed consumer name would create another
-/// consumer, and Redis 7.0 words one XREAD error differently.
+/// Occasionally makes a stream command invalid, like `spoil`, but leaves some commands intact: a
+/// changed consumer name would create another consumer, and Redis 7.0 words one XREAD error
+/// differently.
 fn spoil_most(random: &mut Random, words: Vec<Word>) -> Vec<Word> {
     let name = words[0].to_ascii_uppercase();
     let keeps = [&b"XREAD"[..], b"XREADGROUP", b"XCLAIM", b"XAUTOCLAIM", b"XGROUP", b"XSETID"];
@@ -291,8 +293,9 @@ fn bound(random: &mut Random, last_ms: i64) -> Word {
 /// Removes the parts of an XINFO or XPENDING reply that depend on the clock, the number of radix
 /// tree nodes, or the Redis version.
 pub fn without_times(reply: &Reply) -> Reply {
-    /// Smaller than any real Unix time in milliseconds, but larger than the times and idle times in
-    /// generated commands.
+    /// The threshold that tells clock readings in a reply from generated numbers: smaller than any
+    /// real Unix time in milliseconds, but larger than the times and idle times in generated
+    /// commands.
     const CLOCK: i64 = 1_000_000_000_000;
     match reply {
         Reply::Array(members) => {

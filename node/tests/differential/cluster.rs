@@ -4,7 +4,8 @@
 use crate::common::ports::free_port;
 use crate::common::{Node, Reply, Start, eventually};
 
-/// One command per line, all sent by the same client.
+/// The commands whose replies in cluster mode are compared with Redis's: one per line, all sent by
+/// the same client.
 const SCRIPT: &str = r#"
 select 1
 select 0

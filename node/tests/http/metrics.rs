@@ -211,7 +211,7 @@ fn user_supplied_names_cannot_forge_series() {
     assert_eq!(metrics.sum(r#"redis_errors_total{err="A\"}1"}"#), 1.0);
 }
 
-/// These are the situations in which operators need metrics most.
+/// Metrics are served during a busy script and CLIENT PAUSE, when operators need them most.
 #[test]
 fn metrics_are_served_during_a_busy_script_and_client_pause() {
     let node = Start::ringfort(2).option("--busy-reply-threshold", "10").node();

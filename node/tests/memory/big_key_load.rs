@@ -10,10 +10,12 @@ const ELEMENTS: usize = 32_000;
 const ELEMENT_BYTES: usize = 2000;
 const VALUE_BYTES: usize = ELEMENTS * ELEMENT_BYTES;
 
-/// The value, the overhead of its data structure and of the allocator, and the input buffers.
+/// The most that RSS may grow while one big key is loaded. It covers the value, the overhead of its
+/// data structure and of the allocator, and the input buffers.
 const PEAK_BYTES_MAX: u64 = VALUE_BYTES as u64 * 3 / 2;
 
-/// The command that adds one element, and the one that returns the length.
+/// One type of big test key: the command that adds an element to it, and the command that returns
+/// its length.
 struct BigKey {
     add: &'static str,
     length: &'static str,
@@ -81,7 +83,8 @@ fn peak_resident_bytes(node: &Node) -> u64 {
     peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
 }
 
-/// Compression would take most of the time of an unoptimized build.
+/// Configures a node without RDB compression, which would take most of the time of an unoptimized
+/// build.
 fn uncompressed(workers: usize) -> Start {
     Server::Ours(workers).start().option("--rdbcompression", "no")
 }

@@ -16,9 +16,11 @@ const MAXMEMORY: u64 = 48 * MB;
 /// Memory for the copied values (7 MB) and the replication log (3 MB) that the writes during one
 /// snapshot require.
 const BUFFER_BYTES: u64 = 10 * MB;
-/// The size that the manual says to plan for.
+/// The most anonymous memory that the node may use: the size that the manual says to plan for with
+/// this `maxmemory`.
 const ANONYMOUS_BYTES_MAX: u64 = MAXMEMORY * 11 / 10 + 16 * MB + BUFFER_BYTES;
-/// The cgroup is also charged for kernel memory and for the page cache of the node's files.
+/// The memory limit of the test's cgroup. It exceeds the node's anonymous memory, because the
+/// cgroup is also charged for kernel memory and for the page cache of the node's files.
 const CONTAINER_BYTES: u64 = ANONYMOUS_BYTES_MAX / MB * MB + 16 * MB;
 
 #[test]

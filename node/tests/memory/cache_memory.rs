@@ -65,7 +65,8 @@ fn resident_memory_stays_near_maxmemory_when_workers_write_in_turn() {
     }
 }
 
-/// Like the previous test, but for collections, which use the global allocator.
+/// Memory that one worker frees by evicting collections, which use the global allocator, must be
+/// reused by the others, so that resident memory stays near `maxmemory`.
 #[test]
 fn workers_reuse_the_memory_of_each_others_collections() {
     const LIMIT: u64 = 32 * MB;

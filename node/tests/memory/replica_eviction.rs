@@ -56,7 +56,8 @@ fn keys(node: &Node) -> i64 {
     node.connect().run("DBSIZE").integer()
 }
 
-/// Regression: the replica stays within its limit and applies every write.
+/// Regression: a replica that evicts stays within its own `maxmemory` and still applies every write
+/// of its primary.
 #[test]
 fn a_replica_evicts_while_it_applies_the_stream() {
     for workers in [1, 4] {

@@ -110,7 +110,8 @@ fn save_and_load_are_logged() {
     }
 }
 
-/// The redis-rs test harness waits for the first of these lines.
+/// Changes of the cluster state are logged. The redis-rs test harness waits for the first such
+/// line.
 #[test]
 fn cluster_state_changes_are_logged() {
     for server in SERVERS {

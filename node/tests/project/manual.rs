@@ -12,7 +12,8 @@ use std::process::{Command, Stdio};
 use crate::common::node::TemporaryDirectory;
 use crate::common::skip::skip;
 
-/// Commands to skip, because `cargo test` has already built the binary.
+/// Commands in the manual's examples that the test skips, because `cargo test` has already built
+/// the binary.
 const NOT_HERE: &[&str] = &["cargo install"];
 
 fn check(page: &str) {

@@ -9,7 +9,8 @@ use crate::common::proxy::proxy_for_groups;
 use crate::common::users::logged_in;
 use crate::common::{Reply, Start, eventually};
 
-/// The same commands get the same replies for every RDB version.
+/// RDB files of every version that a release has written still load, and give the same replies to
+/// the same commands.
 #[test]
 fn every_released_rdb_version_loads() {
     let files: [(&str, &[u8]); 3] = [
@@ -89,7 +90,7 @@ fn released_acl_file_keeps_passwords_and_permissions() {
     }
 }
 
-/// The proxy's slot map is stored in the backend nodes.
+/// A proxy still reads the slot map that a released version stored in the backend nodes.
 #[test]
 fn released_proxy_slot_map_loads() {
     let files: [&[u8]; 2] = [

@@ -37,7 +37,8 @@ fn compare(list: &str, found: &Names) {
     assert!(new.is_empty(), "set RINGFORT_RECORD_NAMES=1 to add these to {list}: {new:?}");
 }
 
-/// The names collected from the servers of one role. Many appear only in a certain state.
+/// The command, INFO field and metric names collected from the servers of one role. Many appear
+/// only in a certain state.
 #[derive(Default)]
 struct Seen {
     commands: Names,
@@ -85,7 +86,8 @@ impl Seen {
     }
 }
 
-/// Regression: `hop_batches` and `parks` are still in INFO.
+/// Every released command, INFO field and metric name of a data node still exists. Regression: this
+/// includes `hop_batches` and `parks` in INFO.
 #[test]
 fn names_of_a_node() {
     let mut seen = Seen::default();
@@ -164,7 +166,8 @@ fn names_of_a_proxy() {
     seen.compare("proxy");
 }
 
-/// `CONFIG GET *` omits hidden directives. The manual, which is generated, names those too.
+/// Every released directive name still exists. `CONFIG GET *` omits hidden directives, so names are
+/// also taken from the generated manual.
 #[test]
 fn names_of_directives() {
     let node = Node::ringfort(1);
@@ -179,7 +182,8 @@ fn names_of_directives() {
     compare("directives", &found);
 }
 
-/// CONFIG GET does not know these directives, so sample files use each of them.
+/// Released directives that CONFIG GET does not know are still accepted in the sample configuration
+/// files that use them.
 #[test]
 fn directives_that_exist_only_in_files() {
     for name in ["node", "sentinel", "proxy_cluster", "proxy_groups", "proxy_servers"] {

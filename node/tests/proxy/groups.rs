@@ -10,7 +10,7 @@ use crate::common::proxy::{proxy_for_groups, wait_until_backend_down};
 use crate::common::replication::{Server, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, Start, eventually, sentinel};
 
-/// Waits until the proxy reports all slots at `group`.
+/// Waits until the proxy reports that all slots are on the backend group with index `group`.
 fn wait_until_moved(proxy: &Node, group: usize) {
     eventually("all slots have moved", || {
         let state = proxy.connect().run("PROXY SLOTS").text();
@@ -135,7 +135,8 @@ fn a_group_follows_its_sentinels() {
     assert_ne!(sentinel::primary_port(&watcher), old_port);
 }
 
-/// Any command may be the first on a connection to a node that does not know this proxy yet.
+/// Any command may be the first that a proxy sends on a connection to a backend node that does not
+/// know this proxy yet.
 #[test]
 fn any_command_works_as_the_first_on_a_connection() {
     let nodes = [0; 2].map(|_| Server::Redis.node());
@@ -172,11 +173,11 @@ fn proxy_releases_its_leases_on_shutdown() {
     assert_eq!(nodes.each_ref().map(leases), [1, 1]);
 }
 
-/// The hash tags of the tests below. Only their slots are assigned, which keeps the proxy's scripts
-/// short enough for slots to close in time on a loaded machine.
+/// The hash tags of the proxy's slot migration tests. Only their slots are assigned, which keeps
+/// the proxy's scripts short enough to block a slot for migration in time on a loaded machine.
 const TAGS: [&str; 4] = ["t", "u", "v", "w"];
 
-/// Starts a proxy whose first group has the slots of [`TAGS`].
+/// Starts a proxy whose first backend group owns the slots of the hash tags in [`TAGS`].
 fn proxy_for_tags(nodes: &[Node; 2], workers: usize) -> Node {
     let slots = TAGS.map(|tag| Slot::of(tag.as_bytes()).to_string()).join(" ");
     let lines = [
@@ -238,7 +239,8 @@ fn slots_move_between_nodes_with_four_workers_while_clients_read() {
     check_filled(&mut proxy.connect(), KEYS);
 }
 
-/// Regression: moved slots stay moved when the nodes evict the slot map.
+/// Regression: slots that a proxy has moved stay moved when the backend nodes evict the keys that
+/// store the slot map.
 #[test]
 fn the_slot_map_survives_eviction() {
     let nodes = [Server::Redis, Server::Ours(1)].map(Server::node);

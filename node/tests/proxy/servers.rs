@@ -332,7 +332,8 @@ fn blocking_command_times_out_on_a_hung_server() {
     }
 }
 
-/// Regression: a blocked client follows its key when a server leaves the ring and when it returns.
+/// Regression: a client blocked through a proxy follows its key when a backend server leaves the
+/// consistent hash ring and when it returns.
 #[test]
 fn a_blocked_client_follows_changes_of_the_ring() {
     let mut nodes = redis_nodes(2);

@@ -34,8 +34,8 @@ fn check_failed_sync(what: &str, answer: Vec<u8>) {
     check_failed_syncs(&[(what, answer)]);
 }
 
-/// Runs the cases in small parallel batches: a check mostly waits for the next retry, but each one
-/// starts a node.
+/// Checks that a replica survives each named faulty full sync. Runs the cases in small parallel
+/// batches: a check mostly waits for the next retry, but each one starts a node.
 fn check_failed_syncs(cases: &[(&str, Vec<u8>)]) {
     const SIDE_BY_SIDE: usize = 6;
     let all =
@@ -406,7 +406,8 @@ fn out_of_range_repl_stream_db_breaks_the_link() {
     assert_eq!(client.run("GET a"), Reply::NullBulk);
 }
 
-/// Skipping the write would make the replica diverge from its primary.
+/// A write from the primary that the replica cannot apply breaks the link, because skipping it
+/// would make the replica diverge.
 #[test]
 fn non_replicable_write_breaks_the_link() {
     if testing_redis() {

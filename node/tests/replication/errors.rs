@@ -24,11 +24,12 @@ const UNSUPPORTED: [&str; 9] = [
     "XADD stream NEW 1-1 field value",
 ];
 
-/// Unsupported writes without keys, which run as a task.
+/// Write commands without keys, with syntax or a payload that no release understands. They run as
+/// an asynchronous task.
 const UNSUPPORTED_KEYLESS: [&str; 3] =
     ["FLUSHALL NEW", "FUNCTION RESTORE payload", "FUNCTION LOAD \"#!new name=library\\n\""];
 
-/// A write that fails only because of the data.
+/// A valid write command that fails only because its key holds another type.
 const WRONG_TYPE: &str = "LPUSH counter element";
 
 fn frames(lines: &[&str]) -> Vec<u8> {
@@ -79,7 +80,8 @@ fn a_write_that_is_not_understood_breaks_the_link() {
     }
 }
 
-/// Resuming at the transaction's offset would apply its first half again.
+/// A replicated transaction that fails halfway forces a full sync, because resuming at its offset
+/// would apply its first half again.
 #[test]
 fn a_transaction_that_fails_halfway_forces_a_full_sync() {
     let (primary, replica) = linked_once(4);

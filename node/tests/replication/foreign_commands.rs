@@ -17,7 +17,8 @@ fn send(primary: &FakePrimary, replica: &Node, lines: &[&str]) {
     wait_for_offset(replica, before + bytes.len() as i64);
 }
 
-/// Up to 6.2, Redis replicated EVALSHA, preceded by the script that it refers to.
+/// A replica applies SCRIPT LOAD and SCRIPT FLUSH from its primary. Up to 6.2, Redis replicated
+/// EVALSHA, preceded by the script that it refers to.
 #[test]
 fn scripts_are_loaded_and_flushed() {
     let primary = FakePrimary::honest();
@@ -90,8 +91,9 @@ fn non_data_commands_are_skipped() {
     assert_eq!(replica.log().matches("changes no data").count(), 1, "{}", replica.log());
 }
 
-/// The primary announces a mock primary's port on the cluster bus, so the test controls the
-/// replication stream.
+/// A cluster replica applies CLUSTER SETSLOT and a targeted failover from the replication stream.
+/// The primary announces a mock primary's port on the cluster bus, so that the test controls the
+/// stream.
 #[test]
 fn cluster_replica_applies_setslot_and_targeted_failover() {
     if testing_redis() {

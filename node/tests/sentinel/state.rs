@@ -72,7 +72,7 @@ fn notification_and_reconfig_scripts_are_called() {
     }
 }
 
-/// Compared with a running redis-sentinel.
+/// A sentinel's replies and errors match those of a running redis-sentinel.
 #[test]
 fn replies_and_errors_match_redis() {
     let port = free_port();

@@ -99,7 +99,8 @@ fn a_ca_file_without_a_root_causes_a_warning() {
     assert_eq!(both.ours.node.log().matches(WARNING).count(), 1);
 }
 
-/// rustls cannot sign with such a key, so OpenSSL is the client.
+/// A client certificate with a short RSA key is rejected. rustls cannot sign with such a key, so
+/// OpenSSL is the client.
 #[test]
 fn a_client_with_a_short_rsa_key_is_rejected() {
     let directory = CertificateDirectory::create();

@@ -113,7 +113,8 @@ fn values_of_any_length_and_long_pipelines_pass() {
     assert_eq!(client.run("GET counter:__rand_int__").number(), 20_000);
 }
 
-/// Without close_notify the client's read would fail.
+/// The server sends the TLS `close_notify` alert after all pending replies. Without it, the
+/// client's read would fail.
 #[test]
 fn close_notify_follows_all_pending_replies() {
     let directory = CertificateDirectory::create();

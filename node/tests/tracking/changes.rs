@@ -69,7 +69,8 @@ fn replica_invalidates_on_full_sync_and_replicated_writes() {
     }
 }
 
-/// Clients also cache the absence of a key, and no DEL would invalidate that.
+/// Migrating a slot invalidates its tracked keys, even missing ones. Clients also cache the absence
+/// of a key, and no DEL would invalidate that.
 #[test]
 fn slot_migration_invalidates_existing_and_missing_keys() {
     let ours = Server::Ours(2);

@@ -48,7 +48,7 @@ fn value_in(reply: &Reply) -> Option<i64> {
 #[derive(Clone, Copy, Debug)]
 enum Known {
     Cached(i64),
-    /// The entry was invalidated, so the counter is greater than this value.
+    /// The client's cached counter was invalidated, so the server's value is greater than this one.
     Above(i64),
 }
 

@@ -17,8 +17,9 @@ const BARS_WIDTH: f64 = PANEL_WIDTH - 120.0;
 const RINGFORT_COLOR: &str = "#c2410c";
 const PEER_COLORS: [&str; 5] = ["#64748b", "#94a3b8", "#cbd5e1", "#a8a29e", "#d6d3d1"];
 
-/// Draws `loads`, which are in `section` of the report, relative to Valkey or else the first peer.
-/// Returns `None` if there is no peer or no such section.
+/// Draws an SVG bar chart of the benchmark results for `loads`, which are in `section` of the
+/// report, relative to Valkey or else the first other server. Returns `None` if there is no other
+/// server or no such section.
 pub fn svg(report: &Report, section: &str, loads: &[String]) -> Option<String> {
     let servers = report.columns.len();
     let is_valkey = |peer: &usize| report.columns[*peer].to_lowercase().contains("valkey");

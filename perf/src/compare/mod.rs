@@ -25,15 +25,18 @@ use crate::error::Failure;
 use crate::machine::{self, Machine};
 use crate::server::Program;
 
-/// Holds the current result of each scenario. It is under version control.
+/// The directory with the current result of each benchmark scenario. It is under version control.
 const RESULTS_DIRECTORY: &str = "perf/results";
-/// Holds the results of partial runs, and intermediate files. Git ignores it.
+/// The directory for intermediate files and the results of non-standard benchmark runs. Git ignores
+/// it.
 pub const SCRATCH_DIRECTORY: &str = "perf/out";
 
-/// Options that do not change the workload. Any other option makes a run partial.
+/// Command-line options that do not change a benchmark's workload. With any other option, a run is
+/// partial and does not replace the recorded results.
 const NEUTRAL_OPTIONS: &[&str] =
     &["ringfort", "server_cpu", "load_cpu", "peers", "only_named_peers", "nutcracker", "rounds"];
-/// A run with fewer rounds is partial, unless the scenario itself has fewer.
+/// A benchmark run with fewer rounds is partial and does not replace the recorded results, unless
+/// the scenario itself has fewer.
 const FULL_ROUNDS_MIN: usize = 3;
 
 /// One benchmark. The implementing struct holds the scenario's own command-line options, and its
@@ -43,15 +46,18 @@ pub trait Scenario: Args {
     const NAME: &str;
     const TITLE: &str;
     const ROUNDS: (usize, usize);
-    /// The duration of one measurement.
+    /// The default duration of one benchmark measurement in seconds, for a full run and a `--quick`
+    /// run.
     const SECONDS: (f64, f64);
-    /// The names that `--only` accepts. If empty, the scenario validates that option itself.
+    /// The parts of this benchmark scenario that `--only` can select. If empty, the scenario
+    /// validates that option itself.
     const PARTS: &[&str];
     const BASELINE: Baseline = Baseline::Peers;
-    /// Whether this process, which generates the load, is pinned to the load CPU.
+    /// Whether the benchmark process, which generates the load, is pinned to the CPU reserved for
+    /// load generation.
     const PINS_LOAD: bool = true;
 
-    /// Describes the method in Markdown, for the head of the report.
+    /// Describes the benchmark's method in Markdown, for the head of the report.
     fn method(&self, setup: &Setup) -> String;
 
     /// Checks preconditions and returns one column label per server under comparison.
@@ -71,11 +77,13 @@ pub trait Scenario: Args {
 /// What Ringfort is compared with.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Baseline {
-    /// The Redis and Valkey servers from `--peer`, `PEERS` and `PATH`.
+    /// Ringfort is benchmarked against the Redis and Valkey servers from `--peer`, `PEERS` and
+    /// `PATH`.
     Peers,
-    /// Another program, which the scenario starts itself.
+    /// Ringfort is benchmarked against another program, which the scenario starts itself.
     OtherProgram,
-    /// Ringfort itself: each column is a configuration, and the first one is the baseline.
+    /// Ringfort is benchmarked against itself: each report column is a configuration, and the first
+    /// one is the baseline.
     FirstColumn,
 }
 

@@ -3,13 +3,14 @@
 use super::runner::{Better, Figure};
 use super::{Baseline, Spread};
 
-/// A peer counts as better if the median ratio differs from 1 by more than this.
+/// Another server counts as beating Ringfort in a benchmark if their median ratio differs from 1 by
+/// more than this.
 const LOSS_THRESHOLD: f64 = 0.005;
 
-/// One figure of one server in one round.
+/// One measured value of one server in one benchmark round.
 pub struct Sample {
     pub section: String,
-    /// An index into [`Report::columns`].
+    /// The server that this benchmark sample belongs to, as an index into [`Report::columns`].
     pub column: usize,
     pub round: usize,
     pub figure: Figure,
@@ -21,9 +22,10 @@ pub struct Report {
     pub machine: String,
     pub method: String,
     pub rounds: usize,
-    /// One label per server. The first is Ringfort, unless `baseline` is `None`.
+    /// One label per benchmarked server. The first is Ringfort, unless `baseline` is `None`.
     pub columns: Vec<String>,
-    /// `None` if only peers were measured. The report then has no ratios and no losses.
+    /// What the benchmark compares Ringfort with. `None` if only other servers were measured: the
+    /// report then has no ratios and no list of results in which Ringfort is worse.
     pub baseline: Option<Baseline>,
     pub samples: Vec<Sample>,
     pub failures: Vec<String>,
@@ -31,7 +33,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Renders the page. `chart` is the file name of an image to embed.
+    /// Renders the benchmark report as Markdown. `chart` is the file name of an image to embed.
     pub fn markdown(&self, chart: Option<&str>) -> String {
         let Report { title, machine, method, rounds, .. } = self;
         let mut blocks = vec![
@@ -57,7 +59,7 @@ impl Report {
         blocks.join("\n\n")
     }
 
-    /// Renders one line per sample.
+    /// Renders the benchmark report as CSV, with one line per sample.
     pub fn csv(&self) -> String {
         let quote = |text: &str| format!("\"{}\"", text.replace('"', "\"\""));
         let lines = self.samples.iter().map(|Sample { section, column, round, figure }| {
@@ -67,7 +69,8 @@ impl Report {
         format!("section,figure,server,round,value\n{}", lines.collect::<String>())
     }
 
-    /// Returns one cell's samples as `(round, value)`.
+    /// Returns the samples of row `name` and server `column` in a benchmark report's `section`, as
+    /// `(round, value)`.
     pub fn values(&self, section: &str, name: &str, column: usize) -> Vec<(usize, f64)> {
         let in_cell = |sample: &&Sample| {
             sample.column == column && sample.section == section && sample.figure.name == name
@@ -75,7 +78,8 @@ impl Report {
         self.samples.iter().filter(in_cell).map(|it| (it.round, it.figure.value)).collect()
     }
 
-    /// Renders a section: one row per figure; one column per measured server and per ratio.
+    /// Renders a section of the benchmark report as a table: one row per measured quantity; one
+    /// column per server and per ratio.
     fn table(&self, section: &str) -> String {
         let samples = || self.samples.iter().filter(|sample| sample.section == section);
         let has_samples = |column: &usize| samples().any(|sample| sample.column == *column);
@@ -103,7 +107,8 @@ impl Report {
         lines.join("\n")
     }
 
-    /// Divides column `a` by column `b`, in the row that the sample `row` belongs to.
+    /// Returns the ratio of server `a`'s benchmark results to server `b`'s over all rounds, for the
+    /// report row that the sample `row` belongs to.
     fn ratio(&self, row: &Sample, a: usize, b: usize) -> Option<Spread> {
         let values = |column| self.values(&row.section, &row.figure.name, column);
         Spread::of_ratios(&values(a), &values(b))

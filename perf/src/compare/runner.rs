@@ -10,15 +10,16 @@ pub type Measurement = Result<Vec<Figure>, Failure>;
 /// A measured value. Figures with the same name form one row of the report.
 #[derive(Clone, Debug)]
 pub struct Figure {
-    /// The row label, including the unit.
+    /// The row label of a measured value in the benchmark report, including the unit.
     pub name: String,
-    /// Decimal places in the report.
+    /// The number of decimal places with which the benchmark report shows the value.
     pub digits: usize,
     pub better: Better,
     pub value: f64,
 }
 
-/// Which direction of a figure is better. The report lists losses by it.
+/// Whether a higher or a lower benchmark value is better. The report uses it to list the results in
+/// which Ringfort is worse.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Better {
     Lower,
@@ -27,17 +28,17 @@ pub enum Better {
 }
 
 impl Figure {
-    /// A figure where lower is better.
+    /// Creates a benchmark result for which lower is better, shown with `digits` decimal places.
     pub fn cost(name: impl Into<String>, digits: usize, value: f64) -> Figure {
         Figure { name: name.into(), digits, better: Better::Lower, value }
     }
 
-    /// A figure where higher is better.
+    /// Creates a benchmark result for which higher is better, shown with `digits` decimal places.
     pub fn rate(name: impl Into<String>, digits: usize, value: f64) -> Figure {
         Figure { better: Better::Higher, ..Figure::cost(name, digits, value) }
     }
 
-    /// A figure that only gives context, and never counts as a loss.
+    /// Creates a benchmark result that only gives context, and never counts as better or worse.
     pub fn context(name: impl Into<String>, digits: usize, value: f64) -> Figure {
         Figure { better: Better::Neither, ..Figure::cost(name, digits, value) }
     }
@@ -59,9 +60,10 @@ impl Figure {
     }
 }
 
-/// The current round. Each `section` argument is the heading of a table in the report.
+/// One round of a benchmark, in which each server is measured once. Each `section` argument is the
+/// heading of a table in the report.
 pub struct Round<'a> {
-    /// The number of this round, starting at 0.
+    /// The number of this benchmark round, starting at 0.
     pub index: usize,
     programs: &'a [Program],
     report: &'a mut Report,
@@ -72,7 +74,8 @@ impl<'a> Round<'a> {
         Round { index, programs, report }
     }
 
-    /// Yields `0..count` in this round's order, which rotates by one with each round.
+    /// Yields `0..count` in the order in which this benchmark round measures the servers. The order
+    /// rotates by one with each round.
     pub fn order(&self, count: usize) -> impl Iterator<Item = usize> + use<> {
         let first = self.index;
         (0..count).map(move |step| (first + step) % count)
@@ -84,7 +87,8 @@ impl<'a> Round<'a> {
         self.interleave_columns(section, programs.len(), |column| measure(&programs[column]));
     }
 
-    /// Like [`Round::interleave`], for the first `count` columns of the report, by index.
+    /// Calls `measure` for each of the first `count` columns of the benchmark report, in this
+    /// round's order, and records the results. Like [`Round::interleave`], but by index.
     pub fn interleave_columns(
         &mut self,
         section: &str,

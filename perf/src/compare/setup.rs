@@ -50,16 +50,18 @@ impl SubjectArgs {
     }
 }
 
-/// The settings that all scenarios share. It also logs the commands that were run, for the report.
+/// The settings that all benchmark scenarios share. It also logs the commands that were run, for
+/// the report.
 pub struct Setup {
-    /// Ringfort (unless `--only-peers` is given), followed by the peers.
+    /// The servers to benchmark: Ringfort (unless `--only-peers` is given), followed by those it is
+    /// compared with.
     pub programs: Vec<Program>,
     pub rounds: usize,
-    /// The duration of one measurement.
+    /// The duration of one benchmark measurement, in seconds.
     pub seconds: f64,
     pub server_cpu: usize,
     pub load_cpu: usize,
-    /// The values of `--only`.
+    /// The parts of the benchmark scenario that `--only` selects. Empty means all.
     pub only: Vec<String>,
     quick: bool,
     ringfort_options: Vec<String>,

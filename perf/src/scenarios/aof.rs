@@ -21,7 +21,8 @@ use crate::wait::wait_until;
 
 const LOAD: Load = Load::standard_set(1);
 const REWRITE_VALUE_BYTES: usize = 1024;
-/// Automatic rewrites are off, because one could start in the middle of a measurement.
+/// Server options that enable the AOF. Automatic rewrites are off, because one could start in the
+/// middle of a measurement.
 const AOF_ON: &[&str] = &["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"];
 
 /// AOF: CPU per write, fsync throughput, startup time and rewrites.
@@ -68,7 +69,8 @@ fn rewrite_bytes(setup: &Setup) -> u64 {
     setup.pick(1_024, 200) << 20
 }
 
-/// Runs two servers, without and with an AOF, and alternates the load between them.
+/// Measures the CPU time per SET without an AOF and with `appendfsync everysec`, alternating the
+/// load between two servers.
 fn everysec(setup: &Setup, program: &Program) -> Measurement {
     let servers = [setup.start(program, &[])?, setup.start(program, AOF_ON)?];
     let mut figures = Vec::new();

@@ -12,9 +12,11 @@ use crate::server::{Program, Server, display_command};
 use crate::tools::{Load, Operation, Tool};
 use crate::{generator, latency, machine};
 
-/// memtier's key names only match ours if key numbers have six digits.
+/// The number of keys in the benchmark. memtier's key names only match ours if key numbers have six
+/// digits.
 const KEYS: u64 = 1_000_000;
-/// Redis and Valkey free an idle client's buffers after two seconds.
+/// How long memory usage must stay unchanged before idle connections are measured. Redis and Valkey
+/// free an idle client's buffers after two seconds.
 const IDLE_QUIET: Duration = Duration::from_secs(3);
 
 /// GET and SET: throughput, CPU per request, latency and memory.
@@ -163,7 +165,8 @@ impl Basic {
         Ok(figures.collect())
     }
 
-    /// Kernel memory for the sockets is not included.
+    /// Measures the server's memory per idle connection. Kernel memory for the sockets is not
+    /// included.
     fn bytes_per_idle_connection(&self, setup: &Setup, program: &Program) -> Measurement {
         let count = self.idle_connections(setup);
         let server = setup.start(program, &["--maxclients", &(count + 100).to_string()])?;
@@ -209,7 +212,8 @@ impl Basic {
     }
 }
 
-/// `None` is the built-in load generator.
+/// Returns the heading of the report section for a load tool. `None` is the built-in load
+/// generator.
 fn load_section(tool: Option<Tool>) -> String {
     format!("Load from {}", tool.map_or("ringfort-perf", Tool::name))
 }
@@ -237,7 +241,8 @@ fn run_tool(
     Ok((rate, used_ns as f64 / 1e3 / tool.actual_requests(load, requests) as f64))
 }
 
-/// Like [`run_tool`], with the built-in load generator.
+/// Like [`run_tool`], with the built-in load generator: returns requests per second and the
+/// server's CPU time per request in µs.
 fn run_generator(setup: &Setup, load: &Load, server: &Server) -> Result<(f64, f64), Failure> {
     let Load { operation, pipeline, connections, value_bytes, keys } = load;
     setup.log_command(&format!(

@@ -14,7 +14,8 @@ use crate::probe::{Latencies, Probe};
 use crate::server::Program;
 
 const KEYS: u64 = 1_000_000;
-/// Idle connections, which a scrape has to count.
+/// The number of idle client connections that are open while metrics are scraped. A scrape has to
+/// count them.
 const CONNECTIONS: usize = 9_000;
 
 /// Commands that are run once beforehand, so that they have counters and histograms.
@@ -24,11 +25,13 @@ const WARM_UP_COMMANDS: &str = "SET s 1, INCR s, DECR s, APPEND s 1, STRLEN s, G
     HGETALL h, HINCRBY h a 1, HDEL h a, SADD t 1, SCARD t, SMEMBERS t, SISMEMBER t 1, SREM t 1, \
     ZADD z 1 a, ZCARD z, ZSCORE z a, ZRANGE z 0 1, ZREM z a, XADD x * a 1, XLEN x, XRANGE x - +, \
     PUBLISH c 1, PFADD p 1, PFCOUNT p, SCAN 0, PING, ECHO 1, DBSIZE, TIME, SELECT 0, EVAL return 0";
-/// Peers have no `/metrics`, so they receive the expensive commands that redis_exporter sends.
+/// The expensive commands that redis_exporter sends. Redis and Valkey have no `/metrics`, so the
+/// benchmark sends them these instead.
 const EXPORTER_COMMANDS: &str =
     "CONFIG GET *, INFO ALL, LATENCY LATEST, LATENCY HISTOGRAM, SLOWLOG LEN, SLOWLOG GET 1";
 
-/// Each case's part name, and the HTTP path that is fetched. Peers support only the first two.
+/// The cases of the metrics benchmark: each one's name for `--only`, and the HTTP path that is
+/// fetched, if any. Redis and Valkey support only the first two.
 const CASES: [(&str, Option<&str>); 4] = [
     ("idle", None),
     ("metrics", Some("/metrics")),

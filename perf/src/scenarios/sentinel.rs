@@ -14,8 +14,8 @@ const SENTINELS: usize = 3;
 const REPLICAS: usize = 2;
 /// How many primaries one sentinel monitors. They are one node under as many loopback addresses.
 const MONITORED: usize = 100;
-/// Skips a sentinel's startup work, but ends before the second INFO refresh (ten seconds after the
-/// first), so that the measurement includes one.
+/// The delay before a sentinel's CPU usage is measured. It skips the startup work, but ends before
+/// the second INFO refresh (ten seconds after the first), so that the measurement includes one.
 const WARM_UP: Duration = Duration::from_secs(7);
 /// The longest ping interval of any measured sentinel. Detection time depends on how soon after a
 /// ping the primary dies.

@@ -118,8 +118,8 @@ fn get(setup: &Setup, program: &Program) -> Measurement {
     Ok(figures)
 }
 
-/// `is_rsa` selects the server's key type. The CA and client keys are the cheapest ones for the
-/// client, which has to be faster than the server.
+/// Measures the rate and cost of new TLS connections. `is_rsa` selects the server's key type. The
+/// CA and client keys are the cheapest ones for the client, which has to be faster than the server.
 fn connect(setup: &Setup, program: &Program, is_rsa: bool) -> Measurement {
     const RSA: &str = "rsa:2048";
     let certificates = CertificateDirectory::create();

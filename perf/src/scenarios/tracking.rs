@@ -19,13 +19,14 @@ const BROADCAST_CLIENTS: usize = 10;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Workload {
-    /// GETs of keys that another client has already read.
+    /// A client tracking workload: GETs of keys that another client has already read.
     Tracked,
     /// GETs into an empty tracking table, so briefly that most keys are new to it.
     EmptyTable,
-    /// GETs of ten times as many keys as the table may hold. Nearly every GET invalidates a key.
+    /// A client tracking workload: GETs of ten times as many keys as `tracking-table-max-keys`
+    /// allows. Nearly every GET invalidates a key.
     OverLimit,
-    /// SETs that are announced to clients in broadcast mode.
+    /// A client tracking workload: SETs whose invalidations go to clients in BCAST mode.
     Broadcast,
 }
 

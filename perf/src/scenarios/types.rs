@@ -17,9 +17,11 @@ const BATCH: u64 = 500;
 #[derive(Clone, Copy)]
 enum Preload {
     Empty,
-    /// One collection: its size, the command that adds to it, and the arguments per element.
+    /// Preloads one collection before a benchmark. Holds its size, the command that adds to it, and
+    /// the arguments per element.
     Elements(u64, &'static str, &'static str),
-    /// A string called `key`, and this script, whose digest replaces `SHA` in the load's command.
+    /// Preloads a string called `key` and this Lua script, whose digest replaces `SHA` in the
+    /// benchmark's command.
     Script(&'static str),
 }
 
@@ -69,7 +71,8 @@ const LIMITER: &str = "
 const ADDITIONS: &str =
     "local sum = 0 for number = 1, 1000000 do sum = sum + number end return sum";
 
-/// A name, and the command that creates element number `#`.
+/// The cases of the benchmark of memory per element: a name, and the command that creates element
+/// number `#`.
 const MEMORY_CASES: &[(&str, &str)] = &[
     (
         "hash of 5 fields",

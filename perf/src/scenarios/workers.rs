@@ -9,7 +9,8 @@ use crate::server::Server;
 use crate::wait::wait_until;
 
 const WORKERS: [usize; 5] = [1, 2, 4, 8, 16];
-/// How many of the nodes, starting with the first, are also measured with a replica.
+/// How many of the worker counts in `WORKERS`, starting with the first, are also benchmarked with a
+/// replica attached.
 const WITH_REPLICA: usize = 2;
 const CONNECTIONS: usize = 50;
 const VALUE: &[u8] = &[b'x'; 64];

@@ -9,7 +9,8 @@ use std::fmt;
 
 use super::scan::{self, Scanner, Tail};
 
-/// The longest tail that a crash can leave: twice the default limit on a value.
+/// The longest incomplete tail that a crash can leave in an AOF: twice the default limit on a
+/// value's size.
 const TAIL_BYTES_MAX: u64 = 1 << 30;
 
 /// The first bytes of files that are restored in place of an AOF by mistake.
@@ -31,7 +32,7 @@ const FOREIGN_FORMATS: [(&[u8], &str); 13] = [
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TailDamage {
-    /// A write that a crash interrupted.
+    /// The AOF ends in a write that a crash interrupted.
     Torn,
     ConvertedLineEndings,
     ForeignFormat(&'static str),
@@ -41,8 +42,8 @@ pub enum TailDamage {
 }
 
 impl TailDamage {
-    /// Returns advice on recovering all the data, if that is possible. Truncating the file would
-    /// lose it.
+    /// Returns advice on recovering all the data of an AOF with this damage, if that is possible.
+    /// Truncating the file would lose it.
     pub fn remedy(self) -> Option<&'static str> {
         match self {
             TailDamage::ConvertedLineEndings => {
@@ -99,7 +100,7 @@ pub fn diagnose(mut tail: impl Tail) -> TailDamage {
     }
 }
 
-/// Recognizes the causes that show in the first bytes of the damage.
+/// Identifies the cause of AOF damage from the first damaged bytes. `None` if they reveal none.
 pub fn identify(head: &[u8]) -> Option<TailDamage> {
     if let Some((_, format)) = FOREIGN_FORMATS.iter().find(|(magic, _)| head.starts_with(magic)) {
         return Some(TailDamage::ForeignFormat(format));
@@ -110,7 +111,8 @@ pub fn identify(head: &[u8]) -> Option<TailDamage> {
     (digits > 0 && is_converted).then_some(TailDamage::ConvertedLineEndings)
 }
 
-/// Whether the tail, without its trailing zeros, could be completed to a command or an annotation.
+/// Whether the damaged end of an AOF, without its trailing zeros, could be completed to a command
+/// or an annotation.
 fn is_valid_prefix(tail: &mut impl Tail) -> bool {
     let (mut at, mut end) = (0, 0);
     while at < tail.bytes() {

@@ -17,18 +17,19 @@ const NO_DATA: [&[u8]; 5] = [b"ping", b"replconf", b"publish", b"spublish", b"cl
 /// boundary.
 #[derive(Debug, Default)]
 pub struct AofFilter {
-    /// Whether the current command is kept.
+    /// Whether the current command of the replication stream is passed on to the AOF.
     keeps: bool,
-    /// The current command's arguments that have not started yet. `bytes_left` is the distance to
-    /// the next one.
+    /// The number of arguments of the current RESP command that have not started yet. `bytes_left`
+    /// is the distance to the next one.
     arguments_left: usize,
     bytes_left: usize,
-    /// Leftover bytes from earlier chunks that were too few to parse.
+    /// Leftover bytes from earlier chunks of the replication stream that were too few to parse.
     cut: Vec<u8>,
 }
 
 impl AofFilter {
-    /// Filters the next chunk of the stream, and calls `keep` with the parts to keep, in order.
+    /// Removes non-data commands from the next chunk of the replication stream. Calls `keep` with
+    /// the parts that belong in the AOF, in order.
     pub fn sift(&mut self, mut piece: Bytes, keep: &mut impl FnMut(Bytes)) {
         while !self.cut.is_empty() && !piece.is_empty() {
             let line = memchr::memchr(b'\n', &piece).map_or(piece.len(), |end| end + 1);

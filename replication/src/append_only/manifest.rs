@@ -30,8 +30,8 @@ pub struct ManifestEntry {
 }
 
 impl ManifestEntry {
-    /// Whether this is the last file that was written to, so that a crash may have left its end
-    /// incomplete. `bytes_behind` has the sizes of the files that follow it.
+    /// Whether this is the last AOF file that was written to, so that a crash may have left its end
+    /// incomplete. `bytes_behind` has the sizes of the files that follow it in the manifest.
     pub fn is_last(&self, bytes_behind: &[u64]) -> bool {
         // A crash while creating the next incremental file leaves that file empty. A base is always
         // complete before another file follows it.
@@ -45,8 +45,8 @@ pub struct Manifest {
     /// The incremental files, oldest first, with increasing sequence numbers.
     pub increments: Vec<ManifestEntry>,
     pub history: Vec<ManifestEntry>,
-    /// The highest sequence number used for a base so far. `last_increment` is the same for
-    /// incremental files.
+    /// The highest sequence number used for an AOF base file so far. `last_increment` is the same
+    /// for incremental files.
     last_base: u64,
     last_increment: u64,
 }
@@ -54,7 +54,8 @@ pub struct Manifest {
 /// A manifest parse error. The reasons match Redis's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManifestError {
-    /// The line number, starting at 1. 0 means that the error concerns the whole file.
+    /// The AOF manifest line with the error, starting at 1. 0 means that the error concerns the
+    /// whole file.
     pub line: usize,
     pub text: String,
     pub reason: &'static str,
@@ -69,7 +70,7 @@ impl fmt::Display for ManifestError {
     }
 }
 
-/// The maximum length of a line in bytes, including the newline.
+/// The maximum length of an AOF manifest line in bytes, including the newline.
 const LINE_BYTES_MAX: usize = 1024;
 
 impl Manifest {
@@ -150,17 +151,17 @@ impl Manifest {
         self.base.is_none() && self.increments.is_empty()
     }
 
-    /// Iterates over the files that hold the data, in loading order.
+    /// Iterates over the AOF's base and incremental files, in loading order.
     pub fn files(&self) -> impl Iterator<Item = &ManifestEntry> {
         self.base.iter().chain(&self.increments)
     }
 
-    /// Whether any entry has this name, history included.
+    /// Whether the AOF manifest lists a file with this name, even as a history file.
     pub fn mentions(&self, name: &str) -> bool {
         self.files().chain(&self.history).any(|entry| entry.name == name)
     }
 
-    /// Advances the sequence numbers until the names of the next base and the next increment are
+    /// Advances the AOF sequence numbers until the names of the next base and incremental files are
     /// neither in the manifest nor taken by a file that it does not list.
     pub fn skip_taken_names(&mut self, file: &str, is_taken: impl Fn(&str) -> bool) {
         let is_taken = |manifest: &Manifest, entry: ManifestEntry| {

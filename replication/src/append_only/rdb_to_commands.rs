@@ -11,7 +11,7 @@ use ringfort_core::rdb::DecodeContext;
 
 use crate::rdb::{Entry, RdbError, RdbItem, Reader};
 
-/// Commands are emitted in chunks of about this many bytes.
+/// Commands converted from an RDB are emitted in chunks of about this many bytes.
 const PIECE_BYTES: usize = 64 << 10;
 
 pub struct RdbToCommands {
@@ -21,7 +21,8 @@ pub struct RdbToCommands {
 }
 
 impl RdbToCommands {
-    /// Creates a converter. `builder` is used to build each collection temporarily.
+    /// Creates a converter from RDB to commands. `builder` is used to build each collection
+    /// temporarily.
     pub fn new(builder: DecodeContext) -> RdbToCommands {
         RdbToCommands { reader: Reader::new(builder), database: 0, commands: Vec::new() }
     }

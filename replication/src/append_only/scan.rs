@@ -16,8 +16,9 @@ pub struct AofPosition {
     pub offset: u64,
     /// The database that the replication stream has selected at this offset.
     pub database: u32,
-    /// A checksum of all files up to this annotation. If they no longer match it, they were edited
-    /// or replaced, and their data does not correspond to the stream at `offset`.
+    /// A checksum of all AOF files up to the annotation that records the replication offset. If
+    /// they no longer match it, they were edited or replaced, and their data does not correspond to
+    /// the replication stream at `offset`.
     pub checksum: u64,
 }
 
@@ -52,7 +53,8 @@ pub fn parse_stamp(line: &[u8]) -> Option<i64> {
     parse_integer(line.strip_prefix(b"#TS:")?.trim_ascii_end())
 }
 
-/// The number of leading bytes that [`begins_with_rdb`] examines.
+/// The number of leading bytes of an AOF that [`begins_with_rdb`] examines to detect an RDB
+/// preamble.
 pub const HEAD_BYTES: usize = 21;
 
 /// Whether a file with these first bytes has an RDB preamble. If the magic is damaged, the preamble
@@ -72,26 +74,27 @@ pub fn has_invalid_start(head: &[u8]) -> bool {
     !begins_with_rdb(head) && head.first().is_some_and(|first| !b"*#".contains(first))
 }
 
-/// A parse error: the file offset at which the invalid data starts.
+/// An AOF parse error: the file offset at which the invalid data starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AofSyntaxError {
     pub offset: u64,
 }
 
-/// What the scanner found at the start of a chunk.
+/// What the AOF scanner found at the start of a chunk: commands or an annotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScannedBytes {
-    /// This many bytes of commands, of which the first and last may be partial.
+    /// The AOF chunk starts with this many bytes of commands, of which the first and last may be
+    /// partial.
     Commands(usize),
-    /// This many bytes of an annotation. If they end it, also holds the whole line, which may have
-    /// started in an earlier chunk.
+    /// The AOF chunk starts with this many bytes of an annotation. If they end it, also holds the
+    /// whole line, which may have started in an earlier chunk.
     Annotation(usize, Option<Vec<u8>>),
 }
 
-/// The maximum length of a count or length line: the type byte, the digits and CRLF.
+/// The maximum length of a RESP count or length line: the type byte, the digits and CRLF.
 const HEADER_BYTES_MAX: usize = 24;
 
-/// The maximum length of an annotation. Redis does not read longer ones.
+/// The maximum length of an AOF annotation line. Redis does not read longer ones.
 const ANNOTATION_BYTES_MAX: usize = 1024;
 
 /// An upper bound on the argument count, beyond what any server accepts.
@@ -99,38 +102,39 @@ const ARGUMENTS_MAX: i64 = i32::MAX as i64;
 
 #[derive(Debug)]
 enum ScannerState {
-    /// Between two commands.
+    /// The AOF scanner is between two commands.
     Between,
     Annotation(Vec<u8>),
-    /// In a line with the argument count (`*`) or the next argument's length (`$`). If it started
-    /// in an earlier chunk, that part is in `begun`.
+    /// The AOF scanner is in a line with the argument count (`*`) or the next argument's length
+    /// (`$`). If the line started in an earlier chunk, that part is in `begun`.
     Header(u8),
-    /// In an argument, with this many bytes left, including its CRLF.
+    /// The AOF scanner is in a command argument, with this many bytes left, including its CRLF.
     Argument(u64),
 }
 
 #[derive(Debug)]
 pub struct Scanner {
     state: ScannerState,
-    /// The file offset of the next byte.
+    /// The AOF file offset of the next byte to scan.
     offset: u64,
-    /// The file offset at which the current command starts, or the next one.
+    /// The AOF file offset at which the command being scanned starts, or the next one if between
+    /// commands.
     begin: u64,
     /// The file offset up to which all commands and transactions are complete.
     whole: u64,
     begun: Vec<u8>,
     arguments_left: u64,
-    /// For a command that consists of one word, its first bytes: enough to recognize MULTI and
-    /// EXEC.
+    /// The first bytes of the current AOF command's name, if the command has no arguments: enough
+    /// to recognize MULTI and EXEC.
     only: Option<Vec<u8>>,
     in_transaction: bool,
-    /// The end offset of the last complete command, even inside an unfinished transaction. 0 if
+    /// The AOF offset after the last complete command, even inside an unfinished transaction. 0 if
     /// there was none.
     seen: u64,
 }
 
 impl Scanner {
-    /// Creates a scanner whose first byte is at `offset` in the file.
+    /// Creates an AOF scanner whose first byte is at `offset` in the file.
     pub fn new(offset: u64) -> Scanner {
         Scanner {
             state: ScannerState::Between,
@@ -145,13 +149,13 @@ impl Scanner {
         }
     }
 
-    /// Returns the offset up to which the file is valid if it ends here.
+    /// Returns the offset up to which the AOF is valid if it ends at the bytes scanned so far.
     pub fn whole(&self) -> u64 {
         self.whole
     }
 
-    /// Returns the offset at which the incomplete command starts if the file ends here, or the
-    /// current offset if there is none.
+    /// Returns the offset at which the AOF's incomplete last command starts if the file ends here,
+    /// or the current offset if there is none.
     pub fn rest(&self) -> u64 {
         match self.state {
             ScannerState::Between => self.offset,
@@ -159,12 +163,12 @@ impl Scanner {
         }
     }
 
-    /// The offset of the next byte.
+    /// Returns the AOF file offset of the next byte to scan.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Whether the line in progress begins like one that a server writes. [`Scanner::next`]
+    /// Whether the AOF line being scanned begins like one that a server writes. [`Scanner::next`]
     /// validates a line only at its end.
     pub fn can_be_completed(&self) -> bool {
         match &self.state {
@@ -303,8 +307,8 @@ impl Scanner {
         Ok(ScannedBytes::Annotation(taken, whole))
     }
 
-    /// Handles a complete count or length line. Returns `None` if it is not a number in the valid
-    /// range.
+    /// Handles a complete RESP count (`*`) or length (`$`) line. Returns `None` if it is not a
+    /// number in the valid range.
     fn header_ended(&mut self, sign: u8, line: &[u8]) -> Option<()> {
         let digits = line.strip_suffix(b"\r\n")?.strip_prefix(&[sign])?;
         if sign == b'*' {
@@ -364,13 +368,13 @@ fn whole_command(bytes: &[u8]) -> Option<usize> {
     Some(at)
 }
 
-/// The end of a file, starting at the first incomplete or invalid command. It need not be in memory
+/// The end of an AOF, starting at the first incomplete or invalid command. It need not be in memory
 /// all at once.
 pub trait Tail {
     fn bytes(&self) -> u64;
 
-    /// Returns bytes starting at `offset`, which must be before the end: at least
-    /// [`TAIL_PIECE_BYTES_MIN`], or all that remain.
+    /// Returns bytes of an AOF's damaged tail starting at `offset`, which must be before the end:
+    /// at least [`TAIL_PIECE_BYTES_MIN`], or all that remain.
     fn piece(&mut self, offset: u64) -> &[u8];
 }
 
@@ -384,7 +388,8 @@ impl Tail for &[u8] {
     }
 }
 
-/// The minimum size of a tail chunk, so that a count or length line is never split.
+/// The minimum size of a chunk read from an AOF's damaged tail, so that a RESP count or length line
+/// is never split.
 pub const TAIL_PIECE_BYTES_MIN: usize = HEADER_BYTES_MAX;
 
 /// Whether valid commands follow the damage in `tail`, which means that it is not the result of a
@@ -435,7 +440,8 @@ fn claimed_bytes(tail: &mut impl Tail) -> u64 {
 /// the line's length, or `None` if the line is incomplete or invalid.
 #[inline(always)]
 pub(super) fn header(sign: u8, bytes: &[u8]) -> Option<(usize, usize)> {
-    /// The maximum number of digits, low enough that sums of these numbers cannot overflow.
+    /// The maximum number of digits in a RESP count or length, low enough that sums of these
+    /// numbers cannot overflow.
     const DIGITS_MAX: usize = 12;
     let (_, digits) = bytes.split_first().filter(|(first, _)| **first == sign)?;
     let value = |digit: u8| usize::from(digit - b'0');

@@ -12,7 +12,7 @@ use ringfort_core::resp::args::Args;
 use ringfort_core::text::number;
 use ringfort_core::text::plain::is_plain;
 
-/// An `ip-address` must be shorter than this many bytes, as in Redis.
+/// The value of `REPLCONF ip-address` must be shorter than this many bytes, as in Redis.
 const ADDRESS_BYTES_LIMIT: usize = 256;
 
 /// The features that a replica supports, each sent as `capa <name>`. Unknown names are ignored.
@@ -59,7 +59,7 @@ pub enum ReplconfOption {
     ListeningPort(u16),
     /// The address to report for the replica, instead of its connection's source address.
     IpAddress(String),
-    /// Capabilities to add to those announced earlier.
+    /// `REPLCONF capa`: replica capabilities to add to those announced earlier.
     Capabilities(ReplicaCapabilities),
     /// The replica's server version: major, minor, patch.
     Version([u8; 3]),
@@ -85,7 +85,7 @@ pub enum ReplconfOption {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplconfRequest {
     pub options: Vec<ReplconfOption>,
-    /// Whether to reply `+OK`. If not set, no reply is sent at all.
+    /// Whether this REPLCONF gets the reply `+OK`. If not, it gets no reply at all.
     pub answered: bool,
 }
 

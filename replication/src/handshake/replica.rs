@@ -20,7 +20,7 @@ use ringfort_core::text::number::parse_integer;
 
 use crate::identity::Replid;
 
-/// The maximum length of a reply line, in bytes.
+/// The maximum length in bytes of a primary's reply line in the replication handshake.
 const LINE_BYTES_MAX: usize = 1024;
 
 /// The replica's credentials and the details it announces in the handshake. Not `Debug`, because it
@@ -28,10 +28,11 @@ const LINE_BYTES_MAX: usize = 1024;
 #[derive(Clone)]
 pub struct ReplicaHandshakeConfig {
     pub user: Option<String>,
-    /// The password for AUTH, which is sent only if this is set.
+    /// The password with which the replica authenticates to its primary. `None` skips AUTH.
     pub password: Option<Vec<u8>>,
     pub listening_port: u16,
-    /// The address to announce instead of the connection's source address.
+    /// The address that the replica announces to its primary. With `None`, the primary uses the
+    /// connection's source address.
     pub announce_ip: Option<String>,
     /// The server version to announce. It determines which RDB format a Valkey primary sends.
     pub version: &'static str,
@@ -65,7 +66,7 @@ pub enum HandshakeOutcome {
     Sync,
 }
 
-/// The reason why a handshake failed. The link is unusable afterwards.
+/// The reason why a replica's handshake with its primary failed. The link is unusable afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandshakeError {
     /// The primary does not accept commands. Holds its reply to PING.
@@ -78,9 +79,10 @@ pub enum HandshakeError {
     Refused(String),
     /// The target refused to take over. Holds its reply to PSYNC FAILOVER.
     FailoverRefused(String),
-    /// The reply to the command `to` was not understood.
+    /// The primary's reply to the replication handshake command `to` was not understood.
     Unexpected { to: &'static str, answer: String },
-    /// The reply to the command `to` exceeded the maximum line length.
+    /// The primary's reply to the replication handshake command `to` exceeded the maximum line
+    /// length.
     LineTooLong { to: &'static str },
 }
 
@@ -114,17 +116,17 @@ impl std::error::Error for HandshakeError {}
 /// A harmless error reply from the primary, which is only logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IgnoredAnswer {
-    /// The command, with the option that the primary rejected.
+    /// The replication handshake command, with its option, that the primary rejected.
     pub to: &'static str,
     pub answer: String,
 }
 
-/// A command whose reply is pending.
+/// A replication handshake command whose reply from the primary is pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Command {
     Ping,
     Auth,
-    /// A REPLCONF, with its name and option for messages.
+    /// A REPLCONF that awaits the primary's reply. Holds the command and option name, for messages.
     Replconf(&'static str),
     Psync,
 }
@@ -143,8 +145,8 @@ impl Command {
 /// The replica's state machine for one handshake attempt on one connection.
 pub struct Handshake {
     config: ReplicaHandshakeConfig,
-    /// The commands that await a reply, whether sent or only queued, oldest first. Empty once there
-    /// is an outcome.
+    /// The replication handshake commands that await a reply, whether sent or only queued, oldest
+    /// first. Empty once the handshake has ended.
     awaited: VecDeque<Command>,
     send: Vec<u8>,
     ignored: VecDeque<IgnoredAnswer>,
@@ -152,7 +154,7 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// Starts a handshake on a new connection, and queues the PING.
+    /// Starts a replica's handshake on a new connection to its primary, and queues the PING.
     pub fn new(config: ReplicaHandshakeConfig) -> Handshake {
         let mut handshake = Handshake {
             config,
@@ -165,13 +167,14 @@ impl Handshake {
         handshake
     }
 
-    /// Takes the bytes to send, if any. Call it after `new` and after every `receive`, before
-    /// polling the outcome.
+    /// Takes the replication handshake bytes to send to the primary, if any. Call it after `new`
+    /// and after every `receive`, before polling the outcome.
     pub fn poll_send(&mut self) -> Option<Vec<u8>> {
         (!self.send.is_empty()).then(|| std::mem::take(&mut self.send))
     }
 
-    /// Takes the next ignored error reply, for logging.
+    /// Takes the next harmless error reply that the primary sent in the replication handshake, for
+    /// logging.
     pub fn poll_ignored(&mut self) -> Option<IgnoredAnswer> {
         self.ignored.pop_front()
     }
@@ -181,7 +184,8 @@ impl Handshake {
         self.outcome.take()
     }
 
-    /// Returns the name of the command whose reply is pending, or `None` once there is an outcome.
+    /// Returns the name of the replication handshake command whose reply is pending, or `None` once
+    /// the handshake has ended.
     pub fn awaits(&self) -> Option<&'static str> {
         self.awaited.front().map(|command| command.name())
     }

@@ -19,17 +19,18 @@ use super::sync::{AtomicU64, Ordering, PAGE_BYTES, Page};
 
 const BLOCK_BYTES: u64 = PAGE_BYTES as u64;
 
-/// The maximum number of blocks that one trim releases, because freeing a block takes a few
-/// microseconds.
+/// The maximum number of replication log blocks that one trim releases, because freeing a block
+/// takes a few microseconds.
 const TRIM_BLOCKS_MAX: usize = 64;
 
 struct Block {
-    /// The stream offset at which this block starts.
+    /// The replication offset at which this log block starts.
     start: u64,
     page: Page,
-    /// The next block. It is set before the committed end passes the end of this one.
+    /// The next block of the replication log. It is set before the committed end offset passes the
+    /// end of this one.
     next: OnceLock<Arc<Block>>,
-    /// The total size of all live blocks, in bytes.
+    /// The total size in bytes of the replication log's allocated blocks.
     memory: Arc<Counter>,
 }
 
@@ -57,14 +58,14 @@ impl Drop for Block {
     }
 }
 
-/// The writer's side of the chain.
+/// The writer's side of the replication log's linked list of blocks.
 pub(super) struct Chain {
     committed: Arc<AtomicU64>,
-    /// The end offset of the written bytes. Those past the committed end belong to the append in
-    /// progress.
+    /// The replication offset after the last written byte. Bytes past the committed end belong to
+    /// the append in progress.
     written: u64,
-    /// The blocks that the log keeps. Never empty. Each starts where the previous one ends, and is
-    /// its `next`. The last may start past the committed end.
+    /// The blocks that the replication log keeps. Never empty. Each starts where the previous one
+    /// ends, and is its `next`. The last may start past the committed end.
     blocks: VecDeque<Arc<Block>>,
     memory: Arc<Counter>,
 }
@@ -88,7 +89,7 @@ impl Chain {
         self.blocks[0].start
     }
 
-    /// Appends bytes. Readers do not see them until [`Chain::commit`].
+    /// Appends bytes to the replication log. Readers do not see them until [`Chain::commit`].
     pub(super) fn write(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let at = self.written - self.first();
@@ -115,19 +116,21 @@ impl Chain {
         self.blocks.push_back(block);
     }
 
-    /// Atomically publishes all written bytes to readers. Returns the new end offset.
+    /// Atomically publishes all written bytes to the replication log's readers. Returns the new end
+    /// offset.
     pub(super) fn commit(&mut self) -> u64 {
         self.committed.store(self.written, Ordering::Release);
         self.written
     }
 
-    /// Discards the bytes written since the last commit.
+    /// Discards the bytes written to the replication log since the last commit.
     pub(super) fn abandon(&mut self) {
         self.written = self.end();
     }
 
-    /// Removes the blocks that end at least `keep` bytes before the committed end, and returns them
-    /// for the caller to drop. Removes at most [`TRIM_BLOCKS_MAX`], so that a call is short.
+    /// Removes the replication log blocks that end at least `keep` bytes before the committed end,
+    /// and returns them for the caller to drop. Removes at most [`TRIM_BLOCKS_MAX`], so that a call
+    /// is short.
     pub(super) fn trim(&mut self, keep: u64) -> impl Sized + use<> {
         let from = self.end().saturating_sub(keep);
         let mut gone = 0;
@@ -140,8 +143,8 @@ impl Chain {
         self.blocks.drain(..gone).collect::<Vec<_>>()
     }
 
-    /// Returns a reader at `offset`, or `None` if that is before the first block or past the
-    /// committed end.
+    /// Returns a replication log reader at `offset`, or `None` if that is before the first block or
+    /// past the committed end.
     pub(super) fn reader_at(&self, offset: u64) -> Option<Reader> {
         if offset < self.first() || offset > self.end() {
             return None;
@@ -153,11 +156,11 @@ impl Chain {
     }
 }
 
-/// A reader's position in the chain.
+/// A reader's position in the replication log's linked list of blocks.
 #[derive(Clone)]
 pub(super) struct Reader {
     committed: Arc<AtomicU64>,
-    /// The block that contains `offset`, or ends at it.
+    /// The replication log block that contains the reader's offset, or ends at it.
     block: Arc<Block>,
     offset: u64,
 }
@@ -167,7 +170,8 @@ impl Reader {
         self.offset
     }
 
-    /// Reads up to `max` committed bytes, but not beyond the current block.
+    /// Reads up to `max` committed bytes of the replication log, but not beyond the current block.
+    /// `None` if there are none.
     pub(super) fn read(&mut self, max: usize) -> Option<Slice> {
         let committed = self.committed.load(Ordering::Acquire);
         if committed <= self.offset || max == 0 {
@@ -192,7 +196,7 @@ impl Reader {
     }
 }
 
-/// A range of committed bytes in one block. It keeps the block alive.
+/// A range of committed bytes in one replication log block. It keeps the block alive.
 pub(super) struct Slice {
     block: Arc<Block>,
     from: usize,

@@ -10,10 +10,11 @@ mod sync {
 
     pub(super) use loom::sync::atomic::{AtomicU64, Ordering};
 
-    /// Blocks are tiny, so that a few bytes cross a block boundary.
+    /// The size of a replication log block in the loom model: tiny, so that a few bytes cross a
+    /// block boundary.
     pub(super) const PAGE_BYTES: usize = 2;
 
-    /// Like the real page, but reports every access to loom.
+    /// A test substitute for a replication log block's memory, which reports every access to loom.
     pub(super) struct Page {
         tracked: [UnsafeCell<()>; PAGE_BYTES],
         bytes: [Cell<u8>; PAGE_BYTES],

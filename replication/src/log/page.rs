@@ -23,27 +23,28 @@ use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
 pub(in crate::log) const PAGE_BYTES: usize = 64 * 1024;
 
-/// The size of one mapping, which is never unmapped. It uses only address space until it is
-/// touched.
+/// The size of one memory mapping from which replication log pages are taken. It is never unmapped,
+/// and uses only address space until it is touched.
 const REGION_BYTES: usize = 64 << 20;
 
-/// The maximum number of free pages that keep their memory (8 MiB). A log whose size varies by this
-/// much, as replicas fall behind and catch up, makes no system calls.
+/// The maximum number of free replication log pages that keep their memory (8 MiB). A log whose
+/// size varies by this much, as replicas fall behind and catch up, makes no system calls.
 const WARM_MAX: usize = 128;
 
-/// The location of a page in a mapped region.
+/// The location of a replication log page in a memory mapping.
 #[derive(Clone, Copy)]
 struct PageLocation {
     region: &'static MmapRaw,
     offset: usize,
 }
 
-/// The free pages, shared by all logs of the process.
+/// The pool of free memory pages, shared by all replication logs of the process.
 struct FreePages {
     warm: Vec<PageLocation>,
-    /// Free pages whose memory was returned to the system.
+    /// Free replication log pages whose memory was returned to the system.
     cold: Vec<PageLocation>,
-    /// The first page of the last region that has never been used.
+    /// The first never-used page in the replication log's newest memory mapping. `None` if there is
+    /// none.
     fresh: Option<PageLocation>,
 }
 
@@ -68,7 +69,7 @@ impl FreePages {
     }
 }
 
-/// Maps a new region. Panics if the system is out of memory.
+/// Creates a memory mapping for more replication log pages. Panics if the system is out of memory.
 fn map_region() -> &'static MmapRaw {
     let region = MmapOptions::new()
         .len(REGION_BYTES)

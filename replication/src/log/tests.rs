@@ -303,8 +303,8 @@ enum Step {
     Raw(usize),
     Forget,
     Trim(u64),
-    /// Adds a reader at this many thousandths of the backlog, shifted so that it may be just
-    /// outside.
+    /// A test step that adds a replication log reader at this many thousandths of the backlog, plus
+    /// this many bytes, so that it may be just outside.
     Join(u64, i64),
     Read(usize, usize),
     Leave(usize),
@@ -334,7 +334,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// The reference model: every byte of every log that was started.
 #[derive(Default)]
 struct Plain {
-    /// The start offset and the bytes of each log.
+    /// The start offset and the expected bytes of each replication log that the test started.
     logs: Vec<(u64, Vec<u8>)>,
     active: bool,
     database: Option<usize>,

@@ -22,13 +22,13 @@ impl RdbError {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RdbErrorKind {
-    /// The magic is wrong. Holds the first bytes of the input.
+    /// The input does not start with the RDB magic. Holds its first bytes.
     Magic([u8; 9]),
     /// The RDB version is not supported.
     Version(String),
     /// The RDB uses an unsupported feature or an obsolete format. Holds the message.
     Unsupported(&'static str),
-    /// This byte is neither an opcode nor a value type.
+    /// This byte is neither an RDB opcode nor a value type.
     Opcode(u8),
     /// A part of the RDB could not be decoded.
     Decode(DecodeError),

@@ -31,25 +31,28 @@ pub(super) struct RdbParser {
     family: RdbFlavor,
     has_checksum: bool,
     templates: Templates,
-    /// The expiry time for the next entry.
+    /// The expiry time that the RDB gave for the next key, if any.
     expire_at: Option<i64>,
     access: AccessHint,
-    /// Set in [`ParserState::Value`] only.
+    /// The RDB entry whose value has only partly arrived. `None` except in [`ParserState::Value`].
     arriving: Option<Box<ArrivingEntry>>,
-    /// See [`Reader::validating`](super::Reader::validating).
+    /// Whether the RDB is only checked for validity, so that large values are discarded. See
+    /// [`Reader::validating`](super::Reader::validating).
     validates_only: bool,
 }
 
-/// An entry whose value has only partly arrived.
+/// An RDB entry whose value has only partly arrived.
 #[derive(Debug)]
 struct ArrivingEntry {
     key: Vec<u8>,
     decoder: ValueDecoder,
-    /// The input position from which the decoder has kept all elements.
+    /// The RDB input position since which the value's decoded elements have been kept. Validation
+    /// discards earlier ones to bound memory.
     kept_from: usize,
 }
 
-/// When only validating, the parser discards a value's elements after this many bytes of input.
+/// When only validating an RDB, the parser discards a value's elements after this many bytes of
+/// input.
 const VALIDATED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,30 +60,33 @@ enum ParserState {
     #[default]
     Header,
     Items,
-    /// In the value of an entry.
+    /// The RDB parser is in the middle of a key's value.
     Value,
-    /// In module data, up to its end marker. Data of `more` further modules for the next key
-    /// follows.
+    /// The RDB parser is in module data, up to its end marker. Data of `more` further modules for
+    /// the next key follows.
     ModuleData {
         more: u64,
     },
-    /// Before a module's data for the next key. Data of `more` further modules follows.
+    /// The RDB parser is before a module's data for the next key. Data of `more` further modules
+    /// follows.
     KeyModuleData {
         more: u64,
     },
-    /// In a slot migration record, with this many slot ranges left.
+    /// The RDB parser is in a slot migration record, with this many slot ranges left.
     SlotRanges(u64),
-    /// In a hash template, with `left` field names left.
+    /// The RDB parser is in a hash template (a list of field names that hashes share), with `left`
+    /// names left.
     TemplateNames {
         template: u64,
         left: u64,
     },
 }
 
-/// The result of one parser step.
+/// The result of one step of the RDB parser.
 pub(super) enum ParsedStep<'a> {
     Item(RdbItem<'a>),
-    /// The step skipped something, or stored an attribute of the next entry.
+    /// The RDB parser produced no item: it skipped data, or stored an attribute of the next key,
+    /// such as its expiry time.
     Passed,
     /// The end of the RDB. The checksum covers all preceding bytes, including the end opcode.
     End {
@@ -88,7 +94,7 @@ pub(super) enum ParsedStep<'a> {
     },
 }
 
-/// The reason why a step did not finish. Positions refer to the step's input.
+/// The reason why a step of the RDB parser did not finish. Positions refer to the step's input.
 pub(super) enum ParseStop {
     CutShort { needs: usize },
     Wrong { at: usize, reason: RdbErrorKind },
@@ -108,11 +114,12 @@ impl From<DecodeError> for ParseStop {
     }
 }
 
-/// A string entry whose key and value are both stored verbatim, neither compressed nor as integers.
+/// An RDB string entry whose key and value are both stored verbatim, neither compressed nor as
+/// integers.
 pub(super) struct PlainEntry<'a> {
     pub(super) key: &'a [u8],
     pub(super) value: &'a [u8],
-    /// The entry's encoded length in bytes.
+    /// The encoded length of the RDB entry, in bytes.
     pub(super) bytes: usize,
 }
 
@@ -121,7 +128,8 @@ impl RdbParser {
         RdbParser { validates_only: true, ..RdbParser::default() }
     }
 
-    /// See [`ValueDecoder::announced_bytes`].
+    /// Returns how many further input bytes are known to belong to the partly parsed RDB value, or
+    /// 0 if there is none. See [`ValueDecoder::announced_bytes`].
     pub(super) fn announced_bytes(&self) -> usize {
         self.arriving.as_ref().map_or(0, |entry| entry.decoder.announced_bytes())
     }
@@ -139,7 +147,7 @@ impl RdbParser {
         Some(PlainEntry { key, value, bytes: unread.len() - rest.len() })
     }
 
-    /// Takes the expiry time and access hint that belong to the entry just parsed.
+    /// Takes the expiry time and the LRU or LFU hint of the RDB entry just parsed.
     #[inline]
     pub(super) fn take_attributes(&mut self) -> (Option<i64>, AccessHint) {
         (self.expire_at.take(), std::mem::take(&mut self.access))
@@ -401,7 +409,8 @@ impl RdbParser {
     }
 }
 
-/// Parses a verbatim string shorter than 16 KiB. Returns it and the remaining bytes.
+/// Parses an RDB string that is stored verbatim and is shorter than 16 KiB. Returns it and the
+/// remaining bytes.
 #[inline(always)]
 fn plain_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = match *bytes {

@@ -10,7 +10,7 @@ pub enum RdbItem<'a> {
         family: RdbFlavor,
         version: u16,
     },
-    /// An auxiliary field with metadata about the file. Unknown names can be ignored.
+    /// An RDB auxiliary field with metadata about the file. Unknown names can be ignored.
     Aux {
         name: Cow<'a, [u8]>,
         value: Cow<'a, [u8]>,
@@ -38,12 +38,13 @@ pub enum RdbItem<'a> {
     End,
 }
 
-/// A key with its value, expiry time and access hint.
+/// A key read from an RDB, with its value, expiry time and LRU or LFU hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
     pub key: Cow<'a, [u8]>,
     pub value: StoredValue<'a>,
-    /// The expiry time in milliseconds since the Unix epoch. It may be in the past.
+    /// The key's expiry time in milliseconds since the Unix epoch, or `None` if it has no TTL. It
+    /// may be in the past.
     pub expire_at: Option<i64>,
     pub access: AccessHint,
 }

@@ -14,10 +14,10 @@ use super::item::{Entry, RdbItem};
 use ringfort_core::rdb::{DecodeContext, Input, StoredValue, crc64};
 use std::borrow::Cow;
 
-/// The number of bytes consumed between checksum updates. It is less than the L1 cache holds.
+/// The number of RDB bytes parsed between checksum updates. It is less than the L1 cache holds.
 const CHECKSUM_STRIDE_BYTES: usize = 16 << 10;
 
-/// A buffer that grew beyond this many bytes for a long value is shrunk again.
+/// If the RDB input buffer grew beyond this many bytes for a long value, it is shrunk again.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 
 /// Reads one RDB. It detects the RDB's end, and leaves any following bytes
@@ -26,22 +26,22 @@ const BUFFER_BYTES_KEPT: usize = 1 << 20;
 pub struct Reader {
     builder: DecodeContext,
     buffer: Vec<u8>,
-    /// The number of bytes of `buffer` that have been consumed.
+    /// The number of bytes in the RDB input buffer that have been consumed.
     at: usize,
-    /// The number of RDB bytes that precede `buffer`.
+    /// The number of RDB bytes that were consumed and removed from the front of the input buffer.
     dropped: usize,
-    /// The parser cannot make progress with fewer unread bytes than this.
+    /// The RDB parser cannot make progress with fewer unread bytes than this.
     needs: usize,
     sum: Sum,
     frame: RdbParser,
     outcome: Option<Result<(), RdbError>>,
 }
 
-/// The running checksum of the consumed bytes.
+/// The running checksum of the RDB bytes consumed so far.
 #[derive(Debug, Default)]
 struct Sum {
     checksum: u64,
-    /// The index in the buffer up to which bytes are included in the checksum.
+    /// The index in the input buffer up to which bytes are included in the RDB checksum.
     counted: usize,
 }
 
@@ -54,7 +54,7 @@ impl Sum {
 }
 
 impl Reader {
-    /// Creates a reader that builds collections with `builder`.
+    /// Creates an RDB reader that builds collections with `builder`.
     pub fn new(builder: DecodeContext) -> Self {
         Reader {
             builder,
@@ -75,7 +75,8 @@ impl Reader {
         Reader { frame: RdbParser::validating(), ..Reader::new(builder) }
     }
 
-    /// Appends input. Copies `bytes`, and occasionally also moves the unread part of the buffer.
+    /// Appends RDB input for parsing. Copies `bytes`, and occasionally also moves the unread part
+    /// of the buffer.
     pub fn push(&mut self, bytes: &[u8]) {
         let unread_bytes = self.buffer.len() - self.at;
         if self.at >= unread_bytes {

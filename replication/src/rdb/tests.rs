@@ -21,7 +21,7 @@ fn reader() -> Reader {
     Reader::new(builder())
 }
 
-/// An owned, textual representation of an item.
+/// A parsed RDB item as text, for comparison in tests.
 type Found = String;
 
 /// Returns a collection's RDB encoding, preceded by its type byte.
@@ -381,7 +381,7 @@ fn the_length_of_a_long_string_is_known_before_it_arrives() {
     assert_eq!(reader.claimed_bytes(), 17 + (256 << 20));
 }
 
-/// The inputs for one test entry.
+/// The key, value, expiry time and LRU or LFU hint of one generated RDB entry.
 #[derive(Clone, Debug)]
 struct Given {
     key: Vec<u8>,

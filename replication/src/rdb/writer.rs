@@ -28,7 +28,7 @@ pub fn version(rdb_compat_9: bool) -> u16 {
 pub struct AuxFields<'a> {
     /// The Redis version that the writer reports, such as `7.0.15`.
     pub redis_version: &'a str,
-    /// Seconds since the Unix epoch.
+    /// When the RDB was created, in seconds since the Unix epoch.
     pub created_at_seconds: i64,
     pub used_memory_bytes: u64,
     pub replication: Option<ReplicationAuxFields<'a>>,
@@ -37,7 +37,7 @@ pub struct AuxFields<'a> {
 /// The position in the replication stream that the RDB's data corresponds to.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicationAuxFields<'a> {
-    /// The database that the stream has selected at that position.
+    /// The database that the replication stream has selected at the RDB's replication offset.
     pub stream_database: u32,
     pub replid: &'a str,
     pub repl_offset: u64,

@@ -35,16 +35,16 @@ pub(crate) struct Extensions {
     pub authority_key: AuthorityKey,
     pub alternative_names: Vec<GeneralName>,
     pub name_constraints: Option<NameConstraints>,
-    /// Whether it lists IP address blocks or AS numbers (RFC 3779).
+    /// Whether the certificate lists IP address blocks or AS numbers (RFC 3779).
     pub has_resources: bool,
-    /// The OID of an extension that is malformed or repeated. The other fields may then be
-    /// incomplete.
+    /// The OID of a certificate extension that is malformed or repeated, if any. The other parsed
+    /// extensions may then be incomplete.
     pub defect: Option<String>,
     /// The OID of an extension that a verifier must understand, but that is not supported.
     pub unsupported: Option<String>,
 }
 
-/// Identifies the issuer's certificate.
+/// The X.509 authority key identifier extension, which identifies the issuer's certificate.
 #[derive(Debug, Default)]
 pub(crate) struct AuthorityKey {
     pub id: Option<Vec<u8>>,
@@ -61,7 +61,8 @@ pub(crate) struct NameConstraints {
 #[derive(Debug)]
 pub(crate) struct Subtree {
     pub base: GeneralName,
-    /// Whether it has a minimum or a maximum, which RFC 5280 forbids.
+    /// Whether this subtree of an X.509 name constraint has a minimum or a maximum, which RFC 5280
+    /// forbids.
     pub has_bounds: bool,
 }
 
@@ -185,7 +186,8 @@ impl Subtree {
     }
 }
 
-/// Reads the members of the optional field `[number]`. Returns an empty list if it is absent.
+/// Reads each member of the optional ASN.1 field `[number]` with `read`. Returns an empty list if
+/// the field is absent.
 fn optional_list<T>(
     fields: &mut Reader,
     number: u8,

@@ -9,9 +9,9 @@ pub(crate) enum GeneralName {
     Dns(Vec<u8>),
     Directory(Name),
     Uri(Vec<u8>),
-    /// In a name constraint, a mask follows the address.
+    /// An IP address in an X.509 GeneralName. In a name constraint, a mask follows the address.
     Ip(Vec<u8>),
-    /// An otherName, with the object identifier of its type.
+    /// An X.509 `otherName`, with the object identifier of its type.
     Other(String),
     /// An X.400 address, an EDI party or a registered ID, with its tag.
     Opaque(u8),

@@ -8,7 +8,7 @@ use crate::asn1::{BIT_STRING, INTEGER, Reader, SEQUENCE};
 #[derive(Debug)]
 pub(crate) struct PublicKey {
     pub info: SubjectPublicKeyInfoDer<'static>,
-    /// The content of its AlgorithmIdentifier, which includes the curve.
+    /// The content of the public key's AlgorithmIdentifier, which includes the curve.
     algorithm: Vec<u8>,
     bytes: Vec<u8>,
 }
@@ -18,7 +18,8 @@ pub(crate) enum KeyType {
     Rsa,
     Ec,
     Dsa,
-    /// Newer algorithms use one object identifier for both keys and signatures.
+    /// Any other public key type, by its object identifier. Newer algorithms use the same
+    /// identifier for keys and signatures.
     Other(String),
 }
 

@@ -19,7 +19,8 @@ const EMAIL_ADDRESS: &str = "1.2.840.113549.1.9.1";
 #[derive(Clone, Debug)]
 pub(crate) struct Name {
     attributes: Vec<Attribute>,
-    /// The relative names in DER, one after the other, with every string normalized.
+    /// The components of an X.509 distinguished name in DER, one after the other, with every string
+    /// normalized.
     canonical: Vec<u8>,
 }
 
@@ -27,7 +28,7 @@ pub(crate) struct Name {
 struct Attribute {
     oid: String,
     tag: u8,
-    /// `None` if the value is not text.
+    /// The value of an X.509 name attribute, or `None` if it is not text.
     text: Option<String>,
 }
 
@@ -88,7 +89,8 @@ impl fmt::Display for Name {
 }
 
 impl Attribute {
-    /// Reads an attribute, and returns it with its canonical encoding.
+    /// Reads one attribute of an X.509 distinguished name, and returns it with its canonical
+    /// encoding.
     fn read(input: &mut Reader) -> Option<(Attribute, Vec<u8>)> {
         let mut fields = input.enter(SEQUENCE)?;
         let oid = fields.take_encoded(OID)?;

@@ -133,7 +133,8 @@ proptest! {
         prop_assert!(plain == texts[0] && matches!(end, Some(InputEnd::Failed(_))));
     }
 
-    /// The peer has valid keys, and sends records of arbitrary types.
+    /// Decryption returns only application data, even if a peer with valid keys sends TLS records
+    /// of arbitrary types.
     #[test]
     fn only_application_data_is_returned(
         context in 0..6usize,

@@ -14,7 +14,7 @@ const ANY_PURPOSE: &str = "2.5.29.37.0";
 /// `serverAuth`.
 const GATED_SERVER: [&str; 2] = ["2.16.840.1.113730.4.1", "1.3.6.1.4.1.311.10.3.3"];
 
-/// The peer's side of the connection.
+/// Whether a peer's certificate is verified as that of a TLS client or of a TLS server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Client,
@@ -24,9 +24,10 @@ pub(crate) enum Purpose {
 pub(crate) struct Chain<'a> {
     /// The leaf, then the issuer of each certificate.
     pub certificates: Vec<&'a Certificate>,
-    /// How many of `certificates` came from the peer. The rest are from the store.
+    /// How many certificates of the chain came from the peer. The rest are from the local CA store.
     pub sent_count: usize,
-    /// The chain ends in a self-signed certificate, and the store has another with its name.
+    /// Whether the chain ends in a self-signed certificate, and the local CA store has a different
+    /// one with the same name.
     pub is_shadowed: bool,
 }
 

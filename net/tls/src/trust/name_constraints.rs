@@ -7,7 +7,8 @@ use std::mem::discriminant;
 use super::rejection::RejectionReason;
 use crate::certificate::{Certificate, GeneralName, NameConstraints};
 
-/// OpenSSL's limit on names times constraints.
+/// OpenSSL's limit on the work of checking X.509 name constraints: the number of names times the
+/// number of constraints.
 const COMPARISONS_MAX: usize = 1 << 20;
 
 /// The otherName type of an internationalized email address (RFC 8398).
@@ -116,7 +117,8 @@ fn contains(base: &GeneralName, name: &GeneralName) -> Option<bool> {
     }
 }
 
-/// For email addresses and URIs, a base is one host, or all subdomains if it starts with a dot.
+/// Whether `host`, from an email address or URI, matches the X.509 name constraint `base`. A base
+/// is one host, or all its subdomains if it starts with a dot.
 fn contains_host(base: &[u8], host: &[u8]) -> bool {
     strip_suffix(host, base).is_some_and(|labels| labels.is_empty() != base.starts_with(b"."))
 }

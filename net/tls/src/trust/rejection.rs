@@ -22,14 +22,16 @@ pub(super) enum RejectionReason {
     NotValidYet,
     UnsupportedSignature,
     UnsupportedKey,
-    /// This variant and the next hold the extension's object identifier.
+    /// A certificate extension is malformed. Holds its object identifier, as `UnsupportedExtension`
+    /// does.
     MalformedExtension(String),
     UnsupportedExtension(String),
     Resources,
     ExtendedKeyUsage(Purpose),
     KeyUsage(Purpose),
     NetscapeType(Purpose),
-    /// This variant and the next hold the name of the CA that has the constraints.
+    /// A certificate has a name that a CA's name constraints forbid. Holds the CA's name, as
+    /// `UncheckableName` does.
     OutsideNameConstraints(String),
     UncheckableName(String),
 }

@@ -9,7 +9,8 @@ use super::chain::{Chain, Purpose};
 use super::check_time;
 use crate::certificate::Certificate;
 
-/// OpenSSL's default verification depth, plus the leaf and the root.
+/// The maximum length of a certificate chain: OpenSSL's default verification depth, plus the leaf
+/// and the root.
 const CHAIN_LENGTH_MAX: usize = 102;
 
 #[derive(Debug)]
@@ -20,7 +21,7 @@ impl Store {
         Store(certificates)
     }
 
-    /// Whether there are certificates, but none at which a chain may end.
+    /// Whether the CA store has certificates, but no trust anchor at which a chain may end.
     pub fn lacks_anchor(&self) -> bool {
         let is_anchor = |it: &Certificate| {
             it.is_self_signed() || Purpose::BOTH.iter().any(|p| p.trust_setting(it) == Some(true))

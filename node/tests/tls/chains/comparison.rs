@@ -28,7 +28,8 @@ pub struct Comparison {
 
 pub struct Verifier {
     pub node: Node,
-    /// Opened before the CA file changes, after which the test's own certificate is not trusted.
+    /// A connection for configuring the server. It is opened before the CA file changes, after
+    /// which the test's own certificate is not trusted.
     admin: RefCell<Client>,
 }
 
@@ -88,6 +89,7 @@ impl Verifier {
         assert_eq!(self.admin.borrow_mut().call(command), Reply::ok(), "{command:?}");
     }
 
+    /// Whether the server, as a replica, accepts the TLS certificate of a primary that uses `peer`.
     /// A replica finishes the handshake only after it has verified the primary.
     fn accepts_primary(&self, peer: &Context) -> bool {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();

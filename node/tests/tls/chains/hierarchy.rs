@@ -5,7 +5,8 @@ use std::path::Path;
 
 use crate::common::tls::CertificateDirectory;
 
-/// Where the verifier can get a certificate.
+/// Where the verifying server can get a test certificate, such as its CA file or the chain that the
+/// peer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Location {
     File,
@@ -18,16 +19,18 @@ pub enum Location {
 #[derive(Clone, Debug)]
 pub struct Spec {
     subject: String,
-    /// Lines of x509v3_config(5). Without any, the certificate has version 1.
+    /// The test certificate's extensions, as lines of x509v3_config(5). Without any, the
+    /// certificate has version 1.
     extensions: Vec<String>,
     pub years: (u32, u32),
-    /// `TYPE:LABEL`. Certificates with the same value share a key.
+    /// The test certificate's key, as `TYPE:LABEL`. Certificates with the same value share a key.
     key: String,
-    /// Options of `openssl ca`.
+    /// The options of `openssl ca` that select how the test certificate is signed.
     signature: &'static str,
     issuer: Issuer,
     pub location: Location,
-    /// Options of `openssl x509` that make it a `TRUSTED CERTIFICATE` in the CA file.
+    /// The options of `openssl x509` that make the test certificate a `TRUSTED CERTIFICATE` in the
+    /// CA file.
     pub trust: &'static str,
 }
 
@@ -63,7 +66,7 @@ pub fn leaf() -> Spec {
 }
 
 impl Spec {
-    /// Sets the common name, and a key that belongs to it.
+    /// Sets the test certificate's common name, and gives it a key specific to that name.
     pub fn named(self, name: &str) -> Spec {
         self.subject(&format!("/O=Test/CN={name}")).key(&format!("ec:{name}"))
     }
@@ -104,7 +107,8 @@ impl Spec {
         Spec { signature, ..self }
     }
 
-    /// By default the previous certificate of the list is the issuer.
+    /// Makes the certificate at `index` of the test hierarchy the issuer. By default the previous
+    /// one is.
     pub fn issued_by(self, index: usize) -> Spec {
         Spec { issuer: Issuer::At(index), ..self }
     }
@@ -121,7 +125,7 @@ impl Spec {
 const CONFIGURATION: &str = "[ca]\ndefault_ca = own\n[own]\ndatabase = index\nnew_certs_dir = .\n\
     rand_serial = yes\nunique_subject = no\ndefault_md = default\npolicy = any\n[any]\n";
 
-/// Sections that extensions can refer to.
+/// OpenSSL configuration sections that the test certificates' extensions can refer to.
 const SECTIONS: &str = "\n[test]\nO = test\n[other]\nO = Other\n";
 
 /// Issues each distinct certificate once, because starting `openssl` takes most of the time.

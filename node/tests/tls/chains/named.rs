@@ -10,7 +10,8 @@ use Verdict::{Accepted, OnlyRedisAccepts, Rejected};
 enum Verdict {
     Accepted,
     Rejected(&'static str),
-    /// A difference that `docs/tls.md` lists.
+    /// Redis accepts the certificate chain, but Ringfort rejects it and logs this reason.
+    /// `docs/tls.md` lists each such difference.
     OnlyRedisAccepts(&'static str),
 }
 
@@ -55,7 +56,8 @@ impl Comparison {
         }
     }
 
-    /// Applies `change` to a root, and to an intermediate CA that is in the CA file or sent.
+    /// Applies `change` to a root CA, and to an intermediate CA that is in the CA file or sent by
+    /// the peer. Checks each chain against the expected verdicts for a client and for a primary.
     #[track_caller]
     fn check_cas(&mut self, change: impl Fn(Spec) -> Spec, client: Verdict, primary: Verdict) {
         self.check_sides(&[change(root()), ca().location(File), leaf()], client, primary);

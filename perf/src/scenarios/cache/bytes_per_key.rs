@@ -23,7 +23,8 @@ const ROUND_SIZES: &[usize] = &[
 ];
 const QUICK_SIZES: &[usize] = &[8, 100, 500, 1_000, 10_000, 70_000, 300_000, 10_000_000];
 
-/// Some of jemalloc's size classes. A value that fills one exactly is a peer's best case.
+/// Some of jemalloc's size classes. A value that fills one exactly is the best case for Redis and
+/// Valkey.
 const JEMALLOC_CLASSES: &[usize] = &[
     64, 128, 256, 512, 640, 768, 1_024, 1_280, 2_048, 3_072, 4_096, 8_192, 14_336, 16_384, 32_768,
     65_536, 131_072, 262_144, 1_048_576, 4_194_304, 8_388_608,
@@ -43,8 +44,8 @@ fn sizes(setup: &Setup) -> Vec<(usize, bool)> {
     sizes
 }
 
-/// The bytes that a peer allocates in addition to a string: a header and a NUL. A large value stays
-/// in its query buffer, which also holds the CRLF.
+/// The bytes that Redis or Valkey allocates in addition to a string in size class `class`: a header
+/// and a NUL. A large value stays in its query buffer, which also holds the CRLF.
 fn string_overhead(class: usize) -> usize {
     match class {
         ..=256 => 4,
@@ -53,7 +54,8 @@ fn string_overhead(class: usize) -> usize {
     }
 }
 
-/// The servers of one size run at the same time, because much of a measurement is waiting.
+/// Measures each server's memory per key for each value size. The servers run at the same time,
+/// because much of a measurement is waiting.
 pub fn run(setup: &Setup, round: &mut Round) {
     for (value_bytes, fills_class) in sizes(setup) {
         let name = format!("{value_bytes}-byte values{}", if fills_class { " *" } else { "" });
@@ -89,8 +91,9 @@ fn measure(setup: &Setup, program: &Program, value_bytes: usize) -> Result<f64, 
     Ok(growth as f64 / keys as f64)
 }
 
-/// 85 % of a power of two. At that count the hash tables of both Redis and Valkey are nearly full
-/// and have finished rehashing, which is their best case.
+/// Returns the number of keys for measuring memory per key: 85 % of a power of two. At that count
+/// the hash tables of both Redis and Valkey are nearly full and have finished rehashing, which is
+/// their best case.
 fn key_count(setup: &Setup, value_bytes: usize) -> u64 {
     let (keys_max, bytes_max) = setup.pick((1 << 20, 400 * MB), (1 << 19, 200 * MB));
     let keys = (bytes_max / value_bytes as u64).min(keys_max);

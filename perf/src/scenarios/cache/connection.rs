@@ -14,7 +14,7 @@ use crate::server::Server;
 const KEY: &[u8] = b"key:000000000000";
 pub const KEY_BYTES: usize = KEY.len();
 
-/// Limits of one batch of SETs. A larger value is a batch of its own.
+/// The maximum size in bytes of one pipelined batch of SETs. A larger value is a batch of its own.
 const BATCH_BYTES: usize = 256 << 10;
 const BATCH_COMMANDS: usize = 1_000;
 
@@ -127,7 +127,7 @@ impl Connection {
         Ok(is_hit)
     }
 
-    /// Waits until `bytes` are unread.
+    /// Reads from the socket until at least `bytes` unconsumed bytes are buffered.
     fn receive(&mut self, bytes: usize) -> Result<(), Failure> {
         while self.unread.end - self.unread.start < bytes {
             self.buffer.copy_within(self.unread.clone(), 0);

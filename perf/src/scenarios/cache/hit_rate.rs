@@ -18,7 +18,8 @@ use crate::server::{Program, Server};
 
 const WORKERS: [usize; 2] = [1, 4];
 
-/// The key space, the warm-up and the measured requests, as multiples of [`Case::capacity`].
+/// The size of the hit rate benchmark's key space, as a multiple of the keys that fit in the cache
+/// ([`Case::capacity`]). `WARM_UP` and `MEASURED` count requests in the same unit.
 const KEY_SPACE: u64 = 4;
 const WARM_UP: u64 = 8;
 const MEASURED: u64 = 4;
@@ -36,7 +37,8 @@ struct Case {
 }
 
 impl Case {
-    /// Roughly how many keys fit. It is the same number for every server.
+    /// Roughly how many keys fit under this benchmark case's `maxmemory`. It is the same number for
+    /// every server.
     fn capacity(self) -> u64 {
         self.megabytes * MB / (self.value_bytes as u64 + 50)
     }
@@ -53,7 +55,8 @@ pub fn method() -> String {
     )
 }
 
-/// Compares with the peers that have "valkey" in their name, or with all if there is none.
+/// Measures the cache hit rate of Ringfort and of the servers that have "valkey" in their name, or
+/// of all servers if none has.
 pub fn run(setup: &Setup, round: &mut Round) {
     let is_valkey = |program: &Program| program.name.contains("valkey");
     let has_valkey = setup.programs.iter().any(is_valkey);
@@ -77,7 +80,8 @@ pub fn run(setup: &Setup, round: &mut Round) {
     }
 }
 
-/// `servers` holds each server's report column and worker count.
+/// Measures and records the cache hit rates for one combination of `maxmemory`, eviction policy and
+/// value size. `servers` holds each server's report column and worker count.
 fn run_case(
     setup: &Setup,
     round: &mut Round,
@@ -108,7 +112,8 @@ fn run_case(
     Ok(())
 }
 
-/// Plays the case's trace, and returns the requests per second that were achieved.
+/// Sends the same cache requests of a hit rate benchmark case to all `caches`. Returns the requests
+/// per second that were achieved.
 fn play(setup: &Setup, case: Case, caches: &mut [CacheServer]) -> Result<f64, Failure> {
     let warm_up_batches = (WARM_UP * case.capacity()) as usize / BATCH;
     let batches = warm_up_batches + (MEASURED * case.capacity()) as usize / BATCH;

@@ -39,7 +39,8 @@ pub fn method(setup: &Setup) -> String {
     )
 }
 
-/// Measures only the first program, which is normally Ringfort.
+/// Measures the RSS of a full cache: its peak, and its recovery after value sizes change. Measures
+/// only the first program, which is normally Ringfort.
 pub fn run(setup: &Setup, round: &mut Round) {
     for &value_bytes in setup.pick(PEAK_SIZES, QUICK_PEAK_SIZES) {
         for workers in [1, 4, 8] {
@@ -55,7 +56,8 @@ pub fn run(setup: &Setup, round: &mut Round) {
     }
 }
 
-/// The workers write one after the other, so each frees memory that an idle worker allocated.
+/// Returns the peak RSS in MB after writing twice `maxmemory` to a cache. The workers write one
+/// after the other, so each frees memory that an idle worker allocated.
 fn peak_megabytes(setup: &Setup, value_bytes: usize, workers: usize) -> Result<f64, Failure> {
     let megabytes = peak_maxmemory_megabytes(setup);
     let server = start_cache(setup, &setup.programs[0], workers, megabytes, "allkeys-lru")?;
@@ -65,7 +67,9 @@ fn peak_megabytes(setup: &Setup, value_bytes: usize, workers: usize) -> Result<f
     Ok(peak_rss_bytes(server.pid)? as f64 / MB as f64)
 }
 
-/// Random eviction leaves survivors of every earlier size scattered over that size's pages.
+/// Fills a cache with one value size after another, and measures its peak RSS and how long RSS
+/// takes to recover. Random eviction leaves survivors of every earlier size scattered over that
+/// size's pages.
 fn shift(setup: &Setup, workers: usize) -> Measurement {
     let server =
         start_cache(setup, &setup.programs[0], workers, SHIFT_MEGABYTES, "allkeys-random")?;

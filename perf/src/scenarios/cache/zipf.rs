@@ -9,7 +9,8 @@ pub const EXPONENT: f64 = 0.99;
 
 pub struct Zipf {
     random: Random,
-    /// The range of [`integral`] that is sampled. Rank 1 gets exactly its weight at the low end.
+    /// The lower bound of the range of [`integral`] from which Zipf ranks are sampled. It gives
+    /// rank 1 exactly its weight.
     low: f64,
     high: f64,
 }

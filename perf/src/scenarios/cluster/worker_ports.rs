@@ -14,8 +14,9 @@ const CONNECTIONS: usize = 25;
 const VALUE: [u8; 64] = [b'x'; 64];
 const SLOTS_PER_STRIPE: i64 = 64;
 
-/// Runs two concurrent loads, each on the keys of one worker. Peers have no worker ports, so they
-/// return no figures.
+/// Measures the cost of GETs on a cluster node that has one port per worker, with two concurrent
+/// loads, each on the keys of one worker. Other servers have no such ports, so they return no
+/// results.
 pub fn cost(trial: &Trial) -> Measurement {
     if !trial.program.is_ringfort {
         return Ok(Vec::new());
