@@ -71,7 +71,7 @@ pub struct SavedLockSet {
 }
 
 /// The number of lock attempts in one burst of spinning, which takes about a microsecond.
-const GUARDS: u32 = 50;
+const SPINS_MAX: u32 = 50;
 
 impl LockSet {
     /// Creates the lock set for a node's only worker, which needs no locks.
@@ -143,7 +143,7 @@ impl LockSet {
     #[cold]
     fn look_again(locks: &StripeLocks, stripe: usize) -> bool {
         let counter = || {
-            (0..GUARDS).any(|_| {
+            (0..SPINS_MAX).any(|_| {
                 spin_loop();
                 locks.0[stripe].try_lock()
             })
