@@ -45,10 +45,11 @@ fn collections(hasher: &Hasher) -> Vec<(&'static str, LargeValue)> {
     ]
 }
 
-/// A member's number, bytes and hash.
+/// A benchmark collection member: its number, its text, and the hash of that text.
 type Member = (u64, Vec<u8>, u64);
 
-/// Returns members in a scattered order, so that accesses miss the CPU caches.
+/// Returns 20,000 of the benchmark collections' members in a scattered order, so that accesses miss
+/// the CPU caches.
 fn shuffled(hasher: &Hasher) -> Vec<Member> {
     let of_number = |number| {
         let member = member(number);

@@ -128,7 +128,8 @@ impl Append for Reserve {
     }
 }
 
-/// Returns the time that `writers` threads need to do `appends` appends each.
+/// Runs `writers` threads that each append `appends` batches of `commands` commands to `log`.
+/// Returns the slowest thread's time.
 fn timed(log: &Arc<impl Append>, writers: u64, appends: u64, commands: usize) -> Duration {
     let before = log.end();
     let barrier = Arc::new(Barrier::new(writers as usize));
@@ -169,7 +170,8 @@ fn appends(criterion: &mut Criterion) {
     assert!(locked.0.backlog_bytes() <= BACKLOG_BYTES + (1 << 20));
 }
 
-/// Reads to the end of the log and returns the number of bytes read.
+/// Reads to the end of the replication log, at most `max` bytes per read, and returns the total
+/// bytes read.
 fn drain(mut reader: Reader, max: usize) -> usize {
     let mut count = 0;
     while let Some(bytes) = reader.read(max) {

@@ -88,7 +88,8 @@ fn there_and_back(criterion: &mut Criterion) {
     assert!(!mailbox.has_work());
 }
 
-/// Sends and receives on one thread, to measure the cost of the queue alone.
+/// Benchmarks sending from one worker mailbox to another with both ends on one thread, to measure
+/// the cost of the queue alone.
 fn one_way(criterion: &mut Criterion) {
     let mut mailboxes = mesh::<u64>(2, WINDOW_MESSAGES).expect("two eventfds");
     let mut group = criterion.benchmark_group("mailbox one way");

@@ -76,7 +76,7 @@ fn pipelines(criterion: &mut Criterion) {
     }
 }
 
-/// Parses a pipeline that arrives in two reads, split in the middle of a value.
+/// Benchmarks parsing a pipeline of SETs that arrives in two reads, split in the middle of a value.
 fn cut_pipelines(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("parse cut");
     let limits = Limits::default();
@@ -104,7 +104,8 @@ fn cut_pipelines(criterion: &mut Criterion) {
     }
 }
 
-/// Parses a pipeline and computes each key's slot, which determines the stripe to lock.
+/// Benchmarks parsing a pipeline of GETs and computing each key's slot, which determines the stripe
+/// to lock.
 fn slots(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("parse and slot");
     let limits = Limits::default();

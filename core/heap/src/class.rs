@@ -44,7 +44,8 @@ const CLASS_OF_SIZE: [Class; SMALL_BYTES_MAX / FINE_STEP + 1] = {
     classes
 };
 
-/// The bytes that the data heap uses for a block that is aligned to 8 or less.
+/// The bytes that the data heap uses for an allocation of `size` bytes whose alignment is at most
+/// 8.
 #[inline]
 pub const fn rounded_size(size: usize) -> usize {
     match size {

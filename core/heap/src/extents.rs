@@ -127,7 +127,8 @@ impl<P: Pages> Extents<P> {
         self.allocated_bytes + self.dirty.bytes()
     }
 
-    /// Returns the address of a new block, or `None` if out of memory. The block must fit a region.
+    /// Allocates a block and returns its address, or `None` if out of memory. The block must not
+    /// exceed one of the heap's mapped regions.
     pub(crate) fn allocate(&mut self, bytes: usize, align: usize) -> Option<usize> {
         let free = match self.dirty.best_fit(bytes, align) {
             Some(free) => free,
@@ -250,7 +251,7 @@ impl<P: Pages> Extents<P> {
     }
 }
 
-/// The part of `range` that consists of whole, aligned units.
+/// Shrinks `range` so that both ends are multiples of `unit_bytes`. The result may be empty.
 fn whole_units(range: &Range<usize>, unit_bytes: usize) -> Range<usize> {
     let start = range.start.next_multiple_of(unit_bytes);
     start..(range.end / unit_bytes * unit_bytes).max(start)

@@ -45,7 +45,11 @@ fn fits_data_heap(layout: Layout) -> bool {
     allocated_bytes(layout) <= DATA_BYTES_MAX
 }
 
+/// Allocates from the data heap if `is_data` and the layout fits it, otherwise from mimalloc, and
+/// counts the bytes. Returns null if out of memory.
+///
 /// # Safety
+///
 /// The layout is not empty.
 #[inline]
 unsafe fn allocate_in(local: &Local, layout: Layout, is_data: bool) -> *mut u8 {
@@ -165,8 +169,8 @@ unsafe extern "C" {
     fn mi_arena_area(arena: libc::c_int, size: *mut usize) -> *mut c_void;
 }
 
-/// Configures mimalloc and the data heap (the allocator for keys and values). Call it before the
-/// workers start.
+/// Tunes mimalloc at startup, and turns transparent huge pages off for the whole process unless
+/// `uses_huge_pages`. Call it before the workers start.
 pub fn configure(uses_huge_pages: bool) {
     if !uses_huge_pages {
         system::disable_huge_pages();

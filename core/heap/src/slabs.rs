@@ -98,8 +98,9 @@ fn lock(class: Class) -> MutexGuard<'static, Slabs> {
 }
 
 impl Slabs {
-    /// Records that the number of used blocks of a slab changes. A slab is in the index while it
-    /// is neither empty nor full.
+    /// Sets the number of used blocks of the slab at address `slab`, which has `capacity` blocks,
+    /// and updates the index of slabs by fullness. A slab is in that index while it is neither
+    /// empty nor full.
     fn set_used(&mut self, slab: usize, header: &Header, used: usize, capacity: usize) {
         let rank =
             |used| (0 < used && used < capacity).then(|| (capacity - used) * RANKS / capacity);
@@ -188,8 +189,9 @@ pub(crate) fn unused_bytes() -> usize {
     Class::all().map(|class| lock(class).free_blocks * class.bytes()).sum()
 }
 
-/// Whether a block is in a slab with free blocks, other than the one that is being filled. Moving
-/// all such blocks once, in any order, leaves at most one partial slab per class.
+/// Whether defragmentation should move the block at `address`: its slab has free blocks and is not
+/// the one being filled, and its size class has at least a slab's worth of free blocks. Moving all
+/// such blocks once, in any order, leaves at most one partial slab per class.
 pub(crate) fn is_worth_moving(class: Class, address: usize) -> bool {
     assert!(crate::system::owns(address));
     // SAFETY: the assertion above checks that the address is in a region.

@@ -61,7 +61,7 @@ impl Commands {
         &self.rules
     }
 
-    /// Whether the command is allowed with any arguments.
+    /// Whether the ACL rules allow the command regardless of its arguments.
     #[inline]
     pub fn has(&self, spec: &Spec) -> bool {
         self.allowed[spec.id()]
@@ -77,7 +77,8 @@ impl Commands {
             || self.first_arguments.iter().any(fits)
     }
 
-    /// Whether any allowed command could read `key`.
+    /// Whether these ACL command rules allow a command that could read `key`. Key patterns are not
+    /// checked: `key` matters only for rules that fix the first argument, such as `+get|key`.
     pub fn reads(&self, key: &[u8]) -> bool {
         let is_about_key = |(id, first): &(usize, Vec<u8>)| {
             ALL[*id].only_key().is_none() || first.eq_ignore_ascii_case(key)

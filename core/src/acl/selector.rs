@@ -23,7 +23,7 @@ use crate::text::number;
 #[derive(Clone, Copy, Debug)]
 pub struct CheckContext {
     pub database: usize,
-    /// The number of databases.
+    /// The number of databases that the server is configured with.
     pub databases: usize,
     /// Whether the commands that a script calls are checked too. False in a proxy, whose backends
     /// run them with the proxy's permissions.

@@ -17,8 +17,8 @@ fn user(rules: &str) -> User {
         .expect(rules)
 }
 
-/// Checks each command line against its expected denial, written as reason and object. An empty
-/// string means allowed.
+/// Asserts the ACL verdicts for a user created from `rules`. Each of `lines` is a command and its
+/// expected denial, as reason and object (`Key other`), or an empty string if it is allowed.
 #[track_caller]
 fn check(rules: &str, scope: CheckContext, lines: &[(&str, &str)]) {
     let user = user(rules);

@@ -139,7 +139,8 @@ impl User {
         })
     }
 
-    /// Whether the user may run a command that involves no key, channel or database.
+    /// Whether any of the user's selectors allows the command `spec`. Key, channel and database
+    /// permissions are not checked, so use it for commands that need none.
     pub fn may_run(&self, spec: &Spec) -> bool {
         self.selectors().any(|selector| selector.has(spec))
     }

@@ -15,7 +15,8 @@ pub const DEFAULT_NAME: &[u8] = b"default";
 pub struct Users(RedBlackTreeMapSync<Box<[u8]>, Arc<User>>);
 
 impl Users {
-    /// Creates a set with only the default user, which has all permissions.
+    /// Creates a set with only the default user, which has all permissions and requires `password`,
+    /// or has `nopass` for `None`.
     pub fn new(password: Option<&[u8]>) -> Users {
         let user = User::new(DEFAULT_NAME, DefaultChannels::All)
             .with([&b"on"[..], b"~*", b"+@all"], DefaultChannels::All);

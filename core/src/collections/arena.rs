@@ -247,7 +247,8 @@ impl Arena {
         self.owe(header.size());
     }
 
-    /// Accounts for `size` newly dead bytes in a page, and frees the page if no live bytes remain.
+    /// Accounts for `size` bytes of newly freed records in arena page `number`, and releases the
+    /// page if no live records remain.
     fn count_dead(&mut self, number: usize, size: usize) {
         let page = &mut self.pages[number];
         page.count_dead(size);

@@ -170,7 +170,10 @@ impl Bucket {
 }
 
 impl Buckets {
+    /// Creates an empty hash table of `count` buckets.
+    ///
     /// # Panics
+    ///
     /// If `count` is 0.
     pub(super) fn new(count: usize) -> Buckets {
         let bits = TAG_BITS + if count > 1 { (count - 1).ilog2() } else { 0 };
@@ -396,7 +399,8 @@ pub(super) fn bucket_counts() -> impl Iterator<Item = usize> {
     BUCKET_COUNTS.iter().map(|&count| count as usize)
 }
 
-/// The maximum number of entries for a table of `buckets` buckets.
+/// The number of entries that a hash table of `buckets` buckets may hold before it must grow: 7/8
+/// of its slots, or all of them for one bucket.
 #[inline]
 pub(super) const fn capacity(buckets: usize) -> usize {
     // A single bucket cannot overflow, so it may fill completely.

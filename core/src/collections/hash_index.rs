@@ -106,10 +106,12 @@ impl HashIndex {
         assert!(segment.buckets.replace(segment.local(hash), old, new), "record is not indexed");
     }
 
-    /// Removes a record number.
+    /// Removes the record number stored under `hash`, and shrinks the index if it becomes sparse.
+    /// `hash_of` returns the hash of any number in the index.
     ///
     /// # Panics
-    /// If it is not in the index.
+    ///
+    /// If `number` is not in the index.
     pub(super) fn remove(&mut self, hash: u64, number: u32, hash_of: impl Fn(u32) -> u64) {
         let index = self.segment_of(hash);
         let segment = &mut self.segments[index];

@@ -206,8 +206,9 @@ impl RankTree {
         Element { score: leaf.scores()[place.at], id: leaf.ids()[place.at] }
     }
 
-    /// Counts the elements before a bound. The closures return the bound's index within a leaf or
-    /// an inner node.
+    /// Counts the B+tree's elements that sort before a bound. `in_leaf` returns how many of a
+    /// leaf's elements do, and `in_inner` how many of an inner node's children start before the
+    /// bound.
     #[inline]
     fn count(&self, in_leaf: impl Fn(&Leaf) -> usize, in_inner: impl Fn(&Inner) -> usize) -> usize {
         if self.len == 0 {

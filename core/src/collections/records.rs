@@ -94,9 +94,11 @@ impl<L: Layout> Records<L> {
 
     /// Inserts a record whose key is not yet present. The record is the concatenation of `parts`
     /// (see the layout's `parts` function), and `hash` is the hash of its key. Returns the record's
-    /// ID after any garbage collection.
+    /// ID after any garbage collection, which calls `moved` with the bytes, old ID and new ID of
+    /// each other record that it moves.
     ///
     /// # Panics
+    ///
     /// If the collection is full. See [`Self::has_room`].
     #[inline]
     pub fn insert(
@@ -113,8 +115,9 @@ impl<L: Layout> Records<L> {
         self.tidy(hasher, Some(id), moved).unwrap_or(id)
     }
 
-    /// Replaces a record's bytes, in place if they fit. The key must stay the same. Returns the
-    /// record's current ID. `moved` is called only for other records.
+    /// Replaces a record's bytes with the concatenation of `parts`, in place if they fit. The key
+    /// must stay the same. Returns the record's current ID. If garbage collection moves other
+    /// records, it calls `moved` with the bytes, old ID and new ID of each.
     #[inline]
     pub fn replace(
         &mut self,
@@ -134,7 +137,8 @@ impl<L: Layout> Records<L> {
         self.tidy(hasher, Some(new), moved).unwrap_or(new)
     }
 
-    /// Removes a record. `hash` is the hash of its key.
+    /// Removes a record. `hash` is the hash of its key. If garbage collection moves other records,
+    /// it calls `moved` with the bytes, old ID and new ID of each.
     #[inline]
     pub fn remove(
         &mut self,
@@ -240,7 +244,7 @@ impl Records<Field> {
         Field::value_mut(self.arena.get_mut(id))
     }
 
-    /// The field's expiry time, if it has one.
+    /// The expiry time of the hash field in record `id`, if it has one.
     #[inline]
     pub fn expire_at(&self, id: RecordId) -> Option<i64> {
         Field::expire_at(self.arena.get(id))

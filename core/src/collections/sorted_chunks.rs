@@ -273,7 +273,7 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         None
     }
 
-    /// Returns the pairs at or after `start`, from the first chunk that has any.
+    /// Returns the pairs at or after `start` from a single B+tree leaf: the first one that has any.
     fn part_from(&self, start: Bound<K>) -> &[(K, V)] {
         match self {
             Node::Chunk(pairs) => &pairs[pairs.partition_point(|&(key, _)| !after(start, key))..],
@@ -291,7 +291,7 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         }
     }
 
-    /// Returns the pairs up to `end`, from the last chunk that has any.
+    /// Returns the pairs up to `end` from a single B+tree leaf: the last one that has any.
     fn part_to(&self, end: Bound<K>) -> &[(K, V)] {
         match self {
             Node::Chunk(pairs) => &pairs[..pairs.partition_point(|&(key, _)| before(key, end))],
@@ -418,7 +418,8 @@ fn give_back<T>(items: &mut Vec<T>) {
     }
 }
 
-/// Removes the child at index `at` if it is empty, or merges it with a neighbour if both are small.
+/// Removes the B+tree child at index `at` if it is empty, or merges it with a neighbour if both are
+/// small. Updates `bytes`, the tree's count of allocated memory.
 fn tidy<K: Copy + Ord, V: Clone, const N: usize>(
     children: &mut Vec<Child<K, V, N>>,
     at: usize,

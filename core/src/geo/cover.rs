@@ -94,7 +94,8 @@ impl Shape {
     }
 }
 
-/// Estimates the finest geohash precision at which nine cells cover a circle of `radius` meters.
+/// Estimates the finest geohash precision, in bits per coordinate, at which nine cells cover a
+/// circle of `radius` meters at `latitude`.
 fn steps_for(mut radius: f64, latitude: f64) -> u32 {
     if radius == 0.0 {
         return STEPS_MAX;

@@ -101,7 +101,8 @@ fn gather(bits: u64) -> u32 {
 }
 
 impl Cell {
-    /// Returns the cell that contains `position`, which must be valid.
+    /// Returns the geohash cell with `steps` bits per coordinate that contains `position`, which
+    /// must be valid.
     pub fn of(position: &Position, steps: u32) -> Cell {
         Cell { bits: encode(position, LATITUDE_MAX, steps), steps }
     }

@@ -13,7 +13,7 @@ pub struct Polygon {
 }
 
 impl Polygon {
-    /// Returns `None` if there are fewer than three vertices.
+    /// Creates a geo search polygon. Returns `None` if there are fewer than three vertices.
     pub fn new(vertices: Vec<Position>) -> Option<Polygon> {
         (vertices.len() >= 3).then_some(Polygon { vertices })
     }

@@ -217,7 +217,9 @@ pub(super) mod testing {
         }
     }
 
-    /// Feeds the rest of `input` to `resume` in pieces. Returns the final result and position.
+    /// Simulates RDB input that arrives in pieces of at least `piece_bytes`: calls `resume` with
+    /// more of `input` until it stops asking for more. Returns its last result and the input
+    /// position reached.
     pub fn in_pieces<T>(
         input: &Input,
         piece_bytes: usize,

@@ -479,7 +479,8 @@ mod tests {
 
     const TIME: i64 = 4_102_444_800_123;
 
-    /// The payloads are DUMP replies for the same hash from valkey-server 9.1 and redis-server 8.0.
+    /// Checks that a hash with field TTLs loads the same from each RDB encoding. The payloads are
+    /// DUMP replies from valkey-server 9.1 and redis-server 8.0.
     #[test]
     fn field_ttls_from_valkey_and_redis_are_read() {
         let wanted = model(&[

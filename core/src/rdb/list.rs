@@ -144,8 +144,8 @@ impl ListDecoder {
     }
 }
 
-/// Decodes a quicklist node and appends it to `list`. If it is the only node and is within `limit`,
-/// returns it as a packed list instead.
+/// Decodes a quicklist node and appends it to `list`. If it is the list's only node (`is_only`) and
+/// a listpack within `limit`, returns it as a packed list instead.
 fn push_node(
     list: &mut List,
     input: &mut Input,

@@ -22,7 +22,7 @@ fn required_prefix_bytes(length: usize) -> usize {
 pub(super) struct LongString {
     /// The length of the long RDB string being read, after any decompression.
     length: usize,
-    /// The encoded bytes of the long RDB string that are still to be read.
+    /// The number of encoded bytes of the long RDB string that are still to be read.
     unread_bytes: usize,
     decompressor: Option<Decompressor>,
     output: Output,

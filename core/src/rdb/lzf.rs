@@ -153,8 +153,9 @@ impl Decompressor {
         Decompressor { length, produced_bytes: 0 }
     }
 
-    /// Decodes the complete runs at the start of `input` and returns the number of bytes consumed.
-    /// `out` holds the output of all earlier calls. If it is `None`, the runs are only validated.
+    /// Decodes the complete LZF runs at the start of `input` and returns the number of bytes
+    /// consumed. `out` holds the output of all earlier calls. If it is `None`, the runs are only
+    /// validated. If `is_last`, the data must end here with the declared length.
     #[inline]
     pub(super) fn feed(
         &mut self,

@@ -154,8 +154,8 @@ fn parse_listpack(input: &mut Input, builder: &DecodeContext) -> Result<Collecti
     }
 }
 
-/// Rebuilds a packed set that exceeds the configured limits in a suitable encoding. Fails on
-/// duplicate members.
+/// Rebuilds a loaded packed set that exceeds the configured limits in a suitable encoding. Fails on
+/// duplicate members; `at` is the set's position in the RDB input, for that error.
 fn unpacked(view: SetView, builder: &DecodeContext, at: usize) -> Result<Collection, DecodeError> {
     let mut set = SetBuilder::new(&builder.hasher, builder.limits);
     let mut different = true;

@@ -90,7 +90,8 @@ mod tests {
     }
 
     impl All {
-        /// Adds an element to each collection, or removes it if it is present.
+        /// Adds an element to each test collection, or removes it if it is present. The element is
+        /// `number` as text, padded to `length` bytes.
         fn change(&mut self, number: u32, length: usize) {
             let (hasher, limit) = (hasher(), Limit::Count(5));
             let mut text = number.to_string().into_bytes();

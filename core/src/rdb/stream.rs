@@ -104,8 +104,9 @@ fn parse_node(input: &mut Input, stream: &mut Stream) -> Result<(), DecodeError>
     pushed.map_err(|_| Input::malformed(at, "corrupt stream node"))
 }
 
-/// Reads the stream's length, last ID and counters. It only assigns fields, so it can be retried
-/// after incomplete input.
+/// Reads the stream's length, last ID and counters. A non-zero length without entries is an error,
+/// unless the caller dropped the nodes (`has_discarded_nodes`). It only assigns fields, so it can
+/// be retried after incomplete input.
 fn parse_counters(
     type_byte: u8,
     input: &mut Input,
@@ -304,7 +305,8 @@ mod tests {
         00000000000000010000000000000001000000000000000300000000000000000374776f6d0efb0da2010000ffffffffffff\
         ffff00";
 
-    /// A DUMP payload from redis-server 8.8, after idempotent XADDs and an XNACK of entry 1-1.
+    /// A stream's RDB type 27 encoding in hex, from a DUMP payload of redis-server 8.8 after
+    /// idempotent XADDs and an XNACK of entry 1-1.
     const TYPE_27: &str = "\
         011000000000000000010000000000000001404b4b0000001900040100010101816602000102010001000182763103040102\
         01010100018276320304010201020100018276330304010201f43baa68a0a201000009dfff02827634030401ff0481000001\
@@ -312,7 +314,8 @@ mod tests {
         02000000000000000100db309ba20100000101026d6524aa68a0a201000024aa68a0a2010000010000000000000002000000\
         0000000001010000000000000001000000000000000140644064010870726f647563657201076d65737361676581000001a2\
         a068aa3c000101";
-    /// The same payload from redis-server 8.6, without the XNACK.
+    /// A stream's RDB type 26 encoding in hex, from a DUMP payload of redis-server 8.6 after
+    /// idempotent XADDs.
     const TYPE_26: &str = "\
         011000000000000000010000000000000001404b4b0000001900040100010101816602000102010001000182763103040102\
         01010100018276320304010201020100018276330304010201f4d3a868a0a201000009dfff02827634030401ff0481000001\

@@ -111,7 +111,8 @@ pub enum StoredValue<'a> {
     Collection(Collection),
 }
 
-/// Collections are equal if they serialize to the same bytes.
+/// Equality of decoded RDB values. Strings and integers compare directly; collections are equal if
+/// they serialize to the same bytes.
 impl PartialEq for StoredValue<'_> {
     fn eq(&self, other: &Self) -> bool {
         let format = Format { version: u16::MAX, compress: false };

@@ -216,7 +216,8 @@ mod tests {
         assert_eq!(args.frame(), None);
     }
 
-    /// Parses `bytes` and returns the frame of the last complete command.
+    /// Parses the requests in `bytes` and returns the original RESP bytes of the last complete
+    /// command, or `None` if it is an inline command.
     fn frame_in(bytes: &[u8]) -> Option<Vec<u8>> {
         let limits = Limits { bulk_bytes_max: 1 << 20, authenticated: true };
         let mut batch = Batch::default();

@@ -10,8 +10,8 @@ const LINE_BYTES_MAX: usize = 1 << 16;
 /// Finds the end of the reply that a connection is receiving.
 #[derive(Debug)]
 pub struct ReplyFrame {
-    /// The bytes of the reply scanned so far. While a bulk string is incomplete, this points past
-    /// the received data.
+    /// The offset in the reply being received at which scanning resumes. While a bulk string is
+    /// incomplete, it points past the received data.
     at: usize,
     /// The number of RESP values that must still arrive to complete the reply being scanned.
     missing: usize,

@@ -72,8 +72,8 @@ impl<'a> Reply<'a> {
         self.raw(b"+OK\r\n");
     }
 
-    /// Whether the reply is still within its limit. Call it when the client controls the number of
-    /// elements and they may not be bulk strings.
+    /// Whether the reply is still within its size limit. If not, marks it as truncated. Call it
+    /// when the client controls the number of elements and they may not be bulk strings.
     pub fn has_room(&mut self) -> bool {
         self.is_cut |= self.out.len() > self.end_max;
         !self.is_cut

@@ -476,7 +476,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Feeds `input` in pieces of `piece` bytes, as a connection would, and returns all commands.
+    /// Feeds `input` to the request parser in pieces of `piece` bytes, as a connection would.
+    /// Returns the arguments of each parsed command, and the protocol error that stopped parsing,
+    /// if any.
     fn feed(
         input: &[u8],
         piece: usize,

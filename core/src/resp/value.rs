@@ -233,8 +233,8 @@ impl ReplyParser {
         self.read_line(&line)
     }
 
-    /// Parses a complete line. Returns its value, or `None` if the line starts a bulk string or
-    /// aggregate.
+    /// Parses a complete RESP line. Returns its value, or `None` if the line starts a bulk string
+    /// or aggregate whose contents follow.
     fn read_line(&mut self, line: &[u8]) -> Result<Option<Value>, ReplyError> {
         let (first, rest) = line.split_first().expect("a line contains at least its newline");
         if !is_known(*first) {
@@ -479,8 +479,8 @@ mod tests {
             prop_assert_eq!(parse(&data, step), Ok(expected));
         }
 
-        /// For any input, the parser's buffer stays bounded and the result does not depend on how
-        /// the input is split.
+        /// Parses randomly corrupted replies whole and in pieces. The parser's buffer must stay
+        /// bounded, and if both attempts succeed, their results must be equal.
         #[test]
         fn corrupted_input_parses_the_same_in_pieces(
             values in prop::collection::vec(values(), 0..3),

@@ -122,8 +122,9 @@ impl<'a> HashView<'a> {
         pairs
     }
 
-    /// Returns a sampler that picks a uniformly random field and its value on each call. It yields
-    /// `None` only if no field is visible.
+    /// Returns a sampler that picks a uniformly random hash field and its value on each call,
+    /// skipping expired fields. `random` supplies random bits. The sampler yields `None` only if no
+    /// field is visible.
     pub fn draws(
         self,
         mut random: impl FnMut() -> u64 + 'a,
@@ -156,8 +157,9 @@ impl<'a> HashView<'a> {
         }
     }
 
-    /// Visits a packed hash completely, or a large one from `cursor` as [`Hash::scan`] does.
-    /// Returns the next cursor, or 0 at the end.
+    /// Runs one HSCAN step, calling `f` with each unexpired field and its value. A packed hash is
+    /// visited completely, and a large one for about `limit` fields from `cursor`, as in
+    /// [`Hash::scan`]. Returns the next cursor, or 0 at the end.
     pub fn scan(
         &self,
         cursor: u64,

@@ -461,7 +461,8 @@ mod tests {
         }
     }
 
-    /// Returns the encoding of a set after these members are added.
+    /// Returns the OBJECT ENCODING name of a new set after `members` are added in order, under the
+    /// tests' small limits.
     fn form(members: &[&str]) -> &'static str {
         let hasher = hasher();
         let first = packing_for(members[0].as_bytes());

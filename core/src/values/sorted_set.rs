@@ -247,8 +247,8 @@ impl<'a> SortedSetView<'a> {
     }
 }
 
-/// Whether `member` can be added to a packed sorted set that has `len` members and a size of
-/// `bytes`.
+/// Whether a packed sorted set of `len` members and `bytes` bytes stays within the listpack limits
+/// when `member` is added.
 fn fits(limits: &Limits, len: usize, bytes: usize, member: &[u8]) -> bool {
     len < limits.zset_max_listpack_entries
         && member.len() <= limits.zset_max_listpack_value

@@ -48,7 +48,8 @@ impl RangeSet {
         merged
     }
 
-    /// Removes `part` from `whole`, which is a range of the set.
+    /// Removes the addresses in `part` from the set. `whole` is the set's range that contains
+    /// `part`; the rest of it stays in the set.
     pub(super) fn remove(&mut self, whole: Range<usize>, part: Range<usize>) {
         self.unlink(whole.clone());
         self.link(whole.start..part.start);

@@ -103,7 +103,8 @@ impl Heap {
         while self.extents.purge_step() {}
     }
 
-    /// One pass of defragmentation. Returns how many blocks moved.
+    /// Reallocates every block that is worth moving, then returns all free pages to the mock
+    /// kernel. Returns how many blocks moved.
     fn defragment(&mut self) -> usize {
         let mut moved = 0;
         for index in 0..self.blocks.len() {

@@ -15,7 +15,8 @@ use crate::store::LOOKED_UP;
 
 const CALLS: usize = 400;
 
-/// The commands that create the keys `a` and `b`, for each command group.
+/// Each command group's name, with the commands that create a key of its type. `K` stands for the
+/// key's name.
 const FILLINGS: [(&str, &[&str]); 9] = [
     ("string", &["set K 1"]),
     ("bitmap", &["set K 1"]),
@@ -121,7 +122,8 @@ fn commands_access_only_the_keys_that_are_checked() {
 }
 
 /// Returns whether ACL permission for the keys that the command names is enough to run it, which
-/// fails only for SORT patterns. Also asserts that each key's permission is required.
+/// fails only for SORT patterns. Also asserts that each key's permission is required. `words` is
+/// the same command as text.
 fn is_allowed_with_its_keys_alone(command: &Command, words: &[&str]) -> bool {
     let keys: BTreeSet<&str> = command.key_positions().map(|at| words[at]).collect();
     let reason = |sign: &str, without: &str| {

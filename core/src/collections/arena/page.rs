@@ -85,8 +85,8 @@ impl Header {
         self.header_bytes()..self.header_bytes() + self.length as usize
     }
 
-    /// Returns the index of the record's payload among those stored outside the arena's pages, or
-    /// `None` if the payload is inline.
+    /// If the arena `record` with this header refers to a long payload stored outside the pages,
+    /// returns that payload's index. Returns `None` if the payload is inline.
     #[inline]
     pub(super) fn away(self, record: &[u8]) -> Option<u32> {
         if self.length != LENGTH_EXTERNAL {
@@ -124,7 +124,7 @@ pub(super) fn write(record: &mut [u8], header: Header, parts: &[&[u8]]) {
     record[end..].fill(0);
 }
 
-/// Bytes of records that a page can hold.
+/// The bytes of records that an arena page of the maximum size can hold.
 pub(super) const PAGE_RECORDS_BYTES: usize = PAGE_BYTES - COUNTS_BYTES;
 
 /// Returns the page capacity for `bytes`, capped at the maximum. It rounds up to a size class of

@@ -80,7 +80,8 @@ impl Run {
     }
 }
 
-/// Finds the run that covers register `index`. Returns `None` if the runs are corrupt.
+/// Finds the run of equal values that covers register `index`. `bytes` is a sparse HyperLogLog
+/// without its header. Returns `None` if the runs are corrupt.
 pub(super) fn find(bytes: &[u8], index: usize) -> Option<RunLocation> {
     let (mut at, mut first, mut before) = (0, 0, None);
     loop {

@@ -125,8 +125,8 @@ impl List {
         }
     }
 
-    /// Merges a node with the next one in its chunk, if there is one and the result is within
-    /// `limit`.
+    /// Merges the list node at index `at` of chunk (group of nodes) `chunk` with the next node in
+    /// that chunk, if there is one and the result is within `limit`.
     fn join_nodes(&mut self, chunk: usize, at: usize, limit: Limit) {
         let nodes = &self.chunks[chunk].nodes;
         let joins = |next: &Node| nodes[at].admits_node(next, limit);

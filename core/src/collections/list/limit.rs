@@ -46,7 +46,8 @@ impl Limit {
         }
     }
 
-    /// Whether a list of this size, loaded from an RDB, is stored as a single listpack.
+    /// Whether a list of `bytes` bytes and `count` elements, loaded from an RDB, is stored as a
+    /// single listpack. With a count limit, the size is not checked.
     pub fn admits_loaded(self, bytes: usize, count: usize) -> bool {
         match self {
             Limit::Bytes(max) => bytes <= max,

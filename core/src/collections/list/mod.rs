@@ -81,7 +81,8 @@ struct ElementLocation {
     index: usize,
 }
 
-/// The location of a node, valid until the list is modified. The default is the first node.
+/// The location of a node (listpack) within a large list, valid until the list is modified. The
+/// default is the first node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeLocation {
     chunk: usize,
@@ -118,7 +119,8 @@ impl List {
             + self.chunks.len() * nodes_bytes
     }
 
-    /// Appends all elements of a validated listpack.
+    /// Appends all elements of a validated listpack. Up to 64 KiB it becomes one node unchanged; a
+    /// larger one is split into nodes within `limit`.
     pub fn push_listpack(&mut self, listpack: Listpack, limit: Limit) {
         if listpack.bytes().len() > NODE_BYTES_MAX {
             listpack.iter().for_each(|element| self.push_back(element, limit));

@@ -70,7 +70,7 @@ impl Node {
         }
     }
 
-    /// Allocated memory, in bytes.
+    /// The bytes allocated for this list node, both used and spare.
     #[inline]
     pub fn room(&self) -> usize {
         match self {
@@ -182,7 +182,8 @@ impl Packed {
         Listpack::new(self.bytes())
     }
 
-    /// Returns the byte offset of the element at `index`, or the end offset if it is out of range.
+    /// Returns the byte offset in this list node's listpack of the element at `index`, or the end
+    /// offset if it is out of range.
     pub fn seek(&self, index: usize) -> usize {
         self.view().seek(index as i64).unwrap_or(self.view().end())
     }
@@ -239,7 +240,8 @@ impl Packed {
         self.edit(|listpack| listpack.remove_many(position, count));
     }
 
-    /// Reserves capacity for `bytes` more bytes, plus headroom up to `limit`.
+    /// Ensures that this list node's buffer has capacity for `bytes` more bytes. If it must grow,
+    /// it gets up to 50% of headroom, as far as `limit` allows.
     #[inline]
     fn make_room(&mut self, bytes: usize, limit: Limit) {
         let needed = self.bytes().len() + bytes;

@@ -23,8 +23,8 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
         Listpack::new(self.buffer.bytes())
     }
 
-    /// Inserts an element at `position`, which may be the end. Returns the position after the new
-    /// element.
+    /// Inserts an element at the listpack's byte offset `position`, which may be the end. Returns
+    /// the offset after the new element.
     #[inline]
     pub fn insert(&mut self, position: usize, element: Element) -> usize {
         self.exchange(position..position, 0, &[element])
@@ -40,23 +40,24 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
         self.insert(HEADER_BYTES, element);
     }
 
-    /// Replaces the element at `position`, which must not be the end. Returns the position after
-    /// the new element.
+    /// Replaces the listpack element at byte offset `position`, which must not be the end. Returns
+    /// the offset after the new element.
     #[inline]
     pub fn replace(&mut self, position: usize, element: Element) -> usize {
         let next = self.view().next(position);
         self.exchange(position..next, 1, &[element])
     }
 
-    /// Removes the element at `position`, which must not be the end. The next element moves to that
-    /// position.
+    /// Removes the listpack element at byte offset `position`, which must not be the end. The next
+    /// element moves to that offset.
     #[inline]
     pub fn remove(&mut self, position: usize) {
         let next = self.view().next(position);
         self.exchange(position..next, 1, &[]);
     }
 
-    /// Removes up to `count` elements, starting at `position`. Returns the number removed.
+    /// Removes up to `count` listpack elements, starting at byte offset `position`. Returns the
+    /// number removed.
     pub fn remove_many(&mut self, position: usize, count: usize) -> usize {
         let view = self.view();
         let (mut to, mut removed) = (position, 0);

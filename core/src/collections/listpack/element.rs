@@ -317,8 +317,9 @@ pub(super) fn back_length_bytes(bytes: usize) -> usize {
     }
 }
 
-/// Writes the back-length and returns its size. Each byte holds seven bits, most significant first,
-/// and all but the first have the top bit set.
+/// Writes the back-length field for a listpack element of `bytes` bytes at the start of `out`, and
+/// returns the field's size. Each byte holds seven bits, most significant first, and all but the
+/// first have the top bit set.
 #[inline]
 pub(super) fn write_back_length(bytes: usize, out: &mut [u8]) -> usize {
     if bytes < 128 {

@@ -41,7 +41,8 @@ impl<'a> Listpack<'a> {
         (count != COUNT_UNKNOWN).then_some(count.into())
     }
 
-    /// The position of the first element, which equals [`Listpack::end`] if the listpack is empty.
+    /// The byte offset of the first element, which equals [`Listpack::end`] if the listpack is
+    /// empty.
     #[inline]
     pub fn first(self) -> usize {
         HEADER_BYTES
@@ -53,27 +54,29 @@ impl<'a> Listpack<'a> {
         self.bytes.len() - 1
     }
 
-    /// Returns the element at `position`, which must not be the end.
+    /// Returns the listpack element at byte offset `position`, which must not be the end.
     #[inline]
     pub fn at(self, position: usize) -> Element<'a> {
         Element::read(&self.bytes[position..])
     }
 
-    /// Returns the position after the element at `position`, which must not be the end.
+    /// Returns the byte offset after the listpack element at offset `position`, which must not be
+    /// the end.
     #[inline]
     pub fn next(self, position: usize) -> usize {
         position + stored_bytes(&self.bytes[position..])
     }
 
-    /// Returns the position of the element before `position`, which must not be the first.
+    /// Returns the byte offset of the listpack element before offset `position`, which must not be
+    /// the first element's.
     #[inline]
     pub fn previous(self, position: usize) -> usize {
         let (content, width) = read_back_length(&self.bytes[..position]);
         position - content - width
     }
 
-    /// Returns the position of the element at `index`, scanning from the nearer end. A negative
-    /// index counts from the end, where -1 is the last element.
+    /// Returns the byte offset of the listpack element at `index`, scanning from the nearer end. A
+    /// negative index counts from the end, where -1 is the last element.
     pub fn seek(self, index: i64) -> Option<usize> {
         let (from_end, mut steps) = match index {
             0.. => (false, index as u64),
@@ -116,15 +119,17 @@ impl<'a> Listpack<'a> {
         self.seek(index).map(|position| self.at(position))
     }
 
-    /// Returns the position of the first element equal to `text`, starting at `from` and skipping
-    /// `skipped` elements after each comparison. For example, `find(first, field, 1)` searches only
-    /// the fields of field-value pairs.
+    /// Returns the byte offset of the first listpack element equal to `text`, starting at offset
+    /// `from` and skipping `skipped` elements after each comparison. For example,
+    /// `find(first, field, 1)` searches only the fields of field-value pairs.
     #[inline]
     pub fn find(self, from: usize, text: &[u8], skipped: usize) -> Option<usize> {
         self.find_needle(from, &Needle::new(text), skipped)
     }
 
-    /// Like [`Listpack::find`], with a prepared needle that can be reused across listpacks.
+    /// Like [`Listpack::find`], returns the byte offset of the first match from offset `from`,
+    /// skipping `skipped` elements after each comparison. The prepared needle can be reused across
+    /// listpacks.
     pub fn find_needle(self, from: usize, needle: &Needle, skipped: usize) -> Option<usize> {
         let end = self.end();
         let mut position = from;
@@ -148,13 +153,14 @@ impl<'a> Listpack<'a> {
         self.iter_from(self.first())
     }
 
-    /// Iterates from the element at `position` to the last one.
+    /// Iterates from the listpack element at byte offset `position` to the last one.
     #[inline]
     pub fn iter_from(self, position: usize) -> Iter<'a> {
         Iter { listpack: self, front: position, back: self.end() }
     }
 
-    /// Iterates over the elements from position `from` up to, but excluding, position `to`.
+    /// Iterates over the listpack elements from byte offset `from` up to, but excluding, offset
+    /// `to`.
     #[inline]
     pub fn iter_between(self, from: usize, to: usize) -> Iter<'a> {
         Iter { listpack: self, front: from, back: to }

@@ -135,8 +135,9 @@ impl RankTree {
         self.add_leaf(leaf, behind);
     }
 
-    /// Adds a leaf at the front or back of the tree for a new first or last element. This keeps
-    /// leaves full when elements are inserted in order.
+    /// Adds a B+tree leaf that holds only `element`: after the last leaf if `back`, otherwise
+    /// before the first. `leaf` is that full end leaf. This keeps leaves full when elements are
+    /// inserted in order.
     fn extend(&mut self, leaf: u32, back: bool, element: Element) {
         let mut new = Leaf::default();
         new.insert(0, element.score, element.id);

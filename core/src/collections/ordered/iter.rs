@@ -2,7 +2,7 @@
 
 use super::{Element, LeafSlot, NIL, RankTree};
 
-/// An iterator over elements in ascending order.
+/// An iterator over the elements of a sorted set's B+tree, in ascending order.
 #[derive(Clone)]
 pub struct Forward<'a> {
     tree: &'a RankTree,
@@ -10,7 +10,7 @@ pub struct Forward<'a> {
     at: usize,
 }
 
-/// An iterator over elements in descending order.
+/// An iterator over the elements of a sorted set's B+tree, in descending order.
 #[derive(Clone)]
 pub struct Backward<'a> {
     tree: &'a RankTree,

@@ -5,7 +5,8 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::HashSet;
 
-/// Members indexed by ID. The old ID of a moved record still resolves to its member.
+/// The sorted set members of a test, indexed by record ID. The old ID of a moved record still
+/// resolves to its member.
 struct Names(Vec<Vec<u8>>);
 
 impl Members for Names {
@@ -20,7 +21,7 @@ impl Names {
     }
 }
 
-/// The expected contents of the tree, in order.
+/// A test's reference model of a sorted set's B+tree: each element's score and record ID, in order.
 #[derive(Default)]
 struct Model(Vec<(f64, u32)>);
 

@@ -51,7 +51,8 @@ fn check<const N: usize>(map: &SortedChunks<u32, u32, N>, model: &Model) {
     assert_eq!((map.len(), map.memory_bytes()), (model.len(), bytes));
 }
 
-/// Consumes a range from the ends that `sides` selects, comparing each pair with the model.
+/// Iterates over `range` of the map, comparing each pair with the model. `sides` is repeated and
+/// selects the end for each step: `true` is the front, `false` the back.
 fn check_range(map: &Small, model: &Model, range: (Bound<u32>, Bound<u32>), sides: &[bool]) {
     let is_empty = match range {
         (Bound::Included(start), Bound::Included(end)) => start > end,

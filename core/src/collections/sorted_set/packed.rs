@@ -26,7 +26,7 @@ pub struct Packed<'a> {
 pub struct Pair<'a> {
     pub member: Element<'a>,
     pub score: f64,
-    /// The position of the member in the listpack.
+    /// The byte offset of the member in the sorted set's listpack.
     position: usize,
 }
 
@@ -395,7 +395,8 @@ mod tests {
         assert_eq!(load(b""), Err(Invalid));
     }
 
-    /// The expected bytes come from Valkey 9's DUMP payload.
+    /// Checks that a packed sorted set with integer, fractional and infinite scores has the same
+    /// bytes as in Valkey 9's DUMP payload.
     #[test]
     fn encoding_matches_redis() {
         let mut bytes = listpack::new_empty().to_vec();

@@ -87,8 +87,8 @@ mod tests {
         log
     }
 
-    /// Delivers one entry and returns the counter and lag. The expected values come from
-    /// redis-server 7.0 after XREADGROUP.
+    /// Delivers the entry with ID `ms`-0 to `group`, and returns the group's `entries-read` counter
+    /// and lag. The tests' expected values come from redis-server 7.0 after XREADGROUP.
     fn read(group: &mut Group, log: &EntryLog, ms: u64) -> (Option<u64>, Option<i64>) {
         group.advance(id(ms), log);
         (group.entries_read, group.lag(log))
@@ -115,8 +115,9 @@ mod tests {
         assert_eq!(read(&mut group, &log, 5), (Some(5), Some(0)));
     }
 
-    /// Regression: a known counter includes the entries that were removed unread. Entry n has the
-    /// ID n-0, so the counter after it must be n.
+    /// Regression: whichever entries are deleted, a consumer group's `entries-read` counter is
+    /// unknown or includes the entries that were removed unread. Entry n has the ID n-0, so the
+    /// counter after it must be n.
     #[test]
     fn known_counter_is_correct_after_any_deletions() {
         const ENTRIES: u64 = 7;

@@ -104,7 +104,8 @@ impl<'a> Node<'a> {
         Master { field_count, fields_at, entries_at: self.skip(fields_at, field_count + 1) }
     }
 
-    /// Decodes the header of the entry at position `at`. Returns `None` at the end of the node.
+    /// Decodes the header of the stream entry at byte offset `at` of this node. Returns `None` at
+    /// the end of the node.
     #[inline]
     pub fn entry_at(&self, master: &Master, at: usize) -> Option<RawEntry> {
         if at >= self.end() {
@@ -133,8 +134,8 @@ impl<'a> Node<'a> {
         self.skip(entry.data_at, elements + 1)
     }
 
-    /// Decodes the entry that ends at position `behind`. Returns `None` if that is the start of the
-    /// entries.
+    /// Decodes the header of the stream entry that ends at byte offset `behind` of this node.
+    /// Returns `None` if that is the start of the entries.
     pub fn entry_before(&self, master: &Master, behind: usize) -> Option<RawEntry> {
         if behind <= master.entries_at {
             return None;
@@ -319,7 +320,8 @@ pub(super) fn with_entry<'p>(pairs: impl Iterator<Item = &'p [u8]> + Clone) -> V
     bytes
 }
 
-/// Appends an entry to the node whose key is `key`.
+/// Appends the entry `id` to the stream node in `bytes`, whose first entry's ID is `key`. `pairs`
+/// alternates fields and values.
 pub(super) fn append<'p>(
     bytes: &mut Vec<u8>,
     key: StreamId,

@@ -168,8 +168,9 @@ proptest! {
     }
 }
 
-/// Each file was recorded from redis-server 7.0.15: random commands with their results, then the
-/// output of XINFO STREAM, and the nodes from the DUMP payload.
+/// Replays recorded adds, deletes and trims, and checks the results, counters and node bytes. Each
+/// file was recorded from redis-server 7.0.15: random commands with their results, then the output
+/// of XINFO STREAM, and the nodes from the DUMP payload.
 #[test]
 fn nodes_match_redis_after_the_same_commands() {
     for script in [
