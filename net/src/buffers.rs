@@ -155,7 +155,7 @@ impl BufferRing {
     }
 
     /// Returns how many receive buffers can be freed, because they exceed the limit or were not
-    /// needed since the last call.
+    /// needed since the last call. Resets the recorded peak demand, but frees nothing.
     pub(crate) fn take_surplus(&self) -> usize {
         self.record_demand();
         let needed = self.peak_demand.take().next_power_of_two().max(BUFFERS_MIN);

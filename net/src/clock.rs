@@ -68,7 +68,7 @@ impl Ticks {
     }
 
     /// Measures the rate of the CPU's time stamp counter now, which takes a few milliseconds,
-    /// instead of at first use.
+    /// instead of at first use. Also enables the fast path of [`Ticks::now`].
     pub fn calibrate() {
         COUNTER.store(scale().counter, Ordering::Relaxed);
     }

@@ -145,8 +145,8 @@ impl<T: Send> Mailbox<T> {
         Some((from, message))
     }
 
-    /// Passes up to `budget` messages to `handle` and returns their number. If handling needs the
-    /// mailbox itself, use [`Mailbox::receive_one`].
+    /// Passes up to `budget` messages to `handle`, each with the index of the sending worker, and
+    /// returns their number. If handling needs the mailbox itself, use [`Mailbox::receive_one`].
     pub fn receive(&mut self, budget: usize, mut handle: impl FnMut(usize, T)) -> usize {
         for count in 0..budget {
             match self.receive_one() {

@@ -111,7 +111,7 @@ struct Connection {
     /// again.
     rearming: bool,
     /// The io_uring's count of receive completions (`Ring::receives`) when this connection last got
-    /// bytes.
+    /// bytes. The least recently served connection gets receive buffers first.
     last_receive: u64,
     /// Whether the `Ended` event, which reports EOF or an error on this connection, has been
     /// delivered.
@@ -138,15 +138,17 @@ pub struct Ring {
     listeners: Vec<Option<Listener>>,
     /// Operations that did not fit in the submission queue, in order.
     backlog: VecDeque<squeue::Entry>,
-    /// Connections whose receive must be armed again, least recently served first. The order
-    /// keeps a connection that streams from starving the others when buffers are scarce.
+    /// Connections whose receive must be armed again, as (sequence number of the last receive,
+    /// connection index), least recently served first. The order keeps a connection that streams
+    /// from starving the others when buffers are scarce.
     rearm: BinaryHeap<Reverse<(u64, u32)>>,
     /// The number of completions that delivered bytes, since startup.
     receives: u64,
     /// The count of receive completions at the last [`Ring::prepare_receives`], which rearms
-    /// stopped receives.
+    /// stopped receives. Used to count each connection that has been served since then only once.
     receives_at_prepare: u64,
-    /// The number of connections that have received bytes since the last `prepare_receives`.
+    /// The number of connections that have received bytes since the last `prepare_receives`. Limits
+    /// how many receives are rearmed when buffers are scarce.
     served: usize,
     /// An eventfd that is always readable, used to free receive buffers. See [`trim`].
     always_readable: OwnedFd,
@@ -636,7 +638,8 @@ impl Ring {
         Some(Event::Ended { token, reason })
     }
 
-    /// Frees the slot of a closed connection, once it has no operations left in the kernel.
+    /// Frees the slot and socket of connection `index` if it is closed and has no operations left
+    /// in the kernel. If only a zero-copy notification is outstanding, closes just the socket.
     fn release_if_done(&mut self, index: u32) {
         let connection = &mut self.connections[index as usize];
         if !connection.closing || connection.receiving {

@@ -76,7 +76,8 @@ fn buffers_and_pieces_of_any_length_arrive_through_buffers_of_any_size() {
     }
 }
 
-/// Attaches a connection whose handshake arrived together with a command and a `close_notify`.
+/// Attaches a TLS connection whose handshake arrived together with `PING` and a `close_notify`.
+/// Returns its handle and the peer's socket.
 fn attach_with_unread(ring: &mut Ring) -> (ConnectionSlot, UnixStream) {
     let ([mut client, mut server], (near, far)) = (established(), UnixStream::pair().unwrap());
     server.unread =

@@ -132,8 +132,8 @@ fn pattern(bytes: usize) -> Vec<u8> {
     (0..bytes).map(|at| (at * 31 + at / 251) as u8).collect()
 }
 
-/// Sends `bytes` bytes from a new thread and checks the echo. Returns a function that joins the
-/// thread. The caller must run the server in the meantime.
+/// Writes `bytes` bytes to `stream` from a new thread and checks the echo. Returns a function that
+/// joins the thread. The caller must run the server in the meantime.
 fn echo_through(mut stream: impl Read + Write + Send + 'static, bytes: usize) -> impl FnOnce() {
     let thread = std::thread::spawn(move || {
         let sent = pattern(bytes);

@@ -217,8 +217,8 @@ impl Default for BulkReader {
     }
 }
 
-/// Accumulates the first non-empty line in `line`, and returns it without its line ending once it
-/// is complete.
+/// Consumes bytes from the front of `rest` to accumulate the first non-empty line in `line`.
+/// Returns it without its line ending once it is complete. Fails if it is too long.
 fn take_line(line: &mut Vec<u8>, rest: &mut &[u8]) -> Result<Option<Vec<u8>>, BulkError> {
     loop {
         let end = memchr::memchr(b'\n', rest);
@@ -313,7 +313,8 @@ mod tests {
 
     const MARK: &[u8; MARK_BYTES] = b"0123456789abcdef0123456789abcdef01234567";
 
-    /// Pushes `wire`, split at `cuts`. Returns the payload, and the bytes after it if it ended.
+    /// Pushes the full sync bytes `wire` to a new reader, split at the offsets `cuts` (modulo its
+    /// length plus one). Returns the payload, and the bytes after it if it ended.
     fn read(wire: &[u8], cuts: &[usize]) -> Result<(Vec<u8>, Option<Vec<u8>>), BulkError> {
         let mut cuts: Vec<_> = cuts.iter().map(|cut| cut % (wire.len() + 1)).collect();
         cuts.extend([0, wire.len()]);

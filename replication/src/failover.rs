@@ -198,7 +198,8 @@ impl Failover {
         self.actions.pop_front()
     }
 
-    /// Handles a FAILOVER command. On `Ok`, reply +OK after performing the pending actions.
+    /// Handles a FAILOVER command. `is_replica` says whether this node is a replica, and `replicas`
+    /// are its connected replicas. On `Ok`, reply +OK after performing the pending actions.
     pub fn handle_command(
         &mut self,
         command: Command,
@@ -353,8 +354,8 @@ fn name(request: &FailoverRequest) -> String {
 }
 
 /// Checks whether this node may take over from the sender of a PSYNC FAILOVER: it must be a replica
-/// with the replication ID in the request. If so, the caller promotes it and then answers the PSYNC
-/// normally.
+/// (`is_replica`), and its replication ID `replid` must be the one in the request. If so, the
+/// caller promotes it and then answers the PSYNC normally.
 pub fn may_take_over(
     request: &PsyncRequest,
     is_replica: bool,
@@ -396,7 +397,8 @@ mod tests {
             Primary { failover: Failover::new(), replicas, is_replica: false }
         }
 
-        /// Runs a command, and returns the reply and the resulting actions, one per line.
+        /// Runs a FAILOVER `command` of space-separated words, and returns the reply and the
+        /// resulting actions, one per line.
         fn command(&mut self, command: &str) -> String {
             let reply = parse(command).and_then(|command| {
                 self.failover.handle_command(command, self.is_replica, &self.replicas, 1000)

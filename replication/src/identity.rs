@@ -130,15 +130,16 @@ pub enum FullSyncReason {
     PastSecondOffset { asked: i64, second_offset: u64 },
     /// This node has no replication backlog.
     NoBacklog { asked: i64 },
-    /// The bytes that the replica needs are no longer in the backlog.
+    /// The bytes that the replica needs are no longer in the backlog. `asked` is its PSYNC offset,
+    /// and `first` the backlog's oldest offset.
     TooOld { asked: i64, first: u64 },
-    /// The replica's offset is ahead of this node's.
+    /// The replica's PSYNC offset `asked` is ahead of this node's replication offset `end`.
     Ahead { asked: i64, end: u64 },
 }
 
 impl FullSyncReason {
-    /// Returns the log message for this reason. It follows Redis's wording, which users and tests
-    /// search for.
+    /// Returns the log message for this reason for a full sync, with `replica` as the replica's
+    /// name. It follows Redis's wording, which users and tests search for.
     pub fn in_words(&self, replica: &str) -> String {
         let refusal = "Partial resynchronization not accepted:";
         let lack = format!("Unable to partial resync with replica {replica} for lack of backlog");
@@ -181,7 +182,8 @@ impl Identity {
         Identity { replid, replid2: None }
     }
 
-    /// Creates an identity with a given previous ID, as saved in an RDB file or on another node.
+    /// Creates a replication identity with a given previous ID and second offset (`replid2`), as
+    /// saved in an RDB file or on another node.
     pub fn with_second(replid: Replid, replid2: Option<(Replid, u64)>) -> Identity {
         Identity { replid, replid2 }
     }
@@ -290,8 +292,9 @@ mod tests {
         PsyncRequest { replid, next, failover: false }
     }
 
-    /// Checks the decision of a node whose history `b` diverged from `a` after 100 bytes, and whose
-    /// log covers offsets 50 to 200.
+    /// Asserts how a node whose history `b` diverged from `a` after 100 bytes, and whose log covers
+    /// offsets 50 to 200, answers `request`. `expected` is the offset at which a partial resync
+    /// starts, or the log message for a full sync.
     fn check(request: PsyncRequest, expected: Result<u64, &str>) {
         let mut identity = Identity::new(replid(b'a'));
         identity.shift(replid(b'b'), 100);

@@ -131,9 +131,9 @@ impl Log {
         self.memory_bytes() / BLOCK_BYTES * PER_BLOCK
     }
 
-    /// Atomically appends encoded commands, each run with its database, and inserts SELECT wherever
-    /// the database changes. Returns the new end offset. `runs` is consumed under the lock, so it
-    /// must be cheap to iterate.
+    /// Atomically appends `runs`, pairs of a database number and RESP-encoded commands, to the
+    /// replication log. Inserts SELECT wherever the database changes. Returns the new end offset.
+    /// `runs` is consumed under the lock, so it must be cheap to iterate.
     pub fn append_propagated<'b>(&self, runs: impl Iterator<Item = (usize, &'b [u8])>) -> u64 {
         self.append(|piece| runs.for_each(|(database, bytes)| piece.propagate(database, bytes)))
     }

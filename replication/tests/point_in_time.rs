@@ -39,8 +39,8 @@ struct Node {
     /// Each worker's view of the key space.
     keyspaces: Vec<Keyspace>,
     now: i64,
-    /// The commands propagated by all workers since the snapshot point, in order, including
-    /// node-wide ones such as FLUSHALL.
+    /// The commands propagated by all workers since the snapshot point, in order, as (database,
+    /// RESP bytes). Includes node-wide ones such as FLUSHALL.
     log: Vec<(usize, Vec<u8>)>,
     /// A counter that selects the worker for the next command.
     next: usize,
@@ -168,7 +168,8 @@ enum Step {
         database: usize,
         line: String,
     },
-    /// A test step: one command that adds `count` elements to a collection, numbered from `first`.
+    /// A test step: one command that writes `count` elements, numbered from `first`, to a
+    /// collection. `kind` from 0 to 4 selects a list, set, hash, sorted set or stream.
     Fill {
         database: usize,
         key: String,
@@ -184,7 +185,8 @@ enum Step {
     Evict {
         worker: usize,
     },
-    /// Adds many keys at once, so that tables grow. `Depopulate` makes them shrink.
+    /// A test step that sets `count` keys, numbered from `first`, so that hash tables grow.
+    /// `Depopulate` makes them shrink.
     Populate {
         database: usize,
         first: u32,
@@ -444,7 +446,8 @@ fn finish(node: &mut Node, mut stream: Stream) -> Vec<u8> {
     stream.bytes
 }
 
-/// Loads an RDB into a new node.
+/// Loads the RDB `bytes` into a new test node with `workers` workers, whose clock is at `now` (Unix
+/// milliseconds).
 fn load(bytes: &[u8], workers: usize, now: i64) -> Node {
     let mut node = Node::new(workers);
     node.now = now;

@@ -70,8 +70,8 @@ fn answer_boolean(stack: &mut Stack, answer: bool) -> Results {
     Ok(1)
 }
 
-/// Pushes an `ERR` error table, in the form that failed commands produce. The caller raises or
-/// returns it.
+/// Pushes the Lua table `{err = "ERR text"}`, the form that failed commands produce. Returns the
+/// error that raises this table; the caller may instead return the table to the script.
 fn refuse(stack: &mut Stack, text: &str) -> LuaError {
     reply::push_error(stack, format!("ERR {text}").as_bytes(), false);
     LuaError::Value
@@ -109,8 +109,8 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
             talk.reply.first() == Some(&b'-')
         }
     };
-    /// The argument and reply buffers of `redis.call` are reused for the next command up to this
-    /// size. Larger ones are freed.
+    /// The argument and reply buffers of `redis.call` are reused for the next command if their
+    /// combined capacity is below this many bytes. Otherwise they are freed.
     const KEPT_BYTES_MAX: usize = 1 << 16;
     if talk.reply.capacity() + talk.args.memory_bytes() < KEPT_BYTES_MAX {
         inside.talk.set(talk);

@@ -20,8 +20,8 @@ use crate::sandbox::Sandbox;
 /// Memory limit for all scripts of one worker together.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
 
-/// Lua instructions between two calls of [`Host::tick`], which take on the order of ten
-/// microseconds.
+/// The number of Lua instructions between two calls of [`Host::tick`]. That many instructions take
+/// on the order of ten microseconds.
 const HOOK_INSTRUCTIONS: i32 = 10_000;
 
 pub struct Interpreter {

@@ -84,7 +84,8 @@ impl LuaError {
         LuaError::Message(text.into().into_bytes())
     }
 
-    /// Builds the "bad argument" error for argument `at` of `function`.
+    /// Builds Lua's "bad argument" error for argument `at` of `function`, with `what` as the
+    /// reason.
     pub fn argument(at: c_int, function: &str, what: &str) -> LuaError {
         LuaError::new(format!("bad argument #{at} to '{function}' ({what})"))
     }

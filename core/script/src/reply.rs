@@ -84,8 +84,8 @@ fn push_list<'r>(
     Ok(rest)
 }
 
-/// Pushes a table for a RESP map, or for a set, whose members become keys with the value `true`.
-/// Returns the remaining bytes.
+/// Parses `count` entries of a RESP map (if `is_map`) or set from `rest`, and pushes them as a Lua
+/// table. Set members become keys with the value `true`. Returns the remaining bytes.
 fn push_keyed<'r>(
     stack: &mut Stack,
     count: usize,

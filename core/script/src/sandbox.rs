@@ -439,8 +439,9 @@ fn xpcall(stack: &mut Stack) -> Results {
     Ok(2)
 }
 
-/// Compiles source text for `load` and `loadstring`. Bytecode is rejected, because Lua does not
-/// validate it.
+/// Compiles `source` for Lua's `load` and `loadstring`, with the chunk name at stack index
+/// `name_at`. Returns to Lua the function, or nil and the error. Bytecode is rejected, because Lua
+/// does not validate it.
 fn loaded(stack: &mut Stack, source: &[u8], name_at: i32) -> Results {
     let name = stack.text(name_at).unwrap_or_else(|| source.to_vec());
     let name: Vec<u8> = name.into_iter().take_while(|byte| *byte != 0).collect();

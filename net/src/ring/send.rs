@@ -20,8 +20,8 @@ use super::{Connection, ConnectionSlot, Event, Operation, Ring};
 /// further operations.
 pub(super) const SEND_BYTES_MAX: usize = 1 << 30;
 
-/// The number of finished [`PieceSend`]s kept for reuse. It matches what a busy worker has in
-/// flight: one for each of a few replicas.
+/// The maximum number of finished [`PieceSend`]s (vectored send objects) kept for reuse. It matches
+/// what a busy worker has in flight: one for each of a few replicas.
 const SPARE_MAX: usize = 8;
 
 /// Asks for a notification that tells whether the kernel copied (IORING_SEND_ZC_REPORT_USAGE, Linux

@@ -35,7 +35,8 @@ impl Ring {
         self.buffers().set_limit(bytes);
     }
 
-    /// Makes the next [`Ring::trim_receive_buffers`] ignore the load before this call.
+    /// Resets the recorded peak demand for receive buffers, so that the next
+    /// [`Ring::trim_receive_buffers`] ignores the load before this call.
     pub fn forget_receive_demand(&mut self) {
         self.buffers().take_surplus();
     }

@@ -45,8 +45,9 @@ pub(crate) fn versions(list: &str) -> Result<Vec<&'static SupportedProtocolVersi
     }
 }
 
-/// Returns the suites that the configured list selects for `version`, in the list's order. An empty
-/// list selects all. Fails if the list selects none.
+/// Returns the cipher suites that `ciphers` selects if `version` is TLS 1.2, or that `ciphersuites`
+/// selects if it is TLS 1.3, in the list's order. An empty list selects all. Fails if the list
+/// selects none.
 pub(crate) fn suites(
     version: &SupportedProtocolVersion,
     ciphers: &str,

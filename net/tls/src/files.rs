@@ -18,7 +18,7 @@ const TRUSTED_LABEL: &str = "TRUSTED CERTIFICATE";
 pub struct LoadError(pub String);
 
 impl LoadError {
-    /// Creates the error "Failed to load `what`" for the file at `path`.
+    /// Creates the error "Failed to load `what`" for the file at `path`, with `why` as the reason.
     pub(crate) fn at(what: &str, path: &Path, why: impl Display) -> LoadError {
         LoadError(format!("Failed to load {what}: {}: {why}", path.display()))
     }

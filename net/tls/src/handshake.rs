@@ -28,7 +28,8 @@ const RECEIVED_BYTES_MAX: usize = 64 << 10;
 pub struct Handshake {
     side: Side,
     input: Vec<u8>,
-    /// The length of the prefix of `input` that rustls has been given and still needs.
+    /// The length of the prefix of the buffered TLS handshake `input` that rustls has been given
+    /// and still needs.
     shown_bytes: usize,
     received_bytes: usize,
     output: Vec<u8>,

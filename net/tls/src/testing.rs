@@ -23,7 +23,8 @@ pub struct CertificateSpec<'a> {
     /// Extensions in the syntax of x509v3_config(5). Without any, OpenSSL up to 3.1 creates a
     /// version 1 certificate.
     pub extensions: &'a str,
-    /// The validity period, from the start of the first year to the start of the second.
+    /// A test certificate's validity period as two calendar years: from January 1 of the first to
+    /// January 1 of the second.
     pub years: (u32, u32),
     /// The test certificate's key type, as the argument of OpenSSL's `-newkey`.
     pub key: &'a str,

@@ -43,8 +43,8 @@ impl AofLayout {
     }
 
     /// Returns the path of the AOF rewrite journal, which names the files that a rewrite creates,
-    /// in the format of a manifest. After a crash it proves that those which the manifest does not
-    /// list are leftovers.
+    /// in the format of a manifest. After a crash, a file that is in the journal but not in the
+    /// manifest is a leftover.
     pub fn journal_path(&self) -> PathBuf {
         self.path(&format!("temp-{}.rewrite", self.file))
     }
@@ -122,7 +122,8 @@ impl AofLayout {
         ))
     }
 
-    /// Whether creating a file with this name in the AOF directory would destroy existing data.
+    /// Whether the AOF directory has a non-empty file with this name, which creating a new file
+    /// would destroy.
     pub fn holds_data(&self, name: &str) -> bool {
         fs::symlink_metadata(self.path(name)).is_ok_and(|it| !it.is_dir() && it.len() > 0)
     }

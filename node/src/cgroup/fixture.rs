@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-/// `mountinfo` of a system that has only cgroup v2.
+/// The path and contents of a fake `mountinfo` file for a system that has only cgroup v2.
 pub const V2_MOUNTS: (&str, &str) = (
     "proc/self/mountinfo",
     "24 1 0:20 / /proc rw - proc proc rw\n\

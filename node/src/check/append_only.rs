@@ -160,7 +160,8 @@ impl AofReport {
         self.preamble.as_ref().is_some_and(|rdb| rdb.damage.is_some())
     }
 
-    /// Returns the first error after the RDB preamble, or `None` if the commands are valid.
+    /// Returns the AOF's first error after the RDB preamble, or `None` if the commands are valid.
+    /// `judged` selects whether a well-formed command that startup would reject counts as an error.
     pub fn harm(&self, judged: DamageCriteria) -> Option<AofDamage> {
         if self.is_base && self.has_invalid_start && self.head_damage.is_none() {
             let what = "the file starts with neither an RDB nor a command".to_owned();

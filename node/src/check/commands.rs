@@ -97,7 +97,8 @@ impl Commands {
         }
     }
 
-    /// Validates a command from an AOF. Returns its name, or the reason a node would reject it.
+    /// Validates a command from an AOF, running a write on an empty database, and records the
+    /// highest database selected. Returns the command's name, or the reason a node would reject it.
     fn judge(&mut self, args: &Args) -> Result<&'static str, String> {
         let spec = validate_stored(args, self.transaction_at.is_some())?;
         if let Some(spec) = spec {

@@ -66,7 +66,8 @@ pub fn report_users(path: &Path) -> io::Result<Report> {
     Ok(report)
 }
 
-/// Parses an ACL file with the parser that startup and ACL LOAD use.
+/// Parses `text` as an ACL file with the parser that startup and ACL LOAD use. `path` is only for
+/// error messages, and `channels` is the `acl-pubsub-default` to assume.
 fn parse_acl_file(path: &Path, text: &[u8], channels: DefaultChannels) -> Result<Users, String> {
     Users::new(None).with_file(&path.to_string_lossy(), text, channels)
 }

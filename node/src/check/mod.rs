@@ -69,7 +69,8 @@ pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     Some(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Checks a file and prints the report. Returns whether the file is valid or was repaired.
+/// Checks a file, prints the report, and truncates an AOF if `action` asks for it. Returns whether
+/// the file is valid or was repaired.
 fn check(path: &Path, action: CheckAction) -> io::Result<bool> {
     let path = &manifest::resolve_manifest(path)?;
     let input = CheckedFile::open(path)?;

@@ -41,7 +41,8 @@ pub struct Rdb {
     pub expired: u64,
     version: Option<(RdbFlavor, u16)>,
     writer: Option<String>,
-    /// Key counts by database and type.
+    /// The RDB's key counts by database number and type name, for as many databases as the report
+    /// shows.
     databases: BTreeMap<u32, BTreeMap<&'static str, u64>>,
     highest_database: u32,
     empty_keys: u64,

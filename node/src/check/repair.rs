@@ -12,8 +12,9 @@ use super::input::failure;
 use super::report::{moment, print, say};
 use crate::aof::tail;
 
-/// Truncates an AOF at its first error, after the user confirms. Returns whether the file is now
-/// valid.
+/// Truncates an AOF at its first error by the criteria `judged`, after the user confirms. Refuses
+/// if the error is in the RDB preamble or later files depend on this one. Returns whether the file
+/// is now valid.
 pub fn fix(file: &AofReport, judged: DamageCriteria) -> bool {
     let name = &file.name;
     if file.has_damaged_preamble() {

@@ -48,8 +48,9 @@ impl Report {
         }
     }
 
-    /// Warns if the file uses a database beyond the default `databases`. That is not damage,
-    /// because the number of databases is a setting.
+    /// Adds a warning to the report if `highest`, the highest database number in the checked file,
+    /// is beyond the default `databases`. That is not damage, because the number of databases is a
+    /// setting.
     pub fn warn_of_database(&mut self, highest: u32) {
         if highest as usize >= Config::default().databases() {
             let needed = u64::from(highest) + 1;

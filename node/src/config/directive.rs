@@ -28,7 +28,7 @@ pub const MULTI: Flags = 32;
 /// directives in use.
 pub const INERT: Flags = 64;
 
-/// Validates a text value and returns the reason if it is rejected.
+/// A function that validates a directive's text value and returns the reason if it is rejected.
 pub type Check = fn(&[u8]) -> Result<(), Reason>;
 
 /// The syntax and range of a directive's value.
@@ -103,8 +103,9 @@ pub trait Setting: Sized + Clone + PartialEq + Default {
     /// The value as CONFIG GET shows it.
     fn show(&self, kind: &ValueSyntax) -> Vec<u8>;
 
-    /// Returns the lines that CONFIG REWRITE writes. An empty list removes the directive from the
-    /// file.
+    /// Returns the lines that CONFIG REWRITE writes for this value of the directive `name`. An
+    /// empty list removes the directive from the file. A value equal to `default` usually only
+    /// replaces an existing line.
     fn lines(&self, kind: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
         vec![RewriteLine::new(name, &self.show(kind), self != default)]
     }

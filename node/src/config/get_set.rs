@@ -279,7 +279,8 @@ mod tests {
         );
     }
 
-    /// Regression: names that would corrupt `nodes.conf`, where they are stored, are rejected.
+    /// Regression: CONFIG SET rejects a `cluster-announce-*` IP, host name or node name that would
+    /// corrupt `nodes.conf`, where they are stored.
     #[test]
     fn announced_names_are_refused_as_by_valkey() {
         let long = "a".repeat(256);

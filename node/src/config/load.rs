@@ -410,7 +410,8 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Checks that the log file is writable while errors can still be reported on standard error.
+/// Checks with `try_log` that the configured log file, if any, is writable, while errors can still
+/// be reported on standard error.
 fn check_log_file(
     config: &Config,
     try_log: fn(&Path) -> io::Result<()>,
@@ -446,7 +447,8 @@ mod tests {
         loader.finish()
     }
 
-    /// Asserts that loading `text` fails with the message `expected`, after the heading.
+    /// Asserts that loading the configuration `text` fails with a message that is the FATAL CONFIG
+    /// FILE ERROR heading followed by `expected`.
     #[track_caller]
     fn check_error(text: &str, expected: &str) {
         let error = load(text).expect_err("loading must fail").to_string();
@@ -512,7 +514,8 @@ mod tests {
         }
     }
 
-    /// Redis adds a `user default` line to every file it rewrites. `HASH` is the SHA-256 of "foo".
+    /// A `user default` line, which Redis adds to every file it rewrites, is accepted with or
+    /// without `requirepass`, and its password wins. `HASH` is the SHA-256 of "foo".
     #[test]
     fn default_user_line_may_repeat_requirepass() {
         const HASH: &str = "#2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae";
@@ -675,7 +678,8 @@ mod tests {
         assert_eq!(config.threading.workers, 2);
     }
 
-    /// Requires Debian's redis-server package, which `make test` installs.
+    /// Debian's stock `/etc/redis/redis.conf` loads, unless this user may not read it. Requires the
+    /// redis-server package, which `make test` installs.
     #[test]
     fn the_stock_file_of_debian_is_accepted() {
         let path = Path::new("/etc/redis/redis.conf");

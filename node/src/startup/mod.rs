@@ -47,7 +47,7 @@ pub struct Process {
     /// In daemon mode, the pipe to the parent that waits for startup to finish.
     waiting: Cell<Option<ParentPipe>>,
     pid_file: Option<PidFile>,
-    /// The absolute path of the Unix socket.
+    /// The absolute path of the Unix socket, for removing it at shutdown. `None` if there is none.
     unix_socket: Option<PathBuf>,
 }
 
@@ -123,8 +123,8 @@ pub fn enter_directory(config: &Config) -> io::Result<()> {
     std::env::set_current_dir(config.persistence.dir.as_path())
 }
 
-/// Raises the open file limit for `maxclients` if possible, and returns the number of clients that
-/// fit. Used by CONFIG SET.
+/// Raises the open file limit to `maxclients` plus `reserved_files`, the descriptors for other
+/// uses, if possible. Returns the number of clients that fit. Used by CONFIG SET.
 pub fn maxclients_possible(maxclients: u32, reserved_files: u64) -> io::Result<u32> {
     open_files::make_room(maxclients, reserved_files)
 }

@@ -15,8 +15,9 @@ const DAEMON_DEFAULT: &str = "/var/run/ringfort.pid";
 pub struct PidFile(PathBuf);
 
 impl PidFile {
-    /// Writes the pid file if one is configured or the process is a daemon. A failure is logged and
-    /// returns `None`; it does not abort startup.
+    /// Writes the pid file at the path `configured`, or at a default path if that is empty and the
+    /// process is a daemon (`background`). Returns `None` if no file is written. A failure is
+    /// logged, and does not abort startup.
     pub fn write(configured: &Text, background: bool) -> Option<PidFile> {
         let path = match configured.is_empty() {
             false => std::path::absolute(configured.as_path()).ok()?,

@@ -20,7 +20,7 @@ pub struct AofFilter {
     /// Whether the current command of the replication stream is passed on to the AOF.
     keeps: bool,
     /// The number of arguments of the current RESP command that have not started yet. `bytes_left`
-    /// is the distance to the next one.
+    /// is the number of bytes before the next one.
     arguments_left: usize,
     bytes_left: usize,
     /// Leftover bytes from earlier chunks of the replication stream that were too few to parse.

@@ -162,7 +162,8 @@ impl Manifest {
     }
 
     /// Advances the AOF sequence numbers until the names of the next base and incremental files are
-    /// neither in the manifest nor taken by a file that it does not list.
+    /// free: not in the manifest, and not reported by `is_taken` as an existing file. `file` is
+    /// `appendfilename`.
     pub fn skip_taken_names(&mut self, file: &str, is_taken: impl Fn(&str) -> bool) {
         let is_taken = |manifest: &Manifest, entry: ManifestEntry| {
             manifest.mentions(&entry.name) || is_taken(&entry.name)
@@ -198,8 +199,9 @@ impl Manifest {
         }
     }
 
-    /// Returns the entry for the next base file, without adding it to the manifest. `is_rdb` says
-    /// whether it is written as RDB instead of as commands.
+    /// Returns the entry for the next AOF base file, without adding it to the manifest. `file` is
+    /// `appendfilename`, and `is_rdb` says whether the base is written as RDB instead of as
+    /// commands.
     pub fn next_base(&self, file: &str, is_rdb: bool) -> ManifestEntry {
         let sequence = self.last_base + 1;
         let name = format!("{file}.{sequence}.base.{}", if is_rdb { "rdb" } else { "aof" });

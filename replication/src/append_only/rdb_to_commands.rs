@@ -129,7 +129,8 @@ mod tests {
         assert!(transcript.finish().is_err());
     }
 
-    /// Output is emitted in bounded chunks, however many entries there are.
+    /// Converting an RDB of 1,000 keys that is pushed all at once emits the commands in chunks of
+    /// bounded size.
     #[test]
     fn commands_are_emitted_in_bounded_chunks() {
         let mut rdb = Vec::new();

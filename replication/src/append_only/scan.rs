@@ -43,7 +43,8 @@ impl AofPosition {
     }
 }
 
-/// Returns the annotation that records when the following commands ran (`aof-timestamp-enabled`).
+/// Returns the AOF annotation line `#TS:<now_s>`, which records when the following commands ran
+/// (`aof-timestamp-enabled`).
 pub fn stamp(now_s: i64) -> String {
     format!("#TS:{now_s}\r\n")
 }
@@ -355,8 +356,8 @@ impl Scanner {
     }
 }
 
-/// The fast path: returns the length of the command at the start of `bytes`, if it is complete,
-/// valid and has more than one word.
+/// The fast path: returns the length in bytes of the RESP command at the start of `bytes`, if it is
+/// complete, valid and has more than one word.
 #[inline]
 fn whole_command(bytes: &[u8]) -> Option<usize> {
     let (arguments, mut at) = header(b'*', bytes).filter(|(arguments, _)| *arguments > 1)?;
@@ -464,7 +465,8 @@ mod tests {
 
     use super::*;
 
-    /// Scans `bytes` in chunks. Returns the scanner, the commands, the annotations and any error.
+    /// Scans the AOF `bytes` in chunks of `piece_bytes`. Returns the scanner, the concatenated
+    /// command bytes, the annotation lines and any error.
     fn scan(
         bytes: &[u8],
         piece_bytes: usize,
@@ -496,8 +498,8 @@ mod tests {
     const TRANSACTION: &[u8] =
         b"*1\r\n$5\r\nMULTI\r\n*2\r\n$4\r\nincr\r\n$1\r\na\r\n*1\r\n$4\r\nexec\r\n";
 
-    /// Builds a file of commands, transactions and annotations. Returns it with the end offset of
-    /// each.
+    /// Builds an AOF with one item per entry of `kinds`: 0 is a command, 1 a transaction and 2 an
+    /// annotation. Returns it with the item boundaries: 0, then each item's end offset.
     fn file(kinds: &[u8]) -> (Vec<u8>, Vec<usize>) {
         let (mut bytes, mut ends) = (Vec::new(), vec![0]);
         for kind in kinds {
@@ -523,7 +525,8 @@ mod tests {
             prop_assert_eq!(scanner.is_whole(), whole == cut);
         }
 
-        /// Garbage is reported at its first byte, and everything before it is returned.
+        /// Garbage appended to a valid AOF is reported at its first byte, and everything before it
+        /// is returned.
         #[test]
         fn garbage_is_reported_at_its_start(
             kinds in proptest::collection::vec(0u8..3, 0..6), rubbish in "[^*#].{0,40}", piece_bytes in 1usize..40

@@ -399,8 +399,8 @@ mod tests {
         text
     }
 
-    /// Replies to PING, and to the REPLCONFs with `answers`. Returns the handshake and the PSYNC
-    /// that it sent.
+    /// Starts a replica's handshake, and replies to its PING with PONG and to its REPLCONFs with
+    /// the raw RESP `answers`. Returns the handshake and the PSYNC that it sent.
     fn introduced(config: ReplicaHandshakeConfig, answers: &str) -> (Handshake, String) {
         let mut handshake = Handshake::new(config);
         assert_eq!(sent(&mut handshake), "PING");
@@ -411,7 +411,8 @@ mod tests {
         (handshake, psync)
     }
 
-    /// Replies to PSYNC with `answer`, and checks the outcome and the unconsumed bytes.
+    /// Replies with `answer` to a PSYNC that asks for a partial resync. Asserts that the outcome
+    /// and the unconsumed bytes, or the error, are `expected`.
     fn check(answer: &str, expected: Result<(HandshakeOutcome, &str), HandshakeError>) {
         let ask = SyncRequest::Continue { replid: replid(), offset: 1 };
         let (mut handshake, _) =
@@ -564,7 +565,9 @@ mod tests {
         assert_eq!((handshake.poll_send(), handshake.poll_outcome()), (None, None));
     }
 
-    /// Feeds `wire` to a handshake in chunks split at `cuts`, as a socket would.
+    /// Feeds the primary's replies `wire` to a new handshake in chunks split at `cuts`, as a socket
+    /// would. Returns the number of bytes consumed or the error, the outcome, and the bytes that
+    /// the replica sent.
     fn drive(
         wire: &[u8],
         cuts: &[usize],

@@ -52,8 +52,8 @@ use chain::Chain;
 use loom::sync::{Arc, Mutex};
 use loom::thread;
 
-/// Reads all available bytes, checks that each equals its position in the stream, and returns their
-/// number.
+/// Reads all available bytes of the log, checks that each equals its position in the stream,
+/// counted from 1, and returns their number.
 fn follow(reader: &mut chain::Reader) -> usize {
     let mut count = 0;
     loop {

@@ -20,7 +20,8 @@ fn read_all(reader: &mut Reader) -> Vec<u8> {
     bytes
 }
 
-/// Runs `append` on a new log that starts at offset 100, and checks the log's contents.
+/// Runs `append` on a new replication log that starts at offset 100, and asserts that the log then
+/// holds the concatenation of `expected`.
 fn check(append: impl FnOnce(&Log), expected: &[&[u8]]) {
     let log = Log::new();
     log.start(100);

@@ -26,7 +26,8 @@ const BUFFER_BYTES_KEPT: usize = 1 << 20;
 pub struct Reader {
     builder: DecodeContext,
     buffer: Vec<u8>,
-    /// The number of bytes in the RDB input buffer that have been consumed.
+    /// The number of bytes at the front of the RDB input buffer that have been consumed, and so the
+    /// index of the next byte to parse.
     at: usize,
     /// The number of RDB bytes that were consumed and removed from the front of the input buffer.
     dropped: usize,

@@ -70,7 +70,8 @@ fn read(bytes: &[u8], piece: usize) -> (Vec<Found>, Result<(), RdbError>) {
     (found, reader.finish())
 }
 
-/// Builds an RDB with a correct checksum.
+/// Builds an RDB from the header `version` (such as `REDIS0011`), the raw `body`, the end opcode
+/// and a correct checksum.
 fn file(version: &str, body: &[u8]) -> Vec<u8> {
     let mut bytes = [version.as_bytes(), body].concat();
     let checksum = crc64::checksum(0, &bytes);
@@ -175,7 +176,8 @@ fn irrelevant_records_are_skipped() {
     }
 }
 
-/// Redis uses the numbers of Valkey's opcodes for other purposes.
+/// The RDB reader skips the no-eviction flag and per-key module data of newer Redis versions, and
+/// keeps the key's expiry. Redis uses the numbers of Valkey's opcodes for these.
 #[test]
 fn key_metadata_of_newer_redis_versions_is_skipped() {
     // An expiry, which must still apply; the no-eviction flag; and data of two modules, a number
@@ -440,7 +442,8 @@ fn written(entries: &[Given], compress: bool) -> Vec<u8> {
     out
 }
 
-/// Checks that the items and the error are the same for each chunk size in `pieces`.
+/// Checks that reading the RDB `bytes` gives the same items and error for each chunk size in
+/// `pieces` as reading it at once.
 fn check_pieces(bytes: &[u8], pieces: &[usize]) -> Result<(), TestCaseError> {
     let whole = read(bytes, bytes.len());
     for piece in pieces {

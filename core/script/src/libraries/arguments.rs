@@ -3,8 +3,8 @@
 
 use crate::lua::{LuaError, LuaType, Stack};
 
-/// Builds the "bad argument" error for argument `at`. As in Lua, the message uses the name by which
-/// the function was called.
+/// Builds the "bad argument" error for argument `at`, with `what` as the reason. As in Lua, the
+/// message uses the name by which the function was called.
 pub fn refused(stack: &Stack, at: i32, what: impl AsRef<[u8]>) -> LuaError {
     let (name, is_method) = stack.called_as().unwrap_or((b"?".to_vec(), false));
     let place = match at - i32::from(is_method) {

@@ -44,8 +44,9 @@ fn status(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-/// Resumes the coroutine at `at` with the top `arguments` values. On [`LuaError::Value`], the
-/// coroutine's error is on top of the stack.
+/// Resumes the Lua coroutine at stack index `at` with the top `arguments` values. Fails unless
+/// `status`, its current status, is "suspended". On [`LuaError::Value`], the error is on top of the
+/// stack.
 fn go_on(stack: &mut Stack, at: i32, status: &str, arguments: i32) -> Results {
     stack.pulse()?;
     if status != "suspended" {

@@ -57,14 +57,17 @@ enum CaptureEnd {
 /// A backtrack point: the action to take if the rest of the pattern fails to match. `next` is the
 /// offset of that rest in the pattern.
 enum BacktrackPoint {
-    /// When a pattern match backtracks, shorten a greedy repetition by one byte. It must not end
-    /// before offset `least`.
+    /// When a pattern match backtracks, shorten by one byte the greedy repetition that ends at
+    /// subject offset `at`. It must not end before offset `least`. `next` is the pattern offset
+    /// that follows it.
     Less {
         least: usize,
         at: usize,
         next: usize,
     },
-    /// When a pattern match backtracks, extend a lazy repetition by one byte.
+    /// When a pattern match backtracks, extend by one byte the lazy repetition that ends at subject
+    /// offset `at`. `item` and `next` are the pattern offsets of the repeated item and of what
+    /// follows it.
     More {
         item: usize,
         at: usize,
@@ -226,8 +229,9 @@ impl Matcher {
         }
     }
 
-    /// Matches a single-byte item with its optional quantifier. Returns the following subject and
-    /// pattern offsets, or `None` on a mismatch.
+    /// Matches the single-byte item at pattern offset `item`, with its optional quantifier, at
+    /// subject offset `at`. Returns the following subject and pattern offsets, or `None` on a
+    /// mismatch.
     fn repeat(
         &mut self,
         texts: MatchInput,

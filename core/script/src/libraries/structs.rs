@@ -339,7 +339,8 @@ mod tests {
         Ok(String::from_utf8_lossy(&result).into_owned())
     }
 
-    /// Packs `arguments` and compares the result with the hexadecimal string `bytes`.
+    /// Calls `struct.pack` with `arguments`, a Lua argument list, and asserts that the result in
+    /// hexadecimal is `bytes`.
     fn check_packed(arguments: &str, bytes: &str) {
         let source = format!(
             "return (struct.pack({arguments}):gsub('.', function(c) return ('%02x'):format(c:byte()) end))"

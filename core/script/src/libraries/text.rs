@@ -49,7 +49,8 @@ fn push_captured(stack: &mut Stack, subject: i32, captured: Captured) -> Result<
     }
 }
 
-/// Pushes the first `count` captures and returns `count`.
+/// Pushes the first `count` captures of the match at range `whole` of the string at stack index
+/// `subject`. Returns `count`.
 fn push_all(
     stack: &mut Stack,
     subject: i32,
@@ -396,8 +397,8 @@ mod tests {
         check_error("ours.find('a', ours.rep('a-', 1e5) .. 'b')", "pattern too complex");
     }
 
-    /// Lua code that prints the results of all pattern functions of a library for one subject and
-    /// pattern.
+    /// Lua code that defines `tell`, which returns as one string the results of all pattern
+    /// functions of a library for one subject and pattern.
     const TELL: &str = "
         local function told(...)
             local all = {}

@@ -28,7 +28,8 @@ pub(crate) struct Extensions {
     pub is_ca: Option<bool>,
     pub path_length_max: Option<usize>,
     pub key_usage: Option<u16>,
-    /// The allowed purposes, as object identifiers.
+    /// The purposes that a certificate's extended key usage allows, as object identifiers. `None`
+    /// if the extension is absent.
     pub extended_key_usage: Option<Vec<String>>,
     pub netscape_type: Option<u16>,
     pub key_id: Option<Vec<u8>>,

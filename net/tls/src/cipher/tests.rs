@@ -35,6 +35,8 @@ const TLS_13: usize = 0;
 const TLS_12: usize = 3;
 
 /// Connects a rustls client to this crate's server, which receives the handshake byte by byte.
+/// `context` is an index into `CONTEXTS`, and selects the TLS version and cipher. Returns the
+/// server and the client.
 fn beside_rustls(context: usize) -> (Cipher, ClientStream<Wire>) {
     let mut theirs = testing::client(&CONTEXTS[context], Wire::default());
     theirs.conn.set_buffer_limit(None);
@@ -56,7 +58,8 @@ fn sent_by(theirs: &mut ClientStream<Wire>) -> Vec<u8> {
     std::mem::take(&mut theirs.sock.output)
 }
 
-/// Returns a connected client and server that both use this crate.
+/// Returns a connected client and server that both use this crate. `context` is an index into
+/// `CONTEXTS`, and selects the TLS version and cipher.
 fn pair(context: usize) -> (Cipher, Cipher) {
     let context = &CONTEXTS[context];
     let [mut client, server] = perform_handshake(context, context, PeerKind::Clients).unwrap();

@@ -22,7 +22,7 @@ pub(crate) enum Purpose {
 }
 
 pub(crate) struct Chain<'a> {
-    /// The leaf, then the issuer of each certificate.
+    /// The leaf certificate, followed by its issuer, that one's issuer and so on.
     pub certificates: Vec<&'a Certificate>,
     /// How many certificates of the chain came from the peer. The rest are from the local CA store.
     pub sent_count: usize,
@@ -56,8 +56,9 @@ impl Chain<'_> {
         Ok(())
     }
 
-    /// Returns the depth of the first certificate from the store that is a root or explicitly
-    /// trusted. An intermediate CA in the store is not trusted by itself.
+    /// Returns the index in the chain (0 is the leaf) of the first certificate from the CA store
+    /// that is a root or explicitly trusted for `purpose`. An intermediate CA in the store is not
+    /// trusted by itself.
     fn find_anchor(&self, purpose: Purpose) -> Result<usize, CertificateError> {
         for (depth, certificate) in self.certificates.iter().enumerate().skip(self.sent_count) {
             match purpose.trust_setting(certificate) {

@@ -14,8 +14,9 @@ const ACCEPTED: &str = "accepted";
 const UNKNOWN: &str = "not issued by a trusted CA";
 const WITHOUT_EXTENSIONS: CertificateSpec = CertificateSpec { extensions: "", ..USUAL };
 
-/// Returns the verdicts of a node that trusts `ca` and `also_trusted` on `peer`, first as a client
-/// and then as a server.
+/// Performs handshakes between `peer` and a node that trusts the certificates named `ca` and
+/// `also_trusted`. Returns "accepted" or the error text, first with `peer` as the client and then
+/// as the server. Asserts that TLS 1.2 and 1.3 agree.
 fn verdicts(directory: &CertificateDirectory, peer: &Context, also_trusted: &str) -> [String; 2] {
     directory.write(
         "trusted",

@@ -324,8 +324,8 @@ fn read_number(text: &[u8]) -> (usize, Token<'static>) {
 mod tests {
     use super::super::tests::check;
 
-    /// Decodes `json` into the Lua variable `v` and checks `expression`. `json` must not contain
-    /// `]=]`.
+    /// Decodes `json` into the Lua variable `v`, and asserts that the Lua `expression` evaluates to
+    /// `result`. `json` must not contain `]=]`.
     fn decodes(json: &str, expression: &str, result: &str) {
         check(&format!("local v = cjson.decode([=[{json}]=]) return {expression}"), Ok(result));
     }

@@ -56,8 +56,8 @@ fn push_with_settings(stack: &mut Stack) {
 
 #[cfg(test)]
 mod tests {
-    /// Runs `source` and compares the result. Give an expected error without its source location
-    /// prefix.
+    /// Runs the Lua `source` with `cjson` loaded, and asserts that it returns or raises `result`.
+    /// Give an expected error without its source location prefix.
     pub fn check(source: &str, result: Result<&str, &str>) {
         let found = crate::testing::run("cjson", super::push, source);
         let found = found.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
