@@ -18,7 +18,8 @@ impl Default for BufferPool {
 impl BufferPool {
     /// The capacity of a new buffer: enough for the replies to a typical pipeline.
     pub const BYTES: usize = 1 << 12;
-    /// Output buffers larger than this are not kept in the pool for reuse.
+    /// Input and output buffers with a larger capacity than this are freed, not kept in the pool
+    /// for reuse.
     const BYTES_MAX: usize = 1 << 16;
     const TOTAL_BYTES_MAX: usize = 1 << 20;
 
@@ -45,7 +46,8 @@ impl BufferPool {
         self.spare_bytes
     }
 
-    /// Keeps at most `bytes` of spare buffers from now on.
+    /// Limits the total capacity of spare buffers to `bytes`, or to 1 MiB if that is less. Buffers
+    /// already in the pool are not freed.
     pub fn set_limit(&mut self, bytes: usize) {
         self.limit_bytes = bytes.min(Self::TOTAL_BYTES_MAX);
     }

@@ -32,7 +32,7 @@ pub struct Client<R: Role> {
     pub user: Option<Arc<User>>,
     /// Milliseconds since the Unix epoch, one value for the whole command or transaction.
     pub now: i64,
-    /// The command runs inside a transaction or script.
+    /// Whether the client's command runs inside a transaction or script.
     pub inside: bool,
 }
 

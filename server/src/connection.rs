@@ -223,10 +223,11 @@ pub struct Connection<R: Role> {
     /// first message.
     pub held_pushes: Option<Vec<u8>>,
     pub(crate) invalidations: Option<Invalidations>,
-    /// The size of the replies queued behind a forwarded command (`owed`), excluding the last
-    /// entry.
+    /// The total bytes of the finished replies queued behind a forwarded command (`owed`),
+    /// excluding the last entry, which may still grow.
     pub owed_bytes: usize,
-    /// The size of the last reply to a command forwarded to another node.
+    /// The size of the last reply to a command forwarded to another node, as an estimate for the
+    /// next ones.
     pub last_remote_reply_bytes: usize,
     /// The sequence number of the first entry in the queue of pending replies, `owed`.
     pub owed_first: u64,
@@ -235,7 +236,7 @@ pub struct Connection<R: Role> {
     pub remote: u32,
     pub held: Option<OutputDelay>,
     pub wait: Wait,
-    /// The size of the send in flight.
+    /// The number of bytes in the send in flight, or 0 if there is none.
     pub sending_bytes: usize,
     pub is_sending: bool,
     /// The connection is scheduled for the flush at the end of the event loop iteration.
@@ -250,7 +251,8 @@ pub struct Connection<R: Role> {
     pub file: i32,
     /// When the connection was created, in monotonic milliseconds.
     pub created_ms: u64,
-    /// When the peer last sent something or, if it is a client, received something.
+    /// When the peer last sent something or, if it is a client, received something, in monotonic
+    /// milliseconds.
     pub active_ms: u64,
     /// A number that changes whenever the peer receives more output, as last read from
     /// [`Ring::send_progress`](ringfort_net::Ring::send_progress).
@@ -271,8 +273,8 @@ pub struct Connection<R: Role> {
     pub unblocked: Option<Unblock>,
     /// The client has run a write that WAIT can wait for.
     pub wrote: bool,
-    /// The pending output may acknowledge a write by this client. For transactions and scripts, the
-    /// role sets this.
+    /// The pending output may acknowledge a write by this client, so it may have to wait for the
+    /// AOF. For transactions and scripts, the role sets this.
     pub acknowledges_writes: bool,
     /// The connection's memory use when it was last measured for `maxmemory-clients`.
     pub measured_bytes: usize,
@@ -459,8 +461,9 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// Reserves a position for the reply of a remote command, because replies from several nodes
-    /// may arrive in any order. Returns its sequence number.
+    /// Reserves a position for the reply of a command forwarded to another node, because replies
+    /// from several nodes may arrive in any order. With `silent`, the reply is discarded (CLIENT
+    /// REPLY). Returns its sequence number.
     pub fn owe(&mut self, silent: bool) -> u64 {
         if let Some(QueuedReply::Ready(last)) = self.owed.back() {
             self.owed_bytes += last.len();
@@ -547,7 +550,8 @@ mod tests {
     use super::*;
     use crate::role::tests::Bare;
 
-    /// Replies are sent in command order, whatever order they arrive in.
+    /// Replies to forwarded commands are output in command order, whatever order they arrive in. A
+    /// silenced one is dropped, and queued ones count as waiting output.
     #[test]
     fn replies_are_sent_in_order_and_counted() {
         let mut connection = Connection::<Bare>::for_test();

@@ -15,7 +15,7 @@ use crate::server::Server;
 use crate::tasks::{Handle, on_all_workers, on_worker};
 
 /// A client with fewer buffered bytes than this is measured for `maxmemory-clients` only during
-/// periodic maintenance.
+/// periodic maintenance. Larger ones are checked as they grow.
 const LARGE_BYTES: usize = 1 << 16;
 
 /// Starts evicting clients if the node is over `maxmemory-clients`. Other workers may finish the

@@ -2,7 +2,8 @@
 
 use std::ops::Deref;
 
-/// The minimum number of bytes reserved at once for a long argument whose length was announced.
+/// The smallest step by which an input buffer's capacity grows for a long argument, unless the
+/// announced length needs less.
 const RESERVE_BYTES_MAX: usize = 1 << 16;
 
 #[derive(Default)]
@@ -69,8 +70,8 @@ mod tests {
     use super::*;
     use ringfort_core::resp::{Batch, Limits, Parser};
 
-    /// Regression: a long argument must not allocate twice its size, which would count against
-    /// `maxmemory-clients`.
+    /// Regression: a long argument that arrives in pieces must not grow the input buffer to twice
+    /// its size, which would count against `maxmemory-clients`.
     #[test]
     fn long_argument_allocates_only_its_size() {
         let (mut input, mut parser) = (InputBuffer::default(), Parser::default());

@@ -23,8 +23,8 @@ pub struct Maintenance {
     trim_due_us: u64,
     meter: Meter,
     pub(crate) heaps: HeapMaintenance,
-    /// The thread's CPU time when [`ServerStats::busy_us`](crate::ServerStats::busy_us) was last
-    /// updated. `spin_us` is its spin time then.
+    /// The thread's total CPU time when [`ServerStats::busy_us`](crate::ServerStats::busy_us) was
+    /// last updated, to compute the next increment. `spin_us` is its total spin time then.
     cpu_us: u64,
     spin_us: u64,
 }

@@ -35,7 +35,8 @@ pub struct Target {
     /// The password to authenticate with at the other server. `None` if it needs none.
     pub password: Option<Vec<u8>>,
     pub database: u64,
-    /// Selects a separate connection for commands that are forwarded for clients.
+    /// Whether the commands are forwarded on behalf of clients. Those get a separate connection
+    /// from this process's own commands to the same server.
     pub is_for_clients: bool,
     pub protocol: Protocol,
 }
@@ -248,7 +249,8 @@ async fn connect_target<R: Role>(worker: Handle<R>, target: Target, timeout_ms: 
 }
 
 impl<R: Role> Server<R> {
-    /// Sends or queues a command for `target`. Returns true if the caller must start connecting.
+    /// Sends or queues the encoded command `bytes` for `target`. Its reply completes the one-shot
+    /// wait `number`. Returns true if the caller must start connecting.
     fn send_to_peer(
         &mut self,
         target: &Target,

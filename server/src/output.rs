@@ -27,8 +27,8 @@ pub(crate) struct Output {
     /// The deadlines (monotonic microseconds) and indexes of the connections whose output is
     /// delayed, ordered by deadline.
     held: VecDeque<(u64, u32)>,
-    /// Connections over their soft output limit. Its time may run out while they are otherwise
-    /// idle.
+    /// The indexes of the connections over their soft output limit. They are rechecked
+    /// periodically, because the limit's time may run out while they are otherwise idle.
     over_soft_limit: Vec<u32>,
     /// The IDs of clients whose reply was truncated at the output limit; see
     /// [`close_on_output_limit`].

@@ -97,7 +97,8 @@ pub trait Role: Sized + 'static {
         connection.session.transaction = None;
     }
 
-    /// Called when a command from the primary has failed on this node.
+    /// Called when a command from the primary has failed on this node, with its table entry and the
+    /// error text.
     fn failed_for_primary(&mut self, _spec: &Spec, _text: &[u8]) {}
 
     /// Returns the `mode` and `role` fields of the reply to HELLO.
@@ -128,14 +129,15 @@ pub trait Role: Sized + 'static {
     /// would otherwise keep the size of the largest command or burst.
     fn trim_buffers(&mut self) {}
 
-    /// Called before this worker sends replies or a message to another worker.
+    /// Called before this worker sends replies to clients or a message to another worker, so that
+    /// the role can first log its pending writes.
     #[inline]
     fn before_leaving(&mut self) {}
 
     /// Called before the iteration's output is sent.
     fn before_flush(&mut self) {}
 
-    /// Lets the role reorder the connections that are about to be flushed.
+    /// Lets the role reorder the indexes of the connections whose output is about to be sent.
     fn order_output(&self, _dirty: &mut [u32]) {}
 
     /// Lets the role delay output that may acknowledge a write. Returns the output to send now, or
@@ -215,7 +217,8 @@ pub trait Role: Sized + 'static {
 
     // --- Replicas and links ----------------------------------------------------------------------
 
-    /// Called whenever bytes arrive on a link, even if they are not processed yet.
+    /// Called with the number of bytes whenever some arrive on a link, even if they are not
+    /// processed yet.
     fn on_link_input(&mut self, _connection: &mut Connection<Self>, _bytes: usize) {}
 
     /// Processes bytes received on a link. Returns how many bytes at the end of the data are
@@ -317,7 +320,8 @@ pub trait Role: Sized + 'static {
         crate::connections::close(self, index);
     }
 
-    /// Records a command that has just run in the statistics and, if it was slow, in the slow log.
+    /// Records a command that has just run for the client with ID `client` in the statistics and,
+    /// if it was slow, in the slow log.
     #[inline]
     fn count_command(&mut self, command: &Command, client: u64, failed: bool) {
         let ns = self.server_mut().count(command.spec, failed);

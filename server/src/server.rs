@@ -59,8 +59,8 @@ pub struct ServerStats {
     pub iterations: u64,
     /// The number of times the worker went to sleep.
     pub sleeps: u64,
-    /// The number of times the worker busy-polled for work before sleeping. The next fields count
-    /// the spins that found work, and their total time.
+    /// The number of times the worker busy-polled for work before sleeping. `spins_fruitful` counts
+    /// the spins that found work, and `spin_us` is the total time of all spins.
     pub spins: u64,
     pub spins_fruitful: u64,
     pub spin_us: u64,
@@ -106,7 +106,8 @@ pub struct Server<R: Role> {
     pub latency: LatencyMonitor,
     pub stats: ServerStats,
     pub maintenance: Maintenance,
-    /// When the last timed command ended.
+    /// When the last timed command ended, which is also the start time from which the next one is
+    /// measured.
     pub timed_until: Ticks,
     pub(crate) activity: Activity,
     /// The worker that gets the next connection if several have equally few.
@@ -257,8 +258,9 @@ impl<R: Role> Server<R> {
             .store(ringfort_heap::thread_bytes() as i64, Relaxed);
     }
 
-    /// Sleeps in the ring; see [`Role::sleep`]. `is_woken` is checked after the worker has
-    /// announced that it will sleep, so that no wake-up is lost.
+    /// Sleeps until an event arrives or until `until_us` on the monotonic clock; see
+    /// [`Role::sleep`]. Does not sleep if `is_woken` returns true. That is checked after the worker
+    /// has announced that it will sleep, so that no wake-up is lost.
     pub fn sleep(
         &mut self,
         until_us: u64,

@@ -68,8 +68,9 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The limit on one worker's receive buffers, and also on its spare output buffers. Both count
-    /// against `maxmemory`, so a burst of traffic must not let them displace many keys.
+    /// Returns the limit on one worker's receive buffers, and also on its spare output buffers, or
+    /// `None` without `maxmemory`. Both count against `maxmemory`, so a burst of traffic must not
+    /// let them displace many keys.
     pub fn buffer_limit_bytes(&self, workers: usize) -> Option<usize> {
         /// The lowest limit on a worker's network buffers. Below this, large values would cost too
         /// many system calls.

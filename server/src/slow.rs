@@ -30,7 +30,8 @@ pub struct SlowEntry {
 #[derive(Debug, Default)]
 pub struct SlowLog {
     pub entries: VecDeque<SlowEntry>,
-    /// The worker whose batch of commands is being run.
+    /// The worker that has the connection of the client whose commands are running. It is asked for
+    /// the client's address for a slow log entry; with `None`, all workers are asked.
     pub serving: Option<usize>,
     /// The entry ID and client ID of each slow log entry that still lacks its client's address,
     /// because a connection is out of the connection table while its commands run.
@@ -118,8 +119,8 @@ fn trimmed<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
     trimmed
 }
 
-/// Records a slow command in the slow log and the latency monitor, in each if it reaches that
-/// threshold.
+/// Records a command that took `ns` nanoseconds, from the client with ID `client`, in the slow log
+/// and the latency monitor, in each if it reaches that threshold.
 #[cold]
 pub fn note<R: Role>(role: &mut R, command: &Command, client: u64, ns: u64) {
     let spec = command.spec;

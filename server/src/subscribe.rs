@@ -25,7 +25,8 @@ impl<R: Role> Connection<R> {
 }
 
 /// Registers subscription changes on this worker. Returns the encoded confirmations and the names
-/// whose subscription actually changed. For `homes`, see [`Subscribers::join`].
+/// whose subscription actually changed. `homes` returns the workers that route the messages for a
+/// name; see [`Subscribers::join`].
 pub fn register<R: Role>(
     subscribers: &mut Subscribers,
     connection: &mut Connection<R>,

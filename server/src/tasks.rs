@@ -212,7 +212,8 @@ impl Steps {
         Steps { since: Some(Ticks::now()) }
     }
 
-    /// Creates steps that never yield, for work that must not be interleaved with commands.
+    /// Creates a [`Steps`] that never yields to the event loop, for work that must not be
+    /// interleaved with commands.
     pub fn at_once() -> Steps {
         Steps { since: None }
     }
@@ -261,7 +262,7 @@ pub async fn sleep_ms<R: Role>(worker: &Handle<R>, ms: u64) {
 #[derive(Debug, Default)]
 pub struct AsyncMutex(AtomicBool);
 
-/// The guard of a [`AsyncMutex`], which releases it on drop.
+/// The guard of an [`AsyncMutex`], which releases it on drop.
 pub struct AsyncMutexGuard<S> {
     owner: Arc<S>,
     turn: fn(&S) -> &AsyncMutex,

@@ -94,8 +94,9 @@ impl Client {
         }
     }
 
-    /// Rejects a write if the node is a read-only replica. Call this after locking: the node may
-    /// have become a replica while the command waited, and the write would not be logged.
+    /// Fails if the command `writes` and the node is a read-only replica. Call this after locking:
+    /// the node may have become a replica while the command waited, and the write would not be
+    /// logged.
     pub fn check_role(&self, writes: bool) -> Result<(), Error> {
         self.worker.borrow().check_role(self.caller, writes)
     }

@@ -217,8 +217,8 @@ impl Worker {
         next
     }
 
-    /// Starts a background task that deletes the keys of `slots`, so that later instructions from
-    /// the cluster's control thread need not wait for it.
+    /// Starts `remove`, which deletes the keys of `slots`, as a background task, so that later
+    /// instructions from the cluster's control thread need not wait for it.
     fn start_removal<F>(&mut self, slots: &SlotSet, remove: impl FnOnce(WorkerHandle) -> F)
     where
         F: Future<Output = ()> + 'static,
@@ -393,8 +393,8 @@ pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
     slot.ok_or(Error::new("ERR Invalid or out of range slot"))
 }
 
-/// Deletes the keys of slots that another node owns. Stops if this node becomes a replica, because
-/// its primary then decides what is deleted.
+/// Starts deleting, in the background, this node's keys in `slots`, which another node now owns.
+/// Stops if this node becomes a replica, because its primary then decides what is deleted.
 fn remove_lost(worker: &WorkerHandle, slots: SlotSet) {
     let removed = slots.clone();
     worker.borrow_mut().start_removal(&removed, |worker| async move {
@@ -418,9 +418,9 @@ pub async fn drop_keys(worker: &WorkerHandle, slots: &SlotSet) {
     drop_keys_while(worker, slots, |_| true).await;
 }
 
-/// Returns whether a pause stops the deletion of other nodes' keys. Only a failover pause does,
-/// because the DELs would go past the offset promised to the replica. Some other pauses end only
-/// with a map that itself waits for the deletion.
+/// Returns whether `pause` stops the deletion of this node's leftover keys in slots that other
+/// nodes own. Only a failover pause does, because the DELs would go past the offset promised to the
+/// replica. Some other pauses end only with a map that itself waits for the deletion.
 pub fn stops_key_removal(pause: &Pause) -> bool {
     pause.is_by(PauseBy::Failover)
 }

@@ -16,8 +16,9 @@ pub struct CronState {
     /// The node may be over `maxmemory`: a command has allocated, the limit has changed, or this
     /// worker's last eviction slice was not enough.
     pub eviction_is_due: bool,
-    /// The lowest excess over `maxmemory` at which this worker's eviction has run out of time,
-    /// since the node was last under its limit.
+    /// The smallest number of bytes by which the node was still over `maxmemory` when an eviction
+    /// time slice of this worker ended. `None` again once the node is under its limit. Writes evict
+    /// for longer while the excess is above this.
     pub unevicted_bytes: Option<u64>,
 }
 

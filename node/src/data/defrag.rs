@@ -54,8 +54,8 @@ impl DefragSchedule {
         self.running.map_or(0, |running| now_ms.saturating_sub(running.since_ms))
     }
 
-    /// Requests a defragmentation pass that uses `cpu_percent` of the worker's time. Returns
-    /// whether a new pass starts now.
+    /// Requests a defragmentation pass that uses `cpu_percent` of the worker's time, given the
+    /// `wasted_bytes` now lost to fragmentation. Returns whether a new pass starts now.
     ///
     /// Some fragmentation cannot be removed. While passes do not change the waste, the pause
     /// between them doubles, so an idle node stays idle.

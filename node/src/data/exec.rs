@@ -116,7 +116,9 @@ fn watched_stripes(connection: &Connection) -> NumberSet {
     connection.session.watched.keys().map(|key| slot_of(key).stripe()).collect()
 }
 
-/// Runs a transaction synchronously. Its stripes must be locked.
+/// Runs the commands of a transaction synchronously, or replies with null if a watched key has
+/// changed. `watched` holds the stripes of the watched keys. They and the commands' stripes must be
+/// locked.
 fn run(
     worker: &mut Worker,
     index: u32,
@@ -188,6 +190,7 @@ impl ReplyLimit {
 }
 
 /// Starts a task for a transaction whose commands may take long or involve other workers.
+/// `out_of_memory` tells its scripts that the node is over `maxmemory`.
 fn start(
     worker: &mut Worker,
     index: u32,
@@ -360,8 +363,8 @@ fn enforce_permissions(client: &Client, command: &Command) -> Result<(), Error> 
     server.enforce(Sender::Client(client.id), user, command, client.database, Context::Exec)
 }
 
-/// Applies the session's current tracking state to the rest of the transaction. CLIENT CACHING
-/// expires with the transaction.
+/// Copies the connection's current CLIENT TRACKING and CLIENT CACHING state to `client`, for the
+/// rest of its transaction. CLIENT CACHING expires with the transaction.
 fn renew_tracking(client: &mut Client) {
     let of_session = client.with_connection(|_, connection| {
         let caller = connection.session.caller;
@@ -438,8 +441,8 @@ pub fn run_session_command(client: &Client, which: SessionCommand, command: &Com
 }
 
 impl Worker {
-    /// Runs a transaction whose stripes are locked. Its writes are logged atomically, and its
-    /// keyspace events are published afterwards.
+    /// Calls `run`, which executes a transaction whose stripes are locked. Its writes are logged
+    /// atomically, and its keyspace events are published afterwards.
     fn run_whole(&mut self, run: impl FnOnce(&mut Worker)) {
         self.publish_propagated();
         // Otherwise a message to another worker would log the first half of the transaction.

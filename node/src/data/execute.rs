@@ -32,7 +32,8 @@ impl Context {
         self
     }
 
-    /// Returns the keys of `keyspace` as seen by a command in this context.
+    /// Returns a view of `keyspace` for a command with this context's database, time and client.
+    /// `first` is the command's first key, if already hashed.
     #[inline]
     pub fn keys<'a>(&self, keyspace: &'a mut Keyspace, first: Option<Key<'a>>) -> Keys<'a> {
         Keys { keyspace, database: self.database, now: self.now, caller: self.caller, first }

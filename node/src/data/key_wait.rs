@@ -53,8 +53,8 @@ struct Blocked {
     /// [`Blocked::claim`].
     locked: AtomicBool,
     home: usize,
-    /// The ID of the one-shot wait on the blocked client's own worker. The worker that serves the
-    /// client completes it with the reply.
+    /// The ID of the one-shot wait on which the blocked client's task awaits its reply. The worker
+    /// that serves the client completes it.
     served_call: u64,
     command: OwnedCommand,
     handler: KeysHandler,

@@ -39,8 +39,8 @@ struct WaitingTask {
     is_refusable: bool,
 }
 
-/// Tells a waiting task that a long-running script holds the locks it needs; see
-/// [`Worker::refuse_waiting`].
+/// The error, such as BUSY, sent to a waiting task because a long-running script holds the locks it
+/// needs; see [`Worker::refuse_waiting`].
 struct LockRefused(Error);
 
 impl StripeWaits {
@@ -243,8 +243,9 @@ async fn lock_or_refuse(
     }
 }
 
-/// Locks `stripes` and runs a write that has not just passed admission. Waits while `is_held`
-/// reports that writes are paused, so that no write follows the start of a pause.
+/// Locks `stripes`, runs the write `work` and unlocks them, for writes that no pause check
+/// precedes, such as background deletions. Waits while `is_held` reports that writes are paused, so
+/// that no write follows the start of a pause.
 pub async fn write_with<T>(
     worker: &WorkerHandle,
     stripes: NumberSet,
@@ -261,8 +262,9 @@ pub async fn write_with<T>(
     }
 }
 
-/// Runs `job` on worker `to`, on imported data that is not in any stripe yet. Waits while all
-/// stripes are locked or `is_held` reports a pause; see [`write_with`].
+/// Runs `job` on worker `to`, to change the separately stored keys of an incoming slot migration.
+/// First waits while a task has locked all stripes or `is_held` reports a pause; see
+/// [`write_with`].
 pub async fn write_importing_slots<T: Send + 'static>(
     worker: &WorkerHandle,
     to: usize,

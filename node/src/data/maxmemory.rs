@@ -18,8 +18,8 @@ const EVICTIONS_PER_STEP: usize = 64;
 /// `maxmemory` from growing. They take some tens of milliseconds.
 const CATCH_UP_STEPS_MAX: usize = 1024;
 
-/// The excess over `maxmemory` per worker that causes no eviction when nothing has been written.
-/// Commands such as INFO need this memory only while they run.
+/// The bytes per worker by which the node may exceed `maxmemory` without evicting, as long as
+/// nothing has been written. Commands such as INFO need this memory only while they run.
 const TRANSIENT_BYTES: u64 = 32 << 10;
 
 impl Worker {

@@ -5,7 +5,8 @@ use ringfort_server::tasks::tasks_on_all_workers;
 use super::worker::{Worker, WorkerHandle};
 use crate::cgroup;
 
-/// Resident memory may reach `maxmemory` plus a tenth plus this much.
+/// The fixed part of the margin that a container or machine must have above `maxmemory`: resident
+/// memory may reach 1.1 times `maxmemory` plus this much.
 const RSS_OVERHEAD_BYTES: u64 = 16 << 20;
 
 /// The memory that `maxmemory` must leave for a few connections and for the tables of the first

@@ -62,8 +62,9 @@ struct Sample {
 pub struct MemoryUse {
     /// The memory of the worker's Lua states.
     pub scripts_bytes: usize,
-    /// The node's memory outside the dataset, as of when it included no removed values that were
-    /// yet to be sent or freed. `None` before the first sample.
+    /// The baseline of the node's memory outside the dataset, sampled while no removed values were
+    /// waiting to be sent or freed. While some are, only this much counts against `maxmemory`.
+    /// `None` before the first sample.
     normal_overhead_bytes: Cell<Option<i64>>,
     /// For `maxmemory` accounting, a snapshot or slot migration counts as running until this time
     /// on the monotonic clock.

@@ -49,9 +49,10 @@ impl Worker {
         }
     }
 
-    /// Prepares a pipeline and prefetches its tables, buckets and entries. Each pointer level is
-    /// requested a few commands after the previous one, so that it has arrived by then and cache
-    /// misses overlap with other work.
+    /// Looks up the commands of a pipeline, whose bytes are in `rest`, appends the results to
+    /// `prepared`, and calls `each` for each. Also prefetches their keys' tables, buckets and
+    /// entries. Each pointer level is requested a few commands after the previous one, so that it
+    /// has arrived by then and cache misses overlap with other work.
     fn prepare_pipeline(
         &self,
         database: usize,
@@ -77,8 +78,8 @@ impl Worker {
         }
     }
 
-    /// Prepares a pipeline and also prefetches the tracking table entries for writes, and for reads
-    /// that the client may cache.
+    /// Like [`Worker::prepare_pipeline`], and also prefetches the client tracking table's entries
+    /// for writes, and for reads that the client may cache.
     #[inline(never)]
     fn prepare_tracked(
         &self,

@@ -265,7 +265,8 @@ async fn wait_for_replicas(worker: &WorkerHandle) {
     log_replica_lag(&shared, end);
 }
 
-/// Logs how far each replica lags behind `end` after the wait for replicas.
+/// Logs how far each replica lags behind the replication offset `end`, after a shutdown's wait for
+/// replicas.
 fn log_replica_lag(shared: &Shared, end: u64) {
     if lock(&shared.shutdown).stage == ShutdownStage::Aborted {
         return;

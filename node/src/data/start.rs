@@ -217,7 +217,8 @@ fn fail(text: std::fmt::Arguments) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Opens the listening sockets of each worker, if workers have their own ports.
+/// Opens the listening sockets of each worker's own port (`cluster-shard-ports`), and returns them
+/// by worker. The result is empty if workers have no ports of their own.
 fn open_shard_ports(config: &Config, workers: usize) -> Result<Vec<Vec<OwnedFd>>, CannotListen> {
     let ports = cluster::shard_ports(config, config.network.port, workers);
     let ports = ports.filter(|_| config.cluster.cluster_enabled);

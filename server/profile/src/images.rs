@@ -29,7 +29,8 @@ struct Image {
     /// The contents of the executable or shared library. Empty if the file cannot be read, for
     /// example because it was replaced.
     file: Bytes,
-    /// Maps each function's start address to its length and symbol table index.
+    /// Maps each function's start address in memory to the length of its code and its symbol table
+    /// index.
     functions: BTreeMap<u64, (u32, u32)>,
 }
 

@@ -13,7 +13,7 @@ use crate::server::Server;
 #[derive(Clone, Copy, Debug)]
 pub enum UserField {
     CommonName,
-    /// The first URI in the certificate that is the name of an enabled user.
+    /// The user name is the first URI in the client's certificate that names an enabled user.
     Uri,
 }
 

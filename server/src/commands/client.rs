@@ -152,8 +152,8 @@ impl<R: Role> Server<R> {
         let parsed_bytes = connection.parser.parsed_bytes(&connection.input);
         let input_free = connection.input.capacity() - connection.input.len();
         let output_bytes = connection.output_memory_bytes();
-        /// The size of Redis's static reply buffer. Output beyond it is reported as the reply list,
-        /// which operators use to find slow clients.
+        /// The size of Redis's static reply buffer. CLIENT LIST reports output beyond it as the
+        /// reply list (`oll`, `omem`), which operators use to find slow clients.
         const REPLY_BUFFER_BYTES: usize = 16 << 10;
         let buffer_bytes = connection.output.capacity().min(REPLY_BUFFER_BYTES);
         let is_beyond = connection.output.len() > REPLY_BUFFER_BYTES;

@@ -72,7 +72,8 @@ pub(crate) struct Requests {
 }
 
 /// Handles an HTTP request in the input of a connection that has run no command. Returns the number
-/// of bytes consumed, or `None` if the input is not HTTP.
+/// of bytes consumed, which is 0 while the headers are incomplete, or `None` if the input is not
+/// HTTP.
 #[cold]
 pub(crate) fn take_request<R: Role>(
     role: &mut R,
@@ -124,7 +125,7 @@ fn admit<R: Role>(
     Ok(resource)
 }
 
-/// Prometheus shows only the status of a failed scrape, so the reason for a 403 goes to the log.
+/// Logs the reason for a 403 response, because Prometheus shows only the status of a failed scrape.
 /// Each combination of host and reason is a warning once a minute, and verbose otherwise.
 fn log_if_forbidden<R: Role>(
     server: &Server<R>,
@@ -190,8 +191,8 @@ async fn profile<R: Role>(client: &Client<R>, seconds: u64) -> Result<Vec<String
     stacks.map_err(|why| Refusal::new(Status::Unavailable, format!("Profiling failed: {why}.")))
 }
 
-/// Queues a response, yielding between chunks. It does not wait for a slow reader, whose output is
-/// buffered and limited like any client's.
+/// Queues a 200 response whose body is the concatenation of `parts`, yielding between chunks. It
+/// does not wait for a slow reader, whose output is buffered and limited like any client's.
 async fn send<R: Role>(client: &Client<R>, method: Method, media: MediaType, parts: Vec<String>) {
     let head = head(Status::Ok, media, parts.iter().map(String::len).sum());
     let body = if method == Method::Head { Vec::new() } else { parts };

@@ -17,8 +17,9 @@ pub(crate) struct Invalidations {
     /// The offset in the pending output after the last invalidate-all message that replaced
     /// individual invalidations for a slow tracking client. `None` if there is none.
     collapsed_at: Option<usize>,
-    /// The size of the pending output if it contains invalidations. `sending` is the same for the
-    /// output in flight.
+    /// The capacity of the pending output buffer if it contains client tracking invalidations, and
+    /// otherwise 0. It is excluded from `maxmemory`. `sending` is the same for the output in
+    /// flight.
     waiting: InFlightBytes,
     sending: InFlightBytes,
 }
@@ -111,6 +112,7 @@ impl<R: Role> Connection<R> {
 
 impl Invalidations {
     /// Records that the pending output is now being sent, in a buffer of capacity `buffer_bytes`.
+    /// If it contains invalidations, that memory stays excluded from `maxmemory`.
     pub fn note_send(&mut self, buffer_bytes: usize) {
         self.collapsed_at = None;
         if std::mem::take(&mut self.waiting).bytes() > 0 {

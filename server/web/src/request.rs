@@ -39,7 +39,7 @@ pub enum Method {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Request {
     target: String,
-    /// The `Host` header. It is `None` only for HTTP/1.0, which no browser uses.
+    /// The `Host` header. It can be missing (`None`) only in HTTP/1.0, which no browser uses.
     pub(crate) host: Option<String>,
     pub(crate) origin: Option<String>,
     pub(crate) referer: Option<String>,

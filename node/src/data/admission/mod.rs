@@ -127,8 +127,8 @@ impl Worker {
         self.make_room()
     }
 
-    /// Replies with an error if the node's state forbids the command. Returns `None` if the command
-    /// may proceed.
+    /// Replies with an error if the node's state forbids the command, or closes a replica's
+    /// connection if replicas may not send it. Returns `None` if the command may proceed.
     #[cold]
     pub fn refuse_restricted(
         &mut self,

@@ -104,8 +104,8 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 
 /// RANDOMKEY: picks a worker, weighted by its number of keys, then one of its keys.
 async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
-    /// The maximum number of attempts by RANDOMKEY to pick a key that is not in another node's
-    /// slot.
+    /// The maximum number of attempts by RANDOMKEY to pick a key that is not in another cluster
+    /// node's slot. After that it replies with null.
     const DRAWS: usize = 100;
     let locked = client.enter(all_stripes()).await?;
     let is_gone = |key: &[u8]| client.worker.borrow().is_gone(key);
@@ -178,8 +178,9 @@ pub(super) fn is_async_flush(args: &Args) -> Result<Option<bool>, Error> {
     }
 }
 
-/// FLUSHDB and FLUSHALL. The tables are detached immediately and freed incrementally, so that other
-/// clients do not wait. With SYNC, the reply is sent once they are freed.
+/// FLUSHDB of `database`, or FLUSHALL if it is `None`. The tables are detached immediately and
+/// freed incrementally, so that other clients do not wait. With SYNC, the reply is sent once they
+/// are freed.
 async fn flush(
     client: &Client,
     args: &OwnedArgs,

@@ -29,7 +29,8 @@ use crate::data::worker::Worker;
 /// copies.
 const KEYS_TOGETHER: usize = 256;
 
-/// The longest timeout of a MIGRATE inside a transaction or script, which locks all stripes.
+/// The upper limit on MIGRATE's timeout argument inside a transaction or script, because these keep
+/// all stripes locked meanwhile.
 const TRANSACTION_TIMEOUT_MS_MAX: u64 = 1_000;
 
 struct MigrateRequest {
@@ -171,7 +172,7 @@ async fn migrate(
     refused.map_or(Ok(found), |text| Err(target_error(&String::from_utf8_lossy(&text))))
 }
 
-/// The arguments of a RESTORE.
+/// A key serialized by MIGRATE, as the arguments of the RESTORE that is sent to the target.
 struct KeyDump<'a> {
     key: &'a [u8],
     /// The remaining time to live, or 0 if the key does not expire.
@@ -208,8 +209,9 @@ impl<'a> KeyDump<'a> {
     }
 }
 
-/// Leaves short gaps in a stream of MIGRATEs. Locks have no queue, so MIGRATEs that keep
-/// overlapping would starve every command that needs all stripes, such as a proxy's lease script.
+/// A gate that delays new MIGRATE commands to leave short gaps in which none runs. Locks have no
+/// queue, so MIGRATEs that keep overlapping would starve every command that needs all stripes, such
+/// as a proxy's lease script.
 #[derive(Default)]
 pub struct MigrateGate(Mutex<GateState>);
 

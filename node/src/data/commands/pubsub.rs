@@ -82,7 +82,8 @@ async fn change(
     Vec::new()
 }
 
-/// Unsubscribes clients from shard channels whose slots this node no longer serves.
+/// Unsubscribes this worker's clients from the shard channels for whose name `is_gone` returns
+/// true, because this node no longer serves their slots.
 pub fn leave_channels(worker: &mut Worker, is_gone: impl Fn(&[u8]) -> bool) {
     const KIND: SubscriptionKind = SubscriptionKind::ShardChannel;
     let listening =

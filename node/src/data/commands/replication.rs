@@ -153,7 +153,8 @@ fn timeout_ms(text: &[u8], now_ms: i64) -> Result<u64, Error> {
 }
 
 /// Waits until this connection's writes are sufficiently acknowledged, or for `timeout_ms` (0: no
-/// timeout). `look` takes a log offset and returns the current result and whether it is sufficient.
+/// timeout), and returns the last result of `look`. `look` takes the log offset to reach, and
+/// returns the current result and whether it is sufficient.
 async fn acknowledged<T>(
     client: &Client,
     timeout_ms: u64,

@@ -60,8 +60,8 @@ fn check_flush_mode(args: &Args, text: &str) -> Result<(), Error> {
     if is_mode { Ok(()) } else { Err(Error::text(format!("ERR {text}"))) }
 }
 
-/// SCRIPT KILL and FUNCTION KILL. Several workers may each be running a long script; all killable
-/// ones are killed.
+/// SCRIPT KILL or, if `functions` is set, FUNCTION KILL. Several workers may each be running a long
+/// script; all killable ones are killed.
 fn kill(client: &Client, functions: bool) -> Result<Vec<u8>, Error> {
     let shared = Arc::clone(&client.worker.borrow().shared);
     let running = lock(&shared.running);
@@ -151,7 +151,8 @@ fn libraries_of_dump(dump: &[u8], is_new: bool) -> Result<Vec<Library>, Error> {
     read_libraries(payload, is_new).map_err(failure)
 }
 
-/// Checks the code in a stored FUNCTION LOAD or FUNCTION RESTORE.
+/// Checks that the library code in a FUNCTION LOAD or FUNCTION RESTORE read from an AOF would load,
+/// without installing it. Other subcommands pass.
 pub(super) fn check_stored_libraries(args: &Args) -> Result<(), Error> {
     if args.is(1, "load") {
         check_library(args.at(args.len() - 1), false).map_err(failure)?;

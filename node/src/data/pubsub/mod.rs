@@ -90,7 +90,8 @@ pub fn published_kind(which: NodeCommand) -> SubscriptionKind {
 }
 
 impl Worker {
-    /// Runs PUBLISH without a task. Returns `None` if another worker routes the channel's messages.
+    /// Runs PUBLISH or SPUBLISH (`which`) without a task. Returns `None`, without running it, if
+    /// another worker routes the channel's messages.
     pub fn publish_here(
         &mut self,
         index: u32,

@@ -14,7 +14,8 @@ use crate::cgroup;
 use crate::data::memory_use::AccountedMemory;
 use crate::data::worker::Worker;
 
-/// Resident memory that is not allocated: code, stacks and the allocators' free pages.
+/// The part of a container's memory limit that is set aside for resident memory outside
+/// allocations: code, stacks and the allocators' free pages.
 const RESERVE_BYTES: u64 = 16 << 20;
 
 /// The minimum memory allowed for snapshot and replica buffers, so that a transfer can complete in
@@ -29,8 +30,9 @@ fn room_bytes(container_bytes: u64, counted_bytes: u64) -> u64 {
 }
 
 impl Worker {
-    /// The bytes of the snapshot that count against the output limit of a replica that lacks
-    /// `log_bytes` of the log.
+    /// Returns how many bytes of old values, buffered for a full sync's snapshot, count against the
+    /// output limit of a replica that is `log_bytes` behind in the log. The result is at most
+    /// `log_bytes`, and 0 without `maxmemory`.
     ///
     /// A deleted value that waits to be sent takes no additional memory until new values take its
     /// place, and those pass through the log. So a mass deletion does not end a sync.

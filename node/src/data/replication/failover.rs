@@ -77,6 +77,7 @@ async fn watch(worker: WorkerHandle, replication: Arc<Replication>) {
 }
 
 /// Handles the target replica's answer to this primary's request to take over during a FAILOVER.
+/// `granted` means that it has accepted.
 pub fn answered(worker: &mut Worker, granted: bool) {
     let replication = Arc::clone(&worker.shared.replication);
     {

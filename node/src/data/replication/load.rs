@@ -77,8 +77,8 @@ pub struct LoadTarget {
 struct LoadBatch {
     bytes: Vec<u8>,
     entries: Vec<BatchEntry>,
-    /// The size of the values in a batch of loaded keys that are allocated outside its buffer,
-    /// `bytes`.
+    /// The total size of the large strings and collections in a batch of loaded keys. They have
+    /// their own allocations, outside the batch's buffer.
     owned_bytes: usize,
 }
 
@@ -598,9 +598,10 @@ pub async fn open(worker: &WorkerHandle, path: &Path) -> Result<Arc<File>, Strin
     opened.map(Arc::new).map_err(|error| error.to_string())
 }
 
-/// Loads an RDB file into the workers' load targets, or only verifies it. Returns its replication
-/// position and the offset of its end, after which an AOF may have commands. An error includes the
-/// offset in the file.
+/// Reads an RDB file into new databases that are not served yet or, with `verifies_only`, only
+/// verifies it. `drops_expired` skips expired keys, unless the file has a replication offset.
+/// Returns its replication position and the offset of its end, after which an AOF may have
+/// commands. An error includes the offset in the file.
 pub async fn read_file(
     worker: &WorkerHandle,
     file: &Arc<File>,

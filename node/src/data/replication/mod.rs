@@ -200,7 +200,7 @@ pub struct Loading {
     pub started_s: AtomicI64,
     pub total_bytes: AtomicU64,
     pub loaded_bytes: AtomicU64,
-    /// The number of keys read by the last load.
+    /// The number of keys read by the last load, excluding those that `keys_expired` counts.
     pub keys_loaded: AtomicU64,
     pub keys_expired: AtomicU64,
     /// The number of keys that a load skipped because their collections were empty.

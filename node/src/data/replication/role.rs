@@ -31,7 +31,8 @@ impl Replication {
             && (restrictions & !restriction::OF_WRITES != 0 || spec.flags.contains(Flags::WRITE))
     }
 
-    /// Whether this replica's data differs from the data that its log describes.
+    /// Whether this replica has accepted client writes or evicted keys, so that its data differs
+    /// from what its replication log describes.
     pub fn has_diverged(&self) -> bool {
         self.has_local_writes.load(Relaxed) || self.has_evicted.load(Relaxed)
     }
@@ -69,7 +70,8 @@ impl Replication {
         log::set_role(if is_replica { log::Role::Replica } else { log::Role::Primary });
     }
 
-    /// Updates the `STALE` restriction after the link has come up or gone down.
+    /// Updates whether this node refuses to serve stale data (`replica-serve-stale-data no`).
+    /// `is_up` is the new state of the link to its primary.
     pub fn update_stale(&self, is_up: bool) {
         let serves = self.serves_stale.load(Relaxed);
         self.restrict(restriction::STALE, self.is_replica() && !is_up && !serves);

@@ -657,7 +657,9 @@ impl Worker {
     }
 }
 
-/// Streams a snapshot file of `left` bytes to a replica, at the rate at which the replica reads it.
+/// Streams a snapshot file of `left` bytes to the replica on connection `index`, at the rate at
+/// which it reads. Stops without an error if that connection, identified by `generation`, has
+/// closed.
 async fn feed_file(
     worker: &WorkerHandle,
     index: u32,

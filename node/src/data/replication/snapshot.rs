@@ -93,7 +93,8 @@ pub struct SnapshotReport {
     /// How long the last snapshot point blocked commands, in microseconds.
     pub cut_us: u64,
     pub cuts: u64,
-    /// The change counter at the snapshot point of the last successful save.
+    /// The node's total number of dataset changes at the snapshot point of the last successful
+    /// save. It is the baseline for `rdb_changes_since_last_save`.
     pub dirty_saved: u64,
     pub last_try_s: i64,
     pub keys_done: u64,
@@ -459,8 +460,8 @@ impl SnapshotPoint {
     }
 }
 
-/// Streams a snapshot to the replicas and the file in `sinks`. Returns when every worker has
-/// delivered its part.
+/// Streams the snapshot that began at `cut` to the replicas and the file in `sinks`. `mark` is the
+/// end mark that follows the RDB for replicas. Returns when every worker has delivered its part.
 async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>, mark: [u8; 40]) {
     let answer = {
         let mut worker = worker.borrow_mut();
@@ -554,8 +555,8 @@ impl Worker {
         self.replication.snapshot.gather = Some(gather);
     }
 
-    /// Records that `bytes` of the snapshot were sent to a replica. `usize::MAX` means that it has
-    /// disconnected.
+    /// Records that `bytes` more of the snapshot were sent to the replica whose connection is
+    /// `index` and `generation` on `worker`. `usize::MAX` means that it has disconnected.
     pub fn payload_sent(&mut self, worker: usize, index: u32, generation: u32, bytes: usize) {
         self.sink_sent(bytes, |kind| {
             matches!(kind, SinkKind::Replica(waiting)
@@ -613,7 +614,8 @@ impl Worker {
     }
 }
 
-/// Performs one full sync: takes a snapshot and sends it to all `waiters`.
+/// Performs one full sync: takes a snapshot and sends it to all `waiters`. With `diskless` it is
+/// streamed to the replicas that support this; all others are served from a temporary file.
 async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool) {
     let (streamed, filed): (Vec<_>, Vec<_>) =
         waiters.into_iter().partition(|waiting| diskless && waiting.eof);

@@ -32,8 +32,9 @@ pub struct Scripts {
     pub may_debug: bool,
 }
 
-/// The maximum total source size of compiled scripts. Compiled code takes up to about ten times as
-/// much, out of the memory that running scripts also need.
+/// The maximum total source size of the scripts that one worker keeps compiled. Beyond it, all are
+/// dropped and recompiled on demand. Compiled code takes up to about ten times as much, out of the
+/// memory that running scripts also need.
 const TEXT_BYTES_MAX: usize = 32 << 20;
 
 impl Scripts {
@@ -155,7 +156,7 @@ impl Scripts {
     }
 }
 
-/// Checks that a script compiles, and returns the compile error if not.
+/// Checks in a fresh interpreter that a script compiles, and returns the compile error if not.
 pub fn check_script(source: &Source) -> Result<(), Error> {
     Interpreter::new(REDIS_VERSION).compile(source.code()).map(drop).map_err(not_compiled)
 }
@@ -241,8 +242,8 @@ impl Host for LibraryLoadHost {
 mod tests {
     use super::*;
 
-    /// Regression: large compiled scripts must be dropped, so that they do not use up the memory of
-    /// later scripts.
+    /// Regression: compiled scripts must be dropped once their total source size exceeds the limit,
+    /// so that they do not use up the memory of later scripts.
     #[test]
     fn compiled_scripts_are_dropped_at_the_size_limit() {
         let mut scripts = Scripts::default();

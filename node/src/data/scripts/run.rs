@@ -122,8 +122,8 @@ async fn resume_as_task(
     reply
 }
 
-/// Adds the last propagated commands of a script that runs as a task, and marks the connection if
-/// the script has written.
+/// Adds the last propagated commands of a script that runs as a task to the client's. If there are
+/// any, marks the connection so that its reply waits for the AOF.
 fn end_propagated(client: &Client, propagated: PropagatedCommands) {
     client.add_all_propagated(propagated);
     if !client.propagated.borrow().is_empty() {
@@ -131,7 +131,8 @@ fn end_propagated(client: &Client, propagated: PropagatedCommands) {
     }
 }
 
-/// Locks all stripes, runs a script, and returns its reply.
+/// Locks all stripes, runs a script, and returns its reply. `out_of_memory` says whether the node
+/// stayed over `maxmemory` after evicting.
 async fn run_with_all(
     mut client: Client,
     which: ScriptCommand,
@@ -156,7 +157,7 @@ async fn run_with_all(
 }
 
 /// Runs a script inside a task that has locked all stripes, such as a transaction, and returns its
-/// reply.
+/// reply. `out_of_memory` says whether the node stayed over `maxmemory` after evicting.
 pub async fn run_inside(
     client: &Client,
     locked: &StripeGuard,

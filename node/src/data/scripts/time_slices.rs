@@ -198,8 +198,9 @@ impl Worker {
         Ok(source)
     }
 
-    /// Fails if a script with these flags may not run now. Otherwise returns true if its allocating
-    /// commands must be rejected for lack of memory.
+    /// Fails if a script with these declared flags may not run now. `reads_only` marks an `_RO`
+    /// command, and `out_of_memory` a node over `maxmemory`. Otherwise returns true if the script's
+    /// allocating commands must be rejected for lack of memory.
     fn admit_script(
         &self,
         flags: Option<FunctionFlags>,

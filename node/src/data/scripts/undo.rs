@@ -38,8 +38,10 @@ struct UndoEntry {
 const COPIED_BYTES_MAX: usize = 64 << 10;
 
 impl Undo {
-    /// Saves the entries that a script's key command may change in the undo log. Call this before
-    /// the command, with its stripes locked. Returns false if the command could not be undone.
+    /// Saves the entries that a script's key command may change in the undo log. `progress` holds
+    /// the script's propagated commands and events so far, its database and its time. Call this
+    /// before the command, with its stripes locked. Returns false if the command could not be
+    /// undone.
     pub fn prepare(
         &mut self,
         worker: &Worker,

@@ -52,8 +52,8 @@ struct Destination {
     timeout_ms: u64,
 }
 
-/// Exports `slots` to the node at `host:port`, and reports progress to the cluster's control
-/// thread.
+/// Runs the slot migration `name`: sends the keys of `slots` to the node at `host:port`, and
+/// reports progress to the cluster's control thread.
 pub async fn give(worker: WorkerHandle, name: NodeId, slots: SlotSet, host: String, port: u16) {
     let Some(export) = worker.borrow_mut().export(name) else { return };
     let destination = {
@@ -151,8 +151,9 @@ impl Destination {
         call_on(worker, control, move |control| control.may_hold_writes(name)).await
     }
 
-    /// Waits briefly because another migration goes first or a test has halted this one. Sends the
-    /// target a keepalive meanwhile.
+    /// Waits briefly because another slot migration goes first or a test has halted this one. Then
+    /// sends the target the queued changes and a keepalive, and reports `stage` to the control
+    /// thread.
     async fn halt(&self, worker: &WorkerHandle, stage: MigrationStage) -> Result<(), String> {
         sleep_ms(worker, HALT_MS).await;
         self.catch_up(worker).await?;
@@ -296,7 +297,8 @@ impl Worker {
     }
 
     /// Returns what to send next for slot migration `name`, and whether this worker has caught up
-    /// once that is sent. `mark` is set by the first call after the initial scan of the keys.
+    /// once that is sent. `mark` is the queue position that it must pass to have caught up; the
+    /// first call after the initial scan of the keys sets it.
     fn next_export_part(
         &mut self,
         name: NodeId,
@@ -339,7 +341,7 @@ impl Worker {
 
     /// Extends the write pause of slot migration `name` until the cluster confirms who owns the
     /// slots, because the target has all data and may own them from now on. Returns false if the
-    /// pause or the migration has already ended.
+    /// migration has already ended, or the pause did at `until_ms`.
     fn hold_writes_for_grant(&mut self, name: NodeId, until_ms: u64) -> bool {
         if self.server.now.mono_ms() >= until_ms {
             return false;

@@ -391,9 +391,10 @@ impl Worker {
 
     // --- Snapshots -------------------------------------------------------------------------------
 
-    /// Starts a snapshot of the imported keys and adds their counts to `sizes`. A snapshot for
-    /// replicas or the AOF includes them, because the log continues from it. A plain save does not:
-    /// after a restart the migration never happened.
+    /// Starts a snapshot of the keys imported by slot migrations. With `is_for_replicas` (for
+    /// replicas or the AOF) it includes them and adds their counts to `sizes`, because the log
+    /// continues from it. A plain save does not: after a restart the migration never happened.
+    /// `is_logged` turns on the propagation of later imports.
     pub fn begin_arrivals_capture(
         &mut self,
         options: snapshot::Options,

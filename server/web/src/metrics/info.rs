@@ -21,7 +21,8 @@ const OF_INSTANCE: [&str; 10] = [
     "master_replid", "maxmemory_policy", "os", "process_id", "redis_build_id", "redis_mode", "redis_version", "role", "run_id",
     "tcp_port",
 ];
-/// The number of databases that get samples even while they are empty.
+/// Configured databases with an index below this get metrics with the value 0 even while they are
+/// empty.
 const EMPTY_DATABASES_MAX: usize = 16;
 
 /// Converts INFO lines to metrics, and remembers the fields it has read.

@@ -58,7 +58,8 @@ const REGULAR: &[(&str, MetricKind, &[&str])] = &[
     ]),
 ];
 
-/// Metric name patterns by INFO field prefix; `*` is the rest of the field name.
+/// Rules for INFO fields by prefix: the prefix, the pattern of the metric name, in which `*` is the
+/// rest of the field name, and the metric type.
 const BY_PREFIX: &[(&str, &str, MetricKind)] = &[
     ("active_defrag_", "redis_defrag_*", Gauge),
     ("cluster_", "redis_cluster_*", Gauge),

@@ -87,11 +87,12 @@ pub struct Summary {
     pub tracking: tracking::TrackingStats,
     pub watching_clients: usize,
     pub watched_keys: usize,
-    /// The number of keys that clients are blocked on. The next field counts those with an
+    /// The number of keys that clients are blocked on. `waited_keys_of_groups` counts those with an
     /// XREADGROUP client.
     pub waited_keys: usize,
     pub waited_keys_of_groups: usize,
-    /// The number of keys that a replica expires by itself.
+    /// The number of keys that a writable replica expires by itself, without a DEL from its primary
+    /// (`slave_expires_tracked_keys`).
     pub own_expiries: usize,
     pub input_bytes_max: usize,
     pub output_bytes_max: usize,
@@ -101,16 +102,17 @@ pub struct Summary {
     /// The bytes of old values that writes have buffered for the running snapshot and that it has
     /// not taken yet; see [`ringfort_core::keyspace::snapshot::handed_over_bytes`].
     pub handed_over_bytes: usize,
-    /// The highest CPU share among running defragmentation passes. The next field is their longest
-    /// duration.
+    /// The highest CPU share among the workers' running defragmentation passes. `defrag_running_ms`
+    /// is their longest duration.
     pub defrag_cpu_percent: u32,
     pub defrag_running_ms: u64,
     pub commands: CommandStats,
 }
 
 impl Summary {
-    /// Collects the summary of the whole node. If `is_by_command` is set, [`Summary::commands`]
-    /// includes per-command counters.
+    /// Collects the INFO statistics of the whole node. If `is_by_command` is set,
+    /// [`Summary::commands`] includes per-command counters. `steps` decides whether the work yields
+    /// to the event loop.
     pub async fn of_node(
         worker: &WorkerHandle,
         is_by_command: bool,

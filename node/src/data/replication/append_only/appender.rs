@@ -40,8 +40,8 @@ const DELAYED_US: u64 = 2_000_000;
 
 const RETRY: Duration = Duration::from_millis(100);
 
-/// How many microseconds a worker spins while another one is writing the AOF, before it defers its
-/// replies.
+/// How many microseconds a worker spins while another one is writing the AOF, before it leaves its
+/// own write to the writer thread and holds back its replies.
 const SPIN_US: u64 = 20;
 
 pub struct Appender {
@@ -140,7 +140,9 @@ impl HelperThread {
 
 /// Methods that workers may call.
 impl Appender {
-    /// Creates the appender and starts its threads. Fails if a thread cannot be spawned.
+    /// Creates the AOF appender, which copies `log` to `output`, and starts its threads. `workers`
+    /// are woken when the AOF advances, and `tell` is called when it starts or stops failing. Fails
+    /// if a thread cannot be spawned.
     pub(super) fn start(
         log: Arc<Log>,
         output: IncrementWriter,
@@ -426,9 +428,9 @@ impl Appender {
         self.flush()
     }
 
-    /// Records that a new base of size `bytes` has replaced all incremental files except the
-    /// newest. A sync failure is cleared unless another has occurred since the snapshot point, at
-    /// which the count was `failed_syncs`.
+    /// Records that a new AOF base of size `bytes`, with `checksum`, has replaced all incremental
+    /// files except the newest. An fsync failure is cleared unless another has occurred since the
+    /// snapshot point, at which the count was `failed_syncs`.
     pub(super) fn rebase(&self, bytes: u64, checksum: u64, failed_syncs: u64) {
         if let Some(output) = &mut *lock(&self.output) {
             while self.take_next(output) {}

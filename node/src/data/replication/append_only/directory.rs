@@ -106,7 +106,8 @@ impl AofDirectory {
         }
     }
 
-    /// Checks that an AOF rewrite could begin if the working directory were `dir`.
+    /// Checks that an AOF rewrite could begin if the working directory were `dir`, by creating the
+    /// AOF directory, reading its manifest and writing test files.
     pub fn probe(mut self, dir: &Path) -> io::Result<()> {
         self.layout.directory = dir.join(&self.layout.directory);
         self.make()?;

@@ -18,9 +18,10 @@ use super::super::lock;
 
 #[derive(Default)]
 pub struct GroupCommit {
-    /// The total number of replies that have waited for an fsync of the AOF.
+    /// The running total of replies that have been held back for the AOF. It never decreases.
     kept: AtomicU64,
-    /// The total count of waiting replies (`kept`) at which the AOF's fsync thread is woken.
+    /// The value of the running total of held replies (`kept`) at which the AOF's fsync thread is
+    /// woken to start a group commit. 0 while it is not waiting.
     wanted: AtomicU64,
     thread: OnceLock<Thread>,
     past: Mutex<LastSync>,

@@ -187,8 +187,9 @@ async fn load_one(
     blocking_io(worker, move || verify_place(&file, from, &run, checksum_before)).await
 }
 
-/// Extends the checksum over an AOF file whose commands begin at `rdb_end`, and compares it with
-/// the one stored with the replication position in the file's last line.
+/// Extends `checksum_before`, that of the earlier AOF files, over a file whose commands begin at
+/// `rdb_end`. Returns the new checksum, and the replication position in the file's last line unless
+/// the checksum stored with it differs.
 fn verify_place(
     file: &File,
     rdb_end: u64,
@@ -300,8 +301,8 @@ fn bad_format(offset: u64, reason: &str, advice: &str) -> String {
     format!("Bad file format reading the append only file at offset {offset}: {reason}. {advice}")
 }
 
-/// Truncates the incomplete write that a crash left at the end of the last file, if
-/// `aof-load-truncated` allows it.
+/// Truncates the incomplete write that a crash left at the end of the last AOF file, whose size is
+/// `bytes`, and saves it in a side file. Fails unless `aof-load-truncated` allows it.
 async fn cut_off(
     worker: &WorkerHandle,
     path: &Path,

@@ -52,7 +52,8 @@ impl Worker {
 }
 
 /// Starts or stops the AOF after `appendonly` has changed. `inside` means that this runs in a
-/// transaction, which a rewrite has to wait for.
+/// transaction, which a rewrite has to wait for. `turn` is the lock on configuration changes; it is
+/// released before any wait.
 pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Config>) {
     let replication = Arc::clone(&worker.borrow().shared.replication);
     let file = &replication.append_only;
@@ -98,11 +99,11 @@ pub async fn sync(worker: &WorkerHandle) -> Result<(), String> {
     blocking_io(worker, move || appender.flush()).await
 }
 
-/// Returns whether the first rewrite is still running after a short wait. Used at shutdown: exiting
-/// now would leave older files for the next startup to load.
+/// Returns whether the first AOF rewrite is still running after a short wait. Used at shutdown:
+/// exiting now would leave older files for the next startup to load.
 ///
-/// After a failed rewrite this instead awaits one more attempt, unless `is_forced`. If that fails
-/// too, waiting would not help, and the node may exit.
+/// After a failed rewrite this instead awaits one more attempt, unless `is_forced` (SHUTDOWN
+/// FORCE). If that fails too, waiting would not help, and the node may exit.
 pub async fn is_awaiting_base(worker: &WorkerHandle, is_forced: bool) -> bool {
     const PATIENCE_US: u64 = 2_000_000;
     let replication = Arc::clone(&worker.borrow().shared.replication);

@@ -21,7 +21,8 @@ const WRITE_PIECES_MAX: usize = 16;
 /// is then detected early: new writes are rejected, and those already accepted still fit.
 const ROOM_BYTES: u64 = 1 << 20;
 
-/// An AOF that is opened on a nearly full disk reserves less, but at least this much.
+/// The minimum disk space to preallocate past the end of an AOF file, even if it is opened on a
+/// nearly full disk.
 const ROOM_BYTES_MIN: u64 = 16 << 10;
 
 pub struct IncrementWriter {

@@ -89,8 +89,8 @@ impl Worker {
         }
     }
 
-    /// Holds back the replies of a connection that has written until the AOF has its writes.
-    /// Returns the bytes if they can be sent now.
+    /// Holds back `bytes`, the replies to a connection that has written, until the AOF has its
+    /// writes. Returns them if they can be sent now, and `None` if they are held.
     #[inline]
     pub fn keep_replies(&mut self, connection: &Connection, bytes: Vec<u8>) -> Option<Vec<u8>> {
         let kept = &mut self.replication.kept;

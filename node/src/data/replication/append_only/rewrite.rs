@@ -119,7 +119,8 @@ pub(super) struct Rewrite {
     /// only from its snapshot point on.
     appender: Option<Arc<Appender>>,
     is_first: bool,
-    /// The AOF appender's change counter when the rewrite began.
+    /// The value of the counter of AOF appender changes when the rewrite began. If it has changed
+    /// by the snapshot point, the AOF was closed meanwhile, and a first rewrite is cancelled.
     generation: u64,
     /// The count of failed AOF fsyncs
     /// ([`AppenderStats::failed_syncs`](super::appender::AppenderStats)) at the rewrite's snapshot
@@ -262,7 +263,8 @@ impl Rewrite {
     }
 
     /// Makes `file` the incremental AOF file for the writes after a rewrite's snapshot point.
-    /// Called at that point.
+    /// Called at that point, with a log `reader` positioned there and, on a replica, the `database`
+    /// that its stream has selected.
     fn go_on(
         &mut self,
         worker: &Worker,
@@ -307,8 +309,9 @@ async fn take_received(
     )
 }
 
-/// Writes a base of commands by converting a snapshot, so that clients are delayed no more than by
-/// any other snapshot.
+/// Writes an AOF base in command format by converting a temporary RDB snapshot, so that clients are
+/// delayed no more than by any other snapshot. `is_logged` says whether later writes are appended
+/// after it.
 async fn write_commands(
     worker: &WorkerHandle,
     directory: &AofDirectory,
@@ -338,7 +341,8 @@ struct RewriteFiles {
     increment: Option<(ManifestEntry, File)>,
 }
 
-/// Names the new files of an AOF rewrite and creates the incremental one. `appender` is `None` for
+/// Names the new files of an AOF rewrite, with the base in RDB format if `is_rdb`. Creates the
+/// incremental file if `is_logged`, that is, if later writes are appended. `appender` is `None` for
 /// the rewrite that starts an AOF.
 fn begin(
     directory: &AofDirectory,

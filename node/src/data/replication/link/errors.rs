@@ -138,9 +138,10 @@ impl Worker {
     }
 }
 
-/// Recognizes the syntax and payload errors that a dry run does not find: those of commands without
-/// keys, and those reported only when the key exists. A write that exceeds the size limit of a
-/// collection is lost in the same way, and so is a transaction that is aborted.
+/// Returns whether the error `text` of a replicated command means that this node cannot apply the
+/// write. Covers the syntax and payload errors that a dry run does not find: those of commands
+/// without keys, and those reported only when the key exists. A write that exceeds the size limit
+/// of a collection is lost in the same way, and so is a transaction that is aborted.
 fn is_unsupported_write(spec: &Spec, text: &str) -> bool {
     let prefixes = [
         &*Error::SYNTAX.0,

@@ -150,11 +150,12 @@ pub struct PrimaryLink {
     /// if that command fails.
     whole_bytes_before_last: u64,
     logged_bytes: u64,
-    /// The input being run contained a GETACK. `ack_asked_at` is the stream position that must be
-    /// applied before it is answered.
+    /// The primary's input that is being run contained a REPLCONF GETACK. `ack_asked_at` is the
+    /// stream position that must be applied before it is answered.
     ack_asked: bool,
     ack_asked_at: Option<u64>,
-    /// Whether a command of the primary's stream has been skipped. This is logged only once.
+    /// Whether a command of the primary's stream has been skipped because it changes no data. Only
+    /// the first such command is written to the server log.
     has_skipped: bool,
     /// Whether the replication link is suspended, so that no further commands from the primary are
     /// started.

@@ -70,7 +70,8 @@ impl Receive {
 }
 
 impl Worker {
-    /// Prepares to receive a full sync. Returns `None` if another load is in progress.
+    /// Prepares to receive the RDB of a full sync, which corresponds to the primary's `replid` and
+    /// `offset`. Returns `None` if another load is in progress.
     pub(super) fn begin_receive(
         &mut self,
         connection: &mut Connection,
@@ -175,8 +176,9 @@ impl Worker {
         }
     }
 
-    /// Fails a full sync from the primary with ID `replid`. If its data can never be loaded here,
-    /// the sync is not retried, because each attempt costs the primary a snapshot.
+    /// Fails a full sync from the primary with ID `replid`, and discards the data of load number
+    /// `load`. If the primary's data can never be loaded here, the sync is not retried, because
+    /// each attempt costs the primary a snapshot.
     fn refuse_sync(&mut self, load: u64, replid: Replid, fault: &LoadFailure) {
         self.fail_sync(load, &fault.to_string());
         if fault.is_permanent {
@@ -219,8 +221,9 @@ impl Worker {
         self.resume_link_if_taken();
     }
 
-    /// Handles the result of writing a full sync's file. A write error closes the link immediately,
-    /// without waiting for the rest of the payload.
+    /// Completes the one-shot wait `call` with `done`, the result of writing a full sync's RDB
+    /// file. A write error closes the link immediately, without waiting for the rest of the
+    /// payload.
     fn file_ended(&mut self, call: u64, done: FileResult) {
         if let Err(error) = &done
             && let Some(index) = self.replication.link_index
@@ -382,8 +385,8 @@ async fn replace_data(
     replid: Replid,
     offset: u64,
 ) -> Result<(), LoadFailure> {
-    /// How long clients wait before they get LOADING errors. A small dataset loads within this
-    /// time.
+    /// How long clients are paused while a replica loads a full sync, before they get LOADING
+    /// errors instead. A small dataset loads within this time.
     const PATIENCE_MS: u64 = 50;
     crate::notice!("MASTER <-> REPLICA sync: Flushing old data");
     crate::notice!("MASTER <-> REPLICA sync: Loading DB in memory");

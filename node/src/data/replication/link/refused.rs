@@ -20,7 +20,8 @@ use crate::data::worker::WorkerHandle;
 /// The interval between requests for the primary's replid.
 const PAUSE_MS: u64 = 5000;
 
-/// Waits until the primary's replication ID differs from the one whose data could not be loaded.
+/// Polls the primary until its replication ID differs from the one whose data could not be loaded.
+/// Returns at once if there is none, and early if a change of primary supersedes `attempt`.
 pub(super) async fn wait_for_new_replid(worker: &WorkerHandle, attempt: u64) {
     let refused = || worker.borrow().shared.replication.link().refused;
     while let Some(replid) = refused()

@@ -102,8 +102,8 @@ impl PrimaryLink {
         self.file.is_some()
     }
 
-    /// Records that `bytes` of the AOF have been replayed. They are neither logged nor
-    /// acknowledged.
+    /// Records that `bytes` more bytes of the AOF have been replayed. They are neither appended to
+    /// the replication log nor acknowledged.
     pub(super) fn note_run(&mut self, bytes: usize) {
         self.begun_bytes += bytes as u64;
         self.ack_asked = false;

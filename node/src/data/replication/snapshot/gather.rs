@@ -65,8 +65,9 @@ pub(super) enum SinkKind {
 }
 
 impl ChunkMerger {
-    /// Creates a merger of snapshot chunks. It completes the one-shot wait with ID `done` when all
-    /// `workers` have finished. `checksum` is the initial CRC, or `None` to disable checksums.
+    /// Creates a merger of snapshot chunks into one RDB for `sinks`. It completes the one-shot wait
+    /// with ID `done` when all `workers` have finished. `checksum` is the initial CRC, or `None` to
+    /// disable checksums. `mark` is the end mark that follows the RDB for replicas.
     pub(super) fn new(
         sinks: Vec<SinkKind>,
         workers: usize,

@@ -134,8 +134,8 @@ pub async fn write_base(
 }
 
 impl Worker {
-    /// Returns the options for a snapshot to a file. `is_logged` says whether the log continues
-    /// after it.
+    /// Returns the options for a snapshot to a file. `is_logged` means that it is an AOF base after
+    /// which later writes are appended, so it needs a replication log reader.
     fn snapshot_options_for_file(
         &self,
         purpose: SnapshotPurpose,
