@@ -93,7 +93,8 @@ impl KeyObservers {
     // --- Watches
     // --------------------------------------------------------------------------------------------
 
-    /// Adds a watch on `key`. `expired` means that the key exists but has already expired.
+    /// Registers a client's WATCH of `key`. `expired` means that the key exists but has already
+    /// expired.
     pub fn watch(&self, watcher: Watcher, database: usize, key: &Key, expired: bool) {
         self.change(key.slot.stripe(), |it| {
             it.watches.watch(watcher, database, key.bytes, expired)
@@ -105,8 +106,9 @@ impl KeyObservers {
         stripes.iter().for_each(|stripe| self.change(stripe, |it| it.watches.unwatch(watcher)));
     }
 
-    /// Returns whether all keys that `watcher` watches in the given stripes are unchanged. See
-    /// [`Watches::is_clean`].
+    /// Returns whether all keys that `watcher` watches in the given stripes are unchanged.
+    /// `is_expired` tells whether a key, given with its database index, has expired but still
+    /// exists. See [`Watches::is_clean`].
     pub fn is_clean(
         &self,
         watcher: Watcher,

@@ -116,7 +116,8 @@ impl ChannelDirectory {
         audience
     }
 
-    /// Returns the number of clients subscribed to exactly this name.
+    /// Returns the number of clients, on all workers, that subscribe to exactly this Pub/Sub
+    /// channel or pattern.
     pub fn listeners(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
         let counts = self.names[kind as usize].get(name);
         counts.map_or(0, |counts| counts.0.iter().map(|(_, count)| *count as usize).sum())
@@ -127,7 +128,7 @@ impl ChannelDirectory {
         self.names[kind as usize].keys().map(|name| &**name)
     }
 
-    /// Returns the number of names of this kind that have subscribers.
+    /// Returns the number of Pub/Sub channels or patterns of this kind that have subscribers.
     pub fn len(&self, kind: SubscriptionKind) -> usize {
         self.names[kind as usize].len()
     }
@@ -252,12 +253,12 @@ impl Subscribers {
         names
     }
 
-    /// How many names of this kind the client subscribes to.
+    /// Returns the number of the client's Pub/Sub subscriptions of this kind.
     pub fn count(&self, client: Subscriber, kind: SubscriptionKind) -> usize {
         self.clients.get(&client).map_or(0, |own| own.names[kind as usize].len())
     }
 
-    /// The names of this kind that the client subscribes to.
+    /// Returns the Pub/Sub channels or patterns of this kind that the client subscribes to.
     pub fn names_of(&self, client: Subscriber, kind: SubscriptionKind) -> Vec<Name> {
         let own = self.clients.get(&client);
         own.map_or_else(Vec::new, |own| own.names[kind as usize].iter().cloned().collect())
@@ -352,8 +353,8 @@ mod tests {
         homes.iter().for_each(|home| subscribers.hear(client, kind, name.as_bytes(), home));
     }
 
-    /// Returns the sorted IDs of the clients that receive a message to `channel` routed by the
-    /// worker `home`. Pattern subscribers are prefixed with `p`.
+    /// Returns the sorted IDs of the clients that receive a Pub/Sub message to `channel` routed by
+    /// the worker `home`, one per delivery. A delivery through a pattern has the prefix `p`.
     fn heard(subscribers: &Subscribers, channel: &str, home: usize) -> Vec<String> {
         let channel = channel.as_bytes();
         let mut all: Vec<String> =

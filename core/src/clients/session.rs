@@ -48,7 +48,7 @@ impl Transaction {
     }
 }
 
-/// The keys that a client watches, each with its database.
+/// The keys that a client has under WATCH, each with its database.
 #[derive(Debug, Default)]
 pub struct WatchedKeys {
     keys: BTreeSet<(usize, Box<[u8]>)>,
@@ -56,7 +56,7 @@ pub struct WatchedKeys {
 }
 
 impl WatchedKeys {
-    /// Adds a key. Returns `false` if it is already watched.
+    /// Adds a key to a client's WATCH list. Returns `false` if it is already watched.
     pub fn insert(&mut self, database: usize, key: &[u8]) -> bool {
         let is_new = self.keys.insert((database, key.into()));
         if is_new {
@@ -117,7 +117,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// Creates the session of a newly connected client, logged in as the default user.
+    /// Creates the session of a newly connected client, with the default ACL user. It starts
+    /// authenticated only if that user is enabled and needs no password.
     pub fn of_client(default_user: &Arc<User>) -> Session {
         let mut session = Session { authenticated: default_user.is_open(), ..Session::default() };
         session.set_user(Arc::clone(default_user));

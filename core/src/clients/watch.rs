@@ -62,7 +62,8 @@ impl Watches {
         self.by_key.is_empty()
     }
 
-    /// Adds a watch on `key`. `expired` means that the key exists but has already expired.
+    /// Registers a client's WATCH of `key`. `expired` means that the key exists but has already
+    /// expired.
     pub fn watch(&mut self, watcher: Watcher, database: usize, key: &[u8], expired: bool) {
         let watched: WatchedKey = (database, key.into());
         let watches = self.by_key.entry(watched.clone()).or_default();
@@ -99,8 +100,8 @@ impl Watches {
         }
     }
 
-    /// Records that a whole database changed (FLUSHDB, SWAPDB). `change` returns a key's state
-    /// before and after.
+    /// Invalidates the WATCH of each key that a change of the whole database (FLUSHDB, SWAPDB)
+    /// affects. `change` returns a key's state before and after.
     pub fn touch_all(&mut self, database: usize, change: impl Fn(&[u8]) -> (Presence, Presence)) {
         for ((watched, key), watches) in &mut self.by_key {
             if *watched == database {

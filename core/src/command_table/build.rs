@@ -9,8 +9,8 @@ use crate::error::CommandResult;
 use crate::resp::args::Args;
 
 impl Spec {
-    /// Creates a command spec. It is a container command until `run`, `session`, `node` or `script`
-    /// sets a handler.
+    /// Creates a command table row with this name and Redis arity. It has no handler, like a
+    /// container command such as CONFIG, until `run`, `session`, `node` or `script` sets one.
     pub const fn new(name: &'static str, arity: i16) -> Spec {
         Spec {
             words: (0, 0),
@@ -83,7 +83,8 @@ impl Spec {
         self
     }
 
-    /// Sets the ACL categories. List only those that the flags do not imply.
+    /// Sets a command's ACL categories from `words`: names without `@`, separated by spaces. List
+    /// only those that the command's flags do not imply.
     pub const fn acl(mut self, words: &str) -> Spec {
         self.acl = Acl::of(words);
         self
@@ -144,23 +145,27 @@ impl KeySpec {
         KeySpec { flags: KeyFlags::of(flags), flags_in_use: None, begin, find, notes: None }
     }
 
-    /// A single key at argument `index`.
+    /// Creates a key spec for a single key at argument `index`. `flags` are key flags separated by
+    /// spaces, such as `RO access`.
     pub const fn at(index: u8, flags: &str) -> KeySpec {
         KeySpec::range(index, 0, flags)
     }
 
-    /// Keys from argument `index` to the last argument.
+    /// Creates a key spec for the keys from argument `index` to the last argument. `flags` are key
+    /// flags separated by spaces, such as `RO access`.
     pub const fn all_from(index: u8, flags: &str) -> KeySpec {
         KeySpec::range(index, -1, flags)
     }
 
-    /// Keys from argument `index` to `last`. `last` is relative to `index`, or counts from the end
-    /// if negative.
+    /// Creates a key spec for the keys from argument `index` to `last`, inclusive. `last` is
+    /// relative to `index`, or counts from the end if negative. `flags` are key flags separated by
+    /// spaces.
     pub const fn range(index: u8, last: i16, flags: &str) -> KeySpec {
         KeySpec::new(flags, BeginSearch::Index(index), FindKeys::Range { last, step: 1, limit: 0 })
     }
 
-    /// Keys that follow a `numkeys` argument at `index`.
+    /// Creates a key spec for the keys that follow a `numkeys` argument at `index`. `flags` are key
+    /// flags separated by spaces.
     pub const fn counted(index: u8, flags: &str) -> KeySpec {
         KeySpec::new(
             flags,
@@ -169,7 +174,8 @@ impl KeySpec {
         )
     }
 
-    /// Keys whose start position cannot be described by an index or a keyword.
+    /// Creates a key spec whose start position cannot be described by an index or a keyword.
+    /// `flags` are key flags separated by spaces.
     pub const fn unknown(flags: &str, find: FindKeys) -> KeySpec {
         KeySpec::new(flags, BeginSearch::Unknown, find)
     }
@@ -225,7 +231,8 @@ pub const fn unix_time(name: &'static str) -> Argument {
     argument(name, ArgumentKind::UnixTime)
 }
 
-/// Describes a command argument that is a literal keyword without a value, such as NX.
+/// Describes a command argument that is the literal keyword `word` without a value, such as NX.
+/// `name` is the argument's name in COMMAND DOCS.
 pub const fn token(name: &'static str, word: &'static str) -> Argument {
     argument(name, ArgumentKind::PureToken).token(word)
 }

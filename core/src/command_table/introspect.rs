@@ -398,7 +398,8 @@ mod tests {
     use crate::resp::Protocol;
     use crate::resp::args::OwnedArgs;
 
-    /// Runs `line` and returns the raw reply, with `|` in place of line breaks.
+    /// Runs `line`, a COMMAND call with arguments separated by spaces, and returns the raw RESP
+    /// reply with `|` in place of each CRLF.
     fn ask(protocol: Protocol, line: &str) -> String {
         let owned = OwnedArgs::new(line.split(' ').map(str::as_bytes));
         let args = owned.args();

@@ -236,7 +236,8 @@ fn options(
         .take_while(|at| *at < args.len())
 }
 
-/// Returns the positions of SORT's options, except one that is the last argument.
+/// Returns the argument positions of SORT's option keywords, such as BY or LIMIT. Omits a keyword
+/// that is the last argument, because no value follows it.
 fn sort_options(args: &Args) -> impl Iterator<Item = usize> {
     options(args, 2, &[("limit", 2), ("by", 1), ("get", 1), ("store", 1)])
         .filter(|at| at + 1 < args.len())
@@ -252,8 +253,9 @@ fn migrate_keys(args: &Args) -> Option<usize> {
     options(args, 6, &[("auth", 1), ("auth2", 2)]).find(|at| args.is(*at, "keys"))
 }
 
-/// Returns the position after the keyword `word`, or `None` if the keyword is absent or is the last
-/// argument.
+/// Returns the argument position after the keyword `word` of a key spec, or `None` if the keyword
+/// is absent or is the last argument. `start_from` is where the search for STORE or STOREDIST
+/// starts; KEYS and STREAMS ignore it.
 fn after_keyword(word: &str, start_from: i16, args: &Args) -> Option<i64> {
     let has_more = |at: &usize| at + 1 < args.len();
     let found = match word {
@@ -356,8 +358,8 @@ mod tests {
         check("msetex 2 a 1 b 2 ex 5", &[2, 4]);
     }
 
-    /// Regression: the last STORE or STOREDIST option is the destination key, so that its stripe is
-    /// the one locked.
+    /// Regression: if GEORADIUS has several STORE or STOREDIST options, only the last one names the
+    /// destination key, so that its stripe is the one locked.
     #[test]
     fn georadius_uses_the_last_destination() {
         check("georadius src 1 1 1 km", &[1]);

@@ -129,8 +129,8 @@ impl Spec {
     }
 }
 
-/// Packs up to eight bytes from each end of a name into two words, with letters folded to lower
-/// case.
+/// Packs up to eight bytes from each end of a command name into two 64-bit words, with letters
+/// folded to lower case, for fast comparison.
 #[inline]
 pub(super) const fn name_words(name: &[u8]) -> (u64, u64) {
     // Sets the ASCII lower-case bit. This also conflates some non-letters, which `is_called`

@@ -47,7 +47,8 @@ impl Default for Renames {
 
 impl Renames {
     /// Renames the command currently named `from` to `to`, or disables it if `to` is empty. Fails
-    /// if `from` is unknown or `to` is already in use.
+    /// if `from` is unknown or `to` is already in use. A Redis command that is not implemented
+    /// (MODULE) is accepted and ignored.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), &'static str> {
         let (from, to) = (from.to_ascii_lowercase(), to.to_ascii_lowercase());
         let Some(spec) = self.called(&from) else {

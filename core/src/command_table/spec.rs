@@ -203,7 +203,8 @@ pub enum NodeCommand {
     ClientUnblock,
     ClientTracking,
     Debug,
-    /// Every subcommand of SCRIPT. `Function` does the same for FUNCTION.
+    /// Stands for every subcommand of SCRIPT: they share one handler. `Function` does the same for
+    /// FUNCTION.
     Script,
     Function,
     MemoryStats,
@@ -424,7 +425,8 @@ const fn same(a: &[u8], b: &[u8]) -> bool {
     index == a.len() && index == b.len()
 }
 
-/// Defines a `bitflags` type whose flags have names in replies.
+/// Defines a `bitflags` type in which each flag also has a text name, as replies such as COMMAND
+/// INFO show it.
 macro_rules! flags {
     ($(#[$meta:meta])* $name:ident: $repr:ty { $($flag:ident = $bit:expr, $text:expr;)* }) => {
         bitflags::bitflags! {
@@ -542,7 +544,7 @@ flags! {
 }
 
 impl Acl {
-    /// Looks up a category by name, ignoring case.
+    /// Looks up an ACL category by its name without the `@`, ignoring case.
     pub fn named(name: &[u8]) -> Option<Acl> {
         let known = Acl::WORDS.iter().find(|(_, word)| word.as_bytes().eq_ignore_ascii_case(name));
         known.map(|(category, _)| *category)

@@ -11,7 +11,8 @@ use crate::rdb::dump::dump;
 
 const PENDING: &str = "XADD k 1 a b; XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >";
 
-/// Commands that create the key `k`, and a command that writes to it.
+/// Test cases, as pairs: the setup commands, separated by `;`, that create the key `k`, and one
+/// command that then accesses it, usually to write.
 const WRITES: &[(&str, &str)] = &[
     ("SET k 1", "SET k 2"),
     ("SET k 1", "SET k abc"),
@@ -120,8 +121,9 @@ const CREATIONS: &[&str] = &[
     "XADD k 1 a b",
 ];
 
-/// Runs `setup`, then gives `k` an LFU counter of 100 or an idle time of 100 seconds. The log
-/// factor is 0, so every access increments the counter.
+/// Creates a test keyspace with the eviction `policy` and runs `setup`, commands separated by `;`.
+/// Then gives the key `k`, if it exists, an LFU counter of 100 or an idle time of 100 seconds. The
+/// LFU log factor is 0, so every access increments the counter.
 fn prepared(policy: MaxmemoryPolicy, setup: &str) -> TestKeyspace {
     let mut test = TestKeyspace::default();
     test.keyspace.settings.maxmemory_policy = policy;

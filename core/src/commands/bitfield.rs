@@ -94,7 +94,8 @@ impl Operation {
     }
 }
 
-/// Parses the operations that follow `BITFIELD key`.
+/// Parses the operations that follow `BITFIELD key`. Rejects an offset beyond `string_bytes_max`,
+/// the maximum length of a string.
 fn parse(args: &Args, string_bytes_max: usize) -> Result<Vec<Operation>, Error> {
     let mut operations = Vec::new();
     let mut overflow = Overflow::Wrap;
@@ -131,7 +132,8 @@ fn parse(args: &Args, string_bytes_max: usize) -> Result<Vec<Operation>, Error> 
     Ok(operations)
 }
 
-/// Parses a bit offset. `5` is bit 5, and `#5` is five times the field's width.
+/// Parses a BITFIELD offset and returns it in bits. `5` is bit 5, and `#5` is five times the
+/// field's width. Fails if it is negative or lies beyond a string of `string_bytes_max` bytes.
 fn parse_offset(text: &[u8], field: Type, string_bytes_max: usize) -> Result<u64, Error> {
     let offset = match text {
         [b'#', digits @ ..] => parse_integer(digits).and_then(|n| n.checked_mul(field.bits.into())),
@@ -229,8 +231,8 @@ fn settable(value: i64, field: Type, overflow: Overflow) -> i64 {
     if mistaken && overflow == Overflow::Saturate { field.max() } else { value }
 }
 
-/// Loads the up to nine bytes that a field spans as a big-endian integer. Also returns the right
-/// shift that moves the field to bit 0.
+/// Loads the up to nine bytes that a BITFIELD field at bit `offset` spans, into the high end of a
+/// big-endian integer. Also returns the right shift that moves the field to bit 0.
 fn window(bytes: &[u8], offset: u64, field: Type) -> (u128, u32) {
     let first = usize::try_from(offset >> 3).unwrap_or(usize::MAX);
     let mut around = [0; 16];
@@ -240,13 +242,15 @@ fn window(bytes: &[u8], offset: u64, field: Type) -> (u128, u32) {
     (u128::from_be_bytes(around), 128 - (offset & 7) as u32 - field.bits)
 }
 
-/// Reads a field. Bits past the end of `bytes` are zero.
+/// Reads the BITFIELD integer of type `field` that starts at bit `offset` of `bytes`. Bits past the
+/// end of `bytes` are zero.
 fn load(bytes: &[u8], offset: u64, field: Type) -> i64 {
     let (around, shift) = window(bytes, offset, field);
     field.wrap((around >> shift) as i128)
 }
 
-/// Writes a field, which must fit inside `bytes`.
+/// Writes `number` as a BITFIELD integer of type `field` at bit `offset` of `bytes`. The field must
+/// fit inside `bytes`.
 fn store(bytes: &mut [u8], offset: u64, field: Type, number: i64) {
     let (around, shift) = window(bytes, offset, field);
     let mask = (u128::from(u64::MAX) >> (64 - field.bits)) << shift;

@@ -154,7 +154,8 @@ mod tests {
         sealed(b"\x00\x05hello".to_vec(), version)
     }
 
-    /// Runs the RESTORE command in `line`, with `payload` substituted for `$`.
+    /// Runs the RESTORE command in `line`, with `payload` substituted for the argument `$`. Returns
+    /// the reply as text.
     fn restore(test: &mut TestKeyspace, line: &str, payload: &[u8]) -> String {
         let words: Vec<&[u8]> = line
             .split(' ')
@@ -168,7 +169,8 @@ mod tests {
         assert_eq!(restore(test, line, &payload(10)), reply, "{line}");
     }
 
-    /// Takes the single propagated command. Returns its text without the payload, and the payload.
+    /// Takes the only command propagated so far, such as a RESTORE. Returns its text without the
+    /// fourth argument, and that argument (the DUMP payload), which is empty if there is none.
     fn propagate(test: &mut TestKeyspace) -> (String, Vec<u8>) {
         let mut propagated = test.take_propagated();
         assert_eq!(propagated.len(), 1, "{propagated:?}");

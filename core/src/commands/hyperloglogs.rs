@@ -191,8 +191,8 @@ pub fn pfdebug(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Converts the HyperLogLog at `key` to the dense encoding. Returns `false` if it was already
-/// dense.
+/// Converts the HyperLogLog at `key` to the dense encoding, and propagates `args`, the calling
+/// PFDEBUG command. Returns `false` and does nothing if it was already dense.
 fn to_dense(cx: &mut Cx, key: &Key, args: &Args) -> Result<bool, Error> {
     let value = cx.keys.write_string(key)?.ok_or(NO_KEY)?;
     if log_of(value)?.encoding() == Encoding::Dense {

@@ -55,8 +55,8 @@ impl Command<'_> {
         (1..self.args.len()).any(|at| self.args.is(at, "block"))
     }
 
-    /// Returns whether the current value of `key` would let this blocked command reply. Does not
-    /// modify any data.
+    /// Returns whether the current value of `key` would let this blocked command reply. Modifies no
+    /// data, except to delete the key if it has expired.
     pub fn is_ready(&self, keys: &mut Keys, key: &Key) -> bool {
         match self.spec.waits_for {
             WaitsFor::Nothing => false,

@@ -97,7 +97,7 @@ pub const KEYS: &[&str] = &[
     "RESTORE $k $atms $p ABSTTL",
 ];
 
-/// Commands that copy or move a key to another database.
+/// Templates for randomized tests: the commands that copy or move a key to another database.
 pub const DATABASES: &[&str] = &["COPY $k $k DB $db REPLACE", "MOVE $k $db"];
 
 pub const HASHES: &[&str] = &[
@@ -258,7 +258,8 @@ pub const SETS: &[&str] = &[
     "PFMERGE $k $k $k",
 ];
 
-/// Fills in a template's placeholders with values derived from the random `draws`.
+/// Returns a command line for a randomized test: `template` with its placeholders, such as `$k` for
+/// a key, replaced by values derived from the random numbers `draws`.
 pub fn filled(template: &str, draws: &[u16]) -> String {
     let mut draws = draws.iter().map(|draw| i64::from(*draw)).cycle();
     let words = template.split(' ').map(|word| {
@@ -299,7 +300,9 @@ pub fn filled(template: &str, draws: &[u16]) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// Returns a DUMP payload with the RDB version of Redis 7.0, Redis 8 or Valkey 9.
+/// Returns a DUMP payload of a small string, as a quoted and escaped argument for a test's command
+/// line. The random number `draw` picks the value and the RDB version: that of Redis 7.0, Redis 8
+/// or Valkey 9.
 fn payload(draw: i64) -> String {
     let body: &[u8] = [&b"\x00\xc0\x07"[..], b"\x00\x02ab", b"\x00\x00"][draw as usize % 3];
     let payload = dump::sealed(body.to_vec(), [10, 12, 80][draw as usize / 3 % 3]);
@@ -362,7 +365,8 @@ fn check_on(is_replica: bool, templates: &[&[&str]], steps: &[Step]) {
     }
 }
 
-/// Runs a command while a client tracks all keys, and checks that every changed key is invalidated.
+/// Runs the command `line` while the test client `cache` tracks all keys (client-side caching), and
+/// asserts that it gets an invalidation for every key that changed.
 fn run_cached(test: &mut TestKeyspace, cache: &Cache, line: &str) {
     let state = |test: &TestKeyspace| -> BTreeSet<_> {
         let values = test
@@ -383,8 +387,8 @@ fn run_cached(test: &mut TestKeyspace, cache: &Cache, line: &str) {
     }
 }
 
-/// Describes the consumer groups of all streams, which data digests ignore. Omits the times at
-/// which consumers were last seen.
+/// Returns one sorted line of text per consumer group, over all streams, so that tests can compare
+/// groups, which data digests ignore. Omits the times at which consumers were last seen.
 pub fn groups(test: &TestKeyspace) -> Vec<String> {
     let mut list = Vec::new();
     for (number, database) in test.keyspace.databases.iter().enumerate() {

@@ -129,7 +129,9 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
     Ok(())
 }
 
-/// Replaces the value at `key` with `set`. If `set` is empty, only deletes the key.
+/// Stores the result of SINTERSTORE, SUNIONSTORE or SDIFFSTORE: replaces the value at `key` with
+/// `set` and emits `event`, or only deletes the key if `set` is empty. Propagates the command
+/// `args` if anything changed.
 fn put(keys: &mut Keys, key: &Key, set: Collection, args: &Args, event: &'static str) {
     let is_empty = SetView::of(set.get()).is_empty();
     let access = keys.access_of_replacement(key);

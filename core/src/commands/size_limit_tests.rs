@@ -6,13 +6,16 @@ use crate::error::Error;
 
 const LIMIT_BYTES: usize = 256 << 10;
 
-/// Builds the arguments for a range of 1,000-byte members, each between `before` and `after`.
+/// Builds part of a command line: for each number in `range`, a distinct 1,000-byte member,
+/// preceded by the argument `before` (such as a score) and followed by `after` (such as a field's
+/// value).
 fn members(range: std::ops::Range<usize>, before: &str, after: &str) -> String {
     range.map(|number| format!(" {before} {number:x>1000} {after}")).collect()
 }
 
-/// Creates the sets `s1` and `s2`, the sorted sets `z1` and `z2`, the hash `h` and the geospatial
-/// index `g`, of 150 KB each.
+/// Creates a test keyspace with a collection size limit of 256 KiB. It has the sets `s1` and `s2`,
+/// the sorted sets `z1` and `z2`, the hash `h` and the geospatial index `g`, of 150 KB each, and
+/// the string `destination`.
 fn keyspace() -> TestKeyspace {
     let mut test = TestKeyspace::with_events("KEA");
     test.keyspace.settings.limits.collection_bytes_max = LIMIT_BYTES;

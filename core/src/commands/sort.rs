@@ -327,8 +327,9 @@ fn number(text: &[u8]) -> Result<f64, Error> {
         .ok_or(Error::new("ERR One or more scores can't be converted into double"))
 }
 
-/// Implements SORT's STORE option: replaces `destination` with the result as a list, or deletes it
-/// if the result is empty. Returns the number of elements stored.
+/// Implements SORT's STORE option: replaces `destination` with a list of the `sorted` elements, or
+/// of the values that the GET patterns `gets` yield for them. Deletes it if the result is empty.
+/// Returns the number of elements stored.
 fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Pattern]) -> usize {
     let elements = if gets.is_empty() {
         sorted
@@ -379,7 +380,8 @@ mod tests {
     const SYNTAX: &str = "-ERR syntax error";
     const NO_NUMBER: &str = "-ERR One or more scores can't be converted into double";
 
-    /// The expected replies are from redis-server 7.0.15.
+    /// SORT orders a list numerically or with ALPHA, and honours DESC, LIMIT and `BY nosort`. The
+    /// expected replies and errors are from redis-server 7.0.15.
     #[test]
     fn elements_are_sorted_as_in_redis() {
         TestKeyspace::default().check(&[
@@ -433,7 +435,8 @@ mod tests {
         ]);
     }
 
-    /// Scripts and stored results must not depend on a node's set iteration order.
+    /// When a script runs SORT with `BY nosort` on a set, the members are sorted alphabetically
+    /// anyway, so that the result does not depend on a node's set iteration order.
     #[test]
     fn script_gets_set_members_in_deterministic_order() {
         let mut test = TestKeyspace::default();

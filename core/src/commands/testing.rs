@@ -43,7 +43,7 @@ impl Default for TestKeyspace {
 }
 
 impl TestKeyspace {
-    /// Creates a harness with the keyspace event classes in `letters` enabled.
+    /// Creates a test keyspace whose `notify-keyspace-events` setting is `letters`.
     pub fn with_events(letters: &str) -> Self {
         let mut test = TestKeyspace::default();
         test.keyspace.settings.notify = EventClasses::parse(letters).expect("classes");
@@ -81,7 +81,8 @@ impl TestKeyspace {
         reply_as_text(&out)
     }
 
-    /// Runs each line and compares its reply.
+    /// Runs each `(command line, expected reply)` pair in order, and asserts that the reply,
+    /// rendered as text, is the expected one.
     #[track_caller]
     pub fn check(&mut self, lines: &[(&str, &str)]) {
         for (line, reply) in lines {

@@ -164,7 +164,8 @@ mod tests {
         hex(&of_value(keyspaces[key.slot.worker(keyspaces.len())].databases[0].get(&key)))
     }
 
-    /// The expected digests come from redis-server 7.0.15 with the same data.
+    /// DEBUG DIGEST and DEBUG DIGEST-VALUE of string keys, spread over one to four workers, equal
+    /// those of redis-server 7.0.15 with the same data.
     #[test]
     fn digests_match_redis_for_any_number_of_workers() {
         for count in 1..5 {

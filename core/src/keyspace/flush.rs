@@ -28,7 +28,8 @@ fn empty(keyspace: &mut Keyspace, database: usize, now: i64) -> DetachedTables {
     detached
 }
 
-/// Empties all databases.
+/// Empties this worker's part of all databases, for FLUSHALL. Returns the old contents of each
+/// non-empty database, so that they can be freed incrementally.
 pub fn flush_all(keyspace: &mut Keyspace, now: i64) -> Vec<DetachedTables> {
     invalidate_all(keyspace);
     let filled =

@@ -153,6 +153,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Looks up a key without counting a hit or miss or updating its access time (RANDOMKEY, SCAN).
+    /// An expired key is hidden, and on a primary also deleted.
     #[inline]
     pub fn peek(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find_to_read(key)?;
@@ -181,8 +182,8 @@ impl<'a> Keys<'a> {
         self.find(key, self.keyspace.settings.keeps_expired())
     }
 
-    /// Finds the entry of a key, if it is visible to the caller. An expired key is deleted unless
-    /// `keeps` is set.
+    /// Finds the entry of a key, if it is visible to the caller. An expired key is deleted, or only
+    /// hidden if `keeps` is set.
     #[inline]
     fn find(&mut self, key: &Key, keeps: bool) -> Option<EntryLocation> {
         let (found, entry) = self.keyspace.databases[self.database].find(key)?;
@@ -192,8 +193,10 @@ impl<'a> Keys<'a> {
         Some(found)
     }
 
-    /// Handles a lookup that found an expired key. Writes delete the key even on a writable
-    /// replica, so that a client's write does not inherit the old value or TTL.
+    /// Handles a lookup that found an expired key at `found`. Returns that location only to a
+    /// caller that sees expired keys, such as the primary's link. For other callers, deletes the
+    /// key unless `keeps` is set. Writes delete it even on a writable replica, so that a client's
+    /// write does not inherit the old value or TTL.
     #[cold]
     fn find_expired(
         &mut self,
@@ -429,7 +432,8 @@ impl<'a> Keys<'a> {
         if self.caller.is_primary { usize::MAX } else { self.keyspace.settings.string_bytes_max }
     }
 
-    /// Sets or clears the key's expiry time. Returns `false` if the key does not exist.
+    /// Sets the key's expiry time, in Unix milliseconds, or clears it for `None`. Returns `false`
+    /// if the key does not exist.
     pub fn set_expiry(&mut self, key: &Key, expire_at: Option<i64>) -> bool {
         self.keyspace.databases[self.database].set_expiry(key, expire_at)
     }
@@ -458,7 +462,8 @@ impl<'a> Keys<'a> {
         self.changed_many(key, class, event, 1);
     }
 
-    /// Like [`Keys::changed`], but adds `changes` to the count of changes.
+    /// Records that `key` was modified, like [`Keys::changed`]: invalidates any WATCH and client
+    /// caches, and emits the keyspace event once. Adds `changes` instead of 1 to the dirty counter.
     #[inline]
     pub fn changed_many(
         &mut self,

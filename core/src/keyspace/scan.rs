@@ -116,8 +116,9 @@ pub struct ScanProgress {
     pub found: Vec<Box<[u8]>>,
 }
 
-/// Scans a range of slots from the cursor until the budget is spent or the range is finished. In
-/// the latter case, the cursor is left at the end of `slots`.
+/// Runs one worker's part of SCAN: examines the keys of the hash slots `slots` from the cursor in
+/// `progress`, and adds the live ones that match `filter` to it. Stops when its budget is spent or
+/// the range is finished. In the latter case, the cursor is left at the end of `slots`.
 pub fn scan_part(
     keyspace: &mut Keyspace,
     database: usize,

@@ -24,7 +24,8 @@ pub struct DatabaseSize {
     pub expiring: u64,
 }
 
-/// Starts a snapshot of the current state. Returns the sizes of all databases.
+/// Starts this worker's part of a point-in-time snapshot. Returns, for each database, its numbers
+/// of keys and of keys with a TTL.
 ///
 /// # Panics
 /// If the previous snapshot is still in progress ([`is_under_way`]).
@@ -52,6 +53,7 @@ pub fn handed_over_bytes(keyspace: &Keyspace) -> usize {
 
 /// Returns the next part of the snapshot, from one database, after examining at most about
 /// `entries_max` entries. A part may be empty. Returns `None` when the snapshot is complete.
+/// Flushed tables that the snapshot no longer needs are added to `freed`, for the caller to free.
 pub fn step(
     keyspace: &mut Keyspace,
     entries_max: usize,
@@ -113,8 +115,8 @@ mod tests {
         assert_eq!(bytes[..2], [opcode::FREQUENCY, 2], "{bytes:?}");
     }
 
-    /// Regression: entries overwritten between two steps are split into parts of the requested
-    /// size.
+    /// Regression: if all keys are overwritten during a snapshot, their buffered old versions are
+    /// returned in parts of about the requested size, not in one large part.
     #[test]
     fn overwritten_entries_are_split_into_bounded_parts() {
         let mut test = TestKeyspace::default();

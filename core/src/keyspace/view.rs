@@ -325,7 +325,7 @@ impl Keyspace {
         next_random(&mut self.random)
     }
 
-    /// Returns a builder for deserialized values, with this worker's hasher and encoding limits.
+    /// Returns the context for decoding RDB values: this worker's hasher and encoding limits.
     pub fn builder(&self) -> DecodeContext {
         DecodeContext { hasher: self.hasher.clone(), limits: self.settings.limits }
     }

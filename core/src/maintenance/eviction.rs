@@ -221,7 +221,7 @@ pub fn has_victims(keyspace: &Keyspace) -> bool {
 
 impl Evictor {
     /// Chooses the next entry to evict, locks its stripe, stores its key in `self.key`, and returns
-    /// its database.
+    /// its database index. Returns `None` if nothing can be evicted now.
     fn choose_victim(&mut self, keyspace: &mut Keyspace, now: i64) -> Option<usize> {
         let policy = keyspace.settings.maxmemory_policy;
         if self.policy != Some(policy) {

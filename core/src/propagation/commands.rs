@@ -65,7 +65,7 @@ impl PropagatedCommands {
         self.ends.push((db as u32, self.bytes.len()));
     }
 
-    /// Discards all but the first `count` commands.
+    /// Discards all but the first `count` of the buffered propagated commands.
     pub fn truncate(&mut self, count: usize) {
         self.ends.truncate(count);
         self.bytes.truncate(self.ends.last().map_or(0, |(_, end)| *end));
@@ -174,7 +174,8 @@ pub fn write_command<'p>(
     out: &mut Vec<u8>,
     parts: impl ExactSizeIterator<Item = &'p [u8]> + Clone,
 ) {
-    /// The maximum RESP overhead of one argument: the length line with its `$`, and both CRLFs.
+    /// The maximum RESP overhead of one argument, in bytes: the length line with its `$`, and both
+    /// CRLFs.
     const FRAME_BYTES_MAX: usize = 25;
     let bytes: usize = parts.clone().map(|part| part.len() + FRAME_BYTES_MAX).sum();
     out.reserve(bytes + FRAME_BYTES_MAX);

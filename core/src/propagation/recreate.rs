@@ -144,7 +144,8 @@ mod tests {
         commands
     }
 
-    /// Checks that the data created by `lines` is converted to the commands in `expected`.
+    /// Runs the commands in `lines` on an empty keyspace, then asserts that the commands generated
+    /// to recreate the resulting data, as for an AOF rewrite, are those in `expected`.
     #[track_caller]
     fn check(lines: &[&str], expected: &[&str]) {
         let mut source = TestKeyspace::default();

@@ -428,12 +428,12 @@ impl BucketAddress {
         }
     }
 
-    /// Returns the word that probably points to the entry at `position`, judging only by the home
-    /// bucket and the tag.
+    /// Returns the bucket word (tagged pointer) that probably points to the entry with the key hash
+    /// `position`, judging only by the home bucket and the tag. Used for prefetching.
     ///
     /// # Safety
     /// The buckets must not have been freed. Either the caller has exclusive access to them, or it
-    /// has held an [epoch guard](super::lookers) since before it read their address.
+    /// has held an [epoch guard](super::epoch) since before it read their address.
     #[inline]
     pub(super) unsafe fn likely_word(self, position: u32) -> Option<u64> {
         let (bucket, wanted) = self.home(position)?;

@@ -122,8 +122,9 @@ struct CapturePart {
 }
 
 impl CapturePart {
-    /// Creates an empty part with its full capacity. The allocator reuses buffers of a fixed size
-    /// between parts, whereas a growing buffer would need fresh memory at every intermediate size.
+    /// Creates an empty buffer for a part of snapshot output, preallocated for about `part_bytes`
+    /// bytes, up to 80 KiB. The allocator reuses buffers of a fixed size between parts, whereas a
+    /// growing buffer would need fresh memory at every intermediate size.
     fn new(part_bytes: usize) -> CapturePart {
         const ROOM_MAX: usize = 64 << 10;
         let room = part_bytes.min(ROOM_MAX);
@@ -297,6 +298,7 @@ impl Capture {
 
 impl StripeData {
     /// Starts the snapshot of one stripe of database `number`: see [`Database::begin_capture`].
+    /// Returns its shared progress, or `None` if the stripe is empty (`has_entries` is false).
     /// Flips the phase bit, which marks all entries as not yet serialized, even if the stripe is
     /// empty, so that stripes that are merged later have the same phase.
     fn begin_capture(
@@ -479,8 +481,8 @@ impl Database {
     }
 }
 
-/// Visits about `limit` entries, starting at `table` and `position` and advancing both. Returns
-/// `true` at the end of the stripe.
+/// Scans a stripe for a snapshot: calls `f` for about `limit` entries, starting at hash table
+/// number `table` and hash `position`, and advances both. Returns `true` at the end of the stripe.
 ///
 /// A long string costs three dependent cache misses: its entry, its `Arc` and its bytes.
 /// Prefetching each level for several entries at once overlaps the misses.

@@ -267,8 +267,8 @@ impl Database {
         Some((data, StripeContext { hasher: &self.hasher, sums }))
     }
 
-    /// Stores a string, replacing any existing value. The canonical form of an integer is stored as
-    /// an integer.
+    /// Stores a string, replacing any existing value, with the access clock (LRU time or LFU
+    /// counter) `access`. The canonical form of an integer is stored as an integer.
     #[inline]
     pub fn set_string(&mut self, key: &Key<'_>, value: &[u8], expiry: Expiry, access: u32) {
         self.set_string_with(key, value, expiry, |_| access, |_| false);
@@ -311,7 +311,8 @@ impl Database {
     }
 
     /// Like [`Self::set_string`], but stores the string as bytes even if it looks like an integer.
-    /// `access` applies only to a new key.
+    /// `access` is the access clock (LRU time or LFU counter) for a new key; an existing key keeps
+    /// its own.
     #[inline]
     pub fn set_plain_string(&mut self, key: &Key<'_>, value: &[u8], expiry: Expiry, access: u32) {
         self.upsert(
@@ -324,7 +325,8 @@ impl Database {
         );
     }
 
-    /// Stores an integer, replacing any existing value. `access` applies only to a new key.
+    /// Stores an integer, replacing any existing value. `access` is the access clock (LRU time or
+    /// LFU counter) for a new key; an existing key keeps its own.
     #[inline]
     pub fn set_integer(&mut self, key: &Key<'_>, number: i64, expiry: Expiry, access: u32) {
         self.upsert(
@@ -525,16 +527,17 @@ impl Database {
         candidates.find_map(|stripe| due(stripes.get(stripe)?.stripe.due_keys.as_deref()?))
     }
 
-    /// Returns a uniformly random entry. `random` must be uniform over all `u64` values.
+    /// Returns a uniformly random entry of this worker's own stripes. `random` must be uniform over
+    /// all `u64` values.
     pub fn random(&self, random: u64) -> Option<EntryRef<'_>> {
         let mut found = None;
         self.sample(random, 1, false, |entry| found = Some(entry));
         found
     }
 
-    /// Visits up to `limit` consecutive entries, starting at a uniformly random one, and returns
-    /// their number. With `expiring_only`, visits only entries with a TTL. Skips stripes that other
-    /// workers have locked.
+    /// Visits up to `limit` consecutive entries of this worker's own stripes, starting at one that
+    /// the number `random` picks uniformly, and returns their number. With `expiring_only`, visits
+    /// only entries with a TTL. Skips stripes that other workers have locked.
     pub fn sample<'a>(
         &'a self,
         random: u64,
@@ -574,7 +577,9 @@ impl Database {
         self.sample_from(stripe, |len| below(random, len), random, limit, expiring_only, &mut f)
     }
 
-    /// Samples one stripe. `start` chooses the first index, given the number of eligible entries.
+    /// Calls `f` for up to `limit` consecutive entries of one stripe, only those with a TTL if
+    /// `expiring_only`, and returns their number. `start` chooses the first index, given the number
+    /// of eligible entries. `random` seeds any further random choices.
     fn sample_from<'a>(
         &'a self,
         stripe: usize,
@@ -602,7 +607,8 @@ impl Database {
     }
 
     /// Records, after a write on a replica, whether the replica must delete `key` itself when it
-    /// expires.
+    /// expires. `is_own` is true if the write came from one of its own clients, not from the
+    /// primary.
     pub fn note_own_expiry(&mut self, key: &Key<'_>, is_own: bool) {
         if let Some((data, beside)) = self.used_stripe_mut(key.slot) {
             data.note_own_expiry(beside.sums, key, is_own);

@@ -438,7 +438,8 @@ const _: fn() = || {
 };
 
 impl OwnedEntry {
-    /// Creates a string entry. The canonical form of an integer is stored as an integer.
+    /// Creates a string entry, with an expiry time in Unix milliseconds and the access clock (LRU
+    /// time or LFU counter) `access`. The canonical form of an integer is stored as an integer.
     #[inline]
     pub fn string(key: &[u8], value: &[u8], expire_at: Option<i64>, access: u32) -> OwnedEntry {
         match parse_integer(value) {
@@ -455,7 +456,8 @@ impl OwnedEntry {
         OwnedEntry::new(key, Content::Large(Arc::new(value)), expire_at, access)
     }
 
-    /// Creates a string entry, stored as bytes even if it looks like an integer.
+    /// Creates a string entry, stored as bytes even if it looks like an integer. `access` is its
+    /// access clock (LRU time or LFU counter).
     #[inline]
     pub fn plain_string(
         key: &[u8],
@@ -471,7 +473,8 @@ impl OwnedEntry {
         OwnedEntry::new(key, Content::Integer(number), expire_at, access)
     }
 
-    /// Creates an entry for a collection.
+    /// Creates an entry for `key` with a collection as its value. `access` is its access clock (LRU
+    /// time or LFU counter).
     pub fn collection(
         key: &[u8],
         collection: Collection,
@@ -488,7 +491,8 @@ impl OwnedEntry {
         }
     }
 
-    /// Creates an entry for a small collection that is packed as a listpack or an intset.
+    /// Creates an entry for a small collection, whose listpack or intset bytes are `packed`.
+    /// `access` is its access clock (LRU time or LFU counter).
     #[inline]
     pub fn packed(
         key: &[u8],
@@ -1047,7 +1051,7 @@ unsafe fn write_front(start: NonNull<u8>, shape: EntryShape, expire_at: Option<i
     }
 }
 
-/// Writes the value.
+/// Writes `content` into the value field of the entry allocation at `start`.
 ///
 /// # Safety
 /// `start` must have room for `shape`, which must match `content`. The old value must own nothing.

@@ -40,8 +40,8 @@ impl Timed {
         self.times.insert(key, at);
     }
 
-    /// Advances the clock, and checks that a pass removes exactly the expired keys, in bounded
-    /// steps.
+    /// Advances the test's clock by `ms`, runs a full pass of active expiry, and asserts that it
+    /// removes exactly the expired keys, in bounded steps.
     fn advance(&mut self, ms: i64) {
         self.now += ms;
         let mut cursor = Cursor::START;
@@ -62,7 +62,8 @@ fn tagged(number: usize) -> String {
     format!("{{tag}}{number}")
 }
 
-/// Regression: the cost per expired key does not grow with the number of keys.
+/// Regression: the number of entries that active expiry examines per expired key does not grow with
+/// the number of keys in a stripe.
 #[test]
 fn the_cost_per_expired_key_is_constant() {
     let tags = (0..).map(|tag: u32| tag.to_string());

@@ -31,7 +31,7 @@ mod sync {
     pub(super) use std::sync::atomic::{AtomicU8, Ordering};
 }
 
-// Includes `claim.rs` a second time, to build it with loom's atomics.
+// Includes `lock.rs` a second time, to build it with loom's atomics.
 #[cfg(test)]
 #[allow(clippy::duplicate_mod)]
 mod model;
@@ -195,7 +195,8 @@ impl LockSet {
         }
     }
 
-    /// Parks locked stripes for a task. They stay locked while the task is suspended.
+    /// Hands stripes that this worker has locked over to an async task (parks them). They stay
+    /// locked while the task is suspended, and even this worker cannot use them outside that task.
     pub(crate) fn park(&self, stripes: &NumberSet) {
         debug_assert!(self.has_all(stripes) && !self.is_inside.get());
         if let Some(locks) = &self.locks {

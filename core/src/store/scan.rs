@@ -154,8 +154,8 @@ impl Database {
         end
     }
 
-    /// Visits the next bucket, or the next few, of the cursor's slot. Returns the cursor to
-    /// continue from.
+    /// Calls `f` for the entries of the next hash bucket, or the next few, of the cursor's slot,
+    /// each with its own position as a cursor. Returns the cursor to continue from.
     fn scan_bucket<'a>(&'a self, at: Cursor, mut f: impl FnMut(Cursor, EntryRef<'a>)) -> Cursor {
         let Some(slot) = at.slot() else { return Cursor::END };
         let number = slot.number().into();

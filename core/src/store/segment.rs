@@ -396,7 +396,8 @@ impl Segment {
         looked_at
     }
 
-    /// Asserts the segment's invariants. `check` validates an entry and returns its position.
+    /// Asserts a hash table segment's invariants. `check` validates an entry and returns its hash
+    /// position within the segment.
     #[cfg(test)]
     pub(super) fn check_invariants(&self, check: impl Fn(EntryRef<'_>) -> u32) {
         self.buckets.check_invariants();

@@ -254,7 +254,8 @@ impl StripeData {
     }
 
     /// Records, after a write on a replica, whether the replica must delete `key` itself when it
-    /// expires. See [`super::Database::note_own_expiry`].
+    /// expires. `is_own` is true if the write came from one of its own clients. See
+    /// [`super::Database::note_own_expiry`].
     pub(super) fn note_own_expiry(&mut self, sums: &StripeCounters, key: &Key<'_>, is_own: bool) {
         let expire_at = self.find(key).and_then(|(_, entry)| entry.expire_at()).filter(|_| is_own);
         if expire_at.is_some() || self.stripe.due_keys.is_some() {

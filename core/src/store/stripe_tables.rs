@@ -162,7 +162,8 @@ impl StripeTables {
         self.expiry_queue.as_ref().map_or(0, |queue| queue.memory_bytes())
     }
 
-    /// Records when the next field of the hash at `key` expires.
+    /// Records in a stripe's expiry index that the next field of the hash at `key` expires at
+    /// `next`, in Unix milliseconds. `None` removes the hash from the index.
     pub(super) fn set_field_expiry(
         &mut self,
         sums: &StripeCounters,
@@ -238,9 +239,11 @@ impl StripeTables {
         len
     }
 
-    /// Visits `count` consecutive entries, wrapping around at the end of the stripe. `count` and
-    /// `index` must not exceed the number of eligible entries. If `index` is uniform, every entry
-    /// is equally likely to be visited: see [`SlotTable::entries_from_random`].
+    /// Samples a stripe: calls `f` for `count` consecutive entries, only those with a TTL if
+    /// `expiring_only`, wrapping around at the end. `index` picks the start and must be below the
+    /// number of eligible entries, which `count` must not exceed. If `index` is uniform, every
+    /// entry is equally likely to be visited: see [`SlotTable::entries_from_random`]. `random` is
+    /// the state of the random generator.
     pub(super) fn sample<'a>(
         &'a self,
         mut index: usize,

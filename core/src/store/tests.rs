@@ -202,7 +202,7 @@ fn tagged(number: usize) -> Vec<u8> {
     format!("{{tag}}:{number}").into_bytes()
 }
 
-/// Keys of the first stripe.
+/// Returns `count` distinct key names whose hash slots are all in stripe 0.
 fn stripe_keys(count: usize) -> Vec<String> {
     let keys = (0..).map(|number: u32| number.to_string());
     keys.filter(|key| slot_of(key.as_bytes()).stripe() == 0).take(count).collect()

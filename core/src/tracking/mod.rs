@@ -166,7 +166,8 @@ impl Tracking {
 /// Client-side caching operations on keys: recording reads and sending invalidations. The caller
 /// must have locked the keys' stripes, except when prefetching.
 impl Tracking {
-    /// Prefetches a key's position in the tracking table. Uses only the key's slot and hash.
+    /// Prefetches a key's cell in the client-side caching tracking table into the CPU cache. Uses
+    /// only the key's slot and hash.
     #[inline]
     pub fn prefetch_entry(&self, key: &Key) {
         self.shared.table.prefetch_entry(key);

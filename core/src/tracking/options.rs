@@ -121,8 +121,8 @@ impl<'a> TrackingRequest<'a> {
         }
     }
 
-    /// Returns the prefixes to add. BCAST without a prefix gives the empty prefix, which matches
-    /// all keys.
+    /// Returns the key prefixes that a CLIENT TRACKING command subscribes to. BCAST without a
+    /// prefix gives the empty prefix, which matches all keys.
     pub fn prefixes(&self) -> &[&'a [u8]] {
         if self.broadcast && self.prefixes.is_empty() { &[b""] } else { &self.prefixes }
     }
@@ -148,8 +148,9 @@ impl<'a> TrackingRequest<'a> {
     }
 }
 
-/// Finds a prefix in `all` that overlaps `prefix`. The prefixes in `all` do not overlap each other,
-/// so only the two neighbours need checking, plus the empty prefix, which is added unchecked.
+/// Finds a BCAST prefix in `all` that overlaps `prefix`, meaning that one starts with the other.
+/// The prefixes in `all` do not overlap each other, so only the two neighbours need checking, plus
+/// the empty prefix, which is added unchecked.
 fn overlapping<'s, T: Borrow<[u8]> + Ord>(all: &'s BTreeSet<T>, prefix: &[u8]) -> Option<&'s T> {
     let before = all.range::<[u8], _>((Unbounded, Included(prefix))).next_back();
     let after = all.range::<[u8], _>((Included(prefix), Unbounded)).next();

@@ -138,8 +138,8 @@ impl TrackingTable {
     }
 
     /// Removes up to `budget` of the keys by which the tracking table exceeds `keys_max`
-    /// (`tracking-table-max-keys`), passes each with its readers to `evicted`, and returns their
-    /// number. The shared key count is already reduced by it.
+    /// (`tracking-table-max-keys`, or 0 for no limit), passes each with its readers to `evicted`,
+    /// and returns their number. Also subtracts that number from the shared key count.
     pub fn evict(
         &self,
         keys_max: usize,

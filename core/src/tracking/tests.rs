@@ -24,7 +24,8 @@ impl Cache {
         Cache { id: tracking.register(None, tracker), inbox }
     }
 
-    /// Returns the key names invalidated since the last call, with `*` for a flush.
+    /// Returns the names of the keys for which this test client got client-side caching
+    /// invalidations since the last call, with `*` for a flush of its whole cache.
     pub fn told(&self) -> Vec<String> {
         let notices = self.inbox.take_all();
         let names =

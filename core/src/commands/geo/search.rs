@@ -92,7 +92,8 @@ fn parse_box(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Extent, f64), 
     Ok((Extent::Rectangle { width, height }, parse_unit(unit)?))
 }
 
-/// Parses the polygon at the start of `args`. Also returns the number of arguments consumed.
+/// Parses the arguments of GEOSEARCH's BYPOLYGON at the start of `args`: the vertex count, then
+/// each longitude and latitude. Also returns the number of arguments consumed.
 fn parse_polygon(args: &Args) -> Result<(Polygon, usize), Error> {
     const TOO_FEW: Error = Error::new("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
     let count =
@@ -379,7 +380,8 @@ fn reply_found(cx: &mut Cx, request: &GeoQuery, found: &[GeoMatch], unit: f64) {
     }
 }
 
-/// Pairs each result with the score to store: its distance or its geohash.
+/// Pairs each member that a geospatial search found with the score to store: its geohash, or for
+/// STOREDIST its distance in units of `unit` meters.
 fn scored(found: Vec<GeoMatch>, target: Target, unit: f64) -> Vec<(Vec<u8>, f64)> {
     let with_score = |place: GeoMatch| {
         (place.member, if target.distances { place.distance / unit } else { place.score })

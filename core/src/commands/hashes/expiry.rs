@@ -50,8 +50,8 @@ pub fn hpexpireat(cx: &mut Cx, args: &Args) -> CommandResult {
     set_expiry(cx, args, "hpexpireat", 0, 1)
 }
 
-/// Returns the fields after `FIELDS numfields` at `position`. Fails with `wrong_number` unless
-/// `numfields` matches the remaining arguments exactly.
+/// Returns the hash field names after `FIELDS numfields`, where `position` is the index of FIELDS.
+/// Fails with `wrong_number` unless `numfields` matches the remaining arguments exactly.
 pub(super) fn fields_at<'a>(
     args: &Args<'a>,
     position: usize,
@@ -78,9 +78,12 @@ fn split_fields<'a>(
     Ok(len.map(|len| (rest.first(len), rest.from(len))))
 }
 
-/// Parses `[options] FIELDS numfields fields… [options]` from argument `from` on. Redis 8.6 accepts
-/// options on both sides and propagates them in the client's order. As in Valkey, trailing
-/// arguments that are not valid options are reported as a wrong `numfields`.
+/// Parses `[options] FIELDS numfields fields…
+/// [options]` from argument `from` on. Returns the options, as `parse` reads them, and the fields, which have `arguments_each`
+/// arguments each.
+///
+/// Redis 8.6 accepts options on both sides and propagates them in the client's order. As in Valkey,
+/// trailing arguments that are not valid options are reported as a wrong `numfields`.
 pub(super) fn options_and_fields<'a, T>(
     args: &Args<'a>,
     from: usize,
@@ -150,8 +153,9 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
     Ok(())
 }
 
-/// Records that `count` fields were given an expiry in the past: updates statistics, emits events
-/// and propagates HDEL. `removed` lists the fields that existed. Only those count as changes.
+/// Records that `count` hash fields were given an expiry in the past: updates statistics, emits
+/// events and propagates HDEL. `removed` lists the fields that existed. Only those count as
+/// changes. `hash_removed` means that the hash is now gone, which also emits `del`.
 pub(super) fn fields_removed_by_time(
     keys: &mut Keys,
     key: &Key,
@@ -169,7 +173,8 @@ pub(super) fn fields_removed_by_time(
     }
 }
 
-/// Records that fields were given an expiry: emits `hexpire` and propagates HPEXPIREAT.
+/// Records that the hash fields `names` were set to expire at `at`, in Unix milliseconds: counts
+/// the changes, emits `hexpire` and propagates HPEXPIREAT.
 pub(super) fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: i64) {
     keys.changed_many(key, EventClasses::HASH, "hexpire", names.len() as u64);
     let (mut at_digits, mut count_digits) = (itoa::Buffer::new(), itoa::Buffer::new());

@@ -82,7 +82,8 @@ impl<'a> FieldOptions<'a> {
         Ok(options)
     }
 
-    /// Returns the expiry in Unix milliseconds, if the options specify one.
+    /// Returns the expiry that the options of HGETEX or HSETEX specify, if any, in Unix
+    /// milliseconds. `command` is the name for the error about an invalid time.
     fn deadline(&self, now: i64, command: &str) -> Result<Option<i64>, Error> {
         let Some(FieldExpiryOption::At { text, unit_ms, is_relative }) = self.time else {
             return Ok(None);

@@ -51,8 +51,9 @@ fn check_room_to_rewrite(keys: &mut Keys, key: &Key, count: usize) -> Result<(),
 /// The initial encoding of a new hash.
 const NEW: NewCollection = NewCollection::Packed(Packing::Hash);
 
-/// Deletes the expired fields among `names`. Called before a write, so that the write sees the same
-/// fields as a read would.
+/// Deletes the expired fields among `names` from the hash at `key`, unless the caller is the
+/// primary or an import source. Called before a write, so that the write sees the same fields as a
+/// read would.
 #[inline]
 fn delete_expired<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<Item = &'f [u8]>) {
     let may_be_due = keys.keyspace.databases[keys.database].may_expire_fields(key);

@@ -24,7 +24,8 @@ pub fn hmset(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Sets the field-value pairs of HSET or HMSET. Returns the number of new fields.
+/// Sets the field-value pairs of HSET or HMSET. Returns the number of new fields. `command` is the
+/// name for the arity error.
 #[inline]
 fn set_all(cx: &mut Cx, args: &Args, command: &str) -> Result<i64, Error> {
     if args.len() % 2 == 1 {

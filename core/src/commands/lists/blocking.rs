@@ -81,8 +81,8 @@ pub fn brpoplpush(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 /// Returns whether `key` can serve the blocked list command, because it holds a list that the
-/// command pops from. A value of another type does not unblock the client. Does not modify any
-/// data.
+/// command pops from. A value of another type does not unblock the client. Modifies no data, except
+/// to delete the key if it has expired.
 pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
     let moves = command.spec.waits_for == WaitsFor::ListToMove;
     if moves && command.args.at(1) != key.bytes {

@@ -121,8 +121,9 @@ fn pop_count(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
     Ok(())
 }
 
-/// Pops up to `count` elements and records the change. Calls `head`, then writes the elements as an
-/// array. Returns the number popped, or `None` if the list does not exist.
+/// Pops up to `count` elements from the list at `key` and records the change. Calls `head` to write
+/// any reply prefix, then writes the elements as an array. Returns the number popped, or `None`,
+/// without writing anything, if the list does not exist.
 fn pop_into(
     keys: &mut Keys,
     reply: &mut Reply,
@@ -162,7 +163,8 @@ pub(super) fn multi_pop(args: &Args, at: usize) -> Result<MultiPop<End>, Error> 
     MultiPop::parse(args, at, |index| super::end(args, index))
 }
 
-/// Pops from the first key that holds a list. Returns `false` without writing a reply if none does.
+/// Runs LMPOP: pops from the first key that holds a list, replies and propagates. Returns `false`
+/// without writing a reply if none of the keys exists.
 pub(super) fn pop_first(cx: &mut Cx, args: &Args, options: &MultiPop<End>) -> Result<bool, Error> {
     for index in options.keys.clone() {
         let key = cx.keys.key(args.at(index));

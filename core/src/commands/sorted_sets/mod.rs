@@ -42,8 +42,9 @@ fn record_removed_members(
     }
 }
 
-/// Replaces the value at `key` with a sorted set of `members`, or deletes the key if there are
-/// none. Returns whether anything changed. Fails if the members exceed the collection size limit.
+/// Replaces the value at `key` with a sorted set of the `(member, score)` pairs and emits the
+/// keyspace event `event`, or deletes the key if there are none. Returns whether anything changed.
+/// Fails if the members exceed the collection size limit.
 pub(super) fn store(
     cx: &mut Cx,
     key: &Key,

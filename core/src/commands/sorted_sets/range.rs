@@ -43,7 +43,8 @@ enum Bounds<'a> {
 }
 
 impl<'a> RangeQuery<'a> {
-    /// Parses a range query. `args` starts at the source key.
+    /// Parses the arguments of ZRANGE or one of its variants. `args` starts at the source key.
+    /// `fixed` has the options that the command's name implies.
     fn parse(args: Args<'a>, fixed: ImpliedOptions) -> Result<RangeQuery<'a>, Error> {
         let (mut by, mut reverse) = (fixed.by, fixed.reverse);
         let (mut with_scores, mut limited, mut offset, mut limit) = (false, false, 0, -1);

@@ -13,7 +13,8 @@ fn with_large_sets() -> TestKeyspace {
     test
 }
 
-/// Inserts a listpack set and an intset directly, without using the set commands.
+/// Creates two plain sets directly, without the set commands: the key `set`, a listpack of `a`, `b`
+/// and `7`, and the key `int`, an intset of 7 and 9.
 fn put_sets(test: &mut TestKeyspace) {
     let listpack = listpack::from_texts([&b"a"[..], b"b", b"7"]);
     // An intset of the 16-bit integers 7 and 9.

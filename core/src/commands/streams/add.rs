@@ -69,7 +69,9 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Propagates XADD, substituting the generated ID and an exact form of any approximate trimming.
+/// Propagates XADD in a deterministic form. `id` is the position of the ID argument and the
+/// generated ID to put there, or `None` if the client gave a full ID. `settled` is the exact
+/// threshold that replaces an approximate (`~`) trim.
 fn propagate(
     keys: &mut Keys,
     args: &Args,

@@ -40,7 +40,8 @@ pub fn remove(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Returns whether the consumer exists. Fails if the stream or the group does not exist.
+/// Returns whether the consumer that `args`, an XGROUP CREATECONSUMER or DELCONSUMER command, names
+/// exists. Fails if the stream or the group does not exist.
 fn find(cx: &mut Cx, key: &Key, args: &Args) -> Result<bool, Error> {
     let stream = look(&mut cx.keys, key)?.ok_or(NO_SUCH_KEY_FOR_GROUP)?;
     let group = stream.groups.get(args.at(3));

@@ -109,7 +109,8 @@ mod tests {
         Some(StreamId::new(ms, seq))
     }
 
-    /// The expected results are from XADD and XRANGE on redis-server 7.0.15.
+    /// Explicit stream IDs are parsed or rejected as by XADD and XRANGE on redis-server 7.0.15,
+    /// including odd forms such as leading zeros, spaces and signs.
     #[test]
     fn ids_are_parsed_as_in_redis() {
         for (text, expected) in [

@@ -187,8 +187,9 @@ impl Reader<'_> {
         Ok(changes.served)
     }
 
-    /// Delivers the entries after the group's last delivered ID. Unless NOACK is set, they become
-    /// pending.
+    /// Runs XREADGROUP with `>`: replies with the entries after the group's last delivered ID, and
+    /// advances that ID. Unless NOACK is set, they become pending for `consumer`, and are added to
+    /// `claims`, if given, for propagation.
     fn deliver(
         &self,
         reply: &mut Reply,

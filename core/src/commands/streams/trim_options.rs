@@ -114,8 +114,9 @@ impl TrimOptions {
         }
     }
 
-    /// Returns the requested trim, or `None` if there is none. LIMIT is ignored for commands from
-    /// the primary, whose trims are already exact.
+    /// Returns the trim that XADD or XTRIM requests, or `None` if there is none. `node_entries` is
+    /// `stream-node-max-entries`, from which the default LIMIT follows. `is_primary` means that the
+    /// command comes from the primary: its trims are already exact, so LIMIT is ignored.
     pub fn trim(&self, is_primary: bool, node_entries: usize) -> Result<Option<Trim>, Error> {
         let limit = match self.limit {
             _ if is_primary => 0,

@@ -63,7 +63,7 @@ mod tests {
         }
     }
 
-    /// The expected digests come from redis-server 7.0.15.
+    /// DEBUG DIGEST-VALUE of a small and of a large sorted set equals that of redis-server 7.0.15.
     #[test]
     fn sorted_set_digest_matches_redis() {
         let mut test = TestKeyspace::default();

@@ -21,7 +21,8 @@ mod tests {
     use crate::commands::testing::TestKeyspace;
     use crate::keyspace::digest::{hex, of_value, partial};
 
-    /// The expected digests come from redis-server 7.0.15 with the same data.
+    /// DEBUG DIGEST and DEBUG DIGEST-VALUE of a stream equal those of redis-server 7.0.15 with the
+    /// same data. Adding a consumer group does not change the value's digest.
     #[test]
     fn stream_digests_match_redis() {
         let mut test = TestKeyspace::default();

@@ -12,8 +12,9 @@ static ALLOCATOR: ringfort_heap::Allocator = ringfort_heap::Allocator;
 
 const KEYS: usize = 2000;
 
-/// Runs `command` with `KEY`, `NUMBER` and `TEXT` replaced, `elements` times for each of many keys.
-/// Then deletes three keys in four.
+/// Creates a keyspace with fragmented memory. Runs the template `command` `elements` times for each
+/// of `keys` keys, then deletes three keys in four. In the template, `KEY` stands for the key,
+/// `NUMBER` for the repetition and `TEXT` for `text_bytes` bytes of filler.
 fn with_holes(command: &str, text_bytes: usize, elements: usize, keys: usize) -> TestKeyspace {
     let mut test = TestKeyspace::default();
     test.keyspace.propagated.enabled = false;

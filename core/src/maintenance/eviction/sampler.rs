@@ -53,8 +53,8 @@ impl Sampler {
         self.busy_stripes = 0;
     }
 
-    /// Tries to lock a stripe and returns whether it succeeded. Returns `None` if too many stripes
-    /// were busy and the eviction must give up.
+    /// Tries to lock a stripe for eviction sampling, and returns `Some` of whether that succeeded.
+    /// Returns `None` if too many stripes were busy and the eviction must give up.
     pub(super) fn lock(&mut self, keyspace: &Keyspace, stripe: usize) -> Option<bool> {
         if keyspace.lock_set().try_lock(stripe) {
             return Some(true);
@@ -67,9 +67,10 @@ impl Sampler {
         (self.busy_stripes < BUSY_STRIPES_MAX).then_some(false)
     }
 
-    /// Calls `f` for `count` keys that the policy may evict, in windows of `window` keys, or for
-    /// all such keys if there are no more than `count`. Their stripes stay locked. Returns `None`
-    /// if there are no eligible keys or their stripes are busy.
+    /// Samples about `count` keys that the eviction policy may evict, in runs of `window`
+    /// consecutive keys, or all such keys if there are no more than `count`. Calls `f` with the
+    /// settings, the database index and the entry of each. Their stripes stay locked. Returns
+    /// `None` if there are no eligible keys or their stripes are busy.
     pub(super) fn sample(
         &mut self,
         keyspace: &mut Keyspace,

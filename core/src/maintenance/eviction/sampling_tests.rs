@@ -49,7 +49,10 @@ fn skewed_keyspace(policy: MaxmemoryPolicy) -> Keyspace {
     keyspace
 }
 
-/// Checks each group's share of the visits, and that the visits per key have Poisson variance.
+/// Asserts that sampling was uniform: each group of keys got its share of the samples, and the
+/// counts per key have at most Poisson variance. `visits` counts how often each key was sampled.
+/// `groups` lists each key prefix with its number of eligible keys. `window` is the number of
+/// consecutive keys per draw.
 fn check_uniform(visits: &HashMap<Vec<u8>, usize>, groups: &[(&str, usize)], window: usize) {
     let keys: usize = groups.iter().map(|(_, keys)| keys).sum();
     let mean = visits.values().sum::<usize>() as f64 / keys as f64;
@@ -71,7 +74,8 @@ fn check_uniform(visits: &HashMap<Vec<u8>, usize>, groups: &[(&str, usize)], win
     }
 }
 
-/// Regression: every key is sampled equally often, including keys that share a hash tag.
+/// Regression: eviction samples every eligible key about equally often, even if most keys share one
+/// hash tag and the databases differ in size.
 #[test]
 fn samples_are_uniform_over_eligible_keys() {
     for policy in [MaxmemoryPolicy::AllKeysLru, MaxmemoryPolicy::VolatileLru] {
@@ -116,7 +120,9 @@ fn random_eviction_takes_the_same_share_of_each_database() {
     }
 }
 
-/// Two workers, with 5,000 cold keys under one hash tag and 200 hot keys in other stripes.
+/// Creates two workers on shared databases, with 5,000 cold keys under one hash tag and 200 hot
+/// keys spread over the stripes. The second worker evicts by LRU. Also returns the index of the
+/// cold keys' stripe.
 fn workers_with_a_cold_tag() -> ([Keyspace; 2], usize) {
     let databases = Databases::new(2);
     let mut workers = [0, 1]
@@ -155,7 +161,8 @@ fn eviction_continues_while_the_largest_stripe_is_parked() {
     assert_eq!(hot_keys(&evictor), 150);
 }
 
-/// Under Zipf traffic the best possible cache holds the most popular keys.
+/// Under Zipf traffic, a cache with LFU eviction gets more than 93% of the hits of the best
+/// possible cache, which holds the most popular keys.
 #[test]
 fn lfu_comes_close_to_the_best_hit_rate() {
     const KEYS: usize = 20_000;

@@ -104,8 +104,9 @@ impl Drop for LargeValueExport {
     }
 }
 
-/// Converts a slice of RDB-encoded elements, which this node wrote, to the command that adds them.
-/// If `is_first` is set, the slice starts with the element count.
+/// Appends to `out` the command `verb` (such as RPUSH or ZADD) that adds the elements in `slice` to
+/// `key`. `slice` holds RDB-encoded elements that this node wrote. If `is_first` is set, it starts
+/// with the element count, which is skipped.
 fn write_elements(out: &mut Vec<u8>, verb: &[u8], key: &[u8], slice: &[u8], is_first: bool) {
     const OURS: &str = "the slice is valid RDB written by this node";
     let mut input = Input::new(slice);

@@ -2,7 +2,7 @@
 //! them.
 //!
 //! On the source, a [`SlotExporter`] turns the keys and their changes into commands. On the target,
-//! an [`SlotImporter`] runs the commands in a staging key space, which clients cannot see until the
+//! a [`SlotImporter`] runs the commands in a staging key space, which clients cannot see until the
 //! node owns the slots. The two are connected only by one byte stream per target worker.
 //!
 //! Not in this module: connections and slot ownership.

@@ -118,7 +118,9 @@ proptest! {
     }
 }
 
-/// Uses only single-key commands, so that the target can have several workers.
+/// In a slot migration to a node with three workers, with writes during the scan, each worker
+/// receives only the keys of its own slots, and together they get all the data. Uses only
+/// single-key commands, so that the target can have several workers.
 #[test]
 fn each_target_worker_receives_only_its_slots() {
     let mut source = TestKeyspace::default();

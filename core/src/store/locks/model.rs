@@ -68,8 +68,9 @@ fn locked_stripe_is_used_by_one_worker_at_a_time() {
     });
 }
 
-/// A worker that finds a stripe parked goes to sleep, so the worker that unlocks the stripe must
-/// see the waiter.
+/// If one worker starts waiting for a stripe that a suspended task holds (has parked) while another
+/// thread frees it, the freeing thread sees the waiter whenever it was registered. Otherwise the
+/// waiter would sleep forever.
 #[test]
 fn waiter_on_parked_stripe_is_always_reported() {
     loom::model(|| {
