@@ -27,7 +27,8 @@ mod tracking;
 use std::fs;
 use std::path::Path;
 
-/// A file without a `mod` line is not compiled, so its tests would never run.
+/// Every test file is declared by a `mod` line. Without one it is not compiled, so its tests would
+/// never run.
 #[test]
 fn every_test_file_is_a_module() {
     check_modules(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests"), "main.rs");

@@ -59,7 +59,7 @@ impl Client {
         read_reply(&mut self.reader)
     }
 
-    /// Reads and discards input until the connection closes.
+    /// Reads and discards input until the connection closes. Returns the number of bytes discarded.
     pub fn discard_all(&mut self) -> std::io::Result<u64> {
         std::io::copy(&mut self.reader, &mut std::io::sink())
     }

@@ -105,7 +105,9 @@ fn wait(mut child: Child, name: &str) -> Result<(), Failure> {
     }
 }
 
-/// Converts a perf recording to folded stacks: one line per stack, ending with its sample count.
+/// Converts the perf recording `data` to folded stacks: one line per stack, ending with its sample
+/// count. Inlined functions are resolved from the binary `program`. `scratch` is a directory for an
+/// intermediate file.
 fn fold(data: &Path, scratch: &Path, program: &Path) -> Result<Vec<u8>, Failure> {
     let stacks_path = scratch.join("perf.stacks");
     let stacks = fs::File::create(&stacks_path).map_err(Failure::path("creating", &stacks_path))?;

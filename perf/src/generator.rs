@@ -57,7 +57,8 @@ pub fn run(
     run_requests(&Requests::of_load(load), load.connections, port, pid, warm_up, window)
 }
 
-/// Like [`run`], for arbitrary requests.
+/// Like [`run`], for arbitrary requests: sends them to `port` for `warm_up`, then measures
+/// throughput and the CPU time of process `pid` for `window`.
 pub fn run_requests(
     requests: &Requests,
     connections: usize,
@@ -353,7 +354,8 @@ impl Connection {
 pub struct Random(u64);
 
 impl Random {
-    /// A zero seed is replaced by 1, because xorshift would only produce zeros from it.
+    /// Creates a random number generator. A zero seed is replaced by 1, because xorshift would only
+    /// produce zeros from it.
     pub fn new(seed: u64) -> Random {
         Random(seed.max(1))
     }

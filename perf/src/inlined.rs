@@ -67,8 +67,10 @@ impl InlineResolver {
         write_stack(&mut stack, out)
     }
 
-    /// Returns the functions at one frame line, innermost first. The result is empty if the frame
-    /// belongs to another program or cannot be resolved.
+    /// Returns the functions, including inlined ones, at one frame `line` of `perf script` output,
+    /// innermost first. `innermost` says whether the line is the top of its stack, and so not a
+    /// return address. The result is empty if the frame belongs to another program or cannot be
+    /// resolved.
     fn frames(&self, line: &str, innermost: bool) -> Vec<Frame> {
         let Some(offset) = line
             .trim()

@@ -130,7 +130,8 @@ impl TimestampedSocket {
         Ok(TimestampedSocket { stream, reply: Vec::new() })
     }
 
-    /// Sends a request and reads its bulk string reply. Returns when the last byte arrived.
+    /// Sends a request and reads its bulk string reply. Returns the time at which the reply's last
+    /// byte reached the socket.
     fn ask(&mut self, request: &[u8]) -> io::Result<SystemTime> {
         self.stream.write_all(request)?;
         self.reply.clear();
@@ -237,6 +238,8 @@ mod tests {
         }
     }
 
+    /// The probe reports when a reply reached the socket, not when it was read.
+    ///
     /// Timestamps start a few milliseconds after a socket requests them, and sometimes only after
     /// another socket does too. Until then the read time is reported, and a clock adjustment also
     /// invalidates an attempt. The test therefore retries with new sockets.

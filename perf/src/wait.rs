@@ -17,7 +17,8 @@ pub fn wait_until(
     poll_until(condition, POLL_INTERVAL, is_met)
 }
 
-/// Like [`wait_until`], but sleeps for `pause` between checks. Use it when a check loads the
+/// Polls `is_met` until it returns true, and fails after a minute with `condition` in the message.
+/// Unlike [`wait_until`], it sleeps for `pause` between checks. Use it when a check loads the
 /// server.
 pub fn poll_until(
     condition: &str,

@@ -11,7 +11,8 @@ use crate::common::sentinel::{self, GROUP, Settings};
 use crate::common::users::{assert_forbidden, logged_in, set_ann};
 use crate::common::{Node, Reply, Start, eventually, transcript};
 
-/// Returns the ACL rules from the table row in `docs/access.md` whose first cell is `who`.
+/// Returns `on >secret` followed by the ACL rules from the table row in `docs/access.md` whose
+/// first cell is `who`.
 fn rules_of(who: &str) -> String {
     let row = include_str!("../../../docs/access.md")
         .lines()

@@ -200,7 +200,8 @@ impl Writer {
         Writer { number, random: Random::new(seed), keys: Keys::new() }
     }
 
-    /// Sends random writes until the connection closes.
+    /// Sends random writes until the connection closes, and returns them. Adds each acknowledged
+    /// write to `all_answered`, a counter that all writers share.
     fn write(&mut self, mut client: Client, all_answered: &AtomicUsize) -> Written {
         let mut written = Written { commands: Vec::new(), answered: 0 };
         loop {
@@ -280,7 +281,8 @@ impl Writer {
     }
 
     /// Asserts that the client's keys match the model after the last acknowledged command, or after
-    /// a later command that was sent.
+    /// a later command that was sent, and advances the model to that state. `place` labels the
+    /// failure message.
     fn compare(&mut self, client: &mut Client, written: &Written, place: &str) {
         let found = self.read(client);
         let (answered, open) = written.commands.split_at(written.answered);

@@ -65,8 +65,10 @@ fn killed() -> (Node, PathBuf) {
     (node, path)
 }
 
-/// Restarts the node with `bytes` as its AOF. Asserts that it loads the commands and transactions
-/// that are complete within `length` bytes, and that it logs and saves the dropped tail.
+/// Writes `bytes` to the AOF at `path` and restarts the killed node. Asserts that it loads the
+/// commands and transactions that are complete within the first `length` bytes of `file`, that it
+/// logs and saves the dropped tail, and that a later write survives another restart. Leaves the
+/// node killed. `what` labels failure messages.
 #[track_caller]
 fn starts_with(
     node: &mut Node,

@@ -30,7 +30,8 @@ fn replace(path: &Path, old: &[u8], new: &[u8]) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Restarts the primary after `edit`, and returns whether the replica needed a full sync.
+/// Stops the primary, calls `edit` to change its files, and starts it again. Returns true if the
+/// replica then needed a full sync.
 #[track_caller]
 fn restart(primary: &mut Node, replica: &Node, edit: impl FnOnce(&Node)) -> bool {
     assert_same_data(&[primary, replica]);
@@ -118,7 +119,8 @@ fn writable_replica(primary: &Node, workers: usize) -> Node {
     replica
 }
 
-/// Regression: a promoted replica's own writes must be in its AOF and reach its replicas.
+/// Regression: writes that clients made directly on a writable replica must, after its promotion,
+/// be in its AOF and reach its replicas.
 #[test]
 fn a_promoted_writable_replica_keeps_its_own_writes() {
     let primary = Server::Ours(1).node();

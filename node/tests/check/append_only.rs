@@ -61,8 +61,9 @@ fn fix(desk: &CheckDirectory, name: &str, answer: &str) -> CheckOutput {
     desk.ours("ringfort", &["check", "--fix", name], answer)
 }
 
-/// Runs Redis's `redis-check-aof` and ours on the same file, and asserts the same exit status,
-/// verdicts and resulting file length. Returns the exit status.
+/// Runs Redis's `redis-check-aof` and ours with `arguments`, each on a fresh copy of `bytes` in the
+/// file `name`. Asserts the same exit status, verdicts and resulting file length. Returns the exit
+/// status.
 #[track_caller]
 fn agrees_with_redis(desk: &CheckDirectory, name: &str, bytes: &[u8], arguments: &[&str]) -> i32 {
     let outcome = |run: &dyn Fn() -> CheckOutput| {

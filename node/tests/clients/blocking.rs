@@ -53,7 +53,7 @@ everywhere! {
     keys_of_another_type_do_not_serve_waiters;
 }
 
-/// Enough keys that each of four workers owns several.
+/// Key names for the blocking tests: enough that each of four workers owns several.
 const KEYS: [&str; 8] = ["k:0", "k:1", "k:2", "k:3", "k:4", "k:5", "k:6", "k:7"];
 
 /// Opens `count` connections, so that they are spread over the workers.

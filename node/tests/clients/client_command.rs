@@ -392,7 +392,8 @@ fn maxmemory_clients_evicts_the_largest_clients() {
 }
 
 /// Opens a connection and sends an incomplete command with `bytes` bytes of its last argument.
-/// Returns once the server has buffered them.
+/// Returns the connection once CLIENT LIST, sent on `admin`, shows that the server has buffered
+/// them.
 fn client_holding(node: &Node, admin: &mut Client, bytes: usize) -> Client {
     let mut client = node.connect();
     let id = client.run("CLIENT ID").integer();
@@ -492,7 +493,8 @@ fn restarted_script_waits_while_writes_are_paused() {
     assert_eq!(admin.run("MGET a b").texts(), ["1", "1"]);
 }
 
-/// Monitoring tools read unsent output from the `omem` field.
+/// Output that piles up for a MONITOR client that does not read must appear in the `omem` field of
+/// CLIENT LIST, where monitoring tools look for it.
 #[test]
 fn unsent_output_is_reported_in_omem() {
     let node = Node::ringfort(1);

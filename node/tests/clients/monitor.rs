@@ -28,8 +28,9 @@ fn line(monitor: &mut Client) -> (String, Vec<String>) {
 
 const KEYS: usize = 12;
 
-/// Several clients overwrite the same keys with single-key commands, multi-key commands and
-/// transactions. Replaying the MONITOR output must produce the same final values.
+/// On a node with `workers` workers, several clients overwrite the same keys with single-key
+/// commands, multi-key commands and transactions. Asserts that replaying the MONITOR output
+/// produces the same final values.
 fn check_replay(workers: usize) {
     let node = Node::ringfort(workers);
     let mut monitors = [monitor(&node), monitor(&node)];

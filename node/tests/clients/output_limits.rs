@@ -39,8 +39,9 @@ fn output_limit_does_not_apply_inside_scripts() {
     assert_eq!(client.read_to_close(), b"");
 }
 
-/// Regression: the output limit is enforced while a reply is being written, so a huge negative
-/// count cannot exhaust memory.
+/// Regression: the output limit is enforced while a reply is being written, so HRANDFIELD,
+/// SRANDMEMBER or ZRANDMEMBER with a huge negative count disconnects its client instead of
+/// exhausting memory.
 #[test]
 fn huge_reply_affects_only_its_client() {
     let node = Start::ringfort(2).option("--client-output-buffer-limit", "normal 1mb 0 0").node();
@@ -156,7 +157,8 @@ fn a_stalled_client_that_keeps_sending_is_served_up_to_maxmemory_clients() {
     });
 }
 
-/// As in Redis, commands pipelined after unread replies still run, but only up to a limit.
+/// As in Redis, commands pipelined after unread replies still run, but only until a bounded amount
+/// of output is buffered. The rest run once the client reads, and no reply is lost.
 #[test]
 fn a_stalled_client_is_served_up_to_a_bound_and_loses_no_reply() {
     let node = Node::ringfort(1);

@@ -424,9 +424,9 @@ fn a_subscriber_that_does_not_read_is_dropped_at_its_limit() {
     slow.read_to_close();
 }
 
-/// Runs `script` with the given keyspace notification `classes`, and returns each channel's
-/// messages in order. Order across channels is unspecified. `expected` is the number of messages to
-/// wait for, if known.
+/// Sets `notify-keyspace-events` to `classes`, runs each line of `script` as a command, and returns
+/// each channel's notifications in order. Order across channels is unspecified. `expected` is the
+/// number of messages to wait for, if known.
 fn events(
     node: &Node,
     classes: &str,

@@ -18,7 +18,8 @@ const OFF: Duration = Duration::from_millis(110);
 /// A reply that takes longer than this after the server was last suspended is considered lost.
 const LOST: Duration = Duration::from_secs(10);
 
-/// Requests that involve one key, several workers, or no keys.
+/// The commands that the test sends while the server is suspended. They involve one key, several
+/// workers, or no keys.
 const REQUESTS: [&str; 8] = [
     "GET a",
     "GET b",

@@ -5,8 +5,8 @@ use crate::common::cluster::{OURS, id, join, member, wait_until_settled};
 use crate::common::replication::{Server, assert_same_data, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, eventually};
 
-/// Starts two primaries with one replica each. `{b}` hashes to slot 3300, which the first node
-/// owns.
+/// Starts a cluster with four databases. Returns two primaries, then one replica of each. `{b}`
+/// hashes to slot 3300, which the first node owns.
 fn nodes_with_databases() -> Vec<Node> {
     let kinds = [Server::Ours(2), Server::Ours(3), OURS, OURS];
     let start = |kind: Server| member(kind).option("--cluster-databases", "4").node();
@@ -98,7 +98,9 @@ fn atomic_slot_migration_covers_all_databases() {
     assert_same_data(&[to, copy]);
 }
 
-/// Migrates like `valkey-cli --cluster reshard`: key by key, one database after another.
+/// During a key-by-key migration, done one database after another like
+/// `valkey-cli --cluster reshard`, the source replies ASK only in the databases from which the key
+/// has already moved.
 #[test]
 fn migrating_slot_redirects_per_database() {
     let nodes = nodes_with_databases();

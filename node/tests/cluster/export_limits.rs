@@ -10,7 +10,8 @@ use crate::common::{Client, Node, Reply, eventually};
 
 const KEYS: usize = 200;
 
-/// Writes 2 MB to slot 3300, which the first node owns. Returns false if the slot has moved.
+/// Writes 2 MB to slot 3300, which the first node owns. With `in_transactions`, each SET has its
+/// own MULTI and EXEC. Returns false if the slot has moved.
 fn overwrite(client: &mut Client, in_transactions: bool) -> bool {
     let value = "v".repeat(10_000);
     let mut commands = Vec::new();

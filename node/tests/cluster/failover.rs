@@ -88,8 +88,8 @@ fn manual_failover_loses_no_write() {
     application.assert_confirmed_writes_survive();
 }
 
-/// A forced failover does not consult the old primary. Acknowledged writes may be lost, but
-/// replicated writes must not be.
+/// CLUSTER FAILOVER FORCE and TAKEOVER do not consult the old primary. Acknowledged writes may be
+/// lost, but writes that WAIT confirmed must not be.
 #[test]
 fn a_forced_failover_loses_no_write_that_wait_confirmed() {
     let nodes = cluster(&[OURS; 2], &[(OURS, 0), (OURS, 1)]);
@@ -105,8 +105,9 @@ fn a_forced_failover_loses_no_write_that_wait_confirmed() {
     application.assert_confirmed_writes_survive();
 }
 
-/// Automatic failover is disabled on the replicas, so they take over only because the primary
-/// requests it.
+/// A primary that stops with SHUTDOWN FAILOVER, or on SIGTERM with the `failover` flag, hands over
+/// without losing an acknowledged write. Automatic failover is disabled on the replicas, so they
+/// take over only because the primary requests it.
 #[test]
 fn shutdown_failover_loses_no_write() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 0), (OURS, 1)]);
@@ -129,8 +130,9 @@ fn shutdown_failover_loses_no_write() {
     application.assert_confirmed_writes_survive();
 }
 
-/// Once the old primary is a replica, it must not append to the replication log itself, or it would
-/// need another full sync.
+/// A primary that was replaced while it was down becomes a replica while it is still loading its
+/// RDB. From then on it must not append to the replication log itself, or it would need another
+/// full sync.
 #[test]
 fn primary_demoted_while_loading_stays_in_sync() {
     // Loading all keys takes half a second.

@@ -28,7 +28,8 @@ fn primary_in_a_minority_rejects_writes() {
     assert_eq!(client.run("SET {06S}key after"), Reply::ok());
 }
 
-/// Uses the DEBUG subcommands with which Valkey's tests and other suites simulate partitions.
+/// The DEBUG subcommands with which Valkey's tests and other suites simulate partitions work: they
+/// close cluster bus links, prevent reconnection and drop messages.
 #[test]
 fn debug_commands_drop_bus_messages_and_links() {
     let nodes = cluster(&[OURS; 3], &[]);

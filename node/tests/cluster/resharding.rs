@@ -42,8 +42,8 @@ fn resharding_between_ringfort_and_redis_loses_no_write() {
     assert!(!check.contains("[WARNING]"), "{check}");
 }
 
-/// Runs a key-by-key slot migration between two nodes of `kind`. Returns the replies, with ports
-/// and node IDs replaced by placeholders.
+/// Starts two cluster nodes of `kind`, and runs a fixed list of commands while a slot migrates key
+/// by key. Returns each command with its reply, with ports and node IDs replaced by placeholders.
 fn answers(kind: Server) -> Vec<String> {
     let nodes = cluster(&[kind, kind], &[]);
     // `{b}` hashes to slot 3300, which the first node owns.

@@ -183,7 +183,8 @@ fn migrations_are_listed_and_validated_like_valkey() {
     wait_until_settled(&nodes.iter().collect::<Vec<_>>());
 }
 
-/// Writes `keys` keys to slot 3300, so that a migration takes a while.
+/// Writes `keys` keys, rounded up to a multiple of 1,000, to slot 3300, so that a migration takes a
+/// while.
 fn fill(node: &Node, keys: usize) {
     let mut client = node.connect();
     for first in (0..keys).step_by(1000) {
@@ -381,8 +382,8 @@ fn deaths() -> usize {
     std::env::var("RINGFORT_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(4)
 }
 
-/// Kills the source or the target at a different point of each migration, and lets its replica take
-/// over.
+/// Kills the source or the target at a different point of each slot migration, and lets its replica
+/// take over. Exactly one primary must then have the slot's keys, with every replicated write.
 #[test]
 fn slot_has_one_owner_with_all_keys_after_source_or_target_dies() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 0), (OURS, 1)]);
@@ -438,16 +439,16 @@ fn slot_has_one_owner_with_all_keys_after_source_or_target_dies() {
     }
 }
 
-/// Returns a client connected to the node that a MOVED error names, or the same client after
-/// TRYAGAIN.
+/// Follows the error text `refused`: returns a new client for the node that a MOVED error names, or
+/// `client` itself after TRYAGAIN. Panics on any other error.
 fn follower(client: Client, refused: &str) -> Client {
     let mut follower = Follower(client);
     follower.follow(refused);
     follower.0
 }
 
-/// Makes `claimant` claim `slot` without migrating its keys. The other nodes then accept it as the
-/// owner.
+/// Makes `claimant` take `slot` from its current `owner` with CLUSTER SETSLOT, without migrating
+/// its keys. The other nodes then accept the claim.
 fn claim(claimant: &Node, owner: &Node, slot: u16) {
     let mut client = claimant.connect();
     for order in [format!("IMPORTING {}", id(owner)), format!("NODE {}", id(claimant))] {

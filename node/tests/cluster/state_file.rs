@@ -21,7 +21,8 @@ fn node_keeps_its_id_and_slots_after_a_restart() {
 }
 
 /// Regression: a primary that stopped after losing a slot, but before deleting its keys, must
-/// delete them at startup. The test simulates this with another node's RDB.
+/// delete them at startup. If no node owns their slots, it claims the slots instead. The test
+/// simulates this with another node's RDB.
 #[test]
 fn startup_deletes_keys_of_foreign_slots_and_claims_unowned_slots() {
     let mut nodes = cluster(&[OURS; 2], &[]);

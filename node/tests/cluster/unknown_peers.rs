@@ -12,8 +12,9 @@ const HEADER_BYTES: usize = 2256;
 const MEET: u16 = 2;
 const PUBLISH: u16 = 4;
 
-/// Builds a cluster bus message from an unknown node that announces port 1. `length` is the total
-/// length that the header declares.
+/// Builds a cluster bus message from an unknown node that announces port 1. The header declares the
+/// message type `kind`, `count` gossip entries and a total of `length` bytes, whatever `body`
+/// holds.
 fn message(kind: u16, count: u16, length: usize, body: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0; HEADER_BYTES];
     bytes[..4].copy_from_slice(b"RCmb");

@@ -81,8 +81,8 @@ fn add(known: &mut Vec<Known>, name: &str, docs: &Reply) {
     }
 }
 
-/// Appends random values for `argument` to `words`. `keys` is the number of keys that the last
-/// `numkeys` argument announced.
+/// Appends random values for `argument`, a specification from COMMAND DOCS, to the command `words`.
+/// `keys` carries the count from a `numkeys` argument to the next key argument.
 fn write(random: &mut Random, argument: &Reply, keys: &mut usize, words: &mut Vec<String>) {
     let pairs = argument.pairs();
     let field = |wanted: &str| {
@@ -136,7 +136,7 @@ fn command(random: &mut Random, known: &[Known]) -> Vec<String> {
     words
 }
 
-/// Sends random commands to the nodes and asserts that each gets a reply.
+/// Sends random commands to the nodes and asserts that each gets a reply and that no node crashes.
 ///
 /// `RINGFORT_SEEDS=n` runs `n` seeds.
 fn try_commands(nodes: &[&Node]) {
@@ -210,7 +210,9 @@ fn no_command_crashes_a_replica() {
     assert!(!replica.log().contains("cannot follow"), "{}", replica.log());
 }
 
-/// Before each step a large write keeps the cache full, and a snapshot starts if none is running.
+/// Random commands must not crash a node that is evicting and saving, and its replica must end with
+/// the same data. Before each step a large write keeps the cache full, and a snapshot starts if
+/// none is running.
 #[test]
 fn no_command_crashes_a_full_cache_during_a_snapshot() {
     for workers in [1, 4] {

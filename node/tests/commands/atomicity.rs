@@ -122,7 +122,8 @@ fn check_whole_writes(node: &Node) {
     assert!(reads.load(Ordering::Relaxed) > 0);
 }
 
-/// Joins the writers and then signals the readers to stop, even if a writer panicked.
+/// Joins the writers and then clears `writing`, which stops the readers, even if a writer panicked.
+/// The panic is then propagated.
 fn finish(writers: Vec<thread::ScopedJoinHandle<'_, ()>>, writing: &AtomicBool) {
     let results: Vec<_> = writers.into_iter().map(|writer| writer.join()).collect();
     writing.store(false, Ordering::Relaxed);

@@ -73,7 +73,8 @@ fn failed_migrate_keeps_the_key_and_reports_why() {
     assert_eq!(there.run("GET key"), Reply::bulk("here"));
 }
 
-/// Every acknowledged increment ends up on the source or on the target.
+/// While MIGRATE moves counters that other clients keep incrementing, every acknowledged increment
+/// ends up on the source or on the target.
 #[test]
 fn concurrent_writes_are_not_lost() {
     const KEYS: usize = 20;
@@ -128,7 +129,8 @@ fn migrate_in_a_transaction_sees_earlier_writes() {
     assert_eq!(other.connect().run("GET key"), Reply::bulk("value"));
 }
 
-/// Starts `MIGRATE key ... REPLACE` and returns once its RESTORE waits at the paused target.
+/// Pauses writes on `target`, sends `MIGRATE key ... REPLACE` to `source`, and waits until its
+/// RESTORE is blocked at the target. Returns the connection that awaits MIGRATE's reply.
 fn start_stalled_migrate(source: &Node, target: &Node) -> Client {
     assert_eq!(target.connect().run("CLIENT PAUSE 100000 WRITE"), Reply::ok());
     let mut client = source.connect();
@@ -141,8 +143,8 @@ fn send(client: &mut Client, line: &str) {
     client.send_command(&line.split(' ').collect::<Vec<_>>());
 }
 
-/// Sends `lines` on a new connection and waits until the node has started the last command, whose
-/// name is `name`.
+/// Sends each of `lines` as a command on a new connection, and waits until CLIENT LIST shows `name`
+/// as its current command. Returns the connection with the replies unread.
 fn start_commands(node: &Node, lines: &[&str], name: &str) -> Client {
     let mut client = node.connect();
     let id = client.run("CLIENT ID").integer();

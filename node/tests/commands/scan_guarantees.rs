@@ -10,7 +10,8 @@ use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::Server;
 use crate::common::{Client, Node, Random, Reply, eventually};
 
-/// Runs a full SCAN iteration, rotating through `connections`, and returns all keys found.
+/// Runs a full SCAN iteration with `options` after the cursor, rotating through `connections`.
+/// Returns all keys found, including duplicates.
 fn scan(connections: &mut [Client], options: &[&str]) -> Vec<String> {
     let mut found = Vec::new();
     let mut cursor = "0".to_owned();
@@ -90,8 +91,8 @@ fn scan_without_writes_returns_each_key_once_with_four_workers() {
     check_quiet(4);
 }
 
-/// Scans while other clients repeatedly grow the tables to many times their size and shrink them
-/// again.
+/// Asserts that SCAN on a node with `workers` workers misses no permanent key while other clients
+/// repeatedly grow the tables to many times their size and shrink them again.
 fn check_growth(workers: usize) {
     let node = Node::ringfort(workers);
     let mut stable = names("stable", 500);

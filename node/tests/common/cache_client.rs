@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use super::{Client, Node, Random, Reply};
 
-/// Number of keys per client. Their values average about 2.6 KB.
+/// Number of keys per cache test client. Their values average about 2.6 KB.
 const KEYS: usize = 12_000;
 const PIPELINE: usize = 16;
 
@@ -193,7 +193,8 @@ impl CacheClient {
     }
 }
 
-/// Returns a key's type, its number of items, and their minimum and maximum size in bytes.
+/// Returns the shape of the value for key number `key`: its type, its number of elements, and an
+/// element's minimum and maximum length in bytes.
 fn shape(key: usize) -> (Type, usize, usize, usize) {
     match key % 100 {
         _ if key % 500 == 499 => (Type::String, 1, 70_000, 300_000),

@@ -118,7 +118,8 @@ fn with_path(path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// The directory of this process's memory cgroup, from `/proc/self/cgroup` and `mountinfo`.
+/// Returns the version and directory of this process's memory cgroup. `memberships` is the text of
+/// `/proc/self/cgroup`, and `mounts` that of `/proc/self/mountinfo`.
 fn own_cgroup(memberships: &str, mounts: &str) -> Option<(Version, PathBuf)> {
     let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
     let v1 = memberships.lines().find_map(|line| {

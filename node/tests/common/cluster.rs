@@ -31,7 +31,7 @@ pub fn members(kinds: &[Server]) -> Vec<Node> {
 pub const OURS: Server = Server::Ours(1);
 
 /// Starts a cluster whose slots are divided evenly among `primaries`. Each replica is given as
-/// `(kind, index of its primary)`.
+/// `(kind, index of its primary)`. Returns the primaries, then the replicas.
 pub fn cluster(primaries: &[Server], replicas: &[(Server, usize)]) -> Vec<Node> {
     let kinds = primaries.iter().copied().chain(replicas.iter().map(|(kind, _)| *kind));
     let nodes = members(&kinds.collect::<Vec<_>>());
@@ -40,8 +40,9 @@ pub fn cluster(primaries: &[Server], replicas: &[(Server, usize)]) -> Vec<Node> 
     nodes
 }
 
-/// Joins fresh nodes into a cluster. The last `followed.len()` nodes become replicas of the nodes
-/// at those indexes.
+/// Joins fresh nodes into a cluster and waits until it is up. The last `followed.len()` nodes
+/// become replicas, each of the node whose index `followed` gives. The others share the slots
+/// evenly.
 pub fn join(nodes: &[Node], followed: &[usize]) {
     let (primaries, replicas) = nodes.split_at(nodes.len() - followed.len());
     for (number, node) in nodes.iter().enumerate() {

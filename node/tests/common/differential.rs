@@ -33,8 +33,8 @@ pub const SCAN_ALL: &str = "SCAN-ALL";
 /// The number of commands between two comparisons of the servers' DEBUG DIGEST.
 const DIGEST_EVERY: usize = 500;
 
-/// Runs `seeds` sequences of `steps` commands against Redis and a node with `workers` workers, and
-/// panics on any difference.
+/// Runs `seeds` sequences of `steps` commands from `generator` against Redis and a node with
+/// `workers` workers, and panics on any difference. `name` labels the failure message.
 ///
 /// `RINGFORT_SEED=n` runs only that seed; `RINGFORT_SEEDS=n` runs `n` seeds.
 pub fn compare(name: &str, workers: usize, seeds: u64, steps: usize, generator: Generator) {
@@ -256,8 +256,9 @@ fn sorted_pairs(members: &[Reply]) -> Vec<&[Reply]> {
     pairs
 }
 
-/// Returns true if two times, in seconds or milliseconds, are equal within the delay between the
-/// two servers. -1 and -2 must match exactly.
+/// Returns true if two servers' TTLs or expiry times, in seconds or milliseconds, differ by at most
+/// 1% and at most 5,000, which allows for the delay between the servers. -1 and -2 must match
+/// exactly.
 fn near(expected: i64, got: i64) -> bool {
     if expected < 0 || got < 0 {
         expected == got

@@ -39,8 +39,8 @@ pub fn counted(snapshot: &[u8]) -> Vec<u8> {
 
 pub const MARK: [u8; 40] = [b'm'; 40];
 
-/// Builds a FULLRESYNC reply in the diskless format, with `mark` as the EOF marker after
-/// `snapshot`.
+/// Builds a FULLRESYNC reply in the diskless format. The header always announces [`MARK`] as the
+/// EOF marker; `mark` is what actually follows `snapshot`, so a test can send a wrong one.
 pub fn marked(snapshot: &[u8], mark: &[u8]) -> Vec<u8> {
     let mut bytes = full_resync();
     bytes.extend_from_slice(b"$EOF:");
@@ -155,7 +155,8 @@ impl Drop for FakePrimary {
     }
 }
 
-/// Serves one connection up to and including the reply to PSYNC.
+/// Serves one replica connection up to and including PSYNC, whose arguments are appended to
+/// `asked`. `script` chooses the reply. If the connection stays open, it is stored in `link`.
 fn serve(
     mut stream: TcpStream,
     asked: &Mutex<Vec<PsyncArguments>>,

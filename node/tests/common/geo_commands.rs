@@ -149,7 +149,8 @@ fn center_and_extent(random: &mut Random, words: &mut Vec<Word>) {
     }
 }
 
-/// Appends random ordering, COUNT and output options of the geo search commands.
+/// Appends random ordering, COUNT and output options to a geo search command. With `stores`
+/// (GEOSEARCHSTORE), the only output option is STOREDIST.
 fn search_options(random: &mut Random, words: &mut Vec<Word>, stores: bool) {
     if random.one_in(3) {
         let order = *random.pick(&["ASC", "DESC"]);

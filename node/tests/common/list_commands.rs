@@ -199,7 +199,8 @@ fn position_options(random: &mut Random, words: &mut Vec<Word>) {
     }
 }
 
-/// Returns a random blocking list command, for use inside a transaction.
+/// Returns a random blocking list command, for use inside a transaction. `keys` is the number of
+/// lists to choose from; above 2, the shared key pool is used instead.
 fn waiting_command(random: &mut Random, keys: usize) -> Vec<Word> {
     let timeout = *random.pick(&["0", "1", "0.5", "0", "-1", "x"]);
     match random.below(5) {

@@ -107,7 +107,8 @@ impl Start {
         Start::of(kind, ringfort_binary()).option("--shards", &workers.to_string())
     }
 
-    /// Configures a proxy with one `--backend` option for each of `lines`.
+    /// Configures a proxy with one `--backend` option for each of `lines`, such as
+    /// `server HOST:PORT`.
     pub fn proxy(lines: &[String]) -> Start {
         let mut start = Start::of(ServerProgram::Ringfort, ringfort_binary());
         start.is_proxy = true;
@@ -498,7 +499,8 @@ impl Node {
         self.process.signal(signal);
     }
 
-    /// Waits for an exit that the test requested.
+    /// Waits for the server process to exit, and marks the exit as expected so that it does not
+    /// fail the test.
     pub fn wait(&mut self) -> ExitStatus {
         self.may_end = true;
         self.process.wait()

@@ -19,7 +19,8 @@ fn proxy(nodes: impl Iterator<Item = String>, lines: &[&str]) -> Node {
     Start::proxy(&lines.collect::<Vec<_>>()).node()
 }
 
-/// Starts a proxy that divides the slots among groups of one node each.
+/// Starts a proxy that divides the slots among groups of one node each. `lines` are extra
+/// `--backend` options, such as `timeout 500`.
 pub fn proxy_for_groups(nodes: &[&Node], lines: &[&str]) -> Node {
     let groups = nodes.iter().enumerate();
     proxy(groups.map(|(number, node)| format!("group {number} {}", node.address())), lines)

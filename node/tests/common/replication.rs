@@ -378,7 +378,8 @@ pub fn info_number_with(client: &mut Client, field: &str) -> i64 {
     text.parse().unwrap_or_else(|_| panic!("{field}:{text}"))
 }
 
-/// The combinations of primary and replica that replication tests run against.
+/// The `(primary, replica)` combinations of server implementations that replication tests run
+/// against.
 pub const PAIRS: [(Server, Server); 3] = [
     (Server::Redis, Server::Ours(2)),
     (Server::Ours(2), Server::Redis),
@@ -422,7 +423,8 @@ fn signal(pid: u32, name: &str) {
     assert!(status.success(), "{kill}");
 }
 
-/// Writes about `bytes` bytes of values to a node that has no other writers.
+/// Sends about `bytes` bytes of SET commands to a node that has no other writers. They overwrite 20
+/// keys, so the replication stream grows but the dataset stays within 1 MB.
 pub fn write_bytes(node: &Node, bytes: usize) {
     let mut client = node.connect();
     let value = vec![b'v'; 50_000];

@@ -150,7 +150,8 @@ pub fn functions(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     script.finish()
 }
 
-/// Returns the source of a library with a single function, so that listing order does not matter.
+/// Returns the source of the Lua library `library<library>`, which is sometimes invalid. It
+/// registers the single function `function<name>`, so that listing order does not matter.
 fn library_text(random: &mut Random, commands: &mut Commands, library: usize, name: usize) -> Word {
     let body = Body::of_commands(random, commands).text;
     let callback = format!("function(KEYS, ARGV) {PREAMBLE}{body} end");
@@ -199,7 +200,8 @@ struct Commands {
 }
 
 impl Commands {
-    /// Generates enough commands for `scripts` scripts.
+    /// Generates enough commands of every data type for `scripts` scripts. `sets` and `sorted_sets`
+    /// are the generators to use for those two types.
     fn new(
         random: &mut Random,
         scripts: usize,
@@ -336,8 +338,8 @@ impl Body {
         self.text.push_str(&format!("all[#all + 1] = {line}\n"));
     }
 
-    /// Returns a Lua expression for one command argument: a literal, a concatenation, or an element
-    /// of KEYS or ARGV.
+    /// Returns a Lua expression for the command argument `word`: a literal, a concatenation, or a
+    /// new element of ARGV or, only if `is_key` is set, of KEYS.
     fn word(&mut self, random: &mut Random, word: &Word, is_key: bool) -> String {
         let text = String::from_utf8_lossy(word);
         let number = text.parse::<i64>().ok().filter(|number| number.unsigned_abs() < 1 << 53);
@@ -402,7 +404,8 @@ impl Body {
         self.text.push_str(&line);
     }
 
-    /// Builds the command that runs `script` with the collected keys and arguments.
+    /// Builds a `command` such as EVAL, EVALSHA or FCALL with the collected keys and arguments.
+    /// `script` is the source, SHA1 or function name. The key count is occasionally invalid.
     fn call(self, random: &mut Random, command: &str, script: Word) -> Vec<Word> {
         let count = match random.below(60) {
             0 => random.pick(&["-1", "x", "", "1000", "1.0"]).to_string(),
@@ -719,7 +722,8 @@ fn pattern(random: &mut Random) -> String {
     literal(pattern.as_bytes())
 }
 
-/// Returns a `struct.pack` format and matching values.
+/// Returns two pieces of Lua source: a quoted random `struct.pack` format, and matching values,
+/// each preceded by a comma.
 fn packing(random: &mut Random) -> (String, String) {
     let (mut format, mut values) = (String::new(), String::new());
     for _ in 0..1 + random.below(4) {

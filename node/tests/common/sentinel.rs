@@ -79,7 +79,8 @@ pub fn wait_until_met(sentinels: &[&Node], replicas: usize) {
     }
 }
 
-/// Waits until all sentinels agree on a new primary, and returns its port.
+/// Waits until all sentinels agree on a primary other than the one on `old_port`, and returns its
+/// port.
 pub fn wait_for_switch(sentinels: &[&Node], old_port: u16) -> u16 {
     eventually("the sentinels agree on another primary", || {
         let ports: Vec<u16> = sentinels.iter().map(|sentinel| primary_port(sentinel)).collect();

@@ -265,7 +265,8 @@ fn count(random: &mut Random, words: &mut Vec<Word>) {
     }
 }
 
-/// Returns a plausible entry ID, or occasionally an invalid one.
+/// Returns a random stream entry ID whose milliseconds part is at most `last_ms`, that of the
+/// newest generated entry. Occasionally the ID is invalid.
 fn id(random: &mut Random, last_ms: i64) -> Word {
     match random.below(30) {
         0 => random
@@ -280,7 +281,8 @@ fn id(random: &mut Random, last_ms: i64) -> Word {
     }
 }
 
-/// Returns a random range bound.
+/// Returns a random stream range bound: `-`, `+`, or an inclusive or exclusive entry ID whose
+/// milliseconds part is at most `last_ms`.
 fn bound(random: &mut Random, last_ms: i64) -> Word {
     match random.below(5) {
         0 => b"-".to_vec(),

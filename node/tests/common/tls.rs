@@ -37,7 +37,8 @@ pub fn tool_options(directory: &CertificateDirectory, name: &str) -> Vec<String>
     options
 }
 
-/// Runs a program to completion and returns its standard output and standard error.
+/// Runs `program`, whose arguments the closure `arguments` adds, to completion. Returns its
+/// standard output and standard error, and ignores its exit status.
 pub fn printed_by(program: &str, arguments: impl FnOnce(&mut Command) -> &mut Command) -> String {
     let mut command = Command::new(program);
     arguments(&mut command);
@@ -46,7 +47,8 @@ pub fn printed_by(program: &str, arguments: impl FnOnce(&mut Command) -> &mut Co
     process.log()
 }
 
-/// Sends ACL WHOAMI through `openssl s_client` and returns the tool's output.
+/// Sends ACL WHOAMI through `openssl s_client`, with the `client` certificate and the extra
+/// command-line `options`. Returns the tool's standard output.
 pub fn s_client(node: &Node, directory: &CertificateDirectory, options: &str) -> String {
     let words = format!(
         "s_client -connect {} -CAfile ca.crt -cert client.crt -key client.key -ign_eof {options}",

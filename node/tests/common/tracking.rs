@@ -55,7 +55,8 @@ pub fn told(client: &mut Client) -> String {
     names.join(" ")
 }
 
-/// Waits for the next invalidation, without sending anything.
+/// Waits for the next invalidation message, without sending anything. Returns its keys separated by
+/// spaces, or `*` for a flush. Panics on any other message.
 pub fn next_invalidation(client: &mut Client) -> String {
     invalidated(&client.read()).expect("an invalidation").join(" ")
 }

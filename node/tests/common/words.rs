@@ -126,7 +126,8 @@ pub fn float(random: &mut Random) -> Word {
     text.into_bytes()
 }
 
-/// Returns a string index: usually small, rarely far out of range, and occasionally not a number.
+/// Returns a random position argument, as for GETRANGE: usually between -70 and 70, rarely far out
+/// of range, and occasionally not a number.
 pub fn index(random: &mut Random) -> Word {
     match random.below(20) {
         0 => random.pick(NOT_INTEGERS).as_bytes().to_vec(),
@@ -184,7 +185,8 @@ pub fn far_future(random: &mut Random, seconds: bool) -> Word {
     (if seconds { at / 1000 } else { at }).to_string().into_bytes()
 }
 
-/// Returns a TTL that cannot expire during a test, or sometimes an invalid one.
+/// Returns a TTL that cannot expire during a test, or sometimes an invalid one. The unit is seconds
+/// if `seconds` is set, otherwise milliseconds.
 pub fn time_to_live(random: &mut Random, seconds: bool) -> Word {
     if random.one_in(6) {
         let invalid: &[&str] = &[

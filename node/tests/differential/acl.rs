@@ -238,7 +238,8 @@ fn random_acl_rules_match_redis() {
     assert!(allowed > 2000 && refused > 2000, "{allowed} allowed, {refused} refused");
 }
 
-/// Covers every command that both servers have, with `1` for every argument.
+/// For every command that both servers have, ACL DRYRUN gives the same answer as Redis for a user
+/// restricted to each category, or to reading or writing a key. Every argument is `1`.
 #[test]
 fn categories_and_key_permissions_of_every_command_match_redis() {
     let nodes = nodes();

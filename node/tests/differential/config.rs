@@ -49,7 +49,7 @@ const VALUES: [&str; 40] = [
     "relative",
 ];
 
-/// Values for directives that take several arguments.
+/// Valid and invalid CONFIG SET values for directives that take several arguments.
 const PHRASES: [&str; 22] = [
     "900 1",
     "900 1 60 100",

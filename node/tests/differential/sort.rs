@@ -15,8 +15,8 @@ fn sort_matches_redis_with_four_workers() {
     compare("sort", 4, 6, 3000, sorts);
 }
 
-/// Number of distinct elements. Each occurs at most once per collection and has a unique weight,
-/// because Redis leaves the order of ties unspecified.
+/// Number of distinct elements in the collections that the SORT test sorts. Each occurs at most
+/// once per collection and has a unique weight, because Redis leaves the order of ties unspecified.
 const ELEMENTS: u64 = 12;
 
 const COLLECTIONS: [&str; 5] = ["list", "set", "zset", "hash", "none"];

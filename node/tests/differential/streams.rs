@@ -29,7 +29,7 @@ fn stream_dumps_are_interchangeable_with_four_workers() {
 
 const KEYS: [&str; 3] = ["stream", "{stream}2", "other"];
 
-/// Runs random commands on one node.
+/// Runs about `steps` random stream commands, generated from `seed`, on the node.
 fn fill(node: &Node, seed: u64, steps: usize) {
     let mut client = node.connect();
     for step in streams(&mut Random::new(seed), steps) {

@@ -48,7 +48,9 @@ const COMMANDS: [&str; 23] = [
     "CLIENT TRACKING ON",
 ];
 
-/// Returns the client to use (0 is the tracking client) and the next commands, separated by `;`.
+/// Generates one step of the tracking test: the index of the client to use (0 is the tracking
+/// client, 1 another one) and its commands, separated by `;`. With `is_first`, the step enables
+/// tracking.
 fn step(random: &mut Random, is_first: bool) -> (usize, String) {
     let (client, command) = if is_first {
         (0, "CLIENT TRACKING ON")

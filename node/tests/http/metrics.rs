@@ -25,7 +25,8 @@ const ONLY_OF_EXPORTER: [&str; 5] = [
     "redis_config_io_threads",
     "redis_config_client_output_buffer_limit_",
 ];
-/// This metric's type differs between redis_exporter versions.
+/// A metric whose Prometheus type is not compared, because it differs between redis_exporter
+/// versions.
 const OF_EITHER_TYPE: &str = "redis_expired_time_cap_reached_total";
 
 /// Runs redis_exporter against `node` and returns its metrics text.

@@ -32,7 +32,8 @@ const OTHER_KEYS: [BigKey; 5] = [
 ];
 
 impl BigKey {
-    /// Fills the key and returns its length.
+    /// Fills the big test key on `node` with about 64 MB, and returns the reply to its length
+    /// command, such as STRLEN or HLEN.
     fn fill(&self, node: &Node) -> Reply {
         let mut client = node.connect();
         // A prime number of random bytes, so that compression saves little.
@@ -56,8 +57,9 @@ impl BigKey {
         client.run(self.length)
     }
 
-    /// Asserts that the key has `length`, and that the node's peak RSS grew by less than
-    /// `PEAK_BYTES_MAX` over `empty_bytes`, the peak of an empty node.
+    /// Asserts that the big key's length command replies `length`, and that the node's peak RSS
+    /// grew by nearly the value's size at least, but by less than `PEAK_BYTES_MAX`. The baseline is
+    /// `empty_bytes`, the peak of an empty node.
     #[track_caller]
     fn assert_loaded(&self, node: &Node, length: &Reply, empty_bytes: u64) {
         assert_eq!(node.connect().run(self.length), *length);

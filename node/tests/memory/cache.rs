@@ -126,7 +126,7 @@ fn check_full_cache(workers: usize) {
 
 struct FullCache<'a> {
     node: &'a Node,
-    /// One client for each of up to four workers.
+    /// The clients that generate the cache workload: four, so that each worker gets at least one.
     clients: Vec<CacheClient>,
     keys_when_full: i64,
 }
@@ -145,6 +145,8 @@ impl<'a> FullCache<'a> {
 
     /// Starts a snapshot with `begin` and holds it open for a fixed number of writes. The two
     /// therefore always overlap, and buffer use does not depend on the machine's speed.
+    /// `in_progress` is the INFO field that is 1 while the snapshot runs, and `phase` labels
+    /// failure messages.
     fn run_during_snapshot(&mut self, phase: &str, in_progress: &str, begin: impl FnOnce()) {
         config_set(self.node, "rdb-key-save-delay", "100000000");
         begin();

@@ -21,7 +21,8 @@ fn anonymous_bytes(node: &Node) -> u64 {
     node.status_bytes("RssAnon")
 }
 
-/// Runs `command` with each of `keys` as its first argument. No command may fail.
+/// Runs `command`, a name and its arguments, once for each of `keys`, with the key inserted after
+/// the name. No command may fail.
 fn write_all(client: &mut Client, command: &[&[u8]], keys: impl Iterator<Item = String>) {
     let bytes: usize = command.iter().map(|word| word.len()).sum();
     let keys: Vec<String> = keys.collect();
@@ -39,7 +40,8 @@ fn keys(prefix: &str, count: u64) -> impl Iterator<Item = String> {
     (0..count).map(move |number| format!("{prefix}:{number}"))
 }
 
-/// Writes `total_bytes` of incompressible strings under new keys.
+/// Writes `total_bytes` of incompressible strings, each `value_bytes` long, to the keys `prefix:0`
+/// and up.
 fn write_strings(client: &mut Client, prefix: &str, value_bytes: u64, total_bytes: u64) {
     let value = Random::new(value_bytes).bytes(value_bytes as usize);
     write_all(client, &[b"SET", &value], keys(prefix, total_bytes.div_ceil(value_bytes)));
@@ -278,8 +280,8 @@ fn a_sync_that_outgrows_its_limit_is_aborted_instead_of_evicting() {
     }
 }
 
-/// If a transfer's buffers would exceed the container's memory limit, the transfer is aborted and
-/// the process survives.
+/// If a stalled full sync or BGSAVE retains so much memory under writes that it would exceed the
+/// container's limit, it is aborted. The process survives and the cache stays full.
 #[test]
 #[ignore = "needs root: make test-shipping"]
 fn a_stalled_transfer_is_aborted_before_the_container_runs_out_of_memory() {

@@ -30,7 +30,7 @@ fn limit(replica: &Node) -> i64 {
     bytes
 }
 
-/// Writes keys with a TTL, a third of them in transactions.
+/// Writes 30 MB to the primary: 3,000 keys with a TTL, a third of them in transactions.
 fn fill(primary: &Node) {
     let (mut client, value) = (primary.connect(), "v".repeat(VALUE_BYTES as usize));
     for first in (0..KEYS).step_by(50) {
@@ -45,7 +45,8 @@ fn fill(primary: &Node) {
     }
 }
 
-/// Makes a replica with a volatile policy evict every key that has a TTL, with an idle link.
+/// Makes a replica with a volatile policy evict every key that has a TTL, with an idle link: lets
+/// it catch up, sets its `maxmemory` to 1, and waits until only `keys_left` keys remain.
 fn evict_volatile_keys(primary: &Node, replica: &Node, keys_left: i64) {
     wait_until_caught_up(primary, replica);
     config_set(replica, "maxmemory", "1");

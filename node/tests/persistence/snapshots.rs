@@ -449,8 +449,8 @@ fn empty_collections_in_an_rdb_are_skipped() {
     assert!(log.contains("empty keys skipped: 4"), "{log}");
 }
 
-/// Regression: `rdb-key-save-delay` and `key-load-delay` must take effect, and clients are still
-/// served in the meantime.
+/// Regression: `rdb-key-save-delay` and `key-load-delay` must take effect and be changeable
+/// meanwhile. Clients can write during the slow save, and get LOADING errors during the slow load.
 #[test]
 fn saving_and_loading_can_be_made_slow() {
     let mut node = Start::ringfort(2).configuration("save \"\"\n").node();

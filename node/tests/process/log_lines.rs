@@ -16,7 +16,8 @@ fn says(node: &mut Node, lines: &[&str]) {
     }
 }
 
-/// Returns the role letter that follows the PID in the first log line containing `text`.
+/// Returns the role letter (`M` for primary, `S` for replica) that follows the PID in the first log
+/// line containing `text`.
 fn letter(node: &Node, text: &str) -> Option<char> {
     let log = node.log();
     let line = log.lines().find(|line| line.contains(text))?;

@@ -248,7 +248,8 @@ fn a_killed_node_can_be_started_again_at_once() {
     }
 }
 
-/// Regression: CONFIG SET must accept `port` and `bind`.
+/// Regression: CONFIG SET must be able to change `port` and `bind` at runtime. If the new address
+/// cannot be bound, it fails and the old listeners stay.
 #[test]
 fn port_and_addresses_can_be_changed() {
     let node = Start::ringfort(2).option("--bind", "*").node();
@@ -412,7 +413,8 @@ impl Drop for Reaper {
     }
 }
 
-/// Starts a daemon, runs commands on it, and shuts it down.
+/// Starts a server with the command-line `arguments`, which must make it daemonize, on `port` and
+/// with its files in `directory`. Checks its PID file and log, runs a command, and shuts it down.
 fn check_daemon(port: u16, arguments: &[&str], directory: &TemporaryDirectory) {
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (pidfile, logfile) = (path("daemon.pid"), path("daemon.log"));
@@ -455,7 +457,8 @@ struct Daemon {
     reaper: Reaper,
 }
 
-/// Starts a daemon and asserts that it accepts connections as soon as the start command returns.
+/// Starts a daemon with the command-line arguments `words`, and asserts that it accepts connections
+/// as soon as the start command returns.
 fn start_daemon(words: &[&str], directory: &TemporaryDirectory) -> Daemon {
     let port = free_port();
     let place = directory.path().display().to_string();

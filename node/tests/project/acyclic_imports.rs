@@ -20,8 +20,8 @@ fn sources(directory: &Path, room: &ModulePath, found: &mut Vec<(ModulePath, Pat
     }
 }
 
-/// Appends the paths at the start of `text` to `found`, each with `prefix`. `a::{b, c::D}` yields
-/// two paths.
+/// Parses the Rust import path at the start of `text`, and appends it to `found` with `prefix` in
+/// front. `a::{b, c::D}` yields two paths.
 fn paths(text: &str, prefix: &ModulePath, found: &mut Vec<ModulePath>) {
     let mut path = prefix.clone();
     let mut rest = text.trim_start();
@@ -58,7 +58,8 @@ fn paths(text: &str, prefix: &ModulePath, found: &mut Vec<ModulePath>) {
     found.push(path);
 }
 
-/// Returns the imports of a file in the directory `room`, as paths from the crate root.
+/// Returns the `crate::` and `super::` paths that the source file `path` uses outside its tests, as
+/// paths from the crate root. `room` is the module path of the file's directory.
 fn imports(room: &ModulePath, path: &Path) -> Vec<ModulePath> {
     let text = std::fs::read_to_string(path).unwrap();
     let code: String = text

@@ -58,7 +58,9 @@ impl Seen {
         self.metrics.extend(typed.map(str::to_owned));
     }
 
-    /// Adds `section field`, and `section field:key` for each key in a field like `db0:keys=1`.
+    /// Records the field names in the INFO text `info`, each as `section field`. A field with keys,
+    /// like `db0:keys=1`, is recorded once per key and with a wildcard for its variable part:
+    /// `keyspace db*:keys`.
     fn add_fields(&mut self, info: &str) {
         let mut section = String::new();
         for line in info.lines() {

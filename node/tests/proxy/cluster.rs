@@ -67,8 +67,8 @@ impl Counters {
     }
 }
 
-/// Increments each of the client's keys and checks that it equals `count`, in one pipeline that
-/// also has GET and MGET.
+/// Increments each key of the client with index `number`, and checks that its new value equals
+/// `count`, in one pipeline that also has GET and MGET.
 fn count_on(client: &mut Client, number: usize, count: i64) {
     let keys: Vec<String> = (0..KEYS).map(|key| format!("counter:{number}:{key}")).collect();
     let mut commands: Vec<Vec<&str>> = Vec::new();
@@ -86,8 +86,8 @@ fn count_on(client: &mut Client, number: usize, count: i64) {
     assert_eq!(replies[2 * KEYS], Reply::Array(vec![text; KEYS]), "MGET");
 }
 
-/// The primary dies after its writes have reached the replica. Nothing is lost, and clients only
-/// see a delay.
+/// A cluster primary behind a proxy dies after its writes have reached the replica, and later
+/// another one fails over manually. Nothing is lost, and the proxy's clients only see a delay.
 #[test]
 fn failover_is_transparent_to_clients() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 0), (OURS, 1), (OURS, 2)]);
@@ -133,8 +133,8 @@ fn redirected_transaction_is_retried_as_a_whole() {
     }
 }
 
-/// Regression: an error that a script returns must not be treated as a retry request or a
-/// redirection.
+/// Regression: a proxy must pass on an error that a script returns, such as TRYAGAIN or MOVED, and
+/// not treat it as a retry request or a redirection.
 #[test]
 fn script_runs_once_whatever_error_it_returns() {
     let nodes = cluster(&[OURS], &[]);

@@ -199,7 +199,7 @@ fn key_name(number: usize) -> String {
     format!("{{{}}}{number}", TAGS[number % TAGS.len()])
 }
 
-/// Sets each key to its number.
+/// Sets `keys` numbered keys, spread over the hash tags in [`TAGS`], each to its own number.
 fn fill(client: &mut Client, keys: usize) {
     let set = |key| vec!["SET".to_owned(), key_name(key), key.to_string()];
     let replies = client.pipeline(&(0..keys).map(set).collect::<Vec<_>>());
@@ -214,7 +214,8 @@ fn check_filled(client: &mut Client, keys: usize) {
     assert!(client.call(&mget).members().iter().map(value).eq(0..keys));
 }
 
-/// Regression: workers that fetch the same key at the same time must not lose it.
+/// Regression: while slots move between groups, proxy workers that migrate the same key on demand
+/// at the same time must not lose it.
 #[test]
 fn slots_move_between_nodes_with_four_workers_while_clients_read() {
     const KEYS: usize = 300;
@@ -331,7 +332,8 @@ fn a_move_to_a_full_group_of_ringfort_keeps_keys_readable() {
     move_to_a_full_group(Server::Ours(4), 4);
 }
 
-/// Regression: BUSYKEY for one key of a command must not remove its other keys from the source.
+/// Regression: when a proxy migrates the keys of a multi-key command and the target replies BUSYKEY
+/// for one of them, the keys that the target refused must stay on the source.
 #[test]
 fn a_busy_key_does_not_take_other_keys_with_it() {
     let nodes = [0; 2].map(|_| Server::Redis.node());

@@ -229,7 +229,8 @@ fn client_libraries_and_job_queues_work_through_the_proxy() {
     assert_eq!(output.expect("redis-cli runs").stdout, b"OK\n");
 }
 
-/// Regression: if SELECT fails on the backend, later commands must not run in database 0.
+/// Regression: if a client of a proxy selects a database that the backend lacks, its later commands
+/// must fail instead of running in database 0.
 #[test]
 fn commands_never_run_in_the_wrong_database() {
     let node = Start::redis().option("--databases", "1").node();
@@ -314,7 +315,8 @@ fn function_replies_use_the_clients_protocol() {
     }
 }
 
-/// Regression: a blocking command on a hung node ends soon after its own timeout.
+/// Regression: a blocking command sent through a proxy to a hung backend fails with an error soon
+/// after its own timeout.
 #[test]
 fn blocking_command_times_out_on_a_hung_server() {
     let mut node = Server::Redis.node();

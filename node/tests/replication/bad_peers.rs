@@ -34,8 +34,9 @@ fn check_failed_sync(what: &str, answer: Vec<u8>) {
     check_failed_syncs(&[(what, answer)]);
 }
 
-/// Checks that a replica survives each named faulty full sync. Runs the cases in small parallel
-/// batches: a check mostly waits for the next retry, but each one starts a node.
+/// Checks that a replica survives each faulty full sync, in every load mode. A case is a label and
+/// the bytes that the primary sends in reply to PSYNC. Runs the cases in small parallel batches: a
+/// check mostly waits for the next retry, but each one starts a node.
 fn check_failed_syncs(cases: &[(&str, Vec<u8>)]) {
     const SIDE_BY_SIDE: usize = 6;
     let all =
@@ -51,7 +52,8 @@ fn check_failed_syncs(cases: &[(&str, Vec<u8>)]) {
 }
 
 /// Asserts that a replica whose PSYNC gets the faulty `answer` keeps its old data, retries, and
-/// then loads a valid snapshot.
+/// then loads a valid snapshot. `load` is its `repl-diskless-load` mode, and `what` labels failure
+/// messages.
 fn check_failed_load(what: &str, answer: &[u8], load: &str) {
     let bad = answer.to_vec();
     let good = Arc::new(AtomicBool::new(false));
@@ -130,9 +132,10 @@ fn unloadable_snapshot_is_not_retried() {
     });
 }
 
-/// Asserts that a replica whose PSYNC gets the unloadable `answer` keeps its old data and reports
-/// `what`. It retries only when the primary's replication ID changes (`is_renamed`), or after
-/// another REPLICAOF.
+/// Asserts that a replica whose PSYNC gets the unloadable `answer` keeps its old data, reports the
+/// fault `what` in INFO, and does not retry by itself. It must sync again after the primary's
+/// replication ID changes (if `is_renamed`), or else after another REPLICAOF. `load` is its
+/// `repl-diskless-load` mode.
 fn check_refused_data(what: &str, answer: Vec<u8>, load: &str, is_renamed: bool) {
     let primary = FakePrimary::start(move |number, _| match number {
         1 => MockPsyncReply::ThenClose(answer.clone()),
@@ -585,8 +588,9 @@ fn handshake_with_a_silent_primary_times_out() {
     assert_eq!(replica.info("master_link_status"), "down");
 }
 
-/// Performs the replica handshake from a test client. Returns the client and the reply to its
-/// PSYNC.
+/// Performs the replica handshake from a test client: announces `capabilities` with REPLCONF and
+/// sends `PSYNC replid from`. Returns the client and the reply line, with any snapshot still
+/// unread.
 fn ask(primary: &Node, capabilities: &[&str], replid: &str, from: i64) -> (Client, String) {
     let mut client = primary.connect();
     let mut announce = vec!["REPLCONF"];
@@ -831,7 +835,8 @@ fn replica_that_does_not_read_its_snapshot_times_out() {
     assert_same_data(&[&primary, &good]);
 }
 
-/// Regression: a client that sends REPLCONF but never PSYNC is not exempt from `timeout`.
+/// Regression: a client that sends REPLCONF but never PSYNC is not a replica, so the idle `timeout`
+/// must still close it.
 #[test]
 fn replconf_alone_does_not_exempt_from_the_idle_timeout() {
     for server in [Server::Redis, Server::Ours(2)] {

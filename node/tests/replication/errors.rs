@@ -11,7 +11,7 @@ use crate::common::replication::{
 };
 use crate::common::{Node, Reply, Start};
 
-/// Writes to keys with syntax or a payload that no release understands.
+/// Write commands with keys, whose syntax or payload no release understands.
 const UNSUPPORTED: [&str; 9] = [
     "SET counter 5 NEW",
     "BITOP NEW counter new",
@@ -52,8 +52,9 @@ fn linked_once(workers: usize) -> (FakePrimary, Node) {
     (primary, replica)
 }
 
-/// Sends a valid write, then `bad`, then another write unless `is_last`. Asserts that the link
-/// breaks and that only the first write is applied and acknowledged.
+/// Makes a mock primary send a valid write, then the commands `bad`, then another write unless
+/// `is_last`, to a replica with `workers` workers. Asserts that the link breaks and that only the
+/// first write is applied and acknowledged.
 fn check_link_breaks(workers: usize, bad: &[&str], is_last: bool) {
     let (primary, mut replica) = linked_once(workers);
     let good = frames(&["SET counter 1"]);

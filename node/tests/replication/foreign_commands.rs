@@ -34,8 +34,8 @@ fn scripts_are_loaded_and_flushed() {
     assert_eq!(client.call(&["SCRIPT", "EXISTS", &digest]).members(), [Reply::Integer(0)]);
 }
 
-/// Since 8.4, Redis propagates TRIMSLOTS to delete the keys of migrated slots. `a`, `b` and `c` are
-/// in slots 15495, 3300 and 7365.
+/// A replica applies TRIMSLOTS, which Redis propagates since 8.4 to delete the keys of migrated
+/// slots. The test's keys `a`, `b` and `c` are in slots 15495, 3300 and 7365.
 #[test]
 fn trimslots_deletes_the_keys_of_its_slots() {
     if testing_redis() {

@@ -81,8 +81,9 @@ fn small_output_limit_does_not_abort_a_full_sync() {
     }
 }
 
-/// Runs a full sync to a replica that has other data while random writes continue, then checks the
-/// live stream.
+/// Runs a full sync to a replica that has other data while random writes continue, and asserts that
+/// both servers end with the same data. The options are `(name, value)` pairs for each server's
+/// command line.
 fn check(
     primary: Server,
     replica: Server,
@@ -273,7 +274,8 @@ fn full_sync_cascades_to_sub_replicas() {
     }
 }
 
-/// Redis loads a small dataset without serving clients in between, so they never see LOADING.
+/// Readers of a replica must not see LOADING during the full sync of a small dataset, as in Redis,
+/// which loads it without serving clients in between.
 #[test]
 fn small_full_sync_is_invisible_to_readers() {
     for workers in [1, 2] {

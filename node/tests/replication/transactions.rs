@@ -23,8 +23,8 @@ fn monitor(replica: &Node) -> Client {
     monitor
 }
 
-/// Calls `check` with the name of each command that `monitor` has seen, and whether it was between
-/// MULTI and EXEC.
+/// Reads the output of `monitor`, a MONITOR connection to `replica`, up to the present. Calls
+/// `check` with each command's lower-case name, and whether a transaction is open after it.
 fn for_each_line(replica: &Node, mut monitor: Client, mut check: impl FnMut(&str, bool)) {
     replica.connect().run("ECHO end");
     let mut inside = false;
@@ -131,7 +131,8 @@ fn msetex_is_logged_atomically() {
     assert_eq!((sets, transactions), (8 * 4, 8 * 2));
 }
 
-/// The log preserves the order of each key's changes, whichever worker made them.
+/// Replicas end with the primary's data when clients on all workers write the same keys: the log
+/// preserves the order of each key's changes, whichever worker made them.
 #[test]
 fn replicas_converge_when_all_workers_write_the_same_keys() {
     const LINES: [&str; 12] = [

@@ -11,7 +11,7 @@ use crate::common::replication::Server;
 use crate::common::words::{command, words};
 use crate::common::{Client, Node, Random, Reply, Start, eventually};
 
-/// Enough accounts that each of four workers owns some.
+/// The number of account keys in the transfer test: enough that each of four workers owns some.
 const ACCOUNTS: usize = 12;
 const EACH: i64 = 100;
 
@@ -37,7 +37,8 @@ fn open_accounts(client: &mut Client) {
     }
 }
 
-/// Returns a random transfer as EVAL, EVALSHA or FCALL, declaring none, one or all of its keys.
+/// Returns a command that runs a random transfer between accounts as EVAL, EVALSHA or FCALL,
+/// declaring none, one or all of its keys. `digest` is the transfer script's SHA1.
 fn transfer(random: &mut Random, digest: &str) -> Vec<Vec<u8>> {
     let (from, to) = (random.below(ACCOUNTS).to_string(), random.below(ACCOUNTS).to_string());
     let mut words = match random.below(3) {
@@ -181,8 +182,8 @@ fn wait_until_busy(node: &mut Node) {
     assert!(node.wait_for_log("Slow script detected"));
 }
 
-/// Sends commands continuously while an endless script starts, so that each client is waiting for
-/// it and gets BUSY.
+/// Sends commands continuously while an endless script starts, and asserts that each client that
+/// waits for it gets BUSY until SCRIPT KILL ends the script.
 fn check_busy(node: &Node) {
     let mut running = node.connect();
     let lines = [

@@ -84,7 +84,7 @@ fn concurrent_scripts_and_functions_are_replicated() {
     }
 }
 
-/// Sets 12 keys across the workers to the same value, declaring only the first.
+/// A Lua script that sets 12 keys across the workers to the same value, declaring only the first.
 const SET_ALL: &str = "redis.call('SET', KEYS[1], ARGV[1]) \
 for number = 1, 11 do redis.call('SET', 'spread:' .. number, ARGV[1]) end";
 

@@ -19,8 +19,8 @@ fn sentinels(port: u16, replicas: usize) -> [Node; 3] {
     sentinels
 }
 
-/// Asserts that exactly one node is the primary after a failover, and that the other two replicate
-/// it.
+/// Waits until the sentinels have replaced the primary on `old_port`. Asserts that exactly one of
+/// `nodes` is then the primary, and that the other two replicate it.
 fn assert_one_primary(nodes: [&Node; 3], sentinels: &[Node; 3], old_port: u16) {
     let port = wait_for_switch(&sentinels.iter().collect::<Vec<_>>(), old_port);
     for node in nodes {
@@ -56,7 +56,9 @@ fn a_primary_that_was_stopped_comes_back_as_a_replica() {
     assert_one_primary([&old, &one, &other], &sentinels, old.port());
 }
 
-/// The partitioned primary's clients can still reach it, and their writes would be lost.
+/// A primary that is cut off from its replicas and sentinels rejects writes through
+/// `min-replicas-to-write`, and rejoins as a replica. Its clients can still reach it, and their
+/// writes would be lost.
 #[test]
 fn partitioned_primary_rejects_writes_and_rejoins_as_a_replica() {
     let old = OURS.start().configuration("").node();

@@ -9,8 +9,8 @@ use crate::common::sentinel::{
 
 const OURS: Server = Server::Ours(1);
 
-/// Runs a failover that only the `leader` sentinel detects, so that it needs the vote of a sentinel
-/// of kind `others`.
+/// Runs a failover that only one sentinel, of kind `leader`, detects, so that it needs a vote from
+/// the two sentinels of kind `others`. `nodes` is the kind of the monitored servers.
 #[track_caller]
 fn check_leader(leader: Server, others: Server, nodes: Server) {
     let [mut old, one, other] = group(nodes);

@@ -6,8 +6,9 @@ use crate::common::replication::{config_set, number};
 use crate::common::tls::*;
 use crate::common::{Node, Reply, Start, eventually, transcript};
 
-/// Connects with each certificate in `names`. Returns the outcomes (`served` or `refused`) for
-/// redis-cli, redis-py and ioredis.
+/// Connects with each client certificate in `names`; an empty name means none. Returns one string
+/// each for redis-cli, redis-py and ioredis, with the outcomes (`served` or `refused`) separated by
+/// spaces.
 fn verdicts(node: &Node, directory: &CertificateDirectory, names: &[&str]) -> [String; 3] {
     let port = node.port().to_string();
     let cli = names.iter().map(|name| {

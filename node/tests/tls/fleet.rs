@@ -39,7 +39,8 @@ fn a_chain_through_redis_replicates() {
     check_chain(&CertificateDirectory::create(), "TLSv1.3");
 }
 
-/// Uses certificates like those that Redis's own test script generates.
+/// Chained replication works over TLS 1.2 with certificates that have no extensions, like those
+/// that Redis's own test script generates.
 #[test]
 fn a_chain_replicates_with_tls_12_and_certificates_without_extensions() {
     let directory = CertificateDirectory::create();

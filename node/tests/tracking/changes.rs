@@ -252,7 +252,8 @@ fn proxy_rejects_client_tracking() {
     );
 }
 
-/// rueidis enables tracking on every connection and gives up on an error.
+/// A sentinel accepts CLIENT TRACKING ON, because rueidis enables tracking on every connection and
+/// gives up on an error.
 #[test]
 fn a_sentinel_lets_clients_track() {
     let node = Node::ringfort(1);

@@ -35,7 +35,8 @@ fn copy_of(suite: &str) -> TemporaryDirectory {
     directory
 }
 
-/// Runs a command in `directory`, asserts that it succeeds, and returns its output.
+/// Runs the program and arguments in `line`, split at spaces, in `directory`. Asserts that it
+/// succeeds, and returns its output.
 fn run_in(directory: &TemporaryDirectory, line: &str) -> String {
     let mut command = Command::new("timeout");
     let output = command
@@ -64,8 +65,8 @@ fn run_test_cache(directory: &TemporaryDirectory, node: &Node, options: &str) {
     assert!(printed.contains(" passed") && !printed.contains(" skipped"), "{printed}");
 }
 
-/// The Sentinel tests are deselected: they only pass if the primary uses port 6379, even with
-/// Redis.
+/// redis-py's `test_cache.py` passes against a standalone node. Its Sentinel tests are deselected:
+/// they only pass if the primary uses port 6379, even with Redis.
 #[test]
 fn test_cache_of_redis_py_passes_on_a_node_with_tls_and_a_unix_socket() {
     let (directory, certificates, tls_port) =

@@ -16,8 +16,9 @@ const KEYS: usize = 6;
 /// For each key, the highest value that has been acknowledged to a writer.
 type Confirmed = [AtomicI64; KEYS];
 
-/// Returns the lines that run `verb` on `key` in a random way: directly, in a transaction or in a
-/// script, either inline or as a task.
+/// Returns the command lines that run the command `verb` on the counter with index `key` in a
+/// random way: directly, in a transaction or in a script. Some variants add DBSIZE, which makes the
+/// server run them as a task.
 fn in_some_way(random: &mut Random, verb: &str, key: usize) -> Vec<String> {
     let lines = match random.below(8) {
         0 => format!("MULTI;{verb} {key};EXEC"),

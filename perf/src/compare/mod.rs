@@ -60,7 +60,8 @@ pub trait Scenario: Args {
     /// Describes the benchmark's method in Markdown, for the head of the report.
     fn method(&self, setup: &Setup) -> String;
 
-    /// Checks preconditions and returns one column label per server under comparison.
+    /// Checks a benchmark's preconditions and returns one report column label per server under
+    /// comparison.
     fn prepare(&self, setup: &Setup) -> Result<Vec<String>, Failure> {
         setup.check_servers()
     }

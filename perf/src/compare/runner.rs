@@ -43,7 +43,8 @@ impl Figure {
         Figure { better: Better::Neither, ..Figure::cost(name, digits, value) }
     }
 
-    /// The two figures of a load: its throughput, and the server's CPU time per request.
+    /// Returns the two report figures for the benchmark load named `load`: its throughput, and the
+    /// server's CPU time per request in µs.
     pub fn of_load(load: &str, requests_per_second: f64, cpu_us: f64) -> Vec<Figure> {
         vec![
             Figure::rate(Figure::throughput_name(load), 0, requests_per_second),

@@ -39,7 +39,8 @@ impl SubjectArgs {
         self.ringfort_args.iter().flat_map(|text| text.split_whitespace()).map(Into::into).collect()
     }
 
-    /// Returns the server CPU and the load CPU, which must differ.
+    /// Returns the numbers of the CPUs for the server and for the load generator, in that order.
+    /// Fails unless they differ.
     pub fn cpus(&self) -> Result<(usize, usize), Failure> {
         let allowed = machine::allowed_cpus()?;
         let server = self.server_cpu.or(allowed.first().copied());
@@ -135,7 +136,8 @@ impl Setup {
         self.start_on(program, &[self.server_cpu], 1, options)
     }
 
-    /// Starts a server on `cpus`. Only Ringfort uses `workers`.
+    /// Starts `program` pinned to `cpus`, with the extra command-line `options`. `workers` is
+    /// Ringfort's number of worker threads; other servers ignore it.
     pub fn start_on(
         &self,
         program: &Program,

@@ -12,7 +12,8 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// Returns `None` if `values` is empty or contains NaN.
+    /// Computes the median, minimum and maximum of `values`. Returns `None` if `values` is empty or
+    /// contains NaN.
     pub fn of(values: &[f64]) -> Option<Spread> {
         if values.is_empty() || values.iter().any(|value| value.is_nan()) {
             return None;
@@ -28,13 +29,14 @@ impl Spread {
         Some(Spread { median, min: sorted[0], max: sorted[sorted.len() - 1] })
     }
 
-    /// Summarizes `(round, value)` pairs.
+    /// Computes the median, minimum and maximum of the values in `(round, value)` pairs.
     pub fn of_rounds(values: &[(usize, f64)]) -> Option<Spread> {
         Spread::of(&values.iter().map(|(_, value)| *value).collect::<Vec<_>>())
     }
 
-    /// Divides `a` by `b` round by round, which cancels noise that affected both. Skips rounds that
-    /// either side lacks, or in which `b` is zero.
+    /// Divides `a` by `b` round by round, which cancels noise that affected both, and returns the
+    /// median and range of the ratios. Both hold `(round, value)` pairs. Skips rounds that either
+    /// side lacks, or in which `b` is zero.
     pub fn of_ratios(a: &[(usize, f64)], b: &[(usize, f64)]) -> Option<Spread> {
         let ratios = a.iter().filter_map(|(round, value)| {
             let (_, divisor) = b.iter().find(|(other, _)| other == round)?;
@@ -44,7 +46,8 @@ impl Spread {
     }
 }
 
-/// Formats as `median (min–max)` with the requested precision. An empty range is omitted.
+/// Formats as `median (min–max)` with the requested precision, or as the median alone if minimum
+/// and maximum are equal.
 impl fmt::Display for Spread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Spread { median, min, max }, digits) = (self, f.precision().unwrap_or(2));

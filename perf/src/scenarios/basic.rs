@@ -218,7 +218,8 @@ fn load_section(tool: Option<Tool>) -> String {
     format!("Load from {}", tool.map_or("ringfort-perf", Tool::name))
 }
 
-/// Warms up, then returns requests per second and the server's CPU time per request in µs.
+/// Runs the external load `tool` on `cpus` against `server`, after a warm-up. Returns requests per
+/// second and the server's CPU time per request in µs.
 fn run_tool(
     setup: &Setup,
     tool: Tool,

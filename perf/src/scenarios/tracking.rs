@@ -21,7 +21,8 @@ const BROADCAST_CLIENTS: usize = 10;
 enum Workload {
     /// A client tracking workload: GETs of keys that another client has already read.
     Tracked,
-    /// GETs into an empty tracking table, so briefly that most keys are new to it.
+    /// A client tracking workload: GETs that start with an empty tracking table, and run so briefly
+    /// that most keys are new to it.
     EmptyTable,
     /// A client tracking workload: GETs of ten times as many keys as `tracking-table-max-keys`
     /// allows. Nearly every GET invalidates a key.
@@ -30,7 +31,8 @@ enum Workload {
     Broadcast,
 }
 
-/// A name, a workload, its pipeline depth and its number of connections.
+/// One case of the client tracking benchmark: its row name in the report, its workload, its
+/// pipeline depth and its number of connections.
 type Case = (&'static str, Workload, usize, usize);
 
 const CASES: [Case; 6] = [

@@ -9,7 +9,8 @@ use crate::server::Server;
 
 /// Members, fields and scores are random numbers below this bound.
 const NUMBERS: u64 = 1_000_000;
-/// The initial size of a collection that is popped from. No measurement empties it.
+/// The number of elements preloaded into a collection that a benchmark pops from. No measurement
+/// empties it.
 const POPPABLE: u64 = 8_000_000;
 const BATCH: u64 = 500;
 
@@ -168,7 +169,9 @@ fn is_selected(setup: &Setup, name: &str) -> bool {
     setup.only.is_empty() || setup.only.iter().any(|text| name.contains(text))
 }
 
-/// Adds the elements numbered `0..count` to one collection, in scrambled order.
+/// Adds the elements numbered `0..count` to one collection, in scrambled order. `add` is the
+/// command and key, such as `SADD set`. `element` holds the arguments for one element, with `#` for
+/// its number.
 fn fill(client: &mut Client, count: u64, add: &str, element: &str) -> Result<(), Failure> {
     // A step that is coprime with the count visits every number once.
     let step = (7_368_787 % count).max(1);
@@ -195,7 +198,8 @@ fn bytes_per_element(command: &str, server: &Server) -> Result<f64, Failure> {
     Ok(after.saturating_sub(before) as f64 / NUMBERS as f64)
 }
 
-/// Sends space-separated commands as one pipeline, and checks that each returns an integer.
+/// Sends `commands`, each with its arguments separated by spaces, as one pipeline, and checks that
+/// each returns an integer.
 fn send_adds(
     client: &mut Client,
     commands: impl IntoIterator<Item = String>,

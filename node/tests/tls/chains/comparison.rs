@@ -57,7 +57,8 @@ impl Comparison {
         }
     }
 
-    /// Whether Redis and Ringfort accept the peer, in that order.
+    /// Whether Redis and Ringfort, in that order, accept the installed peer certificate when the
+    /// peer acts as `side` and uses the TLS protocol `version`.
     pub fn verdicts(&self, side: Side, version: &str) -> [bool; 2] {
         let peer = Context::load(TlsOptions {
             protocols: version.to_owned(),

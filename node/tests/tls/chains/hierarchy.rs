@@ -75,7 +75,8 @@ impl Spec {
         Spec { subject: subject.to_owned(), ..self }
     }
 
-    /// Adds an extension, or replaces the one with the same name.
+    /// Adds an X.509 extension, given as an x509v3_config(5) line, or replaces the one with the
+    /// same name.
     pub fn with(self, line: &str) -> Spec {
         let mut spec = self.without(line.split(' ').next().unwrap());
         spec.extensions.push(line.to_owned());
@@ -133,7 +134,8 @@ const SECTIONS: &str = "\n[test]\nO = test\n[other]\nO = Other\n";
 pub struct Issued(HashMap<String, String>);
 
 impl Issued {
-    /// Writes the CA file `trusted.crt`, and the peer's `peer.crt` and `peer.key`.
+    /// Issues the certificates of `hierarchy`. Writes the CA file `trusted.crt`, the chain that the
+    /// peer sends as `peer.crt`, and its key as `peer.key`.
     pub fn write(&mut self, directory: &CertificateDirectory, hierarchy: &[Spec]) {
         let mut files: Vec<String> = Vec::new();
         let (mut trusted, mut sent) = (String::new(), String::new());

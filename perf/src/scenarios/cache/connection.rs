@@ -65,7 +65,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// One connection for each worker: a node gives a new connection to the worker with the fewest.
+    /// Opens one connection for each worker: a node gives a new connection to the worker with the
+    /// fewest.
     pub fn open_all(server: &Server, workers: usize) -> Result<Vec<Connection>, Failure> {
         (0..workers).map(|_| Connection::open(server)).collect()
     }
@@ -101,7 +102,8 @@ impl Connection {
         self.stream.write_all(request).map_err(|error| self.failure(error))
     }
 
-    /// Reads the replies to at most [`BATCH_COMMANDS`] SETs.
+    /// Reads the replies to `count` SETs, and fails unless all are OK. `count` must not exceed
+    /// [`BATCH_COMMANDS`].
     pub fn expect_oks(&mut self, count: usize) -> Result<(), Failure> {
         let bytes = count * OK.len();
         self.receive(bytes)?;
@@ -113,7 +115,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads the reply to a GET, which is `hit_bytes` long if the key exists.
+    /// Reads the reply to a GET, and returns true if the key existed. `hit_bytes` is the length of
+    /// the whole RESP reply in that case.
     pub fn is_hit(&mut self, hit_bytes: usize) -> Result<bool, Failure> {
         self.receive(MISS.len())?;
         let buffer = self.buffer.as_slice();

@@ -97,7 +97,8 @@ fn shift(setup: &Setup, workers: usize) -> Measurement {
     ])
 }
 
-/// Writes at least `megabytes` of entries, an equal share over each connection in turn.
+/// Writes at least `megabytes` of entries, an equal share over each connection in turn. Keys are
+/// numbered from `next_key`, which is advanced past them.
 fn write_new_keys(
     connections: &mut [Connection],
     next_key: &mut u64,

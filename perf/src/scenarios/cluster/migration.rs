@@ -93,7 +93,8 @@ pub fn migrate_slots(trial: &Trial) -> Measurement {
     ])
 }
 
-/// Moves slots with `redis-cli`, which migrates ten keys at a time.
+/// Measures the keys per second of `redis-cli --cluster reshard`, which migrates ten keys at a
+/// time.
 pub fn reshard(trial: &Trial) -> Measurement {
     let mut pair = NodePair::start(trial)?;
     let address = format!("127.0.0.1:{}", pair.nodes[0].port);

@@ -94,7 +94,8 @@ impl Trial<'_> {
         self.setup.start_on(self.program, cpus, workers, &options)
     }
 
-    /// Measures nodes 0 and 1 alternately for short windows, and returns each node's median.
+    /// Calls `measure` alternately with node index 0 and 1 and a short measurement duration.
+    /// Returns the median of each node's results.
     fn alternate(
         &self,
         measure: impl Fn(usize, Duration) -> Result<f64, Failure>,
