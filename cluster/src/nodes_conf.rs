@@ -280,8 +280,9 @@ fn vars(pairs: &[&str]) -> Parsed<Vars> {
     Ok(vars)
 }
 
-/// Parses `<ip>:<port>[@<bus port>][,<host name>[,<name>=<value>…]]` into `node`. Returns whether
-/// it includes a shard ID.
+/// Parses a nodes.conf address, `<ip>:<port>[@<bus port>][,<host
+/// name>[,<name>=<value>…]]`, into `node`. Returns whether it includes a shard ID. If `tls_bus` is
+/// set, a sole client port is taken as the TLS port.
 fn take_address(node: &mut Node, text: &str, tls_bus: bool) -> Parsed<bool> {
     let mut parts = text.split(',');
     let address = parts.next().unwrap_or_default();

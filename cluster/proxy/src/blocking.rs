@@ -12,8 +12,9 @@ pub fn timeout_ms(command: &Command) -> Option<u64> {
     (ms > 0.0).then(|| ms.ceil() as u64)
 }
 
-/// Encodes the command with its timeout replaced by at least `ms` milliseconds. Returns `None` if
-/// it has no timeout argument.
+/// Encodes the blocking command with its timeout replaced by `ms` milliseconds: at least 2, and
+/// rounded up to whole seconds if it was given in whole seconds. Returns `None` if it has no
+/// timeout argument.
 pub fn with_timeout(command: &Command, ms: u64) -> Option<Vec<u8>> {
     let position = timeout_position(command)?;
     // A node that rounds the timeout down to 0 would block forever.

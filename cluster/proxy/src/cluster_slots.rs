@@ -85,8 +85,9 @@ fn named(host: &str, port: i64) -> Option<Address> {
     is_plain(host).then(|| Address { host: host.to_owned(), port })
 }
 
-/// Parses a redirection error into its slot and target address. `word` is `MOVED` or `ASK`. Returns
-/// `None` for any other error.
+/// Parses a RESP redirection error into its slot and target address. `word` is the expected code,
+/// `MOVED` or `ASK`; any other error gives `None`. `asked` is the node that replied, whose host is
+/// used if the error has none.
 pub fn redirection(error: &[u8], word: &str, asked: &Address) -> Option<(u16, Address)> {
     let mut words = std::str::from_utf8(error).ok()?.trim_end().split(' ');
     if words.next()?.strip_prefix('-')? != word {

@@ -151,8 +151,9 @@ impl Pair {
         [theirs, ours]
     }
 
-    /// Asserts that the real node and its model agree on the slot table's version number and on
-    /// whether a new incarnation began. Returns the number.
+    /// Asserts that the real node and its model, whose slot table `versions` are given in that
+    /// order, agree on the version number and on whether a new incarnation began. Stores the
+    /// versions and returns the number.
     fn note(&mut self, versions: [TableVersion; 2]) -> u64 {
         let numbers = versions.each_ref().map(|version| version.number);
         assert_eq!(numbers[0], numbers[1], "versions");

@@ -51,9 +51,10 @@ pub enum Action {
         until_ms: u64,
     },
     ResumeWrites,
-    /// Send the keys of these slots to a node, followed by later changes to them. Report progress
-    /// with `report_copy_progress`. Call `slots_copied` once the target has everything and writes
-    /// are paused, or `copy_failed` on failure.
+    /// Send the keys of these slots to a node, followed by later changes to them, for the slot
+    /// migration whose ID is `name`. Report progress with `report_copy_progress`. Call
+    /// `slots_copied` once the target has everything and writes are paused, or `copy_failed` on
+    /// failure.
     CopySlots {
         name: NodeId,
         slots: SlotSet,

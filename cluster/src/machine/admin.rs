@@ -225,8 +225,9 @@ impl Machine {
         Ok(Reply::Ok)
     }
 
-    /// Assigns the slots to this node, or unassigns them if `is_removal` is set. On an error, no
-    /// slot changes.
+    /// Assigns the inclusive slot `ranges` to this node, or unassigns them if `is_removal` is set.
+    /// Fails without any change if `ranges` is a parse error, or a slot is repeated or is already
+    /// assigned (or unassigned).
     fn change_slots(
         &mut self,
         ranges: Result<Vec<(Slot, Slot)>, Error>,

@@ -15,7 +15,8 @@ use super::strays::StrayKeys;
 use super::{Action, Level, LinkId, Machine};
 
 impl Machine {
-    /// Assigns the slots to this node under its current config epoch.
+    /// Makes this cluster node the owner of `slots`, under its current config epoch, and schedules
+    /// a write of nodes.conf.
     pub(super) fn take_slots(&mut self, slots: &SlotSet) {
         let myself = self.my_id();
         self.state.assign_all(slots, Some(myself));
@@ -216,8 +217,9 @@ impl Machine {
         self.reconfigure_after_claim(claimant, config_epoch, slots.is_empty(), lost);
     }
 
-    /// Reacts to slots going to `claimant`. If this node's shard has none left, this node becomes a
-    /// replica of the new owner, now or once the claim is confirmed.
+    /// Reacts to a slot claim by `claimant`. `lost` has the slots that it took from this node's
+    /// shard, and `claims_nothing` says that it claims no slots at all. If this shard has none
+    /// left, this node becomes a replica of the new owner, now or once the claim is confirmed.
     fn reconfigure_after_claim(
         &mut self,
         claimant: NodeId,
@@ -255,8 +257,9 @@ impl Machine {
         }
     }
 
-    /// Becomes a replica of the node that took this shard's last slots, once its claim is
-    /// confirmed. It may take a while to learn whether that node belongs to this shard.
+    /// Handles a heartbeat from `sender`: if that node took this shard's last slots and its claim
+    /// is now confirmed, becomes its replica. This needs replica migration to be allowed, or the
+    /// node to belong to this shard, which may take a while to learn.
     fn follow_heir(&mut self, sender: NodeId, header: &Header) {
         if self.heir != Some(sender) || header.is_unconfirmed || header.primary.is_some() {
             return;

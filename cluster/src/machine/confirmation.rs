@@ -51,7 +51,8 @@ pub fn missed_after_ms(node_timeout_ms: u64) -> u64 {
 }
 
 impl PendingConfirmation {
-    /// Starts waiting for a majority to answer pings sent from `now_ms` on.
+    /// Creates the state of a primary that waits for a majority to confirm its role, by answering
+    /// pings sent from `now_ms` on.
     pub(super) fn begin(now_ms: u64) -> PendingConfirmation {
         PendingConfirmation { since_ms: now_ms, has_restarted: false, confirmed_ms: None }
     }

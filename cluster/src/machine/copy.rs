@@ -38,7 +38,7 @@ impl Machine {
         if self.myself().is_primary() || self.has_copy() { self.facts.offset } else { 0 }
     }
 
-    /// Whether the data is too old for an automatic failover under
+    /// Whether this replica's data is too old for an automatic failover under
     /// `cluster-replica-validity-factor`. A link that is up but delivers no data does not count as
     /// fresh.
     pub(super) fn data_is_too_old(&self) -> bool {

@@ -193,7 +193,9 @@ impl Machine {
         (2 * self.config.node_timeout_ms).max(OPEN_MS_MIN)
     }
 
-    /// Counts the voters that were asked in this election and may still grant their vote.
+    /// Counts the voters that were asked in the failover election for `epoch`, which began at
+    /// `since_ms`, and may still grant their vote: they are reachable, have not voted for this node
+    /// yet, and are not in `refusals`.
     fn votes_to_come(&self, epoch: u64, since_ms: u64, refusals: &BTreeSet<NodeId>) -> usize {
         let voters = self.state.nodes().zip(self.peers.values());
         let asked = voters.filter(|(node, peer)| {
@@ -271,9 +273,9 @@ impl Machine {
         failed.filter(|node| node.shard_id < ours).filter(has_chance).count() as u64
     }
 
-    /// Tells the sibling replicas that this node sees its primary as failed. This is sent even if
-    /// this replica is not a candidate, because the others skip their delay only once all have
-    /// reported it.
+    /// Tells the sibling replicas, once, that this node sees its primary as failed. This is sent
+    /// even if this replica is not a candidate, because the others skip their election delay only
+    /// once all have reported it.
     pub(super) fn announce_primary_failure(&mut self) {
         let flags = &mut self.state.myself_mut().flags;
         if !flags.contains(NodeFlags::MY_PRIMARY_FAILED) {

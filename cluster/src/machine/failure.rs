@@ -20,7 +20,8 @@ impl Machine {
         self.suspects_len > 0
     }
 
-    /// Marks nodes that have not answered for the node timeout as `PFAIL`, and reports them.
+    /// Marks `suspects`, nodes that have not answered for the node timeout, as `PFAIL`. Tells other
+    /// nodes if this one is a voter, and marks a suspect as `FAIL` if a majority already agrees.
     pub(super) fn suspect(&mut self, suspects: Vec<NodeId>) {
         for id in &suspects {
             self.set_suspicion(*id, true);
@@ -53,7 +54,8 @@ impl Machine {
         }
     }
 
-    /// Records the member `sender`'s report that node `id` is failing.
+    /// Records the member `sender`'s report that node `id` is failing, and marks that node as
+    /// `FAIL` if a majority now agrees. Only reports from primaries with slots count.
     pub(super) fn add_failure_report(&mut self, sender: NodeId, id: NodeId) {
         let may_vote = self.state.node(&sender).is_some_and(|node| node.may_vote());
         let is_settled = self.state.node(&id).is_none_or(|node| node.has_failed());
@@ -122,7 +124,8 @@ impl Machine {
         self.todo.save = true;
     }
 
-    /// Clears the suspicion of a node that has answered, and its `FAIL` flag where that is safe.
+    /// Clears the `PFAIL` flag of a node that has answered. Also clears its `FAIL` flag, but for a
+    /// primary with slots only after two node timeouts.
     pub(super) fn clear_failure(&mut self, id: NodeId) {
         self.set_suspicion(id, false);
         let now_ms = self.now_ms;

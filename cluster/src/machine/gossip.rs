@@ -216,8 +216,9 @@ impl Machine {
         self.update_shard_id(sender, shard_id);
     }
 
-    /// Applies gossip that node `id` was forgotten or met again. The most recent event wins,
-    /// wherever it happened; its time is derived from the remaining TTL.
+    /// Applies gossip that node `id` was forgotten or, if `ttl_s` has the `MET_AGAIN` bit, met
+    /// again. The most recent event wins, wherever it happened; its time is derived from the
+    /// remaining TTL.
     fn apply_membership_event(&mut self, sender: NodeId, id: NodeId, ttl_s: u64) {
         let is_forgotten = ttl_s & MET_AGAIN == 0;
         let left_ms = ((ttl_s & !MET_AGAIN) as i64).saturating_mul(1000).min(NEWS_MS);
@@ -268,7 +269,8 @@ mod tests {
     }
 
     /// Whether a node that was forgotten `since_ms` ago stays forgotten after a member gossips a
-    /// `Forgotten` extension with `ttl_s` about it.
+    /// `Forgotten` extension with `ttl_s` about it. `is_ringfort` says whether that member is a
+    /// Ringfort node.
     fn stays_forgotten(since_ms: i64, ttl_s: u64, is_ringfort: bool) -> bool {
         let forgotten = node(3).id;
         let mut state = ClusterState::new(node(1));

@@ -304,8 +304,8 @@ impl Machine {
         self.clear_failure(id);
     }
 
-    /// Identifies the node that answered on an outbound link. Returns `None`, and closes the link,
-    /// if it is not the expected node.
+    /// Identifies the node that answered on an outbound link, completing its handshake if it is
+    /// new. Returns `None`, and closes the link, if it is not the expected node.
     fn recognise(&mut self, link: LinkId, header: &Header) -> Option<NodeId> {
         let expected = self.links[&link].node.expect("an outbound link has a node");
         if expected == header.sender {
@@ -348,7 +348,8 @@ impl Machine {
         Some(answering)
     }
 
-    /// Completes a handshake by replacing the placeholder ID with the node's real ID.
+    /// Completes a handshake by replacing the placeholder ID `made_up` with the real ID of the
+    /// sender of `header`.
     fn name_node(&mut self, made_up: NodeId, header: &Header) {
         let mut peer = self.peers.remove(&made_up).expect("each node has a peer entry");
         let mut node = self.state.remove(&made_up).expect("the node exists");
@@ -368,7 +369,8 @@ impl Machine {
         self.todo.save = true;
     }
 
-    /// Whether to accept a MEET from an unknown node.
+    /// Whether to accept a MEET from an unknown node. It is refused if too many handshakes are in
+    /// progress, or if it is an unsolicited one from a forgotten Valkey node.
     fn is_welcome(&self, header: &Header, gossip: &Gossip) -> bool {
         // A Valkey node that finds itself forgotten sends an unsolicited MEET, with gossip about
         // other nodes. A node that was reset in order to be met again knows no other nodes.
@@ -499,8 +501,8 @@ mod tests {
     use crate::message::{GossipNode, Message};
     use crate::state::ClusterState;
 
-    /// Delivers a heartbeat from an unknown sender with bus port `bus` and gossip about many
-    /// invented nodes.
+    /// Delivers a MEET, or a PING if `is_meet` is `false`, from an unknown sender with bus port
+    /// `bus` and gossip about many invented nodes. Then runs the timers.
     fn tell(machine: &mut Machine, link: LinkId, is_meet: bool, bus: u16) {
         let node = |number: u16| {
             let mut id = [9; 20];
@@ -532,7 +534,7 @@ mod tests {
     }
 
     /// Regression: a MEET from an unknown node starts a handshake with that node only, not with the
-    /// nodes in its gossip.
+    /// nodes in its gossip. A PING starts none, and the number of handshakes is limited.
     #[test]
     fn gossip_from_an_unknown_node_is_ignored() {
         let myself = Node::new(NodeId::from_random([1; 20]), NodeFlags::PRIMARY);

@@ -374,8 +374,9 @@ mod tests {
         assert_eq!((&closed[..], lines), (&strangers[..50], 1));
     }
 
-    /// Regression: full headers are used until the peer knows this node, because Valkey otherwise
-    /// closes the link and misses later Pub/Sub messages.
+    /// Regression: a link counts as recognised, which allows light Pub/Sub headers, only once the
+    /// peer has answered a ping sent after it learned this node's ID. Valkey otherwise closes the
+    /// link and misses later Pub/Sub messages.
     #[test]
     fn node_that_may_not_know_us_gets_full_headers() {
         let mut peer = node(2);

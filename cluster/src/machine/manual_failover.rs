@@ -193,8 +193,8 @@ mod tests {
         machine
     }
 
-    /// Whether a test replica in a manual failover becomes a primary if it receives a vote at
-    /// `now_ms`.
+    /// Whether a test replica that started a forced failover at time 0 becomes a primary if it
+    /// receives the deciding vote at `now_ms`.
     fn is_won_at(now_ms: u64) -> bool {
         let mut machine = replica();
         machine.start_taking_over(true);
@@ -215,8 +215,9 @@ mod tests {
         assert!(!is_won_at(END_MS + 2000));
     }
 
-    /// As in Redis, writes are paused for twice the failover timeout, unless the pause is ended
-    /// earlier.
+    /// In a manual failover, the primary's write pause is set to twice the failover timeout as in
+    /// Redis, but at least the timeout plus a margin. Writes resume earlier when the failover times
+    /// out.
     #[test]
     fn write_pause_outlasts_the_failover_timeout() {
         for (timeout_ms, paused_ms) in [(5000, 10_000), (100, 100 + MARGIN_MS)] {

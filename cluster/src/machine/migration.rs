@@ -46,7 +46,7 @@ impl Machine {
     }
 
     /// Returns a primary with slots that once had replicas and has had no healthy one for
-    /// `ORPHANED_MS`.
+    /// `ORPHANED_MS`, if any. The keys of `replicas` are the primaries that have healthy replicas.
     fn orphan(&mut self, replicas: &BTreeMap<NodeId, (usize, NodeId)>) -> Option<NodeId> {
         let mut found = None;
         for (node, peer) in self.state.nodes().zip(self.peers.values_mut()) {

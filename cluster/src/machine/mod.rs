@@ -112,7 +112,8 @@ pub struct Machine {
     ballots: BTreeMap<u64, Ballot>,
     manual_failover: ManualFailover,
     doubt: Option<PendingConfirmation>,
-    /// Atomic slot migrations, newest first.
+    /// The running and recently finished slot migrations (CLUSTER MIGRATESLOTS) to or from this
+    /// node, newest first.
     slot_moves: Vec<SlotMove>,
     /// When this node claimed migrated slots, while a majority of primaries has yet to confirm the
     /// claim. `None` if no claim is pending.
@@ -212,7 +213,8 @@ struct Peer {
     link: Option<LinkId>,
     /// The cluster bus link that the peer opened to this node, or `None` if there is none.
     inbound: Option<LinkId>,
-    /// When the peer was added to this node's table of cluster nodes.
+    /// When the peer was added to this node's table of cluster nodes. Its handshake timeout counts
+    /// from here.
     since_ms: u64,
     connect_tried_ms: Option<u64>,
     looked_up_ms: Option<u64>,
@@ -227,7 +229,8 @@ struct Peer {
     /// When this node first sent the cluster peer a pong, which told it this node's ID. `None`
     /// until then.
     greeted_ms: Option<u64>,
-    /// Since when the node has been a primary that had replicas and has no healthy one.
+    /// Since when the node has been a primary that had replicas and has no healthy one, or `None`
+    /// if it is not. Used for replica migration.
     orphaned_ms: Option<u64>,
     /// The cluster peer's bit index in the bitmaps that record which voters report a failure.
     number: u16,

@@ -53,7 +53,8 @@ pub struct SlotMove {
     pub message: String,
     pub created_ms: u64,
     pub updated_ms: u64,
-    /// When the other node in a slot migration last showed activity.
+    /// When the other node in a slot migration last showed activity. The target gives up after a
+    /// node timeout of silence.
     pub heard_ms: u64,
     /// The number of bytes of a slot migration that are waiting to be sent to the target.
     pub waiting_bytes: u64,
@@ -544,7 +545,8 @@ impl Machine {
     }
 
     /// Handles an `EndMove` message: the other node has abandoned slot migration `name`, or refuses
-    /// to claim its slots under config epoch `epoch`.
+    /// to claim its slots under config epoch `epoch`. The migration fails, unless that epoch was
+    /// merely outdated, in which case a newer one is offered.
     pub(super) fn handle_end_of_move(&mut self, sender: NodeId, name: NodeId, epoch: u64) {
         if self.move_mut(name).is_some_and(|each| each.source == sender) {
             return self.end_move(

@@ -196,8 +196,9 @@ mod tests {
         numbers.iter().filter_map(|number| Slot::new(*number)).collect()
     }
 
-    /// Sets up a node that owns slot 1, imports slot 3 from the owner of 2 and 3, and has loaded
-    /// keys in slots 1 to 4. Returns the slots whose keys it drops and the slots it then owns.
+    /// Sets up a node with `role` that owns slot 1, imports slot 3 from the owner of 2 and 3, and
+    /// has loaded keys in slots 1 to 4. After heartbeats from that owner, returns the slots whose
+    /// keys it drops, if any, and the slots it then owns.
     fn outcome(role: NodeFlags) -> (Option<SlotSet>, SlotSet) {
         let node = |number: u8, role| Node::new(NodeId::from_random([number; 20]), role);
         let other = node(2, NodeFlags::PRIMARY);

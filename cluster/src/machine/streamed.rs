@@ -116,8 +116,9 @@ mod tests {
         machine.handle_replicated_command(1, &words.args())
     }
 
-    /// Applies `lines`, then checks the open slots, given as (slot, is migrating, other node), and
-    /// the owners of slots 0 to 2.
+    /// Sends a test replica the replicated CLUSTER SETSLOT commands in `lines`. Asserts that its
+    /// migrating and importing slots are `open`, as (slot, is migrating, other node's number), and
+    /// that slots 0 to 2 belong to the nodes numbered `owners`.
     fn check(lines: &[String], open: &[(u16, bool, u8)], owners: [u8; 3]) {
         let mut machine = replica(Config::default());
         for line in lines {

@@ -33,8 +33,8 @@ fn files_of_released_versions_are_read() {
     assert!(state.awaits_sync && state.myself().is_replica());
 }
 
-/// Regression: files may contain human-readable names with commas, quotes and equals signs, which
-/// Redis 7.2 and earlier releases accept. Such a name is dropped and the file still loads.
+/// Regression: nodes.conf may contain human-readable names with commas, quotes and equals signs,
+/// which Redis 7.2 and earlier releases accept. Such a name is dropped and the file still loads.
 #[test]
 fn invalid_human_name_is_dropped() {
     let text = VALKEY9.replace("nodename=second", "nodename=my=\"2nd\",a\\b");

@@ -55,18 +55,21 @@ impl NameCache {
         self.known.get(host)?.ip.as_deref()
     }
 
-    /// Returns the host as announced to clients and other sentinels: its name or its IP address.
+    /// Returns the host as announced to clients and other sentinels: as given if
+    /// `announce-hostnames` is set, otherwise its IP address, which is empty if it is unresolved.
     pub fn shown<'a>(&'a self, address: &'a Address) -> &'a str {
         if self.are_shown { &address.host } else { self.ip(&address.host).unwrap_or_default() }
     }
 
-    /// Returns the announced host and port, such as `10.0.0.1:6379` or `[::1]:6379`.
+    /// Returns `address` as the sentinel announces it, such as `10.0.0.1:6379` or `[::1]:6379`. The
+    /// host is a name only with `announce-hostnames`.
     pub fn shown_with_port(&self, address: &Address) -> String {
         let (host, port) = (self.shown(address), address.port);
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 
-    /// Whether both addresses are known to refer to the same process.
+    /// Whether both addresses are known to refer to the same process: the ports are equal, and the
+    /// hosts are equal or resolve to the same IP address.
     pub fn are_same(&self, one: &Address, other: &Address) -> bool {
         let have_same_ip = || match (self.ip(&one.host), self.ip(&other.host)) {
             (Some(one), Some(other)) => one == other,

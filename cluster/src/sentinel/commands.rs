@@ -29,7 +29,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Rejects control characters in the arguments from index `first` on, which could otherwise inject
-/// lines into the configuration file.
+/// lines into the configuration file. `name` is the command's name for the error message.
 fn check_plain(args: &Args, first: usize, name: &str) -> CommandResult {
     let has_control = |arg: &[u8]| arg.iter().any(|byte| *byte <= 0x1f || *byte == 0x7f);
     match args.iter().skip(first).position(has_control) {

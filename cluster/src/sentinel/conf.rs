@@ -117,8 +117,9 @@ fn positive(word: &str) -> Result<u64, String> {
 
 impl Machine {
     /// Creates a sentinel from its configuration. `lines` holds the words after `sentinel` on each
-    /// line. `options` supplies the port and password, which other directives set. Equal seeds,
-    /// lines and inputs produce equal actions. Two sentinels must not share a seed.
+    /// line. `options` supplies the port and password, which other directives set. `is_executable`
+    /// checks script paths. Equal seeds, lines and inputs produce equal actions. Two sentinels must
+    /// not share a seed.
     pub fn new(
         lines: &[Vec<String>],
         options: SentinelOptions,

@@ -177,7 +177,8 @@ impl Machine {
 }
 
 impl Primary {
-    /// Reconciles the primary's address and config epoch with those in another sentinel's hello.
+    /// Compares the primary's config epoch with that in another sentinel's hello. If the hello's is
+    /// higher, adopts it and switches to the primary that the hello names.
     fn handle_config(&mut self, own: &mut LocalSentinel, hello: &Hello) {
         let to = Address::new(hello.primary_host.as_str(), hello.primary_port);
         let is_same = own.names.are_same(&to, self.current_address());
@@ -202,9 +203,10 @@ impl Primary {
     }
 
     /// Resolves a conflict in which two forced failovers created two primaries in the same epoch,
-    /// so that neither side would ever accept the other's. The sentinels whose primary has the
-    /// greater address re-announce it in a new epoch. Redis sentinels do not do this, so if the
-    /// conflict persists, the other side does it instead.
+    /// so that neither side would ever accept the other's. `other` is the primary that another
+    /// sentinel announces. The sentinels whose primary has the greater address re-announce it in a
+    /// new epoch. Redis sentinels do not do this, so if the conflict persists, the other side does
+    /// it instead.
     fn settle(&mut self, own: &mut LocalSentinel, other: &Address) {
         let (now_ms, current) = (own.now_ms(), self.current_address());
         let is_greater = (own.names.shown(current), current.port) > (&other.host, other.port);
@@ -227,8 +229,8 @@ mod tests {
 
     const OTHER: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
 
-    /// Creates a sentinel state machine for a test from configuration lines, with its startup
-    /// actions discarded.
+    /// Creates a sentinel state machine for a test, with its startup actions discarded. `lines` has
+    /// one directive per line, without the leading `sentinel`.
     fn machine(lines: &str) -> Machine {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect();
         let lines: Vec<Vec<String>> = lines.lines().map(words).collect();
@@ -250,7 +252,8 @@ mod tests {
         names.collect()
     }
 
-    /// Delivers a hello from another sentinel that announces `primary` with config epoch `epoch`.
+    /// Delivers a hello from another sentinel that announces the host `primary` as the primary,
+    /// with config epoch `epoch`.
     fn hear(machine: &mut Machine, now_ms: u64, primary: &str, epoch: u64) {
         let hello = format!("10.0.0.9,26379,{OTHER},{epoch},m,{primary},1,{epoch}");
         machine.handle_hello(now_ms, hello.as_bytes());
@@ -293,8 +296,8 @@ mod tests {
         assert_eq!(look_ups(&mut machine), ["watcher"]);
     }
 
-    /// Regression: a host name for a known process does not create a duplicate, which would be made
-    /// a replica of itself.
+    /// Regression: a hello that names a known replica as the new primary by host name does not
+    /// create a duplicate of it, which would be made a replica of itself.
     #[test]
     fn host_name_of_a_known_process_creates_no_duplicate() {
         let lines = "resolve-hostnames yes\nmonitor m 10.0.0.2 1 1\nknown-replica m 10.0.0.1 1";

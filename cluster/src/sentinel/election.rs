@@ -38,8 +38,9 @@ impl Primary {
         sentinels / 2 + 1
     }
 
-    /// Votes for `candidate` unless this sentinel has already voted in `epoch` or knows a later
-    /// one. Returns the latest vote, if its candidate is known.
+    /// Votes for the sentinel with ID `candidate` as failover leader, unless this sentinel has
+    /// already voted in `epoch` or knows a later one. Returns its latest vote, which may be an
+    /// earlier one, or `None` if its candidate is unknown.
     pub fn vote(&mut self, own: &mut LocalSentinel, epoch: u64, candidate: &str) -> Option<Vote> {
         if epoch > own.current_epoch {
             own.current_epoch = epoch;
@@ -64,7 +65,8 @@ impl Primary {
         Some(Vote { leader, epoch: self.voted_epoch })
     }
 
-    /// Returns the number of votes needed to win an election.
+    /// Returns the number of votes needed to become the failover leader: a majority of the
+    /// sentinels, and at least the quorum.
     fn votes_needed(&self) -> usize {
         self.majority().max(self.settings.quorum as usize)
     }

@@ -271,7 +271,8 @@ impl Primary {
         (0..self.replicas.len()).filter(is_good).collect()
     }
 
-    /// Picks the best replica by priority, then replication offset, then run ID.
+    /// Returns the best of `replicas`, which are indexes, for promotion: the lowest priority
+    /// number, then the highest replication offset, then the smallest run ID.
     fn best_of(&self, replicas: Vec<usize>) -> Option<usize> {
         const PRIORITY: i64 = 100;
         replicas.into_iter().min_by_key(|at| {
@@ -339,8 +340,9 @@ impl Primary {
         self.abort_failover(own, "-failover-abort-slave-timeout");
     }
 
-    /// Checks the primary's latest INFO for a failed handover. If the primary accepted FAILOVER but
-    /// is no longer running it, the replica has refused or did not catch up.
+    /// Aborts a coordinated failover if the primary's latest INFO shows that it accepted FAILOVER
+    /// but is no longer running it: the replica has refused or did not catch up. Also aborts a
+    /// FAILOVER that has hung for longer than the failover timeout.
     pub fn check_hand_over(&mut self, own: &mut LocalSentinel) {
         let info = &self.process.info;
         let stays = info.role == Some(Role::Primary) && info.fails_over == Some(false);
@@ -370,8 +372,8 @@ impl Primary {
         }
     }
 
-    /// Handles the chosen replica reporting that it is a primary. From now on clients are directed
-    /// to it, whatever else happens.
+    /// Handles the replica at index `at`, which was chosen for promotion, reporting that it is a
+    /// primary. From now on clients are directed to it, whatever else happens.
     pub fn promoted(&mut self, own: &mut LocalSentinel, at: usize) {
         self.config_epoch = self.failover.epoch;
         self.failover.enter(own.now_ms(), FailoverStep::Reconfiguration);

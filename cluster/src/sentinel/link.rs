@@ -124,7 +124,8 @@ pub(super) struct Link {
     /// link to another sentinel.
     hellos: Option<LinkState>,
     waiting: VecDeque<Request>,
-    /// The number of connection failures since the process last answered a ping.
+    /// The number of connection failures since the process last answered a ping, which determines
+    /// the reconnection backoff.
     failures: u32,
     /// Since when a monitored process has left the sentinel's ping unanswered, or `None` if no ping
     /// is pending.
@@ -137,6 +138,7 @@ pub(super) struct Link {
     /// forward by a reply that waited in the socket while this sentinel was frozen.
     pub valid_ping_ms: u64,
     /// The local IP address of the sentinel's command connection to a monitored process, if known.
+    /// Hello messages announce it unless `announce-ip` is set.
     pub local_ip: Option<String>,
 }
 

@@ -57,9 +57,9 @@ pub struct Periods {
     pub publish: u64,
     pub default_down_after: u64,
     pub default_failover_timeout: u64,
-    /// A sentinel that was frozen for longer than this enters TILT mode.
+    /// A sentinel that was frozen for longer than this many milliseconds enters TILT mode.
     pub tilt_trigger: u64,
-    /// How long TILT mode lasts.
+    /// How long TILT mode lasts, in milliseconds.
     pub tilt: u64,
     pub replica_reconf_timeout: u64,
     pub min_link_reconnect: u64,
@@ -200,7 +200,8 @@ impl LocalSentinel {
         }
     }
 
-    /// Emits an event. For a warning, also queues the notification `script`, if one is given.
+    /// Emits the sentinel event `kind`, such as `+sdown`, for the log and for Pub/Sub. For a
+    /// warning, also queues the notification script at the path `script`, if one is given.
     pub fn event(&mut self, level: Level, kind: &'static str, script: Option<&str>, text: String) {
         if let (Level::Warning, Some(script)) = (level, script) {
             let command = vec![script.to_owned(), kind.to_owned(), text.clone()];

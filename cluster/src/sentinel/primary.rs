@@ -62,8 +62,9 @@ pub(super) enum ReconfProgress {
 pub(super) struct Replica {
     pub process: Process,
     pub progress: ReconfProgress,
-    /// Set if this node is a replaced primary that may not know it yet. Holds the IDs of the
-    /// sentinels that confirm the current primary.
+    /// Set if this node is a replaced primary that may not know it yet. Holds the IDs of the other
+    /// sentinels that confirm the current primary. With a majority, the node is made a replica
+    /// without delay.
     pub succeeded: Option<BTreeSet<String>>,
 }
 
@@ -137,8 +138,8 @@ impl Primary {
         format!("master {} {} {}", self.name, names.shown(address), address.port)
     }
 
-    /// Formats a replica or sentinel for events: `slave 127.0.0.1:6380 127.0.0.1 6380 @ mymaster
-    /// 127.0.0.1 6379`.
+    /// Formats a replica or sentinel of this primary for events. `kind` and `name` are the first
+    /// two words: `slave 127.0.0.1:6380 127.0.0.1 6380 @ mymaster 127.0.0.1 6379`.
     pub fn label_of(&self, names: &NameCache, kind: &str, name: &str, address: &Address) -> String {
         let primary = &self.process.address;
         format!(
@@ -321,7 +322,8 @@ impl Primary {
         }
     }
 
-    /// Resets all failover and failure detection state of the primary, keeping only its address.
+    /// Resets the sentinel's failover and failure detection state for this primary. Its address,
+    /// settings, epochs, replicas and known sentinels are kept.
     fn reset_failover(&mut self, own: &LocalSentinel) {
         self.failover = Failover::default();
         self.agreed_down_ms = None;

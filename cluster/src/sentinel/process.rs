@@ -84,7 +84,7 @@ impl Process {
     }
 
     /// Handles a monitored node's ping reply. Returns `true` if the reply is valid although the
-    /// node is marked as down.
+    /// node is marked as down. If a down node replies BUSY, sends SCRIPT KILL once.
     pub fn handle_pong(
         &mut self,
         out: &mut SentinelOutput,

@@ -105,10 +105,10 @@ impl Primary {
         }
     }
 
-    /// Handles a replica that reports being a primary. Another sentinel may have promoted it
-    /// without our having heard yet, so it is converted back only after a delay. But a primary that
-    /// we saw replaced is converted as soon as a majority of sentinels confirms its successor,
-    /// because writes to it are lost.
+    /// Handles the replica at index `at` reporting that it is a primary. Another sentinel may have
+    /// promoted it without our having heard yet, so it is converted back only after a delay. But a
+    /// primary that we saw replaced is converted as soon as a majority of sentinels confirms its
+    /// successor, because writes to it are lost.
     fn handle_unexpected_primary(&mut self, own: &mut LocalSentinel, at: usize) {
         let wait_ms = own.periods.publish * 4;
         let now_ms = own.now_ms();
@@ -190,8 +190,8 @@ impl Primary {
         }
     }
 
-    /// Reconfigures a replica that has followed the wrong node, or been stuck in FAILOVER, for
-    /// longer than the failover timeout.
+    /// Points the replica at index `at` back at the primary, if it has followed the wrong node, or
+    /// been stuck in FAILOVER, for longer than the failover timeout.
     fn fix_replica(&mut self, own: &mut LocalSentinel, at: usize) {
         if self.failover.is_under_way() || !self.looks_sane(own) {
             return;

@@ -70,7 +70,7 @@ impl<'a, 'b> Fields<'a, 'b> {
     }
 }
 
-/// Joins the names of the flags that are set with commas.
+/// Joins with commas the flag names in `all` that are paired with `true`.
 fn flags(all: &[(bool, &str)]) -> String {
     let set: Vec<&str> = all.iter().filter(|(is_set, _)| *is_set).map(|(_, word)| *word).collect();
     set.join(",")

@@ -29,8 +29,9 @@ pub(super) struct Data {
     pub(super) in_step_ms: Option<u64>,
     pub(super) paused_until_ms: u64,
     pub(super) giving: Giving,
-    /// Whether the node keeps a replication log. A primary's offset advances only once it has had a
-    /// replica or has loaded a file with an offset.
+    /// Whether the simulated node keeps a replication log, without which writes do not advance its
+    /// offset. It does once it has had a replica, has taken over, or has loaded a file with an
+    /// offset.
     has_log: bool,
     /// The slots that accept writes according to the latest slot map.
     pub(super) served: SlotSet,
@@ -108,7 +109,8 @@ impl Data {
         (self.file.arriving, self.file.leaving) = Default::default();
     }
 
-    /// Resets the data after a crash, and loads the saved file until `until_ms`.
+    /// Resets a simulated node's data after a crash, and starts loading its saved file, which
+    /// finishes at `until_ms`.
     pub(super) fn load_file(&mut self, until_ms: u64) {
         let image = self.file.clone();
         *self = Data { file: std::mem::take(&mut self.file), ..Data::default() };
@@ -321,8 +323,8 @@ impl World {
         self.forgive_lost();
     }
 
-    /// Stops the simulation from requiring the survival of confirmed writes that only dead
-    /// processes had.
+    /// Stops the simulation from requiring the survival of confirmed writes of which no copy is
+    /// left, in memory or in a dead process's file.
     pub(super) fn forgive_lost(&mut self) {
         let slots: Vec<Slot> = self.writes.confirmed.slots().collect();
         for slot in slots {

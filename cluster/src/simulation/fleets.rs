@@ -135,8 +135,8 @@ impl Fleet {
         }
     }
 
-    /// Returns the candidates for the next fault: either all nodes, or the two ends of a newly
-    /// started slot migration and their replicas.
+    /// Returns the candidates for the next fault. Usually starts a random slot migration, runs it
+    /// partway, and returns its two ends and their replicas. Otherwise returns all members.
     fn victims(&mut self) -> Vec<Host> {
         let (members, owners) = (self.members(), self.owners());
         let (source, target) = (self.choose(&owners), self.choose(&owners));

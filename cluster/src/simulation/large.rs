@@ -10,7 +10,8 @@ use crate::slots::SlotSet;
 use super::*;
 
 impl World {
-    /// Builds an already formed cluster in which primary `i` has one replica, host `i + primaries`.
+    /// Starts an already formed simulated cluster of `primaries` primaries that share all slots, in
+    /// which primary `i` has one replica, host `i + primaries`.
     fn ready(seed: u64, primaries: usize, config: &Config) -> World {
         let mut random = Random::new(seed);
         let mut nodes: Vec<Node> =

@@ -111,7 +111,8 @@ enum Event {
     Dial(Wire),
     /// The connecting node learns whether the connection succeeded.
     Dialled(Wire, bool),
-    /// A bus message arrives at the client (0) or server (1) end of a simulated connection.
+    /// A bus message arrives at one end of a simulated connection. The number is 0 for the client
+    /// and 1 for the server.
     Arrive(Wire, usize, Box<Message>),
     HangUp(Wire, usize),
     /// The first host's lookup of the second host's name completes.
@@ -198,7 +199,8 @@ impl World {
         world
     }
 
-    /// Injects this bug into the cluster state machines of all current and future simulated nodes.
+    /// Injects the bug `fault` into the cluster state machines of all current and future simulated
+    /// nodes. `None` removes it.
     fn plant(&mut self, fault: Option<InjectedBug>) {
         self.fault = fault;
         self.hosts
@@ -211,7 +213,8 @@ impl World {
         self.form_with(self.hosts.len(), primaries);
     }
 
-    /// Forms a cluster from the first `hosts` processes. The others stay standalone.
+    /// Forms a cluster from the first `hosts` simulated processes, of which the first `primaries`
+    /// get slots and the rest become their replicas. Further processes stay standalone.
     fn form_with(&mut self, hosts: usize, primaries: usize) {
         for host in 0..primaries {
             let first = host * usize::from(GROUP_SLOTS);
@@ -273,7 +276,8 @@ impl World {
         self.now_ms = end_ms;
     }
 
-    /// Runs until `is_so` returns true, and returns the simulated milliseconds that took.
+    /// Runs the simulation until `is_so` returns true, and returns the simulated milliseconds that
+    /// took. Panics after two simulated minutes, with `what` describing the condition.
     fn run_until(&mut self, what: &str, mut is_so: impl FnMut(&mut World) -> bool) -> u64 {
         let start_ms = self.now_ms;
         while !is_so(self) {

@@ -28,7 +28,8 @@ pub(super) struct Network {
     /// Whether nodes appear to each other as Redis nodes, and so use the Redis gossip and voting
     /// rules.
     pub(super) hides_family: bool,
-    /// When each host last voted for a replica of each shard.
+    /// When each simulated host last voted for a replica of each shard, by host and shard ID. Used
+    /// to imitate Redis, which votes for a shard only once in two node timeouts.
     voted_ms: BTreeMap<(Host, NodeId), u64>,
     /// The total number of bytes sent over the simulated cluster bus.
     pub(super) bytes: u64,
@@ -70,8 +71,9 @@ impl Network {
 }
 
 impl World {
-    /// Whether a Redis node would send this message. Redis nodes send no vote refusals, and vote
-    /// for a shard only once in two node timeouts.
+    /// Whether a Redis node in place of `host` would send this message from end `side` of `wire`.
+    /// Redis nodes send no vote refusals, and vote for a shard only once in two node timeouts.
+    /// Records the time of a vote that it allows.
     pub(super) fn is_sent_by_peers(
         &mut self,
         host: Host,

@@ -24,11 +24,13 @@ pub(super) struct Rules {
     pub(super) elected: BTreeMap<u64, NodeId>,
     /// The epoch of each won election, with the slots that its winner took.
     won: Vec<(u64, SlotSet)>,
-    /// For each host, the config epoch that it knows for each node.
+    /// For each simulated host, the config epoch that it last knew for each node, to check that
+    /// these never decrease.
     config_epochs: BTreeMap<Host, BTreeMap<NodeId, u64>>,
     /// The hosts with a slot claim that a majority has not confirmed.
     unconfirmed: BTreeSet<Host>,
-    /// For each host, its view of the owner of each shard's first slot.
+    /// For each simulated host, the owner that it last saw for each shard's first slot, to check
+    /// that ownership moves only to higher epochs.
     owners: BTreeMap<Host, Vec<Option<Owner>>>,
 }
 

@@ -50,8 +50,8 @@ fn replica_replaces_a_dead_primary() {
     assert!((NODE_TIMEOUT_MS..NODE_TIMEOUT_MS + 100).contains(&took_ms), "{took_ms} ms");
 }
 
-/// Regression: late votes still count, because Redis nodes vote for a shard only once in two node
-/// timeouts.
+/// Regression: a failover succeeds although slow disks delay the votes. Late votes must count,
+/// because Redis nodes vote for a shard only once in two node timeouts.
 #[test]
 fn votes_delayed_by_slow_disks_count() {
     for hides_family in [false, true] {
@@ -143,8 +143,8 @@ fn primary_follows_a_successor_that_it_did_not_know() {
     });
 }
 
-/// In Redis, replicas would instead copy the empty data of a primary that restarted before its
-/// failure was detected.
+/// A primary that restarts without its data, before its failure is detected, accepts no writes and
+/// is replaced by a replica. In Redis, the replicas would instead copy its empty data.
 #[test]
 fn primary_that_lost_data_in_a_restart_is_replaced() {
     let mut world = cluster(2);
@@ -255,7 +255,8 @@ fn forbid_failover(world: &mut World, host: Host) {
     world.with(host, |machine| machine.set_config(config));
 }
 
-/// Regression: a restarted primary does not wait for a replica that never starts an election.
+/// Regression: a primary that restarts with less data does not wait for a replica with
+/// `cluster-replica-no-failover`, which never starts an election.
 #[test]
 fn a_no_failover_replica_does_not_delay_a_restarted_primary() {
     let mut world = cluster(1);
@@ -298,8 +299,8 @@ fn a_replica_that_dies_before_its_election_does_not_delay_a_restarted_primary() 
     assert!(took_ms < 2 * NODE_TIMEOUT_MS, "{took_ms} ms");
 }
 
-/// Regression: primaries that restart together vote for each other's replicas. Each replica needs
-/// more votes than that of its own primary.
+/// Regression: primaries that all restart together without their data vote for each other's
+/// replicas, which then take over. Each replica needs more votes than that of its own primary.
 #[test]
 fn primaries_that_all_lost_their_data_are_replaced() {
     let mut world = cluster(1);
@@ -416,8 +417,8 @@ fn a_forgotten_node_stays_forgotten_until_it_is_met() {
     world.run_until("all know it again", |world| world.is_known_everywhere(forgotten));
 }
 
-/// Regression: gossip about a MEET does not appear newer with each hop, so it cannot override a
-/// later FORGET.
+/// Regression: a node that is forgotten soon after CLUSTER MEET readmitted it stays forgotten.
+/// Gossip about the MEET must not appear newer with each hop and override the FORGET.
 #[test]
 fn a_node_that_is_forgotten_soon_after_it_was_met_stays_forgotten() {
     for seed in 1..6 {
@@ -462,8 +463,8 @@ fn hard_reset_clears_all_state() {
     });
 }
 
-/// Regression: a reset primary stops claiming its slots. With a higher epoch it would take them
-/// from their new owners, which would delete the keys.
+/// Regression: after CLUSTER RESET, a primary stops claiming its slots. With a higher epoch it
+/// would take them from their new owners, which would delete the keys.
 #[test]
 fn reset_primary_stops_claiming_its_slots() {
     let mut world = World::new(1, 2, &Config { require_full_coverage: false, ..config() });

@@ -116,8 +116,9 @@ impl World {
     }
 }
 
-/// Calls `run` for each seed and reports all that fail. `SEED` runs one seed with a trace, and
-/// `SEEDS` runs that many on all CPUs. Otherwise the first `usual` seeds run on one thread.
+/// Calls `run` with each seed and whether to print a trace, then panics with a list of those that
+/// failed. The environment variable `SEED` runs one seed with a trace, and `SEEDS` runs that many
+/// on all CPUs. Otherwise the first `usual` seeds run on one thread.
 pub(crate) fn seeds(usual: u64, run: impl Fn(u64, bool) + Sync) {
     let told = |name: &str| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     if let Some(seed) = told("SEED") {

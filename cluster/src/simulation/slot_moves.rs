@@ -281,8 +281,8 @@ fn claimed_unheard() -> World {
     world
 }
 
-/// Asserts that all nodes agree, that the slot's owner has its keys, and that each of the three
-/// primaries has a replica.
+/// Runs the simulation until all nodes agree. Asserts that each slot's owner has its keys, and that
+/// each of the three primaries has a replica.
 fn check_settled(mut world: World) {
     world.run_until("all agree", |world| world.disagreement().is_none());
     world.run_ms(3000);
@@ -296,8 +296,8 @@ fn check_settled(mut world: World) {
     );
 }
 
-/// Regression: the source keeps the keys despite a late claim from a dead target, whose successor
-/// does not know of the slot.
+/// Regression: a slot migration's target claims the slot and dies, and its successor does not know
+/// of the slot. When the claim arrives late, the source keeps the keys.
 #[test]
 fn late_claim_from_a_replaced_target_loses_no_keys() {
     let mut world = claimed_unheard();
@@ -313,7 +313,8 @@ fn late_claim_from_a_replaced_target_loses_no_keys() {
     check_settled(world);
 }
 
-/// Regression: the replaced target does not remain an unreplicated primary of the one migrated
+/// Regression: a slot migration's target that freezes right after claiming the slot, and is
+/// replaced meanwhile, becomes a replica. It does not remain an unreplicated primary of that one
 /// slot.
 #[test]
 fn target_replaced_while_frozen_becomes_a_replica() {
@@ -350,8 +351,8 @@ fn late_progress_report_does_not_revert_the_stage() {
     });
 }
 
-/// Regression: the two nodes do not wait for each other's claim, which would leave the slots
-/// unserved for a node timeout.
+/// Regression: two nodes that migrate slots to each other at the same time do not wait for each
+/// other's claim, which would leave the slots unserved for a node timeout.
 #[test]
 fn mutual_slot_grants_do_not_deadlock() {
     let config = Config { node_timeout_ms: 10_000, ..Config::default() };
@@ -383,8 +384,8 @@ fn mutual_slot_grants_do_not_deadlock() {
     assert!(crossed > 0);
 }
 
-/// Regression: a reset target does not keep writes paused for a confirmation from the cluster that
-/// it has left.
+/// Regression: after CLUSTER RESET, a slot migration's target drops its unconfirmed claim, instead
+/// of keeping writes paused for a confirmation from the cluster that it has left.
 #[test]
 fn reset_target_drops_its_unconfirmed_claim() {
     let config = Config { node_timeout_ms: 1000, ..Config::default() };

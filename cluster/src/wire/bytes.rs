@@ -96,7 +96,8 @@ impl Writer {
         self.zeroes(IP_BYTES - text.len());
     }
 
-    /// Pads with zeros until the length from offset `from` is a multiple of `alignment`.
+    /// Appends zeros until the number of bytes written since offset `from` is a multiple of
+    /// `alignment`.
     pub fn align(&mut self, from: usize, alignment: usize) {
         self.zeroes((self.0.len() - from).next_multiple_of(alignment) - (self.0.len() - from));
     }

@@ -100,7 +100,7 @@ fn extensions_for(peer: NodeFlags, gossip: &Gossip) -> Vec<&Extension> {
 }
 
 /// Writes the part of a cluster bus message's full header that follows the 16-byte prefix (the
-/// light header).
+/// light header). `extensions` is the number of extensions in the message.
 fn write_header(out: &mut Writer, header: &Header, extensions: u16) {
     out.u64(header.current_epoch);
     out.u64(header.config_epoch);

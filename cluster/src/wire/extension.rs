@@ -92,7 +92,7 @@ pub fn read(input: &mut Reader, sender: NodeFlags) -> Result<Extension, FieldErr
 }
 
 /// Decodes the body of a cluster heartbeat extension of type `number`. Returns `None` if the type
-/// is unknown or the body is invalid.
+/// is unknown, the body is invalid, or the type is Valkey's and the `sender` flags are not.
 fn meaning(number: u16, body: &[u8], sender: NodeFlags) -> Option<Extension> {
     let mut input = Reader(body);
     let name = || text(body).filter(|text| is_name(text)).map(str::to_owned);

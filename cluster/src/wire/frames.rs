@@ -100,8 +100,8 @@ impl Frames {
     }
 }
 
-/// Updates a peer's capabilities from a header. Extension support is never cleared, because Redis
-/// signals it only in heartbeats.
+/// Returns a peer's capability flags, which were `before`, updated from its message `header`.
+/// Extension support is never cleared, because Redis signals it only in heartbeats.
 fn announced(before: NodeFlags, header: &Header) -> NodeFlags {
     let mut announced = before;
     announced.set(NodeFlags::LIGHT_PUBLISH, header.flags.contains(NodeFlags::LIGHT_PUBLISH));

@@ -174,8 +174,8 @@ impl<D: Data> Control<D> {
         node.is_some_and(|node| self.machine.state().member(&node).is_some())
     }
 
-    /// Logs why a link is being closed, at most once a minute so that unknown senders cannot fill
-    /// the disk.
+    /// Logs that the cluster bus link to the address `peer` is being closed for the reason `fault`,
+    /// at most once a minute so that unknown senders cannot fill the disk.
     fn complain(&mut self, peer: &str, fault: &str) {
         let now_ms = self.now_ms();
         if self.complained_ms.is_none_or(|told_ms| now_ms >= told_ms + 60_000) {
@@ -184,7 +184,9 @@ impl<D: Data> Control<D> {
         }
     }
 
-    /// Encodes a message in the format that the link's peer supports, and queues it for sending.
+    /// Encodes a cluster bus message in the format that the link's peer supports, and queues it for
+    /// sending. Drops a Pub/Sub message if its queue is full, and closes the link of an unknown
+    /// node that does not read.
     pub(super) fn send_on(&mut self, id: LinkId, mut message: Message) {
         let Some(Some(index)) = self.links.get(&id).copied() else { return };
         let Some(connection) = self.server.connection(index) else { return };

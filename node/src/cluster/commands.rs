@@ -115,7 +115,7 @@ impl<D: Data> Control<D> {
         view::info(self.machine.state(), &self.traffic)
     }
 
-    /// Returns the text of CLUSTER NODES.
+    /// Returns the text of CLUSTER NODES, with the nodes' TLS ports if `is_tls` is set.
     pub fn nodes(&self, is_tls: bool) -> String {
         View { client: Client { is_tls, ..Client::default() }, ..self.view() }.nodes()
     }

@@ -41,8 +41,9 @@ pub fn validate_ports(config: &Config, workers: usize) -> Result<u16, String> {
     }
 }
 
-/// Returns the per-worker client ports for `workers` workers, which directly follow the port
-/// `node`. Returns `None` if they are not enabled or are out of range.
+/// Returns the per-worker client ports (`cluster-shard-ports`) for `workers` workers. They directly
+/// follow `node`, the node's main client port. Returns `None` if they are not enabled or are out of
+/// range.
 pub fn shard_ports(config: &Config, node: u16, workers: usize) -> Option<ShardPorts> {
     let are_wanted = config.cluster.cluster_shard_ports && config.network.port > 0;
     let first = node.checked_add(1).filter(|_| are_wanted)?;

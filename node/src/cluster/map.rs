@@ -168,7 +168,7 @@ impl SlotMap {
     }
 
     /// Returns the error, such as MOVED or CLUSTERDOWN, for a command on `slot`, or `None` if it
-    /// may run on this node.
+    /// may run on this node. `writes` says whether it is a write command.
     #[cold]
     pub fn refusal(&self, slot: Slot, writes: bool, caller: Caller) -> Option<Error> {
         if self.serves(slot) {

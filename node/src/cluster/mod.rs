@@ -68,8 +68,9 @@ pub enum Order {
     ResumeWrites,
     DropKeys(SlotSet),
     DropAllKeys,
-    /// Send the keys of these slots to a node. Report with [`Control::report_copy_progress`],
-    /// [`Control::slots_copied`] and [`Control::copy_failed`].
+    /// Send the keys of these slots to a node, for the slot migration whose ID is `name`. Report
+    /// with [`Control::report_copy_progress`], [`Control::slots_copied`] and
+    /// [`Control::copy_failed`].
     CopySlots {
         name: NodeId,
         slots: SlotSet,

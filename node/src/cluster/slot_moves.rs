@@ -66,7 +66,7 @@ impl<D: Data> Control<D> {
     }
 
     /// Fails the slot migrations in progress with the reason `why`, because this node is dropping
-    /// all its data.
+    /// all its data. Those whose target may already have claimed the slots continue.
     pub fn end_moves(&mut self, why: &str) {
         let moves = self.machine.slot_moves().iter().filter(|each| !each.stage.has_ended());
         let names: Vec<NodeId> = moves.map(|each| each.name).collect();

@@ -138,7 +138,8 @@ impl Proxy {
         self.answer(origin, format!("-{text}\r\n").as_bytes());
     }
 
-    /// Adds commands to the slow log with their total latency, wherever the time was spent.
+    /// Adds the RESP-encoded `commands` of a client's request to the proxy's slow log. `took_us` is
+    /// their total latency, wherever the time was spent.
     #[cold]
     fn note_slow(&mut self, commands: &[u8], waiting: &PendingCommand, took_us: u64) {
         let Origin::Client { index, generation, .. } = waiting.origin else { return };

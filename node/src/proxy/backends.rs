@@ -224,8 +224,8 @@ fn share_slots(groups: &mut [GroupLine]) {
     }
 }
 
-/// Parses a server given as `host:port`, or as `host:port:weight` like in nutcracker's
-/// configuration.
+/// Parses the `place` of a ring server: `host:port`, or `host:port:weight` like in nutcracker's
+/// configuration. `name`, if given, determines its position on the ring instead.
 fn server(place: &str, name: Option<&str>) -> Result<Server, String> {
     let wrong = || format!("'{place}' is not host:port or host:port:weight");
     let weighted = place.rsplit_once(':').and_then(|(node, weight)| {

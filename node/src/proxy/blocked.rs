@@ -49,8 +49,8 @@ impl Blocked {
 }
 
 impl Proxy {
-    /// Checks whether the keys of each proxied blocking command have moved to another node, or its
-    /// reply is overdue. Runs at most once per `CHECK_PERIOD_MS`.
+    /// Resends each proxied blocking command whose keys have moved to another node, and fails those
+    /// whose reply is overdue. Runs at most once per `CHECK_PERIOD_MS`.
     pub(super) fn check_blocked(&mut self) {
         let now_ms = self.server.now.mono_ms();
         if now_ms < self.own_upstreams.checked_ms + CHECK_PERIOD_MS {
@@ -101,7 +101,7 @@ impl Proxy {
     }
 
     /// Records that a client's blocking command is being resent. If it has a timeout, returns the
-    /// command re-encoded with the remaining time.
+    /// command re-encoded with the remaining time, otherwise `None`.
     pub(super) fn resend_blocked(&mut self, origin: Origin) -> Option<Vec<u8>> {
         let Origin::Client { index, generation, .. } = origin else { return None };
         let call = self.server.connection_of(index, generation)?.blocked_on?;

@@ -185,7 +185,7 @@ async fn run_as_task(
     }
 }
 
-/// Returns the error for a command that is not available through a proxy.
+/// Returns the error that says that the command named `what` is not available through a proxy.
 pub fn not_offered(what: &str) -> Error {
     let name = what.replace('|', " ");
     Error::text(format!(

@@ -61,8 +61,8 @@ impl Proxy {
         self.forward_to(index, connection, command, place)
     }
 
-    /// Forwards a command to the node that serves `place`, or queues it for a retry if there is
-    /// none.
+    /// Forwards a client's command to the node that serves the slot or ring server `place`, or
+    /// queues it for a retry if there is none.
     #[inline]
     fn forward_to(
         &mut self,
@@ -231,8 +231,9 @@ impl Proxy {
         }
     }
 
-    /// Returns the position of a SORT BY or GET pattern that may name keys outside `place`. Cluster
-    /// backends are skipped, because their nodes reject such patterns themselves.
+    /// Returns the argument index of a SORT BY or GET pattern that may name keys outside the slot
+    /// or ring server `place`. Cluster backends are skipped, because their nodes reject such
+    /// patterns themselves.
     fn pattern_apart(&self, command: &Command, place: KeyPartition) -> Option<usize> {
         if !command.has_pattern_keys() || self.places.has_slots() {
             return None;
@@ -250,7 +251,8 @@ impl Proxy {
         })
     }
 
-    /// Builds the CROSSSLOT error for a command, naming the two keys at the positions `apart`.
+    /// Builds the CROSSSLOT error for a command, naming the two keys at the argument indexes
+    /// `apart`.
     pub(super) fn cross_slot(&self, args: &Args, apart: [usize; 2]) -> Error {
         let [one, other] = apart.map(|position| {
             let key = args.at(position);
@@ -269,8 +271,9 @@ impl Proxy {
         ))
     }
 
-    /// Splits a command whose keys span several slots or servers, and forwards each part. Rejects
-    /// it with CROSSSLOT if it cannot be split.
+    /// Splits a command whose keys span several slots or servers, and forwards each part. If it
+    /// cannot be split, rejects it with a CROSSSLOT error that names the keys at the argument
+    /// indexes `apart`.
     fn forward_parts(
         &mut self,
         index: u32,

@@ -64,8 +64,9 @@ pub enum Mover {
     SourceRead(SourceRead),
 }
 
-/// A new routing map whose closed slots may still have commands in flight: for each busy backend
-/// connection, the count of commands that must have been answered first.
+/// A new routing map, by `serial`, whose closed slots may still have commands in flight.
+/// `upstreams` pairs each busy backend connection's number with the total count of commands that it
+/// must have answered first.
 struct Draining {
     serial: u64,
     upstreams: Vec<(usize, u64)>,
@@ -171,8 +172,8 @@ impl Proxy {
         }
     }
 
-    /// Whether this proxy worker owns the resharding state machine and has not yet learned which
-    /// backend group has any slot.
+    /// Whether this proxy worker owns the resharding state machine and does not yet know the
+    /// backend group of even one slot.
     pub(super) fn waits_for_groups(&self) -> bool {
         let is_known = |map: &RouteMap| {
             let now_ms = self.server.now.mono_ms();
@@ -182,7 +183,8 @@ impl Proxy {
         self.groups.is_some() && waits
     }
 
-    /// Updates the address of each group's primary on this worker.
+    /// Updates the address of each backend group's primary on this worker. `primaries` is indexed
+    /// by group number.
     pub(super) fn place_groups(&mut self, primaries: &[Option<Address>]) {
         let nodes = primaries.iter().map(|primary| match primary {
             Some(address) => self.node_at(address),
@@ -294,8 +296,8 @@ impl Proxy {
         group.and_then(|at| Group::new(at as u16)).is_some_and(|group| map.holds(group, now_ms))
     }
 
-    /// Decides how to route a command for `place`. `moved` gives the groups between which its keys
-    /// were just migrated.
+    /// Decides how to route a command for the slot or ring server `place`. `moved` gives the source
+    /// and target groups between which its keys were just migrated, if any.
     pub(super) fn turn(&self, place: KeyPartition, moved: Option<(Group, Group)>) -> RouteDecision {
         let RoutingTable::Groups(map, nodes) = &self.places else {
             return self.node_of(place, false).map_or(RouteDecision::Wait, RouteDecision::Send);
@@ -419,7 +421,8 @@ impl Proxy {
         }
     }
 
-    /// Handles the reply to the MIGRATE that precedes a command.
+    /// Handles the reply to the MIGRATE that precedes the client command `again`, and queues that
+    /// command to be sent or retried.
     fn keys_moved(&mut self, mut again: PendingRetry, from: Group, to: Group, reply: &[u8]) {
         again.due_us = 0;
         if let Some(error) = reply.strip_prefix(b"-") {

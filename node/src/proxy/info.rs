@@ -116,8 +116,8 @@ pub async fn text(client: &Client, args: &OwnedArgs) -> String {
     })
 }
 
-/// Returns the number of keys and of keys with a TTL in each database, summed over the nodes that
-/// answer.
+/// Returns, by database name such as `db0`, the number of keys and the number of keys with a TTL,
+/// summed over the backend nodes that answer.
 async fn keyspace(client: &Client) -> BTreeMap<String, [u64; 2]> {
     let nodes = scatter_gather::nodes(client).unwrap_or_default();
     let ask = OwnedArgs::new([&b"INFO"[..], b"keyspace"]);

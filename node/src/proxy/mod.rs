@@ -87,8 +87,8 @@ struct Proxy {
     gathers: answer::Gathers,
     /// The client commands that the proxy is waiting to resend to a backend.
     again: Vec<retry::PendingRetry>,
-    /// Clients with a command that may be retried. Their next command waits until all earlier ones
-    /// are answered, so that it cannot overtake them.
+    /// The connection indexes of clients with a command that may be retried. Their next command
+    /// waits until all earlier ones are answered, so that it cannot overtake them.
     held: HashSet<u32>,
     own_upstreams: own_upstreams::OwnUpstreams,
     subscriptions: subscriptions::Subscriptions,

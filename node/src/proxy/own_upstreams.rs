@@ -92,8 +92,9 @@ impl Proxy {
         number
     }
 
-    /// Returns the client's exclusive upstream for a command that is being retried. An EXEC is
-    /// instead answered with nil, and `None` is returned.
+    /// Returns the number of the client's exclusive upstream (backend connection) for a command
+    /// that is being retried. The EXEC of a watched transaction is instead answered with nil, and
+    /// `None` is returned.
     pub(super) fn own_upstream_again(
         &mut self,
         client: u32,
@@ -131,8 +132,8 @@ impl Proxy {
         }
     }
 
-    /// Returns the backend connection that the client had to itself to the pool, sending UNWATCH if
-    /// necessary.
+    /// Takes the exclusive backend connection away from the client with this connection index and
+    /// puts it in the spare pool, sending UNWATCH if necessary.
     fn release(&mut self, client: u32) {
         let Some(own) = self.own_upstreams.clients.remove(&client) else { return };
         if own.holds {
@@ -200,8 +201,8 @@ impl Proxy {
         self.server.connection_of(index, generation).filter(|client| client.awaits(sequence))
     }
 
-    /// Ends the tracking of a blocking command, after its reply or CLIENT UNBLOCK. In the latter
-    /// case, answers the client.
+    /// Ends the tracking of the blocking command with this call ID, after its reply or CLIENT
+    /// UNBLOCK. In the latter case, answers the client.
     fn unblock(&mut self, call: u64) {
         let Some(Blocked { command, waiting, .. }) = self.own_upstreams.blocked.remove(&call)
         else {

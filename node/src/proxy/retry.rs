@@ -195,7 +195,8 @@ impl Proxy {
         self.keep(PAUSE_US, kind, command, waiting, RetryTarget::Reroute, reason);
     }
 
-    /// Queues a command that currently has no node, and requests a topology refresh.
+    /// Queues a retry of a command that currently has no backend node, and requests a topology
+    /// refresh. The client gets `error` if the retries time out.
     #[cold]
     pub(super) fn retry_unroutable(
         &mut self,
@@ -305,8 +306,8 @@ impl Proxy {
         self.answer_error(waiting.origin, text);
     }
 
-    /// Holds the next command of every client that has one in flight. Called when keys may have
-    /// moved, so that retries are not overtaken.
+    /// Makes every client that has a command in flight wait for its replies before its next command
+    /// is forwarded. Called when keys may have moved, so that retries are not overtaken.
     pub(super) fn hold_all(&mut self) {
         let connections = self.server.connections();
         let busy = connections.filter(|(_, connection)| connection.remote > 0);

@@ -25,7 +25,7 @@ pub enum TopologyView {
     Unknown,
     /// A cluster's slot ranges, and the measured round-trip time of each node.
     Cluster { ranges: Vec<SlotRange>, round_trips_us: Vec<(Address, u64)> },
-    /// Whether each server of the ring is alive.
+    /// Whether each server of the hash ring is in use rather than ejected, in configuration order.
     Ring(Vec<bool>),
     /// The address of each group's primary, indexed by group number.
     Groups(Vec<Option<Address>>),
@@ -47,7 +47,8 @@ pub enum RoutingTable {
 }
 
 impl RoutingTable {
-    /// Builds the routing table for a cluster. `number` maps an address to its node number.
+    /// Builds the proxy's routing table for a cluster. `reads` and the nodes' round-trip times
+    /// determine which node serves each slot's reads. `number` maps an address to its node number.
     pub fn of_cluster(
         ranges: &[SlotRange],
         round_trips_us: &[(Address, u64)],
@@ -101,7 +102,8 @@ impl RoutingTable {
         }
     }
 
-    /// Returns the node that serves `place`, or `None` if there currently is none.
+    /// Returns the node that serves the slot or ring server `place`, or `None` if there currently
+    /// is none. With `is_read`, it may be a replica. `now_ms` is for checking group leases.
     #[inline]
     pub fn node_of(&self, place: KeyPartition, is_read: bool, now_ms: u64) -> Option<NodeNumber> {
         let node = match self {

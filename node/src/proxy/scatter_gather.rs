@@ -210,7 +210,8 @@ fn into_members(value: Value) -> Vec<Value> {
     }
 }
 
-/// Sums the counts per name across replies that consist of alternating names and counts.
+/// Merges the nodes' PUBSUB NUMSUB replies, which consist of alternating channel names and counts,
+/// into one such array with the sum per name.
 fn sum_by_name(values: &[Value]) -> Value {
     let mut sums: BTreeMap<&[u8], i64> = BTreeMap::new();
     for pair in values.iter().flat_map(|value| value.members().chunks_exact(2)) {

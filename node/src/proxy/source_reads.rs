@@ -95,7 +95,8 @@ impl Proxy {
         self.turn_of(&again.command, None) == RouteDecision::Move(from, to)
     }
 
-    /// Splits a command such as MGET into one retry per key. Returns `false` if it cannot be split.
+    /// Splits a read such as MGET into one retry per key, each to be served by the source of the
+    /// slot move. Returns `false` if it cannot be split.
     fn retry_each_key(&mut self, again: &PendingRetry) -> bool {
         let (mut split, position) = (None, Cell::new(0));
         each_command(&again.command, |command| {

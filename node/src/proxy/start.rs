@@ -103,7 +103,8 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     code
 }
 
-/// Returns the entry point of one worker. The first worker also discovers the topology, and signals
+/// Returns the entry point of one proxy worker. `first` is set only for the first worker, which
+/// gets the listeners and any resharding state. It also discovers the topology, and signals
 /// `looked` after its first attempt.
 fn start(
     server: Arc<ringfort_server::Shared>,

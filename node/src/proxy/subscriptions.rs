@@ -133,8 +133,9 @@ impl Proxy {
         node.into_iter().collect()
     }
 
-    /// Adds a client to a subscription, subscribing at the nodes if it is the first. Returns a
-    /// future for the nodes' confirmation, or `None` if they have already confirmed.
+    /// Counts one more client of the channel or pattern `name`, subscribing at the nodes if it is
+    /// the first. Returns a future for the nodes' confirmation, or `None` if they have already
+    /// confirmed.
     fn use_name(
         &mut self,
         kind: SubscriptionKind,
@@ -163,7 +164,8 @@ impl Proxy {
         Some(answer)
     }
 
-    /// Removes a client from a subscription, unsubscribing at the nodes if it was the last.
+    /// Counts one client fewer for the channel or pattern `name`, unsubscribing at the nodes if it
+    /// was the last.
     fn release_name(&mut self, kind: SubscriptionKind, name: &[u8]) {
         let key: Name = (kind as u8, name.into());
         let Some(source) = self.subscriptions.names.get_mut(&key) else { return };
@@ -175,8 +177,8 @@ impl Proxy {
         }
     }
 
-    /// Sends the command `word` for `name` on a node's Pub/Sub connection. If there is none, opens
-    /// one, which then subscribes to all current names.
+    /// Sends the command `word`, such as SUBSCRIBE, for the channel or pattern `name` on a node's
+    /// Pub/Sub connection. If there is none, opens one, which then subscribes to all current names.
     fn ask_publisher(&mut self, node: NodeNumber, word: &[u8], name: &[u8]) {
         match self.subscriptions.publishers.get(&node) {
             Some(PublisherState::Connecting) => {}

@@ -114,9 +114,11 @@ pub struct Upstream {
     head: usize,
     sent: usize,
     waiting: VecDeque<PendingCommand>,
-    /// The total number of commands ever queued on this backend connection.
+    /// The total number of commands ever queued on this backend connection, used to tell when those
+    /// before a slot move have drained.
     pushed: u64,
-    /// The connection's CLIENT ID at the node, if it was requested.
+    /// The connection's CLIENT ID at the node, which is requested only with backend groups, for
+    /// CLIENT UNBLOCK and CLIENT KILL.
     pub client_id: Option<i64>,
     /// The number of replies still expected for the connection's setup commands.
     pub greetings: usize,
@@ -384,7 +386,8 @@ impl Upstream {
         self.head = 0;
     }
 
-    /// Discards the replies to all pending commands when they arrive.
+    /// Marks all pending commands of this backend connection so that their replies are discarded on
+    /// arrival.
     pub fn forget_waiting(&mut self) {
         self.waiting.iter_mut().for_each(|waiting| waiting.origin = Origin::Nobody);
     }
@@ -441,8 +444,9 @@ mod tests {
         }
     }
 
-    /// Feeds `data` to the upstream in pieces of `step` bytes, and returns each matched command's
-    /// part number with its text and reply.
+    /// Feeds the backend replies in `data` to the upstream in pieces of `step` bytes. For each
+    /// matched command, returns its part number and a string of the command, its reply and any
+    /// skipped error, with CRLF shown as a dot.
     fn answers(
         upstream: &mut Upstream,
         data: &[u8],

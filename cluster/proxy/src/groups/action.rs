@@ -35,7 +35,8 @@ pub(super) enum CallPurpose {
     /// A renewal of the proxy's lease at a backend group, with the time just before it was sent and
     /// the slot table version that it acknowledges.
     Lease { group: Group, sent_ms: u64, in_force: u64 },
-    /// A request that sends a backend group the slot ownership records that it lacks.
+    /// A request that sends a backend group the slot ownership records that it lacks or, at
+    /// shutdown, releases the proxy's lease there.
     Tell(Group),
     /// A CLIENT KILL at a backend group, for a connection that the proxy closed with commands in
     /// flight.

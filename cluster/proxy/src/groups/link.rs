@@ -98,7 +98,8 @@ impl Machine {
     }
 
     /// Returns the version of the backend group's slot table that this proxy can safely acknowledge
-    /// as being in effect.
+    /// as being in effect. It stays at the last acknowledged one while abandoned connections, or
+    /// MIGRATEs for closing slots, may still have commands in flight.
     fn acknowledged(&self, group: Group) -> u64 {
         let link = &self.links[&group];
         let is_held = |slot: &Slot| self.table.get(*slot).is_some_and(SlotRecord::is_closing);

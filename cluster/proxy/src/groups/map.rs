@@ -75,8 +75,9 @@ impl RouteMap {
         if is_open { route } else { Route::Held }
     }
 
-    /// Returns the source and target of a moving slot, if the lease at the source is valid. The
-    /// source can serve reads of the keys that it still has, even if the target is unreachable.
+    /// Returns the source and target groups of a slot whose keys are moving, if the proxy's lease
+    /// at the source is valid. The source can serve reads of the keys that it still has, even if
+    /// the target is unreachable.
     pub fn readable_source(&self, slot: Slot, now_ms: u64) -> Option<(Group, Group)> {
         match self.routes[slot.index()] {
             Route::Through { from, to } if self.holds(from, now_ms) => Some((from, to)),

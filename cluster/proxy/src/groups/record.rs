@@ -180,7 +180,8 @@ impl RecordTable {
         is_newer
     }
 
-    /// Parses a script reply of alternating slots and records, skipping invalid pairs.
+    /// Builds a table from `words`, a Lua script's reply of alternating slot numbers and ownership
+    /// records. Invalid pairs are skipped.
     pub fn read(words: &[ringfort_core::resp::Value]) -> RecordTable {
         let mut table = RecordTable::default();
         for pair in words.chunks_exact(2) {

@@ -163,9 +163,9 @@ impl Machine {
         }
     }
 
-    /// Returns the moves in progress that have a slot not requested back at the source. Reversing
-    /// only their other slots would make two nodes send each other keys, and each MIGRATE would
-    /// wait for the other to time out.
+    /// Returns the slot moves whose keys are moving and that must not be reversed, because an
+    /// operator has not requested all their slots back at the source. Reversing only some would
+    /// make two nodes send each other keys, and each MIGRATE would wait for the other to time out.
     fn continuing_moves(&self) -> Vec<Location> {
         let mut places = Vec::new();
         for (slot, SlotRecord { place, .. }) in self.table.iter() {
@@ -179,8 +179,9 @@ impl Machine {
         places
     }
 
-    /// Asks a backend group to give each slot the new location, provided that its stored ownership
-    /// record still matches the given one. Leaves the epoch of the new records in `self.epoch`.
+    /// Asks a backend group for a compare-and-swap on slot ownership records. Each of `changes` is
+    /// a slot, the record that it must still have, and its new location. Leaves the epoch of the
+    /// new records in `self.epoch`.
     pub(super) fn change(
         &mut self,
         group: Group,

@@ -45,7 +45,8 @@ const WHOLE_KEYS: Answers = &[
     ("jenkins", "modula", "1303234333441223141302434330334133332332432203323331332110322113"),
 ];
 
-/// The servers on which nutcracker places the test keys with `hash_tag: "{}"`.
+/// The servers on which nutcracker places the test keys with `hash_tag: "{}"`. Each row has a hash
+/// function, a distribution, and one digit (a server index) per key.
 #[rustfmt::skip]
 const TAGS: Answers = &[
     ("md5", "ketama", "2441231043133143224001232342333331331331002403433343232343333033"),
@@ -53,7 +54,8 @@ const TAGS: Answers = &[
 ];
 
 /// The servers on which nutcracker places the test keys with `auto_eject_hosts: true`, after the
-/// server `ant` was stopped and ejected.
+/// server `ant` was stopped and ejected. Each row has a hash function, a distribution, and one
+/// digit (a server index) per key.
 #[rustfmt::skip]
 const WITHOUT_ANT: Answers = &[
     ("md5", "ketama", "2141404020220014242412101040244201412100411122400022422001220220"),

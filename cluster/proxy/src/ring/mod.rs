@@ -69,8 +69,9 @@ pub struct Server {
 }
 
 impl Server {
-    /// Returns the name that, with the weight, determines the server's position on the ring. It
-    /// must be unique within a pool.
+    /// Returns the name that, with the weight, determines the server's position on the ring: its
+    /// configured name, or else one derived from its host and port. It must be unique within a
+    /// pool.
     pub fn ring_name(&self) -> String {
         /// Memcached's default port, which libmemcached omits from the server name that it hashes
         /// onto the ring.

@@ -263,7 +263,8 @@ impl World {
         self.now_ms = end_ms;
     }
 
-    /// Runs until `is_so` returns true, and returns the simulated milliseconds that took.
+    /// Runs the simulation until `is_so` returns true, and returns the simulated milliseconds that
+    /// took. Panics after five simulated minutes, with `what` describing the condition.
     fn run_until(&mut self, what: &str, mut is_so: impl FnMut(&mut World) -> bool) -> u64 {
         const PATIENCE_MS: u64 = 300_000;
         let start_ms = self.now_ms;
@@ -371,7 +372,7 @@ impl World {
         Some(output)
     }
 
-    /// Runs a client command on a sentinel and returns the reply.
+    /// Runs the SENTINEL command in `line` on the simulated sentinel `host`, and returns the reply.
     fn command(&mut self, host: Host, line: &str) -> Value {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let reply = self.ask_machine(host, &words);
@@ -427,7 +428,8 @@ impl World {
         }
     }
 
-    /// Extracts the vote from a sentinel's reply, with the name of the primary it concerns.
+    /// Extracts the vote from a sentinel's reply to the IS-MASTER-DOWN-BY-ADDR `command`, with the
+    /// name of the primary it concerns. Returns `None` if the reply has no vote.
     fn vote_in(&self, command: &[Vec<u8>], reply: &Value) -> Option<(String, Vote)> {
         let [Value::Integer(_), leader, Value::Integer(epoch)] = reply.members() else {
             return None;

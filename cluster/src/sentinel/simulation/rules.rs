@@ -129,8 +129,8 @@ impl Rules {
         }
     }
 
-    /// Checks that a vote that `host` sends is in its saved configuration `disk`, and is its only
-    /// vote in that epoch.
+    /// Asserts that a vote that the simulated sentinel `host` sends about the primary `name` is in
+    /// its saved configuration `disk`, and is its only vote in that epoch.
     pub(super) fn told_vote(&mut self, host: Host, disk: &Lines, name: &str, vote: &Vote) {
         let is_vote = |line: &&Vec<String>| line[0] == "leader-epoch" && line[1] == name;
         let saved = disk.iter().find(is_vote).map_or("0", |line| line[2].as_str());
@@ -260,8 +260,8 @@ fn trouble(settings: Settings, primary: &Primary) -> Option<String> {
     Some(format!("sees sentinel {down} as down"))
 }
 
-/// Describes a data node of this group that neither is `primary` nor replicates from it, if there
-/// is one.
+/// Describes a simulated data node that neither is `primary` nor replicates from it, if there is
+/// one. `group` is the index of the monitored primary whose nodes are checked.
 fn stray(world: &World, group: usize, primary: IpAddr) -> Option<String> {
     let nodes = world.settings.nodes;
     (group * nodes..(group + 1) * nodes).find_map(|node| {

@@ -17,7 +17,7 @@ fn quiet(settings: Settings) -> World {
 }
 
 impl World {
-    /// Returns the host that this sentinel reports to clients as the primary.
+    /// Returns the simulated host that the sentinel `host` reports to clients as the primary.
     fn primary_at(&mut self, host: Host) -> Host {
         let reply = self.command(host, &format!("SENTINEL get-master-addr-by-name {NAME}"));
         let ip = reply.members()[0].bytes().expect("an address");
@@ -185,8 +185,8 @@ fn another_replica_is_promoted_if_the_chosen_one_dies() {
     assert_ne!(world.primary_at(0), chosen);
 }
 
-/// Regression: the leader ends its failover and agrees that the new primary is down, instead of
-/// waiting for it to return.
+/// Regression: if the promoted replica dies while the others are being reconfigured, the leader
+/// ends its failover, so that it is replaced too, instead of waiting for it to return.
 #[test]
 fn new_primary_that_dies_during_reconfiguration_is_replaced() {
     let mut world = quiet(Settings::default());
@@ -272,8 +272,9 @@ fn a_primary_that_dies_during_tilt_is_replaced_afterwards() {
     }
 }
 
-/// Regression: a reply that was queued for a frozen sentinel does not prove that the primary was
-/// still alive when the sentinel read it.
+/// Regression: a primary that dies while the sentinel is frozen is replaced afterwards. A ping
+/// reply that was queued meanwhile does not prove that it was still alive when the sentinel read
+/// it.
 #[test]
 fn a_primary_that_dies_while_the_sentinels_are_frozen_is_replaced_afterwards() {
     let mut world = quiet(Settings { sentinels: 1, quorum: 1, ..Settings::default() });
@@ -328,8 +329,9 @@ fn coordinated_failover_swaps_roles_and_unpauses_clients() {
     assert_eq!(rules::paused(&world), None);
 }
 
-/// Regression: the old primary's clients are released even with a single replica, where the
-/// failover ends, and the connection closes, as soon as that replica is promoted.
+/// Regression: a coordinated failover releases the old primary's clients even with a single
+/// replica, where the failover ends, and the connection closes, as soon as that replica is
+/// promoted.
 #[test]
 fn repeated_coordinated_failovers_leave_no_client_paused() {
     let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
@@ -343,8 +345,8 @@ fn repeated_coordinated_failovers_leave_no_client_paused() {
     }
 }
 
-/// Regression: a new sentinel that has accepted SENTINEL FAILOVER does not treat the election as
-/// lost before it has discovered the others.
+/// Regression: a new sentinel that has accepted SENTINEL FAILOVER … COORDINATED does not treat the
+/// election as lost before it has discovered the others.
 #[test]
 fn new_sentinel_discovers_the_others_before_abandoning_an_election() {
     let mut world = World::new(1, Settings::default());
@@ -359,8 +361,9 @@ fn new_sentinel_discovers_the_others_before_abandoning_an_election() {
     assert!(took_ms < 3000, "{took_ms} ms");
 }
 
-/// Starts a handover from a primary to its only replica, and runs `meanwhile` during it. Returns
-/// how long the primary's clients stay paused after that.
+/// Starts a coordinated failover from a primary to its only replica, which is frozen, and runs
+/// `meanwhile` during it. Returns how many simulated milliseconds the primary's clients stay paused
+/// after that.
 fn interrupt_hand_over(meanwhile: impl FnOnce(&mut World)) -> u64 {
     let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
     // Freeze the replica. No sentinel has noticed yet.
@@ -382,21 +385,24 @@ fn clients_resume_when_the_replica_fails_during_a_handover() {
     assert!(took_ms < DOWN_AFTER_MS + 100, "{took_ms} ms");
 }
 
-/// Regression: clients do not stay paused for the whole failover timeout.
+/// Regression: if the primary itself aborts a coordinated failover to a frozen replica, its clients
+/// resume soon, not after the whole failover timeout.
 #[test]
 fn clients_resume_soon_after_the_primary_aborts_a_handover() {
     let took_ms = interrupt_hand_over(|world| world.stay_primary(0));
     assert!(took_ms < 1100, "{took_ms} ms");
 }
 
-/// Regression: clients do not stay paused until the replica returns.
+/// Regression: if the sentinel dies during its coordinated failover to a frozen replica, the
+/// primary's clients do not stay paused until the replica returns.
 #[test]
 fn clients_resume_when_both_sentinel_and_replica_fail() {
     let took_ms = interrupt_hand_over(|world| world.kill(0));
     assert!(took_ms < 25_000, "{took_ms} ms");
 }
 
-/// Regression: clients do not stay paused for the whole failover timeout.
+/// Regression: if the sentinel dies during its coordinated failover and the primary aborts it, the
+/// clients' pause expires soon, not after the whole failover timeout.
 #[test]
 fn clients_resume_soon_after_the_pausing_sentinel_dies() {
     let took_ms = interrupt_hand_over(|world| {
@@ -450,8 +456,8 @@ fn new_primary_gets_a_fresh_timeout() {
     assert_eq!(world.epoch(), 1);
 }
 
-/// Regression: the two sides converge on one primary, instead of each demoting the other's until
-/// there is none.
+/// Regression: after forced failovers in the same epoch on both sides of a partition, the sentinels
+/// converge on one primary, instead of each side demoting the other's until there is none.
 #[test]
 fn two_forced_failovers_in_one_epoch_converge() {
     let mut world = quiet(Settings { sentinels: 5, nodes: 4, quorum: 3, ..Settings::default() });
@@ -493,7 +499,8 @@ fn leader_accepts_a_newer_failover_back_to_the_old_primary() {
     assert_eq!(world.primary_at(0), 3);
 }
 
-/// Regression: promoting a replica for an outdated epoch must not lower the config epoch.
+/// Regression: a sentinel aborts its forced failover when a hello announces a newer config epoch.
+/// Promoting a replica for the outdated epoch would lower the config epoch.
 #[test]
 fn failover_is_aborted_by_a_newer_config_epoch() {
     let mut world = quiet(Settings::default());
@@ -506,8 +513,8 @@ fn failover_is_aborted_by_a_newer_config_epoch() {
     assert!((0..3).all(|host| world.primary_at(host) == 3));
 }
 
-/// Models the loss of one machine that hosts all primaries. Each failover is elected in its own
-/// epoch.
+/// Ten primaries that die together, as when their machine is lost, are all replaced within two
+/// seconds. Each failover is elected in its own epoch.
 #[test]
 fn many_primaries_that_die_together_are_all_replaced_soon() {
     let primaries = 10;

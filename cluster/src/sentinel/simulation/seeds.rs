@@ -54,8 +54,8 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
 }
 
 impl World {
-    /// Asserts that no clients stay paused after the faults, or after a further coordinated
-    /// failover.
+    /// Asserts that no simulated clients stay paused after the faults. Then runs a coordinated
+    /// failover and asserts it again.
     fn check_clients(&mut self) {
         /// How long the simulation waits for paused clients to resume. The sentinel that sent
         /// CLIENT PAUSE may have died, so the pause may have to expire.

@@ -60,9 +60,10 @@ pub(super) struct Mover {
     /// incarnation ID of its slot table at that time. `None` until a scan has finished.
     clean: Option<(String, BTreeSet<Slot>)>,
     /// How many times slots were reopened because draining them for a move timed out, since the
-    /// move last advanced a stage.
+    /// move last advanced a stage. Each one doubles the delay before the next attempt.
     openings: u32,
     /// How many attempts to drain slots for a move have timed out since keys last began to move.
+    /// Repeated failures lengthen the timeout.
     failed_closings: u32,
     pub trouble: Option<String>,
     pub keys_moved: u64,
@@ -201,9 +202,10 @@ impl Machine {
         holds(from) && (holds(to) || stage == MoveStage::Closing)
     }
 
-    /// Whether this move must wait, with its slots open, because its source is the target of
-    /// another move or vice versa. MIGRATE blocks the node that runs it, so nodes that send each
-    /// other keys would deadlock until one times out.
+    /// Whether a slot move that has not started yet must wait, with its slots open, for a running
+    /// or higher-priority move whose target is its source, or whose source is its target. MIGRATE
+    /// blocks the node that runs it, so nodes that send each other keys would deadlock until one
+    /// times out.
     pub(super) fn waits_for_others(&self, from: Group, to: Group, stage: MoveStage) -> bool {
         let is_first = |other: (Group, Group), under_way| under_way || other < (from, to);
         stage == MoveStage::Leaving

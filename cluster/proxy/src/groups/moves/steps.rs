@@ -28,7 +28,7 @@ pub(super) enum MoveStep {
     /// Wait until every proxy with a lease at this backend group has acknowledged the ownership
     /// records of the moving slots.
     Survey(Group),
-    /// Kill the group's connections from proxies that have no lease.
+    /// List this backend group's connections, and kill those from proxies that have no lease there.
     Sweep(Group),
     Kill(Group, i64),
     /// Scan the target of a slot move, and delete any stale keys that it has in the moving slots.
@@ -280,8 +280,8 @@ fn page(reply: &Value, batch: &Batch) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
     Some((cursor.bytes()?.to_vec(), ours.map(<[u8]>::to_vec).collect()))
 }
 
-/// Returns the IDs of the connections in CLIENT LIST output that belong to proxies other than
-/// `holders`.
+/// Parses the CLIENT LIST output `list`, and returns the client IDs of connections from proxies
+/// whose ID is not in `holders`, the lease holders. Connections of other clients are ignored.
 fn strangers(list: &str, holders: &[String]) -> impl Iterator<Item = i64> {
     list.lines().filter_map(move |line| {
         let word = |name| line.split(' ').find_map(|word| word.strip_prefix(name));

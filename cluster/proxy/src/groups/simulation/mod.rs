@@ -65,7 +65,8 @@ fn group(number: usize) -> Group {
 
 #[derive(Debug)]
 enum Event {
-    /// Delivers the connection's next message to the node (0) or the proxy (1).
+    /// Delivers a simulated connection's next message to one of its ends. The number is 0 for the
+    /// backend node and 1 for the proxy.
     Arrive(WireId, usize),
     Proxy {
         proxy: usize,
@@ -85,8 +86,9 @@ struct World {
     nodes: Vec<Node>,
     wires: BTreeMap<WireId, Wire>,
     wires_len: u64,
-    /// The simulated network partitions between a proxy and a backend group. The flag says whether
-    /// the resharding state machine's connections (`true`) or the workers' (`false`) are cut.
+    /// The simulated network partitions, as (proxy index, backend group index, flag). The flag says
+    /// whether the resharding state machine's connections (`true`) or the workers' (`false`) are
+    /// cut.
     cuts: BTreeSet<(usize, usize, bool)>,
     /// Whether groups are unable to reach each other, so that MIGRATE fails.
     is_migration_cut: bool,
@@ -102,7 +104,7 @@ struct World {
     is_loud: bool,
     /// The number of simulated client commands that were answered.
     answered: u64,
-    /// The highest latency of any command.
+    /// The highest latency of any simulated client command so far, in milliseconds.
     slowest_ms: u64,
     /// The number of simulated reads that the source group served while their slot was moving.
     source_reads: u64,
@@ -231,8 +233,8 @@ impl World {
         }
     }
 
-    /// Promotes the group's replica, losing the most recent writes, or all data if `loses_all` is
-    /// set.
+    /// Simulates a failover of backend group `at`, which loses the most recent writes, or all data
+    /// if `loses_all` is set. Breaks the group's connections and turns off the invariant checks.
     fn fail_over(&mut self, at: usize, loses_all: bool) {
         self.tell(|| format!("group {at} fails over, losing all data: {loses_all}"));
         self.is_strict = false;

@@ -12,8 +12,9 @@ impl World {
         stored.max_by_key(|it| it.epoch).or_else(|| known.max_by_key(|it| it.epoch))
     }
 
-    /// Asserts that a command runs at the group that owns its slot, and only after its key has been
-    /// migrated there.
+    /// Asserts that simulated backend group `at` is the right one to run a command on `key`: it
+    /// owns the slot or, during a move, is the target and the key has left the source. Does nothing
+    /// after a failover.
     pub(super) fn check_command(&self, at: usize, key: &[u8]) {
         if !self.is_strict {
             return;
@@ -33,7 +34,8 @@ impl World {
         assert_eq!(has, group(at), "a command for {name} runs at the wrong group: {record}");
     }
 
-    /// Asserts that a read returns the latest value of the key.
+    /// Asserts that `value`, which a simulated read of `key` returned, is the last one written.
+    /// Does nothing after a failover.
     pub(super) fn check_read(&self, key: &[u8], value: Option<u64>) {
         if self.is_strict {
             let name = String::from_utf8_lossy(key);

@@ -125,7 +125,8 @@ fn describe_reports_slot_locations() {
     check_told(&world, "at group 1");
 }
 
-/// Moves slots to a group that has stale keys for them, as a failover can cause.
+/// Simulates moving slots to a group that has stale keys for them, as a failover can cause, and
+/// asserts that those keys do not reappear. `fault` is a bug to inject into the proxy.
 fn move_to_where_old_keys_are(fault: Option<InjectedBug>) {
     let mut world = settled(2);
     if let Some(machine) = &mut world.proxies[0].machine {
@@ -142,8 +143,9 @@ fn stale_keys_at_the_target_do_not_reappear() {
     check_harm(|| move_to_where_old_keys_are(Some(InjectedBug::LeavesTargetsUnclean)));
 }
 
-/// Delays the reply that grants a lease, then cuts the proxy off while slots move away. The proxy
-/// cannot reach the other group either, so it cannot learn of the move there.
+/// Delays the reply that grants a lease, then cuts the proxy off while slots move away, and asserts
+/// that no command runs at the wrong group. The proxy cannot reach the other group either, so it
+/// cannot learn of the move there. `fault` is a bug to inject into it.
 fn grant_a_lease_late(fault: Option<InjectedBug>) {
     let mut world = settled(2);
     if let Some(machine) = &mut world.proxies[1].machine {
@@ -178,7 +180,8 @@ fn lease_starts_when_it_is_requested() {
     check_harm(|| grant_a_lease_late(Some(InjectedBug::LeaseFromReply)));
 }
 
-/// Regression: slots move even if draining their commands takes longer than the initial timeout.
+/// Regression: slots move even if network latency makes draining their commands take longer than
+/// the initial timeout.
 #[test]
 fn slots_move_between_distant_groups() {
     let mut world = settled(2);
@@ -206,7 +209,7 @@ impl World {
         }
     }
 
-    /// Starts the proxy, which must find all slots at group 1.
+    /// Restarts the simulated proxy, and asserts that it finds all slots at group 1.
     fn check_map_after_start(&mut self) {
         self.start(0);
         self.run_until_moved();
@@ -214,7 +217,8 @@ impl World {
     }
 }
 
-/// Regression: the slot map survives as long as a proxy or a key at any group has it.
+/// Regression: when groups evict the proxies' keys, the slot map survives as long as a running
+/// proxy or a key at any group has it.
 #[test]
 fn an_evicted_map_is_restored() {
     let all = ["slots", "leases", "state"];
@@ -238,7 +242,8 @@ fn an_evicted_map_is_restored() {
     }
 }
 
-/// Regression: the configured slots never replace a lost map silently.
+/// Regression: if every group has lost the slot map while no proxy ran, the next proxy logs a
+/// warning when it falls back to the configured slots.
 #[test]
 fn a_map_that_is_lost_everywhere_is_reported() {
     let mut world = moved_to_group_1();
@@ -283,7 +288,8 @@ fn stuck_move(seed: u64) -> World {
     world
 }
 
-/// Regression: the source serves reads while its keys cannot move, and the move can be reversed.
+/// Regression: when a slot move is stuck because its target is out of memory, the source serves
+/// reads, and the move can be reversed.
 #[test]
 fn a_move_to_a_full_group_serves_reads_and_can_be_reversed() {
     for seed in 0..10 {
@@ -295,7 +301,8 @@ fn a_move_to_a_full_group_serves_reads_and_can_be_reversed() {
     }
 }
 
-/// Regression: the source serves reads while the target is unreachable.
+/// Regression: the source of a stuck slot move serves reads while the proxies cannot reach the
+/// target.
 #[test]
 fn a_move_to_an_unreachable_group_serves_reads() {
     let mut world = stuck_move(1);

@@ -16,7 +16,8 @@ use super::{KEYS_OF_TAG, Machine, Slot, TAGS, World, group, key};
 const WORKERS: usize = 2;
 /// How long a simulated proxy waits for a reply from a backend node.
 const ANSWER_MS_MAX: u64 = 2000;
-/// The longest time that a client waits for its command to be sent.
+/// How long a simulated proxy keeps retrying a client command that it cannot route, before it drops
+/// the command.
 const PATIENCE_MS: u64 = 3000;
 
 const BUSY: &[u8] = b"ERR Target instance replied with error: BUSYKEY";
@@ -34,7 +35,8 @@ pub(super) enum Event {
     Try(Op),
     /// A simulated proxy writes a command, routed a moment earlier, to this backend connection.
     Write(WireId, Vec<Vec<u8>>, Expected),
-    /// Checks whether the request with this number has timed out.
+    /// A timer at which a simulated proxy abandons this backend connection, if the request with
+    /// this number is still unanswered.
     Late(WireId, u64),
     Answered(Expected, Option<Value>),
 }
@@ -149,7 +151,8 @@ impl World {
         self.after(ms, super::Event::Proxy { proxy, life, event });
     }
 
-    /// Applies `input` to the proxy's state machine and carries out the resulting actions.
+    /// Applies `input` to the state machine of simulated proxy `at`, if it is running, and carries
+    /// out the resulting actions.
     pub(super) fn with(&mut self, at: usize, input: impl FnOnce(&mut Machine)) {
         let Some(machine) = &mut self.proxies[at].machine else { return };
         input(machine);
@@ -201,8 +204,9 @@ impl World {
         }
     }
 
-    /// Sends a command over the worker's connection to the group. If there is none, opens one and
-    /// fails the command.
+    /// Sends a command from simulated proxy `at` to group `to`. `upstream` selects the connection:
+    /// a worker's index, or `WORKERS` for the state machine's. If it is not ready, fails the
+    /// command and connects if necessary. `expected` says what the reply is for.
     fn write(
         &mut self,
         at: usize,

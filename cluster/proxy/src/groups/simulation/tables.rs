@@ -49,8 +49,8 @@ fn epoch(record: &str) -> u64 {
 }
 
 impl Tables {
-    /// Emulates one of the proxy's Lua scripts, identified by its return statement. `remove`
-    /// deletes a key and returns whether it existed.
+    /// Emulates the EVAL `command` of one of the proxy's Lua scripts, identified by its return
+    /// statement, and returns its reply. `remove` deletes a key and returns whether it existed.
     pub fn run(&mut self, command: &[Vec<u8>], remove: impl FnMut(&[u8]) -> bool) -> Value {
         let (script, keys) = (&command[1], text_of(&command[2]).parse::<usize>());
         let (keys, words) = command[3..].split_at(keys.expect("a count"));

@@ -33,7 +33,8 @@ pub(super) struct Wire {
     messages: [VecDeque<Message>; 2],
     held: [usize; 2],
     last_ms: [u64; 2],
-    /// The replies that the proxy is waiting for, oldest first.
+    /// The replies that the simulated proxy awaits on this connection, oldest first, each with its
+    /// request's number.
     pub expected: VecDeque<(u64, Expected)>,
 }
 
