@@ -12,10 +12,11 @@ use std::thread;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The same flow-control window as in the node.
+/// The flow-control window of the benchmarked mailboxes between workers, in messages. The server
+/// uses the same value.
 const WINDOW_MESSAGES: u32 = 1024;
 
-/// Numbers of messages sent before the replies are read.
+/// The batch sizes to benchmark: messages sent to another thread before its replies are read.
 const BATCHES: [u64; 4] = [1, 16, 100, 1000];
 
 /// The message that stops the other thread.
@@ -87,7 +88,8 @@ fn there_and_back(criterion: &mut Criterion) {
     assert!(!mailbox.has_work());
 }
 
-/// Sends and receives on one thread, to measure the cost of the queue alone.
+/// Benchmarks sending from one worker mailbox to another with both ends on one thread, to measure
+/// the cost of the queue alone.
 fn one_way(criterion: &mut Criterion) {
     let mut mailboxes = mesh::<u64>(2, WINDOW_MESSAGES).expect("two eventfds");
     let mut group = criterion.benchmark_group("mailbox one way");

@@ -28,7 +28,7 @@ use crate::view::node_line::{FLAG_WORDS, NodeLine};
 /// An error in a nodes.conf file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    /// The line number, starting at 1.
+    /// The number of the invalid line in nodes.conf, starting at 1.
     pub line: usize,
     pub wrong: String,
 }
@@ -129,7 +129,7 @@ pub fn parse(file: &[u8], tls_bus: bool) -> Result<Option<ClusterState>, Error> 
     found.finish().map(Some).map_err(|wrong| Error { line, wrong })
 }
 
-/// A parsed value, or an error message.
+/// A value parsed from nodes.conf, or an error message.
 type Parsed<T> = Result<T, String>;
 
 #[derive(Default)]
@@ -280,8 +280,9 @@ fn vars(pairs: &[&str]) -> Parsed<Vars> {
     Ok(vars)
 }
 
-/// Parses `<ip>:<port>[@<bus port>][,<host name>[,<name>=<value>…]]` into `node`. Returns whether
-/// it includes a shard ID.
+/// Parses a nodes.conf address, `<ip>:<port>[@<bus port>][,<host
+/// name>[,<name>=<value>…]]`, into `node`. Returns whether it includes a shard ID. If `tls_bus` is
+/// set, a sole client port is taken as the TLS port.
 fn take_address(node: &mut Node, text: &str, tls_bus: bool) -> Parsed<bool> {
     let mut parts = text.split(',');
     let address = parts.next().unwrap_or_default();

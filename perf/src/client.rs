@@ -16,7 +16,7 @@ pub enum Reply {
     Error(String),
     Integer(i64),
     Bulk(Option<Vec<u8>>),
-    /// A null array is represented as an empty one.
+    /// A RESP array reply. A null array is represented as an empty one.
     Array(Vec<Reply>),
 }
 
@@ -59,7 +59,7 @@ impl Client {
         read_reply(&mut self.reader)
     }
 
-    /// Reads and discards input until the connection closes.
+    /// Reads and discards input until the connection closes. Returns the number of bytes discarded.
     pub fn discard_all(&mut self) -> std::io::Result<u64> {
         std::io::copy(&mut self.reader, &mut std::io::sink())
     }

@@ -57,7 +57,8 @@ pub fn run(
     run_requests(&Requests::of_load(load), load.connections, port, pid, warm_up, window)
 }
 
-/// Like [`run`], for arbitrary requests.
+/// Like [`run`], for arbitrary requests: sends them to `port` for `warm_up`, then measures
+/// throughput and the CPU time of process `pid` for `window`.
 pub fn run_requests(
     requests: &Requests,
     connections: usize,
@@ -94,10 +95,12 @@ pub fn run_requests(
 #[derive(Clone, Debug)]
 pub struct Requests {
     batch: Vec<u8>,
-    /// The offsets of the random numbers in `batch`. Each has [`BENCHMARK_KEY_DIGITS`] digits.
+    /// The byte offsets in the request batch at which random numbers are filled in. Each has
+    /// [`BENCHMARK_KEY_DIGITS`] digits.
     digits_at: Vec<usize>,
     count: usize,
-    /// The exclusive upper bound of the random numbers.
+    /// The exclusive upper bound of the random numbers that are filled into benchmark requests,
+    /// such as key numbers.
     numbers: u64,
     /// A command that each connection sends once, before its first batch. May be empty.
     greeting: Vec<u8>,
@@ -351,7 +354,8 @@ impl Connection {
 pub struct Random(u64);
 
 impl Random {
-    /// A zero seed is replaced by 1, because xorshift would only produce zeros from it.
+    /// Creates a random number generator. A zero seed is replaced by 1, because xorshift would only
+    /// produce zeros from it.
     pub fn new(seed: u64) -> Random {
         Random(seed.max(1))
     }

@@ -61,7 +61,7 @@ pub struct FailoverRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     pub host: String,
-    /// The port as given in the command. An out-of-range number matches no replica.
+    /// The target replica's port as given in FAILOVER. An out-of-range number matches no replica.
     pub port: i64,
 }
 
@@ -99,7 +99,7 @@ impl Command {
     }
 }
 
-/// A connected replica.
+/// A connected replica, as the FAILOVER command sees it when choosing a target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replica {
     /// The replica's announced address, or else its connection's source address.
@@ -121,9 +121,11 @@ impl Replica {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailoverStage {
     NoFailover,
-    /// Writes are paused or being paused, and no replica is known to have caught up.
+    /// A FAILOVER is under way: writes are paused or being paused, and no replica is known to have
+    /// caught up.
     WaitingForSync,
-    /// This node has become the target's replica, and waits for the target to take over.
+    /// During FAILOVER, this node has become the target's replica, and waits for the target to take
+    /// over.
     InProgress,
 }
 
@@ -138,7 +140,8 @@ impl FailoverStage {
     }
 }
 
-/// An action for the node to perform. Actions must be performed in order.
+/// An action that the FAILOVER state machine asks the node to perform. Actions must be performed in
+/// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FailoverAction {
     /// Stop all workers from adding to the replication stream, whether by writes, expiry or
@@ -154,7 +157,7 @@ pub enum FailoverAction {
     },
     /// Become a primary again, as with REPLICAOF NO ONE, because the target did not take over.
     BecomePrimary,
-    /// Write this line to the log.
+    /// Write this line to the server log.
     Log(String),
 }
 
@@ -184,17 +187,19 @@ impl Failover {
         self.stage
     }
 
-    /// Returns the time by which [`Failover::tick`] must be called, if any.
+    /// Returns when the FAILOVER times out, and so [`Failover::tick`] must be called. `None` if no
+    /// timeout is pending.
     pub fn next_timeout_ms(&self) -> Option<u64> {
         self.deadline_ms.filter(|_| self.stage == FailoverStage::WaitingForSync)
     }
 
-    /// Returns the next action to perform.
+    /// Returns the next action that the FAILOVER state machine asks the node to perform, if any.
     pub fn poll_action(&mut self) -> Option<FailoverAction> {
         self.actions.pop_front()
     }
 
-    /// Handles a FAILOVER command. On `Ok`, reply +OK after performing the pending actions.
+    /// Handles a FAILOVER command. `is_replica` says whether this node is a replica, and `replicas`
+    /// are its connected replicas. On `Ok`, reply +OK after performing the pending actions.
     pub fn handle_command(
         &mut self,
         command: Command,
@@ -223,8 +228,8 @@ impl Failover {
         }
     }
 
-    /// Checks whether a replica has caught up, after new acknowledgements. `end` is the replication
-    /// log's end offset.
+    /// Checks, after new acknowledgements, whether a replica has caught up so that FAILOVER can
+    /// proceed. `end` is the replication log's end offset.
     pub fn handle_acks(&mut self, replicas: &[Replica], end: u64) {
         if self.stage != FailoverStage::WaitingForSync || !self.paused {
             return;
@@ -349,8 +354,8 @@ fn name(request: &FailoverRequest) -> String {
 }
 
 /// Checks whether this node may take over from the sender of a PSYNC FAILOVER: it must be a replica
-/// with the replication ID in the request. If so, the caller promotes it and then answers the PSYNC
-/// normally.
+/// (`is_replica`), and its replication ID `replid` must be the one in the request. If so, the
+/// caller promotes it and then answers the PSYNC normally.
 pub fn may_take_over(
     request: &PsyncRequest,
     is_replica: bool,
@@ -392,7 +397,8 @@ mod tests {
             Primary { failover: Failover::new(), replicas, is_replica: false }
         }
 
-        /// Runs a command, and returns the reply and the resulting actions, one per line.
+        /// Runs a FAILOVER `command` of space-separated words, and returns the reply and the
+        /// resulting actions, one per line.
         fn command(&mut self, command: &str) -> String {
             let reply = parse(command).and_then(|command| {
                 self.failover.handle_command(command, self.is_replica, &self.replicas, 1000)

@@ -32,10 +32,11 @@ pub struct Target {
     pub is_tls: bool,
     /// The user to authenticate as, or `None` for the default user.
     pub user: Option<Vec<u8>>,
-    /// `None` if the target needs no password.
+    /// The password to authenticate with at the other server. `None` if it needs none.
     pub password: Option<Vec<u8>>,
     pub database: u64,
-    /// Selects a separate connection for commands that are forwarded for clients.
+    /// Whether the commands are forwarded on behalf of clients. Those get a separate connection
+    /// from this process's own commands to the same server.
     pub is_for_clients: bool,
     pub protocol: Protocol,
 }
@@ -142,7 +143,8 @@ pub(crate) struct Outgoing(HashMap<Target, TargetLink>);
 struct TargetLink {
     state: TargetState,
     backoff: Backoff,
-    /// Commands that wait for the connection to be established.
+    /// Encoded commands that wait for the outgoing connection to be established, each with the ID
+    /// of its caller's one-shot wait.
     unsent: Vec<(Vec<u8>, u64)>,
 }
 
@@ -155,7 +157,8 @@ enum TargetState {
         index: u32,
         generation: u32,
     },
-    /// Backing off: no attempt is made before `until_ms` on the monotonic clock.
+    /// Connecting to the other server has failed, and no new attempt is made before `until_ms` on
+    /// the monotonic clock.
     Resting {
         until_ms: u64,
         reason: String,
@@ -171,10 +174,11 @@ pub struct Peer {
     /// then, or they might run as another user or in another database.
     greetings: usize,
     held: Vec<(Vec<u8>, u64)>,
-    /// The calls that await a reply, in order, each with its send time in monotonic milliseconds.
+    /// The IDs of the requests that await a reply on this outgoing connection, in order, each with
+    /// its send time in monotonic milliseconds.
     waiting: VecDeque<(u64, u64)>,
     heard_ms: u64,
-    /// The reason why the connection is being closed.
+    /// The reason why the outgoing connection is being closed, if it is.
     fault: Option<OutgoingError>,
 }
 
@@ -245,7 +249,8 @@ async fn connect_target<R: Role>(worker: Handle<R>, target: Target, timeout_ms: 
 }
 
 impl<R: Role> Server<R> {
-    /// Sends or queues a command for `target`. Returns true if the caller must start connecting.
+    /// Sends or queues the encoded command `bytes` for `target`. Its reply completes the one-shot
+    /// wait `number`. Returns true if the caller must start connecting.
     fn send_to_peer(
         &mut self,
         target: &Target,
@@ -350,9 +355,9 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Handles the timeout of call `number`. Returns its error, and the index of the connection to
-    /// close if the server has sent nothing since the request. Closing fails all other calls on it
-    /// too. A server that is merely slow keeps its connection.
+    /// Handles the timeout of request `number` to `target`. Returns its error, and the index of the
+    /// connection to close if the server has sent nothing since the request. Closing fails all
+    /// other requests on it too. A server that is merely slow keeps its connection.
     fn handle_call_timeout(
         &mut self,
         target: &Target,

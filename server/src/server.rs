@@ -59,8 +59,8 @@ pub struct ServerStats {
     pub iterations: u64,
     /// The number of times the worker went to sleep.
     pub sleeps: u64,
-    /// The number of spins before sleeping. The next fields count those that found work, and their
-    /// total time.
+    /// The number of times the worker busy-polled for work before sleeping. `spins_fruitful` counts
+    /// the spins that found work, and `spin_us` is the total time of all spins.
     pub spins: u64,
     pub spins_fruitful: u64,
     pub spin_us: u64,
@@ -82,7 +82,7 @@ pub struct Server<R: Role> {
     pub shared: Arc<Shared>,
     pub settings: Settings,
     pub now: Now,
-    /// When `now.wall_ms` becomes too old for the next command.
+    /// When the cached wall-clock time, `now.wall_ms`, becomes too old for the next command.
     wall_clock_due: Ticks,
     pub ring: Ring,
     pub mailbox: Mailbox<Message>,
@@ -106,10 +106,11 @@ pub struct Server<R: Role> {
     pub latency: LatencyMonitor,
     pub stats: ServerStats,
     pub maintenance: Maintenance,
-    /// When the last timed command ended.
+    /// When the last timed command ended, which is also the start time from which the next one is
+    /// measured.
     pub timed_until: Ticks,
     pub(crate) activity: Activity,
-    /// The worker that gets the next connection on a tie.
+    /// The worker that gets the next connection if several have equally few.
     pub(crate) next_worker: usize,
     /// Set at shutdown to stop the event loop.
     pub stopped: bool,
@@ -238,7 +239,7 @@ impl<R: Role> Server<R> {
         ns
     }
 
-    /// Completes the calls whose deadline has passed.
+    /// Completes the one-shot waits (calls) whose deadline has passed, waking their tasks.
     pub(crate) fn finish_due_calls(&mut self) {
         self.calls.finish_due(self.now.mono_us);
     }
@@ -257,8 +258,9 @@ impl<R: Role> Server<R> {
             .store(ringfort_heap::thread_bytes() as i64, Relaxed);
     }
 
-    /// Sleeps in the ring; see [`Role::sleep`]. `is_woken` is checked after the worker has
-    /// announced that it will sleep, so that no wake-up is lost.
+    /// Sleeps until an event arrives or until `until_us` on the monotonic clock; see
+    /// [`Role::sleep`]. Does not sleep if `is_woken` returns true. That is checked after the worker
+    /// has announced that it will sleep, so that no wake-up is lost.
     pub fn sleep(
         &mut self,
         until_us: u64,

@@ -6,7 +6,8 @@
 use super::Machine;
 
 impl Machine {
-    /// Updates the replica's sync status after the data side has reported new facts.
+    /// Updates this replica's sync status in the cluster state machine, after the data workers have
+    /// reported a new replication state.
     pub(super) fn note_copy(&mut self) {
         if self.myself().is_primary() || self.facts.in_step_ms.is_none() {
             return;
@@ -37,7 +38,7 @@ impl Machine {
         if self.myself().is_primary() || self.has_copy() { self.facts.offset } else { 0 }
     }
 
-    /// Whether the data is too old for an automatic failover under
+    /// Whether this replica's data is too old for an automatic failover under
     /// `cluster-replica-validity-factor`. A link that is up but delivers no data does not count as
     /// fresh.
     pub(super) fn data_is_too_old(&self) -> bool {

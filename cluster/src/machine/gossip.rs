@@ -16,16 +16,17 @@ use crate::state::{Announced, Node};
 use super::{LinkId, Machine};
 
 const ENTRIES_MIN: usize = 3;
-/// A heartbeat to a Redis or Valkey node describes one in this many nodes. `OUR_PART` is the same
-/// for Ringfort nodes.
+/// A heartbeat to a Redis or Valkey node gossips about one in this many cluster nodes. `OUR_PART`
+/// is the same for Ringfort nodes.
 const PEERS_PART: usize = 10;
 const OUR_PART: usize = 20;
 
-/// A flag in the TTL of an [`Extension::Forgotten`], meaning that the node was met again. Used only
-/// between Ringfort nodes.
+/// A flag in the TTL of an [`Extension::Forgotten`], meaning that CLUSTER MEET has readmitted the
+/// forgotten node. Used only between Ringfort nodes.
 const MET_AGAIN: u64 = 1 << 63;
 
-/// How long heartbeats announce that a node was forgotten or met again.
+/// How long heartbeats announce that a node was removed by CLUSTER FORGET or readmitted by CLUSTER
+/// MEET.
 const NEWS_MS: i64 = 60_000;
 
 /// Whether the gossip's extensions are all host names, which identifies Redis 7.0. That version
@@ -215,8 +216,9 @@ impl Machine {
         self.update_shard_id(sender, shard_id);
     }
 
-    /// Applies gossip that node `id` was forgotten or met again. The most recent event wins,
-    /// wherever it happened; its time is derived from the remaining TTL.
+    /// Applies gossip that node `id` was forgotten or, if `ttl_s` has the `MET_AGAIN` bit, met
+    /// again. The most recent event wins, wherever it happened; its time is derived from the
+    /// remaining TTL.
     fn apply_membership_event(&mut self, sender: NodeId, id: NodeId, ttl_s: u64) {
         let is_forgotten = ttl_s & MET_AGAIN == 0;
         let left_ms = ((ttl_s & !MET_AGAIN) as i64).saturating_mul(1000).min(NEWS_MS);
@@ -267,7 +269,8 @@ mod tests {
     }
 
     /// Whether a node that was forgotten `since_ms` ago stays forgotten after a member gossips a
-    /// `Forgotten` extension with `ttl_s` about it.
+    /// `Forgotten` extension with `ttl_s` about it. `is_ringfort` says whether that member is a
+    /// Ringfort node.
     fn stays_forgotten(since_ms: i64, ttl_s: u64, is_ringfort: bool) -> bool {
         let forgotten = node(3).id;
         let mut state = ClusterState::new(node(1));

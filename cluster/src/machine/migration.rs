@@ -9,7 +9,8 @@ use crate::state::Health;
 
 use super::{Level, Machine};
 
-/// The number of ticks between checks for orphaned primaries.
+/// The number of cluster timer ticks between checks for primaries without replicas, for replica
+/// migration.
 const TICKS: u64 = 10;
 
 /// How long a primary must be without replicas before it gets one. After a failover, the other
@@ -45,7 +46,7 @@ impl Machine {
     }
 
     /// Returns a primary with slots that once had replicas and has had no healthy one for
-    /// `ORPHANED_MS`.
+    /// `ORPHANED_MS`, if any. The keys of `replicas` are the primaries that have healthy replicas.
     fn orphan(&mut self, replicas: &BTreeMap<NodeId, (usize, NodeId)>) -> Option<NodeId> {
         let mut found = None;
         for (node, peer) in self.state.nodes().zip(self.peers.values_mut()) {

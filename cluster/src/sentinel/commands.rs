@@ -29,7 +29,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Rejects control characters in the arguments from index `first` on, which could otherwise inject
-/// lines into the configuration file.
+/// lines into the configuration file. `name` is the command's name for the error message.
 fn check_plain(args: &Args, first: usize, name: &str) -> CommandResult {
     let has_control = |arg: &[u8]| arg.iter().any(|byte| *byte <= 0x1f || *byte == 0x7f);
     match args.iter().skip(first).position(has_control) {
@@ -446,7 +446,8 @@ fn unknown_option(command: &str, option: &str) -> Error {
 }
 
 impl Periods {
-    /// Returns all periods with their names, in the order that SENTINEL DEBUG lists them.
+    /// Returns all of the sentinel's tunable intervals and timeouts with their names, in the order
+    /// that SENTINEL DEBUG lists them.
     fn all(&mut self) -> [(&'static str, &mut u64); 13] {
         [
             ("info-period", &mut self.info),

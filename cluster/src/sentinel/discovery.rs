@@ -70,7 +70,8 @@ impl Machine {
         opinion.hello_ms = own.out.now_ms;
     }
 
-    /// Registers the sender of a hello for its primary, and updates the sender's address.
+    /// Registers the sender of a hello message as a sentinel that monitors the primary it names,
+    /// and updates the sender's address.
     fn note_sender(&mut self, hello: &Hello) {
         let own = &mut self.own;
         let address = Address::new(hello.host.as_str(), hello.port);
@@ -176,7 +177,8 @@ impl Machine {
 }
 
 impl Primary {
-    /// Reconciles the primary's address and config epoch with those in another sentinel's hello.
+    /// Compares the primary's config epoch with that in another sentinel's hello. If the hello's is
+    /// higher, adopts it and switches to the primary that the hello names.
     fn handle_config(&mut self, own: &mut LocalSentinel, hello: &Hello) {
         let to = Address::new(hello.primary_host.as_str(), hello.primary_port);
         let is_same = own.names.are_same(&to, self.current_address());
@@ -201,9 +203,10 @@ impl Primary {
     }
 
     /// Resolves a conflict in which two forced failovers created two primaries in the same epoch,
-    /// so that neither side would ever accept the other's. The sentinels whose primary has the
-    /// greater address re-announce it in a new epoch. Redis sentinels do not do this, so if the
-    /// conflict persists, the other side does it instead.
+    /// so that neither side would ever accept the other's. `other` is the primary that another
+    /// sentinel announces. The sentinels whose primary has the greater address re-announce it in a
+    /// new epoch. Redis sentinels do not do this, so if the conflict persists, the other side does
+    /// it instead.
     fn settle(&mut self, own: &mut LocalSentinel, other: &Address) {
         let (now_ms, current) = (own.now_ms(), self.current_address());
         let is_greater = (own.names.shown(current), current.port) > (&other.host, other.port);
@@ -226,7 +229,8 @@ mod tests {
 
     const OTHER: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
 
-    /// Creates a machine from configuration lines, with its startup actions discarded.
+    /// Creates a sentinel state machine for a test, with its startup actions discarded. `lines` has
+    /// one directive per line, without the leading `sentinel`.
     fn machine(lines: &str) -> Machine {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect();
         let lines: Vec<Vec<String>> = lines.lines().map(words).collect();
@@ -237,7 +241,8 @@ mod tests {
         machine
     }
 
-    /// Drains the machine's actions and returns the host names that it asks to resolve.
+    /// Drains the sentinel state machine's actions, and returns the host names that it asks to
+    /// resolve.
     fn look_ups(machine: &mut Machine) -> Vec<String> {
         let actions = std::iter::from_fn(|| machine.poll_action());
         let names = actions.filter_map(|action| match action {
@@ -247,7 +252,8 @@ mod tests {
         names.collect()
     }
 
-    /// Delivers a hello from another sentinel that announces `primary` with config epoch `epoch`.
+    /// Delivers a hello from another sentinel that announces the host `primary` as the primary,
+    /// with config epoch `epoch`.
     fn hear(machine: &mut Machine, now_ms: u64, primary: &str, epoch: u64) {
         let hello = format!("10.0.0.9,26379,{OTHER},{epoch},m,{primary},1,{epoch}");
         machine.handle_hello(now_ms, hello.as_bytes());
@@ -290,8 +296,8 @@ mod tests {
         assert_eq!(look_ups(&mut machine), ["watcher"]);
     }
 
-    /// Regression: a host name for a known process does not create a duplicate, which would be made
-    /// a replica of itself.
+    /// Regression: a hello that names a known replica as the new primary by host name does not
+    /// create a duplicate of it, which would be made a replica of itself.
     #[test]
     fn host_name_of_a_known_process_creates_no_duplicate() {
         let lines = "resolve-hostnames yes\nmonitor m 10.0.0.2 1 1\nknown-replica m 10.0.0.1 1";
@@ -312,7 +318,8 @@ mod tests {
         assert!(machine.primaries["m"].replicas.is_empty());
     }
 
-    /// Redis sentinels never resolve such a conflict.
+    /// A sentinel resolves a lasting conflict between two primaries with the same config epoch by
+    /// itself, because Redis sentinels never do.
     #[test]
     fn persistent_epoch_conflict_is_resolved_locally() {
         let mut machine = machine("monitor m 10.0.0.1 1 1\nconfig-epoch m 3");

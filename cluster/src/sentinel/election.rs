@@ -24,9 +24,9 @@ pub(super) struct Vote {
 pub(super) enum ElectionOutcome {
     Open,
     Won,
-    /// This sentinel cannot win, but another one has won or still can.
+    /// This sentinel cannot win the failover leader election, but another one has won or still can.
     Lost,
-    /// No sentinel can win in this epoch.
+    /// The votes are split: no sentinel can win the failover leader election in this epoch.
     Split,
 }
 
@@ -38,8 +38,9 @@ impl Primary {
         sentinels / 2 + 1
     }
 
-    /// Votes for `candidate` unless this sentinel has already voted in `epoch` or knows a later
-    /// one. Returns the latest vote, if its candidate is known.
+    /// Votes for the sentinel with ID `candidate` as failover leader, unless this sentinel has
+    /// already voted in `epoch` or knows a later one. Returns its latest vote, which may be an
+    /// earlier one, or `None` if its candidate is unknown.
     pub fn vote(&mut self, own: &mut LocalSentinel, epoch: u64, candidate: &str) -> Option<Vote> {
         if epoch > own.current_epoch {
             own.current_epoch = epoch;
@@ -64,7 +65,8 @@ impl Primary {
         Some(Vote { leader, epoch: self.voted_epoch })
     }
 
-    /// Returns the number of votes needed to win an election.
+    /// Returns the number of votes needed to become the failover leader: a majority of the
+    /// sentinels, and at least the quorum.
     fn votes_needed(&self) -> usize {
         self.majority().max(self.settings.quorum as usize)
     }
@@ -122,7 +124,8 @@ impl Primary {
     /// Returns the earliest time at which this sentinel may start an election, or `None` if it may
     /// not in the current state.
     fn election_start_ms(&self, own: &LocalSentinel) -> Option<u64> {
-        /// The delay per rank, which is longer than a vote takes.
+        /// How long a sentinel delays its failover election for each connected sentinel with a
+        /// smaller ID. It is longer than a vote takes.
         const RANK_MS: u64 = 100;
         let mut from_ms = self.agreed_down_ms?;
         if self.failover.step != FailoverStep::None {

@@ -52,7 +52,7 @@ impl PrimarySettings {
 pub(super) enum ReconfProgress {
     #[default]
     None,
-    /// The replica was sent SLAVEOF at this time.
+    /// The sentinel sent the replica SLAVEOF at this time, to point it at the new primary.
     Told(u64),
     Syncing,
     Done,
@@ -62,8 +62,9 @@ pub(super) enum ReconfProgress {
 pub(super) struct Replica {
     pub process: Process,
     pub progress: ReconfProgress,
-    /// Set if this node is a replaced primary that may not know it yet. Holds the IDs of the
-    /// sentinels that confirm the current primary.
+    /// Set if this node is a replaced primary that may not know it yet. Holds the IDs of the other
+    /// sentinels that confirm the current primary. With a majority, the node is made a replica
+    /// without delay.
     pub succeeded: Option<BTreeSet<String>>,
 }
 
@@ -80,7 +81,7 @@ impl Replica {
 /// Another sentinel's view of one primary. The link to that sentinel is in [`LocalSentinel`].
 #[derive(Debug, Default)]
 pub(super) struct PeerView {
-    /// Since when the other sentinel itself has been down.
+    /// Since when this sentinel has seen another sentinel as down, or `None` if it is up.
     pub down_ms: Option<u64>,
     pub says_down: bool,
     pub asked_ms: Option<u64>,
@@ -97,7 +98,8 @@ pub(super) struct Primary {
     pub settings: PrimarySettings,
     pub process: Process,
     pub replicas: Vec<Replica>,
-    /// The views of the other sentinels that monitor this primary, by sentinel ID.
+    /// What each other sentinel that monitors this primary has reported about it, such as its down
+    /// state and vote, by sentinel ID.
     pub opinions: BTreeMap<String, PeerView>,
     pub config_epoch: u64,
     /// The epoch of this sentinel's latest vote. After a restart, `voted_for` is unknown.
@@ -136,8 +138,8 @@ impl Primary {
         format!("master {} {} {}", self.name, names.shown(address), address.port)
     }
 
-    /// Formats a replica or sentinel for events: `slave 127.0.0.1:6380 127.0.0.1 6380 @ mymaster
-    /// 127.0.0.1 6379`.
+    /// Formats a replica or sentinel of this primary for events. `kind` and `name` are the first
+    /// two words: `slave 127.0.0.1:6380 127.0.0.1 6380 @ mymaster 127.0.0.1 6379`.
     pub fn label_of(&self, names: &NameCache, kind: &str, name: &str, address: &Address) -> String {
         let primary = &self.process.address;
         format!(
@@ -183,7 +185,7 @@ impl Primary {
     }
 
     /// Queues the `client-reconfig-script`, if any, to announce that the primary has moved from
-    /// `from` to `to`.
+    /// `from` to `to`. `as_whom` is this sentinel's role in the failover: leader or observer.
     pub fn run_reconfig_script(
         &self,
         own: &mut LocalSentinel,
@@ -320,7 +322,8 @@ impl Primary {
         }
     }
 
-    /// Resets all failover and failure detection state of the primary, keeping only its address.
+    /// Resets the sentinel's failover and failure detection state for this primary. Its address,
+    /// settings, epochs, replicas and known sentinels are kept.
     fn reset_failover(&mut self, own: &LocalSentinel) {
         self.failover = Failover::default();
         self.agreed_down_ms = None;

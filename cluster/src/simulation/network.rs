@@ -10,7 +10,7 @@ use crate::message::{Body, Message};
 
 use super::{Event, Host, World};
 
-/// Identifies a connection. End 0 is the client and end 1 is the server.
+/// Identifies a simulated cluster bus connection. End 0 is the client and end 1 is the server.
 pub(super) type Wire = u64;
 
 const RETRY_MS: u64 = 100;
@@ -28,9 +28,10 @@ pub(super) struct Network {
     /// Whether nodes appear to each other as Redis nodes, and so use the Redis gossip and voting
     /// rules.
     pub(super) hides_family: bool,
-    /// When each host last voted for a replica of each shard.
+    /// When each simulated host last voted for a replica of each shard, by host and shard ID. Used
+    /// to imitate Redis, which votes for a shard only once in two node timeouts.
     voted_ms: BTreeMap<(Host, NodeId), u64>,
-    /// The total number of bytes sent.
+    /// The total number of bytes sent over the simulated cluster bus.
     pub(super) bytes: u64,
 }
 
@@ -39,7 +40,7 @@ struct End {
     host: Host,
     life: u32,
     link: Option<LinkId>,
-    /// When the last message sent to this end arrives.
+    /// When the last message sent to this end of a simulated connection arrives.
     last_ms: u64,
     /// Arriving messages wait until this time, behind those that a partition has delayed.
     held_until_ms: u64,
@@ -70,8 +71,9 @@ impl Network {
 }
 
 impl World {
-    /// Whether a Redis node would send this message. Redis nodes send no vote refusals, and vote
-    /// for a shard only once in two node timeouts.
+    /// Whether a Redis node in place of `host` would send this message from end `side` of `wire`.
+    /// Redis nodes send no vote refusals, and vote for a shard only once in two node timeouts.
+    /// Records the time of a vote that it allows.
     pub(super) fn is_sent_by_peers(
         &mut self,
         host: Host,

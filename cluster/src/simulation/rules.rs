@@ -24,20 +24,22 @@ pub(super) struct Rules {
     pub(super) elected: BTreeMap<u64, NodeId>,
     /// The epoch of each won election, with the slots that its winner took.
     won: Vec<(u64, SlotSet)>,
-    /// For each host, the config epoch that it knows for each node.
+    /// For each simulated host, the config epoch that it last knew for each node, to check that
+    /// these never decrease.
     config_epochs: BTreeMap<Host, BTreeMap<NodeId, u64>>,
     /// The hosts with a slot claim that a majority has not confirmed.
     unconfirmed: BTreeSet<Host>,
-    /// For each host, its view of the owner of each shard's first slot.
+    /// For each simulated host, the owner that it last saw for each shard's first slot, to check
+    /// that ownership moves only to higher epochs.
     owners: BTreeMap<Host, Vec<Option<Owner>>>,
 }
 
 /// A slot's owner, its config epoch, and whether it no longer claims the slot.
 type Owner = (NodeId, u64, bool);
 
-/// The number of consecutive slots that each shard starts with.
+/// The number of consecutive slots that each simulated shard starts with.
 pub(super) const GROUP_SLOTS: u16 = 4;
-/// The number of shards whose ownership is checked at each step.
+/// The number of shards whose slot ownership the simulation checks at each step.
 const GROUPS_MAX: u16 = 5;
 
 impl Rules {
@@ -49,7 +51,8 @@ impl Rules {
         self.epochs.insert(host, epoch);
     }
 
-    /// Forgets the host's history after a restart or CLUSTER RESET.
+    /// Forgets what the simulation's invariant checker has recorded about a host, after a restart
+    /// or CLUSTER RESET.
     pub(super) fn reset(&mut self, host: Host) {
         self.epochs.remove(&host);
         self.config_epochs.remove(&host);

@@ -16,11 +16,11 @@ pub(super) struct Arriving {
     pub(super) keys: Keys,
 }
 
-/// The data side's state for outgoing slot migrations.
+/// A simulated node's state for sending the keys of outgoing slot migrations.
 #[derive(Debug, Default)]
 pub(super) struct Giving {
     sent: BTreeSet<NodeId>,
-    /// The migration for which writes are paused.
+    /// The name of the slot migration for which the simulated node has paused writes, if any.
     held_for: Option<NodeId>,
 }
 
@@ -37,7 +37,8 @@ pub(super) struct Copy {
     life: u32,
     name: NodeId,
     slots: SlotSet,
-    /// The target host, or `None` if no host has the target's address.
+    /// The simulated host that receives a slot migration, or `None` if no host has the target's
+    /// address.
     target: Option<Host>,
     step: Step,
 }
@@ -50,7 +51,8 @@ enum Step {
 }
 
 impl World {
-    /// Carries out a machine action that affects keys.
+    /// Carries out a cluster state machine action that affects a simulated host's keys, such as
+    /// copying or dropping slots.
     pub(super) fn move_keys(&mut self, host: Host, action: Action) {
         let data = &mut self.hosts[host].data;
         match action {
@@ -80,8 +82,8 @@ impl World {
         }
     }
 
-    /// Applies the machine's current slot map to clients, and adopts the received keys of slots
-    /// that this node now owns.
+    /// Applies a simulated host's current slot ownership to its clients, and adopts the migrated
+    /// keys of slots that it now owns.
     pub(super) fn take_map(&mut self, host: Host) {
         let process = &mut self.hosts[host];
         let machine = process.machine.as_ref().expect("the machine is running");
@@ -234,8 +236,8 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     }
 }
 
-/// Only the source still has the keys, so the claim in the restarted target's nodes.conf must not
-/// take effect.
+/// A migration target that restarts right after claiming the slots gives them back. Only the source
+/// still has the keys, so the claim in the target's nodes.conf must not take effect.
 #[test]
 fn target_that_restarts_after_claiming_returns_the_slots() {
     let config = Config { node_timeout_ms: 1000, ..Config::default() };
@@ -279,8 +281,8 @@ fn claimed_unheard() -> World {
     world
 }
 
-/// Asserts that all nodes agree, that the slot's owner has its keys, and that each of the three
-/// primaries has a replica.
+/// Runs the simulation until all nodes agree. Asserts that each slot's owner has its keys, and that
+/// each of the three primaries has a replica.
 fn check_settled(mut world: World) {
     world.run_until("all agree", |world| world.disagreement().is_none());
     world.run_ms(3000);
@@ -294,8 +296,8 @@ fn check_settled(mut world: World) {
     );
 }
 
-/// Regression: the source keeps the keys despite a late claim from a dead target, whose successor
-/// does not know of the slot.
+/// Regression: a slot migration's target claims the slot and dies, and its successor does not know
+/// of the slot. When the claim arrives late, the source keeps the keys.
 #[test]
 fn late_claim_from_a_replaced_target_loses_no_keys() {
     let mut world = claimed_unheard();
@@ -311,7 +313,8 @@ fn late_claim_from_a_replaced_target_loses_no_keys() {
     check_settled(world);
 }
 
-/// Regression: the replaced target does not remain an unreplicated primary of the one migrated
+/// Regression: a slot migration's target that freezes right after claiming the slot, and is
+/// replaced meanwhile, becomes a replica. It does not remain an unreplicated primary of that one
 /// slot.
 #[test]
 fn target_replaced_while_frozen_becomes_a_replica() {
@@ -348,8 +351,8 @@ fn late_progress_report_does_not_revert_the_stage() {
     });
 }
 
-/// Regression: the two nodes do not wait for each other's claim, which would leave the slots
-/// unserved for a node timeout.
+/// Regression: two nodes that migrate slots to each other at the same time do not wait for each
+/// other's claim, which would leave the slots unserved for a node timeout.
 #[test]
 fn mutual_slot_grants_do_not_deadlock() {
     let config = Config { node_timeout_ms: 10_000, ..Config::default() };
@@ -381,8 +384,8 @@ fn mutual_slot_grants_do_not_deadlock() {
     assert!(crossed > 0);
 }
 
-/// Regression: a reset target does not keep writes paused for a confirmation from the cluster that
-/// it has left.
+/// Regression: after CLUSTER RESET, a slot migration's target drops its unconfirmed claim, instead
+/// of keeping writes paused for a confirmation from the cluster that it has left.
 #[test]
 fn reset_target_drops_its_unconfirmed_claim() {
     let config = Config { node_timeout_ms: 1000, ..Config::default() };

@@ -4,12 +4,12 @@ use super::layout::{ID_BYTES, IP_BYTES};
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 
-/// The reason why a field cannot be decoded.
+/// The reason why a field of a cluster bus message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldError {
-    /// The input has too few or too many bytes.
+    /// A cluster bus message has too few or too many bytes for its fields.
     Length,
-    /// A node ID is invalid.
+    /// A node ID in a cluster bus message is invalid.
     Name,
 }
 
@@ -96,7 +96,8 @@ impl Writer {
         self.zeroes(IP_BYTES - text.len());
     }
 
-    /// Pads with zeros until the length from offset `from` is a multiple of `alignment`.
+    /// Appends zeros until the number of bytes written since offset `from` is a multiple of
+    /// `alignment`.
     pub fn align(&mut self, from: usize, alignment: usize) {
         self.zeroes((self.0.len() - from).next_multiple_of(alignment) - (self.0.len() - from));
     }

@@ -21,7 +21,7 @@ const RANKS: usize = 8;
 /// A list of free blocks of one class, linked through their first words.
 #[derive(Clone, Copy)]
 pub(crate) struct FreeList {
-    /// The address of the first block, or 0.
+    /// The address of the free list's first block, or 0 if the list is empty.
     head: usize,
 }
 
@@ -46,7 +46,7 @@ impl FreeList {
     }
 }
 
-/// A pointer into a region; `None` for address 0.
+/// Converts the address of a heap block to a pointer. Returns `None` for address 0.
 #[inline]
 pub(crate) fn block_at(address: usize) -> Option<NonNull<u8>> {
     NonNull::new(ptr::with_exposed_provenance_mut(address))
@@ -57,9 +57,10 @@ pub(crate) fn block_at(address: usize) -> Option<NonNull<u8>> {
 struct Header {
     /// The head of the slab's [`FreeList`].
     free: AtomicUsize,
-    /// Blocks that are in use or in a worker's cache.
+    /// The number of this slab's blocks that are in use or in a worker's cache.
     used: AtomicU32,
-    /// Blocks that were ever handed out. The others are untouched, and in no list.
+    /// The number of this slab's blocks that were ever handed out. The others are untouched, and in
+    /// no free list.
     carved: AtomicU32,
 }
 
@@ -76,9 +77,10 @@ unsafe fn header(address: usize) -> &'static Header {
     unsafe { &*headers.add(address % REGION_BYTES / SLAB_BYTES) }
 }
 
-/// The slabs of one class.
+/// The allocator's slabs of one size class.
 struct Slabs {
-    /// The rank and address of each slab that has free blocks.
+    /// Each slab that has free blocks, as its rank (its share of free blocks, coarsely) and its
+    /// address, so the fullest come first.
     partial: BTreeSet<(usize, usize)>,
     free_blocks: usize,
 }
@@ -96,8 +98,9 @@ fn lock(class: Class) -> MutexGuard<'static, Slabs> {
 }
 
 impl Slabs {
-    /// Records that the number of used blocks of a slab changes. A slab is in the index while it
-    /// is neither empty nor full.
+    /// Sets the number of used blocks of the slab at address `slab`, which has `capacity` blocks,
+    /// and updates the index of slabs by fullness. A slab is in that index while it is neither
+    /// empty nor full.
     fn set_used(&mut self, slab: usize, header: &Header, used: usize, capacity: usize) {
         let rank =
             |used| (0 < used && used < capacity).then(|| (capacity - used) * RANKS / capacity);
@@ -186,8 +189,9 @@ pub(crate) fn unused_bytes() -> usize {
     Class::all().map(|class| lock(class).free_blocks * class.bytes()).sum()
 }
 
-/// Whether a block is in a slab with free blocks, other than the one that is being filled. Moving
-/// all such blocks once, in any order, leaves at most one partial slab per class.
+/// Whether defragmentation should move the block at `address`: its slab has free blocks and is not
+/// the one being filled, and its size class has at least a slab's worth of free blocks. Moving all
+/// such blocks once, in any order, leaves at most one partial slab per class.
 pub(crate) fn is_worth_moving(class: Class, address: usize) -> bool {
     assert!(crate::system::owns(address));
     // SAFETY: the assertion above checks that the address is in a region.

@@ -14,8 +14,8 @@ pub(super) struct Commands {
     /// Commands that are allowed only with a given first argument (`+select|0`): the command ID and
     /// that argument.
     first_arguments: Vec<(usize, Vec<u8>)>,
-    /// The applied rules in lower case, starting with `+@all` or `-@all`. Rules superseded by later
-    /// ones are dropped.
+    /// The ACL command rules applied so far, in lower case, starting with `+@all` or `-@all`. Rules
+    /// superseded by later ones are dropped.
     rules: Vec<Vec<u8>>,
 }
 
@@ -37,7 +37,7 @@ impl Commands {
         }
     }
 
-    /// Applies a lower-case rule that starts with `+` or `-`.
+    /// Applies a lower-case ACL command rule, which starts with `+` or `-`.
     pub fn apply(&mut self, rule: &[u8]) -> Result<(), RuleErrorKind> {
         let (allows, name) = (rule[0] == b'+', &rule[1..]);
         if let Some(category) = name.strip_prefix(b"@") {
@@ -61,7 +61,7 @@ impl Commands {
         &self.rules
     }
 
-    /// Whether the command is allowed with any arguments.
+    /// Whether the ACL rules allow the command regardless of its arguments.
     #[inline]
     pub fn has(&self, spec: &Spec) -> bool {
         self.allowed[spec.id()]
@@ -77,7 +77,8 @@ impl Commands {
             || self.first_arguments.iter().any(fits)
     }
 
-    /// Whether any allowed command could read `key`.
+    /// Whether these ACL command rules allow a command that could read `key`. Key patterns are not
+    /// checked: `key` matters only for rules that fix the first argument, such as `+get|key`.
     pub fn reads(&self, key: &[u8]) -> bool {
         let is_about_key = |(id, first): &(usize, Vec<u8>)| {
             ALL[*id].only_key().is_none() || first.eq_ignore_ascii_case(key)

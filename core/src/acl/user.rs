@@ -19,10 +19,11 @@ pub struct User {
     /// The `skip-sanitize-payload` flag, kept only in case Redis reads the ACL file. Ringfort
     /// always validates RESTORE payloads.
     skips_sanitizing: bool,
-    /// The selector defined by the rules outside parentheses.
+    /// The ACL user's root selector: the permissions defined by the rules outside parentheses.
     root: Selector,
     others: Vec<Selector>,
-    /// Cached: true unless some selector allows everything.
+    /// Whether this ACL user's commands need a permission check: true unless one of its selectors
+    /// allows everything. Cached.
     is_restricted: bool,
 }
 
@@ -138,7 +139,8 @@ impl User {
         })
     }
 
-    /// Whether the user may run a command that involves no key, channel or database.
+    /// Whether any of the user's selectors allows the command `spec`. Key, channel and database
+    /// permissions are not checked, so use it for commands that need none.
     pub fn may_run(&self, spec: &Spec) -> bool {
         self.selectors().any(|selector| selector.has(spec))
     }

@@ -15,7 +15,8 @@ pub const DEFAULT_NAME: &[u8] = b"default";
 pub struct Users(RedBlackTreeMapSync<Box<[u8]>, Arc<User>>);
 
 impl Users {
-    /// Creates a set with only the default user, which has all permissions.
+    /// Creates a set with only the default user, which has all permissions and requires `password`,
+    /// or has `nopass` for `None`.
     pub fn new(password: Option<&[u8]>) -> Users {
         let user = User::new(DEFAULT_NAME, DefaultChannels::All)
             .with([&b"on"[..], b"~*", b"+@all"], DefaultChannels::All);
@@ -66,7 +67,8 @@ impl Users {
         text: &[u8],
         channels: DefaultChannels,
     ) -> Result<Users, String> {
-        /// The most errors reported, because the file may not be an ACL file at all.
+        /// The most invalid lines reported when loading an ACL file, because it may not be an ACL
+        /// file at all.
         const FAULTS_MAX: usize = 20;
         let (mut names, mut faults) = (HashSet::new(), Vec::new());
         for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii)) {

@@ -17,7 +17,8 @@ use crate::store::number_set::NumberSet;
 
 #[derive(Debug)]
 pub struct KeyObservers {
-    /// The number of stripes that have watches or blocked clients.
+    /// The number of stripes (groups of hash slots) that have a key under WATCH or with a blocked
+    /// client.
     followed: AtomicUsize,
     stripes: Box<[Mutex<StripeObservers>]>,
 }
@@ -92,20 +93,22 @@ impl KeyObservers {
     // --- Watches
     // --------------------------------------------------------------------------------------------
 
-    /// Adds a watch on `key`. `expired` means that the key exists but has already expired.
+    /// Registers a client's WATCH of `key`. `expired` means that the key exists but has already
+    /// expired.
     pub fn watch(&self, watcher: Watcher, database: usize, key: &Key, expired: bool) {
         self.change(key.slot.stripe(), |it| {
             it.watches.watch(watcher, database, key.bytes, expired)
         });
     }
 
-    /// Removes all watches of `watcher` in the given stripes.
+    /// Removes all of a client's WATCH registrations in the given stripes.
     pub fn unwatch(&self, watcher: Watcher, stripes: &NumberSet) {
         stripes.iter().for_each(|stripe| self.change(stripe, |it| it.watches.unwatch(watcher)));
     }
 
-    /// Returns whether all keys that `watcher` watches in the given stripes are unchanged. See
-    /// [`Watches::is_clean`].
+    /// Returns whether all keys that `watcher` watches in the given stripes are unchanged.
+    /// `is_expired` tells whether a key, given with its database index, has expired but still
+    /// exists. See [`Watches::is_clean`].
     pub fn is_clean(
         &self,
         watcher: Watcher,
@@ -118,7 +121,7 @@ impl KeyObservers {
 
     // --- Blocked clients -------------------------------------------------------------------------
 
-    /// See [`Waiters::add`].
+    /// Appends a blocked client to the queue of clients waiting on `key`. See [`Waiters::add`].
     pub fn add_waiter(&self, database: usize, key: &[u8], waiter: Waiter) {
         self.change(slot_of(key).stripe(), |it| it.waiters.add(database, key, waiter));
     }

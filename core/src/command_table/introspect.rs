@@ -171,7 +171,8 @@ struct LegacyRange {
     first: i64,
     last: i64,
     step: i64,
-    /// Whether the command can have keys outside this range.
+    /// Whether the command can have keys outside the first-key, last-key and step range that
+    /// COMMAND INFO reports.
     incomplete: bool,
 }
 
@@ -342,7 +343,7 @@ fn write_arguments(reply: &mut Reply, arguments: &[Argument]) {
 }
 
 impl ArgumentKind {
-    /// Returns the type's name in COMMAND DOCS.
+    /// Returns the name of this argument type in COMMAND DOCS.
     fn word(self) -> &'static str {
         match self {
             ArgumentKind::String => "string",
@@ -397,7 +398,8 @@ mod tests {
     use crate::resp::Protocol;
     use crate::resp::args::OwnedArgs;
 
-    /// Runs `line` and returns the raw reply, with `|` in place of line breaks.
+    /// Runs `line`, a COMMAND call with arguments separated by spaces, and returns the raw RESP
+    /// reply with `|` in place of each CRLF.
     fn ask(protocol: Protocol, line: &str) -> String {
         let owned = OwnedArgs::new(line.split(' ').map(str::as_bytes));
         let args = owned.args();

@@ -8,17 +8,17 @@ use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::text::number::{integer, parse_integer};
 
-/// How to handle a value that does not fit in its field.
+/// The OVERFLOW policy of BITFIELD: how to handle a value that does not fit in its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Overflow {
     Wrap,
-    /// Clamp the value to the field's range.
+    /// BITFIELD's `OVERFLOW SAT`: clamp the value to the field's range.
     Saturate,
-    /// Write nothing and reply with null.
+    /// BITFIELD's `OVERFLOW FAIL`: on overflow, write nothing and reply with null.
     Fail,
 }
 
-/// A field's type: `i1` to `i64`, `u1` to `u63`.
+/// The integer type of a BITFIELD field: `i1` to `i64`, or `u1` to `u63`.
 #[derive(Clone, Copy, Debug)]
 struct Type {
     signed: bool,
@@ -80,20 +80,22 @@ enum Action {
 #[derive(Clone, Copy, Debug)]
 struct Operation {
     field: Type,
-    /// The field's offset in bits.
+    /// The offset of a BITFIELD field from the start of the string, in bits.
     offset: u64,
     action: Action,
     overflow: Overflow,
 }
 
 impl Operation {
-    /// Returns the offset one past the field's last byte.
+    /// Returns the byte offset one past the last byte of the field that a BITFIELD operation
+    /// accesses.
     fn end(&self) -> usize {
         ((self.offset + u64::from(self.field.bits) - 1) >> 3) as usize + 1
     }
 }
 
-/// Parses the operations that follow `BITFIELD key`.
+/// Parses the operations that follow `BITFIELD key`. Rejects an offset beyond `string_bytes_max`,
+/// the maximum length of a string.
 fn parse(args: &Args, string_bytes_max: usize) -> Result<Vec<Operation>, Error> {
     let mut operations = Vec::new();
     let mut overflow = Overflow::Wrap;
@@ -130,7 +132,8 @@ fn parse(args: &Args, string_bytes_max: usize) -> Result<Vec<Operation>, Error> 
     Ok(operations)
 }
 
-/// Parses a bit offset. `5` is bit 5, and `#5` is five times the field's width.
+/// Parses a BITFIELD offset and returns it in bits. `5` is bit 5, and `#5` is five times the
+/// field's width. Fails if it is negative or lies beyond a string of `string_bytes_max` bytes.
 fn parse_offset(text: &[u8], field: Type, string_bytes_max: usize) -> Result<u64, Error> {
     let offset = match text {
         [b'#', digits @ ..] => parse_integer(digits).and_then(|n| n.checked_mul(field.bits.into())),
@@ -228,8 +231,8 @@ fn settable(value: i64, field: Type, overflow: Overflow) -> i64 {
     if mistaken && overflow == Overflow::Saturate { field.max() } else { value }
 }
 
-/// Loads the up to nine bytes that a field spans as a big-endian integer. Also returns the right
-/// shift that moves the field to bit 0.
+/// Loads the up to nine bytes that a BITFIELD field at bit `offset` spans, into the high end of a
+/// big-endian integer. Also returns the right shift that moves the field to bit 0.
 fn window(bytes: &[u8], offset: u64, field: Type) -> (u128, u32) {
     let first = usize::try_from(offset >> 3).unwrap_or(usize::MAX);
     let mut around = [0; 16];
@@ -239,13 +242,15 @@ fn window(bytes: &[u8], offset: u64, field: Type) -> (u128, u32) {
     (u128::from_be_bytes(around), 128 - (offset & 7) as u32 - field.bits)
 }
 
-/// Reads a field. Bits past the end of `bytes` are zero.
+/// Reads the BITFIELD integer of type `field` that starts at bit `offset` of `bytes`. Bits past the
+/// end of `bytes` are zero.
 fn load(bytes: &[u8], offset: u64, field: Type) -> i64 {
     let (around, shift) = window(bytes, offset, field);
     field.wrap((around >> shift) as i128)
 }
 
-/// Writes a field, which must fit inside `bytes`.
+/// Writes `number` as a BITFIELD integer of type `field` at bit `offset` of `bytes`. The field must
+/// fit inside `bytes`.
 fn store(bytes: &mut [u8], offset: u64, field: Type, number: i64) {
     let (around, shift) = window(bytes, offset, field);
     let mask = (u128::from(u64::MAX) >> (64 - field.bits)) << shift;

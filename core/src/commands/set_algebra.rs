@@ -129,7 +129,9 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
     Ok(())
 }
 
-/// Replaces the value at `key` with `set`. If `set` is empty, only deletes the key.
+/// Stores the result of SINTERSTORE, SUNIONSTORE or SDIFFSTORE: replaces the value at `key` with
+/// `set` and emits `event`, or only deletes the key if `set` is empty. Propagates the command
+/// `args` if anything changed.
 fn put(keys: &mut Keys, key: &Key, set: Collection, args: &Args, event: &'static str) {
     let is_empty = SetView::of(set.get()).is_empty();
     let access = keys.access_of_replacement(key);
@@ -168,7 +170,8 @@ fn read_all<'k, 'n>(
     Ok(views.collect())
 }
 
-/// Adds the result of the operation to `found`. Error: the result exceeds the size limit of a set.
+/// Adds the union, intersection or difference of `sets` to `found`. Fails if the result exceeds the
+/// size limit of a set.
 fn collect(
     sets: &[Option<SetView>],
     operation: Operation,
@@ -233,8 +236,9 @@ fn each_in_difference<'a>(
     });
 }
 
-/// Like [`each_in_difference`], but with one lookup per member of each set. This is faster when
-/// there are many small sets.
+/// Calls `f` with each member of `first` that is in none of `others`. Unlike
+/// [`each_in_difference`], it needs one lookup per member of each set, which is faster when there
+/// are many small sets.
 fn each_not_in_any<'a>(
     first: SetView<'a>,
     others: &[SetView],

@@ -22,7 +22,8 @@ use sha1::{Digest as _, Sha1};
 /// A SHA-1 hash, or the XOR of several.
 pub type Digest = [u8; 20];
 
-/// The XOR of the digests of one worker's entries, for each non-empty database.
+/// One worker's part of DEBUG DIGEST: the XOR of the digests of its keys, for each non-empty
+/// database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartialDigest {
     databases: Vec<Option<Digest>>,
@@ -163,7 +164,8 @@ mod tests {
         hex(&of_value(keyspaces[key.slot.worker(keyspaces.len())].databases[0].get(&key)))
     }
 
-    /// The expected digests come from redis-server 7.0.15 with the same data.
+    /// DEBUG DIGEST and DEBUG DIGEST-VALUE of string keys, spread over one to four workers, equal
+    /// those of redis-server 7.0.15 with the same data.
     #[test]
     fn digests_match_redis_for_any_number_of_workers() {
         for count in 1..5 {

@@ -39,7 +39,7 @@ pub struct Caller {
     pub is_script: bool,
     /// The client is connected with TLS, so cluster redirections name TLS ports.
     pub is_tls: bool,
-    /// The client's tracker, if CLIENT TRACKING is on.
+    /// The client's ID in the client-side caching tables, or `None` if CLIENT TRACKING is off.
     pub tracker: Option<TrackerId>,
     /// Whether the keys that this command reads are added to the tracking table.
     pub caches: bool,
@@ -53,7 +53,8 @@ impl Caller {
     }
 }
 
-/// The outcome of [`Keys::edit`].
+/// The outcome of modifying a collection with [`Keys::edit`]: the callback's result, and whether
+/// the key was removed because the collection became empty.
 #[derive(Clone, Copy, Debug)]
 pub struct EditOutcome<R> {
     pub result: R,
@@ -92,7 +93,7 @@ impl<'a> Keys<'a> {
         self.keyspace.hasher.key(bytes)
     }
 
-    /// Returns the same access with another database selected.
+    /// Returns a handle for the same command's access to keys, with `database` selected instead.
     pub fn in_database(&mut self, database: usize) -> Keys<'_> {
         Keys { keyspace: self.keyspace, database, now: self.now, caller: self.caller, first: None }
     }
@@ -110,7 +111,8 @@ impl<'a> Keys<'a> {
         Some(self.use_entry(key, found))
     }
 
-    /// Returns the entry at `found` after updating its access clock.
+    /// Returns the key's entry at the location `found`, after updating its access clock (LRU time
+    /// or LFU counter).
     #[inline(always)]
     fn use_entry(&mut self, key: &Key, found: EntryLocation) -> EntryRef<'_> {
         let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.keyspace;
@@ -151,6 +153,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Looks up a key without counting a hit or miss or updating its access time (RANDOMKEY, SCAN).
+    /// An expired key is hidden, and on a primary also deleted.
     #[inline]
     pub fn peek(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find_to_read(key)?;
@@ -165,8 +168,8 @@ impl<'a> Keys<'a> {
         Some(self.use_entry(key, found))
     }
 
-    /// The access clock for a value that replaces whatever `key` holds: that of the present entry
-    /// after one more use, or that of a new key.
+    /// Returns the access clock (LRU time or LFU counter) for a value that overwrites `key`: that
+    /// of the existing entry after one more access, or that of a new key.
     pub fn access_of_replacement(&mut self, key: &Key) -> u32 {
         let first = eviction::first_access(&self.keyspace.settings, self.now);
         self.write(key).map_or(first, |entry| entry.access())
@@ -179,8 +182,8 @@ impl<'a> Keys<'a> {
         self.find(key, self.keyspace.settings.keeps_expired())
     }
 
-    /// Finds the entry of a key, if it is visible to the caller. An expired key is deleted unless
-    /// `keeps` is set.
+    /// Finds the entry of a key, if it is visible to the caller. An expired key is deleted, or only
+    /// hidden if `keeps` is set.
     #[inline]
     fn find(&mut self, key: &Key, keeps: bool) -> Option<EntryLocation> {
         let (found, entry) = self.keyspace.databases[self.database].find(key)?;
@@ -190,8 +193,10 @@ impl<'a> Keys<'a> {
         Some(found)
     }
 
-    /// Handles a lookup that found an expired key. Writes delete the key even on a writable
-    /// replica, so that a client's write does not inherit the old value or TTL.
+    /// Handles a lookup that found an expired key at `found`. Returns that location only to a
+    /// caller that sees expired keys, such as the primary's link. For other callers, deletes the
+    /// key unless `keeps` is set. Writes delete it even on a writable replica, so that a client's
+    /// write does not inherit the old value or TTL.
     #[cold]
     fn find_expired(
         &mut self,
@@ -206,19 +211,22 @@ impl<'a> Keys<'a> {
         None
     }
 
-    /// [`Keys::read`] for a string. Fails with WRONGTYPE if the key holds another type.
+    /// Looks up a string for reading, like [`Keys::read`]. Fails with WRONGTYPE if the key holds
+    /// another type.
     #[inline]
     pub fn read_string(&mut self, key: &Key) -> Result<Option<StringValue<'_>>, Error> {
         string_of(self.read(key))
     }
 
-    /// [`Keys::write`] for a string. Fails with WRONGTYPE if the key holds another type.
+    /// Looks up a string that is about to be modified, like [`Keys::write`]. Fails with WRONGTYPE
+    /// if the key holds another type.
     #[inline]
     pub fn write_string(&mut self, key: &Key) -> Result<Option<StringValue<'_>>, Error> {
         string_of(self.write(key))
     }
 
-    /// [`Keys::read`] for a collection. Fails with WRONGTYPE if the key holds another type.
+    /// Looks up a collection for reading, like [`Keys::read`]. Fails with WRONGTYPE if the key
+    /// holds another type.
     #[inline]
     pub fn read_collection(
         &mut self,
@@ -360,7 +368,9 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The write of [`Keys::set`] when the new access clock depends on the old one.
+    /// Stores a string for [`Keys::set`], deriving the new access clock (LRU time or LFU counter)
+    /// from the old entry's. Returns the state in which it found the key. Writes nothing if the key
+    /// had expired.
     #[inline(never)]
     fn set_keeping_history(&mut self, key: &Key, value: &[u8], expiry: Expiry) -> PreviousKeyState {
         let (now, caller) = (self.now, self.caller);
@@ -422,7 +432,8 @@ impl<'a> Keys<'a> {
         if self.caller.is_primary { usize::MAX } else { self.keyspace.settings.string_bytes_max }
     }
 
-    /// Sets or clears the key's expiry time. Returns `false` if the key does not exist.
+    /// Sets the key's expiry time, in Unix milliseconds, or clears it for `None`. Returns `false`
+    /// if the key does not exist.
     pub fn set_expiry(&mut self, key: &Key, expire_at: Option<i64>) -> bool {
         self.keyspace.databases[self.database].set_expiry(key, expire_at)
     }
@@ -451,7 +462,8 @@ impl<'a> Keys<'a> {
         self.changed_many(key, class, event, 1);
     }
 
-    /// Like [`Keys::changed`], but adds `changes` to the count of changes.
+    /// Records that `key` was modified, like [`Keys::changed`]: invalidates any WATCH and client
+    /// caches, and emits the keyspace event once. Adds `changes` instead of 1 to the dirty counter.
     #[inline]
     pub fn changed_many(
         &mut self,
@@ -485,8 +497,9 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// [`Keys::touch`] for an expired key or field. The caller did not cause the change, so it gets
-    /// an invalidation even with NOLOOP.
+    /// Invalidates client caches and any WATCH of a key that expired or lost an expired field, like
+    /// [`Keys::touch`]. The calling client did not cause the change, so it gets an invalidation
+    /// even with NOLOOP.
     pub fn touch_expired(&mut self, key: &Key) {
         Keys { caller: Caller::default(), ..self.in_database(self.database) }.touch(key);
     }

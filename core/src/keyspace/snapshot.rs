@@ -16,14 +16,16 @@ use crate::store::{DetachedTables, SnapshotPart};
 
 pub use crate::store::CaptureOptions as Options;
 
-/// The size of one worker's part of a database at the snapshot point.
+/// The number of keys, and of keys with a TTL, in one worker's part of a database when a snapshot
+/// starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseSize {
     pub keys: u64,
     pub expiring: u64,
 }
 
-/// Starts a snapshot of the current state. Returns the sizes of all databases.
+/// Starts this worker's part of a point-in-time snapshot. Returns, for each database, its numbers
+/// of keys and of keys with a TTL.
 ///
 /// # Panics
 /// If the previous snapshot is still in progress ([`is_under_way`]).
@@ -43,14 +45,15 @@ pub fn is_under_way(keyspace: &Keyspace) -> bool {
     keyspace.databases.iter().any(|database| database.is_captured())
 }
 
-/// Returns the bytes of old entry versions that writes have buffered and [`step`] has not returned
-/// yet.
+/// Returns the bytes of old entry versions that writes have buffered for the running snapshot, and
+/// that [`step`] has not returned yet.
 pub fn handed_over_bytes(keyspace: &Keyspace) -> usize {
     keyspace.databases.iter().map(|database| database.handed_over_bytes()).sum()
 }
 
 /// Returns the next part of the snapshot, from one database, after examining at most about
 /// `entries_max` entries. A part may be empty. Returns `None` when the snapshot is complete.
+/// Flushed tables that the snapshot no longer needs are added to `freed`, for the caller to free.
 pub fn step(
     keyspace: &mut Keyspace,
     entries_max: usize,
@@ -65,9 +68,9 @@ pub fn step(
     None
 }
 
-/// Picks the database for the next step: the one whose last part ended in the middle of an entry,
-/// otherwise the one with the most buffered bytes. Buffered entries cost extra memory; entries that
-/// are not swept yet do not.
+/// Picks the database for the next step of a snapshot: the one whose last output part ended in the
+/// middle of an entry, otherwise the one with the most buffered bytes. Buffered entries cost extra
+/// memory; entries that are not serialized yet do not.
 fn next_database(keyspace: &Keyspace) -> Option<usize> {
     let databases = keyspace.databases.iter().enumerate().filter(|(_, each)| each.is_captured());
     let next = databases.max_by_key(|(_, each)| (each.is_capture_open(), each.handed_over_bytes()));
@@ -112,8 +115,8 @@ mod tests {
         assert_eq!(bytes[..2], [opcode::FREQUENCY, 2], "{bytes:?}");
     }
 
-    /// Regression: entries overwritten between two steps are split into parts of the requested
-    /// size.
+    /// Regression: if all keys are overwritten during a snapshot, their buffered old versions are
+    /// returned in parts of about the requested size, not in one large part.
     #[test]
     fn overwritten_entries_are_split_into_bounded_parts() {
         let mut test = TestKeyspace::default();

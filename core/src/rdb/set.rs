@@ -44,7 +44,7 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
 pub struct SetSlices {
     members: RecordsSnapshot<Member>,
     format: Format,
-    /// The next member to write, or `None` before the first slice.
+    /// The next set member to serialize to the RDB, or `None` before the first incremental step.
     next: Option<RecordId>,
 }
 
@@ -72,10 +72,10 @@ impl Slices for SetSlices {
     }
 }
 
-/// A resumable decoder for a set.
+/// A decoder for a set in an RDB that can resume when more input arrives.
 #[derive(Default)]
 pub(super) struct SetDecoder {
-    /// The members that earlier calls have read.
+    /// The partly decoded set: the members that earlier calls read before the RDB input ran out.
     set: Option<Collection>,
     members: Repeat,
 }
@@ -154,8 +154,8 @@ fn parse_listpack(input: &mut Input, builder: &DecodeContext) -> Result<Collecti
     }
 }
 
-/// Rebuilds a packed set that exceeds the configured limits in a suitable encoding. Fails on
-/// duplicate members.
+/// Rebuilds a loaded packed set that exceeds the configured limits in a suitable encoding. Fails on
+/// duplicate members; `at` is the set's position in the RDB input, for that error.
 fn unpacked(view: SetView, builder: &DecodeContext, at: usize) -> Result<Collection, DecodeError> {
     let mut set = SetBuilder::new(&builder.hasher, builder.limits);
     let mut different = true;

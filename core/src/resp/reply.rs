@@ -18,10 +18,12 @@ pub enum Protocol {
 pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     protocol: Protocol,
-    /// The length of `out` beyond which bulk strings are dropped.
+    /// The reply's size limit, as the length of the output buffer `out` beyond which bulk strings
+    /// are dropped.
     end_max: usize,
     is_cut: bool,
-    /// The offset of the last error's text (after its `-`), for the error statistics.
+    /// The offset in the reply buffer of the last error's text (after its `-`), for the error
+    /// statistics. `None` if no error was written.
     error_at: Option<usize>,
 }
 
@@ -70,8 +72,8 @@ impl<'a> Reply<'a> {
         self.raw(b"+OK\r\n");
     }
 
-    /// Whether the reply is still within its limit. Call it when the client controls the number of
-    /// elements and they may not be bulk strings.
+    /// Whether the reply is still within its size limit. If not, marks it as truncated. Call it
+    /// when the client controls the number of elements and they may not be bulk strings.
     pub fn has_room(&mut self) -> bool {
         self.is_cut |= self.out.len() > self.end_max;
         !self.is_cut

@@ -20,7 +20,7 @@ pub struct FieldValue<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct HashView<'a> {
     form: Form<'a>,
-    /// Fields that expire before this time are hidden.
+    /// This view of a hash hides the fields that expire before this time.
     seen_from: i64,
 }
 
@@ -53,13 +53,14 @@ impl<'a> HashView<'a> {
         expire_at.is_none_or(|at| at >= self.seen_from)
     }
 
-    /// Whether any field is hidden as expired.
+    /// Whether `hash` has any field that this view hides because it has expired.
     #[inline]
     fn hides(&self, hash: &Hash) -> bool {
         hash.next_expiry().is_some_and(|at| at < self.seen_from)
     }
 
-    /// The number of visible fields. Costs one step per hidden field.
+    /// The number of the hash's fields, excluding those that this view hides as expired. Costs one
+    /// step per hidden field.
     #[inline]
     pub fn len(&self) -> usize {
         match self.form {
@@ -94,7 +95,8 @@ impl<'a> HashView<'a> {
         }
     }
 
-    /// Calls `f` with each visible field's name, value and expiry time.
+    /// Calls `f` with the name, value and expiry time of each hash field that is not hidden as
+    /// expired.
     #[inline]
     pub fn for_each(&self, mut f: impl FnMut(Element<'a>, FieldValue<'a>)) {
         match self.form {
@@ -113,15 +115,16 @@ impl<'a> HashView<'a> {
         }
     }
 
-    /// Returns all visible field-value pairs.
+    /// Returns the hash's field-value pairs, except those hidden as expired.
     pub fn pairs(&self) -> Vec<(Element<'a>, Element<'a>)> {
         let mut pairs = Vec::with_capacity(self.len());
         self.for_each(|name, found| pairs.push((name, found.value)));
         pairs
     }
 
-    /// Returns a sampler that picks a uniformly random field and its value on each call. It yields
-    /// `None` only if no field is visible.
+    /// Returns a sampler that picks a uniformly random hash field and its value on each call,
+    /// skipping expired fields. `random` supplies random bits. The sampler yields `None` only if no
+    /// field is visible.
     pub fn draws(
         self,
         mut random: impl FnMut() -> u64 + 'a,
@@ -154,8 +157,9 @@ impl<'a> HashView<'a> {
         }
     }
 
-    /// Visits a packed hash completely, or a large one from `cursor` as [`Hash::scan`] does.
-    /// Returns the next cursor, or 0 at the end.
+    /// Runs one HSCAN step, calling `f` with each unexpired field and its value. A packed hash is
+    /// visited completely, and a large one for about `limit` fields from `cursor`, as in
+    /// [`Hash::scan`]. Returns the next cursor, or 0 at the end.
     pub fn scan(
         &self,
         cursor: u64,

@@ -33,9 +33,9 @@ pub struct ScoreRange {
 /// One bound of a lexicographic range of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberBound<'a> {
-    /// `-`: before all members.
+    /// The lexicographic range bound `-`: before all members of a sorted set.
     First,
-    /// `+`: after all members.
+    /// The lexicographic range bound `+`: after all members of a sorted set.
     Last,
     Included(&'a [u8]),
     Excluded(&'a [u8]),
@@ -247,8 +247,8 @@ impl<'a> SortedSetView<'a> {
     }
 }
 
-/// Whether `member` can be added to a packed sorted set that has `len` members and a size of
-/// `bytes`.
+/// Whether a packed sorted set of `len` members and `bytes` bytes stays within the listpack limits
+/// when `member` is added.
 fn fits(limits: &Limits, len: usize, bytes: usize, member: &[u8]) -> bool {
     len < limits.zset_max_listpack_entries
         && member.len() <= limits.zset_max_listpack_value

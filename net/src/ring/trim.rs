@@ -35,7 +35,8 @@ impl Ring {
         self.buffers().set_limit(bytes);
     }
 
-    /// Makes the next [`Ring::trim_receive_buffers`] ignore the load before this call.
+    /// Resets the recorded peak demand for receive buffers, so that the next
+    /// [`Ring::trim_receive_buffers`] ignores the load before this call.
     pub fn forget_receive_demand(&mut self) {
         self.buffers().take_surplus();
     }
@@ -59,8 +60,9 @@ impl Ring {
         }
     }
 
-    /// Frees the buffer that a trimming read was given. If the read found none, all buffers are in
-    /// use and nothing is freed.
+    /// Handles the completion of a dummy read that was submitted to shrink the receive buffer pool:
+    /// frees the buffer that the kernel picked. If it found none, all buffers are in use and
+    /// nothing is freed.
     pub(super) fn complete_trim(&mut self, completion: &cqueue::Entry) {
         self.in_flight -= 1;
         if let Some(id) = cqueue::buffer_select(completion.flags()) {

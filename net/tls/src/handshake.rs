@@ -28,7 +28,8 @@ const RECEIVED_BYTES_MAX: usize = 64 << 10;
 pub struct Handshake {
     side: Side,
     input: Vec<u8>,
-    /// The length of the prefix of `input` that rustls has been given and still needs.
+    /// The length of the prefix of the buffered TLS handshake `input` that rustls has been given
+    /// and still needs.
     shown_bytes: usize,
     received_bytes: usize,
     output: Vec<u8>,
@@ -141,7 +142,7 @@ impl Handshake {
         more
     }
 
-    /// Writes all pending output. Returns `false` if `wire` would block.
+    /// Writes all pending TLS handshake output. Returns `false` if `wire` would block.
     fn send(&mut self, wire: &mut impl Write) -> Result<bool, TlsError> {
         while !self.output.is_empty() {
             let Some(bytes) = self.moved(|| wire.write(&self.output))? else { return Ok(false) };
@@ -150,7 +151,7 @@ impl Handshake {
         Ok(true)
     }
 
-    /// Reads more input. Returns `false` if `wire` would block.
+    /// Reads more TLS handshake input. Returns `false` if `wire` would block.
     fn receive(&mut self, wire: &mut impl Read) -> Result<bool, TlsError> {
         if self.received_bytes >= RECEIVED_BYTES_MAX {
             return Err(TlsError::TooLong);

@@ -31,8 +31,9 @@ use manifest::AofFiles;
 use rdb::Rdb;
 use report::{Report, complain, print, say};
 
-/// Runs a check and returns its exit code. `args` includes the program name. Returns `None` if the
-/// command line does not ask for a check.
+/// Runs the file checker (`ringfort check`, `redis-check-rdb` or `redis-check-aof`) and returns its
+/// exit code. `args` includes the program name. Returns `None` if the command line does not ask for
+/// a check.
 pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let (tool, request) = arguments::read(args)?;
     // Disable logging, because a function library may write to the log while it is loaded.
@@ -68,7 +69,8 @@ pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     Some(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Checks a file and prints the report. Returns whether the file is valid or was repaired.
+/// Checks a file, prints the report, and truncates an AOF if `action` asks for it. Returns whether
+/// the file is valid or was repaired.
 fn check(path: &Path, action: CheckAction) -> io::Result<bool> {
     let path = &manifest::resolve_manifest(path)?;
     let input = CheckedFile::open(path)?;

@@ -41,7 +41,8 @@ pub struct Rdb {
     pub expired: u64,
     version: Option<(RdbFlavor, u16)>,
     writer: Option<String>,
-    /// Key counts by database and type.
+    /// The RDB's key counts by database number and type name, for as many databases as the report
+    /// shows.
     databases: BTreeMap<u32, BTreeMap<&'static str, u64>>,
     highest_database: u32,
     empty_keys: u64,
@@ -54,13 +55,15 @@ pub struct Rdb {
 
 #[derive(Clone, Default)]
 struct Key {
-    /// The key, truncated to the displayed length plus one byte that signals truncation.
+    /// A key name for the RDB report, truncated to the displayed length plus one byte that signals
+    /// truncation.
     name: Vec<u8>,
     database: u32,
     type_name: &'static str,
 }
 
-/// State that is needed only while the file is read.
+/// The RDB checker's state while it reads a file: the key hashes seen, the current database and the
+/// time.
 struct Reading {
     hasher: Hasher,
     seen: HashSet<u64>,

@@ -41,15 +41,16 @@ impl Report {
         self.facts.push((label.to_owned(), text.to_string()));
     }
 
-    /// Adds one line per text, with the label on the first line only.
+    /// Adds one line per text to a file check's report, with the label on the first line only.
     pub fn add_all(&mut self, label: &str, texts: impl IntoIterator<Item = String>) {
         for (at, text) in texts.into_iter().enumerate() {
             self.add(if at == 0 { label } else { "" }, text);
         }
     }
 
-    /// Warns if the file uses a database beyond the default `databases`. That is not damage,
-    /// because the number of databases is a setting.
+    /// Adds a warning to the report if `highest`, the highest database number in the checked file,
+    /// is beyond the default `databases`. That is not damage, because the number of databases is a
+    /// setting.
     pub fn warn_of_database(&mut self, highest: u32) {
         if highest as usize >= Config::default().databases() {
             let needed = u64::from(highest) + 1;

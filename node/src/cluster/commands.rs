@@ -15,7 +15,7 @@ use super::{Control, Data};
 #[derive(Clone, Copy, Debug)]
 pub struct KeyCounts {
     pub in_all: usize,
-    /// The number of keys in the slot that the command names.
+    /// The number of keys in the slot that a CLUSTER subcommand names.
     pub in_slot: usize,
 }
 
@@ -115,7 +115,7 @@ impl<D: Data> Control<D> {
         view::info(self.machine.state(), &self.traffic)
     }
 
-    /// Returns the text of CLUSTER NODES.
+    /// Returns the text of CLUSTER NODES, with the nodes' TLS ports if `is_tls` is set.
     pub fn nodes(&self, is_tls: bool) -> String {
         View { client: Client { is_tls, ..Client::default() }, ..self.view() }.nodes()
     }
@@ -161,7 +161,8 @@ impl<D: Data> Control<D> {
         self.machine.state().myself().may_vote()
     }
 
-    /// Reports that the data side has carried out an order to follow a primary.
+    /// Tells the cluster control worker that the data workers have carried out its request to
+    /// replicate from a new primary.
     pub fn follows(&mut self) {
         self.follows_ordered -= 1;
     }

@@ -41,16 +41,17 @@ pub fn validate_ports(config: &Config, workers: usize) -> Result<u16, String> {
     }
 }
 
-/// Returns the per-worker client ports for `workers` workers, which directly follow the port
-/// `node`. Returns `None` if they are not enabled or are out of range.
+/// Returns the per-worker client ports (`cluster-shard-ports`) for `workers` workers. They directly
+/// follow `node`, the node's main client port. Returns `None` if they are not enabled or are out of
+/// range.
 pub fn shard_ports(config: &Config, node: u16, workers: usize) -> Option<ShardPorts> {
     let are_wanted = config.cluster.cluster_shard_ports && config.network.port > 0;
     let first = node.checked_add(1).filter(|_| are_wanted)?;
     ShardPorts::new(first, u16::try_from(workers).ok()?)
 }
 
-/// Builds the state machine's settings. `workers` is the number of data workers, and `bus_port` is
-/// the bus port bound at startup.
+/// Builds the cluster state machine's settings. `workers` is the number of data workers, and
+/// `bus_port` is the bus port bound at startup.
 pub fn machine_config(config: &Config, workers: usize, bus_port: u16) -> machine::Config {
     let (cluster, valkey) = (&config.cluster, &config.valkey);
     let announced = |port: u16, own: u16| if port == 0 { own } else { port };

@@ -42,7 +42,8 @@ pub struct LoadedConfig {
     pub unused: Vec<&'static str>,
     /// Whether the command line had neither a file nor an option.
     pub all_defaults: bool,
-    /// The role-specific lines (`sentinel …` or `backend …`), without their first word.
+    /// The configuration lines specific to a sentinel (`sentinel …`) or a proxy (`backend …`),
+    /// without their first word.
     pub own_lines: Vec<OwnLine>,
 }
 
@@ -95,9 +96,9 @@ impl fmt::Display for ConfigSource {
 /// tools match on.
 #[derive(Debug)]
 pub enum ConfigError {
-    /// A line is invalid or requests an unsupported feature.
+    /// A configuration line is invalid or requests an unsupported feature.
     Line { place: ConfigLine, reason: Cow<'static, str> },
-    /// A file cannot be read; `place` is the `include` that named it.
+    /// A configuration file cannot be read; `place` is the `include` line that named it, if any.
     Unreadable { path: PathBuf, error: io::Error, place: Option<ConfigLine> },
     /// The `aclfile` is invalid; the string describes the errors.
     AclFile(String),
@@ -147,7 +148,8 @@ pub struct Loader {
     config: Config,
     /// Every directive set so far, with the line that set it last.
     given: Vec<(&'static Directive, ConfigLine)>,
-    /// The keyword of role-specific lines (`sentinel` or `backend`), and the lines read so far.
+    /// The keyword that starts a sentinel's or proxy's own configuration lines (`sentinel` or
+    /// `backend`), and those lines read so far. `None` for a data node.
     own: Option<(&'static str, Vec<OwnLine>)>,
     user_lines: Vec<UserLine>,
 }
@@ -408,7 +410,8 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Checks that the log file is writable while errors can still be reported on standard error.
+/// Checks with `try_log` that the configured log file, if any, is writable, while errors can still
+/// be reported on standard error.
 fn check_log_file(
     config: &Config,
     try_log: fn(&Path) -> io::Result<()>,
@@ -444,7 +447,8 @@ mod tests {
         loader.finish()
     }
 
-    /// Asserts that loading `text` fails with the message `expected`, after the heading.
+    /// Asserts that loading the configuration `text` fails with a message that is the FATAL CONFIG
+    /// FILE ERROR heading followed by `expected`.
     #[track_caller]
     fn check_error(text: &str, expected: &str) {
         let error = load(text).expect_err("loading must fail").to_string();
@@ -510,7 +514,8 @@ mod tests {
         }
     }
 
-    /// Redis adds a `user default` line to every file it rewrites. `HASH` is the SHA-256 of "foo".
+    /// A `user default` line, which Redis adds to every file it rewrites, is accepted with or
+    /// without `requirepass`, and its password wins. `HASH` is the SHA-256 of "foo".
     #[test]
     fn default_user_line_may_repeat_requirepass() {
         const HASH: &str = "#2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae";
@@ -673,7 +678,8 @@ mod tests {
         assert_eq!(config.threading.workers, 2);
     }
 
-    /// Requires Debian's redis-server package, which `make test` installs.
+    /// Debian's stock `/etc/redis/redis.conf` loads, unless this user may not read it. Requires the
+    /// redis-server package, which `make test` installs.
     #[test]
     fn the_stock_file_of_debian_is_accepted() {
         let path = Path::new("/etc/redis/redis.conf");

@@ -43,13 +43,15 @@ pub type Control = cluster::Control<NodeData>;
 pub struct WorkerCluster {
     pub control: WorkerId<Control>,
     pub map: Arc<SlotMap>,
-    /// Worker 0 only: the pending orders. `is_executing_orders` is set while one is being executed.
+    /// Worker 0 only: pending instructions from the cluster's control thread, such as to install a
+    /// slot map. `is_executing_orders` is set while one is being executed.
     orders: VecDeque<Order>,
     is_executing_orders: bool,
-    /// Worker 0 only: the slots whose keys are being deleted, one set per task. A map that assigns
-    /// such a slot to this node must wait.
+    /// Worker 0 only: the slots whose keys are being deleted, one set per task. A new slot map that
+    /// assigns such a slot to this node is not applied until then.
     removals: Vec<Rc<SlotSet>>,
-    /// Writes are paused until the next slot map arrives.
+    /// This node may have been replaced as primary, so writes are paused until the next slot map
+    /// arrives.
     is_in_doubt: bool,
     pub moves: SlotMoves,
     /// Slots of other nodes that have keys here, either because the keys are being deleted or
@@ -58,7 +60,7 @@ pub struct WorkerCluster {
     gone: SlotSet,
 }
 
-/// The control thread's view of the data role.
+/// The interface through which the cluster's control thread accesses the state of the data workers.
 pub struct NodeData(pub Arc<Shared>);
 
 impl Data for NodeData {
@@ -103,7 +105,8 @@ impl WorkerCluster {
 }
 
 impl Worker {
-    /// See [`SlotMap::feeds_replicas`].
+    /// Returns whether replicas may sync from this node. Always true outside cluster mode; see
+    /// [`SlotMap::feeds_replicas`].
     pub fn feeds_replicas(&self) -> bool {
         self.cluster.as_ref().is_none_or(|cluster| cluster.map.feeds_replicas)
     }
@@ -145,7 +148,8 @@ impl Worker {
         gone.is_some_and(|gone| !gone.is_empty() && gone.contains(slot_of(key)))
     }
 
-    /// Counts the keys of a database in this worker's stripes, excluding hidden slots.
+    /// Counts the keys of a database in this worker's stripes, excluding those in slots that belong
+    /// to other nodes.
     pub fn count_keys(&self, database: usize) -> usize {
         let keys = &self.keyspace.databases[database];
         let gone = self.cluster.iter().flat_map(|cluster| cluster.gone.iter());
@@ -213,8 +217,8 @@ impl Worker {
         next
     }
 
-    /// Starts a background task that deletes the keys of `slots`, so that later orders need not
-    /// wait for it.
+    /// Starts `remove`, which deletes the keys of `slots`, as a background task, so that later
+    /// instructions from the cluster's control thread need not wait for it.
     fn start_removal<F>(&mut self, slots: &SlotSet, remove: impl FnOnce(WorkerHandle) -> F)
     where
         F: Future<Output = ()> + 'static,
@@ -289,7 +293,8 @@ impl Worker {
     }
 }
 
-/// Executes the control thread's pending orders in sequence. Runs on worker 0.
+/// Executes the pending instructions from the cluster's control thread in sequence, such as
+/// installing a new slot map. Runs on worker 0.
 async fn execute_orders(worker: WorkerHandle) {
     loop {
         let next = worker.borrow_mut().next_order();
@@ -388,8 +393,8 @@ pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
     slot.ok_or(Error::new("ERR Invalid or out of range slot"))
 }
 
-/// Deletes the keys of slots that another node owns. Stops if this node becomes a replica, because
-/// its primary then decides what is deleted.
+/// Starts deleting, in the background, this node's keys in `slots`, which another node now owns.
+/// Stops if this node becomes a replica, because its primary then decides what is deleted.
 fn remove_lost(worker: &WorkerHandle, slots: SlotSet) {
     let removed = slots.clone();
     worker.borrow_mut().start_removal(&removed, |worker| async move {
@@ -413,9 +418,9 @@ pub async fn drop_keys(worker: &WorkerHandle, slots: &SlotSet) {
     drop_keys_while(worker, slots, |_| true).await;
 }
 
-/// Returns whether a pause stops the deletion of other nodes' keys. Only a failover pause does,
-/// because the DELs would go past the offset promised to the replica. Some other pauses end only
-/// with a map that itself waits for the deletion.
+/// Returns whether `pause` stops the deletion of this node's leftover keys in slots that other
+/// nodes own. Only a failover pause does, because the DELs would go past the offset promised to the
+/// replica. Some other pauses end only with a map that itself waits for the deletion.
 pub fn stops_key_removal(pause: &Pause) -> bool {
     pause.is_by(PauseBy::Failover)
 }

@@ -116,7 +116,9 @@ fn watched_stripes(connection: &Connection) -> NumberSet {
     connection.session.watched.keys().map(|key| slot_of(key).stripe()).collect()
 }
 
-/// Runs a transaction synchronously. Its stripes must be locked.
+/// Runs the commands of a transaction synchronously, or replies with null if a watched key has
+/// changed. `watched` holds the stripes of the watched keys. They and the commands' stripes must be
+/// locked.
 fn run(
     worker: &mut Worker,
     index: u32,
@@ -163,7 +165,7 @@ fn run(
 /// Applies the output limit to the reply of EXEC as a whole. When the reply exceeds it, the
 /// transaction still runs to its end, but the reply is discarded and the client is disconnected.
 struct ReplyLimit {
-    /// The offset of the reply in its buffer.
+    /// The offset at which the reply to EXEC starts in the output buffer.
     start: usize,
     bytes_max: usize,
     is_exceeded: bool,
@@ -174,8 +176,8 @@ impl ReplyLimit {
         ReplyLimit { start: buffer.len(), bytes_max, is_exceeded: false }
     }
 
-    /// Discards the reply and disconnects the client once the limit is exceeded. Call this after
-    /// each command's reply.
+    /// Discards the reply to EXEC and disconnects the client once the reply exceeds the output
+    /// buffer limit. Call this after each command's reply.
     fn enforce(&mut self, worker: &mut Worker, context: execute::Context, buffer: &mut Vec<u8>) {
         if !self.is_exceeded && buffer.len().saturating_sub(self.start) > self.bytes_max {
             self.is_exceeded = true;
@@ -188,6 +190,7 @@ impl ReplyLimit {
 }
 
 /// Starts a task for a transaction whose commands may take long or involve other workers.
+/// `out_of_memory` tells its scripts that the node is over `maxmemory`.
 fn start(
     worker: &mut Worker,
     index: u32,
@@ -360,8 +363,8 @@ fn enforce_permissions(client: &Client, command: &Command) -> Result<(), Error> 
     server.enforce(Sender::Client(client.id), user, command, client.database, Context::Exec)
 }
 
-/// Applies the session's current tracking state to the rest of the transaction. CLIENT CACHING
-/// expires with the transaction.
+/// Copies the connection's current CLIENT TRACKING and CLIENT CACHING state to `client`, for the
+/// rest of its transaction. CLIENT CACHING expires with the transaction.
 fn renew_tracking(client: &mut Client) {
     let of_session = client.with_connection(|_, connection| {
         let caller = connection.session.caller;
@@ -379,7 +382,8 @@ fn may_change_permissions(spec: &Spec) -> bool {
     }
 }
 
-/// Runs a node command inside a transaction or script and returns its encoded reply.
+/// Runs a node-wide command, such as INFO or FLUSHALL, inside a transaction or script and returns
+/// its encoded reply.
 pub async fn run_for_node(client: &Client, which: NodeCommand, command: OwnedCommand) -> Vec<u8> {
     commands::run(client.clone(), which, command).await
 }
@@ -437,8 +441,8 @@ pub fn run_session_command(client: &Client, which: SessionCommand, command: &Com
 }
 
 impl Worker {
-    /// Runs a transaction whose stripes are locked. Its writes are logged atomically, and its
-    /// keyspace events are published afterwards.
+    /// Calls `run`, which executes a transaction whose stripes are locked. Its writes are logged
+    /// atomically, and its keyspace events are published afterwards.
     fn run_whole(&mut self, run: impl FnOnce(&mut Worker)) {
         self.publish_propagated();
         // Otherwise a message to another worker would log the first half of the transaction.

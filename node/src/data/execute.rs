@@ -25,13 +25,15 @@ pub struct Context {
 }
 
 impl Context {
-    /// See [`Caller::is_script`].
+    /// Marks the context as that of a command whose reply goes to a script; see
+    /// [`Caller::is_script`].
     pub fn for_script(mut self) -> Self {
         self.caller.is_script = true;
         self
     }
 
-    /// Returns the keys of `keyspace` as seen by a command in this context.
+    /// Returns a view of `keyspace` for a command with this context's database, time and client.
+    /// `first` is the command's first key, if already hashed.
     #[inline]
     pub fn keys<'a>(&self, keyspace: &'a mut Keyspace, first: Option<Key<'a>>) -> Keys<'a> {
         Keys { keyspace, database: self.database, now: self.now, caller: self.caller, first }

@@ -26,20 +26,21 @@ use crate::data::worker::{Worker, WorkerHandle};
 pub struct StripeWaits {
     connections: Vec<u32>,
     tasks: Vec<WaitingTask>,
-    /// A waiter needs a lock that is held only briefly, so retry in every iteration.
+    /// A connection or task waits for a stripe lock that is held only briefly, so the worker
+    /// retries in every event loop iteration.
     is_short: bool,
 }
 
 struct WaitingTask {
-    /// The call that is completed to make the task retry.
+    /// The ID of the one-shot wait that is completed to make the task retry its stripe locks.
     call: u64,
     stripes: NumberSet,
     /// Fail with BUSY instead of waiting for a long script.
     is_refusable: bool,
 }
 
-/// Tells a waiting task that a long-running script holds the locks it needs; see
-/// [`Worker::refuse_waiting`].
+/// The error, such as BUSY, sent to a waiting task because a long-running script holds the locks it
+/// needs; see [`Worker::refuse_waiting`].
 struct LockRefused(Error);
 
 impl StripeWaits {
@@ -118,7 +119,8 @@ impl Worker {
 
     #[inline]
     pub fn unlock_all(&mut self) {
-        /// Bounds the buffer of propagated commands, which keeps its capacity.
+        /// With a single worker, buffered writes are appended to the replication log before the
+        /// iteration ends once they exceed this size, because the buffer keeps its capacity.
         const UNLOGGED_BYTES_MAX: usize = 64 << 10;
         self.commands_together = 0;
         // A single worker logs all writes of an iteration together.
@@ -183,7 +185,7 @@ impl Worker {
 #[must_use]
 pub struct StripeGuard {
     pub stripes: NumberSet,
-    /// False if the locks belong to the enclosing transaction.
+    /// Whether this guard owns its stripe locks. False if they belong to the enclosing transaction.
     is_own: bool,
 }
 
@@ -241,8 +243,9 @@ async fn lock_or_refuse(
     }
 }
 
-/// Locks `stripes` and runs a write that has not just passed admission. Waits while `is_held`
-/// reports that writes are paused, so that no write follows the start of a pause.
+/// Locks `stripes`, runs the write `work` and unlocks them, for writes that no pause check
+/// precedes, such as background deletions. Waits while `is_held` reports that writes are paused, so
+/// that no write follows the start of a pause.
 pub async fn write_with<T>(
     worker: &WorkerHandle,
     stripes: NumberSet,
@@ -259,8 +262,9 @@ pub async fn write_with<T>(
     }
 }
 
-/// Runs `job` on worker `to`, on imported data that is not in any stripe yet. Waits while all
-/// stripes are locked or `is_held` reports a pause; see [`write_with`].
+/// Runs `job` on worker `to`, to change the separately stored keys of an incoming slot migration.
+/// First waits while a task has locked all stripes or `is_held` reports a pause; see
+/// [`write_with`].
 pub async fn write_importing_slots<T: Send + 'static>(
     worker: &WorkerHandle,
     to: usize,

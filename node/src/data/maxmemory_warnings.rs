@@ -5,10 +5,12 @@ use ringfort_server::tasks::tasks_on_all_workers;
 use super::worker::{Worker, WorkerHandle};
 use crate::cgroup;
 
-/// Resident memory may reach `maxmemory` plus a tenth plus this much.
+/// The fixed part of the margin that a container or machine must have above `maxmemory`: resident
+/// memory may reach 1.1 times `maxmemory` plus this much.
 const RSS_OVERHEAD_BYTES: u64 = 16 << 20;
 
-/// Allowance for a few connections and for the tables that the first keys need.
+/// The memory that `maxmemory` must leave for a few connections and for the tables of the first
+/// keys. With less, a warning is logged.
 const FIRST_KEYS_BYTES: u64 = 512 << 10;
 
 /// Logs a warning if `maxmemory` is unsuitable or already exceeded. Call this after loading the

@@ -22,7 +22,7 @@ use crate::cluster::{self, SlotMap};
 use crate::config::{Config, LoadedConfig};
 use crate::{random, startup};
 
-/// The listener number of a worker's own port.
+/// The listener ID of the port that each worker has for itself with `cluster-shard-ports`.
 pub const OWN_PORT: usize = usize::MAX;
 
 /// The number of file descriptors reserved per worker.
@@ -217,7 +217,8 @@ fn fail(text: std::fmt::Arguments) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Opens the listening sockets of each worker, if workers have their own ports.
+/// Opens the listening sockets of each worker's own port (`cluster-shard-ports`), and returns them
+/// by worker. The result is empty if workers have no ports of their own.
 fn open_shard_ports(config: &Config, workers: usize) -> Result<Vec<Vec<OwnedFd>>, CannotListen> {
     let ports = cluster::shard_ports(config, config.network.port, workers);
     let ports = ports.filter(|_| config.cluster.cluster_enabled);

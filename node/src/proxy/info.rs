@@ -14,8 +14,8 @@ use super::{Client, Connection, Proxy, Stats, scatter_gather};
 const SECTIONS: [&str; 9] =
     ["server", "tls", "clients", "memory", "stats", "replication", "cpu", "keyspace", "proxy"];
 
-/// The timeout for a node to report its key counts. It is short because clients send INFO when they
-/// connect.
+/// How long the proxy waits for a backend node's key counts for INFO. It is short because clients
+/// send INFO when they connect.
 const PATIENCE_MS: u64 = 300;
 
 /// One worker's contribution to INFO.
@@ -35,7 +35,7 @@ struct WorkerInfo {
 struct NodeState {
     connections: usize,
     waiting: usize,
-    /// Why the last connection to the node failed, if it did.
+    /// Why the proxy's last connection to the backend node failed, or `None` if it did not.
     trouble: Option<String>,
 }
 
@@ -116,8 +116,8 @@ pub async fn text(client: &Client, args: &OwnedArgs) -> String {
     })
 }
 
-/// Returns the number of keys and of keys with a TTL in each database, summed over the nodes that
-/// answer.
+/// Returns, by database name such as `db0`, the number of keys and the number of keys with a TTL,
+/// summed over the backend nodes that answer.
 async fn keyspace(client: &Client) -> BTreeMap<String, [u64; 2]> {
     let nodes = scatter_gather::nodes(client).unwrap_or_default();
     let ask = OwnedArgs::new([&b"INFO"[..], b"keyspace"]);

@@ -9,7 +9,7 @@ use ringfort_proxy::ring::Ring;
 
 use super::backends::Reads;
 
-/// The index of a node among those that this worker knows.
+/// The index of a backend node among those that this proxy worker knows.
 pub type NodeNumber = u16;
 
 pub const NOBODY: NodeNumber = NodeNumber::MAX;
@@ -21,11 +21,11 @@ pub type KeyPartition = u32;
 /// The backend topology, which worker 0 distributes to all workers.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TopologyView {
-    /// No node has answered yet.
+    /// The proxy does not know the backend topology, because no node has answered yet.
     Unknown,
     /// A cluster's slot ranges, and the measured round-trip time of each node.
     Cluster { ranges: Vec<SlotRange>, round_trips_us: Vec<(Address, u64)> },
-    /// Whether each server of the ring is alive.
+    /// Whether each server of the hash ring is in use rather than ejected, in configuration order.
     Ring(Vec<bool>),
     /// The address of each group's primary, indexed by group number.
     Groups(Vec<Option<Address>>),
@@ -38,14 +38,17 @@ pub enum RoutingTable {
         /// The node that serves read-only commands for each slot.
         readers: Box<[NodeNumber; SLOTS]>,
     },
-    /// The hash ring, whose server indexes are node numbers, and the live nodes.
+    /// Routing by consistent hashing: the ring, whose server indexes are backend node numbers, and
+    /// the live nodes.
     Ring(Ring, Vec<NodeNumber>),
-    /// The groups' slot map, and the primary of each group by group number.
+    /// Routing by backend groups: the map from slots to groups, and each group's primary node by
+    /// group number.
     Groups(RouteMap, Vec<NodeNumber>),
 }
 
 impl RoutingTable {
-    /// Builds the routing table for a cluster. `number` maps an address to its node number.
+    /// Builds the proxy's routing table for a cluster. `reads` and the nodes' round-trip times
+    /// determine which node serves each slot's reads. `number` maps an address to its node number.
     pub fn of_cluster(
         ranges: &[SlotRange],
         round_trips_us: &[(Address, u64)],
@@ -99,7 +102,8 @@ impl RoutingTable {
         }
     }
 
-    /// Returns the node that serves `place`, or `None` if there currently is none.
+    /// Returns the node that serves the slot or ring server `place`, or `None` if there currently
+    /// is none. With `is_read`, it may be a replica. `now_ms` is for checking group leases.
     #[inline]
     pub fn node_of(&self, place: KeyPartition, is_read: bool, now_ms: u64) -> Option<NodeNumber> {
         let node = match self {

@@ -170,7 +170,8 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 
 /// Implements RANDOMKEY, choosing each node with a probability proportional to its key count.
 async fn random_key(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
-    /// The number of draws before returning nil, in case only the proxies' own keys exist.
+    /// How many times the proxy's RANDOMKEY draws before it returns nil, in case the backends hold
+    /// only the proxies' internal keys.
     const ATTEMPTS: usize = 20;
     let nodes = nodes(client)?;
     let size = OwnedArgs::new([&b"DBSIZE"[..]]);
@@ -209,7 +210,8 @@ fn into_members(value: Value) -> Vec<Value> {
     }
 }
 
-/// Sums the counts per name across replies that consist of alternating names and counts.
+/// Merges the nodes' PUBSUB NUMSUB replies, which consist of alternating channel names and counts,
+/// into one such array with the sum per name.
 fn sum_by_name(values: &[Value]) -> Value {
     let mut sums: BTreeMap<&[u8], i64> = BTreeMap::new();
     for pair in values.iter().flat_map(|value| value.members().chunks_exact(2)) {

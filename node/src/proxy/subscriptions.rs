@@ -20,11 +20,11 @@ use super::upstream::UpstreamKind;
 use super::upstreams::Link;
 use super::{Client, Connection, Proxy};
 
-/// The home index used in the subscriber registry. Each worker has its own registry, so every
-/// channel is local.
+/// The index of the worker that owns a channel, as passed to the Pub/Sub subscriber registry. It is
+/// always 0 in the proxy, because each worker has its own registry and every channel is local.
 const HOME: usize = 0;
 
-/// The delay before reconnecting to a node.
+/// The delay before the proxy reopens its Pub/Sub connection to a backend node.
 const PAUSE_MS: u64 = 100;
 
 type Name = (u8, Box<[u8]>);
@@ -40,12 +40,14 @@ pub struct Subscriptions {
 /// A worker's subscription to one channel or pattern at the nodes.
 #[derive(Default)]
 struct NodeSubscription {
-    /// The number of subscribed clients, including those still awaiting confirmation.
+    /// The number of proxy clients subscribed to one channel or pattern, including those still
+    /// awaiting confirmation.
     users: usize,
     nodes: Vec<NodeNumber>,
     /// The nodes that have not confirmed the subscription yet.
     missing: Vec<NodeNumber>,
-    /// The calls that are waiting for all nodes to confirm.
+    /// The call IDs of clients' subscribe commands that are waiting for all backend nodes to
+    /// confirm the subscription.
     waiters: Vec<u64>,
 }
 
@@ -131,8 +133,9 @@ impl Proxy {
         node.into_iter().collect()
     }
 
-    /// Adds a client to a subscription, subscribing at the nodes if it is the first. Returns a
-    /// future for the nodes' confirmation, or `None` if they have already confirmed.
+    /// Counts one more client of the channel or pattern `name`, subscribing at the nodes if it is
+    /// the first. Returns a future for the nodes' confirmation, or `None` if they have already
+    /// confirmed.
     fn use_name(
         &mut self,
         kind: SubscriptionKind,
@@ -161,7 +164,8 @@ impl Proxy {
         Some(answer)
     }
 
-    /// Removes a client from a subscription, unsubscribing at the nodes if it was the last.
+    /// Counts one client fewer for the channel or pattern `name`, unsubscribing at the nodes if it
+    /// was the last.
     fn release_name(&mut self, kind: SubscriptionKind, name: &[u8]) {
         let key: Name = (kind as u8, name.into());
         let Some(source) = self.subscriptions.names.get_mut(&key) else { return };
@@ -173,8 +177,8 @@ impl Proxy {
         }
     }
 
-    /// Sends the command `word` for `name` on a node's Pub/Sub connection. If there is none, opens
-    /// one, which then subscribes to all current names.
+    /// Sends the command `word`, such as SUBSCRIBE, for the channel or pattern `name` on a node's
+    /// Pub/Sub connection. If there is none, opens one, which then subscribes to all current names.
     fn ask_publisher(&mut self, node: NodeNumber, word: &[u8], name: &[u8]) {
         match self.subscriptions.publishers.get(&node) {
             Some(PublisherState::Connecting) => {}

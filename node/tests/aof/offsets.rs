@@ -30,7 +30,8 @@ fn replace(path: &Path, old: &[u8], new: &[u8]) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Restarts the primary after `edit`, and returns whether the replica needed a full sync.
+/// Stops the primary, calls `edit` to change its files, and starts it again. Returns true if the
+/// replica then needed a full sync.
 #[track_caller]
 fn restart(primary: &mut Node, replica: &Node, edit: impl FnOnce(&Node)) -> bool {
     assert_same_data(&[primary, replica]);
@@ -71,7 +72,8 @@ fn an_edited_aof_causes_a_full_sync() {
     }
 }
 
-/// Regression: the offset is bound to every file of the manifest, not only to the last one.
+/// Regression: the replication offset stored in an AOF is valid only if every file of the manifest
+/// is unchanged, not only the last one.
 #[test]
 fn a_restored_base_or_a_dropped_increment_causes_a_full_sync() {
     let mut primary = durable(2).node();
@@ -97,7 +99,8 @@ fn a_restored_base_or_a_dropped_increment_causes_a_full_sync() {
     assert!(restart(&mut primary, &replica, drop_line));
 }
 
-/// Regression: an RDB without a checksum may have been edited, so its offset must be ignored.
+/// Regression: an RDB without a checksum may have been edited, so its replication offset must be
+/// ignored.
 #[test]
 fn an_rdb_without_a_checksum_causes_a_full_sync() {
     let start = Server::Ours(1).start().option("--rdbchecksum", "no");
@@ -116,7 +119,8 @@ fn writable_replica(primary: &Node, workers: usize) -> Node {
     replica
 }
 
-/// Regression: a promoted replica's own writes must be in its AOF and reach its replicas.
+/// Regression: writes that clients made directly on a writable replica must, after its promotion,
+/// be in its AOF and reach its replicas.
 #[test]
 fn a_promoted_writable_replica_keeps_its_own_writes() {
     let primary = Server::Ours(1).node();

@@ -392,7 +392,8 @@ fn maxmemory_clients_evicts_the_largest_clients() {
 }
 
 /// Opens a connection and sends an incomplete command with `bytes` bytes of its last argument.
-/// Returns once the server has buffered them.
+/// Returns the connection once CLIENT LIST, sent on `admin`, shows that the server has buffered
+/// them.
 fn client_holding(node: &Node, admin: &mut Client, bytes: usize) -> Client {
     let mut client = node.connect();
     let id = client.run("CLIENT ID").integer();
@@ -404,8 +405,9 @@ fn client_holding(node: &Node, admin: &mut Client, bytes: usize) -> Client {
     client
 }
 
-/// Regression: CONFIG SET applies a lower limit before it replies. It evicts the largest clients
-/// and no more than necessary, even if clients of equal size are on different workers.
+/// Regression: CONFIG SET applies a lower `maxmemory-clients` before it replies. It evicts the
+/// largest clients and no more than necessary, even if clients of equal size are on different
+/// workers.
 #[test]
 fn a_lower_limit_evicts_just_enough_clients_at_once() {
     for workers in [1, 4] {
@@ -420,8 +422,8 @@ fn a_lower_limit_evicts_just_enough_clients_at_once() {
     }
 }
 
-/// Regression: replies count toward the limit when they are produced, not at the next maintenance
-/// tick, by which time they may have caused keys to be evicted.
+/// Regression: replies count toward `maxmemory-clients` when they are produced, not at the next
+/// maintenance tick, by which time they may have caused keys to be evicted.
 #[test]
 fn a_client_is_evicted_as_soon_as_its_replies_exceed_the_limit() {
     for workers in [1, 4] {
@@ -491,7 +493,8 @@ fn restarted_script_waits_while_writes_are_paused() {
     assert_eq!(admin.run("MGET a b").texts(), ["1", "1"]);
 }
 
-/// Monitoring tools read unsent output from the `omem` field.
+/// Output that piles up for a MONITOR client that does not read must appear in the `omem` field of
+/// CLIENT LIST, where monitoring tools look for it.
 #[test]
 fn unsent_output_is_reported_in_omem() {
     let node = Node::ringfort(1);

@@ -183,7 +183,8 @@ fn migrations_are_listed_and_validated_like_valkey() {
     wait_until_settled(&nodes.iter().collect::<Vec<_>>());
 }
 
-/// Writes `keys` keys to slot 3300, so that a migration takes a while.
+/// Writes `keys` keys, rounded up to a multiple of 1,000, to slot 3300, so that a migration takes a
+/// while.
 fn fill(node: &Node, keys: usize) {
     let mut client = node.connect();
     for first in (0..keys).step_by(1000) {
@@ -375,13 +376,14 @@ fn a_value_of_two_hundred_megabytes_moves_while_others_are_served() {
     assert!(client.run("TTL {b}big").integer() > 9000);
 }
 
-/// Returns how many times a node is killed. Set `RINGFORT_SEEDS` for a longer run.
+/// Returns how many times the slot migration crash test kills a node. Set `RINGFORT_SEEDS` for a
+/// longer run.
 fn deaths() -> usize {
     std::env::var("RINGFORT_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(4)
 }
 
-/// Kills the source or the target at a different point of each migration, and lets its replica take
-/// over.
+/// Kills the source or the target at a different point of each slot migration, and lets its replica
+/// take over. Exactly one primary must then have the slot's keys, with every replicated write.
 #[test]
 fn slot_has_one_owner_with_all_keys_after_source_or_target_dies() {
     let mut nodes = cluster(&[OURS; 3], &[(OURS, 0), (OURS, 1)]);
@@ -437,16 +439,16 @@ fn slot_has_one_owner_with_all_keys_after_source_or_target_dies() {
     }
 }
 
-/// Returns a client connected to the node that a MOVED error names, or the same client after
-/// TRYAGAIN.
+/// Follows the error text `refused`: returns a new client for the node that a MOVED error names, or
+/// `client` itself after TRYAGAIN. Panics on any other error.
 fn follower(client: Client, refused: &str) -> Client {
     let mut follower = Follower(client);
     follower.follow(refused);
     follower.0
 }
 
-/// Makes `claimant` claim `slot` without migrating its keys. The other nodes then accept it as the
-/// owner.
+/// Makes `claimant` take `slot` from its current `owner` with CLUSTER SETSLOT, without migrating
+/// its keys. The other nodes then accept the claim.
 fn claim(claimant: &Node, owner: &Node, slot: u16) {
     let mut client = claimant.connect();
     for order in [format!("IMPORTING {}", id(owner)), format!("NODE {}", id(claimant))] {
@@ -493,8 +495,9 @@ fn cluster_updates_continue_while_keys_of_lost_slots_are_deleted() {
     assert_eq!(client.run("CLUSTER GETKEYSINSLOT 3300 10").texts(), ["{b}new"]);
 }
 
-/// Regression: the write pause must not time out while the slot grant waits for nodes.conf to be
-/// written. Writes acknowledged in that window would be deleted with the slot.
+/// Regression: a slot migration's write pause must not time out while the handover of the slot
+/// waits for nodes.conf to be written. Writes acknowledged in that window would be deleted with the
+/// slot.
 #[test]
 fn no_write_is_acknowledged_while_a_slot_grant_is_pending() {
     let mut nodes = cluster(&[OURS, OURS], &[]);

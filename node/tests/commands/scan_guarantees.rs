@@ -10,7 +10,8 @@ use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::Server;
 use crate::common::{Client, Node, Random, Reply, eventually};
 
-/// Runs a full SCAN iteration, rotating through `connections`, and returns all keys found.
+/// Runs a full SCAN iteration with `options` after the cursor, rotating through `connections`.
+/// Returns all keys found, including duplicates.
 fn scan(connections: &mut [Client], options: &[&str]) -> Vec<String> {
     let mut found = Vec::new();
     let mut cursor = "0".to_owned();
@@ -90,8 +91,8 @@ fn scan_without_writes_returns_each_key_once_with_four_workers() {
     check_quiet(4);
 }
 
-/// Scans while other clients repeatedly grow the tables to many times their size and shrink them
-/// again.
+/// Asserts that SCAN on a node with `workers` workers misses no permanent key while other clients
+/// repeatedly grow the tables to many times their size and shrink them again.
 fn check_growth(workers: usize) {
     let node = Node::ringfort(workers);
     let mut stable = names("stable", 500);
@@ -166,7 +167,8 @@ fn stable_keys_are_never_missed_with_four_workers() {
     check_growth(4);
 }
 
-/// The table that the cursor points into grows or shrinks about a hundredfold between two calls.
+/// A SCAN cursor stays valid if the hash table that it points into grows or shrinks about a
+/// hundredfold between two calls.
 #[test]
 fn a_cursor_survives_growth_and_shrinking_between_two_calls() {
     for workers in [1, 4] {

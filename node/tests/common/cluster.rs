@@ -9,7 +9,8 @@ use super::ports::free_port;
 use super::replication::Server;
 use super::reply::Reply;
 
-/// Longer than a node usually stalls on a busy machine.
+/// The `cluster-node-timeout` of test clusters: longer than a node usually stalls on a busy
+/// machine.
 const NODE_TIMEOUT_MS: &str = "4000";
 
 /// Configures a node in cluster mode that has not joined a cluster yet.
@@ -30,7 +31,7 @@ pub fn members(kinds: &[Server]) -> Vec<Node> {
 pub const OURS: Server = Server::Ours(1);
 
 /// Starts a cluster whose slots are divided evenly among `primaries`. Each replica is given as
-/// `(kind, index of its primary)`.
+/// `(kind, index of its primary)`. Returns the primaries, then the replicas.
 pub fn cluster(primaries: &[Server], replicas: &[(Server, usize)]) -> Vec<Node> {
     let kinds = primaries.iter().copied().chain(replicas.iter().map(|(kind, _)| *kind));
     let nodes = members(&kinds.collect::<Vec<_>>());
@@ -39,8 +40,9 @@ pub fn cluster(primaries: &[Server], replicas: &[(Server, usize)]) -> Vec<Node> 
     nodes
 }
 
-/// Joins fresh nodes into a cluster. The last `followed.len()` nodes become replicas of the nodes
-/// at those indexes.
+/// Joins fresh nodes into a cluster and waits until it is up. The last `followed.len()` nodes
+/// become replicas, each of the node whose index `followed` gives. The others share the slots
+/// evenly.
 pub fn join(nodes: &[Node], followed: &[usize]) {
     let (primaries, replicas) = nodes.split_at(nodes.len() - followed.len());
     for (number, node) in nodes.iter().enumerate() {
@@ -205,8 +207,8 @@ pub fn wait_until_no_migration(node: &Node) {
 pub struct Application(Process);
 
 impl Application {
-    /// Starts the application. A write counts as confirmed once WAIT reports `copies` replicas, or
-    /// on its reply if `copies` is 0.
+    /// Starts a Python client that keeps writing to the cluster of `node`. A write counts as
+    /// confirmed once WAIT reports `copies` replicas, or on its reply if `copies` is 0.
     pub fn start(node: &Node, copies: usize) -> Application {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python/redis_cluster.py");
         let mut python = Command::new("/usr/bin/python3");
@@ -216,7 +218,8 @@ impl Application {
         application
     }
 
-    /// Waits until more writes have been confirmed, at least one per thousand slots.
+    /// Waits until the background cluster client has had more writes confirmed, at least one per
+    /// thousand slots.
     pub fn wait_for_more(&mut self) {
         let rounds = |log: String| log.matches("round").count();
         let before = rounds(self.0.log());

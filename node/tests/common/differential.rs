@@ -24,17 +24,17 @@ pub struct SequenceStep {
 
 pub type Generator = fn(&mut Random, usize) -> Vec<SequenceStep>;
 
-/// Number of connections that a sequence may use.
+/// The number of connections that a generated command sequence may use.
 pub const CONNECTIONS: usize = 2;
 
 /// A pseudo-command that runs a full SCAN iteration with the given options.
 pub const SCAN_ALL: &str = "SCAN-ALL";
 
-/// Number of commands between two digest comparisons.
+/// The number of commands between two comparisons of the servers' DEBUG DIGEST.
 const DIGEST_EVERY: usize = 500;
 
-/// Runs `seeds` sequences of `steps` commands against Redis and a node with `workers` workers, and
-/// panics on any difference.
+/// Runs `seeds` sequences of `steps` commands from `generator` against Redis and a node with
+/// `workers` workers, and panics on any difference. `name` labels the failure message.
 ///
 /// `RINGFORT_SEED=n` runs only that seed; `RINGFORT_SEEDS=n` runs `n` seeds.
 pub fn compare(name: &str, workers: usize, seeds: u64, steps: usize, generator: Generator) {
@@ -50,7 +50,8 @@ pub struct SystemUnderTest<'n> {
     pub data: &'n Node,
 }
 
-/// Like [`compare`], for nodes that are already running.
+/// Like [`compare`], runs generated command sequences against Redis and Ringfort and panics on any
+/// difference, but uses Ringfort nodes that are already running.
 pub fn compare_nodes(
     name: &str,
     ours: &SystemUnderTest,
@@ -125,7 +126,8 @@ fn play(
 
 struct Side {
     connections: Vec<Client>,
-    /// A connection outside the sequence. It is never in a transaction and always uses database 0.
+    /// A connection for inspecting the server, which the generated commands do not use. It is never
+    /// in a transaction and always uses database 0.
     observer: Client,
 }
 
@@ -254,8 +256,9 @@ fn sorted_pairs(members: &[Reply]) -> Vec<&[Reply]> {
     pairs
 }
 
-/// Returns true if two times, in seconds or milliseconds, are equal within the delay between the
-/// two servers. -1 and -2 must match exactly.
+/// Returns true if two servers' TTLs or expiry times, in seconds or milliseconds, differ by at most
+/// 1% and at most 5,000, which allows for the delay between the servers. -1 and -2 must match
+/// exactly.
 fn near(expected: i64, got: i64) -> bool {
     if expected < 0 || got < 0 {
         expected == got

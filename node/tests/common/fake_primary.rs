@@ -39,8 +39,8 @@ pub fn counted(snapshot: &[u8]) -> Vec<u8> {
 
 pub const MARK: [u8; 40] = [b'm'; 40];
 
-/// Builds a FULLRESYNC reply in the diskless format, with `mark` as the EOF marker after
-/// `snapshot`.
+/// Builds a FULLRESYNC reply in the diskless format. The header always announces [`MARK`] as the
+/// EOF marker; `mark` is what actually follows `snapshot`, so a test can send a wrong one.
 pub fn marked(snapshot: &[u8], mark: &[u8]) -> Vec<u8> {
     let mut bytes = full_resync();
     bytes.extend_from_slice(b"$EOF:");
@@ -53,9 +53,9 @@ pub fn marked(snapshot: &[u8], mark: &[u8]) -> Vec<u8> {
 
 /// How the mock responds to PSYNC.
 pub enum MockPsyncReply {
-    /// Sends these bytes and closes the connection.
+    /// The mock primary answers PSYNC with these bytes and closes the connection.
     ThenClose(Vec<u8>),
-    /// Sends these bytes and keeps the connection open.
+    /// The mock primary answers PSYNC with these bytes and keeps the connection open.
     KeepOpen(Vec<u8>),
 }
 
@@ -63,7 +63,7 @@ pub enum MockPsyncReply {
 pub type PsyncArguments = (String, i64);
 type Script = Box<dyn FnMut(usize, &PsyncArguments) -> MockPsyncReply + Send>;
 
-/// The replication ID that the mock reports in INFO, and the number of INFO requests.
+/// The replication ID that the mock primary reports in INFO, and the number of INFO requests.
 pub struct Info {
     replid: Mutex<String>,
     asked: AtomicUsize,
@@ -155,7 +155,8 @@ impl Drop for FakePrimary {
     }
 }
 
-/// Serves one connection up to and including the reply to PSYNC.
+/// Serves one replica connection up to and including PSYNC, whose arguments are appended to
+/// `asked`. `script` chooses the reply. If the connection stays open, it is stored in `link`.
 fn serve(
     mut stream: TcpStream,
     asked: &Mutex<Vec<PsyncArguments>>,
@@ -224,7 +225,7 @@ fn read_command(reader: &mut impl BufRead) -> std::io::Result<Option<Vec<String>
     Ok(Some(words))
 }
 
-/// Starts a replica of the mock and waits until it has loaded the valid snapshot.
+/// Starts a replica of the mock primary and waits until it has loaded the mock's snapshot.
 pub fn linked(primary: &FakePrimary) -> Node {
     let replica = Server::Ours(2).node();
     follow_port(&replica, primary.port);

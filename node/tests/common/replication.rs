@@ -206,7 +206,8 @@ pub struct Writer {
     thread: Option<JoinHandle<()>>,
 }
 
-/// Number of keys that expire during the test.
+/// The number of keys with a short TTL that the background writer uses. They expire during the
+/// test.
 const SHORT_LIVED: usize = 50;
 
 impl Writer {
@@ -225,7 +226,7 @@ impl Writer {
         Writer { stop, written, thread: Some(thread) }
     }
 
-    /// Waits until `count` more commands have been answered.
+    /// Waits until the server has answered `count` more commands of the background writer.
     pub fn wait_for_more(&self, count: u64) {
         let from = self.written.load(Ordering::Relaxed);
         eventually("random commands are answered", || {
@@ -377,7 +378,8 @@ pub fn info_number_with(client: &mut Client, field: &str) -> i64 {
     text.parse().unwrap_or_else(|_| panic!("{field}:{text}"))
 }
 
-/// The combinations of primary and replica that replication tests run against.
+/// The `(primary, replica)` combinations of server implementations that replication tests run
+/// against.
 pub const PAIRS: [(Server, Server); 3] = [
     (Server::Redis, Server::Ours(2)),
     (Server::Ours(2), Server::Redis),
@@ -421,7 +423,8 @@ fn signal(pid: u32, name: &str) {
     assert!(status.success(), "{kill}");
 }
 
-/// Writes about `bytes` bytes of values to a node that has no other writers.
+/// Sends about `bytes` bytes of SET commands to a node that has no other writers. They overwrite 20
+/// keys, so the replication stream grows but the dataset stays within 1 MB.
 pub fn write_bytes(node: &Node, bytes: usize) {
     let mut client = node.connect();
     let value = vec![b'v'; 50_000];

@@ -7,7 +7,8 @@ use super::reply::Reply;
 /// The name under which the sentinels monitor the primary.
 pub const GROUP: &str = "group";
 
-/// Long enough that a node on a busy machine is not considered down.
+/// The test sentinels' `down-after-milliseconds`: long enough that a node on a busy machine is not
+/// considered down.
 pub const DOWN_AFTER_MS: u64 = 4000;
 
 /// Settings of a sentinel.
@@ -78,7 +79,8 @@ pub fn wait_until_met(sentinels: &[&Node], replicas: usize) {
     }
 }
 
-/// Waits until all sentinels agree on a new primary, and returns its port.
+/// Waits until all sentinels agree on a primary other than the one on `old_port`, and returns its
+/// port.
 pub fn wait_for_switch(sentinels: &[&Node], old_port: u16) -> u16 {
     eventually("the sentinels agree on another primary", || {
         let ports: Vec<u16> = sentinels.iter().map(|sentinel| primary_port(sentinel)).collect();

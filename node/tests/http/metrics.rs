@@ -25,7 +25,8 @@ const ONLY_OF_EXPORTER: [&str; 5] = [
     "redis_config_io_threads",
     "redis_config_client_output_buffer_limit_",
 ];
-/// This metric's type differs between redis_exporter versions.
+/// A metric whose Prometheus type is not compared, because it differs between redis_exporter
+/// versions.
 const OF_EITHER_TYPE: &str = "redis_expired_time_cap_reached_total";
 
 /// Runs redis_exporter against `node` and returns its metrics text.
@@ -211,7 +212,7 @@ fn user_supplied_names_cannot_forge_series() {
     assert_eq!(metrics.sum(r#"redis_errors_total{err="A\"}1"}"#), 1.0);
 }
 
-/// These are the situations in which operators need metrics most.
+/// Metrics are served during a busy script and CLIENT PAUSE, when operators need them most.
 #[test]
 fn metrics_are_served_during_a_busy_script_and_client_pause() {
     let node = Start::ringfort(2).option("--busy-reply-threshold", "10").node();

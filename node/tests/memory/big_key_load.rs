@@ -10,10 +10,12 @@ const ELEMENTS: usize = 32_000;
 const ELEMENT_BYTES: usize = 2000;
 const VALUE_BYTES: usize = ELEMENTS * ELEMENT_BYTES;
 
-/// The value, the overhead of its data structure and of the allocator, and the input buffers.
+/// The most that RSS may grow while one big key is loaded. It covers the value, the overhead of its
+/// data structure and of the allocator, and the input buffers.
 const PEAK_BYTES_MAX: u64 = VALUE_BYTES as u64 * 3 / 2;
 
-/// The command that adds one element, and the one that returns the length.
+/// One type of big test key: the command that adds an element to it, and the command that returns
+/// its length.
 struct BigKey {
     add: &'static str,
     length: &'static str,
@@ -30,7 +32,8 @@ const OTHER_KEYS: [BigKey; 5] = [
 ];
 
 impl BigKey {
-    /// Fills the key and returns its length.
+    /// Fills the big test key on `node` with about 64 MB, and returns the reply to its length
+    /// command, such as STRLEN or HLEN.
     fn fill(&self, node: &Node) -> Reply {
         let mut client = node.connect();
         // A prime number of random bytes, so that compression saves little.
@@ -54,8 +57,9 @@ impl BigKey {
         client.run(self.length)
     }
 
-    /// Asserts that the key has `length`, and that the node's peak RSS grew by less than
-    /// `PEAK_BYTES_MAX` over `empty_bytes`, the peak of an empty node.
+    /// Asserts that the big key's length command replies `length`, and that the node's peak RSS
+    /// grew by nearly the value's size at least, but by less than `PEAK_BYTES_MAX`. The baseline is
+    /// `empty_bytes`, the peak of an empty node.
     #[track_caller]
     fn assert_loaded(&self, node: &Node, length: &Reply, empty_bytes: u64) {
         assert_eq!(node.connect().run(self.length), *length);
@@ -81,7 +85,8 @@ fn peak_resident_bytes(node: &Node) -> u64 {
     peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
 }
 
-/// Compression would take most of the time of an unoptimized build.
+/// Configures a node without RDB compression, which would take most of the time of an unoptimized
+/// build.
 fn uncompressed(workers: usize) -> Start {
     Server::Ours(workers).start().option("--rdbcompression", "no")
 }

@@ -16,9 +16,11 @@ const MAXMEMORY: u64 = 48 * MB;
 /// Memory for the copied values (7 MB) and the replication log (3 MB) that the writes during one
 /// snapshot require.
 const BUFFER_BYTES: u64 = 10 * MB;
-/// The size that the manual says to plan for.
+/// The most anonymous memory that the node may use: the size that the manual says to plan for with
+/// this `maxmemory`.
 const ANONYMOUS_BYTES_MAX: u64 = MAXMEMORY * 11 / 10 + 16 * MB + BUFFER_BYTES;
-/// The cgroup is also charged for kernel memory and for the page cache of the node's files.
+/// The memory limit of the test's cgroup. It exceeds the node's anonymous memory, because the
+/// cgroup is also charged for kernel memory and for the page cache of the node's files.
 const CONTAINER_BYTES: u64 = ANONYMOUS_BYTES_MAX / MB * MB + 16 * MB;
 
 #[test]
@@ -124,7 +126,7 @@ fn check_full_cache(workers: usize) {
 
 struct FullCache<'a> {
     node: &'a Node,
-    /// One client for each of up to four workers.
+    /// The clients that generate the cache workload: four, so that each worker gets at least one.
     clients: Vec<CacheClient>,
     keys_when_full: i64,
 }
@@ -143,6 +145,8 @@ impl<'a> FullCache<'a> {
 
     /// Starts a snapshot with `begin` and holds it open for a fixed number of writes. The two
     /// therefore always overlap, and buffer use does not depend on the machine's speed.
+    /// `in_progress` is the INFO field that is 1 while the snapshot runs, and `phase` labels
+    /// failure messages.
     fn run_during_snapshot(&mut self, phase: &str, in_progress: &str, begin: impl FnOnce()) {
         config_set(self.node, "rdb-key-save-delay", "100000000");
         begin();

@@ -16,7 +16,8 @@ fn says(node: &mut Node, lines: &[&str]) {
     }
 }
 
-/// Returns the role letter that follows the PID in the first log line containing `text`.
+/// Returns the role letter (`M` for primary, `S` for replica) that follows the PID in the first log
+/// line containing `text`.
 fn letter(node: &Node, text: &str) -> Option<char> {
     let log = node.log();
     let line = log.lines().find(|line| line.contains(text))?;
@@ -110,7 +111,8 @@ fn save_and_load_are_logged() {
     }
 }
 
-/// The redis-rs test harness waits for the first of these lines.
+/// Changes of the cluster state are logged. The redis-rs test harness waits for the first such
+/// line.
 #[test]
 fn cluster_state_changes_are_logged() {
     for server in SERVERS {

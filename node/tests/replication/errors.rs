@@ -11,7 +11,7 @@ use crate::common::replication::{
 };
 use crate::common::{Node, Reply, Start};
 
-/// Writes to keys with syntax or a payload that no release understands.
+/// Write commands with keys, whose syntax or payload no release understands.
 const UNSUPPORTED: [&str; 9] = [
     "SET counter 5 NEW",
     "BITOP NEW counter new",
@@ -24,11 +24,12 @@ const UNSUPPORTED: [&str; 9] = [
     "XADD stream NEW 1-1 field value",
 ];
 
-/// Unsupported writes without keys, which run as a task.
+/// Write commands without keys, with syntax or a payload that no release understands. They run as
+/// an asynchronous task.
 const UNSUPPORTED_KEYLESS: [&str; 3] =
     ["FLUSHALL NEW", "FUNCTION RESTORE payload", "FUNCTION LOAD \"#!new name=library\\n\""];
 
-/// A write that fails only because of the data.
+/// A valid write command that fails only because its key holds another type.
 const WRONG_TYPE: &str = "LPUSH counter element";
 
 fn frames(lines: &[&str]) -> Vec<u8> {
@@ -51,8 +52,9 @@ fn linked_once(workers: usize) -> (FakePrimary, Node) {
     (primary, replica)
 }
 
-/// Sends a valid write, then `bad`, then another write unless `is_last`. Asserts that the link
-/// breaks and that only the first write is applied and acknowledged.
+/// Makes a mock primary send a valid write, then the commands `bad`, then another write unless
+/// `is_last`, to a replica with `workers` workers. Asserts that the link breaks and that only the
+/// first write is applied and acknowledged.
 fn check_link_breaks(workers: usize, bad: &[&str], is_last: bool) {
     let (primary, mut replica) = linked_once(workers);
     let good = frames(&["SET counter 1"]);
@@ -79,7 +81,8 @@ fn a_write_that_is_not_understood_breaks_the_link() {
     }
 }
 
-/// Resuming at the transaction's offset would apply its first half again.
+/// A replicated transaction that fails halfway forces a full sync, because resuming at its offset
+/// would apply its first half again.
 #[test]
 fn a_transaction_that_fails_halfway_forces_a_full_sync() {
     let (primary, replica) = linked_once(4);

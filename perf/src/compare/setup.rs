@@ -39,7 +39,8 @@ impl SubjectArgs {
         self.ringfort_args.iter().flat_map(|text| text.split_whitespace()).map(Into::into).collect()
     }
 
-    /// Returns the server CPU and the load CPU, which must differ.
+    /// Returns the numbers of the CPUs for the server and for the load generator, in that order.
+    /// Fails unless they differ.
     pub fn cpus(&self) -> Result<(usize, usize), Failure> {
         let allowed = machine::allowed_cpus()?;
         let server = self.server_cpu.or(allowed.first().copied());
@@ -50,16 +51,18 @@ impl SubjectArgs {
     }
 }
 
-/// The settings that all scenarios share. It also logs the commands that were run, for the report.
+/// The settings that all benchmark scenarios share. It also logs the commands that were run, for
+/// the report.
 pub struct Setup {
-    /// Ringfort (unless `--only-peers` is given), followed by the peers.
+    /// The servers to benchmark: Ringfort (unless `--only-peers` is given), followed by those it is
+    /// compared with.
     pub programs: Vec<Program>,
     pub rounds: usize,
-    /// The duration of one measurement.
+    /// The duration of one benchmark measurement, in seconds.
     pub seconds: f64,
     pub server_cpu: usize,
     pub load_cpu: usize,
-    /// The values of `--only`.
+    /// The parts of the benchmark scenario that `--only` selects. Empty means all.
     pub only: Vec<String>,
     quick: bool,
     ringfort_options: Vec<String>,
@@ -133,7 +136,8 @@ impl Setup {
         self.start_on(program, &[self.server_cpu], 1, options)
     }
 
-    /// Starts a server on `cpus`. Only Ringfort uses `workers`.
+    /// Starts `program` pinned to `cpus`, with the extra command-line `options`. `workers` is
+    /// Ringfort's number of worker threads; other servers ignore it.
     pub fn start_on(
         &self,
         program: &Program,

@@ -29,7 +29,7 @@ use crate::tls::WarningLimiter;
 use figures::MonitoringData;
 pub use permissions::HttpClient;
 
-/// The maximum number of requests in progress or queued. Further ones get a 503 response.
+/// The maximum number of HTTP requests in progress or queued. Further ones get a 503 response.
 const REQUESTS_MAX: usize = 32;
 /// The bytes of a response sent per event loop iteration, because the kernel copies them on the
 /// worker's CPU time.
@@ -38,13 +38,13 @@ const ITERATION_BYTES: usize = 16 << 10;
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     pub enabled: Enabled,
-    /// See [`origin::check`].
+    /// The host names accepted in the HTTP `Host` header; see [`origin::check`].
     pub hosts: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Enabled {
-    /// Enabled only while the default user needs no password.
+    /// HTTP metrics and the dashboard are served only while the default user needs no password.
     #[default]
     IfOpen,
     Always,
@@ -64,15 +64,16 @@ pub struct Description {
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     under_way: AtomicUsize,
-    /// Serializes the collection of statistics, or the steps of many requests would add up within
-    /// one iteration.
+    /// Lets only one HTTP request at a time collect statistics, or the work of many would add up
+    /// within one event loop iteration.
     turn: AsyncMutex,
-    /// Limits the warnings about forbidden requests.
+    /// Rate-limits the log warnings about forbidden HTTP requests.
     forbidden: Mutex<WarningLimiter>,
 }
 
 /// Handles an HTTP request in the input of a connection that has run no command. Returns the number
-/// of bytes consumed, or `None` if the input is not HTTP.
+/// of bytes consumed, which is 0 while the headers are incomplete, or `None` if the input is not
+/// HTTP.
 #[cold]
 pub(crate) fn take_request<R: Role>(
     role: &mut R,
@@ -124,7 +125,7 @@ fn admit<R: Role>(
     Ok(resource)
 }
 
-/// Prometheus shows only the status of a failed scrape, so the reason for a 403 goes to the log.
+/// Logs the reason for a 403 response, because Prometheus shows only the status of a failed scrape.
 /// Each combination of host and reason is a warning once a minute, and verbose otherwise.
 fn log_if_forbidden<R: Role>(
     server: &Server<R>,
@@ -190,8 +191,8 @@ async fn profile<R: Role>(client: &Client<R>, seconds: u64) -> Result<Vec<String
     stacks.map_err(|why| Refusal::new(Status::Unavailable, format!("Profiling failed: {why}.")))
 }
 
-/// Queues a response, yielding between chunks. It does not wait for a slow reader, whose output is
-/// buffered and limited like any client's.
+/// Queues a 200 response whose body is the concatenation of `parts`, yielding between chunks. It
+/// does not wait for a slow reader, whose output is buffered and limited like any client's.
 async fn send<R: Role>(client: &Client<R>, method: Method, media: MediaType, parts: Vec<String>) {
     let head = head(Status::Ok, media, parts.iter().map(String::len).sum());
     let body = if method == Method::Head { Vec::new() } else { parts };

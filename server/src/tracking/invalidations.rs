@@ -14,11 +14,12 @@ use crate::role::Role;
 /// The invalidation state of a connection that has enabled tracking or is a redirect target.
 pub(crate) struct Invalidations {
     inbox: Arc<Inbox>,
-    /// The offset in the pending output after the last flush message that replaced invalidations
-    /// for a slow client.
+    /// The offset in the pending output after the last invalidate-all message that replaced
+    /// individual invalidations for a slow tracking client. `None` if there is none.
     collapsed_at: Option<usize>,
-    /// The size of the pending output if it contains invalidations. `sending` is the same for the
-    /// output in flight.
+    /// The capacity of the pending output buffer if it contains client tracking invalidations, and
+    /// otherwise 0. It is excluded from `maxmemory`. `sending` is the same for the output in
+    /// flight.
     waiting: InFlightBytes,
     sending: InFlightBytes,
 }
@@ -29,7 +30,8 @@ impl<R: Role> Connection<R> {
         self.invalidations.as_ref().map(|it| &it.inbox)
     }
 
-    /// Returns the connection's inbox, creating it if necessary. `worker` serves the connection.
+    /// Returns the connection's inbox for client tracking invalidations, creating it if necessary.
+    /// `worker` serves the connection.
     pub(super) fn open_inbox(&mut self, worker: usize) -> Arc<Inbox> {
         let address = ConnectionAddress { worker, client: self.id };
         let new = || Invalidations {
@@ -51,7 +53,8 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// See [`Inbox::hold`].
+    /// Holds back later client tracking invalidations until the pending reply is written; see
+    /// [`Inbox::hold`].
     pub fn hold_invalidations(&self) {
         if let Some(inbox) = self.inbox() {
             inbox.hold();
@@ -109,6 +112,7 @@ impl<R: Role> Connection<R> {
 
 impl Invalidations {
     /// Records that the pending output is now being sent, in a buffer of capacity `buffer_bytes`.
+    /// If it contains invalidations, that memory stays excluded from `maxmemory`.
     pub fn note_send(&mut self, buffer_bytes: usize) {
         self.collapsed_at = None;
         if std::mem::take(&mut self.waiting).bytes() > 0 {
@@ -116,7 +120,7 @@ impl Invalidations {
         }
     }
 
-    /// Returns whether the output in flight contains invalidations.
+    /// Returns whether the output in flight contains client tracking invalidations.
     pub fn is_sending(&self) -> bool {
         self.sending.bytes() > 0
     }

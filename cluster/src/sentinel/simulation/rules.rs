@@ -17,10 +17,11 @@ pub(super) struct Rules {
     majority: usize,
     /// The election history of each primary, by name.
     elections: BTreeMap<String, Elections>,
-    /// Each sentinel's current epochs. `shown` has the epochs that it has announced to others.
+    /// Each simulated sentinel's current epoch and config epochs. `shown` has those that it has
+    /// announced to others.
     epochs: BTreeMap<Host, Epochs>,
     shown: BTreeMap<Host, Epochs>,
-    /// The kind of failover that an operator is currently requesting.
+    /// The kind of failover that the simulated operator is currently requesting, if any.
     pub(super) asked: Option<FailoverKind>,
 }
 
@@ -31,10 +32,12 @@ struct Epochs {
     config: BTreeMap<String, u64>,
 }
 
-/// The history of one monitored primary and its successors.
+/// The failover elections, votes and addresses that the simulation has recorded for one monitored
+/// primary and its successors.
 #[derive(Default)]
 struct Elections {
-    /// Each sentinel's votes that others have seen, by epoch.
+    /// The candidate that each simulated sentinel has told others it voted for, by sentinel and
+    /// epoch.
     votes: BTreeMap<(Host, u64), String>,
     leaders: BTreeMap<u64, Host>,
     /// The sentinels and epochs of forced failovers.
@@ -98,7 +101,8 @@ impl Rules {
         }
     }
 
-    /// Checks the invariants for an action that the machine has just emitted.
+    /// Checks the simulation's invariants for an action that the sentinel on `host` has just
+    /// emitted.
     pub(super) fn decided(&mut self, now_ms: u64, host: Host, machine: &Machine, action: &Action) {
         let Action::Event { kind, text, .. } = action else { return };
         if !["+try-failover", "+elected-leader"].contains(kind) {
@@ -125,8 +129,8 @@ impl Rules {
         }
     }
 
-    /// Checks that a vote that `host` sends is in its saved configuration `disk`, and is its only
-    /// vote in that epoch.
+    /// Asserts that a vote that the simulated sentinel `host` sends about the primary `name` is in
+    /// its saved configuration `disk`, and is its only vote in that epoch.
     pub(super) fn told_vote(&mut self, host: Host, disk: &Lines, name: &str, vote: &Vote) {
         let is_vote = |line: &&Vec<String>| line[0] == "leader-epoch" && line[1] == name;
         let saved = disk.iter().find(is_vote).map_or("0", |line| line[2].as_str());
@@ -256,8 +260,8 @@ fn trouble(settings: Settings, primary: &Primary) -> Option<String> {
     Some(format!("sees sentinel {down} as down"))
 }
 
-/// Describes a data node of this group that neither is `primary` nor replicates from it, if there
-/// is one.
+/// Describes a simulated data node that neither is `primary` nor replicates from it, if there is
+/// one. `group` is the index of the monitored primary whose nodes are checked.
 fn stray(world: &World, group: usize, primary: IpAddr) -> Option<String> {
     let nodes = world.settings.nodes;
     (group * nodes..(group + 1) * nodes).find_map(|node| {

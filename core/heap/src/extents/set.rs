@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The number of tight ranges that a search tries. They may be too short once their start is
-/// aligned.
+/// How many of the shortest sufficient free ranges a best-fit search tries before it takes one that
+/// is certain to fit. They may be too short once their start is aligned.
 const UNALIGNED_TRIES: usize = 8;
 
 pub(super) struct RangeSet {
-    /// Maps the start of each range to its end.
+    /// Maps the start of each free address range to its end.
     by_start: BTreeMap<usize, usize>,
-    /// The length and start of each range.
+    /// The length and start of each free address range, ordered for best-fit search.
     by_length: BTreeSet<(usize, usize)>,
     bytes: usize,
 }
@@ -48,7 +48,8 @@ impl RangeSet {
         merged
     }
 
-    /// Removes `part` from `whole`, which is a range of the set.
+    /// Removes the addresses in `part` from the set. `whole` is the set's range that contains
+    /// `part`; the rest of it stays in the set.
     pub(super) fn remove(&mut self, whole: Range<usize>, part: Range<usize>) {
         self.unlink(whole.clone());
         self.link(whole.start..part.start);

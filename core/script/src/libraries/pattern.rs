@@ -15,21 +15,24 @@ use crate::lua::{LuaError, Stack};
 
 const CAPTURES_MAX: usize = 32;
 
-/// Maximum number of backtrack points. No reasonable pattern needs this many.
+/// The maximum number of backtrack points in one Lua pattern match. No reasonable pattern needs
+/// this many.
 const CHOICES_MAX: usize = 1 << 15;
 
 const STEPS_PER_HOOK: usize = 10_000;
 
-/// The inputs of a match. The pattern contains no NUL bytes.
+/// The subject string, pattern and Lua stack of a Lua pattern match. The pattern contains no NUL
+/// bytes.
 #[derive(Clone, Copy)]
 pub struct MatchInput<'a> {
     pub subject: &'a [u8],
     pub pattern: &'a [u8],
-    /// The Lua stack whose periodic hook is called during the match.
+    /// The Lua stack, through which a long pattern match calls the periodic hook that can suspend
+    /// or abort the script.
     pub stack: &'a Stack<'a>,
 }
 
-/// The value of a capture.
+/// The value of a capture in a Lua pattern match.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Captured {
     Part(Range<usize>),
@@ -46,7 +49,7 @@ struct Capture {
 #[derive(Clone, Copy)]
 enum CaptureEnd {
     Open,
-    /// A position capture, `()`.
+    /// A position capture, `()`, in a Lua pattern.
     Position,
     At(usize),
 }
@@ -54,19 +57,23 @@ enum CaptureEnd {
 /// A backtrack point: the action to take if the rest of the pattern fails to match. `next` is the
 /// offset of that rest in the pattern.
 enum BacktrackPoint {
-    /// Shorten a greedy repetition by one byte. It must not end before offset `least`.
+    /// When a pattern match backtracks, shorten by one byte the greedy repetition that ends at
+    /// subject offset `at`. It must not end before offset `least`. `next` is the pattern offset
+    /// that follows it.
     Less {
         least: usize,
         at: usize,
         next: usize,
     },
-    /// Extend a lazy repetition by one byte.
+    /// When a pattern match backtracks, extend by one byte the lazy repetition that ends at subject
+    /// offset `at`. `item` and `next` are the pattern offsets of the repeated item and of what
+    /// follows it.
     More {
         item: usize,
         at: usize,
         next: usize,
     },
-    /// Discard the most recently opened capture.
+    /// When a pattern match backtracks, discard the most recently opened capture.
     Unopen,
     Unclose(usize),
 }
@@ -76,7 +83,8 @@ enum BacktrackPoint {
 pub struct Matcher {
     captures: Vec<Capture>,
     choices: Vec<BacktrackPoint>,
-    /// Steps since the periodic hook was last called.
+    /// Pattern matching steps since the last call of the periodic hook that can suspend or abort
+    /// the script.
     steps: usize,
 }
 
@@ -122,7 +130,8 @@ impl Matcher {
         }
     }
 
-    /// Counts `steps` examined bytes and calls the periodic hook when it is due.
+    /// Counts `steps` bytes examined by a pattern match and, when it is due, calls the periodic
+    /// hook that can suspend or abort the script.
     #[inline]
     pub fn spend(&mut self, stack: &Stack, steps: usize) -> Result<(), LuaError> {
         self.steps += steps;
@@ -220,8 +229,9 @@ impl Matcher {
         }
     }
 
-    /// Matches a single-byte item with its optional quantifier. Returns the following subject and
-    /// pattern offsets, or `None` on a mismatch.
+    /// Matches the single-byte item at pattern offset `item`, with its optional quantifier, at
+    /// subject offset `at`. Returns the following subject and pattern offsets, or `None` on a
+    /// mismatch.
     fn repeat(
         &mut self,
         texts: MatchInput,

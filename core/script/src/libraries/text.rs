@@ -9,7 +9,8 @@ use super::arguments::{integer, integer_or, refused, text};
 use super::pattern::{Captured, MatchInput, Matcher};
 use crate::lua::{LuaError, LuaType, Results, Stack, captured};
 
-/// Installs the replacements in Lua's `string` table, which is on top of the stack.
+/// Replaces `rep` and the pattern matching functions in Lua's `string` table, which is on top of
+/// the stack, with versions that respect the script's limits.
 pub fn set(stack: &mut Stack) {
     stack.set_function(-1, "find", find);
     stack.set_function(-1, "match", match_);
@@ -48,7 +49,8 @@ fn push_captured(stack: &mut Stack, subject: i32, captured: Captured) -> Result<
     }
 }
 
-/// Pushes the first `count` captures and returns `count`.
+/// Pushes the first `count` captures of the match at range `whole` of the string at stack index
+/// `subject`. Returns `count`.
 fn push_all(
     stack: &mut Stack,
     subject: i32,
@@ -395,8 +397,8 @@ mod tests {
         check_error("ours.find('a', ours.rep('a-', 1e5) .. 'b')", "pattern too complex");
     }
 
-    /// Lua code that prints the results of all pattern functions of a library for one subject and
-    /// pattern.
+    /// Lua code that defines `tell`, which returns as one string the results of all pattern
+    /// functions of a library for one subject and pattern.
     const TELL: &str = "
         local function told(...)
             local all = {}

@@ -4,7 +4,8 @@ use super::node::Node;
 use super::{ElementLocation, Limit, List};
 use crate::collections::listpack::Element;
 
-/// A new end node preallocates at most the list's allocated bytes divided by this.
+/// A new node at either end of a large list preallocates at most the list's allocated bytes divided
+/// by this.
 const AHEAD_DIVISOR: usize = 8;
 
 impl List {
@@ -115,7 +116,8 @@ impl List {
         }
     }
 
-    /// Returns the chunk and node index of the previous node, or `None` for the first node.
+    /// Returns the previous node of a large list, as the index of its chunk (group of nodes) and
+    /// its index there, or `None` for the first node.
     fn node_before(&self, chunk: usize, node: usize) -> Option<(usize, usize)> {
         match node.checked_sub(1) {
             Some(before) => Some((chunk, before)),
@@ -123,8 +125,8 @@ impl List {
         }
     }
 
-    /// Merges a node with the next one in its chunk, if there is one and the result is within
-    /// `limit`.
+    /// Merges the list node at index `at` of chunk (group of nodes) `chunk` with the next node in
+    /// that chunk, if there is one and the result is within `limit`.
     fn join_nodes(&mut self, chunk: usize, at: usize, limit: Limit) {
         let nodes = &self.chunks[chunk].nodes;
         let joins = |next: &Node| nodes[at].admits_node(next, limit);

@@ -41,7 +41,7 @@ enum Sort {
     Farthest,
 }
 
-/// The destination key for stored results.
+/// The destination key in which a geospatial search stores its results.
 #[derive(Clone, Copy)]
 struct Target<'a> {
     key: &'a [u8],
@@ -52,15 +52,15 @@ struct Target<'a> {
 /// The parsed arguments of a geospatial search.
 struct GeoQuery<'a> {
     center: Option<Position>,
-    /// Whether a center was given. This can be true while `center` is `None`, if the source key
-    /// does not exist.
+    /// Whether a geospatial search was given a center. This can be true while `center` is `None`,
+    /// if the source key does not exist.
     has_center: bool,
     extent: Option<(Extent, f64)>,
     with_distance: bool,
     with_hash: bool,
     with_position: bool,
     sort: Option<Sort>,
-    /// The maximum number of results, or 0 for no limit.
+    /// The COUNT of a geospatial search: the maximum number of results, or 0 for no limit.
     count: usize,
     any: bool,
     target: Option<Target<'a>>,
@@ -92,7 +92,8 @@ fn parse_box(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Extent, f64), 
     Ok((Extent::Rectangle { width, height }, parse_unit(unit)?))
 }
 
-/// Parses the polygon at the start of `args`. Also returns the number of arguments consumed.
+/// Parses the arguments of GEOSEARCH's BYPOLYGON at the start of `args`: the vertex count, then
+/// each longitude and latitude. Also returns the number of arguments consumed.
 fn parse_polygon(args: &Args) -> Result<(Polygon, usize), Error> {
     const TOO_FEW: Error = Error::new("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
     let count =
@@ -137,7 +138,8 @@ impl<'a> GeoQuery<'a> {
         Ok(request)
     }
 
-    /// Parses the positional arguments. Returns the index of the first option.
+    /// Parses the positional arguments of a geospatial search command. Returns the index of the
+    /// first option.
     fn parse_base(
         &mut self,
         args: &Args<'a>,
@@ -378,7 +380,8 @@ fn reply_found(cx: &mut Cx, request: &GeoQuery, found: &[GeoMatch], unit: f64) {
     }
 }
 
-/// Pairs each result with the score to store: its distance or its geohash.
+/// Pairs each member that a geospatial search found with the score to store: its geohash, or for
+/// STOREDIST its distance in units of `unit` meters.
 fn scored(found: Vec<GeoMatch>, target: Target, unit: f64) -> Vec<(Vec<u8>, f64)> {
     let with_score = |place: GeoMatch| {
         (place.member, if target.distances { place.distance / unit } else { place.score })

@@ -35,8 +35,8 @@ enum FieldExpiryOption<'a> {
 #[derive(Debug, Default)]
 struct FieldOptions<'a> {
     time: Option<FieldExpiryOption<'a>>,
-    /// Whether the key must exist (XX) or must not (NX). The next field does the same for FXX and
-    /// FNX.
+    /// HSETEX's condition on the key: `Some(true)` if it must exist (XX), `Some(false)` if it must
+    /// not (NX), `None` for no condition. `fields_are_there` does the same for FXX and FNX.
     key_is_there: Option<bool>,
     fields_are_there: Option<bool>,
 }
@@ -82,7 +82,8 @@ impl<'a> FieldOptions<'a> {
         Ok(options)
     }
 
-    /// Returns the expiry in Unix milliseconds, if the options specify one.
+    /// Returns the expiry that the options of HGETEX or HSETEX specify, if any, in Unix
+    /// milliseconds. `command` is the name for the error about an invalid time.
     fn deadline(&self, now: i64, command: &str) -> Result<Option<i64>, Error> {
         let Some(FieldExpiryOption::At { text, unit_ms, is_relative }) = self.time else {
             return Ok(None);

@@ -17,7 +17,8 @@ enum RangeBy {
     Member,
 }
 
-/// The options implied by the command name. `None` leaves the choice to the arguments.
+/// The ZRANGE options that a command name implies, such as REV for ZREVRANGE. `None` leaves the
+/// choice to the arguments.
 #[derive(Clone, Copy)]
 struct ImpliedOptions {
     by: Option<RangeBy>,
@@ -25,7 +26,7 @@ struct ImpliedOptions {
     stores: bool,
 }
 
-/// The parsed arguments of a range query.
+/// The parsed arguments of a sorted set range command, such as ZRANGE.
 struct RangeQuery<'a> {
     range: Bounds<'a>,
     reverse: bool,
@@ -42,7 +43,8 @@ enum Bounds<'a> {
 }
 
 impl<'a> RangeQuery<'a> {
-    /// Parses a range query. `args` starts at the source key.
+    /// Parses the arguments of ZRANGE or one of its variants. `args` starts at the source key.
+    /// `fixed` has the options that the command's name implies.
     fn parse(args: Args<'a>, fixed: ImpliedOptions) -> Result<RangeQuery<'a>, Error> {
         let (mut by, mut reverse) = (fixed.by, fixed.reverse);
         let (mut with_scores, mut limited, mut offset, mut limit) = (false, false, 0, -1);

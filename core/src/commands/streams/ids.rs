@@ -7,7 +7,7 @@ const INVALID: Error = Error::new("ERR Invalid stream ID specified as stream com
 const INVALID_START: Error = Error::new("ERR invalid start ID for the interval");
 const INVALID_END: Error = Error::new("ERR invalid end ID for the interval");
 
-/// The maximum length of an ID argument. Longer ones are rejected.
+/// The maximum length of a stream ID argument, in bytes. Longer ones are rejected.
 const TEXT_BYTES_MAX: usize = 127;
 
 /// Parses an explicit ID, rejecting `-` and `+`. A missing sequence number defaults to 0.
@@ -109,7 +109,8 @@ mod tests {
         Some(StreamId::new(ms, seq))
     }
 
-    /// The expected results are from XADD and XRANGE on redis-server 7.0.15.
+    /// Explicit stream IDs are parsed or rejected as by XADD and XRANGE on redis-server 7.0.15,
+    /// including odd forms such as leading zeros, spaces and signs.
     #[test]
     fn ids_are_parsed_as_in_redis() {
         for (text, expected) in [

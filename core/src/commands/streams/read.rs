@@ -134,9 +134,9 @@ struct Reader<'a> {
 /// The changes that XREADGROUP made to one stream.
 #[derive(Default)]
 struct Changes {
-    /// Whether the stream was included in the reply.
+    /// Whether XREADGROUP included the stream in its reply.
     served: bool,
-    /// Whether the consumer was created.
+    /// Whether XREADGROUP created the reading consumer.
     created: bool,
     /// The group's new last delivered ID and total read count, if new entries were delivered.
     progress: Option<(StreamId, Option<u64>)>,
@@ -187,8 +187,9 @@ impl Reader<'_> {
         Ok(changes.served)
     }
 
-    /// Delivers the entries after the group's last delivered ID. Unless NOACK is set, they become
-    /// pending.
+    /// Runs XREADGROUP with `>`: replies with the entries after the group's last delivered ID, and
+    /// advances that ID. Unless NOACK is set, they become pending for `consumer`, and are added to
+    /// `claims`, if given, for propagation.
     fn deliver(
         &self,
         reply: &mut Reply,

@@ -25,16 +25,18 @@ use crate::data::client::Client;
 use crate::data::locks::StripeGuard;
 use crate::data::worker::Worker;
 
-/// The number of keys sent per batch. This limits the memory for their serialized copies.
+/// The number of keys that MIGRATE sends per batch. This limits the memory for their serialized
+/// copies.
 const KEYS_TOGETHER: usize = 256;
 
-/// The longest timeout inside a transaction or script, which locks all stripes.
+/// The upper limit on MIGRATE's timeout argument inside a transaction or script, because these keep
+/// all stripes locked meanwhile.
 const TRANSACTION_TIMEOUT_MS_MAX: u64 = 1_000;
 
 struct MigrateRequest {
     target: Target,
     timeout_ms: u64,
-    /// The COPY option: do not delete the local keys.
+    /// MIGRATE's COPY option: do not delete the local keys.
     keeps: bool,
     replaces: bool,
     keys: Vec<Box<[u8]>>,
@@ -170,7 +172,7 @@ async fn migrate(
     refused.map_or(Ok(found), |text| Err(target_error(&String::from_utf8_lossy(&text))))
 }
 
-/// The arguments of a RESTORE.
+/// A key serialized by MIGRATE, as the arguments of the RESTORE that is sent to the target.
 struct KeyDump<'a> {
     key: &'a [u8],
     /// The remaining time to live, or 0 if the key does not expire.
@@ -207,15 +209,17 @@ impl<'a> KeyDump<'a> {
     }
 }
 
-/// Leaves short gaps in a stream of MIGRATEs. Locks have no queue, so MIGRATEs that keep
-/// overlapping would starve every command that needs all stripes, such as a proxy's lease script.
+/// A gate that delays new MIGRATE commands to leave short gaps in which none runs. Locks have no
+/// queue, so MIGRATEs that keep overlapping would starve every command that needs all stripes, such
+/// as a proxy's lease script.
 #[derive(Default)]
 pub struct MigrateGate(Mutex<GateState>);
 
 #[derive(Default)]
 struct GateState {
     running: usize,
-    /// No MIGRATE starts from this time until the next gap has passed.
+    /// From this time, in microseconds, no MIGRATE starts until all running ones have ended and a
+    /// short gap has let other commands take the locks.
     closes_us: u64,
     last_end_us: u64,
 }

@@ -82,7 +82,8 @@ async fn change(
     Vec::new()
 }
 
-/// Unsubscribes clients from shard channels whose slots this node no longer serves.
+/// Unsubscribes this worker's clients from the shard channels for whose name `is_gone` returns
+/// true, because this node no longer serves their slots.
 pub fn leave_channels(worker: &mut Worker, is_gone: impl Fn(&[u8]) -> bool) {
     const KIND: SubscriptionKind = SubscriptionKind::ShardChannel;
     let listening =
@@ -129,8 +130,8 @@ fn register(
     registered
 }
 
-/// Registers a subscription change with one home worker. Returns once this worker has processed the
-/// acknowledgement.
+/// Registers a subscription change with worker `home`, which routes the messages for these channels
+/// or patterns. Returns once this worker has processed the acknowledgement.
 async fn tell_home(
     worker: &WorkerHandle,
     home: usize,
@@ -172,7 +173,7 @@ async fn tell_home(
     answer.await;
 }
 
-/// Handles PUBLISH inside a transaction, or when another worker is the channel's home.
+/// Handles PUBLISH inside a transaction, or when another worker routes the channel's messages.
 async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8> {
     let kind = published_kind(which);
     let home = home_of(args.args().at(1), client.worker.borrow().server.workers);

@@ -13,7 +13,8 @@ use super::libraries::{FunctionInfo, Functions, Library, library_of};
 
 #[derive(Default)]
 pub struct Scripts {
-    /// `None` while a script owns it, and until the first script is compiled.
+    /// The worker's Lua interpreter. `None` while a running script owns it, and until the first
+    /// script is compiled.
     machine: Option<Interpreter>,
     has_machine: bool,
     scripts: HashMap<Digest, (Arc<Source>, Reference)>,
@@ -22,16 +23,18 @@ pub struct Scripts {
     /// The loaded functions, by lowercase name.
     functions: HashMap<String, (FunctionInfo, Reference)>,
     loaded: Vec<Arc<Library>>,
-    /// The version of the node's list of libraries that `loaded` reflects.
+    /// The version of the node's list of function libraries that this worker has compiled
+    /// (`loaded`), if any.
     version: Option<u64>,
-    /// Functions to free once the running script returns the interpreter.
+    /// Compiled Lua functions to free once the running script returns the interpreter.
     gone: Vec<Reference>,
     /// Set by DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call DEBUG and CLIENT LIST.
     pub may_debug: bool,
 }
 
-/// The maximum total source size of compiled scripts. Compiled code takes up to about ten times as
-/// much, out of the memory that running scripts also need.
+/// The maximum total source size of the scripts that one worker keeps compiled. Beyond it, all are
+/// dropped and recompiled on demand. Compiled code takes up to about ten times as much, out of the
+/// memory that running scripts also need.
 const TEXT_BYTES_MAX: usize = 32 << 20;
 
 impl Scripts {
@@ -153,7 +156,7 @@ impl Scripts {
     }
 }
 
-/// Checks that a script compiles, and returns the compile error if not.
+/// Checks in a fresh interpreter that a script compiles, and returns the compile error if not.
 pub fn check_script(source: &Source) -> Result<(), Error> {
     Interpreter::new(REDIS_VERSION).compile(source.code()).map(drop).map_err(not_compiled)
 }
@@ -239,8 +242,8 @@ impl Host for LibraryLoadHost {
 mod tests {
     use super::*;
 
-    /// Regression: large compiled scripts must be dropped, so that they do not use up the memory of
-    /// later scripts.
+    /// Regression: compiled scripts must be dropped once their total source size exceeds the limit,
+    /// so that they do not use up the memory of later scripts.
     #[test]
     fn compiled_scripts_are_dropped_at_the_size_limit() {
         let mut scripts = Scripts::default();

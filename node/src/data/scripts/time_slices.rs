@@ -36,7 +36,8 @@ pub struct Request<'a> {
     pub user: Option<&'a Arc<User>>,
     /// The stripes that are locked for the script.
     pub stripes: NumberSet,
-    /// The result of [`Worker::make_room_for`], which runs before the stripes are locked.
+    /// Whether the node stayed over `maxmemory` after evicting for the script
+    /// ([`Worker::make_room_for`]), which happens before the stripes are locked.
     pub out_of_memory: bool,
 }
 
@@ -197,8 +198,9 @@ impl Worker {
         Ok(source)
     }
 
-    /// Fails if a script with these flags may not run now. Otherwise returns true if its allocating
-    /// commands must be rejected for lack of memory.
+    /// Fails if a script with these declared flags may not run now. `reads_only` marks an `_RO`
+    /// command, and `out_of_memory` a node over `maxmemory`. Otherwise returns true if the script's
+    /// allocating commands must be rejected for lack of memory.
     fn admit_script(
         &self,
         flags: Option<FunctionFlags>,

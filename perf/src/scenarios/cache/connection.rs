@@ -14,7 +14,7 @@ use crate::server::Server;
 const KEY: &[u8] = b"key:000000000000";
 pub const KEY_BYTES: usize = KEY.len();
 
-/// Limits of one batch of SETs. A larger value is a batch of its own.
+/// The maximum size in bytes of one pipelined batch of SETs. A larger value is a batch of its own.
 const BATCH_BYTES: usize = 256 << 10;
 const BATCH_COMMANDS: usize = 1_000;
 
@@ -65,7 +65,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// One connection for each worker: a node gives a new connection to the worker with the fewest.
+    /// Opens one connection for each worker: a node gives a new connection to the worker with the
+    /// fewest.
     pub fn open_all(server: &Server, workers: usize) -> Result<Vec<Connection>, Failure> {
         (0..workers).map(|_| Connection::open(server)).collect()
     }
@@ -101,7 +102,8 @@ impl Connection {
         self.stream.write_all(request).map_err(|error| self.failure(error))
     }
 
-    /// Reads the replies to at most [`BATCH_COMMANDS`] SETs.
+    /// Reads the replies to `count` SETs, and fails unless all are OK. `count` must not exceed
+    /// [`BATCH_COMMANDS`].
     pub fn expect_oks(&mut self, count: usize) -> Result<(), Failure> {
         let bytes = count * OK.len();
         self.receive(bytes)?;
@@ -113,7 +115,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads the reply to a GET, which is `hit_bytes` long if the key exists.
+    /// Reads the reply to a GET, and returns true if the key existed. `hit_bytes` is the length of
+    /// the whole RESP reply in that case.
     pub fn is_hit(&mut self, hit_bytes: usize) -> Result<bool, Failure> {
         self.receive(MISS.len())?;
         let buffer = self.buffer.as_slice();
@@ -127,7 +130,7 @@ impl Connection {
         Ok(is_hit)
     }
 
-    /// Waits until `bytes` are unread.
+    /// Reads from the socket until at least `bytes` unconsumed bytes are buffered.
     fn receive(&mut self, bytes: usize) -> Result<(), Failure> {
         while self.unread.end - self.unread.start < bytes {
             self.buffer.copy_within(self.unread.clone(), 0);

@@ -17,7 +17,7 @@ use crate::wait::wait_until;
 
 /// The first and last slot of each of the three primaries.
 const RANGES: [(u16, u16); 3] = [(0, 5460), (5461, 10922), (10923, 16383)];
-/// How many short measurements [`alternate`] takes from each node.
+/// How many short measurements [`alternate`] takes from each of the two nodes under comparison.
 const REPEATS: u32 = 5;
 
 /// Cluster: failover time, the cost of cluster mode and slot migration.
@@ -94,7 +94,8 @@ impl Trial<'_> {
         self.setup.start_on(self.program, cpus, workers, &options)
     }
 
-    /// Measures nodes 0 and 1 alternately for short windows, and returns each node's median.
+    /// Calls `measure` alternately with node index 0 and 1 and a short measurement duration.
+    /// Returns the median of each node's results.
     fn alternate(
         &self,
         measure: impl Fn(usize, Duration) -> Result<f64, Failure>,

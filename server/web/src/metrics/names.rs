@@ -58,7 +58,8 @@ const REGULAR: &[(&str, MetricKind, &[&str])] = &[
     ]),
 ];
 
-/// Metric name patterns by INFO field prefix; `*` is the rest of the field name.
+/// Rules for INFO fields by prefix: the prefix, the pattern of the metric name, in which `*` is the
+/// rest of the field name, and the metric type.
 const BY_PREFIX: &[(&str, &str, MetricKind)] = &[
     ("active_defrag_", "redis_defrag_*", Gauge),
     ("cluster_", "redis_cluster_*", Gauge),
@@ -130,7 +131,7 @@ fn irregular(field: &str) -> Option<(&'static str, MetricKind, f64)> {
 
 /// The metric mapping for numbered INFO fields with several values, such as `db0:keys=1,expires=0`.
 pub struct Record {
-    /// The field name without its number.
+    /// The name of a numbered INFO field without its number, such as `db` for `db0`.
     pub field: &'static str,
     pub labels: &'static [(&'static str, Label)],
     /// For each value: its name in the record, the metric name, the metric type and the unit

@@ -4,16 +4,17 @@ use super::{Location, Slot, SlotRecord, TAGS, World, group, slot};
 use crate::groups::MoveStage;
 
 impl World {
-    /// Returns the slot's newest record at any group, or at any proxy if all groups have evicted
-    /// it.
+    /// Returns the slot's newest ownership record at any simulated backend group, or at any proxy
+    /// if all groups have evicted it.
     fn record(&self, slot: Slot) -> Option<SlotRecord> {
         let stored = self.nodes.iter().filter_map(|node| node.record(slot));
         let known = self.proxies.iter().filter_map(|proxy| proxy.machine.as_ref()?.table.get(slot));
         stored.max_by_key(|it| it.epoch).or_else(|| known.max_by_key(|it| it.epoch))
     }
 
-    /// Asserts that a command runs at the group that owns its slot, and only after its key has been
-    /// migrated there.
+    /// Asserts that simulated backend group `at` is the right one to run a command on `key`: it
+    /// owns the slot or, during a move, is the target and the key has left the source. Does nothing
+    /// after a failover.
     pub(super) fn check_command(&self, at: usize, key: &[u8]) {
         if !self.is_strict {
             return;
@@ -33,7 +34,8 @@ impl World {
         assert_eq!(has, group(at), "a command for {name} runs at the wrong group: {record}");
     }
 
-    /// Asserts that a read returns the latest value of the key.
+    /// Asserts that `value`, which a simulated read of `key` returned, is the last one written.
+    /// Does nothing after a failover.
     pub(super) fn check_read(&self, key: &[u8], value: Option<u64>) {
         if self.is_strict {
             let name = String::from_utf8_lossy(key);

@@ -11,11 +11,13 @@ use crate::groups::{Action, Call, Group, Route, RouteMap};
 use super::wires::{Message, WireId};
 use super::{KEYS_OF_TAG, Machine, Slot, TAGS, World, group, key};
 
-/// The number of workers per proxy. Also the index of the state machine's own upstream connection.
+/// The number of workers per simulated proxy. Also the index of the backend connection that its
+/// resharding state machine uses.
 const WORKERS: usize = 2;
-/// The timeout for a reply from a node.
+/// How long a simulated proxy waits for a reply from a backend node.
 const ANSWER_MS_MAX: u64 = 2000;
-/// The longest time that a client waits for its command to be sent.
+/// How long a simulated proxy keeps retrying a client command that it cannot route, before it drops
+/// the command.
 const PATIENCE_MS: u64 = 3000;
 
 const BUSY: &[u8] = b"ERR Target instance replied with error: BUSYKEY";
@@ -29,11 +31,12 @@ pub(super) enum Event {
     },
     /// A client issues a command.
     Client,
-    /// Routes the command by the current map and sends it.
+    /// A simulated proxy routes this client command by its current slot map and sends it.
     Try(Op),
-    /// Writes a command that was routed a moment earlier.
+    /// A simulated proxy writes a command, routed a moment earlier, to this backend connection.
     Write(WireId, Vec<Vec<u8>>, Expected),
-    /// Checks whether the request with this number has timed out.
+    /// A timer at which a simulated proxy abandons this backend connection, if the request with
+    /// this number is still unanswered.
     Late(WireId, u64),
     Answered(Expected, Option<Value>),
 }
@@ -42,7 +45,8 @@ pub(super) enum Event {
 pub(super) enum Expected {
     Ready,
     Call(Call),
-    /// A client's command, or the MIGRATE or removal that precedes it.
+    /// The reply that a simulated proxy awaits is to a client's command, or to the MIGRATE or
+    /// stale-key deletion that precedes it.
     Op(Op, Sent),
 }
 
@@ -59,7 +63,8 @@ pub(super) struct Op {
     worker: usize,
     command: Vec<Vec<u8>>,
     since_ms: u64,
-    /// The source and target between which the command's key has been migrated.
+    /// The source and target groups between which a simulated command's key has been migrated, or
+    /// `None` if it has not been.
     moved: Option<(Group, Group)>,
     /// Whether the last MIGRATE of the command's key failed.
     is_stuck: bool,
@@ -94,10 +99,12 @@ pub(super) struct Proxy {
     /// The events that occurred while the proxy was paused.
     pub missed: Vec<Event>,
     pub workers: [Worker; WORKERS],
-    /// Connections by group and worker index, each with whether it is ready for commands.
+    /// A simulated proxy's backend connections by group and worker index, each with whether it is
+    /// ready for commands.
     wires: BTreeMap<(usize, usize), (WireId, bool)>,
     tick_ms: u64,
-    /// The newest map. `map_ms` is the time at which the workers adopt it.
+    /// The simulated proxy's newest routing map, if any. `map_ms` is the time at which its workers
+    /// adopt it.
     newest: Option<RouteMap>,
     map_ms: u64,
     drained: u64,
@@ -144,7 +151,8 @@ impl World {
         self.after(ms, super::Event::Proxy { proxy, life, event });
     }
 
-    /// Applies `input` to the proxy's state machine and carries out the resulting actions.
+    /// Applies `input` to the state machine of simulated proxy `at`, if it is running, and carries
+    /// out the resulting actions.
     pub(super) fn with(&mut self, at: usize, input: impl FnOnce(&mut Machine)) {
         let Some(machine) = &mut self.proxies[at].machine else { return };
         input(machine);
@@ -196,8 +204,9 @@ impl World {
         }
     }
 
-    /// Sends a command over the worker's connection to the group. If there is none, opens one and
-    /// fails the command.
+    /// Sends a command from simulated proxy `at` to group `to`. `upstream` selects the connection:
+    /// a worker's index, or `WORKERS` for the state machine's. If it is not ready, fails the
+    /// command and connects if necessary. `expected` says what the reply is for.
     fn write(
         &mut self,
         at: usize,

@@ -10,7 +10,7 @@ mod settings;
 
 use crate::lua::{Callable, Results, Stack};
 
-/// Stack index of the upvalue that holds a function's settings table.
+/// The Lua stack index of the upvalue that holds a `cjson` function's settings table.
 const SETTINGS: i32 = crate::lua::captured(1);
 
 pub fn push(stack: &mut Stack) {
@@ -56,8 +56,8 @@ fn push_with_settings(stack: &mut Stack) {
 
 #[cfg(test)]
 mod tests {
-    /// Runs `source` and compares the result. Give an expected error without its source location
-    /// prefix.
+    /// Runs the Lua `source` with `cjson` loaded, and asserts that it returns or raises `result`.
+    /// Give an expected error without its source location prefix.
     pub fn check(source: &str, result: Result<&str, &str>) {
         let found = crate::testing::run("cjson", super::push, source);
         let found = found.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());

@@ -42,23 +42,25 @@ pub(super) struct Receive {
 
 pub(super) enum Sink {
     Workers(Box<Loader>),
-    /// A file that keeps a temporary name until its data is installed, because a save may overwrite
-    /// `dbfilename` at any time.
+    /// The RDB of a full sync goes to a file. It keeps a temporary name until its data is
+    /// installed, because a save may overwrite `dbfilename` at any time.
     File {
         sink: FileSink,
-        /// The call that is completed with the result of writing the file.
+        /// The ID of the one-shot wait that is completed with the result of writing a full sync's
+        /// RDB file.
         call: u64,
         done: Answer,
         path: PathBuf,
     },
 }
 
-/// Backpressure: the link stops receiving while more than this many bytes wait to be written to the
-/// file.
+/// Backpressure: a replica stops receiving a full sync while more than this many bytes wait to be
+/// written to the RDB file.
 const FILE_QUEUE_BYTES_MAX: usize = 8 << 20;
 
 impl Receive {
-    /// Returns whether the payload arrives faster than it can be loaded or written to disk.
+    /// Returns whether the RDB of a full sync arrives faster than it can be loaded or written to
+    /// disk.
     pub(super) fn is_ahead(&self) -> bool {
         match &self.sink {
             Sink::Workers(loader) => loader.is_ahead(),
@@ -68,7 +70,8 @@ impl Receive {
 }
 
 impl Worker {
-    /// Prepares to receive a full sync. Returns `None` if another load is in progress.
+    /// Prepares to receive the RDB of a full sync, which corresponds to the primary's `replid` and
+    /// `offset`. Returns `None` if another load is in progress.
     pub(super) fn begin_receive(
         &mut self,
         connection: &mut Connection,
@@ -173,8 +176,9 @@ impl Worker {
         }
     }
 
-    /// Fails a full sync from the primary with ID `replid`. If its data can never be loaded here,
-    /// the sync is not retried, because each attempt costs the primary a snapshot.
+    /// Fails a full sync from the primary with ID `replid`, and discards the data of load number
+    /// `load`. If the primary's data can never be loaded here, the sync is not retried, because
+    /// each attempt costs the primary a snapshot.
     fn refuse_sync(&mut self, load: u64, replid: Replid, fault: &LoadFailure) {
         self.fail_sync(load, &fault.to_string());
         if fault.is_permanent {
@@ -217,8 +221,9 @@ impl Worker {
         self.resume_link_if_taken();
     }
 
-    /// Handles the result of writing a full sync's file. A write error closes the link immediately,
-    /// without waiting for the rest of the payload.
+    /// Completes the one-shot wait `call` with `done`, the result of writing a full sync's RDB
+    /// file. A write error closes the link immediately, without waiting for the rest of the
+    /// payload.
     fn file_ended(&mut self, call: u64, done: FileResult) {
         if let Err(error) = &done
             && let Some(index) = self.replication.link_index
@@ -372,7 +377,7 @@ fn log_payload_start(bulk: &BulkReader, sink: &Sink) {
     }
 }
 
-/// Flushes the databases and loads the verified file.
+/// Flushes the databases and loads the already verified RDB file of a full sync.
 async fn replace_data(
     worker: &WorkerHandle,
     load_guard: &load::LoadGuard,
@@ -380,8 +385,8 @@ async fn replace_data(
     replid: Replid,
     offset: u64,
 ) -> Result<(), LoadFailure> {
-    /// How long clients wait before they get LOADING errors. A small dataset loads within this
-    /// time.
+    /// How long clients are paused while a replica loads a full sync, before they get LOADING
+    /// errors instead. A small dataset loads within this time.
     const PATIENCE_MS: u64 = 50;
     crate::notice!("MASTER <-> REPLICA sync: Flushing old data");
     crate::notice!("MASTER <-> REPLICA sync: Loading DB in memory");
