@@ -9,6 +9,7 @@
 
 mod command_line;
 mod directive;
+pub mod fuzzing;
 mod get_set;
 mod load;
 #[cfg(test)]

@@ -49,7 +49,7 @@ impl Config {
     }
 
     /// Returns the file text `old`, updated with this configuration's values.
-    fn rewritten(&self, old: &[u8]) -> Vec<u8> {
+    pub(super) fn rewritten(&self, old: &[u8]) -> Vec<u8> {
         let default = Config::default();
         let mut draft = Draft::read(old);
         for directive in directives() {
