@@ -106,6 +106,18 @@ impl Cipher {
         Ok(records)
     }
 
+    /// For fuzzing: encrypts a record of any type, as a peer that breaks the protocol would. A
+    /// record that ends in a key update switches to the next key.
+    #[doc(hidden)]
+    pub fn seal_unchecked(&mut self, content_type: u8, plain: &[u8]) -> Result<Vec<u8>, TlsError> {
+        let content_type = ContentType::from(content_type);
+        let record = self.sealing.seal(content_type, OutboundChunks::Single(plain))?;
+        if let (ContentType::Handshake, [.., KEY_UPDATE, 0, 0, 1, _]) = (content_type, plain) {
+            self.sealing = self.schedule.next_sealing_key()?;
+        }
+        Ok(record)
+    }
+
     /// Returns the final alert record, which lets the peer tell a clean close from truncation.
     /// Returns `None` on later calls.
     pub fn close(&mut self) -> Option<Vec<u8>> {

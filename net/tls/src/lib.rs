@@ -32,3 +32,5 @@ pub use error::TlsError;
 pub use files::{FileStamps, LoadError};
 pub use handshake::{Established, Handshake, HandshakeProgress};
 pub use record::{PLAIN_BYTES_MAX, looks_like_tls};
+#[doc(hidden)]
+pub use trust::fuzzing::inspect_certificates;

@@ -12,6 +12,7 @@
 //! compares the result with redis-server.
 
 mod chain;
+pub(crate) mod fuzzing;
 mod name_constraints;
 mod rejection;
 mod store;
