@@ -1,0 +1,98 @@
+//! The arguments of data commands: numbers, ranges, stream IDs, glob patterns and options.
+//!
+//! Each line of the input is an inline command. The keyspace starts with a key of every type.
+
+use ringfort_core::resp::Protocol;
+
+use crate::keyspace::{FuzzKeyspace, check_round_trip};
+
+/// Bounds the size of the dataset, which each command can multiply.
+const COMMANDS_MAX: usize = 8;
+
+/// An upper-case key has the large encoding of its type.
+const SETUP: &str = "\
+MSET s text n 10
+RPUSH l 1 b
+RPUSH L 3 1 2 1 5
+HSET h a 1 b x
+HSETEX H PX 5000 FIELDS 2 a 1 b x
+SADD e 1 2
+SADD E 1 a b c d
+ZADD z 1 a 2 b
+ZADD Z 0 a 0 b 1 c 2.5 d inf e
+GEOADD g 13.3 38.1 a 15 37.5 b
+PFADD p a
+XADD x 1-1 a 1
+XADD x 2-0 a 2
+XGROUP CREATE x g 0
+XREADGROUP GROUP g c COUNT 1 STREAMS x >";
+
+/// Arguments at the edges of what the parsers accept. `$0` to `$9` stand for them, because
+/// mutating digits rarely produces one.
+const EDGE_CASES: [&str; 10] = [
+    "9223372036854775807",
+    "-9223372036854775808",
+    "18446744073709551615",
+    "-9223372036854775807",
+    "4294967296",
+    "2147483647",
+    "1.7976931348623157e308",
+    "-inf",
+    "0x1p-1074",
+    "€",
+];
+
+pub fn run(input: &[u8]) {
+    let mut keyspace = populated_keyspace();
+    if input.len().is_multiple_of(2) {
+        keyspace.protocol = Protocol::Resp3;
+    }
+    for line in input.split(|byte| *byte == b'\n').take(COMMANDS_MAX) {
+        keyspace.run_line(&expand_edge_cases(line));
+    }
+    // Round trips take most of the time, so skip the keys that the input does not name.
+    keyspace.for_each_entry(|entry| {
+        if input.split(u8::is_ascii_whitespace).any(|word| word == entry.key()) {
+            check_round_trip(entry);
+        }
+    });
+}
+
+/// Returns the example commands, and a variant of each with an edge case for each of its numbers.
+pub fn seeds() -> Vec<Vec<u8>> {
+    let mut seeds = Vec::new();
+    for line in include_str!("../fixtures/commands.txt").lines() {
+        seeds.push(line.into());
+        let words: Vec<_> = line.split(' ').collect();
+        for at in (0..words.len()).filter(|at| words[*at].parse::<f64>().is_ok()) {
+            let edge_case = format!("${}", seeds.len() % EDGE_CASES.len());
+            let mut words = words.clone();
+            words[at] = &edge_case;
+            seeds.push(words.join(" ").into());
+        }
+    }
+    seeds
+}
+
+pub(crate) fn populated_keyspace() -> FuzzKeyspace {
+    let mut keyspace = FuzzKeyspace::new();
+    SETUP.lines().for_each(|line| keyspace.run_line(line.as_bytes()));
+    keyspace
+}
+
+fn expand_edge_cases(mut line: &[u8]) -> Vec<u8> {
+    let mut expanded = Vec::new();
+    loop {
+        line = match line {
+            [b'$', digit @ b'0'..=b'9', rest @ ..] => {
+                expanded.extend(EDGE_CASES[usize::from(digit - b'0')].bytes());
+                rest
+            }
+            [byte, rest @ ..] => {
+                expanded.push(*byte);
+                rest
+            }
+            [] => return expanded,
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! A small keyspace that runs data commands and checks their replies and the values they leave.
+
+use ringfort_core::collections::Limits;
+use ringfort_core::command_table::{Command, Handler};
+use ringfort_core::commands::context::Cx;
+use ringfort_core::keyspace::digest;
+use ringfort_core::keyspace::keys::{Caller, Keys};
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::rdb::{DecodeContext, Format, StoredValue, dump};
+use ringfort_core::resp::args::OwnedArgs;
+use ringfort_core::resp::request::split_words;
+use ringfort_core::resp::{Protocol, Reply, ReplyFrame};
+use ringfort_core::store::{EntryRef, Hasher, OwnedEntry};
+
+/// The limit on strings and replies, which a short command could otherwise make gigabytes long. It
+/// leaves room for a dense HyperLogLog.
+const BYTES_MAX: usize = 16 << 10;
+
+/// One format for each RDB version that Ringfort writes.
+pub const FORMATS: [Format; 3] = [
+    Format { version: 9, compress: false },
+    Format { version: 10, compress: true },
+    Format { version: 80, compress: false },
+];
+
+pub struct FuzzKeyspace {
+    keyspace: Keyspace,
+    now_ms: i64,
+    pub protocol: Protocol,
+}
+
+impl FuzzKeyspace {
+    pub fn new() -> FuzzKeyspace {
+        let DecodeContext { hasher, limits } = decode_context();
+        let mut keyspace = Keyspace::new(hasher, 2, 1);
+        keyspace.propagated.enabled = true;
+        keyspace.settings.limits = limits;
+        keyspace.settings.string_bytes_max = BYTES_MAX;
+        keyspace.settings.reply_bytes_max = BYTES_MAX;
+        FuzzKeyspace { keyspace, now_ms: 1_700_000_000_000, protocol: Protocol::Resp2 }
+    }
+
+    /// Runs a line in the syntax of inline commands.
+    pub fn run_line(&mut self, line: &[u8]) {
+        if let Some(words) = split_words(line).filter(|words| !words.is_empty()) {
+            self.run(&OwnedArgs::new(words.iter().map(Vec::as_slice)));
+        }
+    }
+
+    /// Runs a data command, which must either fail, block or write exactly one reply. Of other
+    /// commands, only the key positions are computed.
+    pub fn run(&mut self, args: &OwnedArgs) {
+        let Ok(command) = Command::of(args.args()) else { return };
+        std::hint::black_box(command.keys().collect::<Vec<_>>());
+        let Handler::Keys(handler) = command.spec.handler else { return };
+        self.now_ms += 1;
+        let mut out = Vec::new();
+        let keys = Keys {
+            keyspace: &mut self.keyspace,
+            database: 0,
+            now: self.now_ms,
+            caller: Caller::default(),
+            first: None,
+        };
+        let mut cx = Cx::new(keys, Reply::new(&mut out, self.protocol));
+        let has_replied = handler(&mut cx, &command.args).is_ok() && cx.wait.is_none();
+        if cx.reply.is_cut() {
+            return;
+        }
+        let (name, reply) = (command.spec.name, out.escape_ascii());
+        if has_replied {
+            assert_eq!(ReplyFrame::default().length(&out), Ok(Some(out.len())), "{name}: {reply}");
+        } else {
+            assert!(out.is_empty(), "{name} replied and then failed or blocked: {reply}");
+        }
+    }
+
+    pub fn for_each_entry(&self, mut visit: impl FnMut(EntryRef)) {
+        for database in &self.keyspace.databases {
+            database.for_each(&mut visit);
+        }
+    }
+}
+
+/// Returns low encoding limits, so that short inputs reach the large encodings too.
+pub fn decode_context() -> DecodeContext {
+    let limits = Limits {
+        list_max_listpack_size: 4,
+        hash_max_listpack_entries: 4,
+        set_max_intset_entries: 4,
+        set_max_listpack_entries: 4,
+        zset_max_listpack_entries: 4,
+        stream_node_max_entries: 3,
+        ..Limits::default()
+    };
+    DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits }
+}
+
+pub fn entry_of(value: StoredValue, expire_at: Option<i64>) -> OwnedEntry {
+    match value {
+        StoredValue::String(bytes) => OwnedEntry::string(b"k", &bytes, expire_at, 0),
+        StoredValue::Integer(number) => OwnedEntry::integer(b"k", number, expire_at, 0),
+        StoredValue::Collection(value) => OwnedEntry::collection(b"k", value, expire_at, 0),
+    }
+}
+
+/// Checks that a value loads unchanged from every format. A value that does not would make a
+/// snapshot unreadable.
+pub fn check_round_trip(entry: EntryRef) {
+    let expected = digest::of_value(Some(entry));
+    for format in FORMATS {
+        let payload = dump::dump(&entry, format);
+        let loaded = dump::load(&payload, &decode_context())
+            .unwrap_or_else(|error| panic!("{error:?} in {}", payload.escape_ascii()));
+        let again = entry_of(loaded.value, entry.expire_at());
+        assert_eq!(digest::of_value(Some(again.get())), expected, "{}", payload.escape_ascii());
+    }
+}

@@ -1,0 +1,20 @@
+//! Fuzz targets for Ringfort's parsers, one per module.
+//!
+//! Each module has `run`, which panics if an input reveals a bug, and `seeds`, which returns inputs
+//! to start from. The binaries in `fuzz_targets` pass them to libFuzzer, and `tests/seeds.rs` runs
+//! them without it.
+
+#![forbid(unsafe_code)]
+
+pub mod aof;
+pub mod cluster_bus;
+pub mod commands;
+pub mod config;
+mod fixtures;
+mod keyspace;
+pub mod rdb;
+pub mod resp;
+mod split;
+pub mod tls_records;
+
+pub use fixtures::write_corpus;
