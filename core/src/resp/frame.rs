@@ -86,6 +86,8 @@ fn whole_string(bytes: &[u8]) -> Option<usize> {
     let mut length = 0;
     for (at, byte) in digits.iter().enumerate().take(DIGITS_MAX + 1) {
         match byte {
+            // The slow path rejects a leading zero, so this one must not accept it.
+            b'0'..=b'9' if at > 0 && length == 0 => return None,
             b'0'..=b'9' if at < DIGITS_MAX => length = 10 * length + usize::from(byte - b'0'),
             b'\r' if at > 0 => {
                 let end = 1 + at + 2 + length + 2;
@@ -248,5 +250,16 @@ mod tests {
                 prop_assert_eq!(lengths, found);
             }
         }
+    }
+
+    /// Regression: a length with a leading zero is invalid, even if the whole string has arrived.
+    #[test]
+    fn length_with_a_leading_zero_is_rejected_however_it_is_split() {
+        let reply = b"$01\r\na\r\n";
+        for received in 5..=reply.len() {
+            let length = ReplyFrame::default().length(&reply[..received]);
+            assert_eq!(length, Err(ReplyError::BadLength), "{received}");
+        }
+        assert_eq!(ReplyFrame::default().length(b"$0\r\n\r\n"), Ok(Some(6)));
     }
 }
