@@ -415,7 +415,12 @@ fn has_duplicates(listpack: Listpack, hasher: &Hasher) -> bool {
     if listpack.len() <= 2 * FEW {
         let mut seen = [Element::Integer(0); FEW];
         return names().enumerate().any(|(index, name)| {
-            let is_seen = seen[..index].contains(&name);
+            // A crafted payload can have the same name as a string and as an integer.
+            let is_same = |other: &Element| match (other, &name) {
+                (Element::Integer(left), Element::Integer(right)) => left == right,
+                _ => other.with_bytes(|left| name.with_bytes(|right| left == right)),
+            };
+            let is_seen = seen[..index].iter().any(is_same);
             seen[index] = name;
             is_seen
         });
@@ -440,6 +445,15 @@ mod tests {
     use crate::store::OwnedEntry;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
+
+    /// Regression: a name is a duplicate even if it is encoded differently the second time.
+    #[test]
+    fn a_string_and_an_equal_integer_are_duplicate_names() {
+        let (string, integer, value) = ([0x81, b'7', 2], [7, 1], [0x81, b'v', 2]);
+        let header = [18, 0, 0, 0, 4, 0];
+        let bytes = [&header[..], &string, &value, &integer, &value, &[0xff]].concat();
+        assert!(has_duplicates(Listpack::new(&bytes), &Hasher::new([1, 2, 3, 4])));
+    }
 
     fn builder() -> DecodeContext {
         DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
