@@ -10,6 +10,9 @@ SEEDS ?= 100
 # The seed of the one simulation that `make sim` traces. If empty, it runs SEEDS simulations.
 SEED ?=
 PRIMARIES ?= 500
+# The fuzz target that `make fuzz-parsers` runs, and for how long.
+TARGET ?= resp
+SECONDS ?= 180
 
 # Cargo's target directory, which its environment and configuration can change.
 TARGET_DIRECTORY = $(shell $(CARGO) metadata --no-deps --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
@@ -26,7 +29,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
 .PHONY: help run cluster build package test tools lint unit audit test-shipping loom sim sim-fleets \
-	sim-sentinels sim-large fuzz manual bench compare instructions flamegraph clean
+	sim-sentinels sim-large fuzz fuzz-parsers manual bench compare instructions flamegraph clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -91,6 +94,11 @@ sim-large: ## simulate 1,000 nodes that lose a third of their primaries (minutes
 fuzz: tools ## run the property tests with CASES cases and the comparisons with Redis with SEEDS seeds
 	PROPTEST_CASES=$(CASES) $(CARGO) test --workspace --lib
 	RINGFORT_SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --test node -- differential:: dump_restore any_command
+
+fuzz-parsers: ## fuzz one parser with cargo-fuzz (fuzz/README.md); TARGET=resp SECONDS=180
+	scripts/install-test-tools fuzz
+	CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_LTO=off $(CARGO) fuzz run --dev --sanitizer none --features libfuzzer \
+		$(TARGET) -- -max_total_time=$(SECONDS) -rss_limit_mb=2048 -timeout=10 -max_len=4096
 
 manual: ## regenerate the manual's tables of commands and directives
 	RINGFORT_WRITE_MANUAL=1 $(CARGO) test --workspace --tests the_manual_has

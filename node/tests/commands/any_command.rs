@@ -216,7 +216,9 @@ fn no_command_crashes_a_replica() {
 #[test]
 fn no_command_crashes_a_full_cache_during_a_snapshot() {
     for workers in [1, 4] {
-        let node = Server::Ours(workers).start().option("--rdb-key-save-delay", "2000").node();
+        // Compression would take most of a debug build's time.
+        let start = Server::Ours(workers).start().option("--rdbcompression", "no");
+        let node = start.option("--rdb-key-save-delay", "2000").node();
         let replica = replica_of(&node, Server::Ours(2));
         config_set(&node, "maxmemory-policy", "allkeys-lru");
         config_set(&node, "maxmemory", &(number(&node, "used_memory") + (2 << 20)).to_string());
