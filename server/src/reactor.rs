@@ -54,7 +54,7 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
         // Check the shared flag too: the stop message may be far back in the mailbox, and a failed
         // worker sends none.
         if server.stopped || server.shared.shutting_down.load(Relaxed) {
-            server.shared.unlock_all();
+            server.shared.release_kept();
             return Ok(());
         }
         if spin_us != server.settings.spin_us {

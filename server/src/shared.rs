@@ -87,7 +87,7 @@ impl Shared {
         *lock(&self.kept) = Some(Box::new(thing));
     }
 
-    pub(crate) fn unlock_all(&self) {
+    pub(crate) fn release_kept(&self) {
         *lock(&self.kept) = None;
     }
 

@@ -30,9 +30,6 @@ pub struct SlowEntry {
 #[derive(Debug, Default)]
 pub struct SlowLog {
     pub entries: VecDeque<SlowEntry>,
-    /// The worker that has the connection of the client whose commands are running. It is asked for
-    /// the client's address for a slow log entry; with `None`, all workers are asked.
-    pub serving: Option<usize>,
     /// The entry ID and client ID of each slow log entry that still lacks its client's address,
     /// because a connection is out of the connection table while its commands run.
     unnamed: Vec<(u64, u64)>,
@@ -155,14 +152,9 @@ pub fn note<R: Role>(role: &mut R, command: &Command, client: u64, ns: u64) {
         server.slow.unnamed.push((id, client));
         return;
     }
-    match server.slow.serving {
-        Some(home) => ask_name(role, home, client, id),
-        None => {
-            let (own, workers) = (server.id, server.workers);
-            for home in (0..workers).filter(|home| *home != own) {
-                ask_name(role, home, client, id);
-            }
-        }
+    let (own, workers) = (server.id, server.workers);
+    for home in (0..workers).filter(|home| *home != own) {
+        ask_name(role, home, client, id);
     }
 }
 

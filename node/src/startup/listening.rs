@@ -110,7 +110,7 @@ pub fn open_listeners(
         match listen::listen_unix(path, network.unixsocketperm, plain.backlog) {
             Ok(socket) => sockets.add(PLAIN, [socket]),
             Err(error) => {
-                crate::warning!("Failed opening Unix socket: {error}");
+                crate::warning!("{error}");
                 return Err(CannotListen);
             }
         }

@@ -335,7 +335,7 @@ fn help(client: &Client) -> Vec<u8> {
         "    Replace the dataset with the contents of the AOF.",
         "LOG <message>",
         "    Write a message to the log.",
-        "LOSE-RING <core>",
+        "LOSE-RING <worker>",
         "    Make a worker fail, which terminates the node.",
         "OBJECT <key>",
         "    Show low-level information about a key and its value.",

@@ -198,15 +198,19 @@ fn verify_place(
 ) -> std::io::Result<LoadedFiles> {
     let seed = if rdb_end > 0 { checksum::of_rdb(file, rdb_end)? } else { checksum_before };
     let place_at = run.place.map_or(run.whole_bytes, |(_, at)| at);
-    let call_on = checksum::extend(seed, file, rdb_end..place_at)?;
-    let place = run.place.map(|(place, _)| place).filter(|place| place.checksum == call_on);
+    let checksum_at_place = checksum::extend(seed, file, rdb_end..place_at)?;
+    let place =
+        run.place.map(|(place, _)| place).filter(|place| place.checksum == checksum_at_place);
     if run.place.is_some() && place.is_none() {
         crate::warning!(
             "The AOF was changed after its replication offset was written. The offset is \
              ignored, so replication resumes with a full sync"
         );
     }
-    Ok(LoadedFiles { checksum: checksum::extend(call_on, file, place_at..run.whole_bytes)?, place })
+    Ok(LoadedFiles {
+        checksum: checksum::extend(checksum_at_place, file, place_at..run.whole_bytes)?,
+        place,
+    })
 }
 
 /// The result of replaying the commands of one AOF file.
