@@ -65,9 +65,10 @@ unit: ## run the unit, property, model and integration tests; ARGS='filter'
 	$(if $(ARGS),,$(CARGO) test --workspace --bench '*')
 	@cat "$$RINGFORT_SKIP_LOG" 2>/dev/null || true
 
+# The crates are internal, so their documentation includes private items and may link to them.
 audit: ## check the API documentation, the dependencies and the GitHub workflow
 	scripts/install-test-tools audit
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --document-private-items
+	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --workspace --no-deps --document-private-items
 	$(CARGO) deny --all-features check bans licenses sources
 	actionlint
 

@@ -142,8 +142,8 @@ bitflags::bitflags! {
         const EXTENSIONS = 1 << 10;
         /// The node supports PUBLISH with a light header.
         const LIGHT_PUBLISH = 1 << 11;
-        /// The node supports module messages with a light header, and accepts a MEET from a node that
-        /// it already knows.
+        /// The node supports module messages with a light header, and accepts a MEET from a node
+        /// that it already knows.
         const LIGHT_MODULE = 1 << 12;
         /// A replica that sees its primary as failed.
         const MY_PRIMARY_FAILED = 1 << 13;

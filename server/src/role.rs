@@ -172,7 +172,7 @@ pub trait Role: Sized + 'static {
     fn on_freeze(&mut self, _ms: u64) {}
 
     /// Called when a pause starts or ends, with whether any is still active; see
-    /// [`crate::PauseMode`].
+    /// [`crate::pause::PauseMode`].
     fn paused(&mut self, _is_active: bool) {}
 
     /// Returns the kind of peers that connect to a TLS listener, or `None` if the listener has no

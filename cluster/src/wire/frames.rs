@@ -41,7 +41,7 @@ impl Frames {
         }
     }
 
-    /// Returns the capabilities that the peer has announced on this link, for [`super::encode`]:
+    /// Returns the capabilities that the peer has announced on this link, for [`super::encode()`]:
     /// [`NodeFlags::EXTENSIONS`] and [`NodeFlags::LIGHT_PUBLISH`]. On a new link to a known node,
     /// its flags in the state provide them earlier.
     pub fn announced(&self) -> NodeFlags {

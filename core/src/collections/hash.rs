@@ -27,7 +27,7 @@ pub struct Hash {
     expiries: BTreeSet<(i64, RecordId)>,
 }
 
-/// A borrowed view of one field of a [`Hash`].
+/// A borrowed view of one field of a [`struct@Hash`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FieldRef<'a> {
     pub name: &'a [u8],

@@ -46,7 +46,7 @@ const VALKEY_WITH_TIMES: u16 = 80;
 /// The expiry time that Valkey's RDB hash type 22 stores for a field without expiry.
 const NEVER: i64 = -1;
 
-/// Returns the RDB type that [`write`] uses for this hash.
+/// Returns the RDB type that [`write()`] uses for this hash.
 pub fn type_byte(value: &Value, format: Format) -> u8 {
     match value {
         Value::Packed(..) if format.has_listpacks() => type_byte::HASH_LISTPACK,

@@ -20,7 +20,7 @@ use crate::values::list::{self, Limit, ListRef};
 const PLAIN: u64 = 1;
 const PACKED: u64 = 2;
 
-/// Returns the RDB type that [`write`] uses for a list.
+/// Returns the RDB type that [`write()`] uses for a list.
 pub fn type_byte(_value: &Value, format: Format) -> u8 {
     if format.has_listpacks() { type_byte::LIST_QUICKLIST_2 } else { type_byte::LIST }
 }

@@ -17,7 +17,7 @@ use crate::values::set::{SetBuilder, SetView};
 /// The first RDB version that allows a set as a listpack.
 const LISTPACK_SINCE: u16 = 11;
 
-/// Returns the RDB type that [`write`] uses for this set.
+/// Returns the RDB type that [`write()`] uses for this set.
 pub fn type_byte(value: &Value, format: Format) -> u8 {
     match value {
         Value::Packed(Packing::Intset, _) => byte::SET_INTSET,

@@ -27,7 +27,7 @@ use std::ops::Range;
 /// in memory, so each costs a cache miss.
 const SLICE_PAIRS: usize = 512;
 
-/// Returns the RDB type that [`write`] uses for this sorted set.
+/// Returns the RDB type that [`write()`] uses for this sorted set.
 pub fn type_byte(value: &Value, format: Format) -> u8 {
     match value {
         Value::Packed(..) if format.has_listpacks() => type_byte::ZSET_LISTPACK,

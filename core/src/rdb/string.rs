@@ -35,7 +35,7 @@ pub fn write(out: &mut Vec<u8>, bytes: &[u8], compress: bool) {
     write_plain(out, bytes);
 }
 
-/// Appends a collection element as a string, as [`write`] does.
+/// Appends a collection element as a string, as [`write()`] does.
 pub fn write_element(out: &mut Vec<u8>, element: Element, compress: bool) {
     match element {
         Element::Bytes(bytes) => write(out, bytes, compress),

@@ -214,7 +214,7 @@ pub fn check_type(family: RdbFlavor, type_byte: u8, at: usize) -> Result<(), Dec
     }
 }
 
-/// Returns the RDB type that [`write`] uses for a value.
+/// Returns the RDB type that [`write()`] uses for a value.
 #[inline]
 pub fn type_byte_of(value: &Value, format: Format) -> u8 {
     match value {

@@ -166,8 +166,8 @@ impl<'a> EntryRef<'a> {
             StorageKind::Set => Value::Set(unsafe { &*self.pointer::<Set>(shape) }),
             // SAFETY: as above.
             StorageKind::Hash => Value::Hash(unsafe { &*self.pointer::<Hash>(shape) }),
-            // SAFETY: as above.
             StorageKind::SortedSet => {
+                // SAFETY: as above.
                 Value::SortedSet(unsafe { &*self.pointer::<SortedSet>(shape) })
             }
             // SAFETY: as above.
@@ -640,15 +640,15 @@ impl OwnedEntry {
             | StorageKind::Large => {
                 return ValueMut::String;
             }
-            // SAFETY: the kind determines the pointer's type. It is a box that the entry owns, and
-            // the entry is borrowed mutably.
             StorageKind::List => {
+                // SAFETY: the kind determines the pointer's type. It is a box that the entry owns,
+                // and the entry is borrowed mutably.
                 return ValueMut::List(unsafe { &mut *entry.pointer::<List>(shape) });
             }
             // SAFETY: as above.
             StorageKind::Set => return ValueMut::Set(unsafe { &mut *entry.pointer::<Set>(shape) }),
-            // SAFETY: as above.
             StorageKind::Hash => {
+                // SAFETY: as above.
                 return ValueMut::Hash(unsafe { &mut *entry.pointer::<Hash>(shape) });
             }
             StorageKind::SortedSet => {

@@ -1,4 +1,4 @@
-//! Hash operations on either encoding: a listpack of field-value pairs, or a large [`Hash`].
+//! Hash operations on either encoding: a listpack of field-value pairs, or a large [`struct@Hash`].
 //!
 //! A hash is converted to the large encoding when it gets too many fields, a field or value that is
 //! too long, or a field with an expiry time. It is never converted back. Reads hide expired fields:

@@ -2,7 +2,7 @@
 //!
 //! Backtrack points are kept in a vector instead of in recursive calls, so stack use does not grow
 //! with the subject or the pattern. The matcher calls the state's [periodic
-//! hook](crate::lua::Pulse), which can abort a match that backtracks for too long.
+//! hook](crate::lua::PeriodicHook), which can abort a match that backtracks for too long.
 //!
 //! Source: the Lua 5.1 reference manual, section 5.4.1, and the behaviour of Lua 5.1.5 where the
 //! manual is silent.

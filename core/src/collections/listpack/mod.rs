@@ -15,7 +15,7 @@
 //! A *position* is the byte offset of an element. The position after the last element is that of
 //! the end byte ([`Listpack::end`]). An edit invalidates all later positions.
 //!
-//! Reads and edits assume valid bytes, so untrusted input must pass [`validate`] first. Invalid
+//! Reads and edits assume valid bytes, so untrusted input must pass [`validate()`] first. Invalid
 //! bytes can cause a panic or wrong results, but no out-of-bounds access.
 //!
 //! Source: "Listpack specification" by Salvatore Sanfilippo (github.com/antirez/listpack);

@@ -97,7 +97,7 @@ pub struct Replication {
     /// This replica has evicted keys since its last full sync; see [`eviction`].
     pub has_evicted: AtomicBool,
     /// Bit flags for the node states in which some commands are rejected, such as loading or
-    /// read-only; see [`role::restriction`].
+    /// read-only; see `restriction` in [`super::admission`].
     pub restrictions: AtomicU32,
     /// The value of `replica-serve-stale-data`.
     serves_stale: AtomicBool,

@@ -17,7 +17,7 @@ use crate::wait::wait_until;
 
 /// The first and last slot of each of the three primaries.
 const RANGES: [(u16, u16); 3] = [(0, 5460), (5461, 10922), (10923, 16383)];
-/// How many short measurements [`alternate`] takes from each of the two nodes under comparison.
+/// How many short measurements `alternate` takes from each of the two nodes under comparison.
 const REPEATS: u32 = 5;
 
 /// Cluster: failover time, the cost of cluster mode and slot migration.
