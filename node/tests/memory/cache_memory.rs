@@ -1,6 +1,7 @@
 //! A full cache's resident memory, and how many keys it keeps while snapshots or lazy freeing
 //! retain removed values.
 
+use crate::common::append_only::wait_for_info;
 use crate::common::cgroup::MemoryLimit;
 use crate::common::replication::{
     Server, assert_same_data, config_set, follow, number, syncs, wait_for_link,
@@ -231,6 +232,31 @@ fn invalidations_of_evicted_keys_evict_no_more_keys() {
         trackers.iter_mut().for_each(|tracker| drop(tracker.read()));
         assert_eq!(client.run("SET next write"), Reply::ok());
         assert!(key_count(&mut client) > 200, "{} keys", key_count(&mut client));
+    }
+}
+
+/// Regression: the memory that INFO itself needs must not appear as exempt from eviction during a
+/// snapshot. A `maxmemory` derived from the two fields would then be too low.
+#[test]
+fn a_snapshot_of_an_idle_node_does_not_lower_the_counted_memory_in_info() {
+    for workers in [1, 4] {
+        let node = cache(workers, 0).option("--rdb-key-save-delay", "100000000").node();
+        let mut client = node.connect();
+        write_all(&mut client, &[b"SET", b"v"], keys("", 100));
+        assert_eq!(client.run("MEMORY PURGE"), Reply::ok());
+        assert_eq!(client.run("DEBUG PAUSE-CRON 1"), Reply::ok());
+        let counted = |client: &mut Client| {
+            let info = client.run("INFO").text();
+            let field = |name| -> i64 {
+                info.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap()
+            };
+            field("used_memory:") - field("mem_not_counted_for_evict:")
+        };
+        let before = counted(&mut client);
+        assert!(!client.run("BGSAVE").is_error());
+        wait_for_info(&node, "rdb_bgsave_in_progress", "1");
+        let during = counted(&mut client);
+        assert!(during > before - 10_000, "{before} bytes before, {during} during");
     }
 }
 

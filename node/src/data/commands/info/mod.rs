@@ -296,7 +296,7 @@ impl Info<'_> {
             "rss_overhead_bytes": resident as i64 - active as i64,
             "mem_fragmentation_ratio": format!("{ratio:.2}"),
             "mem_fragmentation_bytes": excess,
-            "mem_not_counted_for_evict": self.worker.memory_bytes().saturating_sub(self.worker.counted_memory_bytes()),
+            "mem_not_counted_for_evict": used_memory::not_counted_bytes(self.worker, used),
             "mem_replication_backlog": backlog,
             "mem_total_replication_buffers": log_bytes,
             "mem_clients_slaves": log_bytes.saturating_sub(backlog),
