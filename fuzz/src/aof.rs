@@ -47,7 +47,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Returns the length of the valid prefix, and the scanned bytes without annotations.
+/// Runs the AOF scanner over a file that is given as `chunks`, up to the first error. Returns the
+/// length of the file's valid prefix, and the scanned command bytes without the `#` annotation
+/// lines. Asserts that each replication position annotation survives being written again.
 fn scan_file(chunks: &[&[u8]]) -> (usize, Vec<u8>) {
     let (mut scanner, mut commands) = (Scanner::new(0), Vec::new());
     'file: for mut rest in chunks.iter().copied() {

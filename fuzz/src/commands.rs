@@ -6,10 +6,12 @@ use ringfort_core::resp::Protocol;
 
 use crate::keyspace::{FuzzKeyspace, check_round_trip};
 
-/// Bounds the size of the dataset, which each command can multiply.
+/// The maximum number of commands that run from one fuzz input. It bounds the size of the dataset,
+/// which each command can multiply.
 const COMMANDS_MAX: usize = 8;
 
-/// An upper-case key has the large encoding of its type.
+/// The commands, one per line, that create keys of every type before a fuzz input runs. An
+/// upper-case key has the large encoding of its type.
 const SETUP: &str = "\
 MSET s text n 10
 RPUSH l 1 b
@@ -27,8 +29,8 @@ XADD x 2-0 a 2
 XGROUP CREATE x g 0
 XREADGROUP GROUP g c COUNT 1 STREAMS x >";
 
-/// Arguments at the edges of what the parsers accept. `$0` to `$9` stand for them, because
-/// mutating digits rarely produces one.
+/// Command arguments at the edges of what the number parsers accept. `$0` to `$9` in a fuzz input
+/// stand for them, because mutating digits rarely produces one.
 const EDGE_CASES: [&str; 10] = [
     "9223372036854775807",
     "-9223372036854775808",
@@ -58,7 +60,8 @@ pub fn run(input: &[u8]) {
     });
 }
 
-/// Returns the example commands, and a variant of each with an edge case for each of its numbers.
+/// Returns the seed inputs for fuzzing commands: each example command from the fixtures, and for
+/// each of its numeric arguments a variant in which an edge case replaces that argument.
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for line in include_str!("../fixtures/commands.txt").lines() {

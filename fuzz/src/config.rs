@@ -49,7 +49,8 @@ fn check_sentinel(lines: &[&[u8]]) {
     }
 }
 
-/// Loads a sentinel, and returns the lines that it would write.
+/// Builds a sentinel's state from its configuration `lines`, each split into words, and returns the
+/// lines that it would write back. Returns `None` if the configuration is invalid.
 fn reload_sentinel(lines: &[Vec<String>]) -> Option<Vec<Vec<String>>> {
     let machine = Machine::new(lines, SentinelOptions::default(), 1, 0, &|_| true).ok()?;
     let written = machine.lines().into_iter();

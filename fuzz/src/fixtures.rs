@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Writes `seeds` to the directory from which cargo-fuzz starts `target`.
+/// Writes each of `seeds` to its own file in the corpus directory of the fuzz target named
+/// `target`, where cargo-fuzz finds its initial inputs.
 pub fn write_corpus(target: &str, seeds: &[Vec<u8>]) {
     let directory = path("fuzz/corpus").join(target);
     fs::create_dir_all(&directory).unwrap();
@@ -17,8 +18,9 @@ pub fn path(relative: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(relative)
 }
 
-/// Reads the files in `directory` whose names end in `suffix`, sorted by name. Panics if there are
-/// none, so that moving a fixture cannot silently weaken a target.
+/// Returns the contents of the files in `directory` whose names end in `suffix`, sorted by name.
+/// `directory` is relative to the repository's root. Panics if there are none, so that moving a
+/// fixture cannot silently weaken a fuzz target.
 pub fn read(directory: &str, suffix: &str) -> Vec<Vec<u8>> {
     let entries = fs::read_dir(path(directory)).expect(directory);
     let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();

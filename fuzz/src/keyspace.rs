@@ -12,11 +12,12 @@ use ringfort_core::resp::request::split_words;
 use ringfort_core::resp::{Protocol, Reply, ReplyFrame};
 use ringfort_core::store::{EntryRef, Hasher, OwnedEntry};
 
-/// The limit on strings and replies, which a short command could otherwise make gigabytes long. It
-/// leaves room for a dense HyperLogLog.
+/// The maximum size of a string value or a reply while fuzzing, which a short command could
+/// otherwise make gigabytes long. It leaves room for a dense HyperLogLog.
 const BYTES_MAX: usize = 16 << 10;
 
-/// One format for each RDB version that Ringfort writes.
+/// The serialization settings that the fuzz targets dump values with: one for each RDB version that
+/// Ringfort writes.
 pub const FORMATS: [Format; 3] = [
     Format { version: 9, compress: false },
     Format { version: 10, compress: true },
@@ -40,15 +41,17 @@ impl FuzzKeyspace {
         FuzzKeyspace { keyspace, now_ms: 1_700_000_000_000, protocol: Protocol::Resp2 }
     }
 
-    /// Runs a line in the syntax of inline commands.
+    /// Splits `line` into arguments like an inline command, and runs it on the fuzzed keyspace.
+    /// Ignores an empty or malformed line.
     pub fn run_line(&mut self, line: &[u8]) {
         if let Some(words) = split_words(line).filter(|words| !words.is_empty()) {
             self.run(&OwnedArgs::new(words.iter().map(Vec::as_slice)));
         }
     }
 
-    /// Runs a data command, which must either fail, block or write exactly one reply. Of other
-    /// commands, only the key positions are computed.
+    /// Runs a data command on the fuzzed keyspace, and asserts that it either writes exactly one
+    /// reply, or fails or blocks without writing any. For other commands, it only computes the key
+    /// positions. Ignores unknown commands.
     pub fn run(&mut self, args: &OwnedArgs) {
         let Ok(command) = Command::of(args.args()) else { return };
         std::hint::black_box(command.keys().collect::<Vec<_>>());
@@ -82,7 +85,8 @@ impl FuzzKeyspace {
     }
 }
 
-/// Returns low encoding limits, so that short inputs reach the large encodings too.
+/// Returns the settings for decoding RDB values while fuzzing: a fixed hash seed, and low listpack
+/// and intset limits, so that short inputs reach the large encodings too.
 pub fn decode_context() -> DecodeContext {
     let limits = Limits {
         list_max_listpack_size: 4,
@@ -104,8 +108,8 @@ pub fn entry_of(value: StoredValue, expire_at: Option<i64>) -> OwnedEntry {
     }
 }
 
-/// Checks that a value loads unchanged from every format. A value that does not would make a
-/// snapshot unreadable.
+/// Asserts that the entry's value is unchanged after it is dumped and loaded in each RDB format. A
+/// value that fails this would make a snapshot unreadable.
 pub fn check_round_trip(entry: EntryRef) {
     let expected = digest::of_value(Some(entry));
     for format in FORMATS {

@@ -15,7 +15,8 @@ use crate::{commands, fixtures, split};
 
 const CHECKSUM_BYTES: usize = 8;
 
-/// Reads and writes for every type. Those for other types fail with WRONGTYPE.
+/// Read and write commands for every data type, one per line, that the fuzz target runs on a
+/// restored value in the key `k`. Those for other types fail with WRONGTYPE.
 const USES: &str = "\
 MEMORY USAGE k
 PFCOUNT k
@@ -98,7 +99,8 @@ fn check_payload(payload: &[u8]) {
     keyspace.for_each_entry(check_round_trip);
 }
 
-/// Returns the entries before the first error, and whether the whole file is valid.
+/// Parses an RDB file that is given as `chunks`. Returns the values before the first error, as
+/// entries with a dummy key and no TTL, and whether the whole file is valid.
 fn read_file(chunks: &[&[u8]]) -> (Vec<OwnedEntry>, bool) {
     let (mut reader, mut entries) = (Reader::new(decode_context()), Vec::new());
     for chunk in chunks {

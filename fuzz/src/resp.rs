@@ -62,8 +62,9 @@ fn parse_requests(chunks: &[&[u8]], limits: &Limits) -> (Vec<Request>, Result<()
     (requests, Ok(()))
 }
 
-/// Returns each reply before the first error, with its end offset. A reply is returned as text,
-/// because NaN does not equal itself.
+/// Parses the RESP replies in a stream that is given as `chunks`. Returns each reply before the
+/// first error, with its end offset in the stream. A reply is returned as debug text, because NaN
+/// does not equal itself.
 fn parse_replies(chunks: &[&[u8]]) -> Vec<(String, usize)> {
     let mut parser = ReplyParser::new(ReplyLimits::default());
     let (mut replies, mut received) = (Vec::new(), 0);
@@ -80,7 +81,8 @@ fn parse_replies(chunks: &[&[u8]]) -> Vec<(String, usize)> {
     replies
 }
 
-/// Returns the end offset of each reply before the first error.
+/// Finds the boundaries of the RESP replies in a stream that is given as `chunks`, without parsing
+/// their values. Returns the end offset of each reply before the first error.
 fn frame_replies(chunks: &[&[u8]]) -> Vec<usize> {
     let (mut frame, mut buffer, mut ends) = (ReplyFrame::default(), Vec::new(), Vec::new());
     for chunk in chunks {

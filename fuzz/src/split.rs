@@ -3,8 +3,9 @@
 use ringfort_core::keyspace::view::next_random;
 use ringfort_core::rdb::crc64;
 
-/// Splits `input` into non-empty chunks. The lengths derive from a checksum of the input, so that a
-/// failure is reproducible and a fixture is a seed without any framing.
+/// Splits a fuzz input into non-empty chunks of pseudo-random length, to simulate partial reads.
+/// The lengths derive from a checksum of the input, so that a failure is reproducible and a fixture
+/// is a seed without any framing.
 pub fn chunks(input: &[u8]) -> Vec<&[u8]> {
     let mut random = crc64::checksum(1, input);
     let chunk_bytes_max = 1 << (next_random(&mut random) % 9);

@@ -24,7 +24,8 @@ const RAW: u8 = 0;
 const APPLICATION_DATA: u8 = 23;
 const DER_SEQUENCE: u8 = 0x30;
 
-/// A time at which the certificates in `fixtures` are valid.
+/// The Unix time that the fuzz target uses as the current time. The certificates in `fixtures` are
+/// valid then.
 const NOW: Duration = Duration::from_secs(2_000_000_000);
 
 static CONTEXTS: LazyLock<[Context; 2]> = LazyLock::new(|| {
@@ -110,7 +111,8 @@ fn check_records([mut sender, mut receiver]: [Cipher; 2], mut records: &[u8]) {
     std::hint::black_box((receiver.seal(&[b"reply"]).is_ok(), receiver.close()));
 }
 
-/// Performs a handshake in memory, and returns the ciphers of the client and the server.
+/// Performs a TLS handshake in memory, and returns the record encryption state of the client and of
+/// the server, in that order.
 fn connect(context: &Context) -> [Cipher; 2] {
     let mut client = context.connect("localhost").unwrap();
     let mut server = context.accept(PeerKind::Clients).unwrap();
@@ -127,7 +129,8 @@ fn connect(context: &Context) -> [Cipher; 2] {
     }
 }
 
-/// One end of a non-blocking connection. Swapping the fields makes it the other end.
+/// An in-memory stand-in for one end of a non-blocking socket: a queue of input bytes and one of
+/// output bytes. Swapping the fields makes it the other end.
 #[derive(Default)]
 struct Pipe {
     input: VecDeque<u8>,

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use crate::error::Failure;
 
-/// A server that does not respond within this time is considered broken.
+/// The connect, read and write timeout of the benchmark's client. A server that does not respond
+/// within this time is considered broken.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, PartialEq)]

@@ -14,7 +14,7 @@ pub enum Failure {
     Tool { name: String, reason: String },
     /// Any other failure, such as an invalid option or an unmet precondition.
     Setup(String),
-    /// A system call failed.
+    /// An I/O operation failed. `doing` describes the operation for the error message.
     Io { doing: String, error: io::Error },
 }
 

@@ -39,7 +39,8 @@ pub struct FlamegraphArgs {
     out: Option<PathBuf>,
 }
 
-/// Profiles a single-worker node under load and writes the flame graph.
+/// Starts a single-worker node, profiles it with `perf record` under generated load, and writes an
+/// SVG flame graph.
 pub fn run(args: FlamegraphArgs) -> Result<(), Failure> {
     if find_on_path("perf").is_none() {
         return Err(Failure::Setup("perf is not on PATH (Debian: linux-perf)".to_owned()));
@@ -157,7 +158,8 @@ fn draw(folded: &[u8], title: &str, out: &Path) -> Result<u64, Failure> {
     Ok(samples)
 }
 
-/// Sums the sample counts of folded stacks.
+/// Returns the total number of profiler samples in `folded`, which has one call stack per line,
+/// followed by its sample count.
 fn count_samples(folded: &str) -> u64 {
     folded.lines().filter_map(|line| line.rsplit_once(' ')?.1.parse::<u64>().ok()).sum()
 }

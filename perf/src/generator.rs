@@ -22,13 +22,15 @@ use crate::replies::ReplyCounter;
 use crate::server::Server;
 use crate::tools::{Load, Operation};
 
-/// The run fails if no connection receives a reply for this long.
+/// The load generator fails if none of its connections receives a reply for this long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The maximum number of socket events handled between two deadline checks.
+/// The maximum number of socket events that the load generator takes from one poll. It checks its
+/// deadline between polls.
 const EVENTS_MAX: usize = 256;
 
-/// The result of one load run, excluding its warm-up.
+/// The request count, throughput and server CPU cost that one run of the load generator measured,
+/// excluding its warm-up.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadResult {
     pub requests: u64,
@@ -91,7 +93,8 @@ pub fn run_requests(
     })
 }
 
-/// A batch of requests that is sent repeatedly, with new random numbers in it each time.
+/// A pipelined batch of RESP commands that the load generator sends repeatedly, with new random
+/// numbers, such as key numbers, filled in each time.
 #[derive(Clone, Debug)]
 pub struct Requests {
     batch: Vec<u8>,
@@ -102,7 +105,8 @@ pub struct Requests {
     /// The exclusive upper bound of the random numbers that are filled into benchmark requests,
     /// such as key numbers.
     numbers: u64,
-    /// A command that each connection sends once, before its first batch. May be empty.
+    /// An encoded setup command that each connection of the load generator sends once, before its
+    /// first batch. Empty if there is none.
     greeting: Vec<u8>,
 }
 
@@ -122,7 +126,8 @@ impl Requests {
         Requests::of_commands(&vec![words; pipeline], numbers)
     }
 
-    /// Builds a batch from several commands. Each `#` becomes a random number below `numbers`.
+    /// Builds a pipelined batch for the load generator from `commands`. Each time it is sent, each
+    /// `#` in an argument becomes a new random number below `numbers`.
     pub fn of_commands(commands: &[&[&[u8]]], numbers: u64) -> Requests {
         let placeholder = [b'0'; BENCHMARK_KEY_DIGITS];
         let mut batch = Vec::new();
@@ -156,7 +161,8 @@ impl Requests {
         Requests { batch, digits_at, count: commands.len(), numbers, greeting: Vec::new() }
     }
 
-    /// Makes each connection send this command first. The reply must be OK.
+    /// Makes each connection of the load generator send the command `words` once, before its first
+    /// batch. The reply must be OK.
     pub fn with_greeting(mut self, words: &[&str]) -> Requests {
         encode_command(
             &mut self.greeting,
@@ -165,7 +171,9 @@ impl Requests {
         self
     }
 
-    /// Sends these requests to `server` for `warm_up`, then measures for `window`.
+    /// Sends this batch repeatedly to `server` over `connections` connections: first for `warm_up`,
+    /// then for `window`, during which it measures throughput and the server's CPU time per
+    /// request.
     pub fn run(
         &self,
         server: &Server,
@@ -203,8 +211,9 @@ struct Generator<'a> {
 
 struct Connection {
     stream: TcpStream,
-    /// The batch in flight, of which `sent` bytes have been written. The buffer is built once;
-    /// after that only its random numbers change.
+    /// The encoded pipeline of requests that this load generator connection has in flight, of which
+    /// `sent` bytes have been written. The buffer is built once; after that only its random numbers
+    /// change.
     batch: Vec<u8>,
     sent: usize,
     replies_due: u64,
@@ -336,7 +345,7 @@ fn write_digits(mut number: u64, digits: &mut [u8]) {
 }
 
 impl Connection {
-    /// Writes as much of the remaining batch as the socket accepts.
+    /// Writes as much of the unsent part of the request batch as the non-blocking socket accepts.
     fn send(&mut self) -> Result<(), Failure> {
         while self.sent < self.batch.len() {
             match self.stream.write(&self.batch[self.sent..]) {

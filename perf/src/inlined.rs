@@ -20,7 +20,8 @@ pub struct InlineResolver {
     segments: Vec<Segment>,
 }
 
-/// Maps a range of the program file to virtual addresses. `perf script` prints file offsets.
+/// An ELF segment of the profiled binary: a range of file offsets and its virtual address. It
+/// converts the file offsets that `perf script` prints to addresses.
 struct Segment {
     file_offset: u64,
     file_bytes: u64,
@@ -103,7 +104,8 @@ impl InlineResolver {
     }
 }
 
-/// One stack frame, formatted as a `perf script` line.
+/// One stack frame of a profile, formatted as a `perf script` line, and whether it is in Ringfort's
+/// own source.
 struct Frame {
     line: String,
     is_ours: bool,
@@ -119,7 +121,8 @@ fn write_stack(stack: &mut Vec<Frame>, out: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether `file` belongs to Ringfort, not to the standard library or a dependency.
+/// Returns whether the source file path `file` belongs to Ringfort, not to the standard library or
+/// a dependency.
 fn is_our_source(file: &str) -> bool {
     !["/rustc/", "/library/", "/registry/", "/rustlib/"].iter().any(|part| file.contains(part))
 }
@@ -133,8 +136,9 @@ fn address_of(segments: &[Segment], offset: u64) -> Option<u64> {
         .map(|segment| offset - segment.file_offset + segment.address)
 }
 
-/// Strips generic arguments from a function name. Line tables omit the module of an inlined
-/// function, so the file name is used as its prefix instead.
+/// Returns a function's `name` for the flame graph, without generic arguments. Debug line tables
+/// omit the module of an inlined function, so a name without one is prefixed with the name of its
+/// source `file`.
 fn short_name(name: &str, file: Option<&str>) -> String {
     let name = match name.find('<') {
         None | Some(0) => name,

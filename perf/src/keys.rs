@@ -5,13 +5,14 @@ use std::io::Write;
 use crate::client::{Client, Reply, encode_command};
 use crate::error::Failure;
 
-/// Commands per pipelined batch. It is small enough to avoid a deadlock on full socket buffers.
+/// The number of commands per pipeline when a benchmark sets or reads back its keys. It is small
+/// enough to avoid a deadlock on full socket buffers.
 const BATCH: u64 = 500;
 
 /// The number of digits at the end of a redis-benchmark key.
 pub const BENCHMARK_KEY_DIGITS: usize = 12;
 
-/// The format of a numbered key.
+/// The format of a benchmark's key names: `key:` and a number that is zero-padded to a fixed width.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum KeyShape {
     /// `key:000000000042`, as used by `redis-benchmark -r`.

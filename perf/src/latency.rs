@@ -14,7 +14,9 @@ pub struct RoundTrips {
     pub p99_us: f64,
 }
 
-/// Sends GETs of random existing keys in `0..keys` for `warm_up`, then times them for `window`.
+/// Measures GET latency on one connection without pipelining, with random keys numbered `0..keys`,
+/// which must exist. After `warm_up`, it times the round trips for `window`, and returns their
+/// median and 99th percentile.
 pub fn probe(
     client: &mut Client,
     keys: u64,

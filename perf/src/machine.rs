@@ -11,7 +11,8 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::error::Failure;
 
-/// The machine and source revision, as shown at the top of a report.
+/// The CPU, memory, kernel and OS of the benchmark machine, and the Git revision, as shown at the
+/// top of a report.
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub cpu: String,

@@ -93,7 +93,8 @@ fn command() -> Command {
     })
 }
 
-/// Rewrites `compare-NAME` to `compare NAME`, and adds the default scenario to a bare `compare`.
+/// Returns the command-line `args` with the benchmark scenario as its own argument: `compare-NAME`
+/// becomes `compare NAME`, and a `compare` that names no scenario gets the default one.
 fn with_scenario(mut args: Vec<OsString>) -> Vec<OsString> {
     let arg = |index: usize| args.get(index).and_then(|arg| arg.to_str()).unwrap_or_default();
     let is_named = !arg(2).is_empty() && !arg(2).starts_with('-');

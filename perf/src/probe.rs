@@ -130,8 +130,8 @@ impl TimestampedSocket {
         Ok(TimestampedSocket { stream, reply: Vec::new() })
     }
 
-    /// Sends a request and reads its bulk string reply. Returns the time at which the reply's last
-    /// byte reached the socket.
+    /// Sends a request and reads its bulk string reply. Returns the kernel's timestamp of when the
+    /// reply's last byte reached the socket, or the current time if there is none.
     fn ask(&mut self, request: &[u8]) -> io::Result<SystemTime> {
         self.stream.write_all(request)?;
         self.reply.clear();

@@ -93,8 +93,9 @@ pub fn parse_kib_field(text: &str, name: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// Returns the proportional set size once it has [`settled`]. Servers clean up after a load
-/// (rehashing, shrinking client buffers), and only the memory in use after that counts.
+/// Returns the proportional set size of process `pid` in bytes once it has [`settled`], that is,
+/// stayed level for `quiet`, or after `timeout`. Servers clean up after a load (rehashing,
+/// shrinking client buffers), and only the memory in use after that counts.
 pub fn settled_pss_bytes(pid: u32, quiet: Duration, timeout: Duration) -> Result<u64, Failure> {
     settled(|| pss_bytes(pid), quiet, timeout)
 }

@@ -21,7 +21,7 @@ const SYNC_MAX: Duration = Duration::from_secs(600);
 /// blocks the process's page faults.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Sends REPLICAOF, without waiting for the sync.
+/// Makes `replica` replicate `primary` by sending it REPLICAOF, without waiting for the sync.
 pub fn replicate(replica: &Server, primary: &Server) -> Result<(), Failure> {
     match ask(&mut replica.client()?, &["REPLICAOF", "127.0.0.1", &primary.port.to_string()])? {
         Reply::Simple(_) => Ok(()),
@@ -81,7 +81,8 @@ impl RandomValues {
     }
 }
 
-/// Sends `count` pipelined SETs and waits for the replies. `number` supplies each key's number.
+/// Sends `count` pipelined SETs with random values from `values`, and fails unless all replies are
+/// OK. `number` supplies the number in each key's name.
 pub fn set_batch(
     client: &mut Client,
     values: &RandomValues,
@@ -152,7 +153,8 @@ impl Writer {
     }
 }
 
-/// The peak memory usage of a server and its child processes. Each field is a separate maximum.
+/// The peak memory usage of a server and its child processes during a benchmark: proportional set
+/// size with and without the replication log, and the log's size. Each field is a separate maximum.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PeakMemory {
     pub pss_bytes: u64,

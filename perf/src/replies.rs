@@ -1,31 +1,35 @@
 //! Counts the replies in a RESP2 or RESP3 stream that arrives in arbitrary chunks, without storing
 //! them. An array counts as one reply, and an empty array as a null reply.
 
-/// The maximum length of a reply line. The benchmarks never receive longer ones.
+/// The maximum length of an unfinished RESP line that the reply counter buffers before it fails.
+/// The benchmarks never receive longer ones.
 const LINE_BYTES_MAX: usize = 512;
 
 /// The counts of the RESP replies that were completed in one chunk of received bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ReplyCounts {
     pub replies: u64,
-    /// Null replies, such as from a GET of a missing key.
+    /// The number of RESP replies that were null, such as from a GET of a missing key, or an empty
+    /// array.
     pub nulls: u64,
     pub errors: u64,
 }
 
 #[derive(Default)]
 pub struct ReplyCounter {
-    /// The remaining bytes of the current bulk string, including its CRLF.
+    /// The number of bytes of the current RESP bulk string that are still to be skipped, including
+    /// its CRLF.
     value_bytes_left: usize,
     /// The number of array elements that remain before the current RESP reply is complete.
     elements_left: u64,
-    /// The start of a line that was split across chunks. Usually empty.
+    /// The buffered start of a RESP line whose end has not been received yet. Usually empty.
     line: Vec<u8>,
     pub first_error: Option<String>,
 }
 
 impl ReplyCounter {
-    /// Consumes the next chunk of the stream. Fails with a description if it is not valid RESP.
+    /// Consumes the next chunk of a RESP reply stream, and returns how many replies, nulls and
+    /// errors it completed. Fails with a description if it is not valid RESP.
     pub fn take(&mut self, mut bytes: &[u8]) -> Result<ReplyCounts, String> {
         let mut counts = ReplyCounts::default();
         while !bytes.is_empty() {
@@ -88,7 +92,8 @@ impl ReplyCounter {
         Ok(())
     }
 
-    /// Accounts for one complete value, and counts a reply if no array elements remain.
+    /// Accounts for one complete RESP value: decrements the number of pending array elements, and
+    /// adds a reply to `counts` if none remain.
     fn finish_one(&mut self, counts: &mut ReplyCounts) {
         self.elements_left = self.elements_left.saturating_sub(1);
         counts.replies += u64::from(self.elements_left == 0);

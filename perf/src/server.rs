@@ -14,7 +14,8 @@ use crate::client::{Client, Reply, info_field};
 use crate::error::Failure;
 use crate::process::{cpu_ns, parent_pid};
 
-/// The startup timeout. It is long because some servers load a large AOF.
+/// How long a benchmark waits for a new server to answer PING. It is long because some servers load
+/// a large AOF.
 const START_MAX: Duration = Duration::from_secs(120);
 const STOP_MAX: Duration = Duration::from_secs(10);
 
@@ -31,8 +32,8 @@ pub struct Program {
 }
 
 impl Program {
-    /// Describes the program under test at `path`. If `--version` shows that it is another server,
-    /// Ringfort's own options are not passed to it.
+    /// Returns the benchmark's description of the Ringfort binary at `path`. If its `--version`
+    /// output shows that it is another server, Ringfort's own options are not passed to it.
     pub fn ringfort(path: &Path) -> Result<Program, Failure> {
         // Servers run in their own directory, where a relative path would not resolve.
         let path = std::path::absolute(path).map_err(Failure::path("finding", path))?;
@@ -49,7 +50,8 @@ impl Program {
         })
     }
 
-    /// Parses `NAME=COMMAND`. The command is split at whitespace.
+    /// Parses a `--peer` value, `NAME=COMMAND`, into a server program to compare Ringfort with. The
+    /// command is split at whitespace.
     pub fn parse_peer(text: &str) -> Result<Program, String> {
         let (name, command) =
             text.split_once('=').ok_or_else(|| format!("'{text}' is not NAME=COMMAND"))?;
@@ -61,8 +63,8 @@ impl Program {
     }
 }
 
-/// Returns the `named` peers, plus valkey-server and redis-server from PATH unless those names are
-/// already used.
+/// Returns the servers to compare Ringfort with: the `named` ones, plus valkey-server and
+/// redis-server from PATH unless those names are already used.
 pub fn find_peers(named: &[Program]) -> Vec<Program> {
     let mut peers = named.to_vec();
     for name in ["valkey-server", "redis-server"] {
@@ -85,11 +87,13 @@ pub fn find_on_path(name: &str) -> Option<PathBuf> {
         .find(|path| path.is_file())
 }
 
-/// A running server. Dropping it stops it.
+/// A server process that a benchmark has started. Dropping it stops the process and removes its
+/// directory.
 pub struct Server {
     pub name: String,
     pub port: u16,
-    /// The server's process ID. It differs from the child's if the command is a wrapper.
+    /// The server's process ID. It differs from that of the spawned child process if the server is
+    /// started through a wrapper.
     pub pid: u32,
     /// The command line for reports, with `PORT` for the port. It omits the program's path and any
     /// wrapper, which are specific to this machine.
@@ -105,7 +109,8 @@ impl Server {
         Server::start_prepared(program, cpus, arguments, |_| Ok(()))
     }
 
-    /// Like [`Server::start`], but first lets `prepare` put files in the server's directory.
+    /// Like [`Server::start`], starts `program` pinned to `cpus` and waits until it answers PING,
+    /// but first lets `prepare` put files in the server's directory.
     pub fn start_prepared(
         program: &Program,
         cpus: &[usize],
@@ -212,7 +217,7 @@ impl Server {
         }
     }
 
-    /// The name and version, as reports show them.
+    /// Returns the server's name and version, as benchmark reports show them.
     pub fn label(&self) -> String {
         format!("{} {}", self.name, self.version)
     }

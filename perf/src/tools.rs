@@ -52,7 +52,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// SETs of 64-byte values to a million keys, over 50 connections.
+    /// Returns the standard benchmark workload at the given `pipeline` depth: SETs of 64-byte
+    /// values to a million keys, over 50 connections.
     pub const fn standard_set(pipeline: usize) -> Load {
         Load {
             operation: Operation::Set,
@@ -146,7 +147,8 @@ impl Tool {
         text.split_whitespace().map(str::to_owned).collect()
     }
 
-    /// Runs the tool on `cpus` against `port`, and returns the requests per second that it reports.
+    /// Runs this load tool, pinned to `cpus`, to send `requests` requests of the workload `load` to
+    /// `port`. Returns the requests per second that it reports.
     pub fn run(
         self,
         load: &Load,
@@ -157,7 +159,8 @@ impl Tool {
         self.run_with(&[], load, requests, port, cpus)
     }
 
-    /// Like [`Tool::run`], with extra command-line options.
+    /// Like [`Tool::run`], runs this load tool against `port` and returns the requests per second
+    /// that it reports, but appends `options` to its command line.
     pub fn run_with(
         self,
         options: &[&str],

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use crate::error::Failure;
 
-/// How long to wait for a condition, such as a cluster forming or recovering.
+/// How long a benchmark polls for a condition, such as a cluster forming or recovering, before it
+/// fails.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -18,8 +19,8 @@ pub fn wait_until(
 }
 
 /// Polls `is_met` until it returns true, and fails after a minute with `condition` in the message.
-/// Unlike [`wait_until`], it sleeps for `pause` between checks. Use it when a check loads the
-/// server.
+/// It sleeps for `pause` between checks, where [`wait_until`] sleeps for a millisecond. Use it when
+/// a check loads the server.
 pub fn poll_until(
     condition: &str,
     pause: Duration,

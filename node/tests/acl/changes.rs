@@ -9,8 +9,9 @@ use crate::common::{Client, Node, Reply, eventually, transcript};
 const WORKERS: usize = 4;
 const ALL: &str = "reset on >secret ~* &* +@all";
 
-/// Runs `test` against a node and then against a proxy. Its arguments are the server that clients
-/// connect to, a connection to it as the default user, and the node that stores the data.
+/// Runs `test` against a node and then against a proxy, each time with no keys and with a user
+/// `ann` that has all permissions. Its arguments are the server that clients connect to, a
+/// connection to it as the default user, and the node that stores the data.
 fn at_node_and_proxy(test: impl Fn(&Node, &mut Client, &Node)) {
     let node = Node::ringfort(WORKERS);
     for front in [&node, &proxy_for_servers(&[&node], &[])] {

@@ -36,7 +36,8 @@ fn base(node: &Node) -> Vec<u8> {
     fs::read(directory.join(bases[0])).expect("the base")
 }
 
-/// Creates small and large collections of every type, in two databases.
+/// Creates a list, sets, a sorted set, a hash and a stream with a consumer group, some with TTLs:
+/// small ones in database 0 and large ones in database 3.
 fn add_collections(client: &mut Client) {
     for (database, count) in [(0, 10), (3, 5000)] {
         client.run(&format!("SELECT {database}"));
@@ -155,7 +156,8 @@ fn failed_rewrite_leaves_only_the_old_files() {
     assert!(base(&node).ends_with(b"\r\n") && in_its_place.is_file());
 }
 
-/// DEBUG LOADAOF cancels a running rewrite, whether it is writing the snapshot or the commands.
+/// DEBUG LOADAOF cancels a running AOF rewrite, whether it is writing the snapshot or the commands.
+/// The data stays the same, and no temporary file remains.
 #[test]
 fn loading_data_cancels_a_rewrite() {
     let node = start(2).node();

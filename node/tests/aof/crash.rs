@@ -19,7 +19,7 @@ use crate::common::{Client, Node, Random, Reply, eventually};
 const ROUNDS: usize = 100;
 const CLIENTS: usize = 4;
 
-/// Number of keys per client and value type.
+/// The number of keys that each client of the AOF crash test writes, per kind of value.
 const KEYS: usize = 3;
 
 #[test]
@@ -145,9 +145,11 @@ enum Command {
     SetField(usize, usize, String),
     Delete(WorkloadKind, usize),
     Expire(WorkloadKind, usize),
-    /// Sets two of the client's keys atomically, in a transaction or a script.
+    /// A test write that sets two of the client's keys to this value atomically, in a transaction
+    /// or a script.
     SetBoth(By, String),
-    /// Atomically increments the two counters that all clients share.
+    /// A test write that atomically increments the two counters that all clients share, in a
+    /// transaction or a script.
     CountBoth(By),
 }
 
@@ -174,7 +176,8 @@ const KINDS: [WorkloadKind; 5] = [
     WorkloadKind::Both,
 ];
 
-/// A key's value as its read command returns it, and whether the key has a TTL.
+/// A key's state in the AOF crash test: its value as a list of strings (one for a string, or a
+/// list's elements, or a hash's values), and whether it has a TTL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Value {
     parts: Vec<String>,
@@ -280,9 +283,9 @@ impl Writer {
         }
     }
 
-    /// Asserts that the client's keys match the model after the last acknowledged command, or after
-    /// a later command that was sent, and advances the model to that state. `place` labels the
-    /// failure message.
+    /// Checks this writer's keys after a crash. Asserts that the keys, read through `client`, match
+    /// the in-memory model after the last acknowledged command in `written`, or after a later one
+    /// that was sent. Advances the model to that state. `place` labels the failure message.
     fn compare(&mut self, client: &mut Client, written: &Written, place: &str) {
         let found = self.read(client);
         let (answered, open) = written.commands.split_at(written.answered);
@@ -344,7 +347,8 @@ fn part(reply: &Reply) -> String {
     if reply.is_nothing() { String::new() } else { reply.text() }
 }
 
-/// Applies a command to the model of its client's keys.
+/// Applies a test write to `keys`, the in-memory model of the values that one client's keys should
+/// have.
 fn apply(keys: &mut Keys, command: &Command) {
     fn value(keys: &mut Keys, kind: WorkloadKind, at: usize, parts: usize) -> &mut Value {
         let empty = || Value { parts: vec![String::new(); parts], expires: false };

@@ -11,7 +11,8 @@ use crate::common::client::{frame, words};
 use crate::common::node::testing_redis;
 use crate::common::{Node, Random};
 
-/// A generated AOF. Each piece is a command or a transaction that pushes one element to `list`.
+/// The bytes of a generated AOF, with the end offset of each entry. An entry is a command that
+/// pushes one element to `list`, or a transaction that pushes it to `list` and `other`.
 struct File {
     bytes: Vec<u8>,
     /// The end offset of each command or transaction in the generated AOF, preceded by 0.
@@ -57,7 +58,8 @@ impl File {
     }
 }
 
-/// Returns a killed node and the path of the AOF file that it appends to after a restart.
+/// Starts a node with an AOF and kills it. Returns the node, and the path of the incremental AOF
+/// file that it appends to after a restart.
 fn killed() -> (Node, PathBuf) {
     let mut node = appending("everysec").in_memory().node();
     kill(&mut node);

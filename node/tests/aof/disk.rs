@@ -127,8 +127,8 @@ fn no_appendfsync_on_rewrite_suspends_fsync_during_a_snapshot() {
     wait_for_info(&node, "aof_pending_bio_fsync", "1");
 }
 
-/// Asserts that the node rejects writes with MISCONF and `reason`, but keeps the connection open
-/// and serves reads.
+/// Asserts that after an AOF write failure the node rejects writes and PING with MISCONF and
+/// `reason`, and reports the failure in INFO, but keeps the connection open and serves reads.
 fn assert_only_reads(node: &Node, client: &mut Client, reason: &str) {
     let refusal = format!("MISCONF Errors writing to the AOF file: {reason}");
     for line in ["SET refused 1", "EVAL \"return redis.call('SET', 'refused', 1)\" 0", "PING"] {

@@ -21,7 +21,8 @@ fn contents(directory: &Path) -> BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-/// Returns a killed node with one key in its first incremental file.
+/// Starts a node with an AOF, writes one key, and kills it. Returns the node, whose first
+/// incremental AOF file holds that write.
 fn killed() -> Node {
     let mut node = appending("no").in_memory().node();
     run_all(&mut node.connect(), &["SET key value"]);
@@ -65,7 +66,8 @@ fn files_without_a_manifest_stop_startup() {
     assert_eq!(node.connect().run("GET key").text(), "value");
 }
 
-/// Regression: an empty base RDB is a failed copy, not an empty database.
+/// Regression: an AOF whose base RDB file is empty must stop startup and fail `ringfort check`.
+/// Such a file is a failed copy, not an empty database.
 #[test]
 fn an_empty_base_rdb_stops_startup() {
     let node = killed();
@@ -87,8 +89,8 @@ fn legacy_file_does_not_overwrite_a_file_of_the_same_name() {
     assert_eq!(contents(&aof_directory(&node)), before);
 }
 
-/// Regression: with an outdated manifest, new files must not take the names of unlisted ones, and
-/// a file that is listed both as data and as history must stay.
+/// Regression: with an outdated AOF manifest, new files must not take the names of unlisted ones,
+/// and a file that is listed both as data and as history must not be deleted.
 #[test]
 fn files_that_the_manifest_omits_or_lists_twice_are_kept() {
     let mut node = killed();

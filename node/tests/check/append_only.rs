@@ -46,7 +46,8 @@ fn node_takes(bytes: &[u8]) -> (bool, bool) {
     (started.is_ok(), started.is_ok() && !log.contains("Truncating"))
 }
 
-/// Creates the AOF directory `dir` with a manifest, a base and the given incremental files.
+/// Creates the AOF directory `dir` inside the temporary directory `desk`, with a manifest, a base
+/// RDB and one incremental file for each of `increments`.
 fn put_directory(desk: &CheckDirectory, increments: &[&[u8]]) {
     let mut manifest = "file base.rdb seq 1 type b\n".to_owned();
     desk.put("dir/base.rdb", preamble());

@@ -119,8 +119,8 @@ fn finds_errors_in_sentinel_proxy_port_and_user_directives() {
     }
 }
 
-/// Regression: if a file's name implies its type, `check` agrees with startup, even if the content
-/// is valid for another file type.
+/// Regression: if a file's name implies its type, such as `nodes.conf`, `ringfort check` must
+/// reject content of another file type, as startup does.
 #[test]
 fn content_of_another_file_type_is_a_fault() {
     let desk = CheckDirectory::new();
@@ -153,7 +153,8 @@ fn users_that_load_only_in_some_setups_get_a_warning() {
     desk.check("users.acl", "user anna on resetchannels &news\n").is(0, &[]).lacks("Warning");
 }
 
-/// Regression: `check` finds the faults that startup finds after it has parsed the configuration.
+/// Regression: `ringfort check` must also report configuration faults that startup only finds after
+/// parsing, such as conflicting ports or an unusable Unix socket path.
 #[test]
 fn a_configuration_that_fails_late_in_startup_is_a_fault() {
     let desk = CheckDirectory::new();

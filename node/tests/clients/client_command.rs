@@ -422,8 +422,8 @@ fn a_lower_limit_evicts_just_enough_clients_at_once() {
     }
 }
 
-/// Regression: replies count toward `maxmemory-clients` when they are produced, not at the next
-/// maintenance tick, by which time they may have caused keys to be evicted.
+/// Regression: a client must be evicted as soon as its replies exceed `maxmemory-clients`, not at
+/// the next maintenance tick, by which time they may have caused keys to be evicted.
 #[test]
 fn a_client_is_evicted_as_soon_as_its_replies_exceed_the_limit() {
     for workers in [1, 4] {

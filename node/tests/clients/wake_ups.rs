@@ -37,7 +37,8 @@ fn stop_for(node: &mut Node, time: Duration) {
     node.signal(libc_signal::CONT);
 }
 
-/// Linux signal numbers.
+/// The Linux signal numbers of SIGCONT and SIGSTOP, with which the tests resume and suspend the
+/// server.
 mod libc_signal {
     pub const CONT: i32 = 18;
     pub const STOP: i32 = 19;
@@ -107,7 +108,8 @@ fn requests_are_answered_under_cpu_contention() {
     every_connection_answers(2, 3);
 }
 
-/// Timers fire even if nothing else wakes the worker.
+/// Blocking timeouts and active key expiry fire on an idle node, where nothing else wakes the
+/// worker.
 #[test]
 fn timers_fire_on_an_idle_node() {
     let node = Node::ringfort(2);

@@ -32,8 +32,9 @@ fn migration_state(node: &Node) -> String {
     node.connect().run("CLUSTER GETSLOTMIGRATIONS").members()[0].field("state").text()
 }
 
-/// Starts a migration of slot 3300 that copies the keys and streams their changes, but does not
-/// hand over.
+/// Fills slot 3300 and starts migrating it from `source` to `target`, with a DEBUG switch that
+/// prevents the handover. Returns once the keys are copied; the source then keeps streaming their
+/// changes.
 fn begin_halted_move(source: &Node, target: &Node) {
     assert!(overwrite(&mut source.connect(), false));
     assert_eq!(source.connect().run("DEBUG SLOTMIGRATION PREVENT-PAUSE 1"), Reply::ok());

@@ -32,9 +32,9 @@ fn automatic_failover_works_between_ringfort_and_redis() {
     }
 }
 
-/// Regression: WAIT must not extend the replication stream during a manual failover. A Redis
-/// replica takes over only at exactly the offset that its primary announced, so the failover would
-/// time out with writes paused.
+/// Regression: WAIT must not append acknowledgement requests to the replication stream during a
+/// manual failover. A Redis replica takes over only at exactly the offset that its primary
+/// announced, so the failover would time out with writes paused.
 #[test]
 fn wait_does_not_block_failover_to_a_redis_replica() {
     let nodes = cluster(&[OURS, OURS], &[(Server::Redis, 0)]);

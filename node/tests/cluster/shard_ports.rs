@@ -9,7 +9,7 @@ fn with_shard_ports(workers: usize) -> Node {
     member(Server::Ours(workers)).option("--cluster-shard-ports", "yes").node()
 }
 
-/// Returns the port that `node` reports for `slot` in CLUSTER SLOTS.
+/// Returns the port of the primary that serves `slot`, according to CLUSTER SLOTS on `node`.
 fn port_of(node: &Node, slot: i64) -> u16 {
     let answer = node.connect().run("CLUSTER SLOTS");
     let holds = |range: &&Reply| {

@@ -127,8 +127,9 @@ fn slots_migrate_back_and_forth_under_load() {
     application.assert_confirmed_writes_survive();
 }
 
-/// An OK from MIGRATESLOTS does not guarantee success, but invalid requests are rejected
-/// immediately.
+/// CLUSTER MIGRATESLOTS rejects invalid requests immediately, with Valkey's errors. Its OK does not
+/// guarantee success; GETSLOTMIGRATIONS lists each accepted migration and its state on the source
+/// and the target.
 #[test]
 fn migrations_are_listed_and_validated_like_valkey() {
     let nodes = cluster(&[OURS, OURS, Server::Redis], &[]);
@@ -231,8 +232,9 @@ fn cancelled_or_flushed_migration_leaves_no_trace() {
     });
 }
 
-/// A replica of the target gets imported keys through the replication stream, or through its full
-/// sync if it joins during the migration. An RDB saved in the meantime excludes them.
+/// Replicas of a slot migration's target end with all imported keys: through the replication
+/// stream, or through a full sync if they join during the migration. A BGSAVE runs meanwhile; its
+/// RDB excludes those keys.
 #[test]
 fn full_sync_and_bgsave_work_during_a_migration() {
     let mut nodes = cluster(&[OURS, OURS, OURS], &[(OURS, 0), (OURS, 1)]);

@@ -11,8 +11,8 @@ use crate::common::replication::{
 };
 use crate::common::{Client, Node, Random, Reply};
 
-/// Commands that are skipped because they stop the node, close the connection, change the role, or
-/// block indefinitely.
+/// The commands that the random command test never sends, because they stop the node, close the
+/// connection, change the role, or block indefinitely.
 const NOT_TRIED: &[&str] = &[
     "shutdown",
     "debug",

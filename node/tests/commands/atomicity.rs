@@ -510,8 +510,8 @@ fn check_no_starvation(node: &Node) {
     });
 }
 
-/// Regression: a transaction on a single key must not count as a multi-worker command, whichever
-/// worker its client is on.
+/// Regression: a transaction on a single key, with or without WATCH, must give the right replies
+/// and not count in INFO's `multi_shard_commands`, whichever worker its client is on.
 fn check_single_key_transaction(node: &Node) {
     let mut other = node.connect();
     let clients: Vec<Client> = (0..4).map(|_| node.connect()).collect();

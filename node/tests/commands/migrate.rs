@@ -157,7 +157,8 @@ fn start_commands(node: &Node, lines: &[&str], name: &str) -> Client {
     client
 }
 
-/// Regression: a command that overlaps a MIGRATE runs after it, and the target keeps the key.
+/// Regression: a command that accesses a key while MIGRATE is moving it must run only after the
+/// MIGRATE, and the target keeps the key.
 #[test]
 fn migrate_is_atomic_for_its_keys() {
     for workers in [1, 4] {
@@ -189,8 +190,8 @@ fn migrate_is_atomic_for_its_keys() {
     }
 }
 
-/// Regression: eviction at the source must not delete the target's copy. Keys of other stripes
-/// stay available while MIGRATE waits.
+/// Regression: eviction at the source must not delete the target's copy of a key that MIGRATE is
+/// moving. Keys under other stripe locks stay available while MIGRATE waits.
 #[test]
 fn a_key_in_transit_survives_eviction_at_the_source() {
     for workers in [1, 4] {

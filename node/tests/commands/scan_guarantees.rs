@@ -211,9 +211,10 @@ fn a_cursor_survives_growth_and_shrinking_between_two_calls() {
     }
 }
 
-/// Runs a full iteration of `command` and asserts that it returns `expected` distinct items and
-/// that every cursor fits in 46 bits. Larger cursors lose precision in clients: node-redis 4 stores
-/// them as JavaScript numbers (53 bits), and Lua scripts format only 46 bits exactly.
+/// Runs a full iteration of the SCAN-family `command`, given as its arguments before the cursor.
+/// Asserts that it returns `expected` distinct items and that every cursor fits in 46 bits. Larger
+/// cursors lose precision in clients: node-redis 4 stores them as JavaScript numbers (53 bits), and
+/// Lua scripts format only 46 bits exactly.
 fn check_cursors(client: &mut Client, command: &[&str], expected: usize) {
     let mut found = HashSet::new();
     let (mut cursor, mut calls) = ("0".to_owned(), 0);

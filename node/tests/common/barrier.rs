@@ -7,7 +7,8 @@ use super::node::DEADLINE;
 
 pub struct TimedBarrier {
     expected: usize,
-    /// The number of threads that have arrived, and the barrier's generation.
+    /// The number of threads that are waiting at the barrier, and how many times it has released
+    /// them.
     state: Mutex<(usize, usize)>,
     complete: Condvar,
 }
@@ -17,7 +18,8 @@ impl TimedBarrier {
         TimedBarrier { expected, state: Mutex::new((0, 0)), complete: Condvar::new() }
     }
 
-    /// Blocks until all threads have arrived. Panics after the deadline.
+    /// Blocks until the expected number of threads have reached this barrier. Panics if that takes
+    /// longer than the tests' deadline.
     pub fn wait(&self) {
         let mut state = self.state.lock().unwrap();
         state.0 += 1;

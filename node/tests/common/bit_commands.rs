@@ -83,7 +83,8 @@ fn bit_offset(random: &mut Random) -> Word {
     }
 }
 
-/// Appends the optional range arguments of BITCOUNT and BITPOS.
+/// Appends random range arguments for BITCOUNT or BITPOS to the command `words`: up to two indexes,
+/// and sometimes BYTE or BIT.
 fn range(random: &mut Random, words: &mut Vec<Word>) {
     for _ in 0..random.below(3) {
         words.push(index(random));

@@ -25,7 +25,8 @@ enum Type {
     Hash,
 }
 
-/// A string fragment, a list element or a hash field.
+/// One part of a value that the cache test client has written: a string fragment, a list element,
+/// or a hash field with its value.
 #[derive(Clone, Copy)]
 struct CachedElement {
     field: u64,
@@ -46,7 +47,8 @@ pub struct CacheClient {
     client: Client,
     seed: u64,
     random: Random,
-    /// The expected value of each key, unless it was evicted or has expired.
+    /// The value that the test client expects for each key number, as its list of parts, unless the
+    /// key was evicted or has expired.
     values: HashMap<usize, Vec<CachedElement>>,
     next_field: u64,
     next_unwritten_key: usize,
@@ -139,8 +141,9 @@ impl CacheClient {
         }
     }
 
-    /// Checks an operation's last reply against the expected value of `key`, and updates that
-    /// value.
+    /// Checks the `reply` to an `operation` on key number `key`, and updates the client's model of
+    /// that key. A read must return the last value written, or nothing, and counts as a cache hit
+    /// or miss.
     fn check(&mut self, key: usize, operation: &Operation, reply: &Reply) {
         match operation {
             Operation::Write(items) => {

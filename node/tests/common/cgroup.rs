@@ -20,7 +20,8 @@ impl MemoryLimit {
         MemoryLimit(Cgroup::create(bytes).expect("create a cgroup with a memory limit"))
     }
 
-    /// Makes the node join the cgroup before it allocates anything.
+    /// Returns the server builder `start` with a wrapper command that moves the server into this
+    /// memory-limited cgroup before it allocates anything.
     pub fn apply_to(&self, start: Start) -> Start {
         let processes = self.0.path.join("cgroup.procs");
         start.through(&["sh", "-c", r#"echo $$ > "$0" && exec "$@""#, processes.to_str().unwrap()])

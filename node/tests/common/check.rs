@@ -12,7 +12,7 @@ pub struct CheckDirectory(TemporaryDirectory);
 
 pub struct CheckOutput {
     pub status: i32,
-    /// The output of a file check: standard output, then standard error.
+    /// The output of `ringfort check` or a similar tool: standard output, then standard error.
     pub text: String,
 }
 
@@ -45,7 +45,8 @@ impl CheckDirectory {
         self.ours("ringfort", &["check", name], "")
     }
 
-    /// Runs the `ringfort` binary with `name` as `argv[0]` and `input` on standard input.
+    /// Runs the `ringfort` binary in this temporary directory, with `name` as `argv[0]`, the
+    /// `arguments`, and `input` on standard input. Returns its exit status and output.
     pub fn ours(&self, name: &str, arguments: &[&str], input: &str) -> CheckOutput {
         self.run(Command::new(ringfort_binary()).arg0(name).args(arguments), input)
     }

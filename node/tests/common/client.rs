@@ -11,8 +11,8 @@ use ringfort_tls::testing::{self, ClientStream};
 
 use super::reply::{Reply, Source, decode};
 
-/// The test fails if the server is silent for this long. The value is generous because the server
-/// is a debug build and may share its CPUs.
+/// The test client's connect, read and write timeout: the test fails if the server is silent for
+/// this long. The value is generous because the server is a debug build and may share its CPUs.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 enum Stream {

@@ -27,7 +27,8 @@ pub fn members(kinds: &[Server]) -> Vec<Node> {
     kinds.iter().map(|kind| member(*kind).node()).collect()
 }
 
-/// A Ringfort node with a single worker, because cluster tests start many nodes.
+/// The kind of server that cluster tests start by default: Ringfort with a single worker, because
+/// they start many nodes.
 pub const OURS: Server = Server::Ours(1);
 
 /// Starts a cluster whose slots are divided evenly among `primaries`. Each replica is given as
@@ -230,7 +231,8 @@ impl Application {
         });
     }
 
-    /// Stops the application and asserts that it can read back every confirmed write.
+    /// Stops the background cluster client, and asserts that it can read back every write that was
+    /// confirmed to it.
     pub fn assert_confirmed_writes_survive(mut self) {
         self.0.signal(15);
         let status = self.0.wait();

@@ -15,7 +15,7 @@ use super::reply::Reply;
 use super::stream_commands::{without_counts, without_times};
 use super::words::{Word, words};
 
-/// A command and the index of the connection that sends it.
+/// One step of a generated test sequence: a command, and the index of the connection that sends it.
 #[derive(Clone)]
 pub struct SequenceStep {
     pub connection: usize,
@@ -27,7 +27,8 @@ pub type Generator = fn(&mut Random, usize) -> Vec<SequenceStep>;
 /// The number of connections that a generated command sequence may use.
 pub const CONNECTIONS: usize = 2;
 
-/// A pseudo-command that runs a full SCAN iteration with the given options.
+/// The name of a pseudo-command in generated test sequences. The test harness replaces it with a
+/// full SCAN iteration that uses the given options.
 pub const SCAN_ALL: &str = "SCAN-ALL";
 
 /// The number of commands between two comparisons of the servers' DEBUG DIGEST.
@@ -75,7 +76,8 @@ pub fn compare_nodes(
 }
 
 struct Difference {
-    /// Index of the step whose reply differed, or after which the digests differed.
+    /// The index of the command in the test sequence at which Ringfort's reply differed from
+    /// Redis's, or after which their data digests differed.
     step: usize,
     what: String,
     lost: bool,
@@ -171,7 +173,8 @@ impl Side {
     }
 }
 
-/// Returns the keys whose values or TTLs differ, with their database numbers.
+/// Compares the first 16 databases of two servers, and returns a description of each key whose
+/// value or TTL differs, with its database number.
 fn differing_keys(theirs: &mut Client, ours: &mut Client) -> Vec<String> {
     let mut found = Vec::new();
     for database in 0..16 {
@@ -249,7 +252,8 @@ fn sorted(members: &[Reply]) -> Vec<Reply> {
     members
 }
 
-/// Groups a flat reply into sorted field-value pairs.
+/// Groups the elements of a flat array reply, such as HGETALL's, into field-value pairs and sorts
+/// the pairs.
 fn sorted_pairs(members: &[Reply]) -> Vec<&[Reply]> {
     let mut pairs: Vec<&[Reply]> = members.chunks(2).collect();
     pairs.sort();
@@ -299,8 +303,9 @@ fn describe(
     text
 }
 
-/// Minimises a failing sequence by removing ever shorter runs of commands while it still fails,
-/// with a bounded number of attempts. This is Zeller's delta debugging, without its second half.
+/// Returns a shorter command sequence on which Ringfort still differs from Redis. Removes ever
+/// shorter runs of commands from `failing` and replays the rest, with a bounded number of attempts.
+/// This is Zeller's delta debugging, without its second half.
 fn shrink(ours: &SystemUnderTest, theirs: &Node, failing: &[SequenceStep]) -> Vec<SequenceStep> {
     let mut sequence = failing.to_vec();
     let mut run = sequence.len() / 2;
@@ -328,7 +333,8 @@ fn shrink(ours: &SystemUnderTest, theirs: &Node, failing: &[SequenceStep]) -> Ve
     sequence
 }
 
-/// Builds a command sequence and tracks which connections have an open transaction.
+/// A sequence of test commands under construction (not a Lua script). It tracks which connections
+/// have an open transaction.
 pub struct Script {
     steps: Vec<SequenceStep>,
     in_transaction: [bool; CONNECTIONS],

@@ -51,7 +51,7 @@ pub fn marked(snapshot: &[u8], mark: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// How the mock responds to PSYNC.
+/// The bytes with which the mock primary answers PSYNC, and whether it then closes the connection.
 pub enum MockPsyncReply {
     /// The mock primary answers PSYNC with these bytes and closes the connection.
     ThenClose(Vec<u8>),
@@ -109,7 +109,8 @@ impl FakePrimary {
         FakePrimary { port, asked, info, link, stop, thread: Some(thread) }
     }
 
-    /// Starts a mock that answers every PSYNC with a valid snapshot.
+    /// Starts a mock primary that answers every PSYNC with a full sync of a valid snapshot, and
+    /// keeps the connection open.
     pub fn honest() -> FakePrimary {
         FakePrimary::start(|_, _| MockPsyncReply::KeepOpen(counted(&snapshot())))
     }
@@ -122,7 +123,7 @@ impl FakePrimary {
         eventually("the replica sends another PSYNC", || self.asked().get(count - 1).cloned())
     }
 
-    /// Waits until the mock has received `count` INFO requests.
+    /// Waits until the mock primary has received `count` INFO requests in total.
     pub fn wait_for_info_requests(&self, count: usize) {
         let asked = || self.info.asked.load(Ordering::SeqCst);
         eventually("the mock receives INFO", || (asked() >= count).then_some(()));

@@ -179,8 +179,8 @@ fn search_options(random: &mut Random, words: &mut Vec<Word>, stores: bool) {
     }
 }
 
-/// Sometimes appends STORE. STOREDIST is avoided because Redis 7.0 formats its scores with more
-/// digits.
+/// Sometimes appends STORE and a random key to the GEORADIUS command `words`. STOREDIST is avoided
+/// because Redis 7.0 formats its scores with more digits.
 fn store_options(random: &mut Random, words: &mut Vec<Word>) {
     if random.one_in(4) {
         words.extend([cased(random, "STORE"), key(random)]);

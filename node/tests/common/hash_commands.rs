@@ -27,7 +27,8 @@ pub fn hashes(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     script.finish()
 }
 
-/// Returns a key name, usually one of two.
+/// Returns a random key for a generated hash command: usually one of two fixed names, and sometimes
+/// a key from the pool that all generators share.
 fn hash_key(random: &mut Random) -> Word {
     match random.below(5) {
         0 => key(random),
@@ -138,7 +139,8 @@ fn hash_command(random: &mut Random) -> Vec<Word> {
     words
 }
 
-/// Returns a field that usually holds a number.
+/// Returns a field name for a generated HINCRBY or HINCRBYFLOAT: usually `counter`, which tends to
+/// hold a number, and otherwise a random field.
 fn counter(random: &mut Random) -> Word {
     if random.one_in(3) { field(random) } else { b"counter".to_vec() }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Client, Node};
 
-/// Basic authentication headers for `ann:secret` and `:secret`.
+/// The HTTP Basic authentication header for the user `ann` with the password `secret`.
 pub const AS_ANN: &str = "Authorization: Basic YW5uOnNlY3JldA==";
 pub const AS_DEFAULT: &str = "Authorization: Basic OnNlY3JldA==";
 
@@ -15,7 +15,8 @@ pub struct Response {
     pub body: String,
 }
 
-/// Builds a GET request. Adds `Host: 127.0.0.1` unless `headers` has a Host header.
+/// Builds the bytes of an HTTP GET request for the path `target`, with the `headers` lines. Adds
+/// `Host: 127.0.0.1` unless they include a Host header.
 pub fn request(target: &str, headers: &[&str]) -> Vec<u8> {
     let has_host = headers.iter().any(|header| header.starts_with("Host:"));
     let host = if has_host { "" } else { "Host: 127.0.0.1\r\n" };
@@ -38,7 +39,7 @@ pub fn response(mut client: Client) -> Response {
     Response { status: head[9..12].parse().unwrap(), head: head.to_owned(), body: body.to_owned() }
 }
 
-/// Metric values by series, with keys such as `name{label="text"}`.
+/// A parsed Prometheus scrape: the value of each series, under a key such as `name{label="text"}`.
 #[derive(Debug)]
 pub struct Metrics(pub BTreeMap<String, f64>);
 

@@ -198,7 +198,8 @@ fn database(random: &mut Random) -> Word {
     }
 }
 
-/// Returns KEYS, SCAN or RANDOMKEY, whose replies have no defined order.
+/// Returns a random command whose reply has no defined order: KEYS, RANDOMKEY, a full SCAN
+/// iteration, or occasionally an invalid SCAN.
 fn unordered(random: &mut Random) -> Vec<Word> {
     match random.below(4) {
         0 => words!["RANDOMKEY"],

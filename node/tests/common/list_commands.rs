@@ -4,12 +4,13 @@ use super::differential::{CONNECTIONS, Script, SequenceStep};
 use super::random::Random;
 use super::words::{Word, cased, integer, key, spoil, value, words};
 
-/// Generates commands on many small lists.
+/// Generates a test sequence of about `steps` random list commands, on many small lists.
 pub fn lists(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     script(random, steps, |random| element(random, 30), 12)
 }
 
-/// Generates commands on a few long lists with some large elements, using a random list node size.
+/// Generates a test sequence of about `steps` random list commands, on two long lists with some
+/// large elements. It first sets a random `list-max-listpack-size`.
 pub fn long_lists(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let size = *random.pick(&["-1", "-2", "3", "40"]);
     let mut all = vec![SequenceStep {

@@ -23,7 +23,8 @@ use super::tls::showing;
 /// share the CPUs.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The binary under test.
+/// Returns the path of the server binary under test: `RINGFORT_BIN` if that environment variable is
+/// set, and otherwise the `ringfort` that Cargo built.
 pub fn ringfort_binary() -> PathBuf {
     std::env::var_os("RINGFORT_BIN")
         .map_or_else(|| env!("CARGO_BIN_EXE_ringfort").into(), PathBuf::from)
@@ -118,7 +119,7 @@ impl Start {
         start
     }
 
-    /// Configures Debian's redis-server, as a reference.
+    /// Returns a builder for Debian's redis-server, which tests use as a reference or as a peer.
     pub fn redis() -> Start {
         Start::of(ServerProgram::Redis, "redis-server".into())
     }
@@ -139,7 +140,8 @@ impl Start {
         }
     }
 
-    /// Adds an option with one value. Ringfort-only options are dropped when starting Redis.
+    /// Adds the command-line option `name` with one `value` to the server's arguments.
+    /// Ringfort-only options are dropped when starting Redis.
     pub fn option(mut self, name: &str, value: &str) -> Start {
         let ours = ["--shards", "--io-spin-us", "--pipeline-order"].contains(&name);
         if !(ours && self.kind == ServerProgram::Redis) {
@@ -154,13 +156,15 @@ impl Start {
         self
     }
 
-    /// Starts the server through a wrapper command, which must `exec` its remaining arguments.
+    /// Makes the server start through the wrapper `command`, which must `exec` its remaining
+    /// arguments.
     pub fn through(mut self, command: &[&str]) -> Start {
         self.through.extend(command.iter().map(|word| word.to_string()));
         self
     }
 
-    /// Sets the text of a configuration file, which is passed as the first argument.
+    /// Sets the text of the server's configuration file, which is written at startup and passed as
+    /// the first argument.
     pub fn configuration(mut self, text: &str) -> Start {
         self.configuration = Some(text.to_owned());
         self
@@ -171,7 +175,8 @@ impl Start {
         self
     }
 
-    /// Binds the server to this loopback address only.
+    /// Makes the server listen only on the loopback address `ip`, and use it as the source of its
+    /// outgoing connections.
     pub fn on_ip(mut self, ip: Ipv4Addr) -> Start {
         self.ip = ip;
         self.option("--bind", &ip.to_string()).option("--bind-source-addr", &ip.to_string())
@@ -191,8 +196,8 @@ impl Start {
         ])
     }
 
-    /// Stores the server's files in `/dev/shm` if it exists. Use this when timeouts are running,
-    /// because concurrent builds can stall a disk for seconds.
+    /// Stores the server's files in `/dev/shm` if it exists. Use this in tests that depend on
+    /// timeouts, because concurrent builds can stall a disk for seconds.
     pub fn in_memory(mut self) -> Start {
         let memory = Path::new("/dev/shm");
         if memory.is_dir() {
@@ -345,7 +350,8 @@ impl Process {
         self.child.id()
     }
 
-    /// Waits until the log contains `text`. Returns false if the process exits first.
+    /// Waits until the child process's output contains `text`, and returns true. Returns false if
+    /// the process exits first, and panics after the tests' deadline.
     pub fn wait_for_log(&mut self, text: &str) -> bool {
         let (log, changed) = &*self.log;
         let start = Instant::now();
@@ -525,7 +531,8 @@ impl Node {
         self.start_again();
     }
 
-    /// Restarts the stopped server without retrying.
+    /// Restarts the stopped server with the same options, port and directory, and waits until it is
+    /// ready. Panics instead of retrying if the port is still in use.
     pub fn restart_without_retry(&mut self) {
         self.process = Process::spawn(self.start.command(self.directory.path(), self.port));
         let ready = self.process.wait_for_log("Ready to accept connections");
@@ -538,7 +545,8 @@ impl Node {
         self.status_bytes("VmRSS")
     }
 
-    /// A memory field of `/proc/PID/status`, in bytes.
+    /// Returns the memory field `field`, such as `VmRSS`, from the server's `/proc/PID/status`, in
+    /// bytes.
     pub fn status_bytes(&self, field: &str) -> u64 {
         let path = format!("/proc/{}/status", self.pid());
         let status = fs::read_to_string(path).expect("read status");

@@ -6,7 +6,8 @@ use std::{fs, thread};
 
 use super::Start;
 
-/// Compiles `source`, a C file relative to the tests' directory, and preloads it into the node.
+/// Compiles `source`, a C file relative to the tests' directory, into a shared library unless that
+/// is up to date. Returns the server builder `start` with the library in `LD_PRELOAD`.
 pub fn with_preloaded(start: Start, source: &str) -> Start {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(source);
     let name = source.file_stem().unwrap().to_str().unwrap();

@@ -1,6 +1,7 @@
 //! Seeded randomness: the same seed always gives the same run.
 
-/// SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom number generators, 2014).
+/// The tests' seeded pseudorandom number generator: SplitMix64 (Steele, Lea, Flood: Fast splittable
+/// pseudorandom number generators, 2014).
 pub struct Random(u64);
 
 impl Random {
@@ -16,7 +17,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Uniform in `0..bound`.
+    /// Returns a uniformly distributed random number in `0..bound`.
     pub fn below(&mut self, bound: usize) -> usize {
         (self.next() % bound as u64) as usize
     }

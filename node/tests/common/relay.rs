@@ -18,7 +18,8 @@ pub struct PausableRelay {
 }
 
 impl PausableRelay {
-    /// Starts a relay to the server on loopback port `server_port`.
+    /// Starts a TCP relay that listens on a free loopback port and forwards each connection to
+    /// `server_port`. Tests pause it to simulate a network partition.
     pub fn to(server_port: u16) -> PausableRelay {
         let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
         let port = listener.local_addr().expect("an address").port();

@@ -23,15 +23,15 @@ use super::words::{Word, value, words};
 /// Which server implementation to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
-    /// The binary under test, with this number of workers.
+    /// The Ringfort binary under test, started with this number of workers.
     Ours(usize),
     /// Debian's redis-server.
     Redis,
 }
 
 impl Server {
-    /// Configures the server with `repl-diskless-sync-delay 0`, so that full syncs start
-    /// immediately.
+    /// Returns a builder for this kind of server, with `repl-diskless-sync-delay 0` so that full
+    /// syncs start immediately. Does not start a process.
     pub fn start(self) -> Start {
         let start = match self {
             Server::Ours(workers) => Start::ringfort(workers),
@@ -70,7 +70,7 @@ pub fn config_set(node: &Node, name: &str, value: &str) {
     assert_eq!(node.connect().call(&["CONFIG", "SET", name, value]), Reply::ok(), "{name}");
 }
 
-/// A numeric field of INFO.
+/// Returns the node's INFO `field` as an integer. Panics if it is missing or not a number.
 pub fn number(node: &Node, field: &str) -> i64 {
     let text = node.info(field);
     text.parse().unwrap_or_else(|_| panic!("{field}:{text}"))
@@ -160,7 +160,7 @@ pub fn digest(node: &Node) -> String {
     node.connect().run("DEBUG DIGEST").text()
 }
 
-/// Digest of a server without data.
+/// The DEBUG DIGEST reply of a server without data.
 pub const EMPTY_DIGEST: &str = "0000000000000000000000000000000000000000";
 
 /// Lists some keys that differ between two nodes, with value and expiry, for a failure message.
@@ -310,8 +310,9 @@ fn write(mut clients: [Client; 3], seed: u64, stop: &AtomicBool, written: &Atomi
     }
 }
 
-/// Accesses the short-lived keys until all have expired and been deleted. A server may keep an
-/// expired key that is never accessed, which could make the two digests differ.
+/// Accesses the background writer's keys with short TTLs, in all databases, until all have expired
+/// and been deleted. A server may keep an expired key that is never accessed, which could make the
+/// digests of a primary and its replica differ.
 fn forget_short_lived(client: &mut Client) {
     let keys: Vec<String> = (0..SHORT_LIVED).map(|number| format!("short:{number}")).collect();
     let mut exists = vec!["EXISTS"];

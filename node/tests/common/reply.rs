@@ -60,7 +60,8 @@ impl Reply {
         }
     }
 
-    /// A bulk, simple or verbatim string as text.
+    /// Returns the content of a bulk, simple or verbatim string reply as text. Panics on any other
+    /// reply.
     pub fn text(&self) -> String {
         match self {
             Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
@@ -80,7 +81,7 @@ impl Reply {
         }
     }
 
-    /// The members of an array, set or push.
+    /// Returns the elements of an array, set or push reply. Panics on any other reply.
     pub fn members(&self) -> &[Reply] {
         match self {
             Reply::Array(members) | Reply::Set(members) | Reply::Push(members) => members,
@@ -103,7 +104,8 @@ impl Reply {
         }
     }
 
-    /// The value under `name` in a map or flat array.
+    /// Returns the value under `name` in a map reply, or in a flat array of names and values.
+    /// Panics if there is none.
     pub fn field(&self, name: &str) -> Reply {
         self.pairs()
             .into_iter()
@@ -113,7 +115,8 @@ impl Reply {
     }
 }
 
-/// Formats a reply unambiguously on one line, in the notation of transcripts.
+/// Formats a reply unambiguously on one line, in the notation that tests use for expected replies,
+/// such as `+OK`, `:1` or `["a", $-1]`.
 impl fmt::Display for Reply {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |out: &mut fmt::Formatter<'_>, open: &str, members: &[Reply]| {
@@ -161,11 +164,13 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// A growing input buffer. Offsets into it stay valid as more bytes arrive.
+/// A source of bytes for the RESP reply decoder: a buffer that grows as more bytes are received.
+/// Offsets into it stay valid.
 pub trait Source {
     fn bytes(&self) -> &[u8];
 
-    /// Waits for more bytes. Fails at end of stream or on a timeout.
+    /// Blocks until more bytes arrive, and appends them to the buffer. Fails at end of stream or on
+    /// a timeout.
     fn receive(&mut self) -> io::Result<()>;
 }
 

@@ -21,8 +21,9 @@ use super::stream_commands::streams;
 use super::string_commands::strings;
 use super::words::{Word, cased, key, value, words};
 
-/// The start of every generated script. It defines `plain`, which formats a value as text with its
-/// parts sorted. With `ordered`, list indexes are included too.
+/// The Lua code at the start of every generated script. It defines the result table `all`, and the
+/// function `plain`, which formats a value as text with its parts sorted. With `ordered`, list
+/// indexes are included too.
 const PREAMBLE: &str = "local all = {} \
 local function plain(value, ordered) \
 if type(value) ~= 'table' then return tostring(value) end \
@@ -33,14 +34,15 @@ if ordered or type(name) ~= 'number' then text = tostring(name) .. '=' .. text e
 parts[#parts + 1] = text end \
 table.sort(parts) return '{' .. table.concat(parts, ' ') .. '}' end\n";
 
-/// Generates scripts that use all data types. They run through EVAL and EVALSHA, in transactions,
-/// and mixed with plain commands.
+/// Generates a test sequence of about `steps` commands with random Lua scripts that use all data
+/// types. The scripts run through EVAL and EVALSHA, in transactions, and mixed with plain commands.
 pub fn scripts(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let commands = Commands::new(random, steps, sets, sorted_sets);
     with_commands(random, steps, commands)
 }
 
-/// Like `scripts`, for replication tests, where random results need not match another server's.
+/// Generates a test sequence of random Lua scripts for replication tests. Unlike in `scripts`, they
+/// may call commands with random results, such as SPOP, which need not match another server's.
 pub fn script_writes(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let commands = Commands::new(random, steps, set_writes, sorted_set_writes);
     with_commands(random, steps, commands)
@@ -91,7 +93,8 @@ fn with_commands(random: &mut Random, steps: usize, mut commands: Commands) -> V
     script.finish()
 }
 
-/// Generates scripts that exercise Lua and its libraries without calling commands.
+/// Generates `steps` EVAL commands whose random scripts exercise Lua and its libraries without
+/// calling Redis commands.
 pub fn computations(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     while script.len() < steps {
@@ -194,7 +197,8 @@ fn digest(random: &mut Random, known: &[Vec<u8>]) -> Word {
 const REFUSED_BEFORE_7_2: [&[u8]; 6] =
     [b"BLPOP", b"BRPOP", b"BLMOVE", b"BRPOPLPUSH", b"BZPOPMIN", b"BZPOPMAX"];
 
-/// A supply of commands for scripts. Each generator's commands keep their order.
+/// Pre-generated random Redis commands for test scripts to call, in one queue per data type. Each
+/// queue's commands keep their order.
 struct Commands {
     kinds: Vec<IntoIter<SequenceStep>>,
 }
@@ -213,7 +217,8 @@ impl Commands {
         Commands { kinds: kinds.into() }
     }
 
-    /// Returns a command that can be sent directly, possibly inside a transaction.
+    /// Returns the next generated command that can be sent outside a script, possibly inside a
+    /// transaction: one that cannot block and whose whole reply is comparable between servers.
     fn plain(&mut self, random: &mut Random) -> Vec<Word> {
         loop {
             let words = self.run(random).swap_remove(0);
@@ -253,7 +258,8 @@ impl Commands {
     }
 }
 
-/// Which aspect of a command's reply is comparable between two servers.
+/// Which aspect of a command's reply must be equal on Redis and Ringfort: all of it, its elements
+/// in any order, or only its type.
 #[derive(PartialEq, Eq)]
 enum Comparability {
     Whole,
@@ -274,7 +280,8 @@ impl Comparability {
     }
 }
 
-/// A script under construction, with its keys and arguments.
+/// The source of a random Lua script under construction, with the KEYS and ARGV values that it
+/// needs.
 #[derive(Default)]
 struct Body {
     text: String,
@@ -314,7 +321,8 @@ impl Body {
         body
     }
 
-    /// Appends a call of `command` whose reply is added to the script's result.
+    /// Appends Lua code to the script that runs `command` through `redis.pcall` or `redis.call`,
+    /// and adds the comparable part of its reply to the script's result.
     fn command(&mut self, random: &mut Random, command: &[Word]) {
         let mut words = vec![literal(&command[0])];
         words.extend(
@@ -367,7 +375,8 @@ impl Body {
         format!("KEYS[{}]", self.keys.len())
     }
 
-    /// Appends code that passes one command's reply to another command.
+    /// Appends random Lua code to the script, which usually passes one command's reply to another
+    /// command.
     fn use_reply(&mut self, random: &mut Random) {
         let (one, other) = (self.key(random), literal(&key(random)));
         self.text.push_str(&match random.below(4) {
@@ -417,8 +426,8 @@ impl Body {
     }
 }
 
-/// Removes non-printable bytes. Any command may receive the argument, and Redis cuts it at a NUL
-/// byte when an error quotes it.
+/// Returns the script argument `word` without spaces and non-printable bytes. Any command may
+/// receive the argument, and Redis cuts it at a NUL byte when an error quotes it.
 fn readable(mut word: Word) -> Word {
     word.retain(u8::is_ascii_graphic);
     word
@@ -561,7 +570,8 @@ fn short_text(random: &mut Random) -> String {
     literal(&text)
 }
 
-/// Returns a Lua expression that calls no commands.
+/// Returns a random Lua expression that exercises the language or a library, such as `string`,
+/// `cjson`, `cmsgpack`, `struct` or `bit`, and calls no Redis commands.
 fn computation(random: &mut Random) -> String {
     let text = short_text(random);
     let (one, other) = (number(random), number(random));
@@ -688,7 +698,8 @@ fn computation(random: &mut Random) -> String {
     }
 }
 
-/// Lua functions, most of which raise an error.
+/// Lua source snippets that generated scripts use as functions for `xpcall` and coroutines. Most
+/// raise an error when they are called.
 const RAISING: &[&str] = &[
     "(function(...) return ... end)",
     "(function() error('x') end)",
@@ -703,7 +714,8 @@ const RAISING: &[&str] = &[
     "5",
 ];
 
-/// Returns a call of one of the functions in `names`, with mostly invalid arguments.
+/// Returns Lua source that calls a random one of the functions in `names`, with mostly invalid
+/// arguments, and yields the type of its result.
 fn called(random: &mut Random, names: &[&str]) -> String {
     let name = *random.pick(names);
     let arguments: Vec<String> = (0..random.below(4)).map(|_| any_value(random, 1)).collect();

@@ -11,7 +11,8 @@ pub const GROUP: &str = "group";
 /// considered down.
 pub const DOWN_AFTER_MS: u64 = 4000;
 
-/// Settings of a sentinel.
+/// The configuration of a test sentinel: its quorum, its `down-after-milliseconds` and extra
+/// configuration lines.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub quorum: usize,

@@ -4,8 +4,8 @@ use super::differential::{CONNECTIONS, Script, SequenceStep};
 use super::random::Random;
 use super::words::{Word, cased, integer, key, spoil, value, words};
 
-/// Generates set commands with a random intset limit, so that sets soon convert to the large
-/// encoding.
+/// Generates a test sequence of about `steps` random set and HyperLogLog commands. It first sets a
+/// random intset limit, so that sets soon convert to the large encoding.
 pub fn sets(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     let integers = *random.pick(&["3", "20", "512"]);
@@ -21,7 +21,8 @@ pub fn sets(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     script.finish()
 }
 
-/// Like `sets`, but also pops random members, which a replica must reproduce.
+/// Generates a test sequence of random set and HyperLogLog commands for replication tests. Unlike
+/// `sets`, it also pops random members, which a replica must reproduce.
 pub fn set_writes(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
     while script.len() < steps {
@@ -36,7 +37,8 @@ pub fn set_writes(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     script.finish()
 }
 
-/// Returns one of a few keys, some of which occasionally hold another type.
+/// Returns a random key for a generated set command: usually one of four fixed names, and
+/// occasionally a shared key that may hold another type.
 fn set(random: &mut Random) -> Word {
     match random.below(12) {
         0 => key(random),

@@ -27,7 +27,8 @@ pub fn sorted_sets(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     script.finish()
 }
 
-/// Returns the key of a sorted set whose scores are all equal, as lexicographical ranges require.
+/// Returns one of the keys to which generated ZADDs only add members with score 0, because
+/// lexicographical ranges require equal scores.
 fn level_key(random: &mut Random) -> Word {
     random.pick(&["level", "level:2", "{tag}level"]).as_bytes().to_vec()
 }

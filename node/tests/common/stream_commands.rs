@@ -292,8 +292,8 @@ fn bound(random: &mut Random, last_ms: i64) -> Word {
     }
 }
 
-/// Removes the parts of an XINFO or XPENDING reply that depend on the clock, the number of radix
-/// tree nodes, or the Redis version.
+/// Returns a copy of an XINFO or XPENDING reply for comparison between servers. The parts that
+/// depend on the clock, the number of radix tree nodes, or the Redis version are removed or masked.
 pub fn without_times(reply: &Reply) -> Reply {
     /// The threshold that tells clock readings in a reply from generated numbers: smaller than any
     /// real Unix time in milliseconds, but larger than the times and idle times in generated
@@ -327,8 +327,8 @@ pub fn without_times(reply: &Reply) -> Reply {
     }
 }
 
-/// Removes `entries-read` and `lag` from an XINFO reply. Redis 7.0 miscounts them after entries are
-/// deleted.
+/// Returns a copy of an XINFO reply without the values of `entries-read` and `lag`. Redis 7.0
+/// miscounts them after entries are deleted.
 pub fn without_counts(reply: &Reply) -> Reply {
     let Reply::Array(members) = reply else { return reply.clone() };
     let names = [Reply::bulk("entries-read"), Reply::bulk("lag")];

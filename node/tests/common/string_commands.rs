@@ -132,8 +132,9 @@ fn getex_options(random: &mut Random, words: &mut Vec<Word>) {
     }
 }
 
-/// Appends EX, PX, EXAT or PXAT with a time. Set `past` to allow past times only if the command
-/// then deletes the key immediately; SET leaves it to expiry, whose timing differs between servers.
+/// Appends EX, PX, EXAT or PXAT with a random, occasionally invalid, time to the command `words`.
+/// `past` allows times in the past. Set it only if the command then deletes the key immediately;
+/// SET leaves it to expiry, whose timing differs between servers.
 fn expiry_option(random: &mut Random, words: &mut Vec<Word>, past: bool) {
     let option = *random.pick(&["EX", "PX", "EXAT", "PXAT"]);
     words.push(cased(random, option));

@@ -16,7 +16,8 @@ pub fn caching(node: &Node, options: &str, keys: &[&str]) -> Client {
     client
 }
 
-/// Subscribes to invalidations in RESP2. Returns the REDIRECT option that targets this client.
+/// Subscribes the RESP2 `client` to the channel of client tracking invalidations. Returns
+/// `REDIRECT id` with this client's ID, for another client's CLIENT TRACKING.
 pub fn listen(client: &mut Client) -> String {
     let id = client.run("CLIENT ID").integer();
     assert!(!client.run("SUBSCRIBE __redis__:invalidate").is_error());
@@ -36,7 +37,8 @@ pub fn invalidated(message: &Reply) -> Option<Vec<String>> {
     Some(if names.is_nothing() { vec!["*".to_owned()] } else { names.texts() })
 }
 
-/// Reads the next reply. Also returns the keys that were invalidated before it.
+/// Reads from a tracking client until a reply arrives that is not an invalidation message. Returns
+/// the keys that were invalidated before it, and that reply.
 pub fn read_reply(client: &mut Client) -> (Vec<String>, Reply) {
     let mut names = Vec::new();
     loop {

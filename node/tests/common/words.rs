@@ -15,7 +15,8 @@ pub fn command<T: AsRef<[u8]>>(parts: &[T]) -> Vec<Word> {
     parts.iter().map(|part| part.as_ref().to_vec()).collect()
 }
 
-/// Keys in several slots, including two that share a hash tag, the empty key, and a binary key.
+/// The small pool of key names that generated commands share. They lie in several slots, and
+/// include two that share a hash tag, the empty key, and a binary key.
 pub const KEYS: &[&[u8]] = &[
     b"a",
     b"b",

@@ -17,7 +17,8 @@ const RULES: &str = "~a* ~b ~? ~[a-b]1 %R~a* %W~a* %R~b* %w~c* %RW~c %R~* ~* all
 const OTHER_RULES: &str = "on off nopass resetpass >one >two <one !00 #AB reset clearselectors skip-sanitize-payload nosuch +nosuch -@nosuch \
     +config|nosuch +config|get|x -select|0 +get| %X~a %RR~a +set) + -";
 
-/// Command templates. `K` is replaced by a key or channel name.
+/// Templates of the commands that the ACL test sends to Redis and Ringfort to compare their
+/// permission checks. `K` is replaced by a random key or channel name.
 const COMMANDS: &[&str] = &[
     "GET K",
     "SET K 1",
@@ -163,15 +164,17 @@ impl Both {
         self.call(&words(line))
     }
 
-    /// Compares ACL DRYRUN of `command`. SORT is skipped, because Redis's DRYRUN allows patterns
-    /// that the real command rejects.
+    /// Asserts that ACL DRYRUN of `command` for the test user gives the same reply on Redis and
+    /// Ringfort. SORT is skipped, because Redis's DRYRUN allows patterns that the real command
+    /// rejects.
     fn dry_run(&mut self, command: Vec<Vec<u8>>) {
         if !command[0].starts_with(b"SORT") {
             self.call(&[words("ACL DRYRUN ann"), command].concat());
         }
     }
 
-    /// Compares ACL GETUSER without the command rules, which Redis 7.0 regenerates in its own form.
+    /// Asserts that ACL GETUSER shows the same flags, passwords, and key and channel patterns on
+    /// Redis and Ringfort. Skips the command rules, which Redis 7.0 regenerates in its own form.
     /// Those rules are tested by running commands.
     fn compare_user(&mut self) {
         let [expected, got] = self.0.each_mut().map(|client| {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use crate::common::client::{frame, show, words};
 use crate::common::{Client, Node, Random, Reply, Start, transcript};
 
-/// Sends each line of `script` to both servers and asserts equal replies. A failure lists all
-/// differences.
+/// Runs each line of `script` as a command on Ringfort (`ours`) and on Redis (`theirs`), and
+/// asserts equal replies. A failure lists all differences.
 fn same_replies(ours: &mut Client, theirs: &mut Client, script: &str) {
     let mut differences = String::new();
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {

@@ -66,8 +66,9 @@ fn pass_payloads(workers: usize) {
     assert!(passed > 60, "{passed} payloads");
 }
 
-/// Checks that streams, including groups and pending entries, are equal after a full sync and after
-/// further propagated commands.
+/// Starts a primary and a replica of the given kinds, and runs random stream commands on the
+/// primary. Asserts that their streams, including groups and pending entries, are equal after the
+/// full sync and after further propagated commands.
 fn replicate(primary: Server, replica: Server) {
     let primary = primary.node();
     fill(&primary, 1, 1500);

@@ -21,7 +21,8 @@ const OPTIONS: [&str; 13] = [
     "PREFIX",
 ];
 
-/// Command templates. `#` is replaced by a key, and `;` separates commands.
+/// Templates of the commands that the client tracking test sends to both Redis and Ringfort. `#` is
+/// replaced by a random key, and `;` separates commands.
 const COMMANDS: [&str; 23] = [
     "GET #",
     "GET #",

@@ -135,7 +135,8 @@ fn other_methods_are_closed_silently_and_run_nothing() {
     assert_eq!(node.connect().run("DBSIZE").integer(), 0);
 }
 
-/// Regression: HEAD and OPTIONS get a response without a body, and are not logged as an attack.
+/// Regression: HTTP HEAD and OPTIONS requests, as health checks send them, are answered under the
+/// same access rules as GET. They get a response without a body, and are not logged as an attack.
 #[test]
 fn health_checks_are_answered_under_the_same_rules_as_get() {
     let mut node = Node::ringfort(2);
@@ -169,7 +170,8 @@ fn health_checks_are_answered_under_the_same_rules_as_get() {
     assert!(!node.log().contains("SECURITY ATTACK"), "{}", node.log());
 }
 
-/// Regression: the log names the host and the reason of a 403, once for repeated requests.
+/// Regression: when an HTTP request is refused with 403, the log names its Host and the reason.
+/// Repeated requests are logged only once.
 #[test]
 fn forbidden_requests_are_logged_at_a_limited_rate() {
     let mut node = Node::ringfort(4);

@@ -47,8 +47,9 @@ fn exported(node: &Node) -> String {
     })
 }
 
-/// Returns each metric's name with its type, and each series' name with its labels. Omits the
-/// exporter's `message` label, and the values of `le` and `quantile`, which vary between scrapes.
+/// Parses the Prometheus scrape `text` into its structure without values: each metric's name with
+/// its type, and each series' name with its labels. Omits the exporter's `message` label, and the
+/// values of `le` and `quantile`, which vary between scrapes.
 fn shapes(text: &str) -> Vec<(String, BTreeSet<String>)> {
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let types = types.filter(|(name, _)| *name != OF_EITHER_TYPE);

@@ -13,8 +13,8 @@ use crate::common::{Node, Start, eventually};
 
 const MB: u64 = 1 << 20;
 const MAXMEMORY: u64 = 48 * MB;
-/// Memory for the copied values (7 MB) and the replication log (3 MB) that the writes during one
-/// snapshot require.
+/// The extra memory that the test allows for the writes during one snapshot: copies of the values
+/// that they change (7 MB), and the replication log (3 MB).
 const BUFFER_BYTES: u64 = 10 * MB;
 /// The most anonymous memory that the node may use: the size that the manual says to plan for with
 /// this `maxmemory`.
@@ -74,7 +74,9 @@ fn a_node_with_one_big_hash_restarts_in_one_and_a_half_times_its_size() {
     }
 }
 
-/// Regression: a snapshot must not make a full cache evict its keys or refuse writes.
+/// Regression: a snapshot must not make a full cache evict its keys or refuse writes. Runs a cache
+/// workload on a node with `workers` workers in a memory-limited cgroup, during AOF rewrites,
+/// BGSAVE and full syncs. Also asserts that it stays within the limit and that its replicas match.
 fn check_full_cache(workers: usize) {
     let limit = MemoryLimit::new(CONTAINER_BYTES);
     let start = Server::Ours(workers)
@@ -143,10 +145,11 @@ impl<'a> FullCache<'a> {
         cache
     }
 
-    /// Starts a snapshot with `begin` and holds it open for a fixed number of writes. The two
-    /// therefore always overlap, and buffer use does not depend on the machine's speed.
-    /// `in_progress` is the INFO field that is 1 while the snapshot runs, and `phase` labels
-    /// failure messages.
+    /// Runs the cache workload during a snapshot, and asserts that the cache keeps its keys and
+    /// stays within its memory bound. Starts the snapshot with `begin` and holds it open for a
+    /// fixed number of writes, so that the two always overlap and buffer use does not depend on the
+    /// machine's speed. `in_progress` is the INFO field that is 1 while the snapshot runs, and
+    /// `phase` labels failure messages.
     fn run_during_snapshot(&mut self, phase: &str, in_progress: &str, begin: impl FnOnce()) {
         config_set(self.node, "rdb-key-save-delay", "100000000");
         begin();

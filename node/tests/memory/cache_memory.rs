@@ -17,7 +17,8 @@ fn cache(workers: usize, maxmemory: u64) -> Start {
         .option("--repl-diskless-sync-delay", "0")
 }
 
-/// Resident memory without the program's code, which is large in a debug build.
+/// Returns the node's anonymous resident memory (`RssAnon`) in bytes. It excludes the program's
+/// code, which is large in a debug build.
 fn anonymous_bytes(node: &Node) -> u64 {
     node.status_bytes("RssAnon")
 }
@@ -210,8 +211,8 @@ fn writes_of_many_keys_do_not_outrun_eviction() {
     }
 }
 
-/// Regression: output buffers that were allocated for invalidation messages must not cause further
-/// evictions.
+/// Regression: output buffers that were allocated for client tracking invalidations of evicted keys
+/// must not cause further evictions.
 #[test]
 fn invalidations_of_evicted_keys_evict_no_more_keys() {
     for workers in [1, 4] {
@@ -235,8 +236,9 @@ fn invalidations_of_evicted_keys_evict_no_more_keys() {
     }
 }
 
-/// Regression: the memory that INFO itself needs must not appear as exempt from eviction during a
-/// snapshot. A `maxmemory` derived from the two fields would then be too low.
+/// Regression: on an idle node, INFO's `used_memory` minus `mem_not_counted_for_evict` must not
+/// drop during a snapshot. The memory that INFO itself needs must not appear as exempt from
+/// eviction, or a `maxmemory` derived from the two fields would be too low.
 #[test]
 fn a_snapshot_of_an_idle_node_does_not_lower_the_counted_memory_in_info() {
     for workers in [1, 4] {

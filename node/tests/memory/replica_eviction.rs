@@ -23,7 +23,8 @@ fn linked(start: Start, primary: &Node) -> Node {
     replica
 }
 
-/// Sets a `maxmemory` that fits a quarter of the data of [`fill`], and returns it in bytes.
+/// Sets the replica's `maxmemory` to its current usage plus a quarter of the data that [`fill`]
+/// writes, and returns that limit in bytes.
 fn limit(replica: &Node) -> i64 {
     let bytes = number(replica, "used_memory") + KEYS * VALUE_BYTES / 4;
     config_set(replica, "maxmemory", &bytes.to_string());
@@ -189,8 +190,8 @@ fn promoted_replica_propagates_its_evictions_to_aof_and_replicas() {
     }
 }
 
-/// Regression: an RDB that lacks evicted keys must store no replication offset, so that a restart
-/// does a full sync.
+/// Regression: once a replica has evicted keys on its own, the RDB that it saves must store no
+/// replication offset, so that a restart does a full sync.
 #[test]
 fn a_replica_that_has_evicted_does_not_resume_from_its_rdb() {
     let primary = Server::Ours(1).node();

@@ -5,7 +5,8 @@ use crate::common::preload::with_preloaded;
 use crate::common::replication::write_bytes;
 use crate::common::{Reply, Start};
 
-/// Regression: SAVE and the AOF work when block device MAJOR:0 is a partition.
+/// Regression: SAVE and the AOF work when sysfs shows block device MAJOR:0 as a partition instead
+/// of a whole disk. A preloaded library simulates this.
 #[test]
 fn snapshots_are_written_when_the_first_block_device_is_a_partition() {
     for (workers, appendonly) in [(1, "no"), (4, "yes")] {

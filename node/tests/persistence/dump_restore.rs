@@ -97,8 +97,9 @@ fn restore(random: &mut Random) -> Vec<Word> {
     words
 }
 
-/// Returns a usually valid DUMP payload: a plain, integer or compressed string. Values are too
-/// short for DUMP to compress, because compressed output is implementation-specific.
+/// Returns a random DUMP payload for RESTORE: a plain, integer or compressed string. It is
+/// occasionally corrupt, truncated or of an unknown version. Values are too short for DUMP to
+/// compress, because compressed output is implementation-specific.
 fn payload(random: &mut Random) -> Word {
     let body = match random.below(8) {
         0 => vec![0, 0xc0, random.below(256) as u8],

@@ -16,7 +16,8 @@ use ringfort_replication::rdb::{Entry, RdbItem, Reader, writer};
 const YEAR_3000_MS: i64 = 32_503_680_000_000;
 const REPLID: &str = "0123456789abcdef0123456789abcdef01234567";
 
-/// Maps database and key to value and expiry time.
+/// The string keys of an RDB file: maps database number and key to the value and its expiry time,
+/// if any, in Unix milliseconds.
 type Contents = BTreeMap<(u32, Vec<u8>), (Vec<u8>, Option<i64>)>;
 
 fn contents() -> Contents {

@@ -22,7 +22,9 @@ fn can_log_in(node: &Node, password: &str) -> bool {
     node.connect().call(&["AUTH", password]) == Reply::ok()
 }
 
-/// Regression: the `user default` line that Redis adds in CONFIG REWRITE must not stop startup.
+/// Regression: Ringfort must start from a configuration to which Redis's CONFIG REWRITE has added a
+/// `user default` line. The password must still work, and a new one must survive a rewrite and a
+/// restart.
 #[test]
 fn password_survives_migration_and_a_new_one_survives_restart() {
     for set in

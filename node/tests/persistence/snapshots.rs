@@ -12,7 +12,8 @@ use crate::common::node::{TemporaryDirectory, testing_redis};
 use crate::common::replication::{EMPTY_DIGEST, Server, Writer, digest, fill, number};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
-/// Pairs of the server that saves a file and the server that loads it.
+/// The `(saver, loader)` combinations for RDB tests: the kind of server that saves a file, and the
+/// kind that loads it.
 const PAIRS: [(Server, Server); 5] = [
     (Server::Ours(2), Server::Redis),
     (Server::Redis, Server::Ours(2)),
@@ -59,7 +60,8 @@ fn rdb_files_are_interchangeable_between_servers() {
     }
 }
 
-/// Returns the total number of keys in all databases, and how many of them have a TTL.
+/// Returns the total number of keys in all databases, and how many of them have a TTL. Asserts that
+/// there are over 2,000 keys, at least two of them with a TTL.
 fn keys_of_all_databases(node: &Node) -> (u64, u64) {
     let text = node.connect().run("INFO keyspace").text();
     let lines = text.lines().filter_map(|line| line.split_once(":keys="));
@@ -513,7 +515,8 @@ fn good_file() -> (Node, Vec<u8>) {
     (node, bytes)
 }
 
-/// Asserts that startup rejects `bytes` as the RDB and leaves the file unchanged. Returns the log.
+/// Writes `bytes` as the RDB in the directory of the stopped `node`. Asserts that a server then
+/// fails to start there and leaves the file unchanged. Returns its log.
 #[track_caller]
 fn refused(node: &Node, bytes: &[u8]) -> String {
     fs::write(file(node), bytes).unwrap();
@@ -674,8 +677,8 @@ fn a_debug_reload_loses_no_write() {
 
 const LOADING_ALREADY: &str = "ERR Another load is in progress";
 
-/// Regression: only one load may run at a time, because loads share the staging databases and the
-/// file reader. A concurrent DEBUG RELOAD is rejected.
+/// Regression: DEBUG RELOAD must be rejected while another reload or the load at startup is
+/// running, because loads share the staging databases and the file reader.
 #[test]
 fn one_load_at_a_time() {
     if testing_redis() {

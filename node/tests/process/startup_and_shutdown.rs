@@ -9,7 +9,8 @@ use crate::common::node::{Process, TemporaryDirectory, ringfort_binary, testing_
 use crate::common::ports::free_port;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
-/// Runs the binary to completion and returns its output.
+/// Runs the server binary under test with `arguments` until it exits, and returns its exit status
+/// and output.
 fn run(arguments: &[&str]) -> Output {
     Command::new(ringfort_binary())
         .args(arguments)
@@ -450,7 +451,8 @@ fn a_daemon_goes_to_the_background() {
     check_daemon(free_port(), &["--daemonize", "yes", "--save", ""], &directory);
 }
 
-/// A running daemon, killed by PID if the test fails.
+/// A daemonized server under test: its port, a connection to it, and a guard that kills it by PID
+/// if the test fails.
 struct Daemon {
     port: u16,
     client: Client,

@@ -35,7 +35,8 @@ fn several_nodes_of_sixteen_workers_start_with_the_default_memlock_limit() {
     assert_eq!(nodes[2].connect().run("SAVE").text(), "OK");
 }
 
-/// Regression: a node that cannot create its rings must fail before it reports that it is ready.
+/// Regression: a node that lacks the locked memory for its io_uring rings must fail before it
+/// reports that it is ready, and log the limit once.
 #[test]
 fn a_node_without_memory_for_its_rings_does_not_start_and_says_why() {
     let start = with_locked_memory(16, 1 << 20);
@@ -60,11 +61,12 @@ fn two_nodes_do_not_pin_workers_to_the_same_cpu() {
     assert!(first.iter().all(|cpu| !second.contains(cpu)), "{first:?} and {second:?}");
 }
 
-/// A cgroup with a quota of half a CPU.
+/// The directory of a temporary cgroup with a quota of half a CPU. It is removed on drop.
 struct HalfCpu(PathBuf);
 
 impl HalfCpu {
-    /// Returns `None` if this process cannot create a cgroup.
+    /// Creates a cgroup with a quota of half a CPU, under cgroup v2 or v1. Returns `None` if this
+    /// process cannot create one.
     fn new() -> Option<HalfCpu> {
         let name = format!("ringfort-test-{}", std::process::id());
         let limits = [

@@ -24,7 +24,8 @@ fn a_pid_file_or_a_socket_does_not_replace_another_file() {
     assert_eq!(fs::read(node.directory().join("notes")).unwrap(), b"keep");
 }
 
-/// Regression: a second node must not take the socket of a running one. A stale one is replaced.
+/// Regression: a second node must fail to start instead of taking the Unix socket of a running one.
+/// A stale socket file from a killed node is replaced.
 #[test]
 fn only_a_stale_socket_is_replaced() {
     let start = || Start::ringfort(1).option("--unixsocket", "socket");
@@ -39,8 +40,8 @@ fn only_a_stale_socket_is_replaced() {
     assert!(!Client::connect_unix(&path).run("PING").is_error());
 }
 
-/// Regression: containers that share a volume can have the same process ID, so a matching PID does
-/// not prove that a temporary file belongs to this node.
+/// Regression: a node must not overwrite or delete an existing temporary file just because its name
+/// has the node's PID. Containers that share a volume can have the same process ID.
 #[test]
 fn temporary_files_with_the_same_process_id_are_kept() {
     let mut node = Node::ringfort(1);

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// A module path, such as `["data", "replication"]`.
+/// A Rust module path as its list of segments, such as `["data", "replication"]`.
 type ModulePath = Vec<String>;
 
 fn sources(directory: &Path, room: &ModulePath, found: &mut Vec<(ModulePath, PathBuf)>) {

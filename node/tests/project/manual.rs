@@ -54,7 +54,9 @@ fn check(page: &str) {
     assert!(is_done, "{page}:\n{output}");
 }
 
-/// Converts an example line into shell code that fails unless the line prints its expected output.
+/// Converts a `line` of a shell example in the manual into shell code for the test. A line that
+/// ends with `# → text` becomes code that fails unless the command prints that text. A skipped
+/// command becomes an empty string, and any other line is unchanged.
 fn checked(line: &str) -> String {
     if NOT_HERE.iter().any(|command| line.starts_with(command)) {
         return String::new();

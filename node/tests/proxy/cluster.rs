@@ -15,7 +15,8 @@ use crate::common::{Client, Node, Reply, Start, eventually};
 
 /// Background clients that increment their own keys in pipelines and check every reply.
 struct Counters {
-    /// Taking the write lock pauses the clients between two pipelines.
+    /// A lock that each background client holds for reading during a pipeline. The test takes the
+    /// write lock to pause them all between two pipelines.
     gate: Arc<RwLock<()>>,
     stops: Arc<AtomicBool>,
     rounds: Arc<AtomicU64>,

@@ -19,7 +19,9 @@ fn wait_until_moved(proxy: &Node, group: usize) {
     });
 }
 
-/// Increments client `number`'s counters through a proxy and checks that each equals `round`.
+/// Sends one pipeline through a proxy that increments each counter of test client `number`, pushes
+/// to a list for each, and reads the counters back. Asserts that every value and list length equals
+/// `round`.
 fn count(client: &mut Client, number: usize, round: i64) {
     let keys: Vec<String> = (0..40).map(|key| format!("{{{number}:{key}}}")).collect();
     let mut commands: Vec<Vec<String>> = Vec::new();
@@ -86,8 +88,9 @@ fn slot_moves_between_ringfort_groups_are_transparent() {
     move_back_and_forth([Server::Ours(1); 2]);
 }
 
-/// Regression: moves in opposite directions must not deadlock. Redis blocks during MIGRATE, so two
-/// nodes that send each other keys would stall until a timeout.
+/// Regression: a proxy's slot moves in opposite directions between two Redis backends must not
+/// deadlock. Redis blocks during MIGRATE, so two nodes that send each other keys would stall until
+/// a timeout.
 #[test]
 fn redis_groups_swap_slots_without_deadlock() {
     let nodes = [0; 2].map(|_| Server::Redis.node());
@@ -110,8 +113,8 @@ fn redis_groups_swap_slots_without_deadlock() {
     });
 }
 
-/// A group that is configured by its Sentinel name switches to the promoted replica after a
-/// failover.
+/// A proxy's backend group that is configured by its Sentinel name switches to the promoted replica
+/// after a failover.
 #[test]
 fn a_group_follows_its_sentinels() {
     let mut nodes = sentinel::group(Server::Ours(1));
@@ -135,8 +138,8 @@ fn a_group_follows_its_sentinels() {
     assert_ne!(sentinel::primary_port(&watcher), old_port);
 }
 
-/// Any command may be the first that a proxy sends on a connection to a backend node that does not
-/// know this proxy yet.
+/// Commands such as WATCH, SUBSCRIBE and PUBLISH work even as the first that a proxy sends on a
+/// connection to a backend node that does not know this proxy yet.
 #[test]
 fn any_command_works_as_the_first_on_a_connection() {
     let nodes = [0; 2].map(|_| Server::Redis.node());
@@ -155,8 +158,8 @@ fn any_command_works_as_the_first_on_a_connection() {
     assert_eq!(client.run("KEYS *").members().len(), 4);
 }
 
-/// Regression: a proxy must release its leases on shutdown, so that slot moves do not wait for them
-/// to expire.
+/// Regression: on shutdown a proxy must release the leases that it holds on its backend nodes, so
+/// that slot moves do not wait for them to expire.
 #[test]
 fn proxy_releases_its_leases_on_shutdown() {
     let nodes = [Server::Redis, Server::Ours(1)].map(Server::node);
@@ -177,7 +180,8 @@ fn proxy_releases_its_leases_on_shutdown() {
 /// the proxy's scripts short enough to block a slot for migration in time on a loaded machine.
 const TAGS: [&str; 4] = ["t", "u", "v", "w"];
 
-/// Starts a proxy whose first backend group owns the slots of the hash tags in [`TAGS`].
+/// Starts a proxy with `workers` workers and one backend group for each of the two `nodes`. The
+/// first group owns the slots of the hash tags in [`TAGS`], and the second owns none.
 fn proxy_for_tags(nodes: &[Node; 2], workers: usize) -> Node {
     let slots = TAGS.map(|tag| Slot::of(tag.as_bytes()).to_string()).join(" ");
     let lines = [
@@ -271,8 +275,9 @@ fn the_slot_map_survives_eviction() {
     wait_until_tags_moved(&proxy, 1);
 }
 
-/// Regression: when the target of a move runs out of memory or dies, the source serves the keys
-/// that it still has, and the operator can move the slots back.
+/// Regression: when the target of a proxy's slot move runs out of memory or dies, the source serves
+/// the keys that it still has, and the operator can move the slots back. Runs with backends of kind
+/// `server` and a proxy with `workers` workers.
 fn move_to_a_full_group(server: Server, workers: usize) {
     const KEYS: usize = 20;
     let mut nodes = [server; 2].map(Server::node);

@@ -13,7 +13,7 @@ fn redis_nodes(count: usize) -> Vec<Node> {
     (0..count).map(|_| Server::Redis.node()).collect()
 }
 
-/// Sets keys `key:0` and up through the proxy.
+/// Sets `keys` keys, named `key:0` and up, through the proxy, each to its own number.
 fn fill(client: &mut Client, keys: usize) {
     for key in 0..keys {
         let (key, value) = (format!("key:{key}"), key.to_string());
@@ -86,7 +86,8 @@ fn cross_server_errors_name_the_keys() {
     assert_eq!(client.run("SHUTDOWN ABORT").error(), "ERR No shutdown in progress.");
 }
 
-/// Fills two servers through the proxy and returns one key from each.
+/// Writes keys through the proxy's `client`, and returns the name of one key that is stored on each
+/// of the two backend `nodes`.
 fn keys_of_each(client: &mut Client, nodes: &[Node]) -> [String; 2] {
     fill(client, 50);
     let of = |node: &Node| {

@@ -347,9 +347,10 @@ fn unknown_command_only_breaks_the_link() {
     }
 }
 
-/// Asserts that the bytes `bad` break the replication link. Earlier commands are applied; `bad` and
-/// later ones are not. Of the replica's first `questions` PSYNCs, every retry must request a
-/// partial resync from that point.
+/// Makes a mock primary send the bytes `bad` in its replication stream, and asserts that the
+/// replica breaks the link. Earlier commands are applied; `bad` and later ones are not. Waits for
+/// `questions` PSYNCs in total, and asserts that every retry requests a partial resync from that
+/// point.
 fn check_broken_link(bad: Vec<u8>, questions: usize) {
     let what = bad.escape_ascii().to_string();
     let primary = FakePrimary::start(|number, _| match number {

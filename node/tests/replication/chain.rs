@@ -14,7 +14,8 @@ const CHAINS: [[Server; 3]; 4] = [
     [Server::Ours(4), Server::Ours(1), Server::Ours(2)],
 ];
 
-/// Starts a chain of three nodes with data, and waits until all are in sync.
+/// Starts a replication chain of three servers of the given `kinds`, each a replica of the one
+/// before it. Fills the first with data, and waits until all are in sync.
 fn chain(kinds: [Server; 3]) -> [Node; 3] {
     // Large enough for all writes while a link is down, even on a slow machine.
     let start = |kind: Server| kind.start().option("--repl-backlog-size", "64mb").node();

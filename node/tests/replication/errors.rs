@@ -11,7 +11,8 @@ use crate::common::replication::{
 };
 use crate::common::{Node, Reply, Start};
 
-/// Write commands with keys, whose syntax or payload no release understands.
+/// Write commands with keys and with an unknown option or an invalid payload. Tests put them in a
+/// replication stream or an AOF, where they must not be silently skipped.
 const UNSUPPORTED: [&str; 9] = [
     "SET counter 5 NEW",
     "BITOP NEW counter new",
@@ -24,8 +25,8 @@ const UNSUPPORTED: [&str; 9] = [
     "XADD stream NEW 1-1 field value",
 ];
 
-/// Write commands without keys, with syntax or a payload that no release understands. They run as
-/// an asynchronous task.
+/// Write commands without keys and with an unknown option or an invalid payload, for tests of the
+/// replication stream and the AOF. The server runs such commands as an asynchronous task.
 const UNSUPPORTED_KEYLESS: [&str; 3] =
     ["FLUSHALL NEW", "FUNCTION RESTORE payload", "FUNCTION LOAD \"#!new name=library\\n\""];
 

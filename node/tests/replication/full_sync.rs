@@ -156,9 +156,10 @@ fn an_empty_primary_empties_its_replica() {
     }
 }
 
-/// Regression: a BGSAVE during a full sync must not get its old data loaded as the primary's. The
-/// received file keeps a temporary name until it is loaded, both read passes share one descriptor,
-/// and no save runs while the data is replaced.
+/// Regression: a BGSAVE on a replica during a full sync must not cause the replica's old data to be
+/// loaded as the primary's, or to remain in its RDB. The received file keeps a temporary name until
+/// it is loaded, both read passes share one descriptor, and no save runs while the data is
+/// replaced.
 #[test]
 fn bgsave_does_not_interfere_with_a_full_sync() {
     let primary = Server::Ours(2).node();

@@ -46,9 +46,9 @@ fn the_sibling_and_the_old_primary_follow_a_promoted_replica_without_a_full_sync
     }
 }
 
-/// Regression: the offset where the histories diverge must be recorded before propagation is
-/// enabled. Otherwise a PUBLISH or PING at that moment counts as shared history, and a sibling with
-/// different bytes there could resume past them.
+/// Regression: a PUBLISH or PING at the moment of a replica's promotion must belong to its new
+/// replication history. The offset where the histories diverge must be recorded before propagation
+/// is enabled, or a sibling with different bytes there could resume past them.
 #[test]
 fn publish_during_a_promotion_belongs_to_the_new_history() {
     let quiet = |server: Server| server.start().option("--repl-ping-replica-period", "3600").node();
@@ -180,7 +180,9 @@ fn failover_picks_an_up_to_date_replica() {
     }
 }
 
-/// Asserts the state after `old` has failed over to `new`, with `sibling` still replicating `old`.
+/// Waits until the FAILOVER from `old` to `new` has finished and their roles are swapped. Asserts
+/// that further writes to `new` reach `old` and `sibling`, which still replicates `old`, without
+/// another full sync.
 fn after_failover(old: &Node, new: &Node, sibling: &Node) {
     wait_for_role(new, "master");
     wait_for_role(old, "slave");
@@ -197,7 +199,8 @@ fn after_failover(old: &Node, new: &Node, sibling: &Node) {
     assert_eq!(syncs(old).full, 2);
 }
 
-/// Sends a SET from a new client and returns the client once it is blocked.
+/// Sends a SET from a new client to a `primary` whose writes are paused for a failover. Returns the
+/// client once it is blocked.
 fn blocked_write(primary: &Node) -> Client {
     let mut client = primary.connect();
     client.send_command(&["SET", "while", "failing over"]);

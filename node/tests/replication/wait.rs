@@ -32,7 +32,7 @@ fn wait_counts_the_replicas_that_have_the_writes_of_this_connection() {
     }
 }
 
-/// Regression: a timeout that overflows must be rejected instead of blocking forever.
+/// Regression: a WAIT timeout that overflows must be rejected instead of blocking forever.
 #[test]
 fn overflowing_wait_timeout_is_rejected() {
     let node = Node::ringfort(2);

@@ -15,8 +15,8 @@ use crate::common::{Client, Node, Random, Reply, Start, eventually};
 const ACCOUNTS: usize = 12;
 const EACH: i64 = 100;
 
-/// Moves an amount between two accounts and records the transfer in between. The script builds the
-/// key names itself.
+/// A Lua script that moves an amount between two account keys, and records and counts the transfer.
+/// It builds the key names itself from ARGV.
 const TRANSFER: &str = "local from, to = 'account:' .. ARGV[1], 'account:' .. ARGV[2] \
 redis.call('DECRBY', from, ARGV[3]) \
 redis.call('RPUSH', 'moves:' .. ARGV[1], ARGV[2]) \
@@ -177,7 +177,7 @@ fn soon_busy(workers: usize) -> Node {
     Start::ringfort(workers).option("--busy-reply-threshold", "100").node()
 }
 
-/// Waits until the script has exceeded `busy-reply-threshold`.
+/// Waits until the node logs that a running script has exceeded `busy-reply-threshold`.
 fn wait_until_busy(node: &mut Node) {
     assert!(node.wait_for_log("Slow script detected"));
 }
@@ -279,8 +279,8 @@ fn script_looping_on_ping_can_be_killed() {
     }
 }
 
-/// Regression: CLUSTER commands in a script must not deadlock on the stripes that the script has
-/// locked.
+/// Regression: a script may run CLUSTER queries such as COUNTKEYSINSLOT, which must not deadlock on
+/// the stripes that the script has locked. CLUSTER commands that change slots are rejected.
 #[test]
 fn script_can_query_but_not_change_slots() {
     for workers in [1, 2] {

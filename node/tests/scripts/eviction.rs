@@ -5,7 +5,7 @@ use crate::common::{Client, Node, Reply};
 
 const WORKERS: [usize; 2] = [1, 4];
 
-/// Limits the node to 3 MB more than it uses when it is empty.
+/// Sets the node's eviction `policy`, and its `maxmemory` to 3 MB more than it currently uses.
 fn limit(node: &Node, policy: &str) {
     config_set(node, "maxmemory-policy", policy);
     config_set(node, "maxmemory", &(number(node, "used_memory") + (3 << 20)).to_string());

@@ -22,7 +22,8 @@ fn libraries(node: &Node) -> Vec<(String, String)> {
     all
 }
 
-/// Returns the source of a library with one function, which returns `version`.
+/// Returns the source of a Lua function library called `name`, for FUNCTION LOAD. Its only function
+/// returns `version`.
 fn library(name: &str, version: usize) -> String {
     format!(
         "#!lua name={name}\nredis.register_function{{function_name = '{name}_version', \
@@ -46,7 +47,8 @@ fn assert_same_libraries(primary: &Node, replica: &Node, count: usize) {
     assert_eq!(libraries(replica), all);
 }
 
-/// Sends `steps` in pipelines of up to 20 commands, each on its own step's connection.
+/// Runs the generated commands in `steps` on `node`, in pipelines of up to 20, each on the
+/// connection that its step names. Fails only on READONLY and MISCONF errors.
 fn play(node: &Node, steps: Vec<crate::common::differential::SequenceStep>) {
     let mut clients: Vec<Client> =
         (0..crate::common::differential::CONNECTIONS).map(|_| node.connect()).collect();

@@ -15,8 +15,8 @@ struct Sentinel {
 }
 
 impl Sentinel {
-    /// Starts a sentinel that considers `primary` down after five seconds. With less, a busy
-    /// machine causes a second failover.
+    /// Starts a Redis Sentinel that monitors `primary` and considers it down after five seconds.
+    /// With less, a busy machine causes a second failover.
     fn watching(primary: &Node) -> Sentinel {
         let (port, file) = (free_port(), primary.directory().join("sentinel.conf"));
         let text = format!(

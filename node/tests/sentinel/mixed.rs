@@ -9,8 +9,9 @@ use crate::common::sentinel::{
 
 const OURS: Server = Server::Ours(1);
 
-/// Runs a failover that only one sentinel, of kind `leader`, detects, so that it needs a vote from
-/// the two sentinels of kind `others`. `nodes` is the kind of the monitored servers.
+/// Kills a monitored primary, and asserts that the only sentinel that detects it, of kind `leader`,
+/// gets the votes of two sentinels of kind `others` and completes the failover. `nodes` is the kind
+/// of the monitored servers.
 #[track_caller]
 fn check_leader(leader: Server, others: Server, nodes: Server) {
     let [mut old, one, other] = group(nodes);

@@ -186,8 +186,8 @@ fn stalled_client_gets_a_flush_instead_of_unbounded_invalidations() {
     assert_eq!(told(&mut client), "again");
 }
 
-/// Regression: invalidation messages must not count against `maxmemory`. They can be larger than
-/// the evicted key, so each eviction would cause more until the cache was empty.
+/// Regression: client tracking invalidation messages must not count against `maxmemory`. They can
+/// be larger than the evicted key, so each eviction would cause more until the cache was empty.
 #[test]
 fn invalidations_of_evicted_keys_cause_no_further_evictions() {
     for workers in [1, 4] {

@@ -24,7 +24,8 @@ fn node_redis_and_ioredis_caches_see_writes_on_all_workers() {
     check_script("node", "javascript/caches.js");
 }
 
-/// Copies a test suite to a temporary directory, because the suites write next to their files.
+/// Copies the downloaded third-party test suite `suite` to a temporary directory and returns it,
+/// because the suites write next to their files.
 fn copy_of(suite: &str) -> TemporaryDirectory {
     let directory = TemporaryDirectory::new();
     let copied = Command::new("cp")

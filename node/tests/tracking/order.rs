@@ -10,7 +10,8 @@ use crate::common::tracking::{caching, listen, next_invalidation, read_reply, to
 use crate::common::{Client, Node, Random, Reply, transcript};
 
 const WORKERS: usize = 4;
-/// Number of counters. Each key's name is its index.
+/// The number of counter keys that the invalidation order test increments and reads. Each key's
+/// name is its index.
 const KEYS: usize = 6;
 
 /// For each key, the highest value that has been acknowledged to a writer.
@@ -34,7 +35,8 @@ fn send(client: &mut Client, lines: &[String]) {
     client.send(&lines.iter().flat_map(|line| frame(&words(line))).collect::<Vec<u8>>());
 }
 
-/// Returns the counter value in a reply, or `None` for a status reply such as OK, QUEUED or PONG.
+/// Returns the counter value in a reply to GET or INCR: 0 for a null, and the first element's value
+/// for an EXEC reply. Returns `None` for a status reply such as OK, QUEUED or PONG.
 fn value_in(reply: &Reply) -> Option<i64> {
     match reply {
         Reply::Simple(_) => None,
@@ -45,7 +47,8 @@ fn value_in(reply: &Reply) -> Option<i64> {
     }
 }
 
-/// A client's cache entry for one counter.
+/// What a tracking test client knows about one counter key: its cached value, or the last value
+/// that was invalidated.
 #[derive(Clone, Copy, Debug)]
 enum Known {
     Cached(i64),

@@ -11,7 +11,8 @@ const PANEL_WIDTH: f64 = 430.0;
 const MARGIN: f64 = 20.0;
 const LEFT: f64 = MARGIN + 120.0;
 const TOP: f64 = 70.0;
-/// The width of the longest bar. The rest of a panel is room for the value labels.
+/// The width in pixels of the longest bar in the benchmark chart. The rest of a panel is room for
+/// the value labels.
 const BARS_WIDTH: f64 = PANEL_WIDTH - 120.0;
 
 const RINGFORT_COLOR: &str = "#c2410c";
@@ -97,7 +98,7 @@ mod tests {
     use quick_xml::Reader;
     use quick_xml::events::Event;
 
-    /// Counts the elements called `name`. Panics unless the document is well-formed.
+    /// Counts the XML elements called `name` in an SVG `document`. Panics unless it is well-formed.
     fn count_elements(document: &str, name: &str) -> usize {
         let mut reader = Reader::from_str(document);
         reader.config_mut().check_end_names = true;

@@ -39,8 +39,9 @@ const NEUTRAL_OPTIONS: &[&str] =
 /// the scenario itself has fewer.
 const FULL_ROUNDS_MIN: usize = 3;
 
-/// One benchmark. The implementing struct holds the scenario's own command-line options, and its
-/// doc comment is the help text. Pairs are the defaults for a full run and a `--quick` run.
+/// One benchmark that `compare` can run. The implementing struct holds the scenario's own
+/// command-line options, and its doc comment is the help text. Constants that are pairs hold the
+/// defaults for a full run and a `--quick` run.
 pub trait Scenario: Args {
     /// Names the scenario on the command line, and its result files.
     const NAME: &str;
@@ -66,7 +67,8 @@ pub trait Scenario: Args {
         setup.check_servers()
     }
 
-    /// Takes the measurements of one round. An error aborts the whole comparison.
+    /// Takes the measurements of one benchmark round from every server, and records them in
+    /// `round`. An error aborts the whole comparison.
     fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure>;
 
     /// Draws an SVG chart for the report, if the scenario has one.
@@ -75,7 +77,8 @@ pub trait Scenario: Args {
     }
 }
 
-/// What Ringfort is compared with.
+/// What a benchmark compares Ringfort with: Redis and Valkey, another program, or its own first
+/// configuration.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Baseline {
     /// Ringfort is benchmarked against the Redis and Valkey servers from `--peer`, `PEERS` and
@@ -120,14 +123,16 @@ struct CommonArgs {
     out: Option<PathBuf>,
 }
 
-/// Builds the scenario's subcommand: its own options and the common ones.
+/// Builds the command-line subcommand for the benchmark scenario `S`, with its own options and the
+/// common ones.
 pub fn command<S: Scenario>() -> Command {
     let command = CommonArgs::augment_args(Command::new(S::NAME)).next_help_heading(None);
     let parts = (!S::PARTS.is_empty()).then(|| format!("Parts: {}", S::PARTS.join(", ")));
     S::augment_args(command).after_help(parts.unwrap_or_default())
 }
 
-/// Runs the scenario and writes its report. Fails afterwards if any measurement failed.
+/// Runs all rounds of the benchmark scenario `S` with the options in `matches`, prints its report
+/// and writes the report files. Fails afterwards if any measurement failed.
 pub fn run<S: Scenario>(matches: &ArgMatches) -> Result<(), Failure> {
     let common = CommonArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
     let scenario = S::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
@@ -163,7 +168,8 @@ pub fn run<S: Scenario>(matches: &ArgMatches) -> Result<(), Failure> {
     }
 }
 
-/// Returns whether the command line asks for the standard workload, with enough rounds.
+/// Returns whether the command line runs the benchmark scenario `S` in full: with enough `rounds`,
+/// and without any option that changes the workload. Only such a run replaces the recorded results.
 fn has_full_workload<S: Scenario>(matches: &ArgMatches, rounds: usize) -> bool {
     let is_given = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
     let command = command::<S>();

@@ -107,8 +107,9 @@ impl Report {
         lines.join("\n")
     }
 
-    /// Returns the ratio of server `a`'s benchmark results to server `b`'s over all rounds, for the
-    /// report row that the sample `row` belongs to.
+    /// Divides server `a`'s benchmark result by server `b`'s in each round, for the report row that
+    /// the sample `row` belongs to. Returns the median and range of these ratios, or `None` if no
+    /// round has one.
     fn ratio(&self, row: &Sample, a: usize, b: usize) -> Option<Spread> {
         let values = |column| self.values(&row.section, &row.figure.name, column);
         Spread::of_ratios(&values(a), &values(b))
@@ -161,7 +162,8 @@ fn list(title: &str, items: &[String]) -> String {
 pub mod tests {
     use super::*;
 
-    /// A report with made-up figures, in which Valkey completed only the second round.
+    /// Returns a benchmark report with made-up figures for tests. It has two rounds, of which Redis
+    /// completed only the first and Valkey only the second.
     pub fn example() -> Report {
         let loads =
             [(0, 0, 200.0, 1.0), (0, 1, 300.0, 2.0), (1, 0, 100.0, 2.0), (2, 1, 400.0, 1.0)];

@@ -4,10 +4,12 @@ use super::report::{Report, Sample};
 use crate::error::Failure;
 use crate::server::Program;
 
-/// The figures from one measurement of one server.
+/// The result of one benchmark measurement of one server: the measured values, or the reason why it
+/// failed.
 pub type Measurement = Result<Vec<Figure>, Failure>;
 
-/// A measured value. Figures with the same name form one row of the report.
+/// One value that a benchmark measured, with its label and how to show it. Figures with the same
+/// name form one row of the report.
 #[derive(Clone, Debug)]
 pub struct Figure {
     /// The row label of a measured value in the benchmark report, including the unit.
@@ -82,7 +84,8 @@ impl<'a> Round<'a> {
         (0..count).map(move |step| (first + step) % count)
     }
 
-    /// Measures every program, in this round's order, and records the results.
+    /// Calls `measure` for each server under comparison, in this benchmark round's order, and
+    /// records the results in the report table headed `section`.
     pub fn interleave(&mut self, section: &str, mut measure: impl FnMut(&Program) -> Measurement) {
         let programs = self.programs;
         self.interleave_columns(section, programs.len(), |column| measure(&programs[column]));
@@ -101,7 +104,8 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Adds the figures, or the failure, to the report and prints them as progress.
+    /// Adds a measurement's figures, or its failure, to the benchmark report and prints them as
+    /// progress. `section` is the table's heading, and `column` the index of the measured server.
     pub fn record(&mut self, section: &str, column: usize, measurement: Measurement) {
         let round = self.index;
         let context = format!("round {}, {section}, {}", round + 1, self.report.columns[column]);

@@ -106,7 +106,7 @@ impl Setup {
         })
     }
 
-    /// Returns the value for a full run or for a `--quick` run.
+    /// Returns `quick` if the benchmark runs with `--quick`, and otherwise `full`.
     pub fn pick<T>(&self, full: T, quick: T) -> T {
         if self.quick { quick } else { full }
     }
@@ -116,7 +116,7 @@ impl Setup {
         self.only.is_empty() || self.only.iter().any(|name| name == part)
     }
 
-    /// The duration of one measurement.
+    /// Returns the configured duration of one benchmark measurement.
     pub fn window(&self) -> Duration {
         Duration::from_secs_f64(self.seconds)
     }
@@ -125,13 +125,15 @@ impl Setup {
         [self.server_cpu, self.load_cpu]
     }
 
-    /// Starts each server once, so that a broken one fails early. Returns names with versions.
+    /// Starts and stops each server of the benchmark once, so that a broken one fails early.
+    /// Returns each server's name and version, as a label for the report.
     pub fn check_servers(&self) -> Result<Vec<String>, Failure> {
         let label = |program| self.start(program, &[]).map(|server| server.label());
         self.programs.iter().map(label).collect()
     }
 
-    /// Starts a single-worker server on the server CPU.
+    /// Starts `program` with one worker and the extra command-line `options`, pinned to the CPU
+    /// that the benchmark reserves for servers.
     pub fn start(&self, program: &Program, options: &[&str]) -> Result<Server, Failure> {
         self.start_on(program, &[self.server_cpu], 1, options)
     }
@@ -148,7 +150,8 @@ impl Setup {
         self.start_prepared(program, cpus, workers, options, |_| Ok(()))
     }
 
-    /// Like [`Setup::start_on`], but first lets `prepare` put files in the server's directory.
+    /// Like [`Setup::start_on`], starts `program` pinned to `cpus`, but first lets `prepare` put
+    /// files in the server's directory. Also records the command line for the benchmark report.
     pub fn start_prepared(
         &self,
         program: &Program,
@@ -168,7 +171,8 @@ impl Setup {
         Ok(server)
     }
 
-    /// Adds a command line to the report, unless it is already listed.
+    /// Adds a command line, with its port numbers masked, to the list of commands in the benchmark
+    /// report, unless it is already listed.
     pub fn log_command(&self, line: &str) {
         let line = mask_ports(line);
         let mut commands = self.commands.lock().expect("no thread panics with the lock");
@@ -182,7 +186,9 @@ impl Setup {
     }
 }
 
-/// Splits the values of `--only` at commas and checks them against `known`, unless that is empty.
+/// Returns the names of the benchmark parts that the `--only` values select. Splits the values at
+/// commas and fails on a name that is not in `known`. If `known` is empty, returns the values
+/// unchanged.
 fn parse_parts(only: &[String], known: &[&str]) -> Result<Vec<String>, Failure> {
     if known.is_empty() {
         return Ok(only.to_vec());
@@ -197,7 +203,8 @@ fn parse_parts(only: &[String], known: &[&str]) -> Result<Vec<String>, Failure> 
     only.iter().flat_map(|list| list.split(',')).map(check).collect()
 }
 
-/// Replaces port numbers, which differ with each start, with `PORT`.
+/// Returns the command `line` with its port numbers, which differ with each start, replaced by
+/// `PORT`.
 fn mask_ports(line: &str) -> String {
     let mut previous = "";
     let words = line.split(' ').map(|word| {

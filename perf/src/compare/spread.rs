@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-/// The median, minimum and maximum of one figure over all rounds.
+/// The median, minimum and maximum of one measured quantity over all benchmark rounds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Spread {
     pub median: f64,

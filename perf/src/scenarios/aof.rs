@@ -110,7 +110,8 @@ fn startup(setup: &Setup, program: &Program) -> Measurement {
     Ok(vec![Figure::cost("startup, s", 2, began.elapsed().as_secs_f64())])
 }
 
-/// Creates an AOF directory with at least `bytes_min` of SETs. Every call writes the same data.
+/// Creates `appendonlydir` in `parent`, with a manifest and an AOF of about `bytes_min` bytes of
+/// SETs, but no less. Every call writes the same data.
 fn write_aof(parent: &Path, bytes_min: u64) -> std::io::Result<()> {
     let directory = parent.join("appendonlydir");
     fs::create_dir(&directory)?;

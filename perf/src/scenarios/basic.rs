@@ -15,8 +15,9 @@ use crate::{generator, latency, machine};
 /// The number of keys in the benchmark. memtier's key names only match ours if key numbers have six
 /// digits.
 const KEYS: u64 = 1_000_000;
-/// How long memory usage must stay unchanged before idle connections are measured. Redis and Valkey
-/// free an idle client's buffers after two seconds.
+/// How long a server's memory usage must stay unchanged before the benchmark reads it to compute
+/// the memory per idle connection. Redis and Valkey free an idle client's buffers after two
+/// seconds.
 const IDLE_QUIET: Duration = Duration::from_secs(3);
 
 /// GET and SET: throughput, CPU per request, latency and memory.
@@ -123,7 +124,9 @@ impl Basic {
         Ok(server)
     }
 
-    /// Starts all servers, then sends each load to one server at a time while the others are idle.
+    /// Measures GET and SET throughput and CPU time per request, for each load tool and pipeline
+    /// depth, and records them in `round`. Starts and fills all servers, then loads one at a time
+    /// while the others are idle.
     fn throughput(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure> {
         let start = |program| self.filled(setup.start(program, &[])?);
         let servers: Vec<_> = setup.programs.iter().map(start).collect();
@@ -188,7 +191,8 @@ impl Basic {
         Ok(vec![Figure::cost("bytes per idle connection", 0, bytes)])
     }
 
-    /// Compares one worker on a dedicated CPU with two workers that share both CPUs with the load.
+    /// Measures Ringfort's GET and SET throughput and CPU time per request twice: with one worker
+    /// on a dedicated CPU, and with two workers that share both CPUs with the load generator.
     fn two_workers(&self, setup: &Setup) -> Measurement {
         let both = setup.both_cpus();
         let (mut figures, mut costs) = (Vec::new(), Vec::new());

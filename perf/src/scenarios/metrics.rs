@@ -18,7 +18,8 @@ const KEYS: u64 = 1_000_000;
 /// count them.
 const CONNECTIONS: usize = 9_000;
 
-/// Commands that are run once beforehand, so that they have counters and histograms.
+/// Comma-separated commands that the metrics benchmark runs once before measuring, so that the
+/// scraped metrics include their counters and histograms.
 const WARM_UP_COMMANDS: &str = "SET s 1, INCR s, DECR s, APPEND s 1, STRLEN s, GETRANGE s 0 1, \
     MGET s, MSET s 1, EXISTS s, TYPE s, TTL s, EXPIRE s 999, PERSIST s, DEL s, UNLINK s, \
     LPUSH l 1, RPUSH l 1, LLEN l, LRANGE l 0 1, LPOP l, RPOP l, HSET h a 1, HGET h a, HMGET h a, \

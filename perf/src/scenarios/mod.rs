@@ -46,12 +46,13 @@ const ALL: &[Entry] = &[
     entry::<metrics::Metrics>(),
 ];
 
-/// Returns one subcommand of `compare` per scenario.
+/// Returns the command-line definitions of the subcommands of `compare`, one per benchmark
+/// scenario.
 pub fn commands() -> impl Iterator<Item = Command> {
     ALL.iter().map(|entry| (entry.command)())
 }
 
-/// Runs the scenario that the arguments of `compare` select.
+/// Runs the benchmark scenario that the arguments of the `compare` subcommand select.
 pub fn run(matches: &ArgMatches) -> Result<(), Failure> {
     let (name, matches) = matches.subcommand().expect("clap requires a scenario");
     (ALL.iter().find(|entry| entry.name == name).expect("clap checks the name").run)(matches)

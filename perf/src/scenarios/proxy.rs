@@ -72,7 +72,9 @@ impl Scenario for Proxy {
     }
 }
 
-/// Measures nutcracker if its command is given, and otherwise Ringfort's proxy.
+/// Benchmarks a proxy in front of `backend_count` Redis servers: nutcracker if its command is
+/// given, and otherwise Ringfort's. Measures throughput and CPU time per request: for GET and SET,
+/// plus the added latency, with one backend, and for MGET with several.
 fn measure(setup: &Setup, nutcracker: Option<&str>, backend_count: usize) -> Measurement {
     let redis = Program::parse_peer("redis-server=redis-server").map_err(Failure::Setup)?;
     let backends = (0..backend_count).map(|_| setup.start_on(&redis, &[setup.load_cpu], 1, &[]));
@@ -104,8 +106,8 @@ fn measure(setup: &Setup, nutcracker: Option<&str>, backend_count: usize) -> Mea
     Ok(figures)
 }
 
-/// Sets the keys that the loads read. Unlike `keys::fill` it does not check DBSIZE, which
-/// nutcracker lacks; a missing key fails the load instead.
+/// Sets the keys that the proxy benchmark reads. Unlike `keys::fill` it does not check DBSIZE,
+/// which nutcracker lacks; a missing key fails the benchmark later instead.
 fn fill(client: &mut Client) -> std::io::Result<()> {
     for number in 0..KEYS {
         let (mut key, mut request) = (Vec::new(), Vec::new());

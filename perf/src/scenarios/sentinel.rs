@@ -12,7 +12,8 @@ use crate::wait::{poll_until, wait_until};
 
 const SENTINELS: usize = 3;
 const REPLICAS: usize = 2;
-/// How many primaries one sentinel monitors. They are one node under as many loopback addresses.
+/// How many primaries the sentinel monitors while the benchmark measures its CPU usage. They are
+/// all the same node, under different loopback addresses.
 const MONITORED: usize = 100;
 /// The delay before a sentinel's CPU usage is measured. It skips the startup work, but ends before
 /// the second INFO refresh (ten seconds after the first), so that the measurement includes one.
@@ -20,7 +21,7 @@ const WARM_UP: Duration = Duration::from_secs(7);
 /// The longest ping interval of any measured sentinel. Detection time depends on how soon after a
 /// ping the primary dies.
 const PING_PERIOD: Duration = Duration::from_secs(1);
-/// The client's delay after a failed write.
+/// How long the failover benchmark's client waits before it retries a failed write.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Sentinel: failover time, and CPU usage while monitoring 100 primaries.

@@ -199,7 +199,8 @@ fn live_replica(setup: &Setup, program: &Program) -> Measurement {
     ])
 }
 
-/// Starts a replica on the load CPU and waits for its full sync.
+/// Starts `program` as a replica of `primary`, on the load generator's CPU, and waits for its full
+/// sync.
 fn attach_replica(setup: &Setup, program: &Program, primary: &Server) -> Result<Server, Failure> {
     let replica = start(setup, program, setup.load_cpu, &[])?;
     replicate(&replica, primary)?;
@@ -207,8 +208,9 @@ fn attach_replica(setup: &Setup, program: &Program, primary: &Server) -> Result<
     Ok(replica)
 }
 
-/// Starts a server without a replica output buffer limit. At the full write rate, a limit would
-/// repeatedly disconnect a replica that is still loading.
+/// Starts `program` on `cpu` for the replication benchmark, with diskless sync, the `extra` options
+/// and no replica output buffer limit. At the full write rate, a limit would repeatedly disconnect
+/// a replica that is still loading.
 fn start(setup: &Setup, program: &Program, cpu: usize, extra: &[&str]) -> Result<Server, Failure> {
     let options = [
         &["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0"][..],

@@ -118,8 +118,9 @@ fn get(setup: &Setup, program: &Program) -> Measurement {
     Ok(figures)
 }
 
-/// Measures the rate and cost of new TLS connections. `is_rsa` selects the server's key type. The
-/// CA and client keys are the cheapest ones for the client, which has to be faster than the server.
+/// Measures new TLS connections per second, the server's CPU time per connection, and another
+/// client's GET latency meanwhile. The server's key is RSA if `is_rsa`, and otherwise P-256. The CA
+/// and client keys are the cheapest ones for the client, which has to be faster than the server.
 fn connect(setup: &Setup, program: &Program, is_rsa: bool) -> Measurement {
     const RSA: &str = "rsa:2048";
     let certificates = CertificateDirectory::create();
@@ -160,7 +161,7 @@ fn connect(setup: &Setup, program: &Program, is_rsa: bool) -> Measurement {
     ])
 }
 
-/// Connects with a full handshake, sends a PING and disconnects.
+/// Connects to `port` with a full TLS handshake, checks that PING is answered, and disconnects.
 fn ping_once(context: &Context, port: u16) -> std::io::Result<()> {
     let socket = Client::open(port)?;
     // Close with a reset. Sockets in TIME_WAIT would exhaust the local ports within seconds.

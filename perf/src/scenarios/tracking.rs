@@ -45,7 +45,8 @@ const CASES: [Case; 6] = [
     ("SET with 10 clients in broadcast mode", Workload::Broadcast, 16, 50),
 ];
 
-/// Builds the key name with the given number.
+/// A function that builds a key name for the client tracking benchmark, from the key's number or
+/// from random numbers.
 type KeyNamer = fn(u64, &mut Random) -> String;
 
 const KEY_NAMES: [(&str, KeyNamer); 3] = [
@@ -142,7 +143,8 @@ fn cpu(
     ])
 }
 
-/// Opens a connection that discards invalidations until the server stops. Returns its client ID.
+/// Opens a connection that subscribes to client tracking invalidations and discards them until the
+/// server stops. Returns its client ID, for REDIRECT.
 fn listen(server: &Server) -> Result<String, Failure> {
     let mut client = server.client()?;
     let Reply::Integer(id) = ask(&mut client, &["CLIENT", "ID"])? else {
@@ -153,7 +155,8 @@ fn listen(server: &Server) -> Result<String, Failure> {
     Ok(id.to_string())
 }
 
-/// Measures the memory per tracked key. The server tracks keys even if they do not exist.
+/// Measures the server's memory in bytes per key in the CLIENT TRACKING table. `namer` builds the
+/// key names. The keys are only read, because the server tracks keys even if they do not exist.
 fn bytes_per_key(server: &Server, namer: KeyNamer) -> Result<f64, Failure> {
     let mut client = server.client()?;
     let settled = || settled_pss_bytes(server.pid, Duration::from_secs(1), Duration::from_secs(10));

@@ -7,14 +7,16 @@ use crate::generator::Requests;
 use crate::process::{SETTLE_QUIET, SETTLE_TIMEOUT, settled_pss_bytes};
 use crate::server::Server;
 
-/// Members, fields and scores are random numbers below this bound.
+/// The exclusive upper bound of the random numbers in the members, fields and scores of benchmark
+/// commands. It is also the element count when memory per element is measured.
 const NUMBERS: u64 = 1_000_000;
 /// The number of elements preloaded into a collection that a benchmark pops from. No measurement
 /// empties it.
 const POPPABLE: u64 = 8_000_000;
 const BATCH: u64 = 500;
 
-/// The data that a server holds before a load starts.
+/// The data that is loaded into a server before a data type benchmark starts: none, one collection,
+/// or a script.
 #[derive(Clone, Copy)]
 enum Preload {
     Empty,
@@ -26,8 +28,8 @@ enum Preload {
     Script(&'static str),
 }
 
-/// A name, a command in which `#` is a random number, and the initial data. A name that ends in
-/// "pipeline 1" overrides `--pipeline`.
+/// One case of the data type benchmark: its name, its command, in which `#` is a random number, and
+/// the initial data. A name that ends in "pipeline 1" overrides `--pipeline`.
 type Workload = (&'static str, &'static str, Preload);
 
 const ZADD: &str = "ZADD zset # member:#";

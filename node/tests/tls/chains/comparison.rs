@@ -12,7 +12,8 @@ use crate::common::{Client, Node, Reply, Start, eventually};
 
 pub const VERSIONS: [&str; 2] = ["TLSv1.2", "TLSv1.3"];
 
-/// The role of the peer whose certificate is verified.
+/// The role of the TLS peer whose certificate the server verifies: a client that connects to it, or
+/// a primary that it replicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Client,
@@ -73,7 +74,8 @@ impl Comparison {
         })
     }
 
-    /// Waits for Ringfort's reason for a rejection, beyond `offset` bytes of its log.
+    /// Waits until Ringfort logs why it rejected a TLS certificate, after byte `offset` of its log,
+    /// and returns that line.
     pub fn reason_after(&self, offset: usize) -> String {
         eventually("the rejection is logged", || {
             let log = self.ours.node.log();

@@ -15,7 +15,8 @@ pub enum Location {
     Nowhere,
 }
 
-/// Describes one certificate. A hierarchy is a list of these that ends with the peer's certificate.
+/// Describes one X.509 certificate for a test to issue. A CA hierarchy is a list of these that ends
+/// with the peer's certificate.
 #[derive(Clone, Debug)]
 pub struct Spec {
     subject: String,
@@ -129,7 +130,8 @@ const CONFIGURATION: &str = "[ca]\ndefault_ca = own\n[own]\ndatabase = index\nne
 /// OpenSSL configuration sections that the test certificates' extensions can refer to.
 const SECTIONS: &str = "\n[test]\nO = test\n[other]\nO = Other\n";
 
-/// Issues each distinct certificate once, because starting `openssl` takes most of the time.
+/// A cache of the test certificates issued so far, from their parameters to their file names. Each
+/// distinct certificate is issued only once, because starting `openssl` takes most of the time.
 #[derive(Default)]
 pub struct Issued(HashMap<String, String>);
 

@@ -5,7 +5,8 @@ use super::hierarchy::Location::{Both, File, Nowhere, Sent};
 use super::hierarchy::{FUTURE, PAST, Spec, ca, leaf, root};
 use Verdict::{Accepted, OnlyRedisAccepts, Rejected};
 
-/// The expected outcome of verification. Each string must appear in Ringfort's log message.
+/// The expected outcome when Redis and Ringfort verify a certificate chain. A variant's string must
+/// appear in Ringfort's log message for the rejection.
 #[derive(Clone, Copy, Debug)]
 enum Verdict {
     Accepted,
@@ -89,7 +90,8 @@ fn a_server_ca_issues_no_client_certificates() {
     }
 }
 
-/// Regression: key usage and `nsCertType` must fit the peer's side of the connection.
+/// Regression: the key usage and `nsCertType` of a peer's certificate must allow its role in the
+/// TLS connection, client or server.
 #[test]
 fn a_leaf_must_be_usable_for_its_side() {
     let mut both = Comparison::start();
@@ -111,8 +113,8 @@ fn a_leaf_must_be_usable_for_its_side() {
     both.expect(&agrees, Side::Client, "TLSv1.2", Accepted);
 }
 
-/// Regression: every issuer must be a CA with keyCertSign and room in its path length, and a leaf
-/// may be a CA.
+/// Regression: every issuer in a certificate chain must be a CA with keyCertSign and room in its
+/// path length. The peer's own certificate may be a CA.
 #[test]
 fn issuers_must_be_allowed_to_issue() {
     let mut both = Comparison::start();
@@ -150,7 +152,8 @@ fn issuers_must_be_allowed_to_issue() {
     both.check(&[root(), ca().version_1().location(File), leaf()], NOT_CA);
 }
 
-/// Regression: a chain must reach a root in the CA file, and all of it must be valid now.
+/// Regression: a certificate chain must reach a root in the CA file, and every certificate in it
+/// must be within its validity period.
 #[test]
 fn a_chain_must_reach_a_valid_root() {
     let mut both = Comparison::start();
@@ -202,7 +205,8 @@ fn the_same_issuer_is_chosen_among_several() {
     both.check(&[root(), respelled, leaf()], Accepted);
 }
 
-/// Regression: name constraints apply from every CA, and to the common name.
+/// Regression: the X.509 name constraints of every CA in a chain apply to the certificates below
+/// it, including the peer's common name.
 #[test]
 fn names_must_satisfy_the_constraints_of_every_ca() {
     let mut both = Comparison::start();
@@ -249,7 +253,8 @@ fn names_must_satisfy_the_constraints_of_every_ca() {
     both.check(&[constrained(root(), DNS), ca().named("other.test"), leaf()], Accepted);
 }
 
-/// Regression: critical extensions are accepted exactly if OpenSSL knows them, at every level.
+/// Regression: a critical X.509 extension is accepted exactly if OpenSSL knows it, at every level
+/// of a certificate chain. Malformed extensions are rejected.
 #[test]
 fn extensions_are_understood_or_rejected() {
     let mut both = Comparison::start();
@@ -310,7 +315,8 @@ fn weak_keys_and_signatures_are_rejected() {
     }
 }
 
-/// Regression: `TRUSTED CERTIFICATE` sections are read, and their settings apply.
+/// Regression: `TRUSTED CERTIFICATE` PEM sections in the CA file are read, and their trusted and
+/// rejected purposes apply as in OpenSSL.
 #[test]
 fn trust_settings_in_the_ca_file_apply() {
     let mut both = Comparison::start();

@@ -34,7 +34,8 @@ const QUICK_CLASSES: &[usize] = &[512, 1_024, 4_096, 65_536];
 const QUIET: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The value sizes in ascending order, each with whether it fills a size class of jemalloc.
+/// Returns the value sizes in bytes for the memory-per-key benchmark, in ascending order. Each
+/// comes with whether it fills a jemalloc size class exactly in Redis and Valkey.
 fn sizes(setup: &Setup) -> Vec<(usize, bool)> {
     let (round, classes) =
         setup.pick((ROUND_SIZES, JEMALLOC_CLASSES), (QUICK_SIZES, QUICK_CLASSES));

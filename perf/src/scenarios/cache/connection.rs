@@ -21,7 +21,8 @@ const BATCH_COMMANDS: usize = 1_000;
 const OK: &[u8] = b"+OK\r\n";
 const MISS: &[u8] = b"$-1\r\n";
 
-/// A command whose key is filled in for each request.
+/// A pre-encoded GET or SET command. The benchmark copies it for each request and fills in the
+/// key's number.
 pub struct Template {
     bytes: Vec<u8>,
     key_end: usize,
@@ -59,14 +60,14 @@ pub struct Connection {
     server_name: String,
     stream: TcpStream,
     buffer: Vec<u8>,
-    /// The part of `buffer` that was received and not consumed yet.
+    /// The range of the connection's receive `buffer` that holds reply bytes not yet consumed.
     unread: Range<usize>,
     oks: Vec<u8>,
 }
 
 impl Connection {
-    /// Opens one connection for each worker: a node gives a new connection to the worker with the
-    /// fewest.
+    /// Opens `workers` connections to `server`. Each worker gets one, because a node gives a new
+    /// connection to the worker with the fewest.
     pub fn open_all(server: &Server, workers: usize) -> Result<Vec<Connection>, Failure> {
         (0..workers).map(|_| Connection::open(server)).collect()
     }
@@ -83,7 +84,8 @@ impl Connection {
         })
     }
 
-    /// Sets all of `keys`. A refused SET is a failure.
+    /// Sets each key whose number is in `keys` to a value of `value_bytes` bytes, with pipelined
+    /// SETs. Fails if a SET is refused.
     pub fn set_all(&mut self, keys: Range<u64>, value_bytes: usize) -> Result<(), Failure> {
         let set = Template::set(value_bytes);
         let batch = (BATCH_BYTES / set.bytes.len()).clamp(1, BATCH_COMMANDS);

@@ -112,8 +112,8 @@ fn run_case(
     Ok(())
 }
 
-/// Sends the same cache requests of a hit rate benchmark case to all `caches`. Returns the requests
-/// per second that were achieved.
+/// Sends the same paced, Zipf-distributed GETs to all `caches`, with a SET after each miss. Counts
+/// each cache's GETs and misses after a warm-up. Returns the GETs per second that were achieved.
 fn play(setup: &Setup, case: Case, caches: &mut [CacheServer]) -> Result<f64, Failure> {
     let warm_up_batches = (WARM_UP * case.capacity()) as usize / BATCH;
     let batches = warm_up_batches + (MEASURED * case.capacity()) as usize / BATCH;

@@ -23,7 +23,8 @@ impl Scenario for Cache {
     const NAME: &str = "cache";
     const TITLE: &str = "Cache";
     const ROUNDS: (usize, usize) = (1, 1);
-    /// The minimum duration of a hit rate case, which must span several ticks of an LRU clock.
+    /// The minimum duration in seconds of a hit rate measurement, for a full run and a `--quick`
+    /// run. It must span several ticks of an LRU clock.
     const SECONDS: (f64, f64) = (15.0, 8.0);
     const PARTS: &[&str] = &["hit-rate", "bytes-per-key", "rss"];
     const PINS_LOAD: bool = false;

@@ -16,7 +16,8 @@ const QUICK_PEAK_SIZES: &[usize] = &[8, 1_000, 70_000, 10_000_000];
 
 const SHIFT_MEGABYTES: u64 = 100;
 const SHIFT_SIZES: [usize; 5] = [100, 300, 1_000, 3_000, 10_000];
-/// RSS has recovered when it is at most this multiple of `maxmemory`.
+/// The cache benchmark considers RSS recovered from a change of value sizes once it is at most this
+/// multiple of `maxmemory`.
 const RECOVERED: f64 = 1.25;
 
 fn peak_maxmemory_megabytes(setup: &Setup) -> u64 {
@@ -67,9 +68,9 @@ fn peak_megabytes(setup: &Setup, value_bytes: usize, workers: usize) -> Result<f
     Ok(peak_rss_bytes(server.pid)? as f64 / MB as f64)
 }
 
-/// Fills a cache with one value size after another, and measures its peak RSS and how long RSS
-/// takes to recover. Random eviction leaves survivors of every earlier size scattered over that
-/// size's pages.
+/// Starts a cache with `workers` workers and fills it with one value size after another. Measures
+/// its peak RSS and how long RSS then takes to fall back near `maxmemory`. Random eviction leaves
+/// survivors of every earlier size scattered over that size's pages.
 fn shift(setup: &Setup, workers: usize) -> Measurement {
     let server =
         start_cache(setup, &setup.programs[0], workers, SHIFT_MEGABYTES, "allkeys-random")?;

@@ -21,7 +21,8 @@ impl Zipf {
         Zipf { random: Random::new(seed), low, high }
     }
 
-    /// A rank from 1 to `ranks`, with a probability proportional to `rank ^ -EXPONENT`.
+    /// Draws a Zipf-distributed random rank, from 1 to the number of ranks, with a probability
+    /// proportional to `rank ^ -EXPONENT`.
     pub fn draw(&mut self) -> u64 {
         const STEPS: u64 = 1 << 32;
         loop {

@@ -16,10 +16,12 @@ use crate::wait::wait_until;
 const KEYS: u64 = 1_000_000;
 const VALUE_BYTES: usize = 64;
 const RESHARDED_SLOTS: u64 = 100;
-/// How long GET latency is sampled before the migration starts.
+/// How long the slot migration benchmark samples GET latency before it starts migrating, as a
+/// baseline.
 const IDLE: Duration = Duration::from_millis(500);
 
-/// A source node with all slots and keys, and an empty target node, each on its own CPU.
+/// The two-node cluster of the slot migration benchmark: a source with all slots and keys, and an
+/// empty target, each on its own CPU.
 struct NodePair {
     nodes: [Server; 2],
     clients: [Client; 2],
@@ -60,8 +62,9 @@ impl NodePair {
     }
 }
 
-/// Migrates half of the slots while a probe reads a key that stays on the source. Returns no
-/// figures if the server lacks CLUSTER MIGRATESLOTS, as Redis does.
+/// Migrates half of the slots with CLUSTER MIGRATESLOTS. Measures the keys moved per second, and
+/// the p99 GET latency of a key that stays on the source, before and during the migration. Returns
+/// no figures if the server lacks the command, as Redis does.
 pub fn migrate_slots(trial: &Trial) -> Measurement {
     let mut pair = NodePair::start(trial)?;
     let key = key_within(&mut pair.clients[0], (8192, 16383))?;

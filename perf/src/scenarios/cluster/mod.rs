@@ -76,7 +76,8 @@ impl Scenario for Cluster {
     }
 }
 
-/// The context of one measurement: one program in one round.
+/// The context of one measurement in the cluster benchmark: the options, the server program and the
+/// round number.
 struct Trial<'a> {
     options: &'a Cluster,
     setup: &'a Setup,
@@ -85,7 +86,8 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    /// Starts a node in cluster mode, without slots.
+    /// Starts the benchmarked server in cluster mode, without slots, pinned to `cpus` and with the
+    /// `extra` command-line options.
     fn start(&self, cpus: &[usize], workers: usize, extra: &[&str]) -> Result<Server, Failure> {
         let (bus, timeout) =
             (free_port()?.to_string(), self.options.cluster_node_timeout.to_string());
@@ -94,8 +96,9 @@ impl Trial<'_> {
         self.setup.start_on(self.program, cpus, workers, &options)
     }
 
-    /// Calls `measure` alternately with node index 0 and 1 and a short measurement duration.
-    /// Returns the median of each node's results.
+    /// Measures two nodes several times in alternation, so that noise affects both alike. `measure`
+    /// gets the node's index (0 or 1) and a short duration to measure for. Returns the median of
+    /// each node's results.
     fn alternate(
         &self,
         measure: impl Fn(usize, Duration) -> Result<f64, Failure>,
@@ -133,7 +136,8 @@ fn failover(trial: &Trial) -> Measurement {
     Ok(vec![Figure::cost("write outage, s", 2, killed.elapsed().as_secs_f64())])
 }
 
-/// Makes the first half of `nodes` primaries, and the second half their replicas in the same order.
+/// Joins `nodes` into a cluster and waits until it is up. The first half become primaries that
+/// share the slots, and the second half their replicas in the same order.
 fn form_cluster(nodes: &[Server]) -> Result<(), Failure> {
     let mut clients = nodes.iter().map(Server::client).collect::<Result<Vec<_>, _>>()?;
     let (port, bus) = (nodes[0].port.to_string(), bus_port(&mut clients[0])?);
@@ -199,7 +203,8 @@ fn key_within(client: &mut Client, (first, last): (u16, u16)) -> Result<String, 
     unreachable!("the range is unbounded")
 }
 
-/// Makes `node` a single-node cluster.
+/// Assigns all slots to the cluster-mode `node`, and returns it once this single-node cluster is
+/// up.
 fn assign_all_slots(node: Server) -> Result<Server, Failure> {
     let mut client = node.client()?;
     expect_ok(&mut client, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
@@ -209,7 +214,8 @@ fn assign_all_slots(node: Server) -> Result<Server, Failure> {
     Ok(node)
 }
 
-/// Compares a GET on a standalone node with a GET on a single-node cluster.
+/// Measures the server's CPU time per GET on a standalone node and on a single-node cluster, and
+/// their ratio.
 fn cluster_mode_cost(trial: &Trial) -> Measurement {
     let pipeline = trial.options.pipeline.max(1);
     let load = Load { operation: Operation::Get, keys: 100_000, ..Load::standard_set(pipeline) };

@@ -7,16 +7,17 @@ use crate::error::Failure;
 use crate::generator::{self, Requests};
 use crate::keys::BENCHMARK_KEY_DIGITS;
 
-/// Each command in a pipeline uses its own hash tag, with this many keys.
+/// The number of keys per hash tag in the worker port benchmark. Each command in a pipeline uses
+/// its own tag.
 const KEYS_PER_TAG: u64 = 5_000;
-/// Connections per worker.
+/// The number of client connections that the benchmark opens for the load on each worker.
 const CONNECTIONS: usize = 25;
 const VALUE: [u8; 64] = [b'x'; 64];
 const SLOTS_PER_STRIPE: i64 = 64;
 
-/// Measures the cost of GETs on a cluster node that has one port per worker, with two concurrent
-/// loads, each on the keys of one worker. Other servers have no such ports, so they return no
-/// results.
+/// Measures the CPU time per GET on Ringfort cluster nodes with one and with two workers. Two
+/// concurrent loads each read the keys of one worker, on two workers through that worker's own
+/// port. Other servers have no such ports, so they return no results.
 pub fn cost(trial: &Trial) -> Measurement {
     if !trial.program.is_ringfort {
         return Ok(Vec::new());
