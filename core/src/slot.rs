@@ -117,7 +117,8 @@ fn has_no_brace(key: &[u8]) -> bool {
 /// faster than one byte at a time. Most keys fit in a single 16-byte step.
 const STRIDE: usize = 16;
 
-/// `TABLES[n][byte]` is the checksum of `byte` followed by `n` zero bytes.
+/// The lookup tables for the CRC16 of keys: `TABLES[n][byte]` is the checksum of `byte` followed by
+/// `n` zero bytes.
 static TABLES: [[u16; 256]; STRIDE] = tables();
 
 const fn tables() -> [[u16; 256]; STRIDE] {
@@ -153,7 +154,7 @@ pub fn crc16(bytes: &[u8]) -> u16 {
     bytes.chunks(STRIDE).fold(0, advance)
 }
 
-/// Updates `crc` with at most [`STRIDE`] more bytes.
+/// Returns the CRC16 `crc` updated with `bytes`, of which there are at most [`STRIDE`].
 #[inline]
 fn advance(crc: u16, bytes: &[u8]) -> u16 {
     match *bytes {

@@ -66,8 +66,8 @@ impl KeyObservers {
         result
     }
 
-    /// Records a write to `key`, whose state is now `now`, and invalidates its watches. Returns
-    /// whether a client is blocked on the key.
+    /// Invalidates the WATCHes of `key` after a write. `now` says whether the write left the key
+    /// absent, expired or live. Returns whether a client is blocked on the key.
     #[cold]
     pub fn touch(&self, database: usize, key: &Key, now: Presence) -> bool {
         let mut of_stripe = self.lock(key.slot.stripe());
@@ -77,8 +77,9 @@ impl KeyObservers {
         of_stripe.waiters.has(database, key.bytes)
     }
 
-    /// Records that a whole database changed within one stripe (FLUSHDB, SWAPDB). `change` returns
-    /// a key's state before and after. Returns the keys that clients are blocked on.
+    /// Invalidates the WATCHes of one stripe's keys that a FLUSHDB or SWAPDB of `database` changes.
+    /// `change` returns a key's state before and after. Returns all keys of that stripe and
+    /// database that clients are blocked on, changed or not.
     pub fn touch_all(
         &self,
         database: usize,

@@ -93,8 +93,9 @@ impl ChannelDirectory {
         }
     }
 
-    /// Returns the receivers of a message to `channel`. Takes time linear in the number of
-    /// patterns.
+    /// Returns the number of deliveries of a Pub/Sub message to `channel`, and the workers that
+    /// have subscribers for it. Pattern subscriptions count too, except for a shard channel. Takes
+    /// time linear in the number of patterns.
     pub fn audience(&self, kind: SubscriptionKind, channel: &[u8]) -> MessageReceivers {
         let mut audience = MessageReceivers::default();
         let mut invite = |counts: &Counts| {
@@ -138,7 +139,7 @@ impl ChannelDirectory {
     }
 }
 
-/// A channel name or pattern, shared by all its subscribers.
+/// A Pub/Sub channel name or pattern, shared by all its subscribers on one worker.
 type Name = Rc<[u8]>;
 
 /// The home workers (those that route a Pub/Sub channel's messages) from which a subscriber must
@@ -146,14 +147,15 @@ type Name = Rc<[u8]>;
 /// all homes.
 type MutedHomes = Option<Box<NumberSet>>;
 
-/// The subscriptions of one worker's clients.
+/// The Pub/Sub subscriptions of one worker's clients, indexed both by channel or pattern and by
+/// client.
 #[derive(Debug, Default)]
 pub struct Subscribers {
     names: [HashMap<Name, HashMap<Subscriber, MutedHomes>>; KINDS],
     clients: HashMap<Subscriber, Client>,
 }
 
-/// The channels and patterns that one client subscribes to.
+/// The Pub/Sub channels, patterns and shard channels that one client subscribes to.
 #[derive(Debug, Default)]
 struct Client {
     names: [HashSet<Name>; KINDS],
@@ -236,8 +238,9 @@ impl Subscribers {
         }
     }
 
-    /// Removes a client that has disconnected or was reset. Returns its subscriptions, which the
-    /// caller must remove from their home workers.
+    /// Removes all Pub/Sub subscriptions of a client that has disconnected or was reset, and
+    /// returns them. The caller must also remove them from the workers that route their messages
+    /// (their homes).
     pub fn forget(&mut self, client: Subscriber) -> Vec<Names> {
         let Some(own) = self.clients.remove(&client) else {
             return Vec::new();
@@ -264,7 +267,7 @@ impl Subscribers {
         own.map_or_else(Vec::new, |own| own.names[kind as usize].iter().cloned().collect())
     }
 
-    /// Returns the number of clients with at least one subscription.
+    /// Returns the number of this worker's clients with at least one Pub/Sub subscription.
     pub fn clients(&self) -> usize {
         self.clients.len()
     }

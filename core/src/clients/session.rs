@@ -23,7 +23,8 @@ pub enum ReplyMode {
     Skipping,
 }
 
-/// Commands between MULTI and EXEC.
+/// A client's open MULTI transaction: the commands queued for EXEC, and whether one failed to
+/// queue.
 #[derive(Debug, Default)]
 pub struct Transaction {
     /// The commands queued since MULTI. Add to them with [`Transaction::push`].
@@ -31,8 +32,8 @@ pub struct Transaction {
     queued_bytes: usize,
     /// Whether a command failed to queue, in which case EXEC aborts.
     pub failed: bool,
-    /// The database chosen by the last queued SELECT. Tracked only for users with restricted
-    /// permissions.
+    /// The database chosen by the last SELECT queued since MULTI, if any. Tracked only for users
+    /// with restricted ACL permissions.
     pub database: Option<usize>,
 }
 
@@ -107,7 +108,7 @@ pub struct Session {
     /// How many of the client's Pub/Sub subscriptions are to patterns.
     pub patterns: usize,
     pub shard_subscriptions: usize,
-    /// Approximate memory used by all subscriptions, in bytes.
+    /// The approximate memory used by this client's Pub/Sub subscriptions, in bytes.
     pub subscription_bytes: usize,
     pub monitor: bool,
     /// The connection's CLIENT TRACKING options, or `None` if tracking is off. `caller` caches the
@@ -145,8 +146,9 @@ impl Session {
         self.user = Some(user);
     }
 
-    /// Returns whether commands can take the fast path, which checks only the user's permissions:
-    /// the client is authenticated and in no special mode.
+    /// Returns whether the client is authenticated and in no special mode: MULTI, CLIENT REPLY OFF
+    /// or SKIP, Pub/Sub, MONITOR, ASKING or CLIENT CACHING. Its commands can then take the fast
+    /// path, which checks only the user's permissions.
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.authenticated
@@ -180,7 +182,7 @@ impl Session {
         self.transaction.is_some()
     }
 
-    /// Marks the open transaction, if any, as failed.
+    /// Marks the open MULTI transaction, if any, as failed, so that EXEC aborts.
     pub fn fail_transaction(&mut self) {
         if let Some(transaction) = &mut self.transaction {
             transaction.failed = true;

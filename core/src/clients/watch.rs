@@ -57,7 +57,7 @@ pub struct Watches {
 }
 
 impl Watches {
-    /// Whether no key is watched.
+    /// Whether no key of this stripe is under WATCH.
     pub fn is_empty(&self) -> bool {
         self.by_key.is_empty()
     }
@@ -74,7 +74,7 @@ impl Watches {
         self.by_watcher.entry(watcher).or_default().push(watched);
     }
 
-    /// Removes all watches of `watcher`.
+    /// Removes all of a client's WATCHes in this stripe, and forgets whether one was invalidated.
     pub fn unwatch(&mut self, watcher: Watcher) {
         self.dirty.remove(&watcher);
         for watched in self.by_watcher.remove(&watcher).unwrap_or_default() {
@@ -87,7 +87,9 @@ impl Watches {
         }
     }
 
-    /// Records a write to `key`, whose state is now `now`, and marks the affected watchers dirty.
+    /// Invalidates the WATCHes of `key` after a write, so that their clients' EXEC fails. `now`
+    /// says whether the write left the key absent, expired or live. Deleting a key that had already
+    /// expired when it was watched does not count.
     #[cold]
     pub fn touch(&mut self, database: usize, key: &[u8], now: Presence) {
         let watched: WatchedKey = (database, key.into());

@@ -112,7 +112,8 @@ impl Spec {
         self
     }
 
-    /// Sets the change history, as pairs of Redis version and description.
+    /// Sets the command's change history for COMMAND DOCS, as pairs of Redis version and
+    /// description.
     pub const fn history(mut self, history: &'static [(&'static str, &'static str)]) -> Spec {
         self.docs.history = history;
         self
@@ -204,7 +205,7 @@ impl KeySpec {
     }
 }
 
-/// The `key` argument of most single-key commands.
+/// The COMMAND DOCS description of the `key` argument of most single-key commands.
 pub const KEY: Argument = key("key");
 
 pub const fn key(name: &'static str) -> Argument {
@@ -263,7 +264,8 @@ const fn argument(name: &'static str, kind: ArgumentKind) -> Argument {
 }
 
 impl Argument {
-    /// Sets the keyword that precedes the argument.
+    /// Sets the keyword that precedes a command argument in its syntax, such as the EX of
+    /// `EX seconds`.
     pub const fn token(mut self, word: &'static str) -> Argument {
         self.token = Some(word);
         self

@@ -13,7 +13,8 @@ pub struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// Looks up the command named by `args`. See [`resolve`].
+    /// Looks up the command or subcommand that `args` names, and pairs it with them. Fails for an
+    /// unknown name or a wrong argument count. See [`resolve`].
     #[inline]
     pub fn of(args: Args<'a>) -> Result<Command<'a>, Error> {
         Ok(Command { spec: resolve(&args)?, args })

@@ -4,7 +4,8 @@ use super::rows::commands;
 use super::spec::{Argument, ArgumentKind, Spec};
 use crate::resp::Reply;
 
-/// Writes the reply for `help`, which is the HELP subcommand of a container command.
+/// Writes the reply to a HELP subcommand, such as CONFIG HELP: the syntax and summary of each
+/// subcommand of the same container. `help` is the HELP subcommand's row in the command table.
 pub fn write_help(reply: &mut Reply, help: &Spec) {
     let name = help.name.split('|').next().unwrap_or_default();
     let container = commands().iter().find(|spec| spec.name == name);
@@ -35,8 +36,8 @@ fn lines(container: &Spec) -> Vec<String> {
     lines
 }
 
-/// Appends the syntax of `arguments`, joined by `separator`. With `leading`, the separator also
-/// precedes the first argument.
+/// Appends the syntax of a command's `arguments` to a line of HELP text, joined by `separator`.
+/// With `leading`, the separator also precedes the first argument.
 fn write_all(line: &mut String, arguments: &[Argument], separator: &str, leading: bool) {
     for (index, argument) in arguments.iter().enumerate() {
         if leading || index > 0 {

@@ -15,7 +15,8 @@ use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::text::glob::{self, Case};
 
-/// Runs COMMAND or one of its subcommands. Panics if `which` is any other command.
+/// Runs COMMAND or its subcommand `which`, over the commands available in the process role `whom`.
+/// Panics if `which` is any other command.
 pub fn run(
     which: SessionCommand,
     whom: ProcessRole,
@@ -41,7 +42,8 @@ fn commands_for(whom: ProcessRole) -> impl Iterator<Item = &'static Spec> {
     commands().iter().filter(move |spec| spec.is_for(whom))
 }
 
-/// Writes the COMMAND INFO reply for `names`, or for all commands if `names` is empty.
+/// Writes the COMMAND INFO reply for `names`, or for all commands if `names` is empty. A name that
+/// is unknown in the process role `whom` yields null.
 fn command_info(whom: ProcessRole, reply: &mut Reply, names: &Args) {
     if names.is_empty() {
         reply.array(commands_for(whom).count());
@@ -57,8 +59,8 @@ fn command_info(whom: ProcessRole, reply: &mut Reply, names: &Args) {
     }
 }
 
-/// Writes the COMMAND DOCS reply for `names`, or for all commands if `names` is empty. Unknown
-/// names are skipped.
+/// Writes the COMMAND DOCS reply for `names`, or for all commands if `names` is empty. Names that
+/// are unknown in the process role `whom` are skipped.
 fn command_docs(whom: ProcessRole, reply: &mut Reply, names: &Args) {
     let named: Vec<&Spec> = if names.is_empty() {
         commands_for(whom).collect()
@@ -72,7 +74,8 @@ fn command_docs(whom: ProcessRole, reply: &mut Reply, names: &Args) {
     }
 }
 
-/// Runs COMMAND LIST. `options` are the arguments after `LIST`.
+/// Runs COMMAND LIST over the commands and subcommands available in the process role `whom`.
+/// `options` are the arguments after `LIST`: none, or a FILTERBY clause.
 fn command_list(whom: ProcessRole, reply: &mut Reply, options: &Args) -> CommandResult {
     enum Filter<'a> {
         All,
@@ -379,7 +382,8 @@ fn write_optional_pair(reply: &mut Reply, name: &str, value: Option<&str>) -> us
     usize::from(value.is_some())
 }
 
-/// Writes the `spec` map of a key spec's `begin_search` or `find_keys`.
+/// Writes the `spec` field of a key spec's `begin_search` or `find_keys` in a COMMAND INFO reply: a
+/// map of the named integers in `numbers`.
 fn write_numbers(reply: &mut Reply, numbers: &[(&str, i64)]) {
     reply.text("spec");
     reply.map(numbers.len());

@@ -45,7 +45,8 @@ impl<'a> Command<'a> {
         self.key_positions().map(move |at| args.at(at))
     }
 
-    /// Returns the argument positions of [`Command::keys`].
+    /// Returns the positions of the command's keys among its arguments, in the order of
+    /// [`Command::keys`].
     #[inline]
     pub fn key_positions(&self) -> KeyPositions {
         self.spec.key_positions(&self.args)
@@ -223,8 +224,8 @@ fn find(key_spec: &KeySpec, args: &Args) -> Result<Option<KeyRun>, KeySpecMismat
     Ok(Some(KeyRun { next: first as usize, left, step, flags: key_spec.flags }))
 }
 
-/// Returns the positions of option keywords from `first` on, skipping their values. `with_values`
-/// lists the options that take values, and how many.
+/// Returns the positions of a command's option keywords in `args`, from position `first` on,
+/// skipping their values. `with_values` lists the options that take values, and how many.
 fn options(
     args: &Args,
     first: usize,

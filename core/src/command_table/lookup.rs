@@ -62,7 +62,8 @@ fn lookup_for(audience: ProcessRole, name: &[u8]) -> Option<&'static Spec> {
     own.find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Looks up a command by name, or a subcommand by `container|sub`.
+/// Looks up a command by name, or a subcommand by `container|sub`, ignoring case. The top-level
+/// command must be available in the process role `audience`.
 pub fn lookup_full(audience: ProcessRole, name: &[u8]) -> Option<&'static Spec> {
     match name.iter().position(|&byte| byte == b'|') {
         None => lookup_for(audience, name),
@@ -102,7 +103,8 @@ fn checked(command: Option<&'static Spec>, args: &Args) -> Result<&'static Spec,
     Ok(spec)
 }
 
-/// Resolves `args` to a command or subcommand without checking the arity.
+/// Resolves `args` to a command or subcommand without checking the arity. Returns `None` if the
+/// name is unknown in the process role `audience`.
 pub fn find(audience: ProcessRole, args: &Args) -> Option<&'static Spec> {
     let spec = lookup_for(audience, args.get(0)?)?;
     match args.get(1) {
@@ -117,8 +119,8 @@ impl Spec {
         self.subcommands().iter().find(|sub| sub.last_name().as_bytes().eq_ignore_ascii_case(name))
     }
 
-    /// Returns whether `name` is this command's name. The caller has already checked that their
-    /// [`name_words`] are equal.
+    /// Returns whether `name` is this command's name, ignoring case. The caller has already checked
+    /// that their packed first and last bytes ([`name_words`]) are equal.
     #[inline]
     fn is_called(&self, name: &[u8]) -> bool {
         let own = self.name.as_bytes();
@@ -202,7 +204,8 @@ fn unknown_subcommand(args: &Args) -> Error {
     Error::text(String::from_utf8_lossy(&text))
 }
 
-/// Truncates `arg` at its first NUL byte or at `bytes_max` bytes, whichever comes first.
+/// Returns the part of a client's argument that an error message quotes: up to its first NUL byte,
+/// and at most `bytes_max` bytes.
 fn quoted(arg: &[u8], bytes_max: usize) -> &[u8] {
     let arg = &arg[..arg.len().min(bytes_max)];
     &arg[..memchr::memchr(0, arg).unwrap_or(arg.len())]

@@ -15,7 +15,8 @@ pub struct Renames {
     names: Vec<(Vec<u8>, &'static str)>,
 }
 
-/// The result of applying `rename-command` to a call.
+/// The result of applying `rename-command` to a command call: it is unaffected, its name is
+/// disabled, or it is translated back to the original name.
 pub enum RenameOutcome {
     /// The command call is not affected by any `rename-command` directive.
     Itself,
@@ -26,8 +27,9 @@ pub enum RenameOutcome {
 }
 
 impl RenameOutcome {
-    /// Returns the command that `given` resolves to after renaming, without checking the arity.
-    /// Returns `None` if it is disabled or unknown.
+    /// Returns the command to run for the client's arguments `given`, after `rename-command` and
+    /// without checking the arity. Returns `None` if it is disabled, or unknown in the process role
+    /// `audience`.
     #[inline]
     pub fn command<'a>(&'a self, audience: ProcessRole, given: Args<'a>) -> Option<Command<'a>> {
         let args = match self {

@@ -15,14 +15,16 @@ pub const SECRET_DIRECTIVES: [&str; 7] = [
 ];
 
 impl<'a> Command<'a> {
-    /// Returns the command's arguments, with secrets replaced by `(redacted)`.
+    /// Returns the command's arguments as MONITOR and the slow log show them, with passwords and
+    /// other secrets replaced by `(redacted)`.
     pub fn shown_args(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         (0..self.args.len())
             .map(|at| if self.is_secret(at) { b"(redacted)" } else { self.args.at(at) })
     }
 
-    /// Returns whether argument `at` is a secret. Looks only at the preceding keywords, so that
-    /// malformed commands are redacted too.
+    /// Returns whether argument `at` is a secret to redact: a credential in AUTH, HELLO, MIGRATE or
+    /// CONFIG SET, or an argument of ACL SETUSER, GETUSER or DELUSER. Looks only at the preceding
+    /// keywords, so that malformed commands are redacted too.
     fn is_secret(&self, at: usize) -> bool {
         use NodeCommand::{AclDeluser, AclGetuser, AclSetuser, ConfigSet, Migrate};
         let follows = |word, by: usize| at > by && self.args.is(at - by, word);

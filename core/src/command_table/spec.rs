@@ -23,8 +23,8 @@ pub struct Spec {
     pub handler: Handler,
     pub flags: Flags,
     pub(super) id: u16,
-    /// The number of arguments, including the command name. A negative arity `-n` means at least
-    /// `n`.
+    /// The command's arity: its number of arguments, including the command name. A negative arity
+    /// `-n` means at least `n`.
     pub arity: i16,
     pub split: Split,
     /// The argument position of the command's key if it always has exactly one at a fixed position,
@@ -40,8 +40,8 @@ pub struct Spec {
     pub acl: Acl,
     pub other_database: OtherDatabase,
     pub keys: &'static [KeySpec],
-    /// The subcommands as declared in the group's file, without IDs. Used only to assemble the
-    /// table.
+    /// The command's subcommands as declared in its command group's source file, before they get
+    /// IDs. Used only to assemble the command table.
     pub(super) declared_subcommands: &'static [Spec],
     pub docs: Docs,
 }
@@ -316,7 +316,8 @@ impl Spec {
     }
 }
 
-/// The process role, which determines the commands available to clients.
+/// The role that the process runs in: data node, Sentinel or proxy. It determines the commands
+/// available to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessRole {
     OfData,
@@ -398,14 +399,16 @@ pub enum BeginSearch {
 /// The `find_keys` part of a key spec. Positions are relative to the one found by [`BeginSearch`].
 #[derive(Clone, Copy, Debug)]
 pub enum FindKeys {
-    /// A range of keys. A negative `last` counts from the end, with -1 as the last argument. As in
+    /// A key spec's range of key arguments: every `step`th one up to `last`, which is relative to
+    /// the first key. A negative `last` counts from the end, with -1 as the last argument. As in
     /// Redis, a `limit` of 2 selects half of the remaining arguments.
     Range {
         last: i16,
         step: u8,
         limit: u8,
     },
-    /// The number of keys is the argument at `count`, and the keys start at `first`.
+    /// A key spec whose number of keys is given by a `numkeys` argument. That argument is at offset
+    /// `count`, the first key is at offset `first`, and the keys are `step` arguments apart.
     Count {
         count: u8,
         first: u8,
@@ -416,7 +419,7 @@ pub enum FindKeys {
     Unknown,
 }
 
-/// Compares byte slices in a `const` context.
+/// Returns whether two byte slices are equal. Unlike `==`, it works in a `const` context.
 const fn same(a: &[u8], b: &[u8]) -> bool {
     let mut index = 0;
     while index < a.len() && index < b.len() && a[index] == b[index] {
@@ -437,7 +440,7 @@ macro_rules! flags {
             }
         }
         impl $name {
-            /// Each flag with its name in replies.
+            /// Each flag of this type with its text name, as replies such as COMMAND INFO show it.
             pub const WORDS: &'static [($name, &'static str)] = &[$(($name::$flag, $text)),*];
             /// Parses flag names separated by single spaces. Panics on an unknown name, which fails
             /// the build when evaluated in a constant.
@@ -505,7 +508,7 @@ flags! {
 }
 
 impl Flags {
-    /// The flags that are used only internally and omitted from replies.
+    /// The command flags that are used only internally and omitted from COMMAND INFO.
     pub const INTERNAL: Flags = Flags::MAY_REPLICATE
         .union(Flags::PROTECTED)
         .union(Flags::SENTINEL)

@@ -14,7 +14,8 @@ use crate::slot::slot_of;
 use crate::store::number_set::NumberSet;
 use crate::store::{Databases, Hasher, OwnedStripes};
 
-/// Creates `count` workers that share four databases.
+/// Creates `count` test keyspaces that simulate workers on one thread. They share four databases,
+/// and each owns its share of the stripes.
 fn workers(count: usize) -> Vec<TestKeyspace> {
     let databases = Databases::new(4);
     let worker = |worker| {

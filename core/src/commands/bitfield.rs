@@ -50,15 +50,16 @@ impl Type {
         (largest >> (64 - self.bits)) as i64
     }
 
-    /// Truncates `number` to the field's width, sign-extending it if the field is signed.
+    /// Truncates `number` to the width of this BITFIELD integer type, sign-extending it if the type
+    /// is signed.
     fn wrap(self, number: i128) -> i64 {
         let shift = 64 - self.bits;
         let top = (number as u64) << shift;
         if self.signed { top as i64 >> shift } else { (top >> shift) as i64 }
     }
 
-    /// Applies the overflow policy to `number`. Returns `None` if it does not fit and the policy is
-    /// FAIL.
+    /// Fits `number` into this BITFIELD integer type: if it is out of range, wraps or saturates it
+    /// as `overflow` says, or returns `None` for FAIL.
     fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
         let (min, max) = (i128::from(self.min()), i128::from(self.max()));
         match overflow {
@@ -223,9 +224,9 @@ fn write(cx: &mut Cx, args: &Args, operations: &[Operation]) -> CommandResult {
     Ok(())
 }
 
-/// Adjusts the value of a signed SET to match a Redis quirk. When saturating, Redis stores the
-/// field's maximum instead of its minimum if `max - value` overflows 64 bits. Both servers must
-/// store the same data.
+/// Returns the value that BITFIELD SET uses for a signed field: normally `value` itself. To match a
+/// Redis quirk, it is the field's maximum instead if `OVERFLOW SAT` applies and `value` is so far
+/// below the minimum that `max - value` overflows 64 bits. Both servers must store the same data.
 fn settable(value: i64, field: Type, overflow: Overflow) -> i64 {
     let mistaken = value < field.min() && field.max().checked_sub(value).is_none();
     if mistaken && overflow == Overflow::Saturate { field.max() } else { value }

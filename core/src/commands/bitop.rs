@@ -81,9 +81,9 @@ pub fn bitop(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Folds one more source into `result`; the shorter operand is padded with zeros. For ONE, `mask`
-/// collects the bits seen twice. For DIFF, DIFF1 and ANDOR it collects the union of the sources
-/// after the first, which stays in `result`.
+/// Folds one more source string into the running `result` of a BITOP; the shorter operand is padded
+/// with zeros. For ONE, `mask` collects the bits seen twice. For DIFF, DIFF1 and ANDOR it collects
+/// the union of the sources after the first, which stays in `result`.
 fn combine(result: &mut Vec<u8>, mask: &mut Vec<u8>, operation: Operation, source: &[u8]) {
     use Operation::*;
     let shared = result.len().min(source.len());
@@ -134,8 +134,9 @@ fn merge(result: &mut Vec<u8>, source: &[u8], operation: impl Fn(u8, u8) -> u8) 
     result.extend_from_slice(&source[shared..]);
 }
 
-/// Applies `operation` to each pair of bytes, in place. The loop is monomorphized per operation, so
-/// that the compiler can vectorize it.
+/// Replaces each byte of `result` with `operation` of it and the matching byte of `source`, up to
+/// the shorter length. The loop is monomorphized per operation, so that the compiler can vectorize
+/// it.
 #[inline]
 fn pairwise(result: &mut [u8], source: &[u8], operation: impl Fn(u8, u8) -> u8) {
     for (left, right) in result.iter_mut().zip(source) {

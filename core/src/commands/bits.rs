@@ -61,7 +61,8 @@ pub(super) fn bit_offset(offset: i64, string_bytes_max: usize) -> Result<u64, Er
     }
 }
 
-/// Parses the optional range unit. Returns `true` for `BIT`, and `false` for `BYTE`, the default.
+/// Parses the optional range unit of BITCOUNT or BITPOS. Returns `true` for `BIT`, and `false` for
+/// `BYTE`, the default.
 fn counts_bits(word: Option<&[u8]>) -> Result<bool, Error> {
     match word {
         None => Ok(false),

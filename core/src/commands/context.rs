@@ -5,8 +5,9 @@ use crate::keyspace::keys::Keys;
 use crate::maintenance::eviction::CountedUses;
 use crate::resp::Reply;
 
-/// The context of one command. `keys` and `reply` are separate fields, so that a handler can write
-/// a borrowed value to the reply without an intermediate copy.
+/// The context passed to a command handler: its access to keys, its reply writer, and any request
+/// to block. `keys` and `reply` are separate fields, so that a handler can write a borrowed value
+/// to the reply without an intermediate copy.
 pub struct Cx<'a> {
     pub keys: Keys<'a>,
     pub reply: Reply<'a>,
@@ -44,9 +45,12 @@ impl<'a> Cx<'a> {
         Cx { keys, reply: reply.limited(bytes_max), wait: None }
     }
 
-    /// Blocks the client because none of its keys has data. The command must not have replied or
-    /// changed anything, and must return right after this call. The node runs the command again
-    /// when one of its keys becomes ready.
+    /// Records a request to block the client until `deadline` (Unix milliseconds, `None` for no
+    /// timeout), because none of its keys has data. `timeout_reply` is sent instead where blocking
+    /// is impossible, as in a transaction.
+    ///
+    /// The command must not have replied or changed anything, and must return right after this
+    /// call. The node runs the command again when one of its keys becomes ready.
     pub fn wait(&mut self, deadline: Option<i64>, timeout_reply: TimeoutReply) {
         self.wait = Some(Wait { deadline, timeout_reply });
     }

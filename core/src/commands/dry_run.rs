@@ -32,8 +32,9 @@ impl Default for DryRun {
 }
 
 impl DryRun {
-    /// Returns an error if the command would fail regardless of the data. Only commands that write
-    /// keys are checked.
+    /// Runs a write command against an empty scratch database, and returns its error if the
+    /// arguments alone caused it, so that it would fail on any data. Commands that write no keys
+    /// always pass.
     pub fn check(&mut self, command: &Command) -> Result<(), Error> {
         if !command.spec.flags.contains(Flags::WRITE) {
             return Ok(());
@@ -61,8 +62,8 @@ impl DryRun {
     }
 }
 
-/// Returns whether a dry run's error is caused by its missing data or its settings, and not by the
-/// arguments.
+/// Returns whether an error from running a command against an empty scratch database (a dry run) is
+/// caused by that database's missing keys or its limits, and not by the arguments.
 fn depends_on_node(error: &Error) -> bool {
     const PREFIXES: [&str; 4] = [
         "NOGROUP",

@@ -75,7 +75,8 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Propagates the RESTORE command, with the TTL converted to an absolute time.
+/// Propagates a RESTORE of `payload` at `key` with the client's options from `args`. The TTL is
+/// replaced by the absolute time `expire_at`, in Unix milliseconds, with ABSTTL.
 fn propagate(keys: &mut Keys, key: &Key, expire_at: Option<i64>, payload: &[u8], args: &Args) {
     if !keys.keyspace.propagated.enabled {
         return;

@@ -70,8 +70,8 @@ impl Conditions {
         Ok(conditions)
     }
 
-    /// Returns whether the conditions allow replacing the expiry `current` with `new`. No expiry
-    /// counts as infinitely far in the future.
+    /// Returns whether EXPIRE's NX, XX, GT and LT options allow replacing the expiry time `current`
+    /// with `new`. For GT and LT, no expiry counts as infinitely far in the future.
     pub(super) fn allow(&self, current: Option<i64>, new: i64) -> bool {
         !(self.none_yet && current.is_some()
             || self.some_already && current.is_none()
@@ -142,8 +142,8 @@ pub(super) fn seconds(milliseconds: i64) -> i64 {
     ((milliseconds as u64 + 500) / 1000) as i64
 }
 
-/// Replies with the key's expiry time converted by `shown`, with -1 if the key has no expiry, or
-/// with -2 if it does not exist.
+/// Implements the TTL family: replies with `shown` applied to the key's expiry time in Unix
+/// milliseconds, with -1 if the key has no expiry, or with -2 if it does not exist.
 fn reply_expiry(cx: &mut Cx, args: &Args, shown: impl Fn(i64) -> i64) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let answer = match cx.keys.inspect(&key) {

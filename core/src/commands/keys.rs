@@ -89,8 +89,9 @@ pub fn renamenx(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Renames a key. Returns `false` and does nothing if both names are equal, or if the new name
-/// exists and `overwrite` is false.
+/// Runs RENAME, or RENAMENX if `overwrite` is false, without writing a reply. Returns `false` and
+/// does nothing if both names are equal, or if the new name exists and `overwrite` is false. Fails
+/// if the source key does not exist.
 fn rename_key(cx: &mut Cx, args: &Args, overwrite: bool) -> Result<bool, Error> {
     let keys = &mut cx.keys;
     let (source, target) = (keys.key(args.at(1)), keys.key(args.at(2)));
@@ -145,8 +146,8 @@ pub fn copy(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Copies the entry at `source` to `target` in `database`. Returns `false` if the source does not
-/// exist.
+/// Copies the value and TTL of `source` to `target` in `database`, replacing any key there, and
+/// emits the `new` and `copy_to` events. Returns `false` if the source does not exist.
 fn duplicate(keys: &mut Keys, source: &Key, database: usize, target: &Key) -> bool {
     let access = eviction::first_access(&keys.keyspace.settings, keys.now);
     let Some(entry) = keys.peek(source).map(|entry| entry.copy_as(target.bytes)) else {

@@ -111,7 +111,8 @@ fn reply_matches(reply: &mut Reply, table: &Table, options: &LcsOptions) {
     reply.int(table.len(table.left.len(), table.right.len()).into());
 }
 
-/// A run of matching bytes: its start offset in each string, and its length.
+/// A run of bytes that LCS matched in both strings: its start offset in each string, and its
+/// length.
 #[derive(Clone, Copy)]
 struct Match {
     left: usize,

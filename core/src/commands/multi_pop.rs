@@ -14,8 +14,9 @@ pub struct MultiPop<E> {
 }
 
 impl<E> MultiPop<E> {
-    /// Parses the arguments from `numkeys` at position `at` on. `end` parses the argument at a
-    /// given position as the end to pop from.
+    /// Parses `numkeys key [key …] end [COUNT count]` of LMPOP, ZMPOP or their blocking variants.
+    /// `at` is the position of `numkeys`. `end` parses the argument at a given position as the end
+    /// to pop from, such as LEFT or MIN.
     pub fn parse(
         args: &Args,
         at: usize,

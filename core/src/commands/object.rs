@@ -35,8 +35,8 @@ pub fn refcount(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Returns the reference count that Redis would report for the value. This server does not share
-/// values between keys.
+/// Returns the OBJECT REFCOUNT that Redis would report for the value: `i32::MAX` for the integers
+/// that Redis shares (0 to 9,999), otherwise 1. This server does not share values between keys.
 pub fn reference_count(entry: &EntryRef) -> i64 {
     match entry.string() {
         Some(StringValue::Integer(number)) if (0..SHARED_INTEGERS).contains(&number) => {

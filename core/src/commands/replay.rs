@@ -310,8 +310,8 @@ fn payload(draw: i64) -> String {
     format!("\"{}\"", escaped.collect::<String>())
 }
 
-/// One test step: a template index, random draws for its placeholders, the database, and the
-/// milliseconds that pass before it.
+/// One command of a randomized test: the index of its command template, random numbers for the
+/// template's placeholders, the database, and the simulated milliseconds that pass before it.
 pub type Step = (prop::sample::Index, [u16; 6], usize, i64);
 
 pub fn step() -> impl Strategy<Value = Step> {

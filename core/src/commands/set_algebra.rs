@@ -195,8 +195,8 @@ fn collect(
     if found.is_over_limit() { Err(Error::COLLECTION_FULL) } else { Ok(()) }
 }
 
-/// Calls `f` with each member of the intersection until it returns `false`. Iterates over the
-/// smallest set.
+/// Calls `f` with each member of the intersection of `sets`, until `f` returns `false`. `None` is a
+/// missing key, which makes the intersection empty. Iterates over the smallest set.
 fn each_in_all<'a>(
     sets: &[Option<SetView<'a>>],
     hasher: &Hasher,
@@ -211,7 +211,8 @@ fn each_in_all<'a>(
     });
 }
 
-/// Calls `f` with each member of the first set that is in none of the others.
+/// Calls `f` with each member of the first set that is in none of the others (SDIFF). `None` is a
+/// missing key, which counts as an empty set.
 fn each_in_difference<'a>(
     sets: &[Option<SetView<'a>>],
     hasher: &Hasher,

@@ -218,8 +218,8 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
     })?;
     cx.keys.changed_many(&key, EventClasses::SET, "spop", count as u64);
     if cx.keys.keyspace.propagated.enabled {
-        /// Members per propagated SREM. A replica rejects a command that exceeds its
-        /// `client-query-buffer-limit`.
+        /// The maximum number of members in each SREM that SPOP with a count propagates. A replica
+        /// rejects a command that exceeds its `client-query-buffer-limit`.
         const MEMBERS_MAX: usize = 1024;
         let first_propagated = cx.keys.keyspace.propagated.len();
         for members in chosen.chunks(MEMBERS_MAX) {

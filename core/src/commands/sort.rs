@@ -69,7 +69,8 @@ pub fn has_patterns(args: &Args) -> bool {
     SortOptions::parse(args, true).is_ok_and(|options| options.patterns().next().is_some())
 }
 
-/// A parsed BY or GET pattern, which maps an element to a value.
+/// A parsed BY or GET pattern of SORT, which maps an element to a value: usually that of another
+/// key or hash field, named by replacing `*` with the element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pattern<'a> {
     /// The SORT pattern `#`, which yields the element itself.
@@ -107,8 +108,10 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// Returns the value that the pattern yields for `element`. Returns `None` if the key or field
-    /// is missing, or if the key has the wrong type.
+    /// Returns the value that this BY or GET pattern of SORT yields for `element`: the string or
+    /// hash field named by replacing `*` with the element, or for `#` the element itself. Returns
+    /// `None` if the pattern has no `*`, the key or field is missing, or the key has the wrong
+    /// type.
     fn look_up(&self, keys: &mut Keys, element: &[u8]) -> Option<Vec<u8>> {
         let (name, field) = match self {
             Pattern::Element => return Some(element.to_vec()),
@@ -131,7 +134,8 @@ impl<'a> Pattern<'a> {
 
 struct SortOptions<'a> {
     by: Option<Pattern<'a>>,
-    /// Whether a BY pattern without `*` was given, which disables sorting.
+    /// Whether SORT was given a BY pattern without `*`, such as `BY nosort`, which disables
+    /// sorting.
     is_unsorted: bool,
     gets: Vec<Pattern<'a>>,
     offset: i64,
@@ -192,7 +196,7 @@ impl<'a> SortOptions<'a> {
         by.chain(&self.gets).filter(|pattern| matches!(pattern, Pattern::Key { .. }))
     }
 
-    /// Returns the index range that LIMIT selects from `len` elements.
+    /// Returns the index range that SORT's `LIMIT offset count` selects from `len` elements.
     fn range(&self, len: usize) -> Range<usize> {
         let start = usize::try_from(self.offset).unwrap_or(0).min(len);
         let count = usize::try_from(self.count).unwrap_or(usize::MAX);
@@ -200,8 +204,9 @@ impl<'a> SortOptions<'a> {
     }
 }
 
-/// Returns the elements at `key`, sorted and limited. Fails if the key is not a list, set or sorted
-/// set, or if a numeric sort meets a non-number.
+/// Returns the elements at `key`, ordered and limited by SORT's `options`, before any GET pattern
+/// is applied. A missing key has none. Fails if the key is not a list, set or sorted set, or if a
+/// numeric sort meets a non-number.
 fn sorted(keys: &mut Keys, key: &Key, options: &SortOptions) -> Result<Vec<Vec<u8>>, Error> {
     let Some(entry) = keys.read(key) else { return Ok(Vec::new()) };
     let value = entry.value();
@@ -240,8 +245,8 @@ fn sorted(keys: &mut Keys, key: &Key, options: &SortOptions) -> Result<Vec<Vec<u
     Ok(elements.split_off(range.start))
 }
 
-/// Returns the LIMIT range of a list or sorted set in its stored order, or in reverse order for
-/// DESC.
+/// Runs SORT with `BY nosort` on a list or sorted set: returns the elements in the LIMIT range in
+/// their stored order, or in reverse order for DESC.
 fn unsorted(value: Value, options: &SortOptions) -> Vec<Vec<u8>> {
     let mut elements = Vec::new();
     match value.value_type() {
@@ -316,7 +321,8 @@ impl Weight {
     }
 }
 
-/// Parses a number as `strtod` does: leading whitespace is allowed, and the empty string is 0.
+/// Parses an element or BY value for a numeric SORT, as `strtod` does: leading whitespace is
+/// allowed, and the empty string is 0.
 fn number(text: &[u8]) -> Result<f64, Error> {
     if text.is_empty() {
         return Ok(0.0);

@@ -7,7 +7,8 @@ use crate::resp::args::Args;
 use crate::store::StringValue;
 use crate::text::number::integer;
 
-/// The unit of an expiry option, and whether it is relative or absolute.
+/// Which expiry option a command was given: EX, PX, EXAT or PXAT. It determines the unit, and
+/// whether the time is relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpiryFormat {
     /// The EX option: expire after this many seconds.
@@ -52,8 +53,8 @@ pub fn deadline(text: &[u8], time: ExpiryFormat, now: i64, command: &str) -> Res
     }
 }
 
-/// An expiry option with its number still unparsed, because syntax errors take precedence over an
-/// invalid number.
+/// An EX, PX, EXAT or PXAT option with its number still unparsed, because syntax errors take
+/// precedence over an invalid number.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeOption<'a> {
     time: ExpiryFormat,
@@ -66,8 +67,9 @@ impl TimeOption<'_> {
     }
 }
 
-/// Parses the expiry option `word` and consumes its number from `words`. Repeating the `earlier`
-/// option overrides it. A different expiry option is a syntax error.
+/// Parses `word` as EX, PX, EXAT or PXAT, and takes its number from `words`. `earlier` is the
+/// command's previous expiry option, if any: repeating it overrides it, and a different one is a
+/// syntax error.
 fn take_time<'a>(
     word: &[u8],
     words: &mut impl Iterator<Item = &'a [u8]>,
@@ -81,7 +83,7 @@ fn take_time<'a>(
     Ok(TimeOption { time, text })
 }
 
-/// A condition of SET on the current value.
+/// A condition of SET on the key's current value: IFEQ, IFNE, IFDEQ or IFDNE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
     /// SET's IFEQ option: write only if the current value equals the operand.
@@ -106,8 +108,10 @@ impl Comparison {
         WORDS.iter().find(|(known, _)| word.eq_ignore_ascii_case(known)).map(|(_, found)| *found)
     }
 
-    /// Whether the condition holds for the key's `current` value. A digest is the 64-bit XXH3 of
-    /// the value in hexadecimal. As in Redis, its length is checked only if the key exists.
+    /// Whether SET's IFEQ, IFNE, IFDEQ or IFDNE condition holds for the key's `current` value and
+    /// `operand`. A missing key (`None`) equals nothing. A digest is the 64-bit XXH3 of the value
+    /// in hexadecimal. An operand of another length is an error, but as in Redis only if the key
+    /// exists.
     pub fn holds(self, current: Option<StringValue>, operand: &[u8]) -> Result<bool, Error> {
         use Comparison::*;
         let is_equal = match (current, self) {

@@ -75,15 +75,17 @@ fn set_until(cx: &mut Cx, key: &Key, value: &[u8], expire_at: Option<i64>, keep_
     }
 }
 
-/// Sets a value without an expiry, and propagates a plain SET.
+/// Stores the string `value` at `key` without a TTL, emits the `set` event, and propagates a plain
+/// SET.
 fn set_plain(cx: &mut Cx, key: &Key, value: &[u8]) {
     cx.keys.set(key, value, Expiry::Clear);
     cx.keys.changed(key, EventClasses::STRING, "set");
     cx.keys.propagate(&[b"SET", key.bytes, value]);
 }
 
-/// Sets a value that expires at `expire_at`, in Unix milliseconds. The key is stored even if that
-/// time is in the past, and then expires on its next access.
+/// Stores the string `value` at `key` to expire at `expire_at`, in Unix milliseconds. Emits `set`
+/// and `expire`, and propagates a SET with PXAT. The key is stored even if that time is in the
+/// past, and then expires on its next access.
 fn set_expiring(cx: &mut Cx, key: &Key, value: &[u8], expire_at: i64) {
     cx.keys.set(key, value, Expiry::At(expire_at));
     cx.keys.changed(key, EventClasses::STRING, "set");

@@ -19,7 +19,8 @@ use std::fmt::Write;
 
 pub const NOW: i64 = 1_700_000_000_000;
 
-/// A keyspace with four databases, together with the state of a test client and its clock.
+/// A fixture for command tests: a keyspace with four databases, the state of one client, and a
+/// simulated clock.
 pub struct TestKeyspace {
     pub keyspace: Keyspace,
     pub database: usize,
@@ -90,7 +91,8 @@ impl TestKeyspace {
         }
     }
 
-    /// Runs `line` and checks the commands that it propagates, each given as a line.
+    /// Runs the command `line`, and asserts that it propagates exactly the command lines
+    /// `propagated` to replicas.
     #[track_caller]
     pub fn check_propagated(&mut self, line: &str, propagated: &[&str]) {
         self.keyspace.propagated.clear();
@@ -100,7 +102,8 @@ impl TestKeyspace {
         assert_eq!(found, propagated, "{line}");
     }
 
-    /// Runs `line` and checks its keyspace events, each given as `event key`.
+    /// Runs the command `line`, and asserts that it emits exactly the keyspace events `events`,
+    /// each given as `event key`.
     #[track_caller]
     pub fn check_events(&mut self, line: &str, events: &[&str]) {
         self.keyspace.events.list.clear();

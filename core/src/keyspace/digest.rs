@@ -89,7 +89,8 @@ pub fn hex(digest: &Digest) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Returns the number that Redis uses for the value type.
+/// Returns the number that Redis uses for the value type (its `OBJ_*` constant), which DEBUG DIGEST
+/// mixes in.
 fn type_number(value_type: Type) -> u32 {
     match value_type {
         Type::String => 0,
@@ -121,7 +122,8 @@ fn mix_value(digest: &mut Digest, entry: &EntryRef) {
     }
 }
 
-/// Mixes `data` into the digest. The result depends on the order of the calls.
+/// Mixes `data` into a DEBUG DIGEST value: XORs in its SHA-1, then hashes the result. The result
+/// depends on the order of the calls.
 fn mix(digest: &mut Digest, data: &[u8]) {
     xor(digest, &sha1(data));
     *digest = sha1(digest);

@@ -9,9 +9,10 @@ use crate::keyspace::keys::presence;
 use crate::keyspace::view::Keyspace;
 use crate::store::{Cursor, Database, DetachedTables};
 
-/// Empties a database and returns its old contents. Dropping them frees everything at once;
-/// [`DetachedTables::drop_some`] frees incrementally. Every removed key counts as a change and
-/// invalidates any WATCH on it.
+/// Empties this worker's part of a database, for FLUSHDB, and returns its old contents. Dropping
+/// them frees everything at once; [`DetachedTables::drop_some`] frees incrementally. Every removed
+/// key counts as a change and invalidates any WATCH on it. Tracking clients are told to flush their
+/// caches.
 pub fn flush_database(keyspace: &mut Keyspace, database: usize, now: i64) -> DetachedTables {
     invalidate_all(keyspace);
     empty(keyspace, database, now)
@@ -38,8 +39,9 @@ pub fn flush_all(keyspace: &mut Keyspace, now: i64) -> Vec<DetachedTables> {
     filled.into_iter().map(|database| empty(keyspace, database, now)).collect()
 }
 
-/// Replaces all data with the loaded `databases`, and returns the old contents like [`flush_all`].
-/// Invalidates any WATCH on a key that exists in the old or the new data.
+/// Replaces this worker's part of all databases with the loaded `databases`, and returns the old
+/// contents like [`flush_all`]. Invalidates any WATCH on a key that exists in the old or the new
+/// data.
 pub fn replace_all(
     keyspace: &mut Keyspace,
     databases: Vec<Database>,
@@ -58,8 +60,9 @@ pub fn replace_all(
     old
 }
 
-/// Swaps two databases, and invalidates any WATCH on a key that exists in either. The node counts
-/// the change, once for all workers.
+/// Swaps this worker's part of two databases, for SWAPDB. Invalidates any WATCH on a key that
+/// exists in either, flushes client-side caches, and schedules their blocked clients to be checked.
+/// The node counts the change, once for all workers.
 pub fn swap_databases(keyspace: &mut Keyspace, one: usize, other: usize, now: i64) {
     if one == other {
         return;
@@ -88,8 +91,9 @@ fn invalidate_all(keyspace: &mut Keyspace) {
     }
 }
 
-/// Notifies clients that watch or are blocked on keys of a database that was flushed or swapped.
-/// `change` returns a key's state before and after. Returns the keys that have blocked clients.
+/// Invalidates the WATCHes on this worker's keys that a flush, swap or load of `database` changes.
+/// `change` returns a key's state before and after. Returns the keys that have blocked clients,
+/// which the caller must wake.
 fn notify_followers(
     keyspace: &Keyspace,
     database: usize,

@@ -31,22 +31,27 @@ pub struct Caller {
     /// CLIENT IMPORT-SOURCE: the client is a tool that copies another server's writes. Like the
     /// primary's link, it sees expired keys.
     pub is_import_source: bool,
-    /// READONLY: in a cluster, this node serves reads of the slots that it replicates.
+    /// Whether the client has sent READONLY, so that a cluster replica serves its reads of the
+    /// slots that it replicates.
     pub reads_copies: bool,
-    /// ASKING: in a cluster, this node serves commands on the slots that it is importing.
+    /// Whether the client has just sent ASKING, so that a cluster node serves its command on a slot
+    /// that is being imported.
     pub asking: bool,
-    /// The reply goes to a script, not to a client.
+    /// Whether the command is called by a script, so that its reply goes to the script and not to a
+    /// client.
     pub is_script: bool,
     /// The client is connected with TLS, so cluster redirections name TLS ports.
     pub is_tls: bool,
     /// The client's ID in the client-side caching tables, or `None` if CLIENT TRACKING is off.
     pub tracker: Option<TrackerId>,
-    /// Whether the keys that this command reads are added to the tracking table.
+    /// Whether the keys that this command reads are recorded for client-side caching (CLIENT
+    /// TRACKING), so that later writes invalidate them.
     pub caches: bool,
 }
 
 impl Caller {
-    /// Whether expired keys and hash fields are still visible to this caller.
+    /// Whether expired keys and hash fields are still visible to this caller. They are to the
+    /// primary's link, the AOF loader and an import source.
     #[inline]
     pub fn sees_expired(self) -> bool {
         self.is_primary || self.is_import_source
@@ -69,14 +74,17 @@ pub enum NewCollection {
     Stream,
 }
 
-/// A command's access to keys: the worker's view, the selected database and the current time.
+/// The handle through which a command reads and writes keys: the worker's key space, the selected
+/// database, the current time and the calling client's properties.
 pub struct Keys<'a> {
     pub keyspace: &'a mut Keyspace,
     pub database: usize,
-    /// Milliseconds since the Unix epoch. Constant during a command or transaction.
+    /// The command's current time, in milliseconds since the Unix epoch. Constant during a command
+    /// or transaction.
     pub now: i64,
     pub caller: Caller,
-    /// The command's first key, hashed when its batch was prefetched.
+    /// The command's first key with its slot and hash, if they were already computed to prefetch
+    /// its batch of commands.
     pub first: Option<Key<'a>>,
 }
 
@@ -125,7 +133,8 @@ impl<'a> Keys<'a> {
         entry
     }
 
-    /// Like [`Keys::read`], but does not update the access time (EXISTS, TTL, TYPE).
+    /// Looks up a key and counts a hit or a miss, like [`Keys::read`], but does not update the
+    /// access time (EXISTS, TTL, TYPE).
     #[inline]
     pub fn inspect(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find_to_read(key);
@@ -135,7 +144,8 @@ impl<'a> Keys<'a> {
         self.count_inspected(found)
     }
 
-    /// Like [`Keys::inspect`], but a miss emits no `keymiss` event (OBJECT).
+    /// Looks up a key and counts a hit or a miss without updating the access time, like
+    /// [`Keys::inspect`], but a miss emits no `keymiss` event (OBJECT).
     #[inline]
     pub fn inspect_quietly(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find_to_read(key);
@@ -161,22 +171,25 @@ impl<'a> Keys<'a> {
     }
 
     /// Looks up a key that is about to be modified. Updates the access time, but counts no hit or
-    /// miss.
+    /// miss. An expired key is deleted and reported as missing, unless the caller sees expired
+    /// keys.
     #[inline]
     pub fn write(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.find(key, false)?;
         Some(self.use_entry(key, found))
     }
 
-    /// Returns the access clock (LRU time or LFU counter) for a value that overwrites `key`: that
-    /// of the existing entry after one more access, or that of a new key.
+    /// Counts an access to `key`, and returns the access clock (LRU time or LFU counter) for a
+    /// value that overwrites it: the existing entry's updated clock, or the initial one if the key
+    /// is missing.
     pub fn access_of_replacement(&mut self, key: &Key) -> u32 {
         let first = eviction::first_access(&self.keyspace.settings, self.now);
         self.write(key).map_or(first, |entry| entry.access())
     }
 
-    /// Finds a key for reading. On a replica, while writes are paused and in import mode, an
-    /// expired key is hidden but not deleted.
+    /// Returns the location of a key's entry for reading, or `None` if the key is missing or
+    /// expired. An expired key is deleted, except on a replica, while writes are paused and in
+    /// import mode.
     #[inline]
     fn find_to_read(&mut self, key: &Key) -> Option<EntryLocation> {
         self.find(key, self.keyspace.settings.keeps_expired())
@@ -295,8 +308,9 @@ impl<'a> Keys<'a> {
         removed == Some(true) && database.remove(key).is_some()
     }
 
-    /// Like [`Keys::edit`], but first creates an empty collection of kind `new` if the key does not
-    /// exist. Also fails if `growth` would exceed the collection's size limit.
+    /// Calls `f` to modify the collection at `key`, like [`Keys::edit`], but first creates an empty
+    /// collection of kind `new` if the key does not exist. Also fails, before any change, if
+    /// `growth` (what `f` may add) would exceed the collection's size limit.
     #[inline]
     pub fn edit_or_create<R>(
         &mut self,
@@ -334,7 +348,8 @@ impl<'a> Keys<'a> {
         created.result.map(|result| EditOutcome { result, removed: created.removed })
     }
 
-    /// Stores a new collection at `key`, for which [`Keys::edit`] has just returned `None`.
+    /// Stores a new collection at `key` without a TTL, and emits the `new` event. [`Keys::edit`]
+    /// must just have returned `None` for the key.
     pub fn create(&mut self, key: &Key, collection: Collection) {
         let access = eviction::first_access(&self.keyspace.settings, self.now);
         let entry = OwnedEntry::collection(key.bytes, collection, None, access);
@@ -400,7 +415,8 @@ impl<'a> Keys<'a> {
         self.keyspace.databases[self.database].set_plain_string(key, value, expiry, access);
     }
 
-    /// Stores an integer, keeping the expiry and the access clock. Call [`Keys::write`] first.
+    /// Stores an integer as the string at `key`, creating the key if needed. An existing key keeps
+    /// its expiry and its access clock (LRU time or LFU counter). Call [`Keys::write`] first.
     #[inline]
     pub fn set_integer(&mut self, key: &Key, value: i64) {
         let access = eviction::first_access(&self.keyspace.settings, self.now);
@@ -443,14 +459,14 @@ impl<'a> Keys<'a> {
         self.take(key).is_some()
     }
 
-    /// Removes a key and returns its entry.
+    /// Removes a key and returns its entry, or `None` if it did not exist or had expired.
     pub fn take(&mut self, key: &Key) -> Option<OwnedEntry> {
         self.drop_if_expired(key);
         self.visible(key)?;
         self.keyspace.databases[self.database].remove(key)
     }
 
-    /// Stores an entry at `key`, replacing any existing one.
+    /// Stores an entry at `key`, replacing any existing one. Emits no event and counts no change.
     pub fn put(&mut self, key: &Key, entry: OwnedEntry) {
         self.keyspace.databases[self.database].insert(key, entry);
     }
@@ -532,20 +548,21 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Propagates the command exactly as the client sent it.
+    /// Propagates the command `args` to replicas and the AOF, exactly as the client sent it.
     #[inline]
     pub fn propagate_verbatim(&mut self, args: &Args) {
         self.keyspace.propagated.verbatim(self.database, args);
     }
 
-    /// Propagates the command whose name and arguments are `parts`.
+    /// Propagates the command whose name and arguments are `parts` to replicas and the AOF.
     #[inline]
     pub fn propagate(&mut self, parts: &[&[u8]]) {
         self.keyspace.propagated.command(self.database, parts);
     }
 
-    /// Propagates the value that a command has just stored at `key`, or its absence, instead of the
-    /// command. For options that older replicas do not know.
+    /// Propagates commands that recreate the current value of `key`, or a DEL if it is missing, as
+    /// one atomic group. Used instead of the client's command if that has options that older
+    /// replicas do not know.
     pub fn propagate_value(&mut self, key: &Key) {
         let Keyspace { databases, propagated, .. } = &mut *self.keyspace;
         if !propagated.enabled {
@@ -587,14 +604,16 @@ impl<'a> Keys<'a> {
         found.filter(|entry| !is_hidden(entry, self.now, self.caller))
     }
 
-    /// Whether setting the expiry time `at` should delete the key immediately. Always `false` for
-    /// replicated, imported or replayed commands, because a later command may extend the TTL.
+    /// Whether the expiry time `at`, in Unix milliseconds, is not after the current time, so that
+    /// setting it should delete the key immediately. Always `false` on a replica, in import mode
+    /// and for replayed commands, because a later command may extend the TTL.
     pub fn is_past(&self, at: i64) -> bool {
         let settings = &self.keyspace.settings;
         at <= self.now && !settings.is_replica && !settings.import_mode && !self.caller.is_primary
     }
 
-    /// Deletes the key if it has expired. Called before a write, whatever the key's type.
+    /// Deletes the key if it has expired, with the usual event and propagation, unless the caller
+    /// sees expired keys. Called before a write, whatever the key's type.
     #[inline]
     fn drop_if_expired(&mut self, key: &Key) {
         if self.keyspace.databases[self.database].may_expire(key)

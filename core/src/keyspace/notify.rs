@@ -81,7 +81,8 @@ pub struct KeyEvent {
     pub key: Box<[u8]>,
 }
 
-/// Events that have not been published yet, oldest first. Contains only enabled classes.
+/// A worker's keyspace events that have not been published yet, oldest first. Contains only classes
+/// that `notify-keyspace-events` enables.
 #[derive(Debug, Default)]
 pub struct KeyEvents {
     pub list: Vec<KeyEvent>,

@@ -33,9 +33,10 @@ pub struct ScanOptions {
 /// Selects the keys that SCAN returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanFilter {
-    /// The MATCH pattern. `None` matches all keys.
+    /// The glob pattern of SCAN's MATCH option. `None` matches all keys.
     pub pattern: Option<Vec<u8>>,
-    /// The TYPE argument, in lowercase. An unknown type matches nothing.
+    /// The type name of SCAN's TYPE option in lowercase, or `None` for all types. An unknown type
+    /// matches nothing.
     pub type_name: Option<String>,
 }
 
@@ -79,8 +80,8 @@ impl ScanOptions {
     }
 }
 
-/// Parses a cursor like `strtoul`: a sign is allowed, and an empty string is 0. Rejects spaces and
-/// numbers that do not fit in 64 bits.
+/// Parses a SCAN cursor like `strtoul`: a sign is allowed, and an empty string is 0. Rejects spaces
+/// and numbers that do not fit in 64 bits.
 pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -106,7 +107,8 @@ impl ScanFilter {
     }
 }
 
-/// The state of one SCAN call as it moves from stripe to stripe.
+/// The state of one SCAN call as it moves from stripe to stripe: its cursor, its remaining budget
+/// and the keys found so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanProgress {
     /// The position at which the scan continues.
@@ -169,8 +171,10 @@ pub fn keys_part(
     });
 }
 
-/// RANDOMKEY: returns a uniformly random key of this worker. The node first picks a worker,
-/// weighted by [`size_part`], and retries if that worker had only expired keys.
+/// Returns a uniformly random live key of this worker's part of `database`, for RANDOMKEY, or
+/// `None` if there is none. Deletes the expired keys that it draws. If it may not delete them, as
+/// on a replica, it may return one. The node first picks a worker, weighted by [`size_part`], and
+/// retries if that worker had only expired keys.
 pub fn random_key_part(keyspace: &mut Keyspace, database: usize, now: i64) -> Option<Vec<u8>> {
     /// If expired keys cannot be deleted (on a replica) and all keys have a TTL, RANDOMKEY returns
     /// an expired key after this many attempts.

@@ -36,7 +36,8 @@ pub struct KeyspaceSettings {
     pub string_bytes_max: usize,
     /// The maximum size of one command's reply, in bytes. See [`crate::resp::Reply::limited`].
     pub reply_bytes_max: usize,
-    /// The size limits up to which collections keep a compact encoding (listpack or intset).
+    /// The size limits of collections: mainly those up to which they keep a compact encoding
+    /// (listpack or intset), but also their maximum size and that of stream nodes.
     pub limits: Limits,
     /// The RDB version that DUMP writes (`rdb-compat`).
     pub dump_version: u16,
@@ -61,7 +62,8 @@ impl KeyspaceSettings {
         Format { version: self.dump_version, compress: self.dump_compress }
     }
 
-    /// Whether expired keys are only hidden instead of deleted.
+    /// Whether reads only hide expired keys instead of deleting them: on a replica, while writes
+    /// are paused, and in import mode.
     #[inline]
     pub fn keeps_expired(&self) -> bool {
         self.is_replica || self.writes_held || self.import_mode
@@ -126,7 +128,7 @@ impl MaxmemoryPolicy {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyspaceStats {
     pub expired_keys: u64,
-    /// Number of expired hash fields.
+    /// The number of hash fields that were deleted because their TTL expired.
     pub expired_fields: u64,
     pub evicted_keys: u64,
     pub keyspace_hits: u64,
@@ -273,7 +275,8 @@ impl Keyspace {
         &self.lock_set
     }
 
-    /// Unlocks all stripes that this worker has locked.
+    /// Unlocks all stripes that this worker has locked. Does nothing while it is using the stripes
+    /// of an async task.
     #[inline]
     pub fn unlock_all(&mut self) {
         self.lock_set.unlock();
@@ -302,7 +305,8 @@ impl Keyspace {
         self.lock_set.free(stripes)
     }
 
-    /// Records that a key with blocked clients was modified.
+    /// Queues a modified key that has blocked clients, so that they are served after the command.
+    /// Does nothing if the key is already queued.
     pub fn note_touched(&mut self, database: usize, key: &[u8]) {
         let is_known = |(of, touched): &WaitedKey| *of == database && **touched == *key;
         if !self.touched.iter().any(is_known) {

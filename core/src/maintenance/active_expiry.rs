@@ -10,7 +10,7 @@ use crate::keyspace::keys::{Caller, Keys};
 use crate::keyspace::view::Keyspace;
 use crate::store::{Cursor, OwnedEntry, ValueMut};
 
-/// The maximum number of fields in one propagated HDEL.
+/// The maximum number of expired hash fields that active expiry deletes with one propagated HDEL.
 const FIELDS_PER_COMMAND: usize = 128;
 
 /// The result of one step of active expiry.
@@ -78,8 +78,9 @@ pub fn step(keyspace: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProg
     step
 }
 
-/// On a replica, deletes expired keys whose TTL its own clients set. Returns `false` if the budget
-/// ran out before all were deleted.
+/// Runs active expiry on a writable replica: deletes the expired keys whose TTL its own clients
+/// set, and counts them in `step`. Returns `false` if the step reached `entries_max` examined keys
+/// before all were deleted.
 fn expire_own(
     keyspace: &mut Keyspace,
     now: i64,

@@ -39,7 +39,8 @@ impl DefragStats {
     }
 }
 
-/// One defragmentation pass over all databases.
+/// The progress of one worker's active defragmentation pass over its stripes of all databases. The
+/// pass runs in steps.
 pub struct DefragPass {
     database: usize,
     cursor: Cursor,

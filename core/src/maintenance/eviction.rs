@@ -77,7 +77,7 @@ pub fn access_hint(access: u32, settings: &KeyspaceSettings, now: i64) -> Access
     }
 }
 
-/// The hashes of the keys whose access the running command has already counted.
+/// The hashes of the last two keys whose LFU counter the running command has already updated.
 ///
 /// A handler may look a key up several times, but its LFU counter must count one access. Two keys
 /// are enough: a source and a destination.
@@ -85,7 +85,8 @@ pub fn access_hint(access: u32, settings: &KeyspaceSettings, now: i64) -> Access
 pub struct CountedUses([u64; 2]);
 
 impl CountedUses {
-    /// Marks the key as counted. Returns `false` if it was counted already.
+    /// Records that the running command has counted an LFU access to `key`. Returns `false` if it
+    /// had already. Only the last two keys are remembered.
     #[inline]
     pub fn insert(&mut self, key: &Key) -> bool {
         let is_new = self.0[0] != key.hash && self.0[1] != key.hash;
@@ -96,9 +97,10 @@ impl CountedUses {
     }
 }
 
-/// Returns an entry's access clock after an access at `now`. `is_first_use` is called only under
-/// LFU, and returns whether the command has not counted this key yet. `random` is the state of the
-/// random generator.
+/// Returns an entry's new access clock after an access at `now`: the current time under LRU, or
+/// under LFU its counter, decayed and probabilistically incremented. `is_first_use` is called only
+/// under LFU, and returns whether the command has not counted this key yet; if it has, the clock is
+/// unchanged. `random` is the state of the random generator.
 #[inline]
 pub fn renewed(
     access: u32,
@@ -140,7 +142,9 @@ pub fn idle_seconds(access: u32, now: i64) -> u64 {
     u64::from(lru_clock(now).wrapping_sub(access) & CLOCK_MASK)
 }
 
-/// Returns an entry's eviction score. The entry with the highest score is evicted first.
+/// Returns an entry's eviction score under the current policy: higher for a lower LFU counter, an
+/// earlier expiry (`volatile-ttl`) or a longer idle time. The entry with the highest score is
+/// evicted first.
 pub fn score(access: u32, expire_at: Option<i64>, settings: &KeyspaceSettings, now: i64) -> u64 {
     match settings.maxmemory_policy {
         MaxmemoryPolicy::AllKeysLfu | MaxmemoryPolicy::VolatileLfu => {
@@ -151,7 +155,8 @@ pub fn score(access: u32, expire_at: Option<i64>, settings: &KeyspaceSettings, n
     }
 }
 
-/// The state that a worker keeps between evictions.
+/// The state that a worker keeps between `maxmemory` evictions: its pool of candidate keys and its
+/// key sampler.
 #[derive(Debug, Default)]
 pub struct Evictor {
     /// The `maxmemory-policy` under which the candidates in the eviction pool were scored, or
@@ -183,9 +188,10 @@ pub struct Evicted {
     pub bytes: usize,
 }
 
-/// Evicts entries, highest score first, until `bytes_wanted` bytes are freed or `entries_max`
-/// entries are evicted. Returns `None` if there is nothing to evict, or if other workers have
-/// locked the victims' stripes.
+/// Evicts keys as `maxmemory-policy` chooses them, until `bytes_wanted` bytes are freed or
+/// `entries_max` keys are evicted. Emits `evicted` and propagates a deletion for each. Returns
+/// `None` if it evicted none, because no key is eligible or other workers have locked the victims'
+/// stripes.
 pub fn evict_some(
     keyspace: &mut Keyspace,
     now: i64,
@@ -213,7 +219,8 @@ pub fn evict_some(
     (evicted.keys > 0).then_some(evicted)
 }
 
-/// Whether any key is eligible for eviction, including in stripes that other workers have locked.
+/// Whether there is any key to evict: one with a TTL under a volatile policy, otherwise any key.
+/// Includes stripes that other workers have locked.
 pub fn has_victims(keyspace: &Keyspace) -> bool {
     let volatile = keyspace.settings.maxmemory_policy.is_volatile();
     keyspace.databases.iter().any(|database| database.stripe_lens(volatile).next().is_some())

@@ -26,13 +26,15 @@ pub struct PropagatedCommands {
     bytes: Vec<u8>,
     /// For each command buffered for replication: its database, and its end offset in `bytes`.
     ends: Vec<(u32, usize)>,
-    /// Index ranges of consecutive commands that a replica must apply atomically. A transaction is
-    /// atomic as a whole, so its ranges are not needed and are dropped.
+    /// The index ranges of buffered propagated commands that a replica must apply atomically,
+    /// because one client command produced them. A transaction is atomic as a whole, so its ranges
+    /// are not needed and are dropped.
     joined: Vec<Range<usize>>,
 }
 
 impl PropagatedCommands {
-    /// Appends the command exactly as the client sent it, if propagation is enabled.
+    /// Buffers the command `args` for replicas and the AOF, exactly as the client sent it in
+    /// database `db`. Does nothing unless propagation is enabled.
     #[inline]
     pub fn verbatim(&mut self, db: usize, args: &Args) {
         if self.enabled {
@@ -43,7 +45,8 @@ impl PropagatedCommands {
         }
     }
 
-    /// Appends the command whose name and arguments are `parts`, if propagation is enabled.
+    /// Buffers the command whose name and arguments are `parts` for replicas and the AOF, to run in
+    /// database `db`. Does nothing unless propagation is enabled.
     #[inline]
     pub fn command(&mut self, db: usize, parts: &[&[u8]]) {
         if self.enabled {
@@ -72,8 +75,8 @@ impl PropagatedCommands {
         self.joined.retain(|joined| joined.end <= count);
     }
 
-    /// Marks the commands from index `first` onward as one atomic group, because a single client
-    /// command produced them.
+    /// Marks the buffered propagated commands from index `first` onward as a group that a replica
+    /// must apply atomically, because a single client command produced them.
     pub fn join_from(&mut self, first: usize) {
         if self.len() > first + 1 {
             self.joined.push(first..self.len());
@@ -86,7 +89,8 @@ impl PropagatedCommands {
         &self.joined
     }
 
-    /// Iterates over the database and RESP encoding of each command, oldest first.
+    /// Iterates over the buffered propagated commands, oldest first, yielding each one's database
+    /// and RESP encoding.
     pub fn iter(&self) -> impl Iterator<Item = (usize, &[u8])> {
         let mut start = 0;
         self.ends.iter().map(move |&(db, end)| {
@@ -115,7 +119,7 @@ impl PropagatedCommands {
         })
     }
 
-    /// Returns the number of buffered commands.
+    /// Returns the number of propagated commands in the buffer.
     pub fn len(&self) -> usize {
         self.ends.len()
     }
@@ -160,7 +164,8 @@ impl PropagatedCommands {
         self.joined.clear();
     }
 
-    /// Frees the capacity that an earlier large command or batch left behind.
+    /// Frees the unused capacity of the buffer of propagated commands, which an earlier large
+    /// command or batch left behind.
     pub fn shrink_to_fit(&mut self) {
         self.bytes.shrink_to_fit();
         self.ends.shrink_to_fit();
@@ -168,7 +173,8 @@ impl PropagatedCommands {
     }
 }
 
-/// Appends a command as an array of bulk strings.
+/// Appends to `out` the command whose name and arguments are `parts`, encoded as a RESP array of
+/// bulk strings.
 #[inline]
 pub fn write_command<'p>(
     out: &mut Vec<u8>,
@@ -187,8 +193,8 @@ pub fn write_command<'p>(
     }
 }
 
-/// Appends a type byte, a decimal number and CRLF. Has fast paths for one and two digits, which
-/// cover nearly all numbers.
+/// Appends a RESP header line to `out`: the type byte `kind`, `number` in decimal, and CRLF. Has
+/// fast paths for one and two digits, which cover nearly all numbers.
 #[inline]
 fn push_line(out: &mut Vec<u8>, kind: u8, number: usize) {
     match number {

@@ -15,7 +15,8 @@ use crate::values::list::ListRef;
 use crate::values::set::SetView;
 use crate::values::sorted_set::SortedSetView;
 
-/// The RDB format of RESTORE payloads. Redis 7.0 and later can read it.
+/// The RDB format of the RESTORE payloads that recreate keys for an AOF or a slot migration. It is
+/// uncompressed, and Redis 7.0 and later can read it.
 pub const FORMAT: Format = Format { version: dump::VERSION, compress: false };
 
 /// The maximum number of elements in each command that recreates a collection. A field with its
@@ -52,8 +53,9 @@ pub fn select(commands: &mut Vec<u8>, from: usize, to: usize) {
     }
 }
 
-/// Calls `run` with the arguments of each command needed to create the entry, assuming that the key
-/// does not exist. `expire_at` is in milliseconds since the Unix epoch.
+/// Calls `run` with the arguments of each command needed to recreate `key` with `value`, such as
+/// SET, RPUSH or RESTORE, assuming that the key does not exist. `expire_at` is its expiry time, in
+/// milliseconds since the Unix epoch.
 pub fn each_command(
     key: &[u8],
     value: &Value,

@@ -119,7 +119,7 @@ impl Buckets {
         Buckets { buckets: (0..count).map(|_| Bucket::empty()).collect() }
     }
 
-    /// Number of buckets.
+    /// Returns the number of buckets in this hash table segment.
     #[inline]
     pub(super) fn count(&self) -> usize {
         self.buckets.len()
@@ -181,7 +181,7 @@ impl Buckets {
         None
     }
 
-    /// Returns the word at `place`.
+    /// Returns the hash bucket word (tagged entry pointer) at `place`.
     ///
     /// # Panics
     /// If the word is empty.
@@ -218,8 +218,9 @@ impl Buckets {
         None
     }
 
-    /// Removes a word, and fills the hole with the last word of its bucket. If the bucket was full,
-    /// also shifts back a word that overflowed past it. Invalidates all other locations.
+    /// Removes the word (entry pointer) at `place` from its hash bucket, without freeing the entry,
+    /// and fills the hole with the bucket's last word. If the bucket was full, also shifts back a
+    /// word that overflowed past it. Invalidates all other locations.
     pub(super) fn remove(&mut self, place: WordLocation) {
         let mut hole = place;
         'pull: loop {
@@ -341,8 +342,8 @@ impl Buckets {
         self.buckets[bucket].filled()
     }
 
-    /// Returns the location for a bucket index and word index, or `None` if no word is stored
-    /// there.
+    /// Returns the location of cell number `word` in the hash bucket `bucket`, or `None` if that
+    /// cell holds no entry pointer.
     #[inline]
     pub(super) fn place_at(&self, bucket: usize, word: usize) -> Option<WordLocation> {
         let lies_there = word < WORDS && self.buckets[bucket].0[word].get() != 0;
@@ -354,7 +355,7 @@ impl Buckets {
         self.buckets.iter().flat_map(Bucket::filled)
     }
 
-    /// Returns the address and number of the buckets, for prefetching.
+    /// Returns the memory address and length of the hash bucket array, for prefetching.
     #[inline]
     pub(super) fn whereabouts(&self) -> BucketAddress {
         BucketAddress { first: self.buckets.as_ptr(), count: self.buckets.len() }
@@ -384,7 +385,8 @@ impl Drop for Buckets {
     }
 }
 
-/// The address and number of a table's buckets.
+/// The memory address and length of a hash table's bucket array, used for prefetching without a
+/// lock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BucketAddress {
     first: *const Bucket,
@@ -453,7 +455,7 @@ impl BucketAddress {
 const PLACE_MASK: u64 = align_of::<Bucket>() as u64 - 1;
 const _: () = assert!(BUCKET_COUNTS.len() <= align_of::<Bucket>());
 
-/// Maps each bucket count to its index in [`BUCKET_COUNTS`].
+/// Maps each allowed number of buckets in a hash table segment to its index in [`BUCKET_COUNTS`].
 static PLACES: [u8; 513] = {
     let (mut places, mut place) = ([0; 513], 0);
     while place < BUCKET_COUNTS.len() {
@@ -470,12 +472,13 @@ fn home_and_match(position: u32, count: usize) -> (usize, u64) {
     ((leading as usize * count) >> bits, u64::from(leading & TAG_MASK) << TAG_SHIFT)
 }
 
-/// Iterates over the allowed bucket counts in ascending order.
+/// Iterates over the bucket counts that a hash table segment may have, in ascending order.
 pub(super) fn bucket_counts() -> impl Iterator<Item = usize> {
     BUCKET_COUNTS.iter().map(|&count| count as usize)
 }
 
-/// Returns the maximum number of entries for a table with this many buckets.
+/// Returns the maximum number of entries in a hash table segment with this many buckets: seven per
+/// bucket, or eight if there is only one.
 #[inline]
 pub(super) const fn capacity(buckets: usize) -> usize {
     // A single bucket cannot overflow, so it may be filled completely.

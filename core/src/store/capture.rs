@@ -48,8 +48,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 /// Settings for serializing a snapshot's entries.
 #[derive(Clone, Copy, Debug)]
 pub struct CaptureOptions {
-    /// The RDB format. Long strings are either compressed (for files) or sent by reference (for
-    /// sockets), never both.
+    /// The RDB version and compression setting of a snapshot. Long strings are either compressed
+    /// (for files) or sent by reference (for sockets), never both.
     pub format: Format,
     /// A snapshot sends a string that is stored outside its entry by reference, without copying it,
     /// if it has at least this many bytes.
@@ -114,7 +114,8 @@ struct FlushedTables {
     position: u32,
 }
 
-/// A buffer of RDB-encoded entries.
+/// A buffer of RDB-encoded keys and values that forms one part of a snapshot's output, with their
+/// number.
 struct CapturePart {
     bytes: Pieces,
     /// The number of entries (keys) whose encoding ends in this part of the snapshot output.
@@ -134,8 +135,8 @@ impl CapturePart {
 
 /// A key with a large collection, which a snapshot serializes in slices over several steps.
 struct SlicedEntry {
-    /// The RDB encoding of a large snapshot entry up to the start of its value. Empty once it has
-    /// been fetched.
+    /// The RDB bytes that precede the value of a large snapshot entry: its expiry, LRU or LFU hint,
+    /// type and key. Empty once they have been output.
     front: Vec<u8>,
     slices: Box<dyn Slices>,
 }
@@ -156,7 +157,8 @@ impl SlicedEntry {
 /// A part of a database's snapshot, encoded as RDB.
 #[derive(Debug, Default)]
 pub struct SnapshotPart {
-    /// The database's number at the snapshot point.
+    /// The index of the database that this snapshot part belongs to, as it was when the snapshot
+    /// started. A later SWAPDB does not change it.
     pub database: usize,
     /// The number of entries (keys) whose encoding ends in this part of the snapshot.
     pub entries: u64,
@@ -167,8 +169,9 @@ pub struct SnapshotPart {
 }
 
 impl Capture {
-    /// Adds the entry's current state to the snapshot, and marks it as serialized by setting its
-    /// phase bit to `phase`.
+    /// Serializes the entry's current state into the snapshot's buffer, or keeps a reference to a
+    /// large collection to serialize later. Marks the entry as done by setting its phase bit to
+    /// `phase`. If the snapshot was aborted, only marks it.
     #[inline]
     pub(super) fn take(&mut self, entry: EntryRef<'_>, phase: bool) {
         entry.set_phase(phase);
@@ -272,8 +275,8 @@ impl Capture {
         SnapshotPart { database: self.number, entries, bytes, is_open: self.is_open() }
     }
 
-    /// Keeps a stripe's flushed hash tables until the running snapshot has serialized their
-    /// entries.
+    /// Takes over the hash tables that a flush removed from a stripe, and keeps them until the
+    /// running snapshot has serialized their entries.
     pub(super) fn keep(&mut self, stripe: StripeTables) {
         // Entries before the sweep's position are already serialized.
         self.emptied.push(FlushedTables { stripe, table: self.table, position: self.position });
@@ -396,11 +399,11 @@ impl StripeData {
 }
 
 impl Database {
-    /// Starts capturing the database's current state: this is the snapshot point. `number` is the
-    /// database's index.
+    /// Starts a point-in-time snapshot of this worker's stripes of the database, whose index is
+    /// `number`. Their current state is what the snapshot will contain; nothing is serialized yet.
     ///
     /// # Panics
-    /// If a capture is in progress.
+    /// If a snapshot is in progress.
     pub fn begin_capture(
         &mut self,
         number: usize,

@@ -16,7 +16,7 @@ pub(super) struct StripeCounters {
     pub(super) expiring: StripeCounter,
     pub(super) entry_bytes: DatasetBytes,
     pub(super) table_bytes: DatasetBytes,
-    /// The number of hashes that have fields with a TTL.
+    /// The number of hash keys in a stripe that have fields with a TTL.
     pub(super) field_expiries: StripeCounter,
     /// The number of keys in a stripe that a writable replica must expire itself, because its own
     /// clients set their TTL.
@@ -112,7 +112,7 @@ impl StripeCounters {
         }
     }
 
-    /// Returns the bytes used by entries and tables.
+    /// Returns the bytes used by a stripe's entries (keys and values) and hash tables.
     pub(super) fn memory_bytes(&self) -> usize {
         self.entry_bytes.get() + self.table_bytes.get()
     }

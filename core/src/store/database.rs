@@ -93,7 +93,8 @@ pub struct EntryLocation {
     place: TableLocation,
 }
 
-/// The access clock of the entry that a write replaces, read only on demand.
+/// A handle that reads, only on demand, the access clock (LRU time or LFU counter) of the entry
+/// that a write replaces.
 pub struct OldAccess<'a> {
     data: &'a StripeData,
     slot: Slot,
@@ -101,7 +102,8 @@ pub struct OldAccess<'a> {
 }
 
 impl OldAccess<'_> {
-    /// Returns the old entry's access clock, or `None` if the key is new.
+    /// Returns the access clock (LRU time or LFU counter) of the entry that a write replaces, or
+    /// `None` if the key is new.
     #[inline]
     pub fn get(&self) -> Option<u32> {
         self.place.map(|place| self.data.entry(self.slot, place).access())
@@ -144,7 +146,7 @@ impl Database {
 
     // --- Counts, which need no lock ---
 
-    /// Returns the number of entries in the owned stripes.
+    /// Returns the database's number of keys in the stripes that this worker owns.
     pub fn len(&self) -> usize {
         self.stripes.own_sums().map(|sums| sums.len.get()).sum()
     }
@@ -153,7 +155,7 @@ impl Database {
         self.stripes.own_sums().all(|sums| sums.len.get() == 0)
     }
 
-    /// Returns the number of entries with a TTL in the owned stripes.
+    /// Returns the database's number of keys with a TTL in the stripes that this worker owns.
     pub fn expiring_len(&self) -> usize {
         self.stripes.own_sums().map(|sums| sums.expiring.get()).sum()
     }
@@ -190,7 +192,8 @@ impl Database {
         self.entry_bytes() + self.table_bytes()
     }
 
-    /// Returns the number of hashes that have fields with a TTL.
+    /// Returns the number of hash keys that have fields with a TTL, in the stripes that this worker
+    /// owns.
     pub fn field_expiries(&self) -> usize {
         self.stripes.own_sums().map(|sums| sums.field_expiries.get()).sum()
     }
@@ -215,12 +218,13 @@ impl Database {
         self.stripes.sums(key.slot.stripe()).is_some_and(|sums| sums.field_expiries.get() > 0)
     }
 
-    /// Number of entries of a slot.
+    /// Returns the database's number of keys in a hash slot.
     pub fn slot_len(&self, slot: Slot) -> usize {
         self.stripes.filled(slot.stripe()).map_or(0, |stripe| stripe.slot_len(slot))
     }
 
-    /// Looks up a key. The entry does not move until it or its table is modified.
+    /// Returns a key's entry, even if it has expired, or `None` if it is not stored. The entry does
+    /// not move until it or its table is modified.
     #[inline]
     pub fn get(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
         self.find(key).map(|(_, entry)| entry)
@@ -339,9 +343,10 @@ impl Database {
         );
     }
 
-    /// Resizes a string value to `bytes` bytes, padding with zeros, and returns it for writing. An
-    /// integer is first converted to its decimal string. A missing key is created without a TTL,
-    /// with the access clock `access`. Repeated growth costs amortised constant time per byte.
+    /// Resizes the string at `key` to `bytes` bytes, truncating it or padding it with zeros, and
+    /// returns it for writing. An integer is first converted to its decimal string. A missing key
+    /// is created without a TTL, with the access clock `access`. Repeated growth costs amortised
+    /// constant time per byte.
     pub fn resize_string(&mut self, key: &Key<'_>, bytes: usize, access: u32) -> &mut [u8] {
         let place = self.upsert(
             key,
@@ -458,7 +463,8 @@ impl Database {
         }
     }
 
-    /// Replaces the contents of this database with those of `other`.
+    /// Replaces this worker's part of the database with that of `other`, and drops the old
+    /// contents. Panics if a snapshot of either is in progress.
     pub fn replace(&mut self, mut other: Database) {
         assert!(
             !self.is_captured() && !other.is_captured(),
@@ -467,7 +473,7 @@ impl Database {
         self.exchange(&mut other);
     }
 
-    /// Swaps the contents of two databases, including any snapshots in progress.
+    /// Swaps this worker's part of two databases, including any snapshots in progress.
     pub fn exchange(&mut self, other: &mut Database) {
         std::mem::swap(&mut self.captured, &mut other.captured);
         let (own, used) = (self.stripes.own, self.stripes.used().union(other.stripes.used()));
@@ -482,8 +488,9 @@ impl Database {
         std::mem::swap(&mut self.stripes.phase, &mut other.stripes.phase);
     }
 
-    /// Empties the database immediately. Returns the number of removed entries, and the old
-    /// contents so that they can be freed later.
+    /// Empties this worker's part of the database immediately. Returns the number of removed
+    /// entries, and the old contents so that they can be freed later. A running snapshot keeps
+    /// those that it still needs instead.
     pub fn clear(&mut self) -> (usize, DetachedTables) {
         let (mut all, mut detached) = (0, DetachedTables::default());
         for number in self.stripes.own_used() {
@@ -564,8 +571,9 @@ impl Database {
         visited
     }
 
-    /// Like [`Self::sample`], but within one locked stripe, whichever worker owns it. Used for
-    /// eviction.
+    /// Calls `f` for up to `limit` consecutive entries from a random start and returns their
+    /// number, like [`Self::sample`], but within one locked stripe, whichever worker owns it. Used
+    /// for eviction.
     pub fn sample_stripe<'a>(
         &'a self,
         stripe: usize,
@@ -636,9 +644,9 @@ impl Database {
         if self.stripes.is_shared { EpochGuard::begin() } else { EpochGuard::alone() }
     }
 
-    /// The first of three stages that prefetch the memory that [`Self::get`] will read. Run each
-    /// stage for all keys of a batch before the next, so that it finds the previous stage's data in
-    /// the cache. No stage needs a lock.
+    /// The first of three stages that prefetch a key lookup ([`Self::get`]): loads the header of
+    /// the key's hash table into the CPU cache. Run each stage for all keys of a batch before the
+    /// next, so that it finds the previous stage's data in the cache. No stage needs a lock.
     #[inline]
     pub fn prefetch_table(&self, key: &Key<'_>) {
         self.stripes.prefetch_table(key.slot);

@@ -11,7 +11,8 @@ const SCANNED_ENTRIES: usize = 64;
 
 impl Database {
     /// One step of active defragmentation: examines the next few entries of the worker's own
-    /// stripes, reallocates their hash buckets, and reports the keys to pass to
+    /// stripes from the cursor `at`, and reallocates their hash buckets if that reduces
+    /// fragmentation. Calls `report` with each key that may be worth moving with
     /// [`Self::defragment_entry`]. Returns the cursor to continue from. Skips stripes that another
     /// worker has locked.
     pub fn defragment_table(

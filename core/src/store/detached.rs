@@ -2,8 +2,9 @@
 
 use super::stripe_tables::StripeTables;
 
-/// The former contents of a database. Dropping it frees everything at once;
-/// [`DetachedTables::drop_some`] frees incrementally.
+/// The hash tables, with their keys and values, that a flush removed from a database and that are
+/// not freed yet. Dropping it frees everything at once; [`DetachedTables::drop_some`] frees
+/// incrementally.
 #[derive(Default)]
 pub struct DetachedTables {
     stripes: Vec<StripeTables>,

@@ -27,7 +27,8 @@ use std::sync::Arc;
 
 type Large = Vec<u8>;
 
-/// The overhead of a large string in bytes: two reference counts, pointer, length and capacity.
+/// The bytes that a string value stored outside its entry uses in addition to its contents: the
+/// `Arc`'s two reference counts, and the `Vec`'s pointer, length and capacity.
 const LARGE_OVERHEAD_BYTES: usize = 40;
 
 /// The size of an entry's value field when the value is stored out of line.
@@ -54,7 +55,8 @@ enum Content<'a> {
 }
 
 impl Content<'_> {
-    /// Chooses inline or out-of-line storage for a string whose key is `key_bytes` long.
+    /// Prepares the string value `bytes` for an entry whose key is `key_bytes` long: borrowed if it
+    /// fits in the entry's own allocation, otherwise copied to a separate one.
     #[inline]
     fn string(key_bytes: usize, bytes: &[u8]) -> Content<'_> {
         if fits_inline(key_bytes, bytes.len()) {
@@ -214,7 +216,8 @@ impl<'a> EntryRef<'a> {
     /// Returns a shared reference to the value, if it is an out-of-line string of at least
     /// `bytes_min` bytes. The returned bytes do not change when the entry is modified or freed.
     pub fn share_large_from(&self, bytes_min: usize) -> Option<Bytes> {
-        /// The owner that keeps the string alive for `Bytes`.
+        /// A wrapper around a reference-counted string value, which lets a `Bytes` own it and keep
+        /// it alive without a copy.
         struct Shared(Arc<Large>);
         impl AsRef<[u8]> for Shared {
             fn as_ref(&self) -> &[u8] {
@@ -237,7 +240,8 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// Returns the expiry time, in milliseconds since the Unix epoch.
+    /// Returns the key's expiry time, in milliseconds since the Unix epoch, or `None` if it has no
+    /// TTL.
     #[inline]
     pub fn expire_at(&self) -> Option<i64> {
         if self.header() & EXPIRES_BIT == 0 {
@@ -259,8 +263,8 @@ impl<'a> EntryRef<'a> {
         self.header() as u32 & ACCESS_MAX
     }
 
-    /// Sets the access clock. Skips the write if the value is unchanged, so that reads within the
-    /// same second do not dirty the cache line.
+    /// Sets the entry's access clock (LRU time or LFU counter). Skips the write if the value is
+    /// unchanged, so that reads within the same second do not dirty the cache line.
     #[inline]
     pub fn set_access(&self, access: u32) {
         let low = self.header() as u32;
@@ -329,8 +333,8 @@ impl<'a> EntryRef<'a> {
         self.footprint().bytes()
     }
 
-    /// Returns the sizes that determine [`Self::memory_bytes`], for comparison before and after a
-    /// write.
+    /// Returns the entry's layout and the size of any out-of-line value, which determine
+    /// [`Self::memory_bytes`]. Used for comparison before and after a write.
     #[inline]
     pub(super) fn footprint(&self) -> Footprint {
         let shape = self.shape();
@@ -343,7 +347,8 @@ impl<'a> EntryRef<'a> {
         Footprint { shape, outside_bytes }
     }
 
-    /// Whether [`OwnedEntry::defragment`] may find something to move.
+    /// Whether active defragmentation ([`OwnedEntry::defragment`]) may find something to move in
+    /// this entry: its own allocation is worth moving, or its value is stored out of line.
     pub(super) fn may_be_worth_moving(&self) -> bool {
         let shape = self.shape();
         shape.kind.is_outside()
@@ -391,7 +396,8 @@ impl<'a> EntryRef<'a> {
         self.pointer(shape)
     }
 
-    /// Returns the pointer to an out-of-line value. The caller must choose the correct `T`.
+    /// Returns the pointer that the entry stores to its out-of-line value, a large string or
+    /// collection. `shape` is the entry's layout. The caller must choose the correct `T`.
     #[inline]
     fn pointer<T>(&self, shape: EntryShape) -> *mut T {
         debug_assert!(shape.kind.is_outside());
@@ -448,7 +454,8 @@ impl OwnedEntry {
         }
     }
 
-    /// Like [`Self::string`], but avoids copying a value that is stored out of line.
+    /// Creates a string entry like [`Self::string`], but takes over `value` without copying it if
+    /// it is too large to be stored inline.
     pub fn from_vec(key: &[u8], value: Vec<u8>, expire_at: Option<i64>, access: u32) -> OwnedEntry {
         if fits_inline(key.len(), value.len()) {
             return OwnedEntry::string(key, &value, expire_at, access);
@@ -601,7 +608,8 @@ impl OwnedEntry {
         self.set_content(Content::Integer(number), expire_at, access);
     }
 
-    /// Replaces or removes the expiry.
+    /// Sets the entry's expiry time, in Unix milliseconds, or removes it for `None`. May reallocate
+    /// the entry.
     pub fn set_expiry(&mut self, expire_at: Option<i64>) {
         let old = self.get().shape();
         let new = EntryShape { expires: expire_at.is_some(), ..old };
@@ -707,8 +715,9 @@ impl OwnedEntry {
         }
     }
 
-    /// Returns the bytes of a string prepared with [`Self::resize_string`]. Returns an empty slice
-    /// for an integer or a collection.
+    /// Returns the entry's string value for modification in place, first copying it if it is
+    /// shared. Call it after [`Self::resize_string`]. Returns an empty slice for an integer or a
+    /// collection.
     pub fn string_mut(&mut self) -> &mut [u8] {
         let shape = self.get().shape();
         match shape.kind {
@@ -846,7 +855,8 @@ impl OwnedEntry {
         }
     }
 
-    /// Releases an out-of-line value.
+    /// Releases the entry's out-of-line value: drops its reference to a large string, or discards a
+    /// large collection, which may be freed incrementally.
     #[cold]
     fn drop_outside(&mut self) {
         if self.get().shape().kind == StorageKind::Large {

@@ -62,7 +62,8 @@ thread_local! {
     static RETIRED: RefCell<RetiredMemory> = const { RefCell::new(RetiredMemory { now: Vec::new(), waiting: VecDeque::new() }) };
 }
 
-/// An epoch guard. Memory retired after its creation is not freed until it is dropped.
+/// A guard for epoch-based memory reclamation. Shared memory, such as hash buckets, that any thread
+/// retires after the guard's creation is not freed until the guard is dropped.
 pub struct EpochGuard {
     is_told: bool,
 }
@@ -74,7 +75,7 @@ impl EpochGuard {
         EpochGuard { is_told: true }
     }
 
-    /// Creates a no-op guard, for memory that no other thread can replace.
+    /// Creates an epoch guard that protects nothing, for memory that no other thread can replace.
     #[inline]
     pub(super) fn alone() -> EpochGuard {
         EpochGuard { is_told: false }
@@ -145,7 +146,8 @@ pub fn free_retired() {
     drop(unseen);
 }
 
-/// Whether this thread has retired memory that is not freed yet.
+/// Whether this thread has retired memory, such as replaced hash buckets, that epoch-based
+/// reclamation has not freed yet.
 pub fn has_retired() -> bool {
     RETIRED.with_borrow(|retired| !retired.now.is_empty() || !retired.waiting.is_empty())
 }

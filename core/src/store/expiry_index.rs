@@ -85,7 +85,8 @@ impl ExpiryIndex {
         }
     }
 
-    /// Frees about `entries` entries. Returns whether any are left.
+    /// Frees about `entries` keys of an expiry index that is being discarded. Returns whether any
+    /// are left.
     pub(super) fn drop_some(&mut self, entries: usize) -> bool {
         for _ in 0..entries {
             if let (None, None) = (self.by_key.pop_first(), self.by_time.pop_first()) {

@@ -46,7 +46,8 @@ pub(super) struct ExpiryQueue {
 
 /// The limits and the progress of one step of active expiry.
 pub(super) struct ExpiryStep {
-    /// Entries that expire before this time are removed.
+    /// The current time of a step of active expiry, in Unix milliseconds. Keys that expire before
+    /// it are removed.
     pub(super) now: i64,
     /// A step of active expiry ends after examining this many entries. It may exceed that by up to
     /// one hash table segment.
@@ -98,8 +99,9 @@ fn enqueue(stripe: &mut StripeTables, sums: &StripeCounters, table: usize, posit
     sums.table_bytes.change(bytes, stripe.expiry_queue_bytes());
 }
 
-/// Moves expired entries from the stripe's tables to `step.removed`. Returns `false` if the step's
-/// budget ran out before the stripe was finished.
+/// Runs active expiry on one stripe: moves its expired entries to `step.removed`. Finds them
+/// through the stripe's queue of soon-expiring keys, which it builds by scanning the tables when
+/// needed. Returns `false` if the step's budget ran out before the stripe was finished.
 pub(super) fn expire(
     stripe: &mut StripeTables,
     hasher: &Hasher,

@@ -9,8 +9,8 @@ use std::cell::RefCell;
 
 /// A value that can be freed incrementally.
 pub trait DropSome {
-    /// Frees about `budget` allocations. Returns `false` once nothing is left. The value must not
-    /// be read after the first call.
+    /// Frees about `budget` of the value's allocations. Returns `true` if more are left, and
+    /// `false` once none are. The value must not be read after the first call.
     fn drop_some(&mut self, budget: usize) -> bool;
 }
 
@@ -36,12 +36,14 @@ pub fn discard(mut value: impl DropSome + 'static) {
     }
 }
 
-/// Returns the number of values that this thread has not finished freeing.
+/// Returns the number of values in this thread's lazy-free queue, which are waiting to be freed
+/// incrementally.
 pub fn pending() -> usize {
     GARBAGE.with_borrow(Vec::len)
 }
 
-/// Frees about `budget` allocations of this thread's garbage. Returns whether anything is left.
+/// Frees about `budget` allocations of the last value in this thread's lazy-free queue. Returns
+/// whether the queue still has anything to free.
 pub fn free_some(budget: usize) -> bool {
     GARBAGE.with_borrow_mut(|garbage| {
         if garbage.last_mut().is_some_and(|value| !value.drop_some(budget)) {

@@ -12,7 +12,8 @@ pub struct Key<'a> {
     pub hash: u64,
 }
 
-/// Identifies a key without its bytes. Two keys share one only if their 64-bit hashes collide.
+/// Identifies a key by its slot and 64-bit hash instead of its bytes. Two keys share a fingerprint
+/// only if their hashes collide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fingerprint {
     pub hash: u64,
@@ -24,8 +25,9 @@ impl Key<'_> {
         Fingerprint { hash: self.hash, slot: self.slot }
     }
 
-    /// Returns the key's position in its slot's table, as a fraction of 2³². Tables of any size
-    /// keep entries in this order, so scan cursors stay valid across resizes.
+    /// Returns the upper 32 bits of the key's hash: its position in its slot's hash table, as a
+    /// fraction of 2³². Tables of any size keep entries in this order, so scan cursors stay valid
+    /// across resizes.
     #[inline]
     pub(crate) fn position(&self) -> u32 {
         (self.hash >> 32) as u32
@@ -121,8 +123,8 @@ impl Hasher {
     }
 }
 
-/// Compares two byte slices. Most keys are short, and for them two loads are cheaper than a call to
-/// `memcmp`.
+/// Returns whether two byte slices are equal. Most keys are short, and for them two loads are
+/// cheaper than a call to `memcmp`.
 #[inline]
 pub(crate) fn same_bytes(left: &[u8], right: &[u8]) -> bool {
     if left.len() != right.len() || left.len() > 16 {

@@ -19,8 +19,8 @@
 use super::value::{Packing, Type};
 use std::alloc::Layout;
 
-/// The width of the access clock, which holds seconds for LRU, or 13 bits of minutes and an 8-bit
-/// counter for LFU. The store does not interpret it.
+/// The width in bits of the access clock in an entry's header. It holds seconds for LRU, or 13 bits
+/// of minutes and an 8-bit counter for LFU. The store does not interpret it.
 const ACCESS_BITS: u32 = 21;
 
 /// The largest access clock (LRU time or LFU counter) that an entry can hold. Larger values are
@@ -43,7 +43,8 @@ pub(super) const HEADER_MASK: u64 = (1 << 40) - 1;
 /// If key and value together exceed this many bytes, the value gets its own allocation, unless it
 /// is too short for that to help.
 const INLINE_BYTES_MAX: usize = ringfort_heap::SMALL_BYTES_MAX - FRONT_BYTES_MAX;
-/// The maximum size of the fields before the key: the header, both long lengths and the expiry.
+/// The maximum size in bytes of the fields before the key in an entry's allocation: the header, the
+/// extra length fields of a long key and a long value, and the expiry time.
 const FRONT_BYTES_MAX: usize = HEADER_BYTES + 16;
 const SHORT_VALUE_BYTES: usize = 64;
 
@@ -61,8 +62,8 @@ pub(super) enum StorageKind {
     /// A string in its own allocation. It is reference-counted, so that it can still be sent after
     /// the key is overwritten.
     Large = 2,
-    /// Like `Inline`, but modified by APPEND or a similar command. Reports the encoding `raw` at
-    /// any length.
+    /// A string stored in its key's allocation, like `Inline`, but modified by APPEND or a similar
+    /// command. OBJECT ENCODING reports `raw` at any length.
     InlineRaw = 4,
     // Packed collections, which are always stored inline, whatever their length.
     PackedList = 5,
@@ -144,8 +145,8 @@ impl StorageKind {
     }
 }
 
-/// Returns the allocation size for a packed collection's entry of `bytes` bytes. There are four
-/// sizes per doubling, so most insertions need no reallocation.
+/// Rounds `bytes`, the size of an entry that holds a listpack or intset, up to the size to
+/// allocate. There are four sizes per doubling, so most insertions need no reallocation.
 #[inline]
 const fn with_room_to_grow(bytes: usize) -> usize {
     if bytes <= 128 {
@@ -216,7 +217,8 @@ impl EntryShape {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Footprint {
     pub(super) shape: EntryShape,
-    /// Bytes used by an out-of-line value.
+    /// The bytes that an entry's value uses outside the entry's own allocation, or 0 if it is
+    /// stored inline.
     pub(super) outside_bytes: usize,
 }
 

@@ -70,11 +70,13 @@ pub struct SavedLockSet {
     was_inside: bool,
 }
 
-/// The number of lock attempts in one burst of spinning, which takes about a microsecond.
+/// The number of attempts to take a busy stripe lock in one burst of spinning, which takes about a
+/// microsecond.
 const SPINS_MAX: u32 = 50;
 
 impl LockSet {
-    /// Creates the lock set for a node's only worker, which needs no locks.
+    /// Creates the lock set for a node's only worker, which has access to all stripes from the
+    /// start and needs no locks.
     pub fn of_all() -> LockSet {
         LockSet {
             locks: None,
@@ -83,7 +85,8 @@ impl LockSet {
         }
     }
 
-    /// Creates an empty lock set for one of several workers.
+    /// Creates the lock set for one of several workers, with none of the node's stripe `locks` held
+    /// yet.
     pub fn new(locks: Arc<StripeLocks>) -> LockSet {
         LockSet { locks: Some(locks), has: NumberCells::default(), is_inside: Cell::new(false) }
     }

@@ -33,15 +33,17 @@ impl Cursor {
     /// The cursor after the last slot. SCAN replies with 0 for it, as for [`Cursor::START`].
     pub const END: Cursor = Cursor((SLOTS as u64) << 32);
 
-    /// Converts a client's cursor. A number beyond the last slot is treated as the end.
+    /// Converts the number that a client passed to SCAN into a cursor. A number beyond the last
+    /// slot is treated as the end.
     pub fn from_number(number: u64) -> Cursor {
         Cursor(number.min(Cursor::END.0 >> CELL_BITS) << CELL_BITS)
     }
 
-    /// Returns the cursor as clients see it: a number below 2³⁶, and 0 at the end.
+    /// Returns the cursor as SCAN reports it to clients: a number below 2³⁶, and 0 at the end.
     ///
     /// # Panics
-    /// If the cursor is not on a cell boundary. [`Database::scan_cells`] always stops on one.
+    /// If the cursor is not on a cell boundary, a position that the coarser cursors of clients can
+    /// represent. [`Database::scan_cells`] always stops on one.
     pub fn number(self) -> u64 {
         assert_eq!(self, self.cell_end(), "a client cursor must be on a cell boundary");
         if self == Cursor::END { 0 } else { self.0 >> CELL_BITS }
@@ -166,9 +168,9 @@ impl Database {
         }
     }
 
-    /// Visits about `limit` entries of one slot, starting at position `from`, and passes each with
-    /// its position. Returns the position to continue from, or `None` at the end of the slot. All
-    /// entries before that position have been visited.
+    /// Calls `f` for about `limit` entries of one slot, each with its position (its 32-bit key
+    /// hash), starting at position `from`. Returns the position to continue from, or `None` at the
+    /// end of the slot. All entries before that position have been visited.
     pub fn scan_slot<'a>(
         &'a self,
         slot: Slot,

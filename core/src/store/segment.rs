@@ -42,7 +42,7 @@ impl Segment {
         if expiring_only { self.expiring() } else { self.len() }
     }
 
-    /// Returns the bytes used by the buckets.
+    /// Returns the bytes used by a hash table segment's bucket array, excluding its entries.
     #[inline]
     pub(super) fn memory_bytes(&self) -> usize {
         self.buckets.memory_bytes()
@@ -132,8 +132,9 @@ impl Segment {
         unsafe { &mut *bytes }
     }
 
-    /// Inserts an entry whose key is not present yet. If there is no room, returns the entry as the
-    /// error, and the caller must grow the segment.
+    /// Inserts an entry whose key is not present yet into a hash table segment, under the key hash
+    /// `position`, and returns its location. If there is no room, returns the entry as the error,
+    /// and the caller must grow the segment.
     #[inline]
     pub(super) fn insert(
         &mut self,
@@ -157,7 +158,8 @@ impl Segment {
         self.expiring += u16::from(expires);
     }
 
-    /// Removes an entry and returns it. Invalidates all locations.
+    /// Removes the entry at `place` from a hash table segment and returns it. Invalidates the
+    /// locations of all other entries.
     pub(super) fn remove(&mut self, place: WordLocation) -> OwnedEntry {
         let word = self.buckets.word(place).get();
         self.buckets.remove(place);
@@ -175,15 +177,16 @@ impl Segment {
         if self.len == 0 { count > 0 } else { count > 1 && self.len() * 4 <= capacity(count) }
     }
 
-    /// Grows to the next bucket count that fits all entries. Returns `false` if there is none, in
-    /// which case the segment must be split. `position_of` returns an entry's position in this
-    /// segment.
+    /// Grows a hash table segment to the next larger bucket count that fits all entries. Returns
+    /// `false` if there is none, in which case the segment must be split. `position_of` returns an
+    /// entry's key hash (position) within this segment.
     pub(super) fn grow(&mut self, position_of: impl Fn(EntryRef<'_>) -> u32) -> bool {
         let now = self.buckets.count();
         bucket_counts().filter(|&count| count > now).any(|count| self.resize(count, &position_of))
     }
 
-    /// Reduces the bucket count, leaving some room for new entries.
+    /// Shrinks a hash table segment to fewer buckets if its entries fit, leaving some room for new
+    /// ones. `position_of` returns an entry's key hash (position) within this segment.
     pub(super) fn shrink(&mut self, position_of: impl Fn(EntryRef<'_>) -> u32) {
         let now = self.buckets.count();
         let wanted = self.len() + self.len() / 2;
@@ -196,9 +199,10 @@ impl Segment {
         resized.map(|buckets| self.buckets = buckets).is_some()
     }
 
-    /// Moves in all entries of `other`, leaving some room for more. `position_of` returns their
-    /// positions in the merged segment. Returns `false` and changes nothing if the positions are so
-    /// clustered that they do not fit even the largest bucket count.
+    /// Moves all entries of the hash table segment `other` into this one, leaving some room for
+    /// more. `position_of` returns their key hashes (positions) within the merged segment. Returns
+    /// `false` and changes nothing if the positions are so clustered that they do not fit even the
+    /// largest bucket count.
     pub(super) fn absorb(
         &mut self,
         other: &mut Segment,
@@ -239,8 +243,8 @@ impl Segment {
         buckets.words().map(|word| unsafe { OwnedEntry::from_raw(pointer(word.get())) }).collect()
     }
 
-    /// Builds a segment from entries and their positions, leaving some room for more. Returns the
-    /// entries as the error if they do not fit the largest bucket count.
+    /// Builds a hash table segment from entries and their key hashes (positions), leaving some room
+    /// for more. Returns the entries as the error if they do not fit the largest bucket count.
     pub(super) fn from_entries(
         entries: Vec<(u32, OwnedEntry)>,
     ) -> Result<Segment, Vec<(u32, OwnedEntry)>> {
@@ -264,8 +268,9 @@ impl Segment {
         Err(entries)
     }
 
-    /// Visits entries one home bucket at a time, starting with that of position `from`, until
-    /// `visited` reaches `limit`. Returns the first position not visited, or `None` at the end.
+    /// Calls `f` for a hash table segment's entries, one home bucket at a time, starting with that
+    /// of the key hash (position) `from`. Counts them in `visited`, and stops once that reaches
+    /// `limit`. Returns the first position not visited, or `None` at the end.
     pub(super) fn scan<'a>(
         &'a self,
         from: u32,
@@ -352,8 +357,9 @@ impl Segment {
         probed.or_else(counted).expect("the index is below the number of eligible entries")
     }
 
-    /// Moves the entries that expired before `now` to `removed`, and calls `keep` with every other
-    /// entry that has a TTL and its expiry time. Returns the cost, in entries examined.
+    /// Moves a hash table segment's entries that expired before `now` to `removed`, and calls
+    /// `keep` with every other entry that has a TTL and its expiry time. Returns the cost: the
+    /// entries examined, plus one per eight buckets read.
     pub(super) fn expire(
         &mut self,
         now: i64,
@@ -420,8 +426,8 @@ impl Segment {
     }
 }
 
-/// Prefetches the first `bytes` bytes of the entry that probably has this position, judging by the
-/// tags in its home bucket.
+/// Prefetches the first `bytes` bytes of the entry that probably has the key hash `position`,
+/// judging by the tags in its home bucket among the hash `buckets`.
 ///
 /// # Safety
 /// As for [`BucketAddress::likely_word`].
@@ -461,8 +467,8 @@ fn entry(word: &Word) -> EntryRef<'_> {
     unsafe { EntryRef::from_raw(pointer(word.get())) }
 }
 
-/// Returns the pointer and TTL flag of an entry. A caller that stores them in a word must give up
-/// ownership of the entry.
+/// Returns an entry's address and TTL flag, packed as a hash bucket word stores them. A caller that
+/// stores them in a word must give up ownership of the entry.
 #[inline]
 fn payload(entry: &OwnedEntry) -> u64 {
     let address = entry.as_raw().as_ptr().expose_provenance() as u64;

@@ -27,7 +27,8 @@ use super::table::SlotTable;
 use crate::slot::{STRIPE_SLOTS, STRIPES, Slot};
 use crate::store::number_set::NumberSet;
 
-/// One database, which the workers of a node share.
+/// The storage of one database, which the workers of a node share. It is allocated when the
+/// database gets its first key.
 #[derive(Default)]
 pub struct SharedDatabase(OnceLock<Arc<StripeDirectory>>);
 
@@ -99,7 +100,8 @@ impl OwnedStripes {
         (STRIPES - self.first).div_ceil(self.step)
     }
 
-    /// Returns the `index`-th owned stripe, wrapping around at the end.
+    /// Returns the number of the `index`-th stripe that this worker owns, wrapping around at the
+    /// end.
     pub fn at(self, index: usize) -> usize {
         self.first + index % self.count() * self.step
     }
@@ -109,7 +111,8 @@ impl OwnedStripes {
     }
 }
 
-/// One worker's access to the stripes of a database.
+/// One worker's handle to the stripes (groups of hash slots) of a database. It gives access to a
+/// stripe's keys only while the worker holds that stripe's lock.
 pub(super) struct StripeAccess {
     all: Arc<SharedDatabase>,
     /// This worker's cached pointer to the shared database's array of stripes, or the empty
@@ -133,8 +136,8 @@ impl StripeAccess {
         }
     }
 
-    /// Creates a worker's access to a shared database. At most one may exist for each pair of `all`
-    /// and `lock_set`.
+    /// Creates a worker's handle to the stripes of the shared database `all`. `own` is the stripes
+    /// that the worker owns. At most one handle may exist for each pair of `all` and `lock_set`.
     pub(super) fn new(
         all: Arc<SharedDatabase>,
         lock_set: Rc<LockSet>,
@@ -286,7 +289,8 @@ impl StripeAccess {
         Some(unsafe { &(*cell.data.get()).stripe })
     }
 
-    /// Prefetches the slot's table. Does not need the stripe's lock.
+    /// Prefetches the header of a slot's hash table into the CPU cache and, with several workers,
+    /// its stripe's lock and its published bucket address. Does not need the stripe's lock.
     #[inline(always)]
     pub(super) fn prefetch_table(&self, slot: Slot) {
         let (stripe, place) = (slot.stripe(), slot.place_in_stripe());
@@ -306,8 +310,8 @@ impl StripeAccess {
         prefetch(ptr::without_provenance::<SlotTable>(tables).wrapping_add(place));
     }
 
-    /// Returns the address of the buckets for a key, and the key's position in them. Does not need
-    /// the stripe's lock.
+    /// Returns the address of the hash buckets that would hold a key, and the key's hash position
+    /// in them, for prefetching. Does not need the stripe's lock.
     #[inline]
     pub(super) fn whereabouts(&self, key: &Key<'_>) -> (BucketAddress, u32) {
         const NO_BUCKETS: (BucketAddress, u32) = (BucketAddress::NO_BUCKETS, 0);
@@ -328,14 +332,15 @@ impl StripeAccess {
         (BucketAddress::from_word(word & !COMPACT), key.compact_position())
     }
 
-    /// Returns a stripe's counters, or `None` if it never had a key. Does not need the stripe's
-    /// lock.
+    /// Returns a stripe's key and byte counters, or `None` if it never had a key. Does not need the
+    /// stripe's lock.
     #[inline]
     pub(super) fn sums(&self, stripe: usize) -> Option<&StripeCounters> {
         self.cell(stripe).map(|cell| &cell.sums)
     }
 
-    /// Iterates over the counters of the owned stripes.
+    /// Iterates over the key and byte counters of the stripes that this worker owns and that have
+    /// had a key.
     pub(super) fn own_sums(&self) -> impl Iterator<Item = &StripeCounters> {
         self.own_used().filter_map(|stripe| self.sums(stripe))
     }

@@ -19,7 +19,8 @@ use crate::slot::{STRIPE_SLOTS, Slot};
 pub(super) struct StripeData {
     pub(super) stripe: StripeTables,
     pub(super) capture: Option<Box<Capture>>,
-    /// The phase bit of the entries that a running snapshot has already serialized or must skip.
+    /// The stripe's snapshot phase bit, which flips when a snapshot starts. An entry with the same
+    /// bit has already been serialized or is newer than the snapshot.
     pub(super) phase: bool,
     /// Some entry has a TTL, or had one since active expiry last visited this stripe.
     pub(super) may_expire: bool,
@@ -70,8 +71,9 @@ impl StripeData {
         }
     }
 
-    /// Calls `f` to modify an entry, and updates the counters and expiry indexes. `f` also receives
-    /// the hasher for collection members.
+    /// Calls `f` to modify the entry at `place`, and updates the stripe's counters and expiry
+    /// indexes. A running snapshot first receives the entry's old state. `f` also receives the
+    /// hasher for collection members.
     #[inline]
     pub(super) fn update<R>(
         &mut self,
@@ -162,8 +164,9 @@ impl StripeData {
         Some(entry)
     }
 
-    /// Updates the snapshot, counters and expiry indexes for an entry that was removed from its
-    /// table.
+    /// Accounts for an entry that was removed from a stripe's hash table: passes it to a running
+    /// snapshot that still needs it, subtracts its bytes, and removes its key from the expiry
+    /// indexes.
     #[inline]
     fn note_removed(&mut self, sums: &StripeCounters, entry: EntryRef<'_>) {
         if let Some(capture) = &mut self.capture

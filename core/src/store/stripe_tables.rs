@@ -39,7 +39,8 @@ pub(super) struct StripeTables {
     pub(super) expiry_queue: Option<Box<ExpiryQueue>>,
 }
 
-/// A stripe's indexes of keys by expiry time. See [`super::expiry_index`].
+/// A stripe's two indexes of keys by expiry time: the hashes that have fields with a TTL, and the
+/// keys that a writable replica must expire itself. See [`super::expiry_index`].
 #[derive(Default)]
 pub(super) struct ExpiryIndexes {
     pub(super) field_expiries: ExpiryIndex,
@@ -58,8 +59,8 @@ impl StripeTables {
         if self.is_per_slot() { slot.place_in_stripe() } else { 0 }
     }
 
-    /// Returns the table that stores a slot's keys. In a compact stripe, it also stores those of
-    /// other slots.
+    /// Returns the stripe's hash table that stores a slot's keys, or `None` if the stripe is empty.
+    /// In a compact stripe, that table also stores the keys of all other slots.
     #[inline]
     pub(super) fn table(&self, slot: Slot) -> Option<&SlotTable> {
         if self.is_per_slot() {
@@ -91,8 +92,9 @@ impl StripeTables {
         Positions { hasher, is_compact: !self.is_per_slot() }
     }
 
-    /// Calls `f` to modify a table, and updates the stripe's counters. The caller must update those
-    /// for entry bytes and expiry times.
+    /// Calls `f` to modify the stripe's hash table with index `number`, and updates the key counts
+    /// and table bytes in `sums`. The caller must update the counters for entry bytes and expiry
+    /// times.
     #[inline]
     pub(super) fn change<R>(
         &mut self,
@@ -152,7 +154,8 @@ impl StripeTables {
         sums.table_bytes.set(self.memory_bytes());
     }
 
-    /// Returns the bytes used by the tables and the expiry queue.
+    /// Returns the bytes used by a stripe's hash tables and its active expiry queue, excluding the
+    /// entries.
     pub(super) fn memory_bytes(&self) -> usize {
         let buckets: usize = self.tables.iter().map(|table| table.counts().table_bytes).sum();
         size_of_val(&*self.tables) + buckets + self.expiry_queue_bytes()

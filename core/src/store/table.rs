@@ -27,8 +27,8 @@ const MERGE_LEN_MAX: usize = 1_024;
 /// segment that it was split from.
 const MERGE_EVERY: usize = 32;
 
-/// The hash table of one slot. This header fills an aligned half of a cache line, so reading it
-/// costs at most one cache miss.
+/// The hash table for the keys of one slot, or of a whole stripe that has few keys. This header
+/// fills an aligned half of a cache line, so reading it costs at most one cache miss.
 #[repr(align(32))]
 pub(super) struct SlotTable(TableForm);
 
@@ -40,7 +40,8 @@ enum TableForm {
     Split(Box<SegmentDirectory>),
 }
 
-/// The location of an entry in a table. It is valid until the table is modified.
+/// The location of an entry in a hash table: its segment, and its bucket cell there. It is valid
+/// until the table is modified.
 #[derive(Clone, Copy)]
 pub(super) struct TableLocation {
     segment: u32,
@@ -194,7 +195,8 @@ impl SlotTable {
         }
     }
 
-    /// Inserts an entry whose key is not present yet, growing the table if needed.
+    /// Inserts an entry whose key is not present yet under the key hash `position`, and returns its
+    /// location. Grows the hash table if needed, using `positions` to rehash keys.
     #[inline]
     pub(super) fn insert(
         &mut self,
@@ -236,7 +238,8 @@ impl SlotTable {
         }
     }
 
-    /// Removes an entry and returns it. Invalidates all locations.
+    /// Removes the entry at `place` and returns it. May shrink the hash table, using `positions` to
+    /// rehash keys. Invalidates the locations of all other entries.
     pub(super) fn remove(&mut self, place: TableLocation, positions: Positions<'_>) -> OwnedEntry {
         let entry = match &mut self.0 {
             TableForm::Single(segment) => segment.remove(place.place),
@@ -267,8 +270,9 @@ impl SlotTable {
         }
     }
 
-    /// Visits entries in the order of their home buckets, starting at position `from`, until
-    /// `visited` reaches `limit`. Returns the first position not visited, or `None` at the end.
+    /// Calls `f` for a hash table's entries in the order of their home buckets, starting at the key
+    /// hash (position) `from`. Counts them in `visited`, and stops once that reaches `limit`.
+    /// Returns the first position not visited, or `None` at the end.
     pub(super) fn scan<'a>(
         &'a self,
         from: u32,
@@ -305,9 +309,9 @@ impl SlotTable {
         self.segments().flat_map(move |segment| segment.entries_from(0, expiring_only))
     }
 
-    /// Like [`Self::entries`], but starts at a random entry. Every entry is equally likely to be
-    /// the first if `index` is uniform below their number. `random` is the state of the random
-    /// generator.
+    /// Iterates over a hash table's entries like [`Self::entries`], but from a random entry to the
+    /// end, without wrapping around. Every entry is equally likely to be the first if `index` is
+    /// uniform below their number. `random` is the state of the random generator.
     pub(super) fn entries_from_random<'a>(
         &'a self,
         mut index: usize,
@@ -389,7 +393,8 @@ impl SlotTable {
         next
     }
 
-    /// Frees at least `limit` entries, or all that are left, and returns their number.
+    /// Frees whole segments of a discarded hash table, until at least `limit` entries are freed or
+    /// none are left. Returns the number of entries freed.
     pub(super) fn drop_some(&mut self, limit: usize) -> usize {
         let mut dropped = 0;
         if let TableForm::Split(directory) = &mut self.0 {
@@ -407,8 +412,8 @@ impl SlotTable {
         dropped
     }
 
-    /// Returns the address of the buckets that hold `position`, and the position within that
-    /// segment. Used for prefetching.
+    /// Returns the address of the bucket array of the hash table segment that covers the key hash
+    /// `position`, and that hash's position within the segment. Used for prefetching.
     #[inline]
     pub(super) fn whereabouts(&self, position: u32) -> (BucketAddress, u32) {
         match &self.0 {
@@ -420,8 +425,8 @@ impl SlotTable {
         }
     }
 
-    /// Returns the address of the buckets if the table has a single segment, otherwise
-    /// `BucketAddress::NO_BUCKETS`.
+    /// Returns the address of the hash table's bucket array, for prefetching, if the table has a
+    /// single segment. Otherwise returns `BucketAddress::NO_BUCKETS`.
     #[inline]
     pub(super) fn single_bucket_address(&self) -> BucketAddress {
         match &self.0 {

@@ -42,18 +42,20 @@ pub enum Type {
     Stream,
 }
 
-/// The formats of packed collections. They are byte for byte those used in RDB.
+/// The formats of small collections that are packed into one byte string: listpacks and intsets.
+/// They are byte for byte those used in RDB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Packing {
-    /// A listpack of elements.
+    /// A small list, stored as a listpack of its elements.
     List,
     /// A set of integers, stored as an intset.
     Intset,
     /// A listpack of set members.
     Set,
-    /// A listpack of fields, each followed by its value.
+    /// A small hash, stored as a listpack of fields, each followed by its value.
     Hash,
-    /// A listpack of members, each followed by its score, sorted by score.
+    /// A small sorted set, stored as a listpack of members, each followed by its score, sorted by
+    /// score.
     SortedSet,
 }
 
@@ -67,7 +69,7 @@ impl Packing {
         }
     }
 
-    /// Returns the encoding of an empty collection in this format.
+    /// Returns the bytes of an empty listpack or intset, whichever this format uses.
     pub fn empty(self) -> &'static [u8] {
         match self {
             // Header: 2 bytes per element, 0 elements.
@@ -179,8 +181,8 @@ impl Value<'_> {
         }
     }
 
-    /// Returns the bytes that a large set, hash or sorted set uses in its arena, and 0 for all
-    /// other values.
+    /// Returns the bytes that a large set, hash or sorted set uses in its arena, the storage for
+    /// its elements that the collection size limit applies to. Returns 0 for all other values.
     #[inline]
     pub fn arena_bytes(&self) -> usize {
         match self {

@@ -142,7 +142,8 @@ impl Tracking {
     }
 
     /// Closes a connection's inbox of client-side caching invalidations. If that discards
-    /// redirected invalidations, the clients that redirect to the connection are notified.
+    /// redirected invalidations, each client that redirects to the connection is told that its
+    /// redirect is broken.
     pub fn close(&mut self, inbox: &Inbox) {
         if inbox.close() {
             let is_there =
@@ -192,8 +193,9 @@ impl Tracking {
         }
     }
 
-    /// Sends invalidations for a modified key. `by` is the tracker whose command modified it, which
-    /// is skipped if it has NOLOOP.
+    /// Sends client-side caching invalidations for a modified key: to the clients that have read
+    /// it, which removes it from the tracking table, and to BCAST clients with a matching prefix.
+    /// `by` is the tracking client whose command modified it, which is skipped if it has NOLOOP.
     #[inline(never)]
     pub fn invalidate(&mut self, database: usize, key: &Key, by: Option<TrackerId>) {
         let SharedTracking { table, trackers } = &*self.shared;
@@ -220,8 +222,8 @@ impl Tracking {
 /// are posted under the mutex of the table's partition, so a write that finds a key missing from
 /// the table is ordered after them.
 impl Tracking {
-    /// Sends client-side caching invalidations for the tracked keys of slots that have left this
-    /// node, in partition `part` of the tracking table (see [`parts_of`]). The node will not see
+    /// Invalidates and removes the client-side caching tracking table's keys in partition `part`
+    /// (see [`parts_of`]) whose slot has left this node, as `has_left` tells. The node will not see
     /// writes to them any more.
     pub fn invalidate_slots(&mut self, part: usize, has_left: impl Fn(Slot) -> bool) {
         let SharedTracking { table, trackers } = &*self.shared;
@@ -237,8 +239,8 @@ impl Tracking {
         self.uncounted -= removed as isize;
     }
 
-    /// Tells all broadcast-mode trackers to flush their caches. Used when slots leave this node,
-    /// because it does not know which keys these clients have cached.
+    /// Tells all clients in CLIENT TRACKING's BCAST mode to flush their caches. Used when slots
+    /// leave this node, because it does not know which keys these clients have cached.
     pub fn flush_broadcast_trackers(&mut self) {
         let registry = self.shared.trackers.read();
         registry.all().filter(|it| it.is_broadcast).for_each(|it| self.sender.flush(it));

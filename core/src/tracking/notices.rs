@@ -7,8 +7,8 @@ use crate::clients::session::Session;
 use crate::resp::{Protocol, Reply};
 use crate::store::same_bytes;
 
-/// If more than this many bytes are pending in a client's inbox or output, the client is told to
-/// flush its whole cache instead of being sent more key names.
+/// If more than this many bytes are pending in a CLIENT TRACKING client's queue of invalidations or
+/// in its output, the client is told to flush its whole cache instead of being sent more key names.
 pub const BACKLOG_BYTES_MAX: usize = 16 << 20;
 
 /// Identifies a connection by its worker and client ID.
@@ -169,8 +169,8 @@ struct BroadcastKey<'a> {
     prefix_bytes: usize,
 }
 
-/// Writes one invalidation message per prefix, and empties `keys`. Names are sorted and
-/// deduplicated, as in Redis.
+/// Writes the `keys` for a client in CLIENT TRACKING's BCAST mode as one invalidation message per
+/// matched prefix, and empties `keys`. Names are sorted and deduplicated, as in Redis.
 fn write_by_prefix(reply: &mut Reply, keys: &mut Vec<BroadcastKey>) {
     let Some(first) = keys.first().map(|key| key.name) else { return };
     let alike = keys.iter().fold(first.len(), |alike, key| {

@@ -29,7 +29,7 @@ pub enum TrackingMode {
     Broadcast,
 }
 
-/// The settings of a session that has tracking enabled.
+/// The CLIENT TRACKING settings of a connection that has client-side caching enabled.
 #[derive(Debug)]
 pub struct TrackingOptions {
     pub id: TrackerId,

@@ -32,13 +32,15 @@ pub(super) struct Entry {
     readers: Readers,
 }
 
-/// Returns the index at which probing for `position` starts, in a table of `places` cells.
+/// Returns the cell at which probing for the key hash `position` starts, in a partition of the
+/// client-side caching tracking table that has `places` cells.
 #[inline]
 pub(super) fn home(position: u32, places: usize) -> usize {
     ((u64::from(position) * places as u64) >> 32) as usize
 }
 
-/// Prefetches two cache lines, because a probe sequence often continues in the next one.
+/// Prefetches the tracking table cell `first` and the cache line after it, because a probe sequence
+/// often continues there.
 #[inline]
 pub(super) fn prefetch_run(first: *const PartitionCell) {
     prefetch(first);
@@ -60,7 +62,8 @@ impl TablePartition {
     }
 
     /// Prefetches the stored key name of the tracking table entry with the hash `position`. Returns
-    /// whether [`TablePartition::prefetch_readers`] is worth calling afterwards.
+    /// `true` if that entry's readers are in a separate allocation, so that
+    /// [`TablePartition::prefetch_readers`] is worth calling afterwards.
     #[inline]
     pub fn prefetch_name(&self, position: u32) -> bool {
         let entry = self.probe(position, |_| true).map(|(_, entry)| entry);

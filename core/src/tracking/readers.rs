@@ -7,7 +7,8 @@ use std::num::NonZeroU32;
 
 use crate::store::prefetch;
 
-/// The ID of a client that has tracking enabled.
+/// The ID of a client that has CLIENT TRACKING enabled. Unlike its CLIENT ID, it is small and is
+/// reused, so that it can index a bitmap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TrackerId(NonZeroU32);
 

@@ -4,7 +4,8 @@ use crate::acl::{DefaultChannels, User};
 use crate::store::Hasher;
 use crate::store::number_set::NumberSet;
 
-/// A test client with tracking enabled.
+/// A simulated CLIENT TRACKING client for tests: its tracker ID, and the inbox that collects its
+/// invalidations.
 pub struct Cache {
     pub id: TrackerId,
     inbox: Arc<Inbox>,

@@ -16,7 +16,8 @@ use super::prefixes::Prefixes;
 use super::readers::{RetiredTrackers, TrackerId};
 use crate::acl::User;
 
-/// The shared record of a client that has tracking enabled.
+/// What all workers know about a client with CLIENT TRACKING enabled: its ACL user, where its
+/// invalidations go, and its NOLOOP and BCAST options.
 pub struct Tracker {
     pub user: Arc<User>,
     /// The queue of pending invalidation messages for a tracking client's own connection.

@@ -9,8 +9,9 @@ use crate::resp::args::Args;
 use crate::store::Type;
 use crate::values::sorted_set::SortedSetView;
 
-/// Replies with an array that has one element per member argument. `f` writes each element from the
-/// member's position, which is `None` for a missing member.
+/// Runs GEOPOS or GEOHASH: replies with an array that has one element per member argument. `f`
+/// writes each element from the member's coordinates, which are `None` if the member or the key is
+/// missing.
 fn each_position(
     cx: &mut Cx,
     args: &Args,

@@ -14,10 +14,11 @@ use crate::values::sorted_set::{ScoreRange, SortedSetView};
 
 const UNDECODABLE: Error = Error::new("ERR could not decode requested zset member");
 
-/// A function that looks up a member's position.
+/// A function that returns the longitude and latitude of a geospatial index's member, or `None` if
+/// the member does not exist.
 type PositionOf<'a> = dyn Fn(&[u8]) -> Option<Position> + 'a;
 
-/// The variant of the search command being run.
+/// Which geospatial search command is being run: a GEORADIUS variant, GEOSEARCH or GEOSEARCHSTORE.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum GeoCommand {
     /// GEORADIUS or GEORADIUSBYMEMBER. `stores` is false for the `_RO` variants.
@@ -66,12 +67,13 @@ struct GeoQuery<'a> {
     target: Option<Target<'a>>,
 }
 
-/// A member that matches the search.
+/// A member that a geospatial search found, with its geohash score, coordinates and distance from
+/// the center.
 struct GeoMatch {
     member: Vec<u8>,
     score: f64,
     position: Position,
-    /// Distance from the center, in meters.
+    /// The member's distance from the center of a geospatial search, in meters.
     distance: f64,
 }
 
@@ -110,7 +112,8 @@ impl<'a> GeoQuery<'a> {
         matches!(self.extent, Some((Extent::Polygon(_), _)))
     }
 
-    /// Parses and validates a search command. `position_of` looks up members, and is `None` if the
+    /// Parses and validates the arguments of the GEOSEARCH or GEORADIUS variant `form`.
+    /// `position_of` looks up the coordinates of a member given as the center, and is `None` if the
     /// source key does not exist.
     fn parse(
         args: &Args<'a>,
@@ -281,7 +284,8 @@ impl<'a> GeoQuery<'a> {
         Some(Shape { center: self.center?, unit, extent })
     }
 
-    /// Returns the members inside `shape`, sorted and limited as requested.
+    /// Returns the members of the geospatial index `view` that lie inside `shape`, sorted by
+    /// distance and limited by COUNT as the query requests.
     fn find(&self, view: SortedSetView, shape: &Shape) -> Vec<GeoMatch> {
         let enough = if self.any { self.count } else { usize::MAX };
         let mut found = Vec::new();

@@ -63,9 +63,9 @@ pub(super) fn fields_at<'a>(
     }
 }
 
-/// Splits the arguments after `FIELDS numfields` at `position` into the fields (`arguments_each`
-/// arguments per field) and the rest. Returns `None` if `numfields` is not positive or is too
-/// large.
+/// Splits the arguments after a hash command's `FIELDS numfields`, which is at `position`, into the
+/// fields (`arguments_each` arguments per field) and the rest. Returns `None` if `numfields` is not
+/// positive or exceeds the arguments given.
 fn split_fields<'a>(
     args: &Args<'a>,
     position: usize,
@@ -78,9 +78,9 @@ fn split_fields<'a>(
     Ok(len.map(|len| (rest.first(len), rest.from(len))))
 }
 
-/// Parses `[options] FIELDS numfields fields…
-/// [options]` from argument `from` on. Returns the options, as `parse` reads them, and the fields, which have `arguments_each`
-/// arguments each.
+/// Parses `[options] FIELDS numfields fields… [options]` of a hash field expiry command, from
+/// argument `from` on. Returns the options, as `parse` reads them, and the fields, which have
+/// `arguments_each` arguments each.
 ///
 /// Redis 8.6 accepts options on both sides and propagates them in the client's order. As in Valkey,
 /// trailing arguments that are not valid options are reported as a wrong `numfields`.
@@ -183,7 +183,8 @@ pub(super) fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: 
     propagate_on_fields(keys, &[b"HPEXPIREAT", key.bytes, at, b"FIELDS", count], names);
 }
 
-/// Records that the expiry of fields was removed: emits `hpersist` and propagates HPERSIST.
+/// Records that the TTLs of the hash fields `names` were removed: counts the changes, emits
+/// `hpersist` and propagates HPERSIST.
 pub(super) fn fields_persist(keys: &mut Keys, key: &Key, names: &[&[u8]]) {
     keys.changed_many(key, EventClasses::HASH, "hpersist", names.len() as u64);
     let mut count_digits = itoa::Buffer::new();

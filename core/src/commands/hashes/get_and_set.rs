@@ -97,7 +97,8 @@ impl<'a> FieldOptions<'a> {
     }
 }
 
-/// Replies with an array of the values of `fields`, with null for each missing field.
+/// Replies with an array of the values of `fields` in the hash at `key`, with null for each missing
+/// or expired field.
 fn reply_values(cx: &mut Cx, key: &Key, hasher: &Hasher, fields: &Args) -> Result<(), Error> {
     let hash = view(&mut cx.keys, key)?;
     cx.reply.array(fields.len());
@@ -241,7 +242,8 @@ pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Returns whether all the fields exist if `wanted` is true, or whether none exists if it is false.
+/// Checks HSETEX's FXX or FNX condition on the hash at `key`: returns whether all the fields
+/// `names` exist if `wanted` is true, or whether none exists if it is false.
 fn are_all<'f>(
     keys: &mut Keys,
     key: &Key,
@@ -274,8 +276,8 @@ fn set_in_the_past<'f>(
     Ok(())
 }
 
-/// Propagates HSETEX. Without an expiry option it is propagated as HSET, which older servers
-/// understand.
+/// Propagates the field-value `pairs` that HSETEX set: as HSETEX with an absolute PXAT time or
+/// KEEPTTL, or without an expiry option as HSET, which older servers understand.
 fn propagate(keys: &mut Keys, key: &Key, expiry: FieldExpiry, pairs: &Args) {
     if !keys.keyspace.propagated.enabled {
         return;

@@ -48,7 +48,7 @@ fn check_room_to_rewrite(keys: &mut Keys, key: &Key, count: usize) -> Result<(),
     keys.keyspace.settings.limits.check_room(used_bytes, Growth::of(count, used_bytes))
 }
 
-/// The initial encoding of a new hash.
+/// The initial encoding of a new hash: a listpack.
 const NEW: NewCollection = NewCollection::Packed(Packing::Hash);
 
 /// Deletes the expired fields among `names` from the hash at `key`, unless the caller is the
@@ -86,8 +86,9 @@ fn delete_expired_fields<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<It
     }
 }
 
-/// Records the deletion of expired fields: updates statistics, emits events and propagates HDEL.
-/// `hash_removed` means that the hash became empty and was deleted.
+/// Records that the expired fields `names` were deleted from the hash at `key`: updates statistics,
+/// invalidates WATCHes and client caches, emits `hexpired` and propagates HDEL. `hash_removed`
+/// means that the hash became empty and was deleted, which also emits `del`.
 pub fn fields_expired(keys: &mut Keys, key: &Key, names: &[&[u8]], hash_removed: bool) {
     keys.keyspace.stats.expired_fields += names.len() as u64;
     keys.touch_expired(key);

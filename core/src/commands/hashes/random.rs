@@ -84,8 +84,8 @@ fn with_repetitions(hash: HashView, count: usize, seed: u64, mut out: FieldWrite
     });
 }
 
-/// Replies with `count` distinct random fields, or with all fields if the hash has no more than
-/// `count`.
+/// Runs HRANDFIELD with a positive count: writes `count` distinct random fields to `out`, or all
+/// fields if the hash has no more than `count`.
 fn without_repetitions(hash: HashView, count: usize, seed: u64, mut out: FieldWriter) {
     let len = hash.len();
     let mut state = seed;

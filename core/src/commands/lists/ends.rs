@@ -46,8 +46,9 @@ fn push(cx: &mut Cx, args: &Args, end: End, creates: bool) -> CommandResult {
     Ok(())
 }
 
-/// Pushes `texts` onto the list at `key`, without recording a change or propagating. Returns the
-/// new length, or `None` if the list does not exist and `creates` is false.
+/// Pushes the elements `texts` onto `end` of the list at `key`, without recording a change or
+/// propagating. A missing list is created if `creates` is set. Returns the new length, or `None` if
+/// the list is missing and was not created.
 #[inline]
 pub(super) fn push_texts<'t>(
     keys: &mut Keys,

@@ -53,7 +53,7 @@ fn pop_event(end: End) -> &'static str {
     }
 }
 
-/// Returns the name of the command that pops from `end`.
+/// Returns the name of the list command that pops from `end`: LPOP or RPOP.
 fn pop_name(end: End) -> &'static [u8] {
     match end {
         End::Left => b"LPOP",
@@ -61,7 +61,8 @@ fn pop_name(end: End) -> &'static [u8] {
     }
 }
 
-/// Records that `count` elements were popped, and emits the pop event. Also emits `del` if the
+/// Records that `count` elements were popped from the list at `key`: counts the changes,
+/// invalidates WATCHes and client caches, and emits `lpop` or `rpop`. Also emits `del` if the
 /// emptied list was `removed`.
 #[inline]
 fn popped(keys: &mut Keys, key: &Key, end: End, count: usize, removed: bool) {

@@ -68,8 +68,9 @@ pub(super) fn moved(cx: &mut Cx, args: &Args, from: End, to: End) -> Result<bool
     Ok(true)
 }
 
-/// Pushes the moved element and emits the push event, which precedes the pop event. Counts no
-/// change, because the pop counts one for the whole move.
+/// Pushes the element that LMOVE moves onto the list `target`, creating it if needed, and emits the
+/// push event, which precedes the pop event. Counts no change, because the pop counts one for the
+/// whole move.
 fn push_moved(
     keys: &mut Keys,
     target: &crate::store::Key,

@@ -70,7 +70,8 @@ impl LposOptions {
         Ok(options)
     }
 
-    /// Returns the indices of the elements equal to `text`, as selected by the options.
+    /// Returns the indices of the list elements equal to `text`, as LPOS's RANK, COUNT and MAXLEN
+    /// select them.
     fn find(&self, list: ListRef, text: &[u8]) -> Vec<usize> {
         let len = list.len();
         let all = |number: usize| if number == 0 { usize::MAX } else { number };

@@ -16,7 +16,7 @@ use crate::values::sorted_set::{SortedSetView, sort};
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
-/// The set operation to apply to the input keys.
+/// The operation that ZUNION, ZINTER, ZDIFF or their STORE variants apply to the input keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
     Union,
@@ -36,7 +36,8 @@ enum Aggregate {
 }
 
 impl Aggregate {
-    /// Returns the weighted score that one input key of ZUNION or ZINTER contributes for a member.
+    /// Returns the score that one input key of ZUNION or ZINTER contributes for a member:
+    /// `score * weight`, or just `weight` for `AGGREGATE COUNT`.
     fn weigh(self, score: f64, weight: f64) -> f64 {
         if self == Aggregate::Count { weight } else { score * weight }
     }
@@ -89,7 +90,9 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Calls `f` with each member and its score, until `f` returns `Break`.
+    /// Calls `f` with each member and unweighted score of one input key of ZUNION, ZINTER or ZDIFF,
+    /// until `f` returns `Break`. The input may also be a plain set, whose members have the score
+    /// 1, or a missing key, which is empty.
     fn walk(&self, mut f: impl FnMut(Element<'a>, f64) -> ControlFlow<()>) {
         let _ = match self.value {
             None => ControlFlow::Continue(()),
@@ -132,10 +135,11 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The input keys and parsed options of a union, intersection or difference command.
+/// The input keys and parsed options of ZUNION, ZINTER, ZDIFF or one of their variants.
 struct CombineRequest<'a> {
     keys: Args<'a>,
-    /// One weight per key, or empty if WEIGHTS was not given.
+    /// The WEIGHTS of ZUNION or ZINTER: one score multiplier per input key, or empty if the option
+    /// was not given.
     weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
@@ -218,8 +222,9 @@ impl<'a> CombineRequest<'a> {
     }
 }
 
-/// Looks up all input keys, which deletes expired ones and counts hits and misses. Returns whether
-/// each key exists. Fails if a key is neither a sorted set nor a set.
+/// Looks up the input keys `names` of ZUNION, ZINTER or ZDIFF, which deletes expired ones and
+/// counts hits and misses. Returns whether each key exists. Fails if a key is neither a sorted set
+/// nor a set.
 fn look_at(keys: &mut Keys, names: Args) -> Result<Vec<bool>, Error> {
     let look = |name| {
         let key = keys.key(name);
@@ -249,8 +254,9 @@ fn sources<'a>(
     request.keys.iter().enumerate().map(source).collect()
 }
 
-/// Calls `f` with each member of the intersection and its aggregated score, until `f` returns
-/// `Break`. The caller puts the smallest input first.
+/// Calls `f` with each member that is in all `sources` (sorted sets or sets), and with the
+/// `aggregate` of its weighted scores, until `f` returns `Break`. The caller puts the smallest
+/// input first.
 fn intersect(
     sources: &[Source],
     aggregate: Aggregate,
@@ -272,7 +278,9 @@ fn intersect(
     });
 }
 
-/// Applies `operation` to the inputs. Returns the resulting members and scores, unsorted.
+/// Computes the union, intersection or difference of `sources` (sorted sets or sets). Returns the
+/// resulting members and scores, unsorted. A union or intersection combines the weighted scores
+/// with `aggregate`; a difference keeps those of the first input.
 fn combine(
     operation: Operation,
     mut sources: Vec<Source>,

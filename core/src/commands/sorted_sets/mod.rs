@@ -27,8 +27,9 @@ fn read<'a>(keys: &'a mut Keys, key: &Key) -> Result<Option<SortedSetView<'a>>, 
     Ok(keys.read_collection(key, Type::SortedSet)?.map(SortedSetView::of))
 }
 
-/// Records that `count` members were removed, and emits `event`. Also emits `del` if the emptied
-/// sorted set was `removed`.
+/// Records that `count` members were removed from the sorted set at `key`: counts the changes,
+/// invalidates WATCHes and client caches, and emits the keyspace event `event`. Also emits `del` if
+/// the emptied sorted set was `removed`.
 fn record_removed_members(
     keys: &mut Keys,
     key: &Key,

@@ -44,9 +44,9 @@ impl End {
     }
 }
 
-/// Pops up to `count` members from `end`, and returns how many were popped. Calls `head` with that
-/// number, then writes each member and score, as a two-element array if `nested`. Writes nothing if
-/// the key does not exist.
+/// Pops up to `count` members from `end` of the sorted set at `key`, records the change, and
+/// returns how many were popped. Calls `head` with that number to start the reply, then writes each
+/// member and score, as a two-element array if `nested`. Writes nothing if the key does not exist.
 fn pop(
     cx: &mut Cx,
     key: &Key,

@@ -9,7 +9,7 @@ use crate::text::number;
 use crate::values::sorted_set::{MemberRange, ScoreRange, SortedSetView};
 use std::ops::Range;
 
-/// How a range's bounds are interpreted: as ranks, as scores or lexicographically.
+/// How the bounds of a sorted set range are interpreted: as ranks, as scores or lexicographically.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RangeBy {
     Rank,
@@ -32,7 +32,8 @@ struct RangeQuery<'a> {
     reverse: bool,
     with_scores: bool,
     offset: i64,
-    /// The LIMIT count. A negative count means no limit.
+    /// The `count` of `LIMIT offset count` in a sorted set range command. A negative count means no
+    /// limit.
     limit: i64,
 }
 
@@ -89,7 +90,8 @@ impl<'a> RangeQuery<'a> {
         Ok(RangeQuery { range, reverse, with_scores, offset, limit })
     }
 
-    /// Returns the ranks that the query selects, counted from the lowest score.
+    /// Returns the range of ranks that a ZRANGE-style query selects in the sorted set `view`, after
+    /// applying LIMIT. Ranks count from the lowest score, even with REV.
     fn ranks(&self, view: SortedSetView) -> Range<usize> {
         let ranks = match &self.range {
             Bounds::Ranks(start, stop) => {
@@ -191,8 +193,8 @@ fn reply_range(cx: &mut Cx, args: &Args, fixed: ImpliedOptions) -> CommandResult
     Ok(())
 }
 
-/// Replies with the members at `ranks`. With `scores`, each member is followed by its score, and
-/// RESP3 nests each pair in an array.
+/// Replies with the sorted set's members at `ranks`, highest first if `reverse`. With `scores`,
+/// each member is followed by its score, and RESP3 nests each pair in an array.
 fn reply_ranks(
     reply: &mut Reply,
     view: SortedSetView,

@@ -75,7 +75,8 @@ impl AddOptions {
     }
 }
 
-/// The result of adding or updating members.
+/// The result of ZADD or ZINCRBY: the numbers of added members and of changed scores, the last new
+/// score, and whether an increment produced NaN.
 #[derive(Default)]
 struct ZaddOutcome {
     pub added: usize,
@@ -86,7 +87,8 @@ struct ZaddOutcome {
     not_a_number: bool,
 }
 
-/// Adds or updates the `(score, member)` pairs, as far as `options` allow.
+/// Adds or updates the `(score, member)` pairs in the sorted set at `key`, as ZADD's `options`
+/// direct. Creates a missing key, except with XX. The caller records and propagates the change.
 fn add_members<'m>(
     cx: &mut Cx,
     key: &Key,

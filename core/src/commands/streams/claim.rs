@@ -259,7 +259,8 @@ fn check_group(cx: &mut Cx, key: &Key, name: &[u8]) -> Result<(), Error> {
     group.map(|_| ()).ok_or_else(|| no_group(key.bytes, name))
 }
 
-/// Returns the claiming consumer, creating it if needed, and updates its last-seen time.
+/// Returns the group's consumer `name` for XCLAIM or XAUTOCLAIM, and sets its last-seen time to
+/// `now`. Creates it if needed, and notes that in `changes`.
 fn claimer(group: &mut GroupMut, name: &[u8], now: i64, changes: &mut Changes) -> ConsumerId {
     let consumer = match group.find_consumer(name) {
         Some(consumer) => consumer,

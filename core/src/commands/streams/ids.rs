@@ -10,7 +10,8 @@ const INVALID_END: Error = Error::new("ERR invalid end ID for the interval");
 /// The maximum length of a stream ID argument, in bytes. Longer ones are rejected.
 const TEXT_BYTES_MAX: usize = 127;
 
-/// Parses an explicit ID, rejecting `-` and `+`. A missing sequence number defaults to 0.
+/// Parses an explicit stream ID, `ms-seq` or `ms`, rejecting `-` and `+`. A missing sequence number
+/// defaults to 0.
 pub(super) fn strict(text: &[u8]) -> Result<StreamId, Error> {
     match text {
         b"-" | b"+" => Err(INVALID),
@@ -18,8 +19,8 @@ pub(super) fn strict(text: &[u8]) -> Result<StreamId, Error> {
     }
 }
 
-/// Parses an ID, or `-` or `+` for the smallest or largest possible ID. A missing sequence number
-/// defaults to `missing_seq`.
+/// Parses a stream ID, or `-` or `+` for the smallest or largest possible ID. A missing sequence
+/// number defaults to `missing_seq`.
 pub(super) fn any(text: &[u8], missing_seq: u64) -> Result<StreamId, Error> {
     match text {
         b"-" => Ok(StreamId::MIN),
@@ -28,7 +29,8 @@ pub(super) fn any(text: &[u8], missing_seq: u64) -> Result<StreamId, Error> {
     }
 }
 
-/// Parses the start of a range as an inclusive bound. A `(` prefix excludes the given ID.
+/// Parses the start of a stream ID range, as in XRANGE, and returns the first ID included. For an
+/// ID with a `(` prefix, that is the next possible ID.
 pub(super) fn start(text: &[u8]) -> Result<StreamId, Error> {
     match text {
         [b'(', excluded @ ..] if !excluded.is_empty() => {
@@ -38,8 +40,9 @@ pub(super) fn start(text: &[u8]) -> Result<StreamId, Error> {
     }
 }
 
-/// Parses the end of a range as an inclusive bound. A `(` prefix excludes the given ID. A missing
-/// sequence number defaults to the maximum.
+/// Parses the end of a stream ID range, as in XRANGE, and returns the last ID included. For an ID
+/// with a `(` prefix, that is the previous possible ID. A missing sequence number defaults to the
+/// maximum.
 pub(super) fn end(text: &[u8]) -> Result<StreamId, Error> {
     match text {
         [b'(', excluded @ ..] if !excluded.is_empty() => match excluded {
@@ -70,8 +73,9 @@ fn plain(text: &[u8], missing_seq: u64) -> Option<StreamId> {
     }
 }
 
-/// Parses all of `text` as `strtoull` does, allowing leading whitespace, a sign and leading zeros.
-/// A negative integer in canonical form is rejected.
+/// Parses one half of a stream ID (milliseconds or sequence number) as `strtoull` does, allowing
+/// leading whitespace, a sign and leading zeros. Rejects trailing bytes, and a negative integer in
+/// canonical form.
 fn number(text: &[u8]) -> Option<u64> {
     if let Some(number) = digits(text) {
         return Some(number);

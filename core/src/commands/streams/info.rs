@@ -162,7 +162,8 @@ fn counters(reply: &mut Reply, log: &EntryLog) {
     reply::id(reply, log.first_id());
 }
 
-/// Writes a group's `last-delivered-id`, `entries-read` and `lag` fields.
+/// Writes a consumer group's `last-delivered-id`, `entries-read` and `lag` fields to an XINFO
+/// reply. `log` holds the stream's entries.
 fn progress(reply: &mut Reply, group: &Group, log: &EntryLog) {
     reply.text("last-delivered-id");
     reply::id(reply, group.last_delivered_id);

@@ -45,8 +45,8 @@ struct Filters<'a> {
 }
 
 impl<'a> Filters<'a> {
-    /// Parses `[IDLE ms] start end count [consumer]`. Returns `None` for the summary form, which
-    /// has no filters.
+    /// Parses XPENDING's `[IDLE ms] start end count [consumer]`. Returns `None` for the summary
+    /// form, which has no filters.
     fn parse(args: &Args<'a>) -> Result<Option<Filters<'a>>, Error> {
         match args.len() {
             3 => return Ok(None),

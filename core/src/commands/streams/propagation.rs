@@ -26,8 +26,8 @@ impl Claim {
         }
     }
 
-    /// Returns whether replaying this claim creates `consumer` on a replica, because the claim
-    /// names that consumer.
+    /// Returns whether this propagated XCLAIM names `consumer` as the pending entry's owner, so
+    /// that replaying it creates that consumer on a replica.
     pub fn creates(&self, consumer: &[u8]) -> bool {
         *self.consumer == *consumer
     }

@@ -80,8 +80,8 @@ pub fn xreadgroup(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Handles a read that found no entries: blocks if BLOCK was given, and otherwise replies with a
-/// null array.
+/// Handles an XREAD or XREADGROUP that found no entries: blocks if BLOCK was given, and otherwise
+/// replies with a null array.
 fn nothing(cx: &mut Cx, options: &XreadOptions) -> CommandResult {
     match options.block {
         Some(deadline) => cx.wait(deadline, TimeoutReply::NullArray),
@@ -90,7 +90,8 @@ fn nothing(cx: &mut Cx, options: &XreadOptions) -> CommandResult {
     Ok(())
 }
 
-/// Writes the reply header for `count` streams: a map in RESP3, or an array of pairs in RESP2.
+/// Writes the header of an XREAD reply for `count` streams: a map in RESP3, or an array of pairs in
+/// RESP2.
 fn begin_streams(reply: &mut Reply, count: usize) {
     if reply.is_resp3() { reply.map(count) } else { reply.array(count) }
 }
@@ -138,14 +139,17 @@ struct Changes {
     served: bool,
     /// Whether XREADGROUP created the reading consumer.
     created: bool,
-    /// The group's new last delivered ID and total read count, if new entries were delivered.
+    /// The consumer group's new last delivered ID and `entries-read` counter (`None` if unknown),
+    /// if XREADGROUP delivered new entries.
     progress: Option<(StreamId, Option<u64>)>,
     claims: Vec<Claim>,
 }
 
 impl Reader<'_> {
-    /// Writes the requested entries of one stream to the reply, and updates the consumer's
-    /// last-seen time. Returns `false` if there was nothing to write.
+    /// Runs XREADGROUP on the stream at `key`: replies with its new entries or the consumer's
+    /// pending ones, as `wanted` says. Creates the consumer if needed, updates its last-seen time,
+    /// and propagates the group's changes. Returns `false`, leaving the stream out of the reply, if
+    /// new entries were wanted and there are none.
     fn read(&self, cx: &mut Cx, key: &Key, wanted: GroupReadStart) -> Result<bool, Error> {
         let (now, is_propagating) = (cx.keys.now, cx.keys.keyspace.propagated.enabled);
         let reply = &mut cx.reply;
@@ -219,8 +223,9 @@ impl Reader<'_> {
         reply.finish_array(deferred, written);
     }
 
-    /// Writes the consumer's pending entries with IDs greater than `after`. As in Redis, this
-    /// counts as a delivery locally but is not propagated.
+    /// Runs XREADGROUP with an explicit ID: replies with the consumer's pending entries after
+    /// `after`, up to COUNT, with null for the fields of a deleted entry. As in Redis, this updates
+    /// their delivery time and count locally but is not propagated.
     fn history(
         &self,
         reply: &mut Reply,

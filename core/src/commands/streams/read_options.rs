@@ -21,10 +21,11 @@ pub(super) struct XreadOptions<'a> {
     /// The COUNT of XREAD or XREADGROUP: the maximum number of entries per stream, or 0 for no
     /// limit.
     pub count: usize,
-    /// `None` without BLOCK. Otherwise the deadline in Unix milliseconds, or `Some(None)` to block
-    /// indefinitely.
+    /// The BLOCK option of XREAD or XREADGROUP: `None` if absent, `Some(None)` to block
+    /// indefinitely, otherwise the deadline in Unix milliseconds.
     pub block: Option<Option<i64>>,
-    /// The group and consumer names. Always present for XREADGROUP.
+    /// The group and consumer names of XREADGROUP's GROUP option, which it requires. `None` for
+    /// XREAD.
     pub group: Option<(&'a [u8], &'a [u8])>,
     pub no_ack: bool,
     streams: Args<'a>,
@@ -90,8 +91,8 @@ pub(super) enum GroupReadStart {
     New,
 }
 
-/// Resolves an ID argument of XREAD to the ID after which entries are returned. `log` is `None` if
-/// the stream does not exist.
+/// Resolves an ID argument of XREAD, which may be `$` or `+`, to the ID after which entries are
+/// returned. `log` holds the stream's entries, and is `None` if the stream does not exist.
 pub(super) fn of_xread(text: &[u8], log: Option<&EntryLog>) -> Result<StreamId, Error> {
     let last = log.map_or(StreamId::MIN, |log| log.last_id);
     match text {
@@ -103,7 +104,8 @@ pub(super) fn of_xread(text: &[u8], log: Option<&EntryLog>) -> Result<StreamId, 
     }
 }
 
-/// Parses an ID argument of XREADGROUP.
+/// Parses an ID argument of XREADGROUP: `>` for new entries, or the ID after which to read the
+/// consumer's pending entries. Rejects `$` and `+`.
 pub(super) fn of_xreadgroup(text: &[u8]) -> Result<GroupReadStart, Error> {
     match text {
         b">" => Ok(GroupReadStart::New),

@@ -7,7 +7,7 @@ pub(super) fn id(reply: &mut Reply, id: StreamId) {
     id.with_text(|text| reply.bulk(text));
 }
 
-/// Writes an entry as its ID and a flat array of fields and values.
+/// Writes a stream entry as a two-element array: its ID, and a flat array of its fields and values.
 pub(super) fn entry(reply: &mut Reply, entry: &Entry) {
     reply.array(2);
     id(reply, entry.id);
@@ -18,7 +18,7 @@ pub(super) fn entry(reply: &mut Reply, entry: &Entry) {
     }
 }
 
-/// Writes an array of up to `count` entries, or of all entries if `count` is 0.
+/// Writes an array of up to `count` stream entries, or of all of them if `count` is 0.
 pub(super) fn entries<'e>(
     reply: &mut Reply,
     entries: impl Iterator<Item = Entry<'e>>,

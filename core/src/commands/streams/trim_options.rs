@@ -131,8 +131,9 @@ impl TrimOptions {
         Ok(self.keep.map(|keep| Trim { keep, approximate: self.approximate, limit }))
     }
 
-    /// After an approximate trim, returns the equivalent exact threshold, so that the propagated
-    /// command is deterministic. Returns `None` if the trim was not approximate.
+    /// Returns the exact MAXLEN or MINID threshold that reproduces an approximate (`~`) trim, given
+    /// the stream's entries `log` after that trim. It makes the propagated command deterministic.
+    /// Returns `None` if the trim was not approximate.
     pub fn settle(&self, log: &EntryLog) -> Option<ExactTrim> {
         if !self.approximate {
             return None;
@@ -155,8 +156,9 @@ pub(super) struct ExactTrim {
 }
 
 impl ExactTrim {
-    /// Returns the replacement for argument `at` in the propagated command, or `None` if that
-    /// argument is unchanged.
+    /// Returns the replacement for argument `at` when an approximate XADD or XTRIM trim is
+    /// propagated: `=` for the `~`, the exact threshold for the given one, and `None` for any other
+    /// argument.
     pub fn part(&self, at: usize) -> Option<&[u8]> {
         if at == self.threshold_at {
             Some(self.threshold.as_bytes())

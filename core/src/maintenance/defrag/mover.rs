@@ -8,14 +8,16 @@ use std::sync::Arc;
 /// examining one allocation.
 const BYTES_PER_UNIT: usize = 256;
 
-/// A structure whose allocations can be moved.
+/// A data structure whose heap allocations active defragmentation can move.
 pub trait Defragment {
-    /// Passes each allocation to `mover`. Contents and capacities must stay the same, because the
-    /// store's byte counts are not updated.
+    /// Passes each of the structure's heap allocations to `mover`, which reallocates those that
+    /// reduce fragmentation. Contents and capacities must stay the same, because the store's byte
+    /// counts are not updated.
     fn defragment(&mut self, mover: &mut Mover);
 }
 
-/// Moves allocations until its budget is spent, and tracks the progress through a value.
+/// Reallocates a value's heap allocations for one step of active defragmentation, until the step's
+/// work budget is spent, and tracks the progress through the value.
 ///
 /// A large value takes several steps. Its *parts* (pages, nodes, chunks) are numbered in the order
 /// of [`Mover::parts`], and each step skips those that are done. If the value changes between
@@ -89,8 +91,8 @@ impl Mover {
         }
     }
 
-    /// Whether the caller should move the allocation at `address` to defragment memory. If so, it
-    /// counts as moved.
+    /// Returns whether the caller should move the allocation at `address` to defragment memory.
+    /// Counts it as a defragmentation hit or miss, and charges the work to the step's budget.
     pub(crate) fn wants(&mut self, address: usize, layout: Layout) -> bool {
         self.count_visit();
         let is_wanted = ringfort_heap::is_worth_moving(address, layout);
@@ -117,7 +119,8 @@ impl Mover {
         self.wants(Arc::as_ptr(arc).addr() - offset, layout.pad_to_align())
     }
 
-    /// Moves a box if that is worthwhile, then defragments the allocations that its value owns.
+    /// Moves a box to a new allocation if that reduces fragmentation, then defragments the
+    /// allocations that its value owns.
     pub(crate) fn boxed<T: Defragment>(&mut self, mut value: Box<T>) -> Box<T> {
         if self.wants_value(&*value) {
             value = Box::new(*value);

@@ -28,14 +28,16 @@ pub(super) struct Sampler {
     /// The stripes that eviction samples from: those that have evictable keys and are not locked by
     /// a suspended task.
     stripes: Vec<WeightedStripe>,
-    /// The number of keys that the policy may evict, in all the stripes that are sampled.
+    /// The cached number of keys that `maxmemory-policy` may evict, summed over the stripes that
+    /// eviction samples from.
     keys: usize,
     window: usize,
     /// When the eviction sampler last refreshed its cached per-stripe key counts, in milliseconds
     /// since the Unix epoch.
     refreshed_at: i64,
     draws_left: usize,
-    /// Failed attempts to lock a stripe in the current eviction.
+    /// The number of times that the current eviction failed to lock a stripe because another worker
+    /// was using it.
     busy_stripes: usize,
 }
 

@@ -49,10 +49,10 @@ fn skewed_keyspace(policy: MaxmemoryPolicy) -> Keyspace {
     keyspace
 }
 
-/// Asserts that sampling was uniform: each group of keys got its share of the samples, and the
-/// counts per key have at most Poisson variance. `visits` counts how often each key was sampled.
-/// `groups` lists each key prefix with its number of eligible keys. `window` is the number of
-/// consecutive keys per draw.
+/// Asserts that a random sampling of keys, as for eviction, was uniform: each group of keys got its
+/// share of the samples, and the counts per key have at most Poisson variance. `visits` counts how
+/// often each key was sampled. `groups` lists each key prefix with its number of eligible keys.
+/// `window` is the number of consecutive keys per draw.
 fn check_uniform(visits: &HashMap<Vec<u8>, usize>, groups: &[(&str, usize)], window: usize) {
     let keys: usize = groups.iter().map(|(_, keys)| keys).sum();
     let mean = visits.values().sum::<usize>() as f64 / keys as f64;

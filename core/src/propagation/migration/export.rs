@@ -98,9 +98,10 @@ pub enum ExportStep {
 }
 
 impl SlotExporter {
-    /// Starts migrating `slots`, which must be in ascending order and owned by this worker.
-    /// `queues` is the target node's number of workers. Values of at least `held_bytes_min` bytes
-    /// are sent in parts.
+    /// Creates the source's state for a migration of the hash slots `slots`, which must be in
+    /// ascending order and owned by this worker. `queues` is the target node's number of workers,
+    /// which get one output queue each. Values of at least `held_bytes_min` bytes are sent in
+    /// parts.
     pub fn new(slots: Vec<Slot>, queues: usize, held_bytes_min: usize) -> SlotExporter {
         SlotExporter {
             slots,
@@ -163,9 +164,10 @@ impl SlotExporter {
         self.queues.iter().zip(&mark.0).all(|(queue, end)| queue.taken_len >= *end)
     }
 
-    /// Forwards to a slot migration's target the propagated commands that modify keys already sent.
-    /// The caller must pass all writes to these slots before the migration's scan can reach the
-    /// keys they modified.
+    /// Queues for a slot migration's target those `propagated` commands that modify keys already
+    /// sent. If a command has both sent and unsent keys, the current state of its keys is queued
+    /// instead. The caller must pass all writes to these slots before the migration's scan can
+    /// reach the keys they modified.
     pub fn follow(&mut self, keyspace: &Keyspace, propagated: &PropagatedCommands) {
         if self.slots.is_empty() {
             return;
@@ -354,7 +356,8 @@ impl SlotExporter {
         queue.add(database, |commands| write_command(commands, parts.iter().copied()));
     }
 
-    /// Queues commands that recreate the entry's current state, replacing any value on the target.
+    /// Queues commands for a slot migration's target that recreate the key `entry` in its current
+    /// state, replacing any value there. A large value is queued by reference, to be sent in parts.
     fn send(&mut self, slot: Slot, database: usize, entry: EntryRef<'_>) {
         if let Some(held) = LargeValueExport::of(&entry, self.held_bytes_min) {
             let queue = self.queue_of(slot);
@@ -400,7 +403,8 @@ impl TargetQueue {
         self.queue.push_back(item);
     }
 
-    /// Queues the command that `write` encodes, preceded by a SELECT of `database` if needed.
+    /// Appends the command that `write` encodes to the last batch of a slot migration's output
+    /// queue, or to a new batch if that one is full. Adds a SELECT of `database` first if needed.
     fn add(&mut self, database: usize, write: impl FnOnce(&mut Vec<u8>)) {
         let has_room = self.commands_len < PART_COMMANDS
             && matches!(self.queue.back(), Some(QueuedPart::Commands(last)) if last.len() < PART_BYTES);

@@ -13,7 +13,8 @@ use crate::resp::{Batch, Limits, Parser, Protocol, Reply};
 use crate::store::Cursor;
 use crate::text::number;
 
-/// The maximum number of commands parsed in one batch.
+/// The maximum number of commands that a slot migration's target parses from its input in one
+/// batch.
 const PARSED_MAX: usize = 64;
 
 pub struct SlotImporter {
@@ -37,7 +38,8 @@ impl SlotImporter {
         SlotImporter { keyspace, parsed: Batch::default() }
     }
 
-    /// Runs the commands that a [`SlotExporter`](super::SlotExporter) sent. `now` is in
+    /// Runs the RESP-encoded `commands` that a slot migration's source
+    /// ([`SlotExporter`](super::SlotExporter)) sent, against the staging key space. `now` is in
     /// milliseconds since the Unix epoch. Fails if a command is invalid or returns an error; the
     /// staged keys must then be discarded.
     pub fn run(&mut self, commands: &[u8], now: i64) -> Result<(), Error> {
@@ -83,12 +85,13 @@ impl SlotImporter {
         Ok(())
     }
 
-    /// Returns the buffer of commands to propagate to this node's replicas.
+    /// Returns the buffer of the writes that an incoming slot migration has staged, to be
+    /// propagated to this node's replicas.
     pub fn propagated(&mut self) -> &mut PropagatedCommands {
         &mut self.keyspace.propagated
     }
 
-    /// Returns the key space in which the imported keys are staged.
+    /// Returns the separate key space in which an incoming slot migration stages its keys.
     pub fn keyspace(&mut self) -> &mut Keyspace {
         &mut self.keyspace
     }

@@ -53,8 +53,9 @@ impl LargeValueExport {
         Some(LargeValueExport { key, expire_at, has_begun: false, value })
     }
 
-    /// Appends commands that recreate about `bytes_max` more bytes of the value. A RESTORE payload
-    /// appends nothing until it is complete. Returns `true` once the whole value is written.
+    /// Appends to `out` the commands that recreate about `bytes_max` more bytes of a large value on
+    /// a slot migration's target. A value that is sent as one RESTORE appends nothing until its
+    /// payload is complete. Returns `true` once the whole value is written.
     pub(super) fn write_some(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> bool {
         let (key, is_first) = (&*self.key, !std::mem::replace(&mut self.has_begun, true));
         let mut digits = itoa::Buffer::new();

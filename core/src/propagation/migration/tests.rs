@@ -8,12 +8,14 @@ use crate::commands::replay::{self, Step};
 use crate::commands::testing::TestKeyspace;
 use crate::slot::Slot;
 
-/// An operation on the source during a migration.
+/// A step of a randomized slot migration test: a client command on the source, or some progress of
+/// the migration.
 #[derive(Clone, Debug)]
 enum Event {
     Run(Step),
-    /// A test step that lets the slot migration scan this many entries, then takes this many bytes
-    /// of a large value.
+    /// A test step in which the slot migration scans about the first number of entries, then
+    /// delivers one item of each output queue to the target. The second number limits the bytes
+    /// taken from a large value.
     Move(usize, usize),
 }
 

@@ -12,8 +12,8 @@ use loom::cell::UnsafeCell;
 use loom::sync::Arc;
 use loom::thread;
 
-/// A lock and the data it protects. Loom fails if two threads access the data concurrently or
-/// without synchronization.
+/// A stand-in for a stripe in the loom model: a stripe lock and a counter that it protects. Loom
+/// fails if two threads access the counter concurrently or without synchronization.
 struct Stripe {
     lock: StripeLock,
     changes: UnsafeCell<usize>,
