@@ -89,8 +89,9 @@ fn median(
     what(&runs[runs.len() / 2])
 }
 
-/// Sends all values over a loopback connection with the send method `way`. Returns the wall-clock
-/// time and the CPU time that it took.
+/// Sends all values, each after a small header, over a new loopback connection with the send method
+/// `way`. Returns the wall-clock time until the reader has them all, and the sending thread's CPU
+/// time.
 fn run(way: Way, values: &[Bytes]) -> (Duration, Duration) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let stream = TcpStream::connect(listener.local_addr().expect("an address")).expect("connected");

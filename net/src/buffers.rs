@@ -48,7 +48,8 @@ pub(crate) struct BufferRing {
     offered: RefCell<Vec<Option<Vec<u8>>>>,
     /// The IDs of freed receive buffers, available for reuse.
     unused_ids: RefCell<Vec<u16>>,
-    /// The number of buffers currently held by a [`ReceiveBuffer`].
+    /// The number of receive buffers that the application currently holds as a [`ReceiveBuffer`],
+    /// and that the kernel therefore cannot fill.
     held: Cell<usize>,
     /// The io_uring buffer ring does not grow beyond this many receive buffers.
     limit: Cell<usize>,
@@ -62,16 +63,18 @@ pub(crate) struct BufferRing {
     peak_demand: Cell<usize>,
 }
 
-/// Returns a layout of whole pages with room for `bytes`. The kernel requires the ring to be
-/// page-aligned, and pins all of its last page, which should therefore hold nothing else.
+/// Returns a page-aligned allocation layout for `bytes`, rounded up to whole pages. The kernel
+/// requires an io_uring buffer ring to be page-aligned, and pins all of its last page, which should
+/// therefore hold nothing else.
 fn pages_for(bytes: usize, page_bytes: usize) -> io::Result<Layout> {
     Layout::from_size_align(bytes.next_multiple_of(page_bytes), page_bytes)
         .map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))
 }
 
 impl BufferRing {
-    /// Registers a ring for up to `capacity` buffers (a power of two, at most 32,768) of
-    /// `buffer_bytes` each.
+    /// Creates an io_uring provided-buffer ring and registers it with the kernel. It starts with a
+    /// few receive buffers of `buffer_bytes` each, and may grow to `capacity` (a power of two, at
+    /// most 32,768).
     pub(crate) fn register(
         submitter: &Submitter<'_>,
         capacity: u16,
@@ -137,7 +140,8 @@ impl BufferRing {
         self.allocated() * self.buffer_bytes as usize
     }
 
-    /// Records that a receive failed with ENOBUFS.
+    /// Records that a receive found no free buffer (ENOBUFS), so that the buffer pool grows in the
+    /// next event loop iteration.
     pub(crate) fn note_exhaustion(&self) {
         self.ran_out.set(true);
     }
@@ -255,7 +259,8 @@ impl ReceiveBuffer {
         ReceiveBuffer { range: 0..memory.len(), memory, origin: None }
     }
 
-    /// Restricts the buffer to a subrange of its current bytes.
+    /// Restricts the received bytes that this buffer exposes to `part`, a range relative to those
+    /// it exposes now. Nothing is copied.
     pub(crate) fn narrowed(mut self, part: Range<usize>) -> ReceiveBuffer {
         let start = self.range.start;
         self.range = start + part.start..start + part.end;

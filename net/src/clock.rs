@@ -121,8 +121,9 @@ fn counter() -> u64 {
     0
 }
 
-/// Whether the time stamp counter is reliable. The kernel selects it as its clock source only after
-/// checking it on all CPUs.
+/// Whether the x86 time stamp counter is usable as a clock: either the kernel uses it as its clock
+/// source, which it does only after checking it on all CPUs, or the CPU flags report it as constant
+/// and nonstop.
 fn has_constant_counter() -> bool {
     let source = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
     cfg!(target_arch = "x86_64")

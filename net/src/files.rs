@@ -32,14 +32,14 @@ pub struct FileExecutor {
     jobs: UnboundedSender<Job>,
 }
 
-/// A preemption timer that never fires in practice. If the timer fires just before glommio 0.9
-/// would run its tasks, it parks the executor although tasks are runnable, and may never wake it
-/// again.
+/// A duration of one year, given to glommio as its preemption timer so that it never fires in
+/// practice. If the timer fires just before glommio 0.9 would run its tasks, it parks the executor
+/// although tasks are runnable, and may never wake it again.
 const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The memory reserved for direct IO, in bytes: the minimum that glommio accepts. It is registered
-/// with three rings, so it counts three times towards the locked memory limit. Our writers' buffers
-/// are larger than all of it anyway.
+/// The size in bytes of glommio's buffer pool for direct I/O: the minimum that it accepts. It is
+/// registered with three io_urings, so it counts three times towards the locked memory limit. Our
+/// writers' buffers are larger than all of it anyway.
 const IO_MEMORY_BYTES: usize = 64 << 10;
 
 /// The minimum locked memory limit, in bytes, with which glommio starts.
@@ -76,7 +76,8 @@ impl FileExecutor {
         })
     }
 
-    /// Runs `job` on the file I/O executor thread. The future that it returns need not be `Send`.
+    /// Queues `job` for the file I/O executor thread and returns at once. That thread calls it and
+    /// runs the resulting future, which need not be `Send`, concurrently with other jobs.
     pub fn run<F: Future<Output = ()> + 'static>(&self, job: impl FnOnce() -> F + Send + 'static) {
         let job: Job = Box::new(move || Box::pin(job()));
         // This cannot fail: the executor runs as long as any handle exists.
@@ -100,9 +101,9 @@ fn no_thread(error: io::Error) -> String {
     format!("cannot start a thread: {error}")
 }
 
-/// Calls `run` with transparent huge pages disabled. Registering part of a huge page counts the
-/// whole page as locked memory. The allocator uses huge pages, so three rings would take 6 MiB of
-/// the usual 8 MiB limit.
+/// Calls `run` with transparent huge pages temporarily disabled for the process. Registering part
+/// of a huge page with io_uring counts the whole page as locked memory. The allocator uses huge
+/// pages, so glommio's three rings would take 6 MiB of the usual 8 MiB limit.
 fn without_huge_pages<T>(run: impl FnOnce() -> T) -> T {
     // If the kernel does not support this setting, leave it alone.
     let change = transparent_huge_pages_are_disabled().is_ok_and(|disabled| !disabled);

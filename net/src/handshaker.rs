@@ -36,7 +36,8 @@ enum HandshakerRequest {
 struct ActiveHandshake {
     socket: TcpStream,
     handshake: Handshake,
-    /// The events that epoll currently watches the socket for.
+    /// The events that epoll watches this TLS handshake's socket for. `None` until it is
+    /// registered.
     awaited: Option<EventFlags>,
     outcome: oneshot::Sender<Result<Stream, TlsError>>,
 }
@@ -65,8 +66,9 @@ impl Handshaker {
         Ok(Handshaker { orders, bell })
     }
 
-    /// Starts a handshake on `socket`, and returns a future for the encrypted stream. `number`
-    /// identifies the handshake until it ends.
+    /// Hands `socket` to the TLS handshake thread, which runs `handshake` on it. Returns a future
+    /// for the encrypted stream. `number` is the caller's ID for the handshake, by which it can be
+    /// aborted.
     pub fn begin(
         &self,
         number: u64,

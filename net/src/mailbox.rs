@@ -59,8 +59,9 @@ impl Peer {
         self.sent.wrapping_sub(self.acknowledged).saturating_sub(window)
     }
 
-    /// Reads how many messages the receiving worker has taken, and tells it whether more than
-    /// `window` are still outstanding.
+    /// Refreshes the sender's copy of how many messages the receiving worker has taken. Sets the
+    /// shared `stalled` flag, which asks for a wake-up, if more than `window` are still unreceived,
+    /// and otherwise clears it.
     fn synchronize(&mut self, flow: &FlowControl, window: u32) {
         self.acknowledged = flow.received.load(Relaxed);
         flow.stalled.store(self.overflow_len(window) > 0, Relaxed);
@@ -157,8 +158,9 @@ impl<T: Send> Mailbox<T> {
         budget
     }
 
-    /// Ends an event loop iteration: updates [`Mailbox::overflow_len`] and wakes the sleeping
-    /// workers for which this iteration made work.
+    /// Wakes the sleeping workers to which this one has sent messages since the last flush, and the
+    /// stalled senders whose messages it has received. Also updates [`Mailbox::overflow_len`]. Call
+    /// it at the end of each event loop iteration.
     pub fn flush(&mut self) {
         let own_flows = &self.inboxes[self.worker].flows;
         for ((peer, inbox), incoming) in self.peers.iter_mut().zip(&*self.inboxes).zip(own_flows) {

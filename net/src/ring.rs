@@ -45,8 +45,8 @@ use wait::{WaitTimer, WakeRead};
 pub use error::RingError;
 pub use event::{EndReason, Event, RingOptions, Token};
 
-/// A handle to a connection in the ring. After [`Ring::close`] it is stale, and using it has no
-/// effect.
+/// A handle (index and generation) to a connection attached to a worker's io_uring. After
+/// [`Ring::close`] it is stale, and using it has no effect.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ConnectionSlot {
     index: u32,
@@ -58,12 +58,13 @@ impl ConnectionSlot {
     pub const NONE: ConnectionSlot = ConnectionSlot { index: u32::MAX, generation: u32::MAX };
 }
 
-/// The type of operation that a completion belongs to, stored in the top byte of its user data.
+/// The type of operation that an io_uring completion belongs to, stored in the top byte of its user
+/// data.
 #[derive(Clone, Copy)]
 #[repr(u8)]
 enum Operation {
-    /// An io_uring cancel request. Its completion is ignored, because the cancelled operation has
-    /// its own.
+    /// An io_uring request that cancels an operation or updates a timeout. Its completion is
+    /// ignored, because the affected operation has its own.
     Cancel = 0,
     Receive = 1,
     Send = 2,
@@ -105,7 +106,7 @@ struct Connection {
     generation: u32,
     /// Whether receiving is enabled on this connection, that is, it is not paused.
     wanted: bool,
-    /// A multishot receive is in flight.
+    /// Whether a multishot io_uring receive is in flight on this connection.
     receiving: bool,
     /// Whether the connection is queued in `Ring::rearm` to have its io_uring receive submitted
     /// again.
@@ -122,7 +123,8 @@ struct Connection {
     send: Option<Send>,
     /// The total number of outgoing bytes that the kernel has accepted on this socket.
     sent_bytes: u64,
-    /// Zero-copy sends are disabled, because they bring no benefit on this socket.
+    /// Whether zero-copy sends are disabled for this connection, because it uses TLS or the kernel
+    /// refused or copied an earlier one.
     copies: bool,
     encrypted: Option<Box<Encrypted>>,
 }
@@ -136,13 +138,15 @@ pub struct Ring {
     connections: Vec<Connection>,
     free: Vec<u32>,
     listeners: Vec<Option<Listener>>,
-    /// Operations that did not fit in the submission queue, in order.
+    /// The io_uring operations that did not fit in the submission queue and wait for room, oldest
+    /// first.
     backlog: VecDeque<squeue::Entry>,
     /// Connections whose receive must be armed again, as (sequence number of the last receive,
     /// connection index), least recently served first. The order keeps a connection that streams
     /// from starving the others when buffers are scarce.
     rearm: BinaryHeap<Reverse<(u64, u32)>>,
-    /// The number of completions that delivered bytes, since startup.
+    /// The number of io_uring receive completions that delivered bytes since startup. Also serves
+    /// as a sequence number for ordering connections by their last receive.
     receives: u64,
     /// The count of receive completions at the last [`Ring::prepare_receives`], which rearms
     /// stopped receives. Used to count each connection that has been served since then only once.
@@ -167,7 +171,8 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Creates the ring for the current thread. It must stay on that thread, and is not `Send`.
+    /// Creates an io_uring and its receive buffers for the current thread. It must stay on that
+    /// thread, and is not `Send`.
     ///
     /// See [`RingError`] for the possible failures.
     pub fn new(options: RingOptions) -> Result<Ring, RingError> {
@@ -308,8 +313,9 @@ impl Ring {
         self.release_if_done(slot.index);
     }
 
-    /// Shuts the socket down, so that the peer sees the end immediately. After `close` alone, it
-    /// sees the end only when the kernel has finished the operations in flight.
+    /// Shuts a connection's socket down in both directions, after sending the final TLS alert if
+    /// there is one, but keeps the connection attached. The peer sees the end immediately; after
+    /// `close` alone, it does so only when the kernel has finished the operations in flight.
     pub fn hang_up(&mut self, slot: ConnectionSlot) {
         let Some(connection) = self.connection(slot) else { return };
         connection.send_final_alert();
@@ -328,8 +334,8 @@ impl Ring {
         connection.socket.as_ref().map(AsRawFd::as_raw_fd)
     }
 
-    /// Submits all queued operations and reaps all completions, without waiting. Returns the number
-    /// of completions and events that [`Ring::next_event`] has to process.
+    /// Submits all queued io_uring operations and reaps all completions, without waiting. Returns
+    /// the number of completions and events that [`Ring::next_event`] has to process.
     ///
     /// Fails only if the ring itself is broken.
     pub fn iterate(&mut self) -> io::Result<usize> {
@@ -351,7 +357,8 @@ impl Ring {
         Ok(self.events_in_hand())
     }
 
-    /// Whether [`Ring::iterate`] would do anything. Makes no system call.
+    /// Whether the io_uring has operations to submit, or completions or events to process, so that
+    /// the caller should run [`Ring::iterate`] instead of sleeping. Makes no system call.
     pub fn has_work(&mut self) -> bool {
         if self.events_in_hand() > 0 || !self.backlog.is_empty() || !self.rearm.is_empty() {
             return true;
@@ -372,7 +379,8 @@ impl Ring {
         pending || !uring.completion().is_empty()
     }
 
-    /// Returns the number of attached connections, including those that are still closing.
+    /// Returns the number of connections attached to this io_uring, including those that are still
+    /// closing.
     pub fn attached(&self) -> usize {
         self.attached
     }
@@ -415,7 +423,8 @@ impl Ring {
 
     // --- Queueing ---
 
-    /// Queues an operation.
+    /// Adds an operation to the io_uring submission queue, or to a backlog if that is full. Makes
+    /// no system call.
     ///
     /// # Safety
     ///
@@ -660,8 +669,9 @@ impl Ring {
 }
 
 impl Drop for Ring {
-    /// Waits until the kernel has released every buffer and socket. Closing the ring's file alone
-    /// would cancel operations in the background, after their memory may have been reused.
+    /// Closes all listeners and connections, cancels their io_uring operations, and waits until the
+    /// kernel has released every buffer and socket. Closing the ring's file alone would cancel
+    /// operations in the background, after their memory may have been reused.
     fn drop(&mut self) {
         self.unlisten_all();
         for index in 0..self.connections.len() as u32 {

@@ -39,8 +39,9 @@ impl Stream {
         self.tls.as_mut()?.peer.take()
     }
 
-    /// Sends `line` without blocking and closes the connection. A new socket's buffer has room for
-    /// a line; if not, the line is dropped.
+    /// Rejects a new connection: sends the message `line` without blocking, encrypted if the stream
+    /// uses TLS, and closes it. A new socket's buffer has room for a line; if not, the line is
+    /// dropped.
     pub fn refuse(self, line: &[u8]) {
         let Some(mut tls) = self.tls else { return send_best_effort(&self.socket, line) };
         let records = [tls.cipher.seal(&[line]).ok(), tls.cipher.close()];

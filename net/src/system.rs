@@ -6,9 +6,9 @@ use crate::ring::RingError;
 /// The oldest kernel version that has all the io_uring features that the ring needs.
 pub const KERNEL_MIN: (u32, u32) = (6, 1);
 
-/// Checks the kernel version, and raises the soft locked memory limit to the hard limit. Also
-/// creates a test ring, so that a kernel or container that refuses io_uring gets a specific error.
-/// Call it before starting workers.
+/// Checks that the kernel is new enough and that an io_uring can be created, so that a kernel or
+/// container that refuses it gets a specific error. Also raises the soft locked memory limit to the
+/// hard limit. Call it before starting workers.
 pub fn check() -> Result<(), RingError> {
     if kernel_version().is_some_and(|version| version < KERNEL_MIN) {
         return Err(RingError::KernelTooOld(kernel_release()));

@@ -173,7 +173,8 @@ fn echoes_over_a_unix_socket() {
     std::fs::remove_file(&path).unwrap();
 }
 
-/// Uses more connections than the ring has buffers, submission entries or completions per batch.
+/// The io_uring serves 1,000 echo connections, which is more than it has buffers, submission
+/// entries or completions per batch.
 #[test]
 fn serves_a_thousand_connections() {
     const CONNECTIONS: usize = 1000;
@@ -555,7 +556,7 @@ fn sleeping_worker_wakes_for_data_and_for_wakers() {
     worker.join().unwrap();
 }
 
-/// Makes every peer send `bytes` before the ring runs, and receives them all.
+/// Writes `bytes` bytes from each peer, then runs the test server until it has received them all.
 fn receive_burst(server: &mut Echo, peers: &mut [UnixStream], bytes: usize) {
     let expected = server.received_bytes + peers.len() * bytes;
     for peer in peers {
@@ -649,8 +650,9 @@ fn a_streaming_connection_does_not_starve_others_of_buffers() {
     assert!(received.values().all(|bytes| *bytes <= 2 * 4 * 512), "{received:?}");
 }
 
-/// Only as many receives as there are buffers are armed at once. The ring must not sleep before it
-/// has armed the rest.
+/// After more paused connections are resumed than there are receive buffers, the last one still
+/// receives its data. Only as many receives as there are buffers are armed at once, so the io_uring
+/// must not sleep before it has armed the rest.
 #[test]
 fn resuming_more_connections_than_buffers_reaches_the_last() {
     let mut server = Echo::new(RingOptions { buffers: 2, ..SMALL });

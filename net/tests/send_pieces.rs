@@ -36,7 +36,8 @@ impl Drop for Counted {
     }
 }
 
-/// Produces consecutive pieces of one endless byte pattern.
+/// A generator of test buffers with consecutive parts of one endless byte pattern. It counts how
+/// many of them are still alive.
 #[derive(Default)]
 struct Source {
     alive: Arc<AtomicUsize>,
@@ -254,8 +255,8 @@ fn closing_aborts_the_send_and_frees_the_pieces() {
     assert_eq!(source.alive(), 0);
 }
 
-/// Zero-copy data stays pinned until the peer acknowledges it, which this peer never does. Closing
-/// must discard the data instead of waiting.
+/// Closing a connection frees the buffers of a zero-copy send that the peer never acknowledges,
+/// instead of waiting while they stay pinned.
 #[test]
 fn closing_frees_unacknowledged_zero_copy_pieces() {
     let (mut sender, peer) = Sender::connected(ZERO_COPY);

@@ -31,7 +31,7 @@ const HEADER_BYTES_MAX: usize = 1024;
 /// Whether a full sync's payload has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PayloadProgress {
-    /// All bytes received so far belong to the full sync's RDB payload, and more are expected.
+    /// The full sync's RDB payload has not ended yet: all input was consumed, and more is expected.
     More,
     /// The full sync's RDB payload ended after `consumed` bytes of this input. The rest is the
     /// replication stream.
@@ -126,9 +126,10 @@ impl BulkReader {
         self.passed
     }
 
-    /// Consumes the next bytes from the primary, and passes the payload among them to `out`, in
-    /// order. Up to 39 bytes are held until the next push, because they may be the start of the end
-    /// marker. After `Done`, nothing more is consumed. After an error, the link is unusable.
+    /// Consumes the next bytes of a full sync from the primary, strips the framing, and passes the
+    /// RDB payload to `out`, in order. Up to 39 bytes are held until the next push, because they
+    /// may be the start of the end marker. After `Done`, nothing more is consumed. After an error,
+    /// the link is unusable.
     pub fn push(
         &mut self,
         bytes: &[u8],
@@ -183,8 +184,9 @@ impl BulkReader {
         }
     }
 
-    /// Reports that the RDB ended after `ended` bytes of the payload, including its checksum. May
-    /// be called before the framing is complete. Fails if the framing disagrees.
+    /// Records that the RDB parser found the end, including the checksum, after `ended` bytes of
+    /// the full sync's payload. May be called before the framing is complete. Fails if the
+    /// announced length or the position of the EOF marker disagrees.
     pub fn payload_ended(&mut self, ended: u64) -> Result<(), BulkError> {
         match &self.state {
             BulkState::Length { announced, .. } if *announced != ended => {
@@ -201,8 +203,8 @@ impl BulkReader {
         Ok(())
     }
 
-    /// Reports that the link to the primary is lost. Fails if the full sync's RDB payload is
-    /// incomplete.
+    /// Checks, after the link to the primary was lost, that the full sync's RDB payload is
+    /// complete. Fails if it is not.
     pub fn link_lost(&self) -> Result<(), BulkError> {
         match self.state {
             BulkState::Done => Ok(()),

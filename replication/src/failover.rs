@@ -167,7 +167,8 @@ pub struct Failover {
     stage: FailoverStage,
     request: FailoverRequest,
     deadline_ms: Option<u64>,
-    /// Writes are paused, so a replica that acknowledges the current offset has caught up.
+    /// Whether all workers have paused writes for a FAILOVER, so that a replica that acknowledges
+    /// the current offset has caught up.
     paused: bool,
     actions: VecDeque<FailoverAction>,
 }
@@ -220,7 +221,9 @@ impl Failover {
         Ok(())
     }
 
-    /// Reports that all workers have paused writes, so `end` is the final replication offset.
+    /// Records that all workers have paused writes for a FAILOVER, so `end` is the final
+    /// replication offset. Proceeds with the failover if an eligible one of `replicas` has already
+    /// acknowledged it.
     pub fn handle_writes_paused(&mut self, replicas: &[Replica], end: u64) {
         if self.stage == FailoverStage::WaitingForSync {
             self.paused = true;
@@ -228,8 +231,9 @@ impl Failover {
         }
     }
 
-    /// Checks, after new acknowledgements, whether a replica has caught up so that FAILOVER can
-    /// proceed. `end` is the replication log's end offset.
+    /// If FAILOVER has paused writes and an eligible replica has acknowledged `end`, the
+    /// replication log's end offset, queues the action that makes this node its replica. Call it
+    /// after new acknowledgements.
     pub fn handle_acks(&mut self, replicas: &[Replica], end: u64) {
         if self.stage != FailoverStage::WaitingForSync || !self.paused {
             return;
@@ -245,7 +249,8 @@ impl Failover {
         }
     }
 
-    /// Checks the timeout. Once it has passed, forces or aborts the failover.
+    /// If the FAILOVER timeout has passed while waiting for a replica to catch up, fails over
+    /// anyway with FORCE, and otherwise aborts.
     pub fn tick(&mut self, now_ms: u64) {
         if self.next_timeout_ms().is_none_or(|deadline_ms| now_ms < deadline_ms) {
             return;
@@ -260,16 +265,17 @@ impl Failover {
         }
     }
 
-    /// Reports that the target answered PSYNC FAILOVER with +CONTINUE or +FULLRESYNC, so it is now
-    /// the primary.
+    /// Completes a FAILOVER and asks the node to resume writes. Call it when the target has
+    /// answered PSYNC FAILOVER with +CONTINUE or +FULLRESYNC, and so is now the primary.
     pub fn handle_granted(&mut self) {
         if self.stage == FailoverStage::InProgress {
             self.end();
         }
     }
 
-    /// Reports that the target answered with an error, or that PSYNC could not be sent. Aborts the
-    /// failover. (A link that fails earlier is retried like any replica's, until FAILOVER ABORT.)
+    /// Aborts a FAILOVER, and asks the node to become a primary again and resume writes. Call it
+    /// when the target answered PSYNC with an error, or PSYNC could not be sent. (A link that fails
+    /// earlier is retried like any replica's, until FAILOVER ABORT.)
     pub fn handle_refused(&mut self) {
         if self.stage == FailoverStage::InProgress {
             self.abort("Failover target rejected psync request");

@@ -198,8 +198,8 @@ impl Identity {
         self.replid2
     }
 
-    /// Decides between a partial and a full resync for the request `asked`. `log` is the range of
-    /// offsets from which the log can be read, or `None` if it is not active.
+    /// Decides between a partial and a full resync for the PSYNC request `asked`. `log` is the
+    /// range of offsets that the replication backlog can serve, or `None` if there is no backlog.
     pub fn decide(&self, asked: &PsyncRequest, log: Option<RangeInclusive<u64>>) -> PsyncDecision {
         match self.place(asked, log) {
             Ok(from) => PsyncDecision::Continue { from },
@@ -245,16 +245,17 @@ impl Identity {
         }
     }
 
-    /// Switches to the replication ID `new` at offset `end`, on promotion. Replicas of the old
-    /// primary can still resync partially if they are not beyond `end`.
+    /// Switches to the replication ID `new` at offset `end`, on promotion, and keeps the old one as
+    /// the previous ID. Replicas of the old primary can still resync partially if they are not
+    /// beyond `end`.
     pub fn shift(&mut self, new: Replid, end: u64) {
         self.replid2 = Some((self.replid, end + 1));
         self.replid = new;
     }
 
-    /// Handles `+CONTINUE <new>` from the primary, received at `offset`. Returns `true` if the
-    /// replication ID changed because the primary was promoted. This node's own replicas must then
-    /// be disconnected, so that they learn the new ID.
+    /// Adopts the replication ID `new` from the primary's `+CONTINUE`, received at `offset`. If it
+    /// differs, because the primary was promoted, keeps the old one as the previous ID and returns
+    /// `true`. This node's own replicas must then be disconnected, so that they learn the new ID.
     pub fn adopt(&mut self, new: Replid, offset: u64) -> bool {
         let changed = new != self.replid;
         if changed {

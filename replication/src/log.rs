@@ -43,7 +43,8 @@ pub const BLOCK_BYTES: u64 = page::PAGE_BYTES as u64;
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-/// A node's replication log. It starts inactive, and appending to an inactive log does nothing.
+/// A node's in-memory replication log, which is both the backlog and the output buffer of all
+/// replicas. It starts inactive, and appending to an inactive log does nothing.
 pub struct Log {
     state: Mutex<LogState>,
     /// The replication log's committed end offset. This field, `first` and `active` mirror `state`,
@@ -73,9 +74,9 @@ impl Log {
         }
     }
 
-    /// Activates the log at `offset`, and drops any previous contents. The next propagated command
-    /// is preceded by SELECT. Existing readers can read the old log to its end, and never see the
-    /// new one.
+    /// Activates the replication log at `offset`, and drops any previous contents. The next
+    /// propagated command is preceded by SELECT. Existing readers can read the old log to its end,
+    /// and never see the new one.
     pub fn start(&self, offset: u64) {
         let mut state = self.lock();
         state.chain = Some(Chain::new(offset, self.memory.clone()));
@@ -111,8 +112,9 @@ impl Log {
         self.first.load(Ordering::Acquire)
     }
 
-    /// Returns the number of bytes that can still be read. Only whole blocks are trimmed, so this
-    /// may exceed the size passed to [`Log::trim`] by up to a block.
+    /// Returns the number of bytes that the replication log currently holds for new readers. Only
+    /// whole blocks are trimmed, so this may exceed the size passed to [`Log::trim`] by up to a
+    /// block.
     pub fn backlog_bytes(&self) -> u64 {
         let first = self.first();
         self.end().saturating_sub(first)
@@ -188,9 +190,9 @@ impl Log {
         self.lock().database
     }
 
-    /// Releases old blocks, but keeps at least the last `backlog_bytes` bytes, if there are that
-    /// many. Readers keep the blocks they have not read. One call releases a bounded number of
-    /// blocks, so call it regularly.
+    /// Releases old blocks of the replication log, but keeps at least the last `backlog_bytes`
+    /// bytes, if there are that many. Readers keep the blocks they have not read. One call releases
+    /// a bounded number of blocks, so call it regularly.
     pub fn trim(&self, backlog_bytes: u64) {
         self.trim_before(u64::MAX, backlog_bytes);
     }
@@ -285,8 +287,8 @@ impl AtomicAppend<'_> {
     }
 }
 
-/// A read position in the log. It keeps the blocks from that position on alive, but no earlier
-/// ones.
+/// A read position in the replication log. It keeps the blocks from that position on alive, but no
+/// earlier ones.
 ///
 /// One thread owns it at a time, and it takes no lock. It is tied to the log contents it was
 /// created for: after [`Log::start`] or [`Log::stop`], it ends where the old log ended.
@@ -308,9 +310,9 @@ impl Reader {
         end.saturating_sub(self.offset())
     }
 
-    /// Reads up to `max` committed bytes, but not beyond the current block, and advances past them.
-    /// Returns `None` if there are none or `max` is 0. Nothing is copied: the bytes keep their
-    /// block alive, so they may outlive the reader and the log.
+    /// Reads up to `max` committed bytes of the replication log, but not beyond the current block,
+    /// and advances past them. Returns `None` if there are none or `max` is 0. Nothing is copied:
+    /// the bytes keep their block alive, so they may outlive the reader and the log.
     pub fn read(&mut self, max: usize) -> Option<Bytes> {
         self.inner.read(max).map(Bytes::from_owner)
     }
@@ -319,8 +321,8 @@ impl Reader {
 /// Incrementally frees the replication log blocks that only this reader keeps alive.
 impl DropSome for Reader {
     fn drop_some(&mut self, budget: usize) -> bool {
-        /// The cost of returning a replication log block to the system, counted in freed
-        /// allocations.
+        /// The cost of freeing one replication log block, in the units of the incremental freeing
+        /// budget, where an ordinary allocation costs 1.
         const BLOCK_COST: usize = 50;
         (0..(budget / BLOCK_COST).max(1)).all(|_| self.read(usize::MAX).is_some())
     }

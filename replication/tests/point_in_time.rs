@@ -25,7 +25,8 @@ use ringfort_replication::rdb::{RdbItem, Reader, writer};
 const DATABASES: usize = 3;
 const START_MS: i64 = 1_700_000_000_000;
 
-/// The RDB version that can represent every collection, including hash field TTLs.
+/// The RDB format of this test: uncompressed, in the version that can represent every collection,
+/// including hash field TTLs.
 const FORMAT: Format = Format { version: writer::FIELD_TIMES_VERSION, compress: false };
 
 /// Maps (database, key) to the value's digest and expiry time.
@@ -108,7 +109,8 @@ impl Node {
         streams
     }
 
-    /// Runs a command on the next worker, whichever worker owns its keys.
+    /// Runs a command on the test node's next worker in round-robin order, whichever worker owns
+    /// its keys. Discards the reply, and adds the propagated commands to the log.
     fn run(&mut self, database: usize, args: &Args, caller: Caller) {
         let command = Command::of(*args).expect("a command that exists");
         let spec = command.spec;
@@ -293,7 +295,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Assembles snapshot parts into an RDB, as the node's streamer does.
+/// A test helper that assembles the workers' snapshot chunks into one RDB, as a real node does.
 #[derive(Default)]
 struct Stream {
     bytes: Vec<u8>,

@@ -118,8 +118,9 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
     if is_error && raises { Err(LuaError::Value) } else { Ok(1) }
 }
 
-/// Copies the arguments of the running Lua function into `args`. Fails unless there is at least one
-/// and all are strings or numbers.
+/// Copies the arguments of the running Lua function, such as `redis.call`, into the command `args`.
+/// Fails if there are none, if one is neither a string nor a number, or if they exceed the size
+/// limit.
 fn read_command(
     stack: &mut Stack,
     args: &mut ringfort_core::resp::args::OwnedArgs,
@@ -160,8 +161,8 @@ fn sha1hex(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-/// Returns the function's only argument if it is a string. Otherwise pushes an error table and
-/// returns `None`.
+/// Returns the running Lua function's argument if there is exactly one and it is a string.
+/// Otherwise pushes an error table and returns `None`.
 fn only_string(stack: &mut Stack) -> Option<Vec<u8>> {
     if stack.top() == 1
         && let Some(text) = stack.bytes(1)
@@ -355,7 +356,8 @@ fn read_named(stack: &mut Stack) -> Result<RegisteredFunction, &'static str> {
     Ok(RegisteredFunction { name, description, flags, function: stack.refer() })
 }
 
-/// Parses the array of flag names on top of the stack.
+/// Parses the Lua array of function flag names, such as `no-writes`, on top of the stack. Fails if
+/// it is not a table or a name is unknown.
 fn read_flags(stack: &mut Stack) -> Result<FunctionFlags, &'static str> {
     if stack.kind(-1) != LuaType::Table {
         return Err(

@@ -46,7 +46,9 @@ impl ScriptContext {
     }
 }
 
-/// The periodic hook of a running script. Asks the host whether to continue, yield or abort.
+/// The periodic hook of a running Lua script. Asks the server what to do: returns `Ok` to continue,
+/// suspends the script for as long as the server says to yield, or returns the error that aborts
+/// it.
 pub fn pulse(stack: &Stack) -> Result<(), LuaError> {
     let inside = ScriptContext::of(stack);
     loop {

@@ -19,9 +19,9 @@ const STACK_BYTES: usize = 8 << 20;
 
 type Running = Coroutine<(), (), (), DefaultStack>;
 
-/// Holds a script's coroutine and its reusable stack. A started coroutine keeps its
-/// `ScriptCoroutine` alive until it finishes, because its stack contains C frames, which cannot be
-/// unwound.
+/// Holds the native (not Lua) coroutine on which a script runs, so that it can be suspended, and
+/// its reusable stack. A started coroutine keeps its `ScriptCoroutine` alive until it finishes,
+/// because its stack contains C frames, which cannot be unwound.
 #[derive(Default)]
 pub struct ScriptCoroutine {
     stack: Cell<Option<DefaultStack>>,
@@ -35,8 +35,8 @@ pub struct ScriptCoroutine {
 }
 
 impl ScriptCoroutine {
-    /// Creates the coroutine that [`ScriptCoroutine::go_on`] will run. Panics if the previous one
-    /// has not finished.
+    /// Creates a native coroutine for `work`, without starting it: [`ScriptCoroutine::go_on`] does
+    /// that. Panics if the previous one has not finished.
     pub fn begin(self: &Rc<Self>, work: impl FnOnce() + 'static) {
         let stack = self.stack.take();
         let stack = stack.unwrap_or_else(|| {
@@ -51,7 +51,8 @@ impl ScriptCoroutine {
         assert!(before.is_none(), "the previous coroutine has not finished");
     }
 
-    /// Resumes the coroutine. Returns `true` if it finished and `false` if it yielded.
+    /// Starts or resumes the script's coroutine, and lends it `host`, its interface to the server,
+    /// while it runs. Returns `true` if it finished and `false` if it yielded.
     pub fn go_on(&self, host: &mut dyn Host) -> bool {
         let mut running = self.running.take().expect("a coroutine was started");
         // SAFETY: This only erases the lifetime. The pointer is used only by `ask`, and is cleared

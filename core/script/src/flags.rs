@@ -44,7 +44,8 @@ pub struct Script<'s> {
     pub code: &'s [u8],
 }
 
-/// Parses a script's optional shebang line. Returns the error message if the line is invalid.
+/// Splits a Lua script into the flags of its optional shebang line (`#!lua flags=…`) and its code.
+/// Returns the error message if that line is invalid.
 pub fn read_script(source: &[u8]) -> Result<Script<'_>, String> {
     if !source.starts_with(b"#!") {
         return Ok(Script { flags: None, code: source });
@@ -73,7 +74,8 @@ fn words_of(line: &[u8]) -> Option<impl Iterator<Item = String>> {
     Some(split_words(line)?.into_iter().map(|word| String::from_utf8_lossy(&word).into_owned()))
 }
 
-/// Like [`read_script`], but for a function library. Returns the library's name and code.
+/// Parses the mandatory shebang line of a function library (`#!lua name=…`). Returns the library's
+/// name and the code after that line, or the error message.
 pub fn read_library(source: &[u8]) -> Result<(String, &[u8]), String> {
     if !source.starts_with(b"#!") {
         return Err("Missing library metadata".to_owned());
@@ -109,7 +111,8 @@ pub fn read_library(source: &[u8]) -> Result<(String, &[u8]), String> {
     Ok((name, &source[end..]))
 }
 
-/// Returns whether `name` is a valid library or function name.
+/// Returns whether `name` is a valid library or function name: one or more ASCII letters, digits
+/// and underscores.
 pub fn is_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }

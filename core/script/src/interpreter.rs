@@ -17,7 +17,7 @@ use crate::lua::{LuaState, LuaType, Reference, Results, Stack};
 use crate::reply;
 use crate::sandbox::Sandbox;
 
-/// Memory limit for all scripts of one worker together.
+/// The memory limit in bytes of a worker's Lua interpreter, which all its scripts share.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
 
 /// The number of Lua instructions between two calls of [`Host::tick`]. That many instructions take
@@ -30,7 +30,8 @@ pub struct Interpreter {
     sandbox: Sandbox,
     error_handler: Reference,
     outcome: Rc<RefCell<ScriptOutcome>>,
-    /// Bytes that the Lua state used after the last garbage collection between scripts.
+    /// The baseline for deciding when to collect garbage between scripts: the lowest memory use of
+    /// the Lua state, in bytes, since the last such collection.
     kept_bytes: usize,
 }
 
@@ -147,7 +148,8 @@ impl Interpreter {
         self.state.borrow_mut().stack().forget(function);
     }
 
-    /// Runs a library's code and returns the functions that it registers.
+    /// Compiles and runs a function library's Lua code, as for FUNCTION LOAD. Returns the functions
+    /// that it registers, or the error message.
     pub fn load_library(
         &mut self,
         code: &[u8],
@@ -242,8 +244,8 @@ impl Interpreter {
         });
     }
 
-    /// Runs the script until it finishes or yields. Returns `None` if it yielded at the host's
-    /// request.
+    /// Starts or resumes the prepared script call, and runs it until it finishes or yields. Returns
+    /// its outcome, or `None` if it yielded at the request of `host`, the server.
     pub fn go_on(&mut self, host: &mut dyn Host) -> Option<ScriptOutcome> {
         let has_ended = self.inside.stage.go_on(host);
         has_ended.then(|| {
@@ -266,8 +268,8 @@ fn push_list(stack: &mut Stack, list: &Args) {
 }
 
 /// The Lua error handler, called where an error is raised. Builds a new error table with the
-/// message, source and line. If the error is already a table, that table is not modified, because
-/// other scripts may share it.
+/// message, source and line. If the error is already a table, copies its message instead of
+/// modifying it, because other scripts may share it.
 fn describe_error(stack: &mut Stack) -> Results {
     stack.set_top(1);
     let (text, is_counted) = if stack.kind(1) == LuaType::Table {

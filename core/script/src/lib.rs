@@ -71,7 +71,7 @@ pub enum TickAction {
     GoOn,
     /// The running script must yield, and continues when it is resumed.
     Leave,
-    /// Abort with this error. The script cannot keep running by catching it.
+    /// The running script must abort with this error. It cannot keep running by catching it.
     End(String),
 }
 

@@ -38,11 +38,12 @@ pub const REGISTRY: c_int = ffi::LUA_REGISTRYINDEX;
 /// Result count that makes a call return all its results (`LUA_MULTRET`).
 pub const ALL: c_int = ffi::LUA_MULTRET;
 
-/// A handle to a value stored in the registry, which protects the value from garbage collection.
+/// A handle to a value stored in the Lua registry, which protects the value from garbage
+/// collection.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Reference(c_int);
 
-/// The current source location of a function on the call stack.
+/// The current source location of a function on the Lua call stack.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SourceLocation {
     /// Whether the function is written in C or Rust, and so has no line numbers.
@@ -70,12 +71,13 @@ pub enum LuaType {
 /// An error raised by a Lua function written in Rust.
 #[derive(Debug)]
 pub enum LuaError {
-    /// Raise this message, prefixed with the caller's source location as Lua's built-in functions
-    /// do.
+    /// A Lua error message to raise, prefixed with the caller's source location as Lua's built-in
+    /// functions do.
     Message(Vec<u8>),
     /// Raise the value on top of the Lua stack as the error.
     Value,
-    /// Abort the script with this message. See [`PeriodicHook`].
+    /// Abort the Lua script with this message, which it cannot recover from by catching it. See
+    /// [`PeriodicHook`].
     End(Vec<u8>),
 }
 
@@ -104,7 +106,8 @@ pub type Results = Result<c_int, LuaError>;
 /// it is raised again at every instruction, so the script cannot recover by catching it.
 pub type PeriodicHook = fn(&Stack) -> Result<(), LuaError>;
 
-/// The number of integers that libraries can store with a Lua state.
+/// The number of integer slots in a Lua state where libraries such as `math.random` keep their
+/// state.
 const KEPT: usize = 8;
 
 /// Data attached to a Lua state: memory accounting, and the context that Rust functions need.
@@ -225,7 +228,8 @@ impl LuaState {
 
 /// The count hook registered with Lua. Calls the state's [`PeriodicHook`] and raises its error.
 unsafe extern "C-unwind" fn count_hook(lua: *mut lua_State, _: *mut ffi::lua_Debug) {
-    /// Returns whether the script may continue. On `false`, the error is on top of the stack.
+    /// Runs the Lua script's periodic hook, and returns whether the script may continue. On
+    /// `false`, the error is on top of the stack, and the hook then fires at every instruction.
     fn goes_on(lua: *mut lua_State) -> bool {
         let mut stack = Stack { lua, state: PhantomData };
         let memory = memory_of(lua);
@@ -267,13 +271,17 @@ pub trait Callable: Fn(&mut Stack) -> Results + Copy + 'static {}
 impl<F: Fn(&mut Stack) -> Results + Copy + 'static> Callable for F {}
 
 unsafe extern "C-unwind" {
-    /// Copies the count of nested C calls from `from` to `to`.
+    /// Lua's C API function that copies the count of nested C calls from the Lua thread `from` to
+    /// `to`.
     fn lua_setlevel(from: *mut lua_State, to: *mut lua_State);
 }
 
-/// The trampoline through which Lua calls `F`, which must be zero-sized.
+/// The C trampoline through which Lua calls the Rust function `F`, which must be zero-sized.
+/// Returns its result count, or raises its error as a Lua error.
 unsafe extern "C-unwind" fn enter<F: Callable>(lua: *mut lua_State) -> c_int {
-    /// Calls `F` and returns its result count. On `Err`, the error is on top of the stack.
+    /// Calls the Rust function `F` for Lua with the memory limit suspended, and returns its result
+    /// count. Fails if `F` does, or if the limit is exceeded afterwards; the error is then on top
+    /// of the stack.
     fn run<F: Callable>(lua: *mut lua_State) -> Result<c_int, ()> {
         const { assert!(size_of::<F>() == 0, "the function must be zero-sized") };
         // SAFETY: Reading a zero-sized value from a dangling pointer is valid, and `F` is inhabited
@@ -349,8 +357,8 @@ impl Stack<'_> {
         self.set_top(-count - 1);
     }
 
-    /// Ensures space for `count` more values. A function starts with 20 free slots. Fails if the
-    /// stack cannot grow that far.
+    /// Ensures space for `count` more values on the Lua stack. A function starts with 20 free
+    /// slots. Fails if the stack cannot grow that far.
     pub fn reserve(&mut self, count: c_int) -> Result<(), LuaError> {
         // SAFETY: see above; the memory limit does not apply while Rust code runs.
         match unsafe { ffi::lua_checkstack(self.lua, count) } {
@@ -387,7 +395,7 @@ impl Stack<'_> {
         unsafe { ffi::lua_toboolean(self.lua, at) != 0 }
     }
 
-    /// Returns the value at `at` if it is a number or a numeric string.
+    /// Returns the value at Lua stack index `at` if it is a number or a numeric string.
     pub fn number(&self, at: c_int) -> Option<f64> {
         // SAFETY: The state is alive; see the note on `impl Stack`.
         unsafe { (ffi::lua_isnumber(self.lua, at) != 0).then(|| ffi::lua_tonumber(self.lua, at)) }
@@ -463,8 +471,8 @@ impl Stack<'_> {
         unsafe { ffi::lua_pushlightuserdata(self.lua, std::ptr::null_mut()) };
     }
 
-    /// Pushes the byte range `part` of the string at `at`. Fails if that would exceed the memory
-    /// limit. Panics if the range is out of bounds.
+    /// Pushes the byte range `part` of the string at Lua stack index `at` as a new string. Fails if
+    /// that would exceed the memory limit. Panics if the range is out of bounds.
     pub fn push_part(&mut self, at: c_int, part: Range<usize>) -> Result<(), LuaError> {
         self.afford(part.len())?;
         let part = &self.bytes(at).unwrap_or_default()[part];
@@ -489,7 +497,8 @@ impl Stack<'_> {
         unsafe { ffi::lua_createtable(self.lua, room(elements), room(fields)) };
     }
 
-    /// Pushes a Rust function. A closure that captures data fails to compile.
+    /// Pushes a Rust function on the Lua stack, so that Lua can call it. A closure that captures
+    /// data fails to compile.
     pub fn push_function<F: Callable>(&mut self, _function: F) {
         // SAFETY: see above; `enter` follows Lua's contract for C functions.
         unsafe { ffi::lua_pushcclosure(self.lua, enter::<F>, 0) };
@@ -502,7 +511,7 @@ impl Stack<'_> {
         unsafe { ffi::lua_pushcclosure(self.lua, enter::<F>, count) };
     }
 
-    /// Sets a field of the table at `table` to a function.
+    /// Sets the field `name` of the table at Lua stack index `table` to a Rust function.
     pub fn set_function<F: Callable>(&mut self, table: c_int, name: &str, function: F) {
         self.push_bytes(name.as_bytes());
         self.push_function(function);
@@ -542,7 +551,7 @@ impl Stack<'_> {
         self.replace(ffi::LUA_GLOBALSINDEX);
     }
 
-    /// Pops a value, stores it in the registry and returns a handle to it.
+    /// Pops a value from the Lua stack, stores it in the Lua registry and returns a handle to it.
     pub fn refer(&mut self) -> Reference {
         // SAFETY: The state is alive; see the note on `impl Stack`.
         Reference(unsafe { ffi::luaL_ref(self.lua, ffi::LUA_REGISTRYINDEX) })
@@ -694,8 +703,9 @@ impl Stack<'_> {
     // --- Calling
     // ------------------------------------------------------------------------------------------
 
-    /// Makes a protected call of the function below the top `arguments` values. The function and
-    /// its arguments are replaced with the results, or with the raised value on error.
+    /// Makes a protected Lua call (`lua_pcall`) of the function below the top `arguments` values.
+    /// The function and its arguments are replaced with `results` return values, or with the raised
+    /// value on error.
     pub fn call(&mut self, arguments: c_int, results: c_int) -> Result<(), LuaError> {
         let memory = memory_of(self.lua);
         // SAFETY: see above; the call is protected, so no `longjmp` crosses this frame.
@@ -868,16 +878,18 @@ impl Stack<'_> {
         context.downcast().expect("context has the type that was passed to State::new")
     }
 
-    /// Calls the periodic hook. Functions whose running time the script controls, such as pattern
-    /// matching, must call this about every 10,000 steps. Strings on this stack remain valid.
+    /// Calls the periodic hook, which can suspend the Lua script or return an error that aborts it.
+    /// Functions whose running time the script controls, such as pattern matching, must call this
+    /// about every 10,000 steps. Strings on this stack remain valid.
     pub fn pulse(&self) -> Result<(), LuaError> {
         // SAFETY: The state is alive; see the note on `impl Stack`.
         let pulse = unsafe { (*memory_of(self.lua)).pulse };
         pulse(self)
     }
 
-    /// Accounts for iteration `step` of a long loop that has allocated `bytes` outside the Lua
-    /// state so far. Every 10,000 steps, calls the periodic hook and checks the memory limit.
+    /// If `step`, the iteration count of a long loop, is a multiple of 10,000: calls the periodic
+    /// hook that can suspend or abort the Lua script, and checks that `bytes`, which the loop has
+    /// allocated outside Lua, fit in the memory limit. Otherwise does nothing.
     #[inline]
     pub fn spend(&self, step: usize, bytes: usize) -> Result<(), LuaError> {
         if !step.is_multiple_of(10_000) {
@@ -887,7 +899,8 @@ impl Stack<'_> {
         self.afford(bytes + 1)
     }
 
-    /// Makes Lua call the periodic hook before the next instruction.
+    /// Makes Lua call the periodic hook, which can suspend or abort the script, before every
+    /// instruction from now on.
     pub fn run_hook_next_instruction(&mut self) {
         // SAFETY: see above; the hook follows Lua's contract for hooks.
         unsafe { ffi::lua_sethook(self.lua, Some(count_hook), ffi::LUA_MASKCOUNT, 1) };

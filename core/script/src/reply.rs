@@ -138,9 +138,9 @@ pub fn is_counted(stack: &mut Stack) -> bool {
     is_counted
 }
 
-/// Pops the top value and writes it as a reply. `protocol` is the RESP version selected by the
-/// script, which determines how booleans are converted. Returns whether the value is an error that
-/// the statistics have already counted.
+/// Pops the top Lua value and writes it as a RESP reply. `protocol` is the RESP version selected by
+/// the script, which determines how booleans are converted. Returns whether the value is an error
+/// that the error statistics have already counted.
 pub fn write(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool {
     let mut is_known_error = false;
     if stack.reserve(6).is_err() || !reply.has_room() {

@@ -15,7 +15,7 @@ use crate::libraries::arguments::{integer, integer_or, refused};
 use crate::libraries::{bits, coroutines, json, msgpack, random, structs, text};
 use crate::lua::{ALL, Library, LuaError, LuaType, REGISTRY, Reference, Results, Stack};
 
-/// The built-in globals that are exposed to scripts unchanged.
+/// The names of Lua's built-in globals that are exposed to scripts unchanged.
 const OWN: &[&str] = &[
     "_VERSION", "assert", "error", "gcinfo", "ipairs", "rawequal", "select", "tonumber",
     "tostring", "type",
@@ -25,7 +25,7 @@ const OWN: &[&str] = &[
 /// its real table.
 const LOCKED: &str = "locked";
 
-/// The registry key of Lua's built-in `next`.
+/// The Lua registry key under which the original built-in `next` function is saved.
 const OWN_NEXT: &str = "next";
 
 /// The two global environments of a Lua state: one for running scripts and one for loading function
@@ -43,8 +43,8 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    /// Builds both environments. `api` pushes the `redis` table for running scripts, and
-    /// `loading_api` pushes the one for loading a library.
+    /// Builds the two read-only Lua global environments: one for running scripts and one for
+    /// loading function libraries. `api` and `loading_api` push the `redis` table of each.
     pub fn new(stack: &mut Stack, api: fn(&mut Stack), loading_api: fn(&mut Stack)) -> Sandbox {
         for library in [Library::Base, Library::Table, Library::String, Library::Math, Library::Os]
         {
@@ -122,8 +122,9 @@ impl Sandbox {
 
 type Push = fn(&mut Stack);
 
-/// Lists the libraries other than `redis`. Each function finds Lua's built-in table of that name
-/// (or nil) on top of the stack, and replaces it with the table that scripts see.
+/// Returns the name and setup function of each Lua library that scripts see, except `redis`. A
+/// setup function finds Lua's built-in table of that name (or nil) on top of the stack, and
+/// modifies or replaces it.
 fn libraries() -> [(&'static str, Push); 9] {
     fn instead(stack: &mut Stack, push: Push) {
         stack.pop(1);
@@ -333,8 +334,8 @@ fn insert(stack: &mut Stack) -> Results {
     Ok(0)
 }
 
-/// Implements `unpack`. The built-in version counts results in an `int`, and writes past the end of
-/// its stack when that overflows.
+/// Implements Lua's `unpack` with an overflow check. It replaces the built-in version, which counts
+/// results in an `int` and writes past the end of its stack when that overflows.
 fn unpack(stack: &mut Stack) -> Results {
     if stack.kind(1) != LuaType::Table {
         let what = format!("table expected, got {}", stack.kind_name(1));
@@ -392,7 +393,8 @@ fn setmetatable(stack: &mut Stack) -> Results {
     Ok(1)
 }
 
-/// Implements `pcall`. A command's error is returned as a string, as in Redis before 7.0.
+/// Implements Lua's `pcall`. An error table with an `err` field, such as a command's error, is
+/// returned as a plain string, as in Redis before 7.0.
 fn pcall(stack: &mut Stack) -> Results {
     let arguments = stack.top() - 1;
     if arguments < 0 {

@@ -8,8 +8,8 @@ use crate::{
     TickAction,
 };
 
-/// A mock host. Its commands are ECHO, LATER (like ECHO, but the script must yield), FAIL, and CUT
-/// (returns a truncated reply).
+/// A mock of the server that test scripts call into. Its commands are ECHO, LATER (like ECHO, but
+/// the script must yield), FAIL, and CUT (returns a truncated reply).
 #[derive(Default)]
 struct Echo {
     later: Vec<u8>,

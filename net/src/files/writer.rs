@@ -88,8 +88,9 @@ impl Writer {
     }
 }
 
-/// Writes `bytes` to `file` at `offset`. Copies them for each attempt, because glommio does not
-/// return the buffer of a failed write.
+/// Writes `bytes` to `file` at `offset`. If direct I/O is rejected (`EINVAL`), switches the file to
+/// buffered I/O and retries. A short write fails with `ENOSPC`. Each attempt copies the bytes,
+/// because glommio does not return the buffer of a failed write.
 async fn write(file: &BufferedFile, bytes: &[u8], offset: u64) -> io::Result<()> {
     let written = match file.write_at(bytes.to_vec(), offset).await {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
@@ -125,8 +126,9 @@ mod tests {
     use super::*;
     use crate::files::FileExecutor;
 
-    /// Runs `job` on a new path, and returns the content of the file. The path is next to the test
-    /// binary, because `/tmp` is often a tmpfs, which accepts any alignment.
+    /// Runs `job` on a file I/O executor with a temporary path that includes `name`, and returns
+    /// the content that it wrote there. The path is next to the test binary, because `/tmp` is
+    /// often a tmpfs, which accepts any alignment.
     fn written_by<F: Future<Output = io::Result<()>> + 'static>(
         name: &str,
         job: impl FnOnce(Box<Path>) -> F + Send + 'static,

@@ -48,8 +48,8 @@ fn check(wakers: usize) {
     });
 }
 
-/// A thread that wakes many workers may first check a word in which workers register as waiting,
-/// and skip the others. A worker must then register, and recheck its condition, between
+/// Checks with loom that no wake-up is lost if the waking thread wakes only workers that have
+/// registered in a shared bit mask. A worker must register, and recheck its condition, between
 /// [`Parked::prepare`] and going to sleep.
 #[test]
 fn registered_waiter_is_always_woken() {

@@ -24,7 +24,8 @@ impl Parked {
         fence(Ordering::SeqCst);
     }
 
-    /// Announces that this thread is awake.
+    /// Clears the flag that says this thread is asleep, so that other threads no longer try to wake
+    /// it.
     pub(crate) fn finish(&self) {
         self.0.store(false, Ordering::Relaxed);
     }

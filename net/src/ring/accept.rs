@@ -14,7 +14,8 @@ static ACCEPT_RETRY: Timespec = Timespec::new().nsec(100_000_000);
 pub(super) struct Listener {
     pub(super) number: usize,
     pub(super) socket: OwnedFd,
-    /// A multishot accept or a retry timer is in flight.
+    /// Whether this listener has a multishot io_uring accept, or the timer for retrying one, in
+    /// flight.
     pub(super) armed: bool,
     pub(super) closing: bool,
 }
@@ -45,8 +46,8 @@ impl Ring {
         self.renumber(|_, _| None);
     }
 
-    /// Calls `number_of` with each listener's number and socket to get its new number. Closes the
-    /// listeners for which it returns `None`.
+    /// Replaces each listening socket's number, which identifies it in accept events, with the
+    /// result of `number_of(old number, socket)`. Closes the listeners for which that is `None`.
     pub fn renumber(&mut self, number_of: impl Fn(usize, RawFd) -> Option<usize>) {
         for at in 0..self.listeners.len() {
             let Some(listener) = &mut self.listeners[at] else { continue };

@@ -72,8 +72,8 @@ impl EncryptedSend {
         if room == PLAIN_BYTES_MAX { Ok(Vec::new()) } else { cipher.seal(&parts[..count]) }
     }
 
-    /// Encrypts the next batch of records. A single record is returned as a buffer, which is
-    /// cheaper to send than a list.
+    /// Encrypts the next batch of this send's plaintext into a bounded number of TLS records. A
+    /// single record is returned as a buffer, which is cheaper to send than a list.
     fn next_record_batch(&mut self, cipher: &mut Cipher) -> Result<Payload, TlsError> {
         let first = self.next_record(cipher)?;
         if self.is_sealed() {
@@ -162,8 +162,9 @@ impl Ring {
 }
 
 impl Connection {
-    /// Sends the final TLS alert (`close_notify`), without which OpenSSL reports an error. Skipped
-    /// if a send is in flight, because the output then really is truncated.
+    /// Sends a TLS connection's final alert (`close_notify`, or a fatal alert after an error) on a
+    /// best-effort basis. Without it, OpenSSL reports an error. Skipped if a send is in flight,
+    /// because the output then really is truncated.
     pub(super) fn send_final_alert(&mut self) {
         if let (Some(socket), Some(encrypted), None) =
             (&self.socket, &mut self.encrypted, &self.send)

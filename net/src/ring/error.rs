@@ -10,7 +10,8 @@ use std::io;
 use crate::locked_memory;
 use crate::system::{KERNEL_MIN, kernel_version};
 
-/// How to allow io_uring in a container, included in the errors that a seccomp profile can cause.
+/// Error message text that explains how to allow io_uring in a container with the shipped seccomp
+/// profile.
 const PROFILE: &str = "Ringfort ships a seccomp profile that allows io_uring_setup, io_uring_enter and \
     io_uring_register: containers/seccomp.json in the source tree, or under /usr/share/doc/ringfort \
     in the image and the package. Pass it with --security-opt seccomp=FILE, or in Kubernetes as a \

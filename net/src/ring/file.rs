@@ -18,8 +18,8 @@ pub(super) enum Wait {
 }
 
 pub(super) struct RingFile {
-    /// The ring's index among this thread's registered rings, or its file descriptor if
-    /// registration failed.
+    /// The value that identifies the io_uring to `io_uring_enter`: its index among this thread's
+    /// registered rings, or its file descriptor if registration failed.
     file: RawFd,
     flags: EnterFlags,
 }
@@ -33,8 +33,8 @@ struct RegisterUpdate {
 }
 
 impl RingFile {
-    /// Registers the ring's file with this thread, which saves a file lookup in each
-    /// `io_uring_enter`.
+    /// Creates the handle for calling `io_uring_enter` on `uring`. Registers the ring's descriptor
+    /// with this thread if possible, which saves a file lookup in each call.
     pub(super) fn new(uring: &IoUring) -> RingFile {
         // With deferred task work, completions appear only in an enter with GETEVENTS.
         let mut flags = EnterFlags::GETEVENTS;
@@ -57,8 +57,8 @@ impl RingFile {
         self.file = -1;
     }
 
-    /// Submits the first `to_submit` queued entries, lets the kernel post completions, and blocks
-    /// if `wait` says so.
+    /// Calls `io_uring_enter`: submits the first `to_submit` queued entries, lets the kernel post
+    /// completions, and blocks for one if `wait` says so.
     pub(super) fn enter(&self, to_submit: u32, wait: Wait) -> io::Result<()> {
         let completions = match wait {
             Wait::No => 0u32,

@@ -49,7 +49,7 @@ struct PieceOperation {
 pub(super) struct PieceOutcome {
     /// The number of bytes sent, or a negative errno.
     pub(super) result: i32,
-    /// The operation requested zero copy.
+    /// Whether the sendmsg operation requested zero copy.
     pub(super) zero_copy: bool,
     /// The operation requested zero copy, but the kernel copied the data anyway.
     pub(super) copied: bool,
@@ -87,11 +87,11 @@ impl PieceSend {
         self.start(Vec::new());
     }
 
-    /// Builds the message for the next operation from as many unsent pieces as fit. Returns it, and
-    /// whether to use zero copy, which is the case if the pieces average at least
+    /// Builds the `msghdr` for the next sendmsg from as many unsent buffers as fit. Returns it, and
+    /// whether to use zero copy, which is the case if the buffers average at least
     /// `zero_copy_bytes_min` bytes.
     ///
-    /// The message points into `self` and into the pieces. It is valid until either is moved,
+    /// The message points into `self` and into the buffers. It is valid until either is moved,
     /// modified or dropped.
     pub(super) fn prepare(&mut self, zero_copy_bytes_min: usize) -> (*const libc::msghdr, bool) {
         self.vectors.clear();

@@ -24,8 +24,8 @@ pub(super) const SEND_BYTES_MAX: usize = 1 << 30;
 /// what a busy worker has in flight: one for each of a few replicas.
 const SPARE_MAX: usize = 8;
 
-/// Asks for a notification that tells whether the kernel copied (IORING_SEND_ZC_REPORT_USAGE, Linux
-/// 6.2).
+/// The io_uring flag `IORING_SEND_ZC_REPORT_USAGE` (Linux 6.2): makes a zero-copy send's
+/// notification tell whether the kernel copied the data anyway.
 const REPORT_USAGE: u16 = 1 << 3;
 
 /// The data of one send: a single buffer, or a list of buffers for a vectored send.
@@ -96,10 +96,10 @@ impl PieceSending {
 }
 
 impl Ring {
-    /// Sends the whole buffer, and returns it in [`Event::Sent`]. An empty buffer completes like
-    /// any other.
+    /// Queues a send of the whole buffer on a connection, encrypted if it uses TLS. The buffer
+    /// comes back in [`Event::Sent`] on completion. An empty buffer completes like any other.
     ///
-    /// Panics if the connection already has a send of either kind in flight.
+    /// Panics if the connection already has a plain or vectored send in flight.
     pub fn send(&mut self, slot: ConnectionSlot, buffer: Vec<u8>) {
         self.send_payload(slot, Payload::Buffer(buffer));
     }
@@ -148,8 +148,9 @@ impl Ring {
             .is_some_and(|c| c.generation == slot.generation && c.send.is_some())
     }
 
-    /// Returns a number that changes whenever the peer receives more of the connection's output,
-    /// even in the middle of a send. Costs a system call.
+    /// Returns a progress counter for a connection's output: the bytes that its socket has
+    /// accepted, minus those still in the kernel's send queue. It changes whenever the peer
+    /// receives more, even in the middle of a send. Costs a system call.
     pub fn send_progress(&self, slot: ConnectionSlot) -> u64 {
         let connection = self.connections.get(slot.index as usize);
         let Some(connection) = connection.filter(|it| it.generation == slot.generation) else {
@@ -312,8 +313,9 @@ impl Ring {
 }
 
 impl Connection {
-    /// Makes closing the socket discard unacknowledged data, if a zero-copy send is in flight.
-    /// Otherwise a peer that never reads could keep the pieces pinned indefinitely.
+    /// Sets `SO_LINGER` to 0 if a zero-copy send is in flight, so that closing the socket discards
+    /// unacknowledged data. Otherwise a peer that never reads could keep the buffers pinned
+    /// indefinitely.
     pub(super) fn abandon_unacknowledged(&self) {
         if let (Some(socket), Some(Send::Pieces(send))) = (&self.socket, &self.send)
             && send.is_zero_copy()

@@ -9,7 +9,8 @@ use super::file::Wait;
 use super::{Operation, Ring};
 use crate::park::Waker;
 
-/// The read on the waker's eventfd that is always in flight.
+/// The io_uring read that is always in flight on a worker's eventfd, so that another thread can
+/// wake the worker by writing to it.
 pub(super) struct WakeRead {
     pub(super) waker: Waker,
     /// The buffer into which the kernel reads the eventfd's counter. The read owns it while
@@ -20,8 +21,8 @@ pub(super) struct WakeRead {
 
 /// The io_uring timeout that ends a worker's sleep in [`Ring::wait`].
 pub(super) struct WaitTimer {
-    /// The deadline. The kernel reads it during this thread's `io_uring_enter`, when a timeout
-    /// operation is submitted.
+    /// The monotonic deadline of a worker's sleep. The kernel reads it during this thread's
+    /// `io_uring_enter`, when a timeout operation is submitted.
     time: Box<Timespec>,
     /// The deadline of the io_uring timeout in flight, in microseconds of the monotonic clock.
     /// `None` if there is none.
@@ -67,9 +68,10 @@ impl Ring {
         waited
     }
 
-    /// Ensures that a timer fires no later than `until_us`. An earlier timer is kept, and ends the
-    /// wait early. On a virtual machine, reprogramming the timer for each wait costs more than the
-    /// wait itself (7 of 33 microseconds per request).
+    /// Arms an io_uring timeout that ends the worker's sleep no later than `until_us` on the
+    /// monotonic clock. An earlier timeout is kept, and ends the sleep early. On a virtual machine,
+    /// reprogramming the timer for each wait costs more than the wait itself (7 of 33 microseconds
+    /// per request).
     fn limit_wait(&mut self, until_us: u64) {
         let armed_us = self.limit.armed_us;
         if armed_us.is_some_and(|armed_us| armed_us <= until_us) {

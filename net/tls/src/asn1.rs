@@ -83,7 +83,8 @@ impl<'a> Reader<'a> {
         self.0.is_empty().then_some(())
     }
 
-    /// Reads an optional BOOLEAN that defaults to false.
+    /// Reads an optional DER BOOLEAN. Returns `false` if it is absent, and `None` if it is
+    /// malformed.
     pub fn flag(&mut self) -> Option<bool> {
         match self.take(BOOLEAN) {
             None => Some(false),
@@ -97,8 +98,8 @@ impl<'a> Reader<'a> {
         dotted(self.take(OID)?)
     }
 
-    /// Reads a time as seconds since the Unix epoch; earlier times give 0. Source: RFC 5280 section
-    /// 4.1.2.5.
+    /// Reads an ASN.1 UTCTime or GeneralizedTime as seconds since the Unix epoch; earlier times
+    /// give 0. Source: RFC 5280 section 4.1.2.5.
     pub fn time_s(&mut self) -> Option<u64> {
         let (tag, [digits @ .., b'Z']) = self.any()? else { return None };
         let pairs = digits.chunks(2).map(|pair| match pair {

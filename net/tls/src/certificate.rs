@@ -34,8 +34,9 @@ pub struct Certificate {
     signature_algorithm: Vec<u8>,
 }
 
-/// The purposes, as object identifiers, that `openssl x509 -addtrust` and `-addreject` store after
-/// a certificate. They come only from local files, never from a peer.
+/// The purposes, as object identifiers, for which a certificate is explicitly trusted or rejected.
+/// `openssl x509 -addtrust` and `-addreject` store them after the certificate. They come only from
+/// local files, never from a peer.
 #[derive(Debug, Default)]
 pub(crate) struct TrustSettings {
     /// The purposes, as object identifiers, for which a certificate is explicitly trusted. If
@@ -93,7 +94,9 @@ impl Certificate {
         })
     }
 
-    /// Parses a `TRUSTED CERTIFICATE` section: a certificate, then optional settings.
+    /// Parses the DER content of a `TRUSTED CERTIFICATE` PEM section: a certificate, optionally
+    /// followed by the purposes for which OpenSSL should trust or reject it. Returns `None` if it
+    /// is malformed.
     pub(crate) fn parse_with_trust_settings(bytes: &[u8]) -> Option<Certificate> {
         let mut input = Reader(bytes);
         let mut certificate = Certificate::parse(input.take_encoded(SEQUENCE)?.into())?;
@@ -141,14 +144,14 @@ impl Certificate {
         self.issuer == self.subject
     }
 
-    /// Whether the certificate names itself as its issuer. Like OpenSSL, this does not verify the
-    /// signature.
+    /// Whether the certificate appears to be its own issuer by name, authority key identifier and
+    /// key type. Like OpenSSL, this does not verify the signature.
     pub(crate) fn is_self_signed(&self) -> bool {
         self.names_as_issuer(self)
     }
 
-    /// Whether `issuer` matches by name, authority key identifier and key type. Does not verify the
-    /// signature.
+    /// Whether `issuer` could have issued this certificate, judging by name, authority key
+    /// identifier and key type. Does not verify the signature.
     pub(crate) fn names_as_issuer(&self, issuer: &Certificate) -> bool {
         fn agree<T: PartialEq>(one: Option<&T>, other: Option<&T>) -> bool {
             one.zip(other).is_none_or(|(one, other)| one == other)

@@ -27,8 +27,8 @@ const KEY_UPDATE: u8 = 24;
 const WARNING: u8 = 1;
 const FATAL: u8 = 2;
 
-/// The maximum number of consecutive records without application data. They cost CPU time, and no
-/// command limit or idle timeout would notice them.
+/// The maximum number of consecutive TLS records without application data, beyond which the
+/// connection fails. They cost CPU time, and no command limit or idle timeout would notice them.
 const IDLE_RECORDS_MAX: u8 = 32;
 
 pub struct Cipher {
@@ -86,8 +86,8 @@ impl Cipher {
         })
     }
 
-    /// Encrypts `parts`, at most [`PLAIN_BYTES_MAX`] bytes in total, as one record. Returns the
-    /// bytes to send.
+    /// Encrypts `parts`, at most [`PLAIN_BYTES_MAX`] bytes in total, as one TLS record. Returns the
+    /// bytes to send, which start with a key update if one is due.
     ///
     /// Fails if the connection has failed or was closed, or if a TLS 1.2 key has reached its record
     /// limit, because TLS 1.2 cannot update keys.
@@ -120,15 +120,17 @@ impl Cipher {
         Ok(record)
     }
 
-    /// Returns the final alert record, which lets the peer tell a clean close from truncation.
-    /// Returns `None` on later calls.
+    /// Returns the encrypted TLS alert that ends the connection: `close_notify`, which lets the
+    /// peer tell a clean close from truncation, or a fatal alert after a protocol error. Returns
+    /// `None` on later calls, and if the peer sent a fatal alert itself.
     pub fn close(&mut self) -> Option<Vec<u8>> {
         let alert = self.farewell.take()?;
         self.sealing.seal(ContentType::Alert, OutboundChunks::Single(&alert)).ok()
     }
 
-    /// Decrypts the connection's next bytes in place. They may be split anywhere. Once the input
-    /// has ended, further bytes are ignored.
+    /// Decrypts the next bytes received on a TLS connection in place, and returns where the
+    /// plaintext is and whether the input has ended. An incomplete record is buffered for the next
+    /// call. Once the input has ended, further bytes are ignored.
     pub fn open(&mut self, received: &mut [u8]) -> Decrypted {
         let mut opened = Decrypted::default();
         if !self.has_ended
@@ -189,7 +191,9 @@ impl Cipher {
         }
     }
 
-    /// Decrypts one record in place, and returns the range of its application data.
+    /// Decrypts one TLS record in place, and returns the range of its application data. Handles
+    /// alerts, tickets and key updates itself, and returns an empty range for them. `Err` means
+    /// that the peer closed the connection or broke the protocol.
     fn open_record(&mut self, record: &mut [u8]) -> Result<Range<usize>, InputEnd> {
         let address = record.as_ptr().addr();
         let message = self.opening.open(record)?;

@@ -23,7 +23,8 @@ static OF_TLS_12: [(&str, &SupportedCipherSuite); 6] = [
     ("ECDHE-RSA-AES128-GCM-SHA256", &TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
 ];
 
-/// Parses `tls-protocols`. Versions before 1.2 may be listed, but are ignored.
+/// Parses `tls-protocols` into the TLS versions to enable. An empty list enables 1.2 and 1.3. Older
+/// versions are ignored, but listing only those is an error, as is an unknown word.
 pub(crate) fn versions(list: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
     let mut versions = Vec::new();
     for word in list.split_whitespace() {

@@ -57,7 +57,8 @@ pub enum ClientAuth {
     NotAsked,
 }
 
-/// The kind of peer that connects to a port.
+/// Whether the TLS peers that connect to a port are clients or cluster bus nodes, which decides
+/// whether they need a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerKind {
     Clients,
@@ -223,7 +224,8 @@ impl CommonConfig {
         })
     }
 
-    /// Builds a server configuration with session resumption disabled.
+    /// Builds a rustls server configuration that presents `identity` and requests client
+    /// certificates as `auth` says. Session resumption is disabled.
     fn server(&self, identity: &Arc<SingleCertAndKey>, auth: ClientAuth) -> ServerConfig {
         let mut provider = CryptoProvider::clone(&self.provider);
         provider.cipher_suites.iter_mut().for_each(|suite| *suite = sni::unmasking(*suite));

@@ -84,7 +84,8 @@ impl Handshake {
         }
     }
 
-    /// Converts a completed handshake into a cipher. Fails if the handshake is not
+    /// Converts a completed TLS handshake into the connection's cipher, the bytes received after
+    /// the handshake, and the peer's certificate. Fails if the handshake is not
     /// [`HandshakeProgress::Done`], or if the peer's certificate has expired.
     pub fn finish(mut self) -> Result<Established, TlsError> {
         let peer = self.side.state().peer_certificates().and_then(<[_]>::first);
@@ -166,8 +167,9 @@ impl Handshake {
         Ok(true)
     }
 
-    /// Runs a read or write, retrying on `EINTR`. Returns the number of bytes transferred, or
-    /// `None` if it would block.
+    /// Runs a read or write of a TLS handshake, retrying on `EINTR`. Returns the number of bytes
+    /// transferred, or `None` if it would block. Fails if the peer has closed the connection, or on
+    /// an I/O error.
     fn moved(
         &self,
         mut io: impl FnMut() -> std::io::Result<usize>,
@@ -197,8 +199,8 @@ impl Side {
     }
 }
 
-/// Performs the action that rustls requests. Returns the number of input bytes to discard, and
-/// whether to call rustls again.
+/// Handles one state of a rustls handshake, appending any record to send to `output`. Returns the
+/// number of input bytes to discard, and whether to call rustls again or the handshake's error.
 fn follow<Data>(
     status: UnbufferedStatus<Data>,
     output: &mut Vec<u8>,

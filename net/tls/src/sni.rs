@@ -26,7 +26,8 @@ const SERVER_NAME: [u8; 2] = [0, 0];
 /// rustls. It is from the range for private use (RFC 8446 section 11).
 const MASKED: [u8; 2] = [0xff, 0x53];
 
-/// Hides an invalid server name from rustls. `record` must be a complete record from a client.
+/// Hides an invalid server name (SNI) in a ClientHello from rustls, which would reject it, by
+/// changing the extension's type in place. `record` must be a complete TLS record from a client.
 pub(crate) fn mask_in_record(record: &mut [u8]) {
     if ContentType::from(record[0]) == ContentType::Handshake {
         let message = &mut record[HEADER_BYTES..];
@@ -60,9 +61,9 @@ fn swap_type(message: &mut [u8], at: usize) {
     message[at..at + 2].copy_from_slice(&other);
 }
 
-/// The offset of an extension with an invalid server name (SNI), even if its type was changed to
-/// hide it, if `message` starts with a ClientHello (RFC 8446 section 4.1.2). The ClientHello may be
-/// truncated.
+/// Returns the offset of the server name (SNI) extension in the ClientHello at the start of
+/// `message`, if the name is invalid. Also finds an extension whose type was changed to hide it.
+/// The ClientHello may be truncated. Source: RFC 8446 section 4.1.2.
 fn find_invalid_name(message: &[u8]) -> Option<usize> {
     let [CLIENT_HELLO, high, middle, low, ..] = *message else { return None };
     let length = 4 + u32::from_be_bytes([0, high, middle, low]) as usize;

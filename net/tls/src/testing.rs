@@ -30,7 +30,8 @@ pub struct CertificateSpec<'a> {
     pub key: &'a str,
 }
 
-/// A certificate issued by `ca` that is valid for either side of a localhost connection.
+/// The default properties of a test certificate: issued by the test CA `ca`, and valid for either
+/// side of a localhost connection.
 pub const USUAL: CertificateSpec = CertificateSpec {
     issuer: Some("ca"),
     common_name: None,

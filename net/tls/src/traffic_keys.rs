@@ -57,9 +57,10 @@ pub(crate) struct SealingKey {
 
 impl SealingKey {
     pub fn new(suite: SupportedCipherSuite, (number, secret): Secret) -> Result<SealingKey, Error> {
-        /// TLS 1.2 cannot update keys, so a connection ends after this many records. With the TLS
-        /// 1.3 limit, a busy connection would last only minutes. With this one it lasts a month,
-        /// and AES-GCM keeps a margin of 2^-32 even if all records are full.
+        /// The maximum number of records sent on a TLS 1.2 connection, which then ends because it
+        /// cannot update keys. With the TLS 1.3 limit, a busy connection would last only minutes.
+        /// With this one it lasts a month, and AES-GCM keeps a margin of 2^-32 even if all records
+        /// are full.
         const TLS_12_RECORDS_MAX: u64 = 1 << 38;
         let (key, iv) = parts(secret)?;
         let (encrypter, number_max) = match suite {
@@ -98,7 +99,8 @@ impl SealingKey {
 pub(crate) struct OpeningKey {
     decrypter: Box<dyn MessageDecrypter>,
     number: u64,
-    /// Set for TLS 1.3, where the outer type of every record is application data.
+    /// Whether the connection uses TLS 1.3, which encrypts the real record type, so that every
+    /// record header must say "application data".
     hides_types: bool,
 }
 

@@ -63,7 +63,8 @@ impl AofLayout {
         (manifest.is_empty() || was_begun) && self.legacy_path.is_file()
     }
 
-    /// Returns the files that the manifest lists, in load order.
+    /// Returns the base and incremental AOF files that the manifest lists, in load order, each with
+    /// its path and its size on disk or the reason it cannot be loaded.
     pub fn listed_files(&self, manifest: &Manifest) -> Vec<ListedFile> {
         let is_legacy = self.awaits_legacy_file(manifest);
         let list = |entry: &ManifestEntry| {

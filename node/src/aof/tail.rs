@@ -21,8 +21,9 @@ pub fn diagnose(file: &File, range: Range<u64>) -> io::Result<TailDamage> {
     error.map_or(Ok(found), Err)
 }
 
-/// Removes `range`, which must reach the end of the file. The removed bytes are first saved to a
-/// side file, whose path is returned.
+/// Truncates the AOF at `path` to `range.start`, after saving the removed bytes to a side file,
+/// whose path is returned. Fails if the file's size is not `range.end`, because it has then
+/// changed.
 pub fn cut(path: &Path, range: Range<u64>) -> io::Result<PathBuf> {
     let mut file = File::options().read(true).write(true).open(path)?;
     // Bytes that were appended since the file was read have not been examined.

@@ -14,9 +14,10 @@ use super::hierarchy::{Cgroup, CgroupVersion, applicable_cgroups};
 /// `i64::MAX` rounded down to the page size.
 const UNLIMITED_BYTES_MIN: u64 = 1 << 62;
 
-/// The container's memory limit in bytes. `None`: no limit is visible.
+/// Returns the cgroup memory limit of the process in bytes, or `None` if no limit is visible.
 ///
-/// The first call, which startup makes, reads the cgroup files. Later calls are a memory load.
+/// The first call, which startup makes, reads the cgroup files. Later calls return the cached
+/// value.
 pub fn memory_limit() -> Option<u64> {
     static LIMIT: OnceLock<Option<u64>> = OnceLock::new();
     *LIMIT.get_or_init(|| read(Path::new("/")))

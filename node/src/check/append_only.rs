@@ -17,16 +17,16 @@ pub struct AofReport {
     /// The name of the checked AOF file, as given in the manifest or on the command line.
     pub name: String,
     pub bytes: u64,
-    /// Whether no later file in the manifest depends on this one.
+    /// Whether no later AOF file in the manifest depends on this one, so that it may be truncated.
     pub is_last: bool,
     /// Whether this is a base file. The single AOF of a server before Redis 7.0 counts as one.
     pub is_base: bool,
     pub preamble: Option<Rdb>,
     pub commands: Commands,
     pub annotations: u64,
-    /// The Unix time given to `--truncate-to-timestamp`. `later_at` is the offset of the first
-    /// write after that time, if there is one.
+    /// The Unix time in seconds given to `--truncate-to-timestamp`, or `None` without that option.
     pub until_s: Option<i64>,
+    /// The AOF offset of the first write after the `--truncate-to-timestamp` time, if there is one.
     pub later_at: Option<u64>,
     /// The earliest and latest timestamp annotations in the AOF, in Unix seconds. `None` if it has
     /// none.
@@ -144,8 +144,10 @@ impl AofReport {
         Ok(())
     }
 
-    /// Records an AOF annotation line and its timestamp, if any. `whole_before` is the offset of
-    /// the annotation, or of the transaction that contains it.
+    /// Counts an AOF annotation line. If it is a timestamp, updates the file's time range, and
+    /// records `whole_before` as the truncation point if it is the first one after the
+    /// `--truncate-to-timestamp` time. `whole_before` is the offset of the annotation, or of the
+    /// transaction that contains it.
     fn note_annotation(&mut self, line: &[u8], whole_before: u64) {
         self.annotations += 1;
         let Some(time_s) = scan::parse_stamp(line) else { return };

@@ -82,8 +82,8 @@ impl CheckAction {
     }
 }
 
-/// Parses the command line, including the program name. Returns `None` if it starts a server
-/// instead of a check.
+/// Parses the command line, including the program name, into the file check tool to act as and its
+/// request or a usage error. Returns `None` if the command line starts a server instead.
 pub fn read(
     mut args: impl Iterator<Item = OsString>,
 ) -> Option<(CheckTool, Result<CheckRequest, String>)> {

@@ -27,8 +27,8 @@ pub struct Gatherer {
 #[derive(Default)]
 pub struct Commands {
     pub count: u64,
-    /// The number of lines as `redis-check-aof` counts them: one per length header and one per
-    /// argument.
+    /// The number of AOF lines read so far, as `redis-check-aof` counts them: one per length header
+    /// and one per argument.
     pub lines: u64,
     pub refused: Option<RejectedCommand>,
     by_name: BTreeMap<&'static str, u64>,
@@ -36,8 +36,8 @@ pub struct Commands {
     dry_run: DryRun,
     /// The AOF offset of the open transaction's MULTI. `None` outside a transaction.
     transaction_at: Option<u64>,
-    /// The name and offset of the last command that remains if the file is truncated at its first
-    /// error.
+    /// The name and offset of the last AOF command that remains if the file is truncated at its
+    /// first error.
     last_good: Option<(&'static str, u64)>,
 }
 
@@ -49,8 +49,9 @@ pub struct RejectedCommand {
 }
 
 impl Gatherer {
-    /// Parses `bytes`, which the scanner classified as commands, and records them in `commands`.
-    /// They start at `offset` in a file of `file_bytes` bytes.
+    /// Parses the next chunk of AOF command `bytes`, and counts and validates each complete command
+    /// in `commands`. An incomplete one is buffered. The chunk starts at `offset` in a file of
+    /// `file_bytes` bytes.
     pub fn push(&mut self, bytes: &[u8], offset: u64, file_bytes: u64, commands: &mut Commands) {
         let begin = offset - self.begun.len() as u64;
         // A corrupt length would otherwise buffer the whole rest of the file.

@@ -72,8 +72,8 @@ fn parse_acl_file(path: &Path, text: &[u8], channels: DefaultChannels) -> Result
     Users::new(None).with_file(&path.to_string_lossy(), text, channels)
 }
 
-/// A file with only `user` lines may be meant as an `aclfile`, whose syntax is stricter: no quotes,
-/// and the keyword in lower case.
+/// Adds a warning to the report if the file has only `user` lines but is not a valid `aclfile`. It
+/// may be meant as one, and that syntax is stricter: no quotes, and the keyword in lower case.
 fn warn_if_invalid_acl_file(path: &Path, report: &mut Report) {
     let Ok(text) = read_file(path) else { return };
     let words = text.split(|byte| *byte == b'\n').map(|line| first_word(line.trim_ascii()));
@@ -87,9 +87,9 @@ fn warn_if_invalid_acl_file(path: &Path, report: &mut Report) {
     }
 }
 
-/// Loads a configuration and detects its role from the first line that a data node rejects, which
-/// may be in an included file. Without such a line, the names `sentinel.conf` and `proxy.conf`
-/// select the role.
+/// Loads a configuration file and detects whether it is for a data node, a sentinel or a proxy. The
+/// first line that a data node rejects decides, if it is a `sentinel` or `backend` line; it may be
+/// in an included file. Otherwise the names `sentinel.conf` and `proxy.conf` select the role.
 fn load(path: &Path) -> (Role, Result<LoadedConfig, ConfigError>) {
     let with = |mut loader: Loader| {
         loader.read_main_file(path)?;
@@ -208,7 +208,8 @@ fn describe_users(users: &Users, report: &mut Report) {
     report.add("users", listed(users));
 }
 
-/// The checks that startup makes after it has read the configuration.
+/// Runs startup's checks on a loaded configuration: a data node's worker count and cluster ports,
+/// the listener and TLS settings, and whether the addresses can be bound.
 fn validate(config: &Config, role: Role) -> Result<(), String> {
     if role == Role::Node {
         // 0 lets startup choose by the number of CPUs.

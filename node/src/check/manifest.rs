@@ -63,8 +63,9 @@ impl AofFiles {
         Ok(all)
     }
 
-    /// Wraps a single AOF. If a manifest in the same directory lists later files that depend on it,
-    /// the file is marked as not last, so that it is never truncated.
+    /// Returns the set of checked AOF files that consists of just `file`. If a manifest in the same
+    /// directory lists later files that depend on it, the file is marked as not last, so that it is
+    /// never truncated.
     pub fn of_one(mut file: AofReport) -> AofFiles {
         let beside = manifests_in(&file.path.with_file_name(".")).unwrap_or_default();
         file.is_last = beside.iter().all(|path| {
@@ -105,7 +106,8 @@ impl AofFiles {
     }
 }
 
-/// Returns the manifest in `path` if `path` is a directory, and otherwise `path` itself.
+/// Returns the path of the AOF manifest in `path` if that is a directory, and otherwise `path`
+/// itself. Fails if the directory has no manifest or several.
 pub fn resolve_manifest(path: &Path) -> io::Result<PathBuf> {
     if !path.is_dir() {
         return Ok(path.to_owned());

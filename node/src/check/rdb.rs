@@ -17,7 +17,8 @@ use super::report::{Damage, NAME_BYTES_MAX, Report, counted, listed, moment, quo
 use crate::data::{Functions, Library, LibraryPolicy, check_library};
 use crate::random;
 
-/// The maximum number of key hashes kept for duplicate detection. They fit in an 18 MiB table.
+/// The maximum number of key hashes that the RDB checker keeps to detect duplicate keys. They fit
+/// in an 18 MiB table.
 const REMEMBERED_KEYS_MAX: usize = 1_800_000;
 const DATABASES_SHOWN_MAX: usize = 32;
 const LARGEST_SHOWN: usize = 5;
@@ -103,7 +104,8 @@ impl Rdb {
         Ok(rdb)
     }
 
-    /// Processes all items that the reader has buffered. Returns `true` at the end of the RDB.
+    /// Validates all items that the RDB reader has buffered, and adds them to the file's
+    /// statistics. Returns `true` at the end of the RDB, and `false` if more input is needed.
     fn take_items(&mut self, reader: &mut Reader, reading: &mut Reading) -> Result<bool, Damage> {
         while let Some(item) = reader.next().map_err(damage_of)? {
             let (is_key, is_end) =

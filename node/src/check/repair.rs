@@ -47,8 +47,9 @@ pub fn fix(file: &AofReport, judged: DamageCriteria) -> bool {
     cut(file, harm.whole_bytes, "")
 }
 
-/// Truncates an AOF to the time given to `--truncate-to-timestamp`. Returns whether any bytes were
-/// removed, or `None` on failure.
+/// Truncates an AOF before its first timestamp after the `--truncate-to-timestamp` time. Fails if
+/// the part to keep is damaged by the criteria `judged` or is empty, or if later files depend on
+/// this one. Returns whether any bytes were removed, or `None` on failure.
 pub fn truncate_to_timestamp(file: &AofReport, judged: DamageCriteria) -> Option<bool> {
     let (name, until_s) = (&file.name, file.until_s?);
     // Ignore damage in the part that will be removed.

@@ -86,8 +86,8 @@ pub fn complain(line: impl AsRef<str>) {
     let _ = writeln!(io::stderr(), "{}", harmless(line.as_ref()));
 }
 
-/// Prints trusted text without escaping. Write errors are ignored so that a closed pipe does not
-/// change the exit status.
+/// Prints trusted text to standard output without escaping. Write errors are ignored so that a
+/// closed pipe does not change the exit status.
 pub fn print(text: &str) {
     let mut out = io::stdout();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
@@ -112,7 +112,8 @@ pub fn counted(count: u64, thing: &str) -> String {
     format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Joins the first few items with commas and appends the number of remaining items.
+/// Joins the first 12 items with commas, and appends "and N more" for the rest. Returns "none" if
+/// there are no items.
 pub fn listed(items: impl IntoIterator<Item = String>) -> String {
     const SHOWN: usize = 12;
     let mut items = items.into_iter();
@@ -124,7 +125,8 @@ pub fn listed(items: impl IntoIterator<Item = String>) -> String {
     }
 }
 
-/// Formats a Unix time as a UTC date, followed by the number that `--truncate-to-timestamp` takes.
+/// Formats a Unix time in seconds as a UTC date and time, followed in parentheses by the raw
+/// number, which `--truncate-to-timestamp` takes.
 pub fn moment(unix_s: i64) -> String {
     const YEAR_10000_S: i64 = 253_402_300_800;
     if !(0..YEAR_10000_S).contains(&unix_s) {

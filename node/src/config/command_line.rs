@@ -140,7 +140,7 @@ fn from_args_and_input(
 struct CommandLine {
     file: Option<PathBuf>,
     stdin: bool,
-    /// The options as configuration text, one line per option.
+    /// The command-line options converted to configuration file text, one line per option.
     options: Vec<u8>,
 }
 

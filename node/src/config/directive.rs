@@ -56,7 +56,8 @@ pub enum Unit {
     Octal,
 }
 
-/// The limits of Redis's C integer types, which appear in its error messages.
+/// The maximum of C's `int`, a bound for directive values. This and the following limits appear in
+/// Redis's error messages.
 pub const INT_MAX: i128 = i32::MAX as i128;
 pub const INT_MIN: i128 = i32::MIN as i128;
 pub const UINT_MAX: i128 = u32::MAX as i128;
@@ -75,9 +76,9 @@ pub const fn octal(max: i128) -> ValueSyntax {
     ValueSyntax::Number { min: 0, max, unit: Unit::Octal }
 }
 
-/// Text that may be empty.
+/// The syntax of a directive with free text, for which an empty string is an ordinary value.
 pub const TEXT: ValueSyntax = ValueSyntax::Text { unset_when_empty: false, check: None };
-/// Text for which an empty value means "not set".
+/// The syntax of a directive with free text, for which an empty string means "not set".
 pub const OPTIONAL_TEXT: ValueSyntax = ValueSyntax::Text { unset_when_empty: true, check: None };
 
 pub const fn checked_text(check: Check) -> ValueSyntax {
@@ -185,7 +186,8 @@ impl std::fmt::Debug for Directive {
     }
 }
 
-/// Declares the directives of one topic: a struct with their typed fields, and their table rows.
+/// Declares the configuration directives of one topic: generates a struct with their typed fields,
+/// and a static table of their names, syntax, flags, defaults and accessors.
 macro_rules! directives {
     (
         $(#[$topic_doc:meta])*

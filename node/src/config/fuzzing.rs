@@ -5,7 +5,8 @@ use super::{ConfigSource, Loader, quote, table};
 /// The directives whose paths are accessed while the configuration loads.
 const PATH_DIRECTIVES: [&str; 4] = ["aclfile", "dir", "include", "logfile"];
 
-/// A configuration that loaded.
+/// The result of loading a configuration text for fuzzing: its values, and the text after CONFIG
+/// REWRITE.
 #[derive(Debug)]
 pub struct ParsedConfig {
     /// Each directive with its value as CONFIG GET shows it, then the users as in an ACL file.
@@ -14,8 +15,8 @@ pub struct ParsedConfig {
     pub rewritten: Vec<u8>,
 }
 
-/// Loads `text` without the lines that would access the file system. The error is the message that
-/// startup would print.
+/// For fuzzing: loads the configuration `text` without the lines that would access the file system,
+/// and returns its values and rewritten text. The error is the message that startup would print.
 pub fn parse_config(text: &[u8]) -> Result<ParsedConfig, String> {
     let lines = text.split_inclusive(|byte| *byte == b'\n').filter(|line| !names_a_path(line));
     let text = lines.collect::<Vec<_>>().concat();

@@ -46,7 +46,7 @@ pub enum SetError {
 }
 
 impl SetError {
-    /// Builds the error for a valid value that the node failed to apply.
+    /// Builds the CONFIG SET error for a valid value of `directive` that the node failed to apply.
     pub fn could_not_apply(
         directive: &Directive,
         reason: impl Into<Cow<'static, str>>,
@@ -111,8 +111,8 @@ impl Config {
         found
     }
 
-    /// Validates name-value `pairs` and returns the resulting configuration, without modifying
-    /// `self`.
+    /// Validates the name-value `pairs` of a CONFIG SET. Returns the resulting configuration and
+    /// the directives that changed, without modifying `self`.
     pub fn prepare<N: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         pairs: &[(N, V)],

@@ -174,7 +174,8 @@ impl Loader {
         Loader { own: Some(("backend", Vec::new())), ..Loader::new() }
     }
 
-    /// Reads the main configuration file. Returns its number of lines.
+    /// Reads the main configuration file and applies its directives, including those of included
+    /// files. Remembers its path for CONFIG REWRITE. Returns its number of lines.
     pub fn read_main_file(&mut self, path: &Path) -> Result<usize, ConfigError> {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         self.config.file = Some(path.clone());
@@ -187,8 +188,8 @@ impl Loader {
         Ok(line_count(&text))
     }
 
-    /// Reads configuration text whose first line has the number `first_line`. Returns its number of
-    /// lines.
+    /// Applies the directives in the configuration `text`. Error messages name `source`, and number
+    /// the lines from `first_line`. Returns the number of lines.
     pub fn read_source(
         &mut self,
         text: &[u8],
@@ -199,14 +200,14 @@ impl Loader {
         Ok(line_count(text))
     }
 
-    /// Validates the directives against each other, opens or creates the log file, and returns the
-    /// configuration.
+    /// Finishes loading the configuration: validates the directives against each other, builds the
+    /// ACL users, and checks that the log file can be opened, creating it if necessary.
     pub fn finish(self) -> Result<LoadedConfig, ConfigError> {
         self.finish_with(|log| OpenOptions::new().append(true).create(true).open(log).map(drop))
     }
 
-    /// Like `finish`, but only checks that the log file is writable and does not create it. Used by
-    /// `ringfort check`.
+    /// Finishes loading and validating the configuration like `finish`, but only checks that the
+    /// log file is writable and does not create it. Used by `ringfort check`.
     pub fn finish_dry_run(self) -> Result<LoadedConfig, ConfigError> {
         self.finish_with(|log| {
             if log.is_dir() {
@@ -382,7 +383,8 @@ impl Loader {
     }
 }
 
-/// Whether `word` is a valid first word of a configuration line in any role.
+/// Whether `word` is a directive or keyword that can start a configuration line of a data node,
+/// sentinel or proxy, ignoring case.
 pub fn is_first_word(word: &[u8]) -> bool {
     let word = word.to_ascii_lowercase();
     let others = ["include", "user", "rename-command", "backend"].into_iter().chain(RETIRED);

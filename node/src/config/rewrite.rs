@@ -65,8 +65,9 @@ impl Config {
         draft.finish()
     }
 
-    /// Whether the default user needs no password and is declared in the configuration file.
-    /// Startup rejects such a `user default` line together with `requirepass`.
+    /// Whether the default user needs no password and no ACL file is in use. CONFIG REWRITE must
+    /// then omit `requirepass`, because startup rejects it together with a passwordless
+    /// `user default` line.
     fn has_lost_password(&self) -> bool {
         self.users.default_user().is_open() && !self.has_acl_file()
     }

@@ -7,7 +7,8 @@ use ringfort_server::{Settings, http};
 use super::{Config, HttpEnabled, OutputLimit, TlsUserField};
 
 impl Config {
-    /// Returns the settings for the `ringfort_server` crate.
+    /// Converts this configuration into the settings with which the `ringfort_server` crate serves
+    /// clients, such as client and buffer limits, timeouts, ACL users, the slow log and HTTP.
     pub fn server_settings(&self) -> Settings {
         let (clients, monitoring) = (&self.clients, &self.monitoring);
         let limits = clients.client_output_buffer_limit;

@@ -8,13 +8,14 @@ use ringfort_tls::{ClientAuth, Context, Identity, LoadError, TlsOptions};
 use super::{Config, Secret, Text, TlsAuthClients};
 
 impl Config {
-    /// Returns the TLS port or the plain port; 0 means that it is disabled.
+    /// Returns the configured TLS port if `is_tls`, and otherwise the plain TCP port. 0 means that
+    /// it is disabled.
     pub fn port(&self, is_tls: bool) -> u16 {
         if is_tls { self.tls.tls_port } else { self.network.port }
     }
 
-    /// Returns the port to announce: the one of the requested kind, or the other one if that is
-    /// disabled.
+    /// Returns the configured TLS port if `is_tls` and otherwise the plain one, or the other port
+    /// if that one is disabled (0).
     pub fn port_or_other(&self, is_tls: bool) -> u16 {
         match self.port(is_tls) {
             0 => self.port(!is_tls),
@@ -26,8 +27,8 @@ impl Config {
         Listen { port: self.tls.tls_port, ..self.network.listen() }
     }
 
-    /// Loads the certificate and key files with blocking I/O. Returns `None` if no directive
-    /// enables TLS.
+    /// Builds the TLS context from the `tls-` directives, reading the certificate and key files
+    /// with blocking I/O. Returns `None` if no directive enables TLS.
     pub fn load_tls(&self) -> Result<Option<Context>, LoadError> {
         let tls = &self.tls;
         let connects = tls.tls_replication || tls.tls_cluster;

@@ -40,7 +40,8 @@ impl UserLine {
         })
     }
 
-    /// Builds an error for this line with its passwords redacted, because the error may be logged.
+    /// Builds a configuration error for this `user` line with its passwords redacted, because the
+    /// error may be logged.
     fn error(&self, reason: String) -> ConfigError {
         let rules =
             self.rules.iter().map(|rule| if rule.starts_with(b">") { b">..." } else { &rule[..] });
@@ -125,8 +126,9 @@ impl Config {
         }
     }
 
-    /// Returns the `user` lines for CONFIG REWRITE. Omits a default user that `requirepass` fully
-    /// describes, because an operator who edits `requirepass` could overlook the second line.
+    /// Returns the `user` lines for CONFIG REWRITE, or none if an ACL file is in use. Omits a
+    /// default user that `requirepass` fully describes, because an operator who edits `requirepass`
+    /// could overlook the second line.
     pub(super) fn user_lines(&self) -> Vec<RewriteLine> {
         let undeclared = self.undeclared_users();
         let declared = self

@@ -24,7 +24,8 @@ pub fn set_enabled(is_on: bool) {
     IS_ON.store(is_on, Relaxed);
 }
 
-/// Installs the crash handler. Later calls do nothing.
+/// Installs a handler for fatal signals, such as SIGSEGV and SIGABRT, that logs a crash report.
+/// Later calls do nothing.
 pub fn watch() {
     BEFORE.get_or_init(|| {
         SIGNALS.map(|signal| {

@@ -34,8 +34,9 @@ impl ParentPipe {
     }
 }
 
-/// Forks and returns in the child. The parent waits for the child's startup and exits. The process
-/// must have only one thread.
+/// Daemonizes the process, which must have only one thread. Forks, and returns only in the child,
+/// in a new session, with a pipe to the parent as its standard output and error. The parent waits
+/// for the child's startup and exits.
 pub fn detach() -> io::Result<ParentPipe> {
     let (reader, pipe) = io::pipe()?;
     let null = File::options().read(true).write(true).open("/dev/null")?;

@@ -18,8 +18,9 @@ pub struct WorkerLayout {
     pub remark: Option<String>,
 }
 
-/// Chooses the layout for the CPUs and CPU quota available to the process. `configured` is the
-/// requested number of workers, or 0 for automatic.
+/// Chooses the number of workers and reserves CPUs to pin them to, given the CPUs and cgroup CPU
+/// quota available to the process. `configured` is the requested number of workers, or 0 for
+/// automatic.
 ///
 /// Fails if the CPU affinity of the process cannot be read.
 pub fn choose(configured: usize) -> io::Result<WorkerLayout> {

@@ -33,8 +33,9 @@ impl Config {
         Ok(context)
     }
 
-    /// A dry run of [`open_listeners`]. It binds each address to a port that the system chooses, so
-    /// it does not disturb a server that runs with this configuration.
+    /// Checks that the configured addresses and Unix socket could be listened on: a dry run of
+    /// [`open_listeners`]. It binds each address to a port that the system chooses, so it does not
+    /// disturb a server that runs with this configuration.
     pub fn probe_listeners(&self) -> Result<(), String> {
         if self.port_or_other(false) != 0 {
             self.probe_addresses()?;
@@ -85,8 +86,9 @@ impl Config {
     }
 }
 
-/// Opens all listeners, and returns them with their kinds. Loads `certificates` first, so that no
-/// port opens if the TLS configuration is invalid.
+/// Opens the configured TCP, TLS and Unix socket listeners, and returns them with the names of the
+/// kinds that are open. First loads the TLS files into `certificates`, so that no port opens if the
+/// TLS configuration is invalid.
 pub fn open_listeners(
     config: &Config,
     certificates: &Certificates,

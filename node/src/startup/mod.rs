@@ -37,7 +37,8 @@ pub use banner::{
 pub use listening::open_listeners;
 pub use signals::{ShutdownSignal, Signals};
 
-/// Process-wide state that belongs to no worker. Owned by the main thread.
+/// The process-level resources set up at startup, such as signal handling, the supervisor and the
+/// pid file. Owned by the main thread.
 pub struct Process {
     /// Reports SIGTERM and SIGINT. Clone it for each receiver.
     pub signals: Signals,
@@ -54,8 +55,10 @@ pub struct Process {
 /// The number of file descriptors reserved for uses other than client connections.
 pub const FILES_RESERVED: u64 = 64;
 
-/// Sets up the process. `reserved_files` is the number of file descriptors needed in addition to
-/// client connections. Errors are already logged; the caller should exit with status 1.
+/// Sets up the process before workers start: configures the log, enters `dir`, daemonizes if
+/// configured, installs signal handlers, raises the open file limit and writes the pid file.
+/// `reserved_files` is the number of file descriptors needed in addition to client connections.
+/// Errors are already logged; the caller should exit with status 1.
 pub fn begin(loaded: &LoadedConfig, reserved_files: u64) -> Result<Process, io::Error> {
     let config = &loaded.config;
     ringfort_heap::configure(!config.process.disable_thp);
@@ -140,7 +143,7 @@ impl Process {
         }
     }
 
-    /// Tells the supervisor that a shutdown has begun.
+    /// Tells systemd, if it supervises the process, that a shutdown has begun.
     pub fn stopping(&self) {
         self.supervisor.stopping();
     }

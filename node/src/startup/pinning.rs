@@ -13,7 +13,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
-/// CPUs that are reserved for this process until this value is dropped.
+/// CPUs reserved for this process's pinned workers, so that no other Ringfort process pins to them
+/// until this value is dropped.
 #[derive(Debug, Default)]
 pub struct PinnedCpus {
     cpus: Vec<usize>,
@@ -21,8 +22,8 @@ pub struct PinnedCpus {
 }
 
 impl PinnedCpus {
-    /// Reserves `count` of `cpus`. Reserves none if too few are free or the process is in a
-    /// container.
+    /// Reserves `count` of `cpus` for pinning workers, skipping those that other Ringfort processes
+    /// have reserved. Reserves none if too few are free or the process is in a container.
     pub fn take(count: usize, cpus: &[usize]) -> PinnedCpus {
         match sees_other_processes() {
             true => PinnedCpus::take_named("ringfort", count, cpus),

@@ -51,7 +51,9 @@ struct Shared {
 }
 
 impl Signals {
-    /// Installs the signal handlers and starts the signal thread. Call it once, after daemonizing.
+    /// Installs handlers for SIGTERM and SIGINT, and starts the thread that turns them into
+    /// shutdown requests. Ignores SIGHUP, SIGUSR1, SIGPIPE and SIGXFSZ. Call it once, after
+    /// daemonizing.
     pub fn watch() -> io::Result<Signals> {
         // Use a handler that sets an unused flag. Unlike SIG_IGN, it is not inherited by child
         // programs.

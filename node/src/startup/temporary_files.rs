@@ -18,12 +18,12 @@ pub(super) fn initialize() {
     LazyLock::force(&OWNER);
 }
 
-/// Returns a unique name for an RDB file that is renamed once it is complete.
+/// Returns a unique temporary name for an RDB file that is renamed once it is complete.
 pub fn name() -> PathBuf {
     PathBuf::from(format!("temp-{}.rdb", stem()))
 }
 
-/// Returns a unique name for the RDB file of a full sync.
+/// Returns a unique temporary name for the RDB file of a full sync.
 pub fn name_for_sync() -> PathBuf {
     PathBuf::from(format!("temp-sync-{}.rdb", stem()))
 }
@@ -56,7 +56,8 @@ pub fn warn_of_leftovers() {
     }
 }
 
-/// The temporary files in a directory, and whether each belongs to this process.
+/// Iterates over the temporary RDB files in `directory`, each with whether it belongs to this
+/// process.
 fn list(directory: &Path) -> impl Iterator<Item = (PathBuf, bool)> {
     std::fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
         let name = entry.file_name().into_string().ok()?;

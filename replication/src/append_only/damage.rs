@@ -13,7 +13,8 @@ use super::scan::{self, Scanner, Tail};
 /// value's size.
 const TAIL_BYTES_MAX: u64 = 1 << 30;
 
-/// The first bytes of files that are restored in place of an AOF by mistake.
+/// The magic bytes and descriptions of file formats, such as gzip, that may be restored in place of
+/// an AOF by mistake.
 const FOREIGN_FORMATS: [(&[u8], &str); 13] = [
     (b"\x1f\x8b\x08", "gzip-compressed data"),
     (b"\x28\xb5\x2f\xfd", "zstd-compressed data"),
@@ -100,7 +101,8 @@ pub fn diagnose(mut tail: impl Tail) -> TailDamage {
     }
 }
 
-/// Identifies the cause of AOF damage from the first damaged bytes. `None` if they reveal none.
+/// Recognizes from the first damaged bytes of an AOF whether it is in a foreign format, such as
+/// gzip, or has converted line endings. Returns `None` otherwise.
 pub fn identify(head: &[u8]) -> Option<TailDamage> {
     if let Some((_, format)) = FOREIGN_FORMATS.iter().find(|(magic, _)| head.starts_with(magic)) {
         return Some(TailDamage::ForeignFormat(format));

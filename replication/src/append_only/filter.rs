@@ -13,15 +13,15 @@ use super::scan::header;
 
 const NO_DATA: [&[u8]; 5] = [b"ping", b"replconf", b"publish", b"spublish", b"cluster"];
 
-/// A filter that removes non-data commands from a replication stream. It must start at a command
-/// boundary.
+/// A filter that removes non-data commands (PING, REPLCONF, PUBLISH, SPUBLISH, CLUSTER) from a
+/// replication stream before it is written to the AOF. It must start at a command boundary.
 #[derive(Debug, Default)]
 pub struct AofFilter {
     /// Whether the current command of the replication stream is passed on to the AOF.
     keeps: bool,
-    /// The number of arguments of the current RESP command that have not started yet. `bytes_left`
-    /// is the number of bytes before the next one.
+    /// The number of arguments of the current RESP command that have not started yet.
     arguments_left: usize,
+    /// The number of replication stream bytes before the next RESP argument or command starts.
     bytes_left: usize,
     /// Leftover bytes from earlier chunks of the replication stream that were too few to parse.
     cut: Vec<u8>,
@@ -66,8 +66,9 @@ impl AofFilter {
         keep_some(piece.slice(from..));
     }
 
-    /// Parses the start of an argument, or of a command and its name, and updates the state.
-    /// Returns `None` if `bytes` start with neither, or are incomplete.
+    /// Parses the RESP header at the start of `bytes`, and records how many bytes and arguments
+    /// remain. At the start of a command, also reads its name to decide whether it goes into the
+    /// AOF. Returns `None` if the header is incomplete or invalid.
     #[inline]
     fn begin_argument(&mut self, bytes: &[u8]) -> Option<()> {
         if self.arguments_left > 0 {

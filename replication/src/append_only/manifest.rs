@@ -51,7 +51,7 @@ pub struct Manifest {
     last_increment: u64,
 }
 
-/// A manifest parse error. The reasons match Redis's messages.
+/// An error from parsing an AOF manifest. The reasons match Redis's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManifestError {
     /// The AOF manifest line with the error, starting at 1. 0 means that the error concerns the
@@ -182,7 +182,8 @@ impl Manifest {
         Manifest { base: Some(base), last_base: 1, ..Manifest::default() }
     }
 
-    /// Appends a new incremental file and returns its entry. `file` is `appendfilename`.
+    /// Adds an entry for the next incremental AOF file to the manifest, and returns it. No file is
+    /// created. `file` is `appendfilename`.
     pub fn add_increment(&mut self, file: &str) -> ManifestEntry {
         let entry = self.next_increment(file);
         self.last_increment = entry.sequence;
@@ -208,8 +209,8 @@ impl Manifest {
         ManifestEntry { name, sequence, kind: AofFileKind::Base }
     }
 
-    /// Installs a new base after a rewrite. The old base and the incremental files before sequence
-    /// number `first` become history.
+    /// Makes `base` the AOF manifest's base file after a rewrite. The old base and the incremental
+    /// files before sequence number `first` become history.
     pub fn replace(&mut self, base: ManifestEntry, first: u64) {
         self.last_base = base.sequence;
         let behind = self.increments.iter().position(|entry| entry.sequence >= first);

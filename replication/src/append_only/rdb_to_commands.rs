@@ -27,7 +27,9 @@ impl RdbToCommands {
         RdbToCommands { reader: Reader::new(builder), database: 0, commands: Vec::new() }
     }
 
-    /// Consumes the next bytes of the RDB, and calls `write` with the resulting commands.
+    /// Consumes the next bytes of the RDB, and converts its keys and functions to RESP commands
+    /// that recreate them. Calls `write` whenever a chunk of commands is full, and at the end of
+    /// the RDB.
     pub fn push(&mut self, bytes: &[u8], mut write: impl FnMut(&[u8])) -> Result<(), RdbError> {
         let RdbToCommands { reader, database, commands } = self;
         reader.push(bytes);
@@ -63,8 +65,8 @@ impl RdbToCommands {
         Ok(())
     }
 
-    /// Call this at the end of the input. Fails if the RDB is incomplete, in which case the output
-    /// is too.
+    /// Checks, at the end of the input, that the RDB was complete and valid. If not, the commands
+    /// converted from it are incomplete too.
     pub fn finish(&self) -> Result<(), RdbError> {
         self.reader.finish()
     }

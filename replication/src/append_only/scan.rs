@@ -9,7 +9,8 @@ use ringfort_core::text::number::parse_integer;
 
 use crate::identity::Replid;
 
-/// The replication offset that an AOF has reached: `#PLACE:replid:offset:database:checksum`.
+/// The position in the replication stream that an AOF has reached, stored in it as the annotation
+/// `#PLACE:replid:offset:database:checksum`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AofPosition {
     pub replid: Replid,
@@ -28,8 +29,9 @@ impl AofPosition {
         format!("#PLACE:{replid}:{offset}:{database}:{checksum:016x}\r\n")
     }
 
-    /// Parses a `#PLACE` annotation. Returns `None` for other annotations, and for those of earlier
-    /// releases, which have no checksum.
+    /// Parses an AOF's `#PLACE` annotation, which records its position in the replication stream.
+    /// Returns `None` for other annotations, and for those of earlier releases, which have no
+    /// checksum.
     pub fn parse(line: &[u8]) -> Option<AofPosition> {
         let text = std::str::from_utf8(line).ok()?.trim_end().strip_prefix("#PLACE:")?;
         let mut parts = text.split(':');
@@ -68,9 +70,10 @@ pub fn begins_with_rdb(head: &[u8]) -> bool {
         || behind_magic.starts_with(b"\xfa\x0avalkey-ver")
 }
 
-/// Whether these first bytes are not the start of an RDB, a command or an annotation. A crash may
-/// leave an incremental file like that, but not a base. A base may be a complete RDB after a
-/// damaged disk block, and must not be truncated like an incomplete tail.
+/// Whether an AOF's first bytes `head` are not the start of an RDB, a command or an annotation.
+/// `false` for an empty file. A crash may leave an incremental file like that, but not a base. A
+/// base may be a complete RDB after a damaged disk block, and must not be truncated like an
+/// incomplete tail.
 pub fn has_invalid_start(head: &[u8]) -> bool {
     !begins_with_rdb(head) && head.first().is_some_and(|first| !b"*#".contains(first))
 }
@@ -98,7 +101,8 @@ const HEADER_BYTES_MAX: usize = 24;
 /// The maximum length of an AOF annotation line. Redis does not read longer ones.
 const ANNOTATION_BYTES_MAX: usize = 1024;
 
-/// An upper bound on the argument count, beyond what any server accepts.
+/// The maximum argument count of a command that the AOF scanner accepts, which is beyond any
+/// server's limit.
 const ARGUMENTS_MAX: i64 = i32::MAX as i64;
 
 #[derive(Debug)]
@@ -150,7 +154,8 @@ impl Scanner {
         }
     }
 
-    /// Returns the offset up to which the AOF is valid if it ends at the bytes scanned so far.
+    /// Returns the AOF offset after the last complete command, transaction or annotation scanned so
+    /// far. The file is valid up to there.
     pub fn whole(&self) -> u64 {
         self.whole
     }
@@ -169,8 +174,9 @@ impl Scanner {
         self.offset
     }
 
-    /// Whether the AOF line being scanned begins like one that a server writes. [`Scanner::next`]
-    /// validates a line only at its end.
+    /// Whether the partly scanned AOF line could still be completed to a RESP header or annotation
+    /// that a server writes. `true` outside such a line. [`Scanner::next`] validates a line only at
+    /// its end.
     pub fn can_be_completed(&self) -> bool {
         match &self.state {
             ScannerState::Between | ScannerState::Argument(_) => true,
@@ -200,9 +206,9 @@ impl Scanner {
         self.in_transaction
     }
 
-    /// Scans the start of `bytes`, which must not be empty, and returns what it found. Call it
-    /// again with the remaining bytes. Valid commands that precede an error are returned before the
-    /// error.
+    /// Scans the start of the next AOF chunk `bytes`, which must not be empty, and returns how many
+    /// bytes are commands or an annotation. Call it again with the remaining bytes. Valid commands
+    /// that precede an error are returned before the error.
     pub fn next(&mut self, bytes: &[u8]) -> Result<ScannedBytes, AofSyntaxError> {
         self.look(bytes).or_else(|fault| match self.whole.saturating_sub(self.offset) {
             0 => Err(fault),
@@ -308,8 +314,8 @@ impl Scanner {
         Ok(ScannedBytes::Annotation(taken, whole))
     }
 
-    /// Handles a complete RESP count (`*`) or length (`$`) line. Returns `None` if it is not a
-    /// number in the valid range.
+    /// Advances the AOF scanner past a complete RESP count (`*`) or length (`$`) `line`; `sign` is
+    /// the expected type byte. Returns `None` if it is not a number in the valid range.
     fn header_ended(&mut self, sign: u8, line: &[u8]) -> Option<()> {
         let digits = line.strip_suffix(b"\r\n")?.strip_prefix(&[sign])?;
         if sign == b'*' {
@@ -325,8 +331,9 @@ impl Scanner {
         Some(())
     }
 
-    /// Handles an argument that ends at index `at` of the current chunk. Returns `false` for a
-    /// MULTI inside a transaction, which means that an EXEC is missing.
+    /// Advances the AOF scanner past an argument that ends at index `at` of the current chunk.
+    /// After a command's last argument, tracks MULTI and EXEC and updates the valid offset. Returns
+    /// `false` for a MULTI inside a transaction, which means that an EXEC is missing.
     fn argument_ended(&mut self, at: usize) -> bool {
         self.arguments_left -= 1;
         if self.arguments_left > 0 {
@@ -422,8 +429,8 @@ pub fn has_commands_after_damage(mut tail: impl Tail) -> bool {
     false
 }
 
-/// Returns the length that the command at the start of `tail` declares, as far as its headers can
-/// be parsed.
+/// Returns the total length in bytes that the RESP command at the start of an AOF's damaged `tail`
+/// declares, as far as its headers can be parsed. 0 if the first header is invalid.
 fn claimed_bytes(tail: &mut impl Tail) -> u64 {
     let mut header_at = |sign, at| {
         let found = (at < tail.bytes()).then(|| header(sign, tail.piece(at))).flatten();

@@ -69,11 +69,13 @@ pub enum ReplconfOption {
     Ack { offset: u64, fsynced: Option<u64> },
     /// The primary requests an immediate ACK.
     GetAck,
-    /// The client wants only the snapshot, not the replication stream after it.
+    /// `REPLCONF rdb-only`: whether the client wants only the snapshot, not the replication stream
+    /// after it.
     RdbOnly(bool),
     /// The client wants a snapshot without keys. It includes functions only if `functions` is set.
     RdbFilter { functions: bool },
-    /// This is the replica's second connection, used only for the snapshot.
+    /// `REPLCONF rdb-channel`: whether this is the replica's second connection, used only for the
+    /// snapshot.
     RdbChannel(bool),
     /// Sent on a Valkey replica's main connection: the client ID of its snapshot connection.
     SetRdbClientId(i64),

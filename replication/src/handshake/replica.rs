@@ -36,8 +36,8 @@ pub struct ReplicaHandshakeConfig {
     pub announce_ip: Option<String>,
     /// The server version to announce. It determines which RDB format a Valkey primary sends.
     pub version: &'static str,
-    /// This node's cluster ID. A Valkey 9.1 or later primary uses it to name the replica that takes
-    /// over when it shuts down.
+    /// This node's cluster node ID, to announce to its primary. A Valkey 9.1 or later primary uses
+    /// it to name the replica that takes over when it shuts down.
     pub cluster_node_id: Option<String>,
     pub ask: SyncRequest,
     /// Send PSYNC FAILOVER: the peer is a replica that should replace this node as primary.
@@ -113,7 +113,8 @@ impl fmt::Display for HandshakeError {
 
 impl std::error::Error for HandshakeError {}
 
-/// A harmless error reply from the primary, which is only logged.
+/// A harmless error reply from the primary in the replication handshake, such as to an unknown
+/// REPLCONF option. It is only logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IgnoredAnswer {
     /// The replication handshake command, with its option, that the primary rejected.
@@ -190,8 +191,9 @@ impl Handshake {
         self.awaited.front().map(|command| command.name())
     }
 
-    /// Consumes complete reply lines from `bytes`, and returns their total length. The caller must
-    /// pass the rest again when more has arrived. Consumes nothing after the reply to PSYNC.
+    /// Advances the replication handshake with the primary's complete reply lines in `bytes`, and
+    /// queues the next commands. Returns the number of bytes consumed; the caller must pass the
+    /// rest again when more has arrived. Consumes nothing after the reply to PSYNC.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<usize, HandshakeError> {
         let mut taken = 0;
         while let Some(&awaited) = self.awaited.front() {
@@ -258,7 +260,8 @@ impl Handshake {
         Ok(())
     }
 
-    /// Queues AUTH and all REPLCONF commands as one pipeline.
+    /// Queues the replication handshake's AUTH, if there is a password, and all its REPLCONF
+    /// commands as one pipeline.
     fn introduce(&mut self) {
         let ReplicaHandshakeConfig {
             user,

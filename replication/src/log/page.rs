@@ -94,7 +94,7 @@ impl Page {
         unsafe { region.add(self.0.offset) }
     }
 
-    /// Writes `bytes` at offset `at`. Panics if they do not fit.
+    /// Writes `bytes` at offset `at` of this replication log page. Panics if they do not fit.
     ///
     /// # Safety
     ///

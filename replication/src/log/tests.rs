@@ -332,7 +332,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-/// The reference model: every byte of every log that was started.
+/// A test's reference model of the replication log: every byte of every log that was started.
 #[derive(Default)]
 struct Plain {
     /// The start offset and the expected bytes of each replication log that the test started.

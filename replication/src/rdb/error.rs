@@ -13,8 +13,8 @@ pub struct RdbError {
 }
 
 impl RdbError {
-    /// Whether the error is in the sender's data and not in the transfer, so that a retry would
-    /// fail too.
+    /// Whether the RDB error is in the sender's data, so that a retry would fail too. That is every
+    /// error except a checksum mismatch and truncation, which the transfer can cause.
     pub fn is_permanent(&self) -> bool {
         !matches!(self.reason, RdbErrorKind::Checksum { .. } | RdbErrorKind::CutShort)
     }

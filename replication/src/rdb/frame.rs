@@ -134,9 +134,10 @@ impl RdbParser {
         self.arriving.as_ref().map_or(0, |entry| entry.decoder.announced_bytes())
     }
 
-    /// The fast path for a verbatim string entry, which is nearly every item of a full sync. It
-    /// avoids passing a [`ParsedStep`] up the calls, which dominates the cost (64 ns instead of 34
-    /// for a 47-byte entry). Returns `None` if the next item is something else or incomplete.
+    /// Parses the next RDB item in `unread` if it is a complete string entry whose key and value
+    /// are stored verbatim and shorter than 16 KiB. Returns `None` otherwise. This is the fast path
+    /// for nearly every item of a full sync: it avoids passing a [`ParsedStep`] up the calls, which
+    /// dominates the cost (64 ns instead of 34 for a 47-byte entry).
     #[inline(always)]
     pub(super) fn plain_entry<'a>(&self, unread: &'a [u8]) -> Option<PlainEntry<'a>> {
         if unread.first() != Some(&value::STRING) || !matches!(self.place, ParserState::Items) {

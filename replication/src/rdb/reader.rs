@@ -20,8 +20,8 @@ const CHECKSUM_STRIDE_BYTES: usize = 16 << 10;
 /// If the RDB input buffer grew beyond this many bytes for a long value, it is shrunk again.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 
-/// Reads one RDB. It detects the RDB's end, and leaves any following bytes
-/// [unread](Reader::unread).
+/// A streaming parser for one RDB, fed with chunks of bytes. It detects the RDB's end, and leaves
+/// any following bytes [unread](Reader::unread).
 #[derive(Debug)]
 pub struct Reader {
     builder: DecodeContext,
@@ -93,8 +93,8 @@ impl Reader {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Returns the next item, or `None` if more bytes are needed or the RDB has ended. After an
-    /// error, every call returns that error.
+    /// Parses and returns the next RDB item, or `None` if more bytes are needed or the RDB has
+    /// ended. After an error, every call returns that error.
     // Items borrow from the reader, which `Iterator` cannot express.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Option<RdbItem<'_>>, RdbError> {

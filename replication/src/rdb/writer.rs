@@ -52,14 +52,15 @@ pub fn write_header(out: &mut Vec<u8>, version: u16) {
     out.extend_from_slice(header.as_bytes());
 }
 
-/// Appends one auxiliary field.
+/// Appends one RDB auxiliary field (opcode, name and value) to `out`.
 pub fn write_aux(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.push(opcode::AUX);
     string::write_plain(out, name.as_bytes());
     string::write(out, value, false);
 }
 
-/// Appends the auxiliary fields that Redis writes, in the same order.
+/// Appends the RDB auxiliary fields that Redis writes, such as `redis-ver`, `ctime` and the
+/// replication position, in the same order.
 pub fn write_aux_fields(out: &mut Vec<u8>, facts: &AuxFields) {
     let mut number = itoa::Buffer::new();
     write_aux(out, "redis-ver", facts.redis_version.as_bytes());
@@ -81,16 +82,16 @@ pub fn write_select(out: &mut Vec<u8>, database: u32) {
     length::write(out, u64::from(database));
 }
 
-/// Appends the number of entries in the database, and how many of them have a TTL. Readers use this
-/// to preallocate.
+/// Appends the RDB resize hint: the number of keys in the database, and how many of them have a
+/// TTL. Readers use this to preallocate.
 pub fn write_resize(out: &mut Vec<u8>, keys: u64, expiring: u64) {
     out.push(opcode::RESIZE_DATABASE);
     length::write(out, keys);
     length::write(out, expiring);
 }
 
-/// Appends the end opcode and the checksum. `checksum` covers all preceding bytes. `None` writes 0,
-/// which tells readers to skip the check.
+/// Appends the RDB end opcode and the final CRC64. `checksum` is the CRC64 of all bytes before the
+/// opcode, and is extended over it. `None` writes 0, which tells readers to skip the check.
 pub fn write_end(out: &mut Vec<u8>, checksum: Option<u64>) {
     let end = [opcode::END];
     let checksum = checksum.map_or(0, |before| crc64::checksum(before, &end));

@@ -3,8 +3,8 @@
 
 use crate::lua::{LuaError, LuaType, Stack};
 
-/// Builds the "bad argument" error for argument `at`, with `what` as the reason. As in Lua, the
-/// message uses the name by which the function was called.
+/// Builds Lua's "bad argument" error for argument `at` of the running function, with `what` as the
+/// reason. As in Lua, the message uses the name by which the function was called.
 pub fn refused(stack: &Stack, at: i32, what: impl AsRef<[u8]>) -> LuaError {
     let (name, is_method) = stack.called_as().unwrap_or((b"?".to_vec(), false));
     let place = match at - i32::from(is_method) {
@@ -18,13 +18,14 @@ fn expected(stack: &Stack, at: i32, kind: &str) -> LuaError {
     refused(stack, at, format!("{kind} expected, got {}", stack.kind_name(at)))
 }
 
-/// Returns argument `at` as a number. Numeric strings are converted.
+/// Returns argument `at` of the running Lua function as a number. Numeric strings are converted;
+/// anything else is a "bad argument" error.
 pub fn number(stack: &Stack, at: i32) -> Result<f64, LuaError> {
     stack.number(at).ok_or_else(|| expected(stack, at, "number"))
 }
 
-/// Returns argument `at` truncated to an integer. Cast the result with `as i32` to match Lua
-/// functions that take a C `int`.
+/// Returns the numeric argument `at` of the running Lua function, truncated to an integer. Cast the
+/// result with `as i32` to match Lua functions that take a C `int`.
 pub fn integer(stack: &Stack, at: i32) -> Result<i64, LuaError> {
     number(stack, at).map(truncated)
 }
@@ -36,7 +37,8 @@ pub fn integer_or(stack: &Stack, at: i32, default: i64) -> Result<i64, LuaError>
     }
 }
 
-/// Checks that argument `at` is a string. A number is converted to a string in place.
+/// Checks that argument `at` of the running Lua function is a string. A number is converted to a
+/// string in place.
 pub fn text(stack: &mut Stack, at: i32) -> Result<(), LuaError> {
     match stack.kind(at) {
         LuaType::String => Ok(()),

@@ -23,8 +23,8 @@ pub fn push(stack: &mut Stack) {
     stack.set_function(-1, "tohex", tohex);
 }
 
-/// Returns the low 32 bits of argument `at`, after rounding it to the nearest integer (ties to
-/// even).
+/// Returns the low 32 bits of the numeric Lua argument `at`, after rounding it to the nearest
+/// integer (ties to even).
 fn bits(stack: &Stack, at: i32) -> Result<u32, LuaError> {
     /// Adding this value to a double rounds it to an integer: no mantissa bits remain for a
     /// fraction, so the low bits of the sum are those of the rounded integer.
@@ -51,7 +51,8 @@ fn join(stack: &mut Stack, join: fn(u32, u32) -> u32) -> Results {
     push_bits(stack, joined)
 }
 
-/// Shifts or rotates the first argument by the low five bits of the second.
+/// Implements the shifts and rotations of Lua's `bit` library: applies `shift` to the first
+/// argument and the low five bits of the second, and pushes the result.
 fn shift(stack: &mut Stack, shift: fn(u32, u32) -> u32) -> Results {
     let (value, by) = (bits(stack, 1)?, bits(stack, 2)? & 31);
     push_bits(stack, shift(value, by))

@@ -13,8 +13,8 @@ pub mod random;
 pub mod structs;
 pub mod text;
 
-/// Each library's index into the integers stored with a Lua state
-/// ([`Stack::kept`](crate::lua::Stack::kept)).
+/// The indices of the integer slots in a Lua state ([`Stack::kept`](crate::lua::Stack::kept)) where
+/// `math.random` and `cjson` keep their state.
 pub mod kept {
     pub const RANDOM: usize = 0;
     pub const JSON: usize = 1;

@@ -6,7 +6,8 @@
 use super::arguments::{integer, integer_or, text, truncated};
 use crate::lua::{LuaError, LuaType, Results, Stack};
 
-/// Tables nested this deep are encoded as nil, which also terminates cyclic tables.
+/// The nesting depth at which `cmsgpack.pack` encodes a Lua table as nil, which also terminates
+/// cyclic tables.
 const DEPTH_MAX: usize = 16;
 
 pub fn push(stack: &mut Stack) {
@@ -184,8 +185,9 @@ fn unpack_limit(stack: &mut Stack) -> Results {
     unpack_some(stack, limit, offset)
 }
 
-/// Decodes up to `limit` values from `offset`. Returns to Lua the next offset (-1 at the end of the
-/// input), then the values. If `limit` and `offset` are both 0, returns all values and no offset.
+/// Decodes up to `limit` MessagePack values from byte `offset` of the first Lua argument. Returns
+/// to Lua the next offset (-1 at the end of the input), then the values. If `limit` and `offset`
+/// are both 0, returns all values and no offset.
 fn unpack_some(stack: &mut Stack, limit: i64, offset: i64) -> Results {
     stack.set_top(stack.top().min(1));
     text(stack, 1)?;
@@ -251,8 +253,8 @@ struct UnpackFrame {
 }
 
 impl Unpacker {
-    /// Decodes one value and pushes it. Uses an explicit stack instead of recursion, because the
-    /// script controls the nesting depth.
+    /// Decodes one MessagePack value and pushes it on the Lua stack. Uses an explicit stack instead
+    /// of recursion, because the script controls the nesting depth.
     fn push_value(&mut self, stack: &mut Stack) -> Result<(), LuaError> {
         let mut open: Vec<UnpackFrame> = Vec::new();
         loop {
@@ -325,8 +327,9 @@ impl Unpacker {
         Ok(MsgpackItem::Plain)
     }
 
-    /// Reads a MessagePack string, array or map with an explicit length. `code` is the type byte of
-    /// the 16-bit variant.
+    /// Handles a MessagePack string, array or map whose 16- or 32-bit `length` was just read.
+    /// Pushes a string on the Lua stack; for an array or map, only returns its header. `code` is
+    /// the type byte of the 16-bit variant.
     fn read_long(
         &mut self,
         stack: &mut Stack,

@@ -89,8 +89,9 @@ pub struct Matcher {
 }
 
 impl Matcher {
-    /// Returns the first match that starts at or after `from`. If `is_anchored`, the match must
-    /// start exactly at `from`.
+    /// Returns the range of the first Lua pattern match in the subject that starts at or after
+    /// offset `from`, and records its captures. If `is_anchored`, the match must start exactly at
+    /// `from`.
     pub fn find(
         &mut self,
         texts: MatchInput,
@@ -161,8 +162,9 @@ impl Matcher {
         Ok(Some(at))
     }
 
-    /// Matches the pattern item at `next` against the subject at `at`. Returns the following
-    /// subject and pattern offsets, or `None` on a mismatch.
+    /// Matches one Lua pattern element (such as a character, capture, anchor or back reference) at
+    /// pattern offset `next` against subject offset `at`. Returns the following subject and pattern
+    /// offsets, or `None` on a mismatch.
     fn step(
         &mut self,
         texts: MatchInput,
@@ -229,9 +231,10 @@ impl Matcher {
         }
     }
 
-    /// Matches the single-byte item at pattern offset `item`, with its optional quantifier, at
-    /// subject offset `at`. Returns the following subject and pattern offsets, or `None` on a
-    /// mismatch.
+    /// Matches the Lua pattern item for one character (such as `a`, `%d` or `[a-z]`) at pattern
+    /// offset `item`, with its optional quantifier, at subject offset `at`. Records a backtrack
+    /// point if other lengths are possible. Returns the following subject and pattern offsets, or
+    /// `None` on a mismatch.
     fn repeat(
         &mut self,
         texts: MatchInput,
@@ -356,7 +359,8 @@ fn first_byte(pattern: &[u8]) -> Option<u8> {
     (!matches!(pattern.get(1), Some(b'*' | b'?' | b'-'))).then_some(first)
 }
 
-/// Returns the end offset of the single-byte item (`a`, `%a` or `[a-z]`) at `start`.
+/// Returns the end offset of the Lua pattern item for one character (`a`, `%a` or `[a-z]`) at
+/// `start`. Fails if it is malformed.
 fn item_end(pattern: &[u8], start: usize) -> Result<usize, LuaError> {
     match pattern[start] {
         b'%' if start + 1 == pattern.len() => {
@@ -381,7 +385,8 @@ fn item_end(pattern: &[u8], start: usize) -> Result<usize, LuaError> {
     }
 }
 
-/// Returns whether the single-byte pattern `item` matches `byte`.
+/// Returns whether `byte` matches `item`, a Lua pattern item for one character: a literal, `.`, a
+/// class or a set.
 #[inline]
 fn is_of(byte: u8, item: &[u8]) -> bool {
     match item[0] {

@@ -19,7 +19,7 @@ pub fn set(stack: &mut Stack) {
     stack.set_function(-1, "randomseed", randomseed);
 }
 
-/// Advances the generator and returns a number in `[0, 1)`.
+/// Advances the generator of Lua's `math.random` and returns a number in `[0, 1)`.
 fn next(stack: &mut Stack) -> f64 {
     let state = stack.kept(RANDOM) ^ START;
     let state = state.wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & MASK;

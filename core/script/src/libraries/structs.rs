@@ -126,7 +126,8 @@ impl Format {
         Ok(Some(FormatItem::Integer { size, is_signed: letter.is_ascii_lowercase() }))
     }
 
-    /// Returns the number of padding bytes before `item` at offset `position`.
+    /// Returns the number of padding bytes that align the `struct.pack` format `item` at offset
+    /// `position` of the packed data.
     fn padding(&self, item: FormatItem, position: usize) -> usize {
         if item.size() == 0 || matches!(item, FormatItem::Bytes(_)) {
             return 0;
@@ -162,7 +163,8 @@ impl Format {
         Ok(())
     }
 
-    /// Appends the little-endian `bytes` in the format's current byte order.
+    /// Appends a number's little-endian `bytes` to `result`, reversed if the `struct.pack` format
+    /// selects big-endian.
     fn append(&self, result: &mut Vec<u8>, bytes: &[u8]) {
         let start = result.len();
         result.extend_from_slice(bytes);

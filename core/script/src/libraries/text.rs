@@ -31,8 +31,8 @@ fn end_at_zero(stack: &mut Stack, at: i32) -> Result<(), LuaError> {
     Ok(())
 }
 
-/// Borrows the subject and the pattern at the given stack indices. Skips the first `pattern_start`
-/// bytes of the pattern.
+/// Builds the input of a Lua pattern match from the strings at stack indices `subject` and
+/// `pattern`. Skips the first `pattern_start` bytes of the pattern, such as a `^`.
 fn texts<'a>(stack: &'a Stack, subject: i32, pattern: i32, pattern_start: usize) -> MatchInput<'a> {
     let bytes = |at| stack.bytes(at).unwrap_or_default();
     MatchInput { subject: bytes(subject), pattern: &bytes(pattern)[pattern_start..], stack }
@@ -397,8 +397,8 @@ mod tests {
         check_error("ours.find('a', ours.rep('a-', 1e5) .. 'b')", "pattern too complex");
     }
 
-    /// Lua code that defines `tell`, which returns as one string the results of all pattern
-    /// functions of a library for one subject and pattern.
+    /// Test Lua code that defines `tell`, which runs a string library's `find`, `match`, `gsub` and
+    /// `gmatch` on one subject and pattern, and returns all results as one string for comparison.
     const TELL: &str = "
         local function told(...)
             local all = {}

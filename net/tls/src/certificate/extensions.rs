@@ -80,7 +80,8 @@ const IP_ADDRESS_BLOCKS: &str = "1.3.6.1.5.5.7.1.7";
 const AS_NUMBERS: &str = "1.3.6.1.5.5.7.1.8";
 const PROXY_CERTIFICATE: &str = "1.3.6.1.5.5.7.1.14";
 
-/// Extensions that are ignored even if critical, because Redis checks neither policies nor OCSP.
+/// The OIDs of X.509 extensions that are ignored even if critical, because Redis checks neither
+/// certificate policies nor OCSP.
 const IGNORED: [&str; 5] = [
     "2.5.29.32",            // certificatePolicies
     "2.5.29.33",            // policyMappings
@@ -121,8 +122,8 @@ impl Extensions {
         self.key_usage.is_none_or(|bits| bits & any_of != 0)
     }
 
-    /// Parses an extension's value. Returns whether the extension is known, or `None` if its value
-    /// is malformed.
+    /// Parses the value of the X.509 extension `oid` and stores it in `self`. Returns whether the
+    /// extension is known, or `None` if its value is malformed.
     fn read_value(&mut self, oid: &str, mut value: Reader) -> Option<bool> {
         match oid {
             BASIC_CONSTRAINTS => {

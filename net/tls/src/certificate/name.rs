@@ -53,12 +53,14 @@ impl Name {
         self.canonical.starts_with(&base.canonical)
     }
 
-    /// Iterates over the common names. Yields `None` for a value that is not text.
+    /// Iterates over the common name (CN) attributes of an X.509 distinguished name. Yields `None`
+    /// for a value that is not text.
     pub fn common_names(&self) -> impl Iterator<Item = Option<&str>> {
         self.attributes.iter().filter(|it| it.oid == COMMON_NAME).map(|it| it.text.as_deref())
     }
 
-    /// Iterates over the email addresses. Yields `None` for a value that is not an IA5String.
+    /// Iterates over the email address attributes of an X.509 distinguished name. Yields `None` for
+    /// a value that is not an IA5String.
     pub fn email_addresses(&self) -> impl Iterator<Item = Option<&str>> {
         let addresses = self.attributes.iter().filter(|it| it.oid == EMAIL_ADDRESS);
         addresses.map(|it| it.text.as_deref().filter(|_| it.tag == IA5_STRING))
@@ -76,8 +78,8 @@ impl PartialEq for Name {
     }
 }
 
-/// A short form for the log: the common name, or else all values. A peer chooses the text, so it
-/// is escaped and truncated.
+/// Formats an X.509 distinguished name for the log: its common name, or else all values. A peer
+/// chooses the text, so it is escaped and truncated.
 impl fmt::Display for Name {
     fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
         let text = match self.common_names().flatten().next() {

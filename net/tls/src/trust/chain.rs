@@ -10,8 +10,8 @@ use crate::certificate::{Algorithms, Certificate, key_usage, netscape_type};
 const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
 const CLIENT_AUTH: &str = "1.3.6.1.5.5.7.3.2";
 const ANY_PURPOSE: &str = "2.5.29.37.0";
-/// Netscape's and Microsoft's "server gated cryptography", which old CAs use in place of
-/// `serverAuth`.
+/// The extended key usage OIDs of Netscape's and Microsoft's "server gated cryptography". They are
+/// accepted in place of `serverAuth`, because old CAs use them.
 const GATED_SERVER: [&str; 2] = ["2.16.840.1.113730.4.1", "1.3.6.1.4.1.311.10.3.3"];
 
 /// Whether a peer's certificate is verified as that of a TLS client or of a TLS server.
@@ -32,7 +32,8 @@ pub(crate) struct Chain<'a> {
 }
 
 impl Chain<'_> {
-    /// Verifies the chain for `purpose`. The caller checks the validity period of the leaf.
+    /// Verifies a certificate chain up to a trust anchor for use by a TLS client or server
+    /// (`purpose`): signatures, extensions, validity periods, key usage and name constraints.
     pub fn verify(
         &self,
         purpose: Purpose,
@@ -77,8 +78,9 @@ impl Chain<'_> {
     }
 }
 
-/// Checks a certificate's signature and key type. For the trust anchor, `issuer` is `None`: its
-/// signature proves nothing, so it may use any algorithm.
+/// Checks that `issuer` signed `certificate` with a supported algorithm, and that the certificate's
+/// key is supported. For the trust anchor, `issuer` is `None` and only the key is checked, because
+/// its signature proves nothing.
 fn check_signature(
     certificate: &Certificate,
     issuer: Option<&Certificate>,

@@ -9,8 +9,8 @@ use super::{Purpose, Store, name_constraints};
 use crate::asn1::{Reader, SEQUENCE};
 use crate::certificate::Certificate;
 
-/// Parses consecutive DER certificates, leaf first, and verifies them with the last one as the
-/// trusted CA. Returns the number of certificates that parsed.
+/// For fuzzing: parses consecutive DER certificates, leaf first, and verifies them with the last
+/// one as the trusted CA, discarding the result. Returns the number of certificates that parsed.
 pub fn inspect_certificates(bytes: &[u8], now: UnixTime) -> usize {
     black_box(Certificate::parse_with_trust_settings(bytes));
     let mut input = Reader(bytes);

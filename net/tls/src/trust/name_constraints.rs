@@ -32,8 +32,9 @@ pub(super) fn check(path: &[&Certificate], depth: usize) -> Result<(), Rejection
     Ok(())
 }
 
-/// Collects the names of a certificate that constraints apply to. Returns `None` if one is
-/// malformed.
+/// Collects the names of a certificate that X.509 name constraints apply to: its alternative names,
+/// subject and email addresses, and for a leaf without a DNS name, common names that look like one.
+/// Returns `None` if one is malformed.
 fn names_of(certificate: &Certificate, is_leaf: bool) -> Option<Vec<GeneralName>> {
     let subject = &certificate.subject;
     let mut names = certificate.extensions.alternative_names.clone();
@@ -61,8 +62,8 @@ fn looks_like_dns_name(name: &str) -> bool {
     name.contains('.') && name.split('.').all(is_label)
 }
 
-/// Returns whether the constraints allow all names, or `None` if a name cannot be compared with a
-/// constraint of its type.
+/// Returns whether a CA's X.509 name constraints allow all `names`. Returns `None` if a name cannot
+/// be compared with a constraint of its type, or if there are too many comparisons.
 fn allows_all(constraints: &NameConstraints, names: &[GeneralName]) -> Option<bool> {
     let lists = [&constraints.permitted, &constraints.excluded];
     if names.len() * (lists[0].len() + lists[1].len()) > COMPARISONS_MAX {

@@ -29,9 +29,9 @@ impl Store {
         !self.0.is_empty() && !self.0.iter().any(is_anchor)
     }
 
-    /// Follows issuers from `leaf` as far as possible, without verifying anything. The store takes
-    /// precedence over the certificates that the peer `sent`, and once the chain has reached the
-    /// store it stays there.
+    /// Builds a certificate chain by following issuers from `leaf` as far as possible, without
+    /// verifying anything. The local CA store takes precedence over the certificates that the peer
+    /// `sent`, and once the chain has reached the store it stays there.
     pub fn build_chain<'a>(
         &'a self,
         leaf: &'a Certificate,

@@ -14,7 +14,8 @@ const ADDRESSES_MAX: usize = 16;
 pub struct Bind(Vec<Text>);
 
 impl Bind {
-    /// Addresses to listen on.
+    /// Iterates over the `bind` addresses. A leading `-` is removed, and marks the address as
+    /// optional.
     pub fn hosts(&self) -> impl Iterator<Item = Host> {
         self.0.iter().map(|text| {
             let text = text.to_string();

@@ -30,7 +30,8 @@ macro_rules! choices {
                 )*
             ];
 
-            /// Returns the canonical spelling of this value.
+            /// Returns the canonical configuration file spelling of this enumerated directive
+            /// value.
             pub fn word(self) -> &'static str {
                 match self {
                     $name::$first => $first_word,
@@ -97,7 +98,8 @@ choices! {
         Nothing = "nothing",
     }
 
-    /// Whether metrics and the dashboard are served over HTTP.
+    /// The values of `http-enabled`: whether metrics and the dashboard are served over HTTP. `auto`
+    /// serves them only if clients need no password.
     pub enum HttpEnabled {
         Auto = "auto",
         Yes = "yes",
@@ -189,8 +191,8 @@ choices! {
 }
 
 impl Allowed {
-    /// Whether a client may use the feature. `local_client` is true for loopback and Unix socket
-    /// connections.
+    /// Whether this setting lets a client use a dangerous feature, such as DEBUG. `local_client` is
+    /// true for loopback and Unix socket connections.
     pub fn allows(self, local_client: bool) -> bool {
         match self {
             Allowed::No => false,

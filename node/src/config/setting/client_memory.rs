@@ -12,8 +12,9 @@ pub enum ClientMemory {
 }
 
 impl ClientMemory {
-    /// Returns `maxmemory-clients` in bytes, or 0 for no limit. A limit is raised to at least 128
-    /// KiB, because with less no client could stay connected, not even to change it.
+    /// Returns `maxmemory-clients` in bytes, or 0 for no limit. A percentage is taken of
+    /// `maxmemory_bytes`. A limit is raised to at least 128 KiB, because with less no client could
+    /// stay connected, not even to change it.
     pub fn limit_bytes(self, maxmemory_bytes: u64) -> u64 {
         const LEAST: u64 = 128 << 10;
         let bytes = match self {

@@ -101,7 +101,8 @@ pub(super) fn parse_memory(word: &[u8]) -> Option<i128> {
     Some(i128::from(value) * factor)
 }
 
-/// Formats `bytes` in the largest binary unit that represents it exactly.
+/// Formats `bytes` for a configuration file, in the largest of `gb`, `mb` and `kb` that represents
+/// it exactly, or else as a plain number.
 pub(super) fn memory_in_file(bytes: i128) -> String {
     for (shift, unit) in [(30, "gb"), (20, "mb"), (10, "kb")] {
         if bytes != 0 && bytes % (1 << shift) == 0 {

@@ -6,7 +6,8 @@ use ringfort_core::resp::args::Args;
 use super::choice::not_one_of;
 use crate::config::directive::{Reason, Setting, ValueSyntax};
 
-/// The options of a shutdown. The value `default` sets none of them.
+/// The options of a shutdown, from SHUTDOWN or from `shutdown-on-sigterm` and `shutdown-on-sigint`.
+/// The directive value `default` sets none of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ShutdownOn {
     pub save: bool,

@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// A text value: any bytes.
+/// The value of a text directive. It may hold any bytes, not only UTF-8.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Text(Vec<u8>);
 
@@ -69,7 +69,8 @@ impl Setting for Text {
     }
 }
 
-/// A password: text that is never printed.
+/// The value of a password directive. `Debug` output hides it, but CONFIG GET and CONFIG REWRITE do
+/// not.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Secret(Text);
 
@@ -175,7 +176,7 @@ pub mod check {
         Err("cluster-announce-ip contains invalid character".into())
     }
 
-    /// Rejects characters that would end the zone's field in `nodes.conf`.
+    /// Validates `availability-zone`: rejects characters that would end its field in `nodes.conf`.
     pub fn availability_zone(name: &[u8]) -> Result<(), Reason> {
         if std::str::from_utf8(name).is_ok_and(ringfort_cluster::announce::is_name) {
             return Ok(());

@@ -35,7 +35,7 @@ pub fn topics() -> [(&'static str, &'static [Directive]); 13] {
     ]
 }
 
-/// Iterates over all directives, topic by topic.
+/// Iterates over the definitions of all configuration directives, topic by topic.
 pub fn directives() -> impl Iterator<Item = &'static Directive> {
     topics().into_iter().flat_map(|(_, rows)| rows)
 }

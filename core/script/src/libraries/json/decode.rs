@@ -87,13 +87,15 @@ struct Decoder<'j> {
     token_at: usize,
     /// Scratch buffer for strings that contain escape sequences.
     unescaped: Vec<u8>,
-    /// Accept only numbers that are valid JSON.
+    /// Whether the JSON decoder accepts only valid JSON numbers, and so rejects forms such as
+    /// hexadecimal, `inf` and `nan`.
     is_strict: bool,
 }
 
 impl Decoder<'_> {
-    /// Parses one JSON value and pushes it. Uses an explicit stack instead of recursion, because
-    /// the script controls the nesting depth.
+    /// Parses one JSON value and pushes it on the Lua stack. Fails if it is malformed or nested
+    /// deeper than `depth_max`. Uses an explicit stack instead of recursion, because the script
+    /// controls the nesting depth.
     fn push_value(&mut self, stack: &mut Stack, depth_max: usize) -> Result<(), LuaError> {
         let mut open: Vec<DecodeFrame> = Vec::new();
         let mut steps = 0;
@@ -144,8 +146,9 @@ impl Decoder<'_> {
         }
     }
 
-    /// Pops a decoded JSON value from the Lua stack into the array or object being built. Returns
-    /// `true` if that one ends here, and `false` if another value follows.
+    /// Pops a decoded JSON value from the Lua stack into the array or object being built, and
+    /// consumes the following comma or closing bracket. Returns `true` at the closing bracket.
+    /// Otherwise returns `false`, after pushing an object's next key.
     fn put(&mut self, stack: &mut Stack, open: &mut DecodeFrame) -> Result<bool, LuaError> {
         let expected = match open {
             DecodeFrame::List { length } => {
@@ -295,8 +298,8 @@ impl Decoder<'_> {
         Ok(())
     }
 
-    /// Decodes a `\uXXXX` escape or a surrogate pair. Returns its length in the input and the
-    /// character.
+    /// Decodes the JSON `\uXXXX` escape or surrogate pair at the current position, without
+    /// consuming it. Returns its length in the input and the character, or `None` if it is invalid.
     fn code_point(&self) -> Option<(usize, char)> {
         let first = self.code_unit(self.at)?;
         if let Some(character) = char::from_u32(first) {

@@ -82,7 +82,8 @@ impl Encoder {
         Ok(EncodeFrame::Object { is_begun: false })
     }
 
-    /// Pushes the next value to encode from the open table. If none is left, writes the closing
+    /// Advances the JSON encoding of the Lua table `open`: writes any comma and object key, pushes
+    /// the next value on the Lua stack and returns `true`. If none is left, writes the closing
     /// bracket and returns `false`.
     fn push_next(&mut self, stack: &mut Stack, open: &mut EncodeFrame) -> Result<bool, LuaError> {
         self.steps += 1;
@@ -113,9 +114,10 @@ impl Encoder {
         Ok(true)
     }
 
-    /// Returns the array length of the table on top of the stack, or `None` if it must be encoded
-    /// as an object. An empty table is an object. So is a table with an index wider than 31 bits,
-    /// for which lua-cjson may lose elements.
+    /// Returns the JSON array length (highest index) of the Lua table on top of the stack, or
+    /// `None` if it must be encoded as an object. An empty table is an object. So is a table with
+    /// an index wider than 31 bits, for which lua-cjson may lose elements. An excessively sparse
+    /// array is an object or an error, depending on the settings.
     fn list_length(&mut self, stack: &mut Stack) -> Result<Option<usize>, LuaError> {
         let (mut count, mut last) = (0_u64, 0.0_f64);
         stack.push_nil();

@@ -12,7 +12,8 @@ pub fn is_foreign(text: &[u8]) -> bool {
     }
 }
 
-/// Parses the number at the start of `text`. Returns its length in bytes and its value.
+/// Parses the number at the start of `text` like C's `strtod`, including hexadecimal, `inf` and
+/// `nan`. Returns its length in bytes and its value, or `None` if there is none.
 pub fn read(text: &[u8]) -> Option<(usize, f64)> {
     let sign_length = usize::from(matches!(text.first(), Some(b'+' | b'-')));
     let (sign, text) = text.split_at(sign_length);

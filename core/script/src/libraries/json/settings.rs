@@ -13,10 +13,10 @@ pub enum Setting {
     /// The `cjson` setting for whether sparse arrays are encoded as objects. Otherwise they raise
     /// an error.
     SparseIsObject = 1,
-    /// An array is sparse if its highest index exceeds its element count times this ratio. With 0,
-    /// no array is sparse.
+    /// The `cjson` setting that defines sparse arrays: a Lua array is sparse if its highest index
+    /// exceeds its element count times this ratio. With 0, no array is sparse.
     SparseRatio,
-    /// An array is never sparse if its highest index is at most this value.
+    /// The `cjson` setting for the highest index up to which a Lua array never counts as sparse.
     SparseSafe,
     EncodeDepthMax,
     DecodeDepthMax,
@@ -27,13 +27,14 @@ pub enum Setting {
     KeepsBuffer,
     /// The `cjson` setting for how infinity and NaN are encoded. See [`ENCODE_INVALID`].
     EncodeInvalid,
-    /// Whether decoding accepts numbers that are not valid JSON.
+    /// The `cjson` setting for whether decoding accepts numbers that are not valid JSON.
     DecodeInvalid,
 }
 
 const SWITCH: &[&str] = &["off", "on"];
 
-/// The ways to encode infinity and NaN: raise an error, write them anyway, or write `null`.
+/// The option names of `cjson.encode_invalid_numbers`, which select how infinity and NaN are
+/// encoded: raise an error, write them anyway, or write `null`.
 const ENCODE_INVALID: &[&str] = &["off", "on", "null"];
 
 impl Setting {
@@ -121,7 +122,8 @@ pub fn decode_invalid_numbers(stack: &mut Stack) -> Results {
     choose(stack, 1, Setting::DecodeInvalid, SWITCH)
 }
 
-/// Pads the arguments to `count` with nil. Fails if there are more than `count`.
+/// Pads the running Lua function's arguments to `count` with nil. Fails if there are more than
+/// `count`.
 fn arguments(stack: &mut Stack, count: i32) -> Result<(), LuaError> {
     if stack.top() > count {
         return Err(refused(stack, count + 1, "found too many arguments"));
@@ -144,8 +146,9 @@ fn number(stack: &mut Stack, at: i32, setting: Setting, min: i32, max: i32) -> R
     Ok(1)
 }
 
-/// Updates `setting` from argument `at` unless that is nil, then pushes its value. The argument is
-/// one of `options`. `false` and `true` select the first two.
+/// Updates the `cjson` option `setting` from Lua argument `at` unless that is nil, then pushes its
+/// value. The argument is one of the names in `options`. `false` and `true` stand for the first
+/// two, also in the pushed value.
 fn choose(stack: &mut Stack, at: i32, setting: Setting, options: &[&str]) -> Results {
     match stack.kind(at) {
         LuaType::Nil => {}
