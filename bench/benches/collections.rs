@@ -59,7 +59,8 @@ fn shuffled(hasher: &Hasher) -> Vec<Member> {
     (0..20_000).map(|index| of_number(index * 7_654_321 % ELEMENTS)).collect()
 }
 
-/// Updates one member: removes and reinserts it, or changes its value or score.
+/// Makes one benchmarked write to a large collection: removes and reinserts a set member,
+/// overwrites a hash value or list element, or changes a sorted set score.
 fn change(value: &mut LargeValue, hasher: &Hasher, (number, member, hash_of_it): &Member) {
     match value {
         LargeValue::Set(set) => {

@@ -47,7 +47,8 @@ const BACKLOG_BYTES: u64 = 1 << 20;
 /// only periodically.
 const APPENDS_PER_TRIM: u64 = 64;
 
-/// The replication log append operation that each of the benchmark's writer threads repeats.
+/// A replication log implementation under benchmark: appends a batch of commands, and reports the
+/// log's end offset.
 trait Append: Send + Sync + 'static {
     fn append(&self, number: u64, commands: usize);
     fn end(&self) -> u64;
@@ -78,8 +79,8 @@ impl Append for Locked {
     }
 }
 
-/// An alternative replication log for benchmark comparison. Writers reserve space with an atomic
-/// add instead of a lock, and commit in reservation order.
+/// A mock replication log, a ring buffer, that is benchmarked against the real one. Writers reserve
+/// space with an atomic add instead of a lock, and commit in reservation order.
 struct Reserve {
     reserved: AtomicU64,
     committed: AtomicU64,

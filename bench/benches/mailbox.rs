@@ -19,15 +19,16 @@ const WINDOW_MESSAGES: u32 = 1024;
 /// The batch sizes to benchmark: messages sent to another thread before its replies are read.
 const BATCHES: [u64; 4] = [1, 16, 100, 1000];
 
-/// The message that stops the other thread.
+/// The message that makes the benchmark's replying thread exit.
 const STOP: u64 = u64::MAX;
 
-/// Computes the other thread's reply to `message`.
+/// The reply that the benchmark expects to `message`: an arbitrary arithmetic function of it.
 fn answer(message: u64) -> u64 {
     message.wrapping_mul(3) + 1
 }
 
-/// Replies to each message from worker 0 until `STOP` arrives.
+/// Runs the benchmark's replying thread: polls `mailbox` and answers each message, until `STOP`
+/// arrives.
 fn serve(mut mailbox: Mailbox<u64>) {
     loop {
         let mut idle = true;

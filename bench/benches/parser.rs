@@ -12,7 +12,7 @@ use std::hint::black_box;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Numbers of requests per pipeline.
+/// The pipeline lengths to benchmark, in requests.
 const PIPELINES: [usize; 2] = [16, 100];
 
 const VALUE: [u8; 32] = [b'v'; 32];

@@ -18,7 +18,7 @@ const ENTRIES: usize = 20_000;
 const VALUE: [u8; 32] = [b'v'; 32];
 const FORMAT: Format = Format { version: 10, compress: false };
 
-/// The bytes passed to the reader at a time, as one socket read would deliver.
+/// The bytes that the benchmark passes to the RDB reader at a time, to simulate socket reads.
 const PIECE_BYTES: usize = 64 << 10;
 
 fn write_all(keys: &[Vec<u8>], expire_at: Option<i64>, to: &mut Vec<u8>) {
@@ -28,7 +28,7 @@ fn write_all(keys: &[Vec<u8>], expire_at: Option<i64>, to: &mut Vec<u8>) {
     }
 }
 
-/// Parses an RDB file and returns the number of entries.
+/// Parses the RDB `file` in pieces and returns the number of keys in it.
 fn read_all(file: &[u8]) -> usize {
     let mut reader =
         Reader::new(DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() });

@@ -13,7 +13,8 @@ use std::hint::black_box;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The number of pipelined keys that are prefetched together.
+/// The number of keys that one benchmark iteration reads or writes, and prefetches together, to
+/// simulate a pipeline.
 const BATCH: usize = 16;
 
 const VALUE: [u8; 32] = [b'v'; 32];
@@ -23,7 +24,8 @@ fn keys_count() -> usize {
     if is_test || cfg!(debug_assertions) { 10_000 } else { 1_000_000 }
 }
 
-/// Returns keys in a fixed pseudo-random order, which defeats the hardware prefetcher.
+/// Generates the benchmark's numbered keys with `prefix`, in a fixed pseudo-random order, which
+/// defeats the hardware prefetcher.
 fn shuffled_keys(prefix: &str) -> Vec<Vec<u8>> {
     let count = keys_count();
     let mut keys: Vec<Vec<u8>> =

@@ -57,8 +57,9 @@ impl Cache {
         self.is_enabled.replace(is_enabled)
     }
 
-    /// Allocates a block, or returns `None` if out of memory. The layout must not be empty, and
-    /// must fit a region.
+    /// Allocates a block from this thread's cache of free blocks, or else from the shared heap.
+    /// Returns `None` if out of memory. The layout must not be empty, and must fit one of the
+    /// heap's mapped regions.
     #[inline]
     pub(crate) fn allocate(&self, layout: Layout) -> Option<NonNull<u8>> {
         let Some(class) = Class::of(layout) else { return self.allocate_extent(layout) };
@@ -70,7 +71,10 @@ impl Cache {
         Some(block)
     }
 
+    /// Frees a block into this thread's cache, which passes any excess on to the shared heap.
+    ///
     /// # Safety
+    ///
     /// `block` came from [`Self::allocate`] of any cache with this layout, and is not used again.
     #[inline]
     pub(crate) unsafe fn free(&self, block: NonNull<u8>, layout: Layout) {

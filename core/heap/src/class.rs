@@ -7,7 +7,8 @@ use std::alloc::Layout;
 /// The largest allocation that is served from a slab of equal-sized blocks, in bytes.
 pub const SMALL_BYTES_MAX: usize = 2048;
 
-/// The size and alignment of a slab.
+/// The size and alignment in bytes of a slab, a memory range that the allocator divides into
+/// equal-sized blocks.
 pub(crate) const SLAB_BYTES: usize = 64 << 10;
 
 const FINE_BYTES_MAX: usize = 128;
@@ -31,7 +32,8 @@ const CLASS_BYTES: [u16; Class::COUNT] = {
     sizes
 };
 
-/// The smallest class that holds a size, indexed by the size in units of [`FINE_STEP`].
+/// A lookup table of the allocator's smallest size class that holds an allocation, indexed by the
+/// allocation's size in units of [`FINE_STEP`].
 const CLASS_OF_SIZE: [Class; SMALL_BYTES_MAX / FINE_STEP + 1] = {
     let (mut classes, mut units, mut index) = ([Class(0); _], 0, 0);
     while units < classes.len() {
@@ -44,8 +46,8 @@ const CLASS_OF_SIZE: [Class; SMALL_BYTES_MAX / FINE_STEP + 1] = {
     classes
 };
 
-/// The bytes that the data heap uses for an allocation of `size` bytes whose alignment is at most
-/// 8.
+/// Rounds `size` up to the bytes that the allocator for keys and values really uses for it, at an
+/// alignment of at most 8.
 #[inline]
 pub const fn rounded_size(size: usize) -> usize {
     match size {
@@ -55,7 +57,8 @@ pub const fn rounded_size(size: usize) -> usize {
     }
 }
 
-/// The bytes that the data heap uses for a block with this layout, at any alignment.
+/// The bytes that the allocator for keys and values really uses for a block with this layout: its
+/// size, rounded up for its size class and alignment.
 #[inline]
 pub(crate) const fn allocated_bytes(layout: Layout) -> usize {
     let mut bytes = rounded_size(layout.pad_to_align().size());

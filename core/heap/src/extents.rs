@@ -44,18 +44,19 @@ const DIRTY_BYTES_TOLERATED: usize = 4 << 20;
 /// until their neighbors are freed, because a few blocks in each would leave many partial pages.
 const GROWTH_BYTES_MIN: usize = 256 << 10;
 
-/// Defragmentation does not move larger blocks. The partial pages at their ends are at most 3 % of
-/// their size.
+/// The size in bytes of the largest heap block that defragmentation moves. The partial pages at the
+/// ends of a larger one are at most 3 % of its size.
 const MOVED_BYTES_MAX: usize = 256 << 10;
 
 /// The allocator's source of memory pages: the kernel, or a mock in tests.
 pub(crate) trait Pages {
     fn page_bytes(&self) -> usize;
 
-    /// Maps new address space that ends at a multiple of [`ZONE_BYTES`], with huge pages allowed.
+    /// Maps a new region of address space for the heap, with huge pages allowed. Returns its usable
+    /// range, which ends at a multiple of [`ZONE_BYTES`], or `None` if mapping fails.
     fn map(&mut self) -> Option<Range<usize>>;
 
-    /// Returns whole pages to the kernel. They stay mapped.
+    /// Releases the physical memory of the whole pages in `range` to the kernel. They stay mapped.
     fn purge(&mut self, range: Range<usize>);
 
     fn allow_huge_pages(&mut self, range: Range<usize>, is_allowed: bool);
@@ -146,8 +147,9 @@ impl<P: Pages> Extents<P> {
         self.dirty.insert(start..start + bytes);
     }
 
-    /// Grows the heap: moves non-resident (clean) pages to the resident (dirty) free ranges, and
-    /// returns a range with room for the block. Returns `None` if out of memory.
+    /// Grows the heap: moves non-resident (clean) pages to the resident (dirty) free ranges,
+    /// mapping a new region if necessary, and returns a range with room for the block. If too much
+    /// free memory is resident, first releases some to the kernel. Returns `None` if out of memory.
     fn grow(&mut self, bytes: usize, align: usize) -> Option<Range<usize>> {
         let tolerated = DIRTY_BYTES_TOLERATED.max(self.allocated_bytes / 32);
         let excess = self.dirty.bytes().saturating_sub(tolerated);
@@ -228,10 +230,12 @@ impl<P: Pages> Extents<P> {
         }
     }
 
-    /// Whether moving a block would fill a smaller hole than it leaves, or release partial pages
-    /// that it keeps resident. Each pass over all blocks shortens the runs between holes. Some
-    /// blocks move in every pass, so the caller must stop when the waste is low, not when nothing
-    /// moves.
+    /// Whether defragmentation should move the heap block of `bytes` at address `start`: true if it
+    /// would fill a smaller hole than it leaves, or release partial pages that it keeps resident.
+    /// Very large blocks never move.
+    ///
+    /// Each pass over all blocks shortens the runs between holes. Some blocks move in every pass,
+    /// so the caller must stop when the waste is low, not when nothing moves.
     pub(crate) fn is_worth_moving(&self, start: usize, bytes: usize) -> bool {
         if bytes > MOVED_BYTES_MAX {
             return false;

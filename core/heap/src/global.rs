@@ -28,7 +28,8 @@ const DATA_BYTES_MAX: usize = REGION_BYTES / 4;
 /// or to mimalloc, and counts the bytes. See the module documentation.
 pub struct Allocator;
 
-/// The bytes that mimalloc uses for a block: it has four size classes per doubling.
+/// Computes the bytes that mimalloc really uses for an allocation of `size` bytes, by rounding up
+/// to its size classes, four per doubling.
 #[inline]
 fn general_bytes(size: usize) -> isize {
     let step = match size {
@@ -66,9 +67,11 @@ unsafe fn allocate_in(local: &Local, layout: Layout, is_data: bool) -> *mut u8 {
     block
 }
 
-/// Allocates from the data heap in any scope. Returns null if out of memory.
+/// Allocates from the data heap (for keys and values), whichever heap the thread has selected. Only
+/// a block that is too large for it comes from mimalloc. Returns null if out of memory.
 ///
 /// # Safety
+///
 /// The layout is not empty.
 #[inline]
 pub unsafe fn allocate(layout: Layout) -> *mut u8 {
@@ -76,7 +79,11 @@ pub unsafe fn allocate(layout: Layout) -> *mut u8 {
     LOCAL.with(|local| unsafe { allocate_in(local, layout, true) })
 }
 
+/// Frees a block to the heap that it came from (the data heap or mimalloc), and subtracts it from
+/// the count of allocated bytes.
+///
 /// # Safety
+///
 /// `block` came from [`allocate`] or [`Allocator`] with this layout, and is not used again.
 #[inline]
 pub unsafe fn deallocate(block: *mut u8, layout: Layout) {
@@ -111,8 +118,9 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe { deallocate(block, layout) }
     }
 
-    /// Unless the thread has selected the heap for keys and values, zeroed blocks of any size come
-    /// from mimalloc, which leaves fresh pages untouched.
+    /// Allocates a zeroed block and counts its bytes. It comes from the heap for keys and values if
+    /// the thread has selected that heap and the block fits it. Otherwise it comes from mimalloc at
+    /// any size, which leaves fresh pages untouched.
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller guarantees a non-empty layout, and a non-null block has the layout's
@@ -133,8 +141,9 @@ unsafe impl GlobalAlloc for Allocator {
         })
     }
 
-    /// Resizes a block regardless of the heap that the thread has selected: a stored value stays in
-    /// the data heap, and a small reply buffer that grows during a write command stays in mimalloc.
+    /// Resizes a block, ignoring the heap that the thread has selected: a stored value stays in the
+    /// data heap, and a small reply buffer that grows during a write command stays in mimalloc. A
+    /// block changes heaps only if its new size is too large for its current one.
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the caller promises a valid block, and a size that makes a valid layout. A moved
         // block is copied up to the smaller size before the old one is freed.
@@ -162,7 +171,8 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// The position in `mi_option_t` of a mimalloc 2 option that the Rust bindings omit.
+/// The index in `mi_option_t` of mimalloc 2's `purge_extend_delay` option, which the Rust bindings
+/// omit.
 const OPTION_PURGE_EXTEND_DELAY: libmimalloc_sys::mi_option_t = 25;
 
 unsafe extern "C" {
@@ -198,8 +208,8 @@ pub fn collect_general() {
 mod tests {
     use super::*;
 
-    /// Another version of mimalloc may renumber its options. The adjacent options have different
-    /// defaults, so a shift is detected.
+    /// Checks the hard-coded index of a mimalloc option, which another version may renumber, by the
+    /// default values at and around that index. They differ, so a shift is detected.
     #[test]
     fn purge_option_has_the_expected_index() {
         // SAFETY: this only reads a number.

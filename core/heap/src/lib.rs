@@ -62,8 +62,9 @@ pub fn usage() -> Usage {
     }
 }
 
-/// Whether copying the block at `address` inside [`Scope::compacting`], and freeing the original,
-/// helps to free pages. The block itself is not read.
+/// Whether defragmentation should move the block at `address`: whether copying it inside
+/// [`Scope::compacting`] and freeing the original helps to free pages. False for a block outside
+/// the heap for keys and values. The block itself is not read.
 pub fn is_worth_moving(address: usize, layout: Layout) -> bool {
     if layout.size() == 0 || !system::owns(address) {
         return false;

@@ -57,7 +57,8 @@ pub fn register_worker() {
     });
 }
 
-/// Makes the calling thread's free blocks available to all threads.
+/// Empties the calling thread's allocator cache, returning its free blocks to the heap that all
+/// threads share.
 pub fn flush_cache() {
     LOCAL.with(|local| local.cache.flush());
 }

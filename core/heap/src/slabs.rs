@@ -18,7 +18,7 @@ use crate::system::{HEADER_BYTES, REGION_BYTES};
 /// better, but move slabs in the index more often.
 const RANKS: usize = 8;
 
-/// A list of free blocks of one class, linked through their first words.
+/// A list of free memory blocks of one size class, linked through their first words.
 #[derive(Clone, Copy)]
 pub(crate) struct FreeList {
     /// The address of the free list's first block, or 0 if the list is empty.
@@ -28,8 +28,11 @@ pub(crate) struct FreeList {
 impl FreeList {
     pub(crate) const EMPTY: FreeList = FreeList { head: 0 };
 
+    /// Adds a free memory block to the front of the list.
+    ///
     /// # Safety
-    /// `block` is a small block of the list's class that nothing else refers to.
+    ///
+    /// `block` is a small block of the list's size class that nothing else refers to.
     #[inline]
     pub(crate) unsafe fn push(&mut self, block: NonNull<u8>) {
         // SAFETY: every block is aligned to 8 and at least 8 bytes long, and the list owns it.
@@ -52,10 +55,11 @@ pub(crate) fn block_at(address: usize) -> Option<NonNull<u8>> {
     NonNull::new(ptr::with_exposed_provenance_mut(address))
 }
 
-/// The state of a slab. It changes only under the lock of the slab's class. The fields are atomic
-/// because [`is_worth_moving`] reads without the lock.
+/// The allocator's bookkeeping for one slab: its free list and block counts. It changes only under
+/// the lock of the slab's size class. The fields are atomic because [`is_worth_moving`] reads
+/// without the lock.
 struct Header {
-    /// The head of the slab's [`FreeList`].
+    /// The address of the first block in the slab's [`FreeList`], or 0 if that list is empty.
     free: AtomicUsize,
     /// The number of this slab's blocks that are in use or in a worker's cache.
     used: AtomicU32,
@@ -66,11 +70,12 @@ struct Header {
 
 const _: () = assert!(REGION_BYTES / SLAB_BYTES * size_of::<Header>() <= HEADER_BYTES);
 
-/// The header of the slab around `address`. Headers lie together at the start of the region: they
-/// share cache lines, and leave the whole slab to blocks.
+/// Returns the header of the slab that contains `address`. Headers lie together at the start of
+/// each mapped region: they share cache lines, and leave the whole slab to blocks.
 ///
 /// # Safety
-/// `address` is in a region.
+///
+/// `address` is in one of the heap's mapped regions.
 unsafe fn header(address: usize) -> &'static Header {
     let headers = ptr::with_exposed_provenance::<Header>(address / REGION_BYTES * REGION_BYTES);
     // SAFETY: a region starts with zeroed memory for these headers, and is never unmapped.
@@ -85,8 +90,8 @@ struct Slabs {
     free_blocks: usize,
 }
 
-/// The lock of one size class. It has its own cache line, so that workers that use different
-/// classes do not contend.
+/// The allocator's slabs of one size class, behind their mutex. It has its own cache line, so that
+/// workers that use different classes do not contend.
 #[repr(align(64))]
 struct Lock(Mutex<Slabs>);
 
@@ -117,8 +122,8 @@ impl Slabs {
     }
 }
 
-/// Takes up to `count` blocks from the slabs. Returns them and their count, which is 0 only if out
-/// of memory.
+/// Takes up to `count` free blocks of size class `class` from the fullest slabs, allocating a new
+/// slab if none has any. Returns them and their count, which is 0 only if out of memory.
 pub(crate) fn take(class: Class, count: usize) -> (FreeList, usize) {
     let _scope = Scope::general();
     let (mut slabs, capacity) = (lock(class), class.blocks_per_slab());
@@ -156,9 +161,11 @@ pub(crate) fn take(class: Class, count: usize) -> (FreeList, usize) {
     (list, taken)
 }
 
-/// Returns the first `count` blocks of `list` to their slabs.
+/// Removes the first `count` blocks from `list` and returns them to their slabs. A slab that
+/// becomes empty is freed.
 ///
 /// # Safety
+///
 /// The blocks came from [`take`] with this class.
 pub(crate) unsafe fn release(class: Class, list: &mut FreeList, count: usize) {
     let _scope = Scope::general();

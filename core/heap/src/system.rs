@@ -13,7 +13,7 @@ use crate::extents::Pages;
 pub(crate) const REGION_BYTES: usize = 256 << 20;
 pub(crate) const HEADER_BYTES: usize = 64 << 10;
 
-/// The width of a virtual address. Linux maps nothing higher unless a process asks for it.
+/// The width of a virtual address, in bits. Linux maps nothing higher unless a process asks for it.
 const ADDRESS_BITS: u32 = 48;
 
 /// One flag per aligned range of the address space, set if the data heap has mapped that range as
@@ -37,8 +37,8 @@ pub(crate) fn disable_huge_pages() {
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
 }
 
-/// Tells the kernel whether to back a mapped range with huge pages. A kernel without them refuses,
-/// which is harmless.
+/// Tells the kernel whether to back a mapped range with huge pages: only if `is_wanted` and they
+/// are not turned off for the process. A kernel without them refuses, which is harmless.
 pub(crate) fn advise_huge_pages(range: Range<usize>, is_wanted: bool) {
     let is_wanted = is_wanted && USES_HUGE_PAGES.load(Relaxed);
     let advice = if is_wanted { libc::MADV_HUGEPAGE } else { libc::MADV_NOHUGEPAGE };

@@ -9,7 +9,8 @@ static ALLOCATOR: Allocator = Allocator;
 
 const MB: usize = 1 << 20;
 
-/// Serializes the tests, because they all measure the process-wide heap.
+/// Locks a global mutex so that the tests run one at a time, because they all measure the
+/// process-wide heap.
 fn exclusive() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)

@@ -9,7 +9,7 @@ use crate::command_table::{Acl, Command, Flags, Spec};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Commands {
-    /// Whether each command is allowed, indexed by [`Spec::id`].
+    /// Whether the ACL rules allow each command or subcommand, indexed by [`Spec::id`].
     allowed: [bool; COUNT],
     /// Commands that are allowed only with a given first argument (`+select|0`): the command ID and
     /// that argument.

@@ -12,11 +12,13 @@ use crate::error::Error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denial {
     pub reason: DenialReason,
-    /// The index of the denied argument, or 0 if the command itself is denied.
+    /// The index of the command argument (such as a key or channel) that the ACL check denied, or 0
+    /// if the command itself is denied.
     pub at: usize,
 }
 
-/// The kind of permission that is missing, in the order in which a selector checks them.
+/// The kind of ACL permission that a denied command lacks. The variants are in the order in which a
+/// selector checks them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DenialReason {
     Database,
@@ -36,7 +38,7 @@ impl Denial {
         if self.at == 0 { command.spec.name.as_bytes() } else { command.args.at(self.at) }
     }
 
-    /// Returns the error reply for the denied command.
+    /// Returns the error reply, usually NOPERM, for a command that the ACL denied to `user`.
     pub fn error(&self, user: &User, command: &Command) -> Error {
         self.with_code("NOPERM", &self.brief(user, command))
     }
@@ -87,8 +89,8 @@ impl Denial {
         format!("User {} has no permissions to {deed}", String::from_utf8_lossy(user.name()))
     }
 
-    /// Returns the text of an ACL denial without key or channel names, because errors end up in
-    /// application logs.
+    /// Returns the message for an ACL denial. It omits key and channel names, because errors end up
+    /// in application logs.
     fn brief(&self, user: &User, command: &Command) -> Cow<'static, str> {
         match self.reason {
             DenialReason::Database => "No permissions to access database".into(),

@@ -30,14 +30,16 @@ impl PasswordHash {
     }
 }
 
-/// Compares in constant time, so that timing does not reveal how much of a guess matches.
+/// Compares password hashes in constant time, so that timing does not reveal how much of a guess
+/// matches.
 impl PartialEq for PasswordHash {
     fn eq(&self, other: &PasswordHash) -> bool {
         self.0.ct_eq(&other.0).into()
     }
 }
 
-/// Hides the hash, which could be used to guess the password offline.
+/// Prints a placeholder instead of the password hash, which could be used to guess the password
+/// offline.
 impl std::fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("(secret)")

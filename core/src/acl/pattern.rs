@@ -28,9 +28,10 @@ pub(super) struct KeyPattern {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RemainingMatch {
     Nothing,
-    /// The pattern has no wildcard, so the whole key is compared.
+    /// The ACL key pattern has no wildcard, so the whole key must equal it.
     All,
-    /// The pattern's only wildcard is a `*` at this index.
+    /// The ACL key pattern's only wildcard is a `*` at this index, so a key must start and end with
+    /// the text around it.
     AroundStar(usize),
     Glob,
 }
@@ -62,7 +63,8 @@ impl KeyPattern {
         Ok(KeyPattern { head: head_of(text) & mask, mask, forbidden, rest, text: text.into() })
     }
 
-    /// Adds the permissions of `other`, which has the same pattern text.
+    /// Adds the read or write access that the ACL key pattern `other` grants to this one, which has
+    /// the same pattern text.
     pub fn widen(&mut self, other: &KeyPattern) {
         self.forbidden &= other.forbidden;
     }
@@ -103,7 +105,8 @@ impl KeyPattern {
     }
 }
 
-/// Whether a single pattern grants all the access in `access_flags` to `key`.
+/// Whether any of the ACL key `patterns` matches `key` and by itself grants all the access in
+/// `access_flags`.
 #[inline(always)]
 pub(super) fn allow(patterns: &[KeyPattern], key: &[u8], access_flags: KeyFlags) -> bool {
     let head = head_of(key);

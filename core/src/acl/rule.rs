@@ -16,7 +16,7 @@ pub struct BadRule {
     pub fault: RuleErrorKind,
 }
 
-/// The reason a rule is invalid. `Display` gives Redis's error text.
+/// The reason an ACL rule is invalid. `Display` gives Redis's error text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleErrorKind {
     Syntax,
@@ -58,8 +58,8 @@ impl fmt::Display for RuleErrorKind {
     }
 }
 
-/// Groups words into rules. Each word is one rule, except that a selector extends from its `(` to
-/// the next word that ends in `)`.
+/// Groups words into ACL rules. Each word is one rule, except that a selector extends from its `(`
+/// to the next word that ends in `)`. Fails if a selector is not closed.
 pub(super) fn rules_of<'w>(
     mut words: impl Iterator<Item = &'w [u8]>,
 ) -> Result<Vec<Vec<u8>>, BadRule> {

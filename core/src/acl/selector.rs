@@ -19,7 +19,8 @@ use crate::resp::request::split_words;
 use crate::text::glob::{self, Case};
 use crate::text::number;
 
-/// The context in which a command will run, as needed for its permission check.
+/// The context for a command's ACL check: the selected database, the number of databases, and
+/// whether the commands of scripts are checked.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckContext {
     pub database: usize,
@@ -42,7 +43,8 @@ pub(super) struct Selector {
 
 /// Conversion of an ACL selector from and to rule text.
 impl Selector {
-    /// Creates a selector that allows no commands and no keys.
+    /// Creates an ACL selector that allows no commands and no keys, all databases, and all or no
+    /// channels according to `channels`.
     pub fn new(channels: DefaultChannels) -> Selector {
         Selector {
             commands: Commands::all(false),
@@ -52,7 +54,8 @@ impl Selector {
         }
     }
 
-    /// Parses the rules between a selector's parentheses.
+    /// Builds an ACL selector from `text`, the rules between its parentheses. `channels` is its
+    /// initial channel permission.
     pub fn parse(text: &[u8], channels: DefaultChannels) -> Result<Selector, RuleErrorKind> {
         let mut selector = Selector::new(channels);
         for rule in split_words(text).ok_or(RuleErrorKind::Syntax)? {
@@ -169,8 +172,8 @@ fn parse_database(digits: &[u8]) -> Result<usize, RuleErrorKind> {
 
 /// Checks of commands against an ACL selector's permissions.
 impl Selector {
-    /// The fast path of the permission check, for single-key commands. `true` means allowed; on
-    /// `false` the caller must use [`Selector::check`].
+    /// The fast path of an ACL selector's permission check, for single-key commands in `database`.
+    /// `true` means allowed; on `false` the caller must use [`Selector::check`].
     #[inline(always)]
     pub fn surely_allows(&self, Command { spec, args }: &Command, database: usize) -> bool {
         let (Some(at), [key_spec]) = (spec.only_key(), spec.keys) else { return false };
@@ -207,8 +210,8 @@ impl Selector {
         self.databases.is_none()
     }
 
-    /// Whether the selector allows every command that `is_meant` accepts, on all keys, channels and
-    /// databases.
+    /// Whether this ACL selector allows all keys, all channels, all databases, and every command
+    /// for which `is_meant` returns true.
     pub fn allows_any(&self, is_meant: impl Fn(&Spec) -> bool) -> bool {
         self.keys.is_none()
             && self.channels.is_none()
@@ -216,8 +219,9 @@ impl Selector {
             && ALL.iter().all(|spec| self.commands.has(spec) || !is_meant(spec))
     }
 
-    /// Returns the index of an argument that names a forbidden database, or 0 if the command
-    /// implicitly uses one. Invalid database numbers are left for the command to report.
+    /// Returns the index of an argument that names a database that this ACL selector forbids, 0 if
+    /// the command implicitly uses one, or `None` if it uses none. Invalid database numbers are
+    /// left for the command to report.
     fn forbidden_database(&self, command: &Command, scope: CheckContext) -> Option<usize> {
         let allowed = self.databases.as_ref()?;
         let Command { spec, args } = command;
@@ -273,7 +277,7 @@ impl Selector {
     }
 }
 
-/// Read permissions, for client-side caching.
+/// Queries about the keys that an ACL selector may read, for client-side caching.
 impl Selector {
     pub fn reads(&self, key: &[u8], access_flags: KeyFlags, database: Option<usize>) -> bool {
         let has_database =
@@ -298,7 +302,8 @@ impl Selector {
     }
 }
 
-/// Whether a script can call the command to any effect.
+/// Whether a script can usefully call the command: a data node implements it, it is not flagged
+/// `noscript`, and it is neither a bare container command nor HELP.
 fn is_for_scripts(spec: &Spec) -> bool {
     let does_nothing =
         matches!(spec.handler, Handler::Container | Handler::Session(SessionCommand::Help));

@@ -28,7 +28,8 @@ pub struct User {
 }
 
 impl User {
-    /// Creates a disabled user that may run no commands.
+    /// Creates a disabled ACL user with no passwords, commands or keys. `channels` selects whether
+    /// it may use all channels or none.
     pub fn new(name: &[u8], channels: DefaultChannels) -> User {
         User {
             name: name.into(),
@@ -45,7 +46,8 @@ impl User {
         is_one_word(name)
     }
 
-    /// Returns this user with the rules in `words` applied.
+    /// Returns this ACL user with the rules in `words` applied in order, or the first invalid rule.
+    /// `channels` is the initial channel permission for `reset` and new selectors.
     pub fn with<'w>(
         mut self,
         words: impl IntoIterator<Item = &'w [u8]>,
@@ -118,20 +120,22 @@ impl User {
         self.is_on && self.passwords.as_ref().is_none_or(|all| all.contains(&given))
     }
 
-    /// Whether this user's commands need a permission check.
+    /// Whether this ACL user's commands need a permission check: true unless one of its selectors
+    /// allows everything.
     pub fn is_restricted(&self) -> bool {
         self.is_restricted
     }
 
-    /// The fast path of the permission check, for the most frequent commands. `true` means allowed;
-    /// on `false` the caller must use [`User::check`].
+    /// The fast path of the ACL check, for single-key commands that the user's root selector allows
+    /// in `database`. `true` means allowed; on `false` the caller must use [`User::check`].
     #[inline(always)]
     pub fn surely_allows(&self, command: &Command, database: usize) -> bool {
         self.root.surely_allows(command, database)
     }
 
-    /// Checks whether the user may run the command. The cost is the number of patterns times the
-    /// number of keys.
+    /// Checks whether any of the user's ACL selectors allows the command with its keys, channels
+    /// and databases. If none does, returns the denial of the one that came closest. The cost is
+    /// the number of patterns times the number of keys.
     #[inline(never)]
     pub fn check(&self, command: &Command, scope: CheckContext) -> Result<(), Denial> {
         self.others.iter().fold(self.root.check(command, scope), |so_far, selector| {
@@ -151,8 +155,9 @@ impl User {
         !self.is_restricted || self.selectors().any(|it| it.reads(key, pattern::READ, database))
     }
 
-    /// Whether the user may at least test for `key`, as EXISTS does. Write permission is enough for
-    /// that.
+    /// Whether the user may learn that `key` exists, as with EXISTS: one ACL selector allows some
+    /// read command, in any database, and has a pattern that matches the key. A write-only pattern
+    /// is enough.
     pub fn may_name(&self, key: &[u8]) -> bool {
         !self.is_restricted || self.selectors().any(|it| it.reads(key, KeyFlags::empty(), None))
     }

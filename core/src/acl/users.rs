@@ -10,7 +10,7 @@ use super::{BadRule, DefaultChannels, PasswordHash, RuleErrorKind, User};
 /// The name of the user that every new connection starts as. This user always exists.
 pub const DEFAULT_NAME: &[u8] = b"default";
 
-/// All users, by name. Cloning is O(1), and clones share unchanged users.
+/// All ACL users, by name. Cloning is O(1), and clones share unchanged users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Users(RedBlackTreeMapSync<Box<[u8]>, Arc<User>>);
 
@@ -59,8 +59,9 @@ impl Users {
         self.iter().flat_map(|user| user.line().into_iter().chain([b'\n'])).collect()
     }
 
-    /// Returns these users plus those defined in the ACL file `text`. The error lists the invalid
-    /// lines of `file_name`, omitting anything that may be a password.
+    /// Returns these users plus those defined in the ACL file `text`, which replace any of the same
+    /// name. `channels` is their initial channel permission. The error lists the invalid lines of
+    /// `file_name`, omitting anything that may be a password.
     pub fn with_file(
         mut self,
         file_name: &str,

@@ -45,14 +45,16 @@ use page::{
 /// is in the remaining bits.
 const UNITS_BITS: u32 = (PAGE_BYTES / UNIT_BYTES).trailing_zeros();
 
-/// The maximum number of pages in an arena.
+/// The maximum number of pages in the arena that stores one large collection's members, as limited
+/// by 32-bit record IDs.
 const PAGES_MAX: usize = 1 << (u32::BITS - UNITS_BITS);
 
 /// The bytes of a collection's arena that commands may fill. The rest is reserved for garbage
 /// collection, which opens a page before it frees one, and for the unused end of the last page.
 pub const USABLE_BYTES: usize = (PAGES_MAX - 16) * PAGE_BYTES;
 
-/// An upper bound of the page bytes that `count` records with `payload_bytes` in total need.
+/// An upper bound on the arena page bytes needed to store `count` records whose payloads total
+/// `payload_bytes`, including headers and wasted space.
 #[inline]
 pub fn bytes_for(count: usize, payload_bytes: usize) -> usize {
     let record_bytes = payload_bytes.min(count * PAYLOAD_MAX) + count * EXTERNAL_RECORD_BYTES;
@@ -89,7 +91,7 @@ impl RecordId {
         (self.0 >> UNITS_BITS) as usize
     }
 
-    /// The record's byte offset in its page.
+    /// The byte offset in its arena page of the record that this ID identifies.
     #[inline]
     fn at(self) -> usize {
         (self.0 & ((1 << UNITS_BITS) - 1)) as usize * UNIT_BYTES
@@ -209,8 +211,8 @@ impl Arena {
         RecordId::new(self.head, at)
     }
 
-    /// Replaces a record's payload in place. Returns `false`, leaving it unchanged, if the new
-    /// payload needs a record of another size.
+    /// Replaces an arena record's payload in place with the concatenation of `parts`. Returns
+    /// `false`, leaving it unchanged, if the new payload needs a record of another size.
     #[inline]
     pub fn overwrite(&mut self, id: RecordId, parts: &[&[u8]]) -> bool {
         let length: usize = parts.iter().map(|part| part.len()).sum();
@@ -266,7 +268,8 @@ impl Arena {
         }
     }
 
-    /// Returns the page to append to, after making room in it for `size` bytes.
+    /// Returns the arena page to append records to, after growing it or starting a new one if it
+    /// lacks room for `size` bytes.
     #[inline]
     fn page_for(&mut self, size: usize) -> &mut Page {
         if self.pages.get(self.head).is_none_or(|page| page.room() < size) {
@@ -312,12 +315,13 @@ impl Arena {
         }
     }
 
-    /// Iterates over all live records in memory order.
+    /// Iterates over the ID and payload of each live record in the arena, in memory order.
     pub fn iter(&self) -> impl Iterator<Item = (RecordId, &[u8])> {
         self.iter_from(RecordId(0))
     }
 
-    /// Like [`Self::iter`], but starts at the record `first`.
+    /// Iterates over the ID and payload of the arena's live records in memory order, like
+    /// [`Self::iter`], but starts at the record `first`.
     pub fn iter_from(&self, first: RecordId) -> impl Iterator<Item = (RecordId, &[u8])> {
         (first.page()..self.pages.len()).flat_map(move |number| {
             let at = if number == first.page() { first.at() } else { 0 };
@@ -333,8 +337,8 @@ impl Arena {
         })
     }
 
-    /// Frees about `budget` allocations and returns whether any remain. All records are invalid
-    /// after the first call.
+    /// Frees about `budget` of the arena's pages and separately stored payloads, to drop it
+    /// incrementally. Returns whether any remain. All records are invalid after the first call.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.pages.truncate(self.pages.len().saturating_sub(budget));
         for _ in 0..budget {

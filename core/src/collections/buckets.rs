@@ -151,7 +151,8 @@ impl Bucket {
         self.set_info(info - (1 << COUNT_SHIFT));
     }
 
-    /// Counts one more entry that overflowed past this bucket.
+    /// Increments this hash bucket's count of entries that overflowed past it into later buckets,
+    /// unless the count is saturated.
     #[inline]
     fn count_passed(&mut self) {
         if self.passed() < PASSED_MAX {
@@ -159,8 +160,8 @@ impl Bucket {
         }
     }
 
-    /// Decrements the overflow counter, after an entry that overflowed past this bucket was
-    /// removed.
+    /// Decrements this hash bucket's count of entries that overflowed past it, after one of them
+    /// was removed. A saturated count stays unchanged.
     #[inline]
     fn uncount_passed(&mut self) {
         if self.passed() < PASSED_MAX {
@@ -180,7 +181,7 @@ impl Buckets {
         Buckets { buckets: vec![Bucket::EMPTY; count].into_boxed_slice(), bits }
     }
 
-    /// Number of buckets.
+    /// The number of buckets in the hash table.
     #[inline]
     pub(super) fn count(&self) -> usize {
         self.buckets.len()
@@ -259,7 +260,9 @@ impl Buckets {
         self.insert_overflow(home, tag, number)
     }
 
-    /// The slow path of [`Self::insert`], for a full home bucket.
+    /// Inserts the record `number` with its hash `tag` when its `home` bucket is full, as the slow
+    /// path of [`Self::insert`]. Uses a later bucket, moving other entries forward if the free slot
+    /// is too far away. Returns `false` if that fails.
     fn insert_overflow(&mut self, home: usize, tag: u8, number: u32) -> bool {
         let looked_at = 1..self.count().min(SEARCH);
         let free = |&steps: &usize| self.buckets[self.ahead(home, steps)].count() < SLOTS;
@@ -279,8 +282,9 @@ impl Buckets {
         true
     }
 
-    /// Moves an entry `back` buckets forward, into the free slot that is `steps` buckets after
-    /// `home`. Returns `false` if no entry can move that far.
+    /// One step of hopscotch hashing: moves an entry `back` buckets forward, into the free slot
+    /// that is `steps` buckets after bucket `home`, which frees a slot nearer to `home`. Returns
+    /// `false` if no entry can move that far.
     fn make_hole(&mut self, home: usize, steps: usize, back: usize) -> bool {
         let (to, from) = (self.ahead(home, steps), self.ahead(home, steps - back));
         let bucket = &mut self.buckets[from];
@@ -394,7 +398,7 @@ impl Buckets {
     }
 }
 
-/// The allowed bucket counts, in ascending order.
+/// Iterates over the bucket counts that a hash index segment may have, in ascending order.
 pub(super) fn bucket_counts() -> impl Iterator<Item = usize> {
     BUCKET_COUNTS.iter().map(|&count| count as usize)
 }

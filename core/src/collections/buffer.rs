@@ -2,7 +2,8 @@
 //!
 //! Deliberately absent: the meaning of the bytes.
 
-/// Bytes that can be edited in place.
+/// A resizable byte buffer in which a packed collection, such as a listpack or intset, is edited in
+/// place.
 pub trait Buffer {
     fn bytes(&self) -> &[u8];
 

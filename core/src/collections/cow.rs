@@ -131,14 +131,18 @@ impl<T: ?Sized + std::fmt::Debug> std::fmt::Debug for CopyOnWrite<T> {
 }
 
 impl<T: Default> CopyOnWrite<T> {
-    /// Moves the allocation if that reduces fragmentation. See [`Mover::arc`].
+    /// Moves the allocation if that reduces fragmentation, and returns the value so that the caller
+    /// can defragment its contents. Returns `None` and does nothing if it is shared. See
+    /// [`Mover::arc`].
     pub fn defragment(&mut self, mover: &mut Mover) -> Option<&mut T> {
         mover.arc(&mut self.value)
     }
 }
 
 impl<T: Clone> CopyOnWrite<[T]> {
-    /// Moves the allocation if that reduces fragmentation. See [`Mover::arc_slice`].
+    /// Moves the allocation if that reduces fragmentation, and returns the items so that the caller
+    /// can defragment their contents. Returns `None` and does nothing if they are shared. See
+    /// [`Mover::arc_slice`].
     pub fn defragment(&mut self, mover: &mut Mover) -> Option<&mut [T]> {
         mover.arc_slice(&mut self.value)
     }

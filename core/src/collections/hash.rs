@@ -44,7 +44,7 @@ impl<'a> FieldRef<'a> {
     }
 }
 
-/// How setting a field's value affects its expiry time.
+/// How setting a hash field's value affects its expiry time: keep it, clear it, or set a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldExpiry {
     Keep,
@@ -74,7 +74,8 @@ impl Hash {
         self.fields.memory_bytes() + self.expiries.len() * EXPIRY_BYTES
     }
 
-    /// Bytes of arena address space in use. See [`Records::arena_bytes`].
+    /// Bytes that the hash uses of the 16 GiB address space for its fields, which limits its size.
+    /// See [`Records::arena_bytes`].
     #[inline]
     pub fn arena_bytes(&self) -> usize {
         self.fields.arena_bytes()
@@ -93,9 +94,11 @@ impl Hash {
         Some(FieldRef::of(self.fields.record(id)))
     }
 
-    /// Sets a field's value. Returns `true` if the field is new.
+    /// Sets a hash field's value, and keeps, clears or sets its expiry time according to `expiry`.
+    /// `hash` is the hash of `name`. Returns `true` if the field is new.
     ///
     /// # Panics
+    ///
     /// If the hash is full. See [`Self::has_room`].
     #[inline]
     pub fn set(
@@ -193,18 +196,20 @@ impl Hash {
         self.fields.iter().map(|(_, record)| FieldRef::of(record))
     }
 
-    /// Runs one step of a cursor scan over the fields. See [`Records::scan`].
+    /// Runs one HSCAN step: calls `f` with about `limit` fields from `cursor`, including expired
+    /// ones. Returns the next cursor, or 0 at the end. See [`Records::scan`].
     pub fn scan(&self, cursor: u64, limit: usize, mut f: impl FnMut(FieldRef<'_>)) -> u64 {
         self.fields.scan(cursor, limit, |_, record| f(FieldRef::of(record)))
     }
 
-    /// Returns a copy-on-write snapshot of the records, as [`Records::hold`] does. [`FieldRef::of`]
-    /// decodes them.
+    /// Returns a copy-on-write snapshot of the hash's encoded fields, as [`Records::hold`] does.
+    /// [`FieldRef::of`] decodes them.
     pub fn hold(&self) -> RecordsSnapshot<Field> {
         self.fields.hold()
     }
 
-    /// Frees part of the hash and returns whether more remains. See [`Records::drop_some`].
+    /// Frees about `budget` of the hash's allocations, to drop it incrementally. Returns whether
+    /// more remain. See [`Records::drop_some`].
     pub fn drop_some(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             if self.expiries.pop_first().is_none() {
@@ -232,7 +237,8 @@ impl Hash {
         }
     }
 
-    /// Rewrites a field's record with a new value or expiry time, and updates the expiry index.
+    /// Rewrites the hash field in record `id` with `name`, `value` and the expiry time `after`, and
+    /// updates the expiry index. `before` is its previous expiry time.
     fn replace(
         &mut self,
         hasher: &Hasher,
@@ -273,7 +279,8 @@ impl Hash {
     }
 }
 
-/// Updates the expiry index after garbage collection moved a record from `old` to `new`.
+/// Updates a hash's index of field expiry times after garbage collection moved the field `record`
+/// from ID `old` to `new`. Does nothing if the field has no expiry time.
 #[inline]
 fn follow(expiries: &mut BTreeSet<(i64, RecordId)>, record: &[u8], old: RecordId, new: RecordId) {
     if let Some(at) = Field::expire_at(record) {
@@ -308,7 +315,7 @@ mod tests {
         Hasher::new([1, 2, 3, 4])
     }
 
-    /// Maps each field name to its value and expiry time.
+    /// A test's reference model of a hash: maps each field name to its value and expiry time.
     type Model = BTreeMap<Vec<u8>, (Vec<u8>, Option<i64>)>;
 
     #[derive(Clone, Debug)]

@@ -179,7 +179,8 @@ impl HashIndex {
         }
     }
 
-    /// Frees about `budget` allocations and returns whether any remain.
+    /// Frees up to `budget` segments of the hash index, to drop it incrementally. Returns whether
+    /// any remain.
     pub(super) fn drop_some(&mut self, budget: usize) -> bool {
         self.segments.truncate(self.segments.len().saturating_sub(budget));
         let is_left = !self.segments.is_empty();
@@ -189,7 +190,8 @@ impl HashIndex {
         is_left
     }
 
-    /// Makes room for an insert by growing or splitting a segment, or by creating the first one.
+    /// Makes room for an insert into the hash index's segment `index`, by growing or splitting it,
+    /// or by creating the first segment. `hash_of` returns the hash of a record number.
     #[cold]
     fn make_room(&mut self, index: usize, hash_of: &impl Fn(u32) -> u64) {
         let Some(segment) = self.segments.get(index) else {
@@ -205,8 +207,9 @@ impl HashIndex {
         }
     }
 
-    /// Rebuilds a segment with the smallest bucket count, at least `count_min`, that holds its
-    /// entries. Returns `false` if none does.
+    /// Rebuilds the hash index's segment `index` with the smallest bucket count, at least
+    /// `count_min`, that holds its entries. Returns `false` if none does. `hash_of` returns the
+    /// hash of a record number.
     fn resize(&mut self, index: usize, count_min: usize, hash_of: &impl Fn(u32) -> u64) -> bool {
         let segment = &self.segments[index];
         let resized = Segment::of(
@@ -227,7 +230,8 @@ impl HashIndex {
         self.bucket_bytes -= old.buckets.memory_bytes();
     }
 
-    /// Splits a segment in two by the next bit of the hash.
+    /// Splits the extendible hash index's segment `index` in two by the next bit of the hash,
+    /// doubling the directory if necessary. `hash_of` returns the hash of a record number.
     fn split(&mut self, index: usize, hash_of: &impl Fn(u32) -> u64) {
         let Segment { prefix, depth, .. } = self.segments[index];
         assert!(depth < DEPTH_MAX, "too many hash collisions despite the secret seed");
@@ -260,7 +264,8 @@ impl HashIndex {
         self.point_to(self.segments.len() - 1);
     }
 
-    /// Points all directory entries in a segment's hash range to that segment.
+    /// Points all of the extendible hash index's directory entries in the hash range of segment
+    /// `index` to that segment.
     fn point_to(&mut self, index: usize) {
         let Segment { prefix, depth, .. } = self.segments[index];
         let width = 1 << (self.depth - depth);
@@ -270,8 +275,8 @@ impl HashIndex {
         }
     }
 
-    /// Shrinks a segment after removals, by merging it with its sibling or reducing its bucket
-    /// count.
+    /// Shrinks the hash index's segment `index` after removals, by merging it with its siblings or
+    /// reducing its bucket count. `hash_of` returns the hash of a record number.
     fn tidy(&mut self, index: usize, hash_of: &impl Fn(u32) -> u64) {
         let mut index = index;
         while let Some(merged) = self.merge(index, hash_of) {
@@ -283,8 +288,9 @@ impl HashIndex {
         }
     }
 
-    /// Merges a segment with its sibling if both are small enough. Returns the index of the merged
-    /// segment.
+    /// Merges the extendible hash index's segment `index` with its sibling. Returns the merged
+    /// segment's index, or `None` if there is no sibling of equal depth or they have too many
+    /// entries. `hash_of` returns the hash of a record number.
     fn merge(&mut self, index: usize, hash_of: &impl Fn(u32) -> u64) -> Option<usize> {
         let segment = &self.segments[index];
         let Segment { prefix, depth, .. } = *segment;
@@ -396,22 +402,25 @@ impl Segment {
         fits
     }
 
-    /// Whether the segment has so few entries that it should shrink.
+    /// Whether this hash index segment should shrink: it has several buckets and is at most 40%
+    /// full.
     #[inline]
     fn is_sparse(&self) -> bool {
         let count = self.buckets.count();
         count > 1 && self.len() * 5 <= capacity(count) * 2
     }
 
-    /// Returns all record numbers, each with the stored leading bits of its hash.
+    /// Returns the entries of this hash index segment: the leading bits that are stored of each
+    /// hash, and its record number.
     fn entries(&self) -> Vec<(u64, u32)> {
         let positions = self.buckets.iter();
         positions.map(|(position, number)| (self.global(position), number)).collect()
     }
 
-    /// Builds a segment with at least `count_min` buckets from pairs of hash and record number.
-    /// Only the leading `known` bits of those hashes are valid; `hash_of` is used if more are
-    /// needed. Returns `None` if the entries do not fit the largest size.
+    /// Builds a hash index segment for the hashes that start with the `depth` bits of `prefix`,
+    /// with at least `count_min` buckets, from pairs of hash and record number. Only the leading
+    /// `known` bits of those hashes are valid; `hash_of` is used if more are needed. Returns `None`
+    /// if the entries do not fit the largest size.
     fn of(
         entries: &[(u64, u32)],
         known: u32,
@@ -432,7 +441,8 @@ impl Segment {
     }
 }
 
-/// The bucket count for `len` entries plus an eighth of headroom.
+/// The smallest allowed bucket count of a hash index segment that holds `len` entries plus an
+/// eighth of headroom, or the largest count if none does.
 fn bucket_count_with_headroom(len: usize) -> usize {
     let wanted = len + len / 8;
     bucket_counts().find(|&count| capacity(count) >= wanted).unwrap_or(BUCKETS_MAX)

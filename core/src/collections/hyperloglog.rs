@@ -65,7 +65,8 @@ pub struct HyperLogLog<'a> {
     encoding: Encoding,
 }
 
-/// The register that an element hashes to, and the value to which the element raises it.
+/// One element's effect on a HyperLogLog: the register that it hashes to, and the value to which it
+/// raises that register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HllUpdate {
     index: usize,
@@ -172,7 +173,8 @@ impl<'a> HyperLogLog<'a> {
     }
 }
 
-/// Whether adding the element that produced `mark` would change a register.
+/// Whether applying `mark`, an element's register and value, would increase that register of the
+/// HyperLogLog encoded in `bytes`.
 pub fn would_raise(bytes: &[u8], mark: HllUpdate) -> Result<bool, Corrupt> {
     let log = HyperLogLog::new(bytes).ok_or(Corrupt)?;
     match log.encoding {
@@ -184,9 +186,9 @@ pub fn would_raise(bytes: &[u8], mark: HllUpdate) -> Result<bool, Corrupt> {
     }
 }
 
-/// Raises a register to the value in `mark`. Returns whether it changed, in which case the cached
-/// estimate is marked stale. A sparse HyperLogLog that would exceed `sparse_max` bytes becomes
-/// dense.
+/// Raises a register of the HyperLogLog in `bytes` to the value in `mark`, if that is greater.
+/// Returns whether it changed, in which case the cached estimate is marked stale. A sparse
+/// HyperLogLog becomes dense if it cannot hold the value or would exceed `sparse_max` bytes.
 pub fn raise(bytes: &mut Vec<u8>, mark: HllUpdate, sparse_max: usize) -> Result<bool, Corrupt> {
     if !would_raise(bytes, mark)? {
         return Ok(false);
@@ -231,7 +233,8 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
     Ok(())
 }
 
-/// Merges `registers` into the encoded HyperLogLog, keeping each maximum. See [`raise`].
+/// Merges `registers` into the HyperLogLog encoded in `bytes`, keeping each maximum. A sparse one
+/// that would exceed `sparse_max` bytes becomes dense, as in [`raise`].
 pub fn raise_all(
     bytes: &mut Vec<u8>,
     registers: &Registers,

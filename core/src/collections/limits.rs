@@ -28,8 +28,8 @@ pub struct Limits {
     pub stream_node_max_bytes: usize,
     /// The maximum number of entries in a stream node, or 0 for no limit.
     pub stream_node_max_entries: usize,
-    /// Arena bytes that commands let one set, hash or sorted set occupy. No directive sets this;
-    /// tests lower it.
+    /// The most bytes that commands let the members of one large set, hash or sorted set occupy in
+    /// its arena. No directive sets this; tests lower it.
     pub collection_bytes_max: usize,
 }
 
@@ -53,15 +53,18 @@ pub struct Growth {
 impl Growth {
     pub const NONE: Growth = Growth { arena_bytes: 0 };
 
-    /// Returns the bound for adding `count` members or fields whose names and values total `bytes`.
+    /// Returns an upper bound on a collection's growth in bytes from adding `count` members or
+    /// fields whose names and values total `bytes`.
     #[inline]
     pub fn of(count: usize, bytes: usize) -> Growth {
-        /// The largest overhead per record: a score, or a field's length and expiry time.
+        /// An upper bound on the bytes stored with each member or field besides its name and value:
+        /// a score, or a field's length and expiry time.
         const LAYOUT_BYTES_MAX: usize = 24;
         Growth { arena_bytes: arena::bytes_for(count, bytes + count * LAYOUT_BYTES_MAX) }
     }
 
-    /// Returns the bound for adding each argument as a member or field.
+    /// Returns an upper bound on a collection's growth in bytes from adding each of the command
+    /// arguments `args` as a member or field.
     #[inline]
     pub fn of_args(args: &Args) -> Growth {
         Growth::of(args.len(), args.bytes())

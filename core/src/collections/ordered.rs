@@ -104,8 +104,8 @@ impl RankTree {
         self.leaves.memory_bytes() + self.inners.memory_bytes()
     }
 
-    /// Frees about `budget` allocations and returns whether any remain. After the first call, no
-    /// other method may be used.
+    /// Frees about `budget` of the B+tree's allocations, to drop it incrementally. Returns whether
+    /// any remain. After the first call, no other method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             if !self.leaves.drop_chunk() && !self.inners.drop_chunk() {
@@ -116,13 +116,15 @@ impl RankTree {
         self.leaves.len() + self.inners.len() > 0
     }
 
-    /// Returns an element's zero-based rank in ascending order, or `None` if it is not in the tree.
+    /// Returns the zero-based ascending rank of the sorted set element with `score` and record
+    /// `id`, or `None` if it is not in the tree. `members` resolves IDs to members, to break ties.
     pub fn rank<M: Members + ?Sized>(&self, score: f64, id: u32, members: &M) -> Option<usize> {
         let (place, before) = self.locate(score, id, members)?;
         Some(before + place.at)
     }
 
-    /// The number of elements that sort before `(score, member)`.
+    /// The number of sorted set elements that sort before `(score, member)`. `members` resolves
+    /// their record IDs to members, to break ties.
     pub fn rank_of<M: Members + ?Sized>(&self, score: f64, member: &[u8], members: &M) -> usize {
         self.count(
             |leaf| leaf.lower((score, member), members),
@@ -142,8 +144,8 @@ impl RankTree {
         self.count(|leaf| smaller(leaf.scores()), |inner| smaller(inner.scores()))
     }
 
-    /// The number of members less than `member`. The result is unspecified unless all scores are
-    /// equal.
+    /// The number of sorted set members that are lexicographically less than `member`. `members`
+    /// resolves their record IDs. The result is unspecified unless all scores are equal.
     pub fn count_members_below<M: Members + ?Sized>(&self, member: &[u8], members: &M) -> usize {
         self.count(
             |leaf| before_member(leaf.ids(), member, false, members),
@@ -151,8 +153,8 @@ impl RankTree {
         )
     }
 
-    /// The number of members less than or equal to `member`. The result is unspecified unless all
-    /// scores are equal.
+    /// The number of sorted set members that are lexicographically less than or equal to `member`.
+    /// `members` resolves their record IDs. The result is unspecified unless all scores are equal.
     pub fn count_members_through<M: Members + ?Sized>(&self, member: &[u8], members: &M) -> usize {
         self.count(
             |leaf| before_member(leaf.ids(), member, true, members),
@@ -160,7 +162,8 @@ impl RankTree {
         )
     }
 
-    /// Returns the element at `rank`.
+    /// Returns the score and record ID of the sorted set element at the zero-based `rank`, or
+    /// `None` if it is out of range.
     pub fn nth(&self, rank: usize) -> Option<Element> {
         self.place_at(rank).map(|place| self.element(place))
     }
@@ -174,18 +177,20 @@ impl RankTree {
         (self.len > 0).then(|| self.element(LeafSlot { leaf, at: self.leaves[leaf].len() - 1 }))
     }
 
-    /// Iterates in ascending order, starting at `rank`.
+    /// Iterates over the sorted set's elements in ascending order, starting at the zero-based
+    /// `rank`.
     pub fn from(&self, rank: usize) -> Forward<'_> {
         Forward::new(self, self.place_at(rank))
     }
 
-    /// Iterates in descending order, starting at `rank`.
+    /// Iterates over the sorted set's elements from the ascending, zero-based `rank` down to
+    /// rank 0. Yields nothing if `rank` is out of range.
     pub fn down_from(&self, rank: usize) -> Backward<'_> {
         Backward::new(self, self.place_at(rank))
     }
 
-    /// Updates the IDs of elements whose records have moved. `members` must still resolve the old
-    /// IDs.
+    /// Updates the record IDs in a sorted set's B+tree after garbage collection made the `moves`.
+    /// `members` must still resolve the old IDs to their members.
     pub fn replace_ids<M: Members + ?Sized>(&mut self, moves: &[Moved], members: &M) {
         // Locate all elements before replacing any ID, because one record's old ID may be another's
         // new one.
@@ -244,8 +249,9 @@ impl RankTree {
         Some(LeafSlot { leaf: node, at: rest })
     }
 
-    /// Returns an element's location and the number of elements in earlier leaves. Members are
-    /// compared only if equal scores span several leaves.
+    /// Finds the element with `score` and record `id` in the B+tree. Returns its leaf and slot and
+    /// the number of elements in earlier leaves, or `None` if it is absent. Members are compared
+    /// only if equal scores span several leaves.
     fn locate<M: Members + ?Sized>(
         &self,
         score: f64,
@@ -277,7 +283,8 @@ impl RankTree {
         Some((LeafSlot { leaf: node, at: ties.start + at }, before))
     }
 
-    /// Updates a leaf's ancestors after its first element changed.
+    /// Copies a B+tree leaf's changed first element into the ancestors that hold it as a separator
+    /// key.
     fn first_changed(&mut self, leaf: u32) {
         let child = self.leaves[leaf].as_child(leaf);
         let (mut node, mut parent) = (leaf, self.leaves[leaf].parent);
@@ -300,7 +307,8 @@ impl RankTree {
         }
     }
 
-    /// Sets the parent link of the children of `parent` in the index range `places`.
+    /// Points the parent links of some children of the B+tree inner node `parent` to it: those in
+    /// the index range `places`.
     fn adopt(&mut self, parent: u32, places: std::ops::Range<usize>) {
         let level = self.inners[parent].level - 1;
         for at in places {

@@ -31,8 +31,8 @@ fn allocated_bytes<T>(chunk: &CopyOnWrite<[T]>) -> usize {
 }
 
 impl<T> Pool<T> {
-    /// The allocation size of a full chunk. Allocators waste least on a power of two or slightly
-    /// less.
+    /// The bytes allocated for one full chunk of the pool's items, including its reference counts.
+    /// Allocators waste least on a power of two or slightly less.
     pub const CHUNK_BYTES: usize = COUNTS_BYTES + CHUNK * size_of::<T>();
 }
 
@@ -89,7 +89,7 @@ impl<T: Clone + Default> Pool<T> {
         Some(item)
     }
 
-    /// Reallocates the last chunk with `capacity` slots.
+    /// Reallocates the pool's last chunk with room for `capacity` items, keeping its items.
     fn resize_last(&mut self, capacity: usize) {
         let len = self.last_len();
         let chunk = self.chunks.last_mut().expect("the pool is not empty");
@@ -167,7 +167,8 @@ impl<T: Clone> IndexMut<u32> for Pool<T> {
 }
 
 impl<T: Clone> Pool<T> {
-    /// Defragments the chunks, and calls `f` to defragment the allocations that each item owns.
+    /// Defragments the pool's chunks of items, and calls `f` to defragment the allocations that
+    /// each item owns. Skips chunks that a clone shares.
     pub fn defragment(&mut self, mover: &mut Mover, mut f: impl FnMut(&mut Mover, &mut T)) {
         mover.vec(&mut self.chunks);
         mover.parts(self.chunks.iter_mut(), |mover, chunk| {

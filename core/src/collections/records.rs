@@ -63,13 +63,15 @@ impl<L: Layout> Records<L> {
         self.arena.has_room()
     }
 
-    /// Bytes of the arena's 16 GiB address space in use.
+    /// Bytes that the collection uses of the 16 GiB address space for its records, which limits its
+    /// size. Counted in whole pages.
     #[inline]
     pub fn arena_bytes(&self) -> usize {
         self.arena.arena_bytes()
     }
 
-    /// Finds the record with `key`. `hash` is [`Hasher::hash`] of the key.
+    /// Returns the ID of the record whose member or field name is `key`. `hash` is [`Hasher::hash`]
+    /// of the key.
     #[inline]
     pub fn find(&self, hash: u64, key: &[u8]) -> Option<RecordId> {
         let is_it = |number| same_bytes(L::key(self.arena.get(RecordId::from_bits(number))), key);
@@ -154,8 +156,9 @@ impl<L: Layout> Records<L> {
         self.tidy(hasher, None, moved);
     }
 
-    /// Runs a step of garbage collection. If it moves the record `watched`, returns its new ID
-    /// instead of passing it to `moved`.
+    /// Runs a step of garbage collection if one is due, and updates the hash index. Calls `moved`
+    /// with the bytes, old ID and new ID of each moved record except `watched`. Returns the new ID
+    /// of `watched`, or `None` if it did not move.
     #[inline]
     fn tidy(
         &mut self,
@@ -205,8 +208,8 @@ impl<L: Layout> Records<L> {
         RecordsSnapshot::new(self.arena.clone(), self.len())
     }
 
-    /// Frees about `budget` allocations and returns whether any remain. After the first call, no
-    /// other method may be used.
+    /// Frees about `budget` of the collection's allocations, to drop it incrementally. Returns
+    /// whether any remain. After the first call, no other method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.index.drop_some(budget) | self.arena.drop_some(budget)
     }
@@ -225,7 +228,7 @@ impl Records<Scored> {
         Scored::score(self.arena.get(id))
     }
 
-    /// Overwrites a record's score in place.
+    /// Overwrites the score in a sorted set member's record `id`, in place.
     #[inline]
     pub fn set_score(&mut self, id: RecordId, score: f64) {
         Scored::set_score(self.arena.get_mut(id), score);
@@ -266,7 +269,8 @@ impl<L> Clone for Records<L> {
     }
 }
 
-/// Returns the function that the index uses to rehash a record's key.
+/// Returns a function from a record's ID to the hash of its member or field name, which the hash
+/// index needs for resizing.
 #[inline]
 fn hash_of<L: Layout>(arena: &Arena, hasher: &Hasher) -> impl Fn(u32) -> u64 {
     |number| hasher.hash(L::key(arena.get(RecordId::from_bits(number))))

@@ -33,7 +33,8 @@ impl Set {
         self.members.memory_bytes()
     }
 
-    /// Bytes of arena address space in use. See [`Records::arena_bytes`].
+    /// Bytes that the set uses of the 16 GiB address space for its members, which limits its size.
+    /// See [`Records::arena_bytes`].
     #[inline]
     pub fn arena_bytes(&self) -> usize {
         self.members.arena_bytes()
@@ -84,7 +85,8 @@ impl Set {
         self.members.iter().map(|(_, member)| member)
     }
 
-    /// Runs one step of a cursor scan over the members. See [`Records::scan`].
+    /// Runs one SSCAN step: calls `f` with about `limit` members from `cursor`. Returns the next
+    /// cursor, or 0 at the end. See [`Records::scan`].
     pub fn scan(&self, cursor: u64, limit: usize, mut f: impl FnMut(&[u8])) -> u64 {
         self.members.scan(cursor, limit, |_, member| f(member))
     }
@@ -94,7 +96,8 @@ impl Set {
         self.members.hold()
     }
 
-    /// Frees part of the set and returns whether more remains. See [`Records::drop_some`].
+    /// Frees about `budget` of the set's allocations, to drop it incrementally. Returns whether
+    /// more remain. See [`Records::drop_some`].
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.members.drop_some(budget)
     }

@@ -46,8 +46,8 @@ enum Node<K, V, const N: usize> {
 
 type Child<K, V, const N: usize> = (K, CopyOnWrite<Node<K, V, N>>);
 
-/// The result of inserting into a node: the replaced value, and the new right sibling if the node
-/// was split.
+/// The result of inserting into a B+tree node: the key's previous value, if any, and the new right
+/// sibling with its first key if the node was split.
 type Inserted<K, V, const N: usize> = (Option<V>, Option<Child<K, V, N>>);
 
 impl<K, V, const N: usize> Default for SortedChunks<K, V, N> {
@@ -139,8 +139,9 @@ impl<K: Copy + Ord, V: Clone, const N: usize> SortedChunks<K, V, N> {
         self.bytes
     }
 
-    /// Frees chunks with about `budget` pairs in total, and subtracts them from `budget`. Returns
-    /// whether any remain. After the first call, no other method may be used.
+    /// Frees B+tree leaves with about `budget` key-value pairs in total, to drop the map
+    /// incrementally, and subtracts them from `budget`. Returns whether any remain. After the first
+    /// call, no other method may be used.
     pub fn drop_some(&mut self, budget: &mut usize) -> bool {
         (self.len, self.bytes) = (0, 0);
         while *budget > 0
@@ -185,7 +186,8 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         COUNTS_BYTES + size_of::<Self>() + items
     }
 
-    /// A lower bound on the node's keys. The node must not be empty.
+    /// The B+tree node's first key, or first separator key in an inner node: a lower bound on all
+    /// keys under it. The node must not be empty.
     fn first_key(&self) -> K {
         match self {
             Node::Chunk(pairs) => pairs[0].0,
@@ -247,7 +249,8 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         Some(removed)
     }
 
-    /// Moves all entries of the next sibling, which is of the same kind, to the end of this node.
+    /// Moves all entries of the B+tree node `next`, this node's right sibling and of the same kind,
+    /// to the end of this node.
     fn append(&mut self, next: &mut Self) {
         match (self, next) {
             (Node::Chunk(pairs), Node::Chunk(more)) => pairs.append(more),
@@ -256,7 +259,8 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
         }
     }
 
-    /// Removes and returns the last chunk under an inner node, or `None` if there is none.
+    /// Removes and returns the last leaf (chunk) under this B+tree inner node, or `None` if there
+    /// is none. Emptied inner nodes are removed on the way.
     fn pop_chunk(&mut self) -> Option<CopyOnWrite<Self>> {
         let Node::Inner(children) = self else { unreachable!("a chunk has no children") };
         while let Some((_, last)) = children.last_mut() {
@@ -310,8 +314,8 @@ impl<K: Copy + Ord, V: Clone, const N: usize> Node<K, V, N> {
     }
 }
 
-/// Preserves the capacity, so that memory accounting stays correct when a shared node is copied,
-/// and capacities stay powers of two.
+/// Copies a B+tree node with its capacity, so that memory accounting stays correct when a shared
+/// node is copied, and capacities stay powers of two.
 impl<K: Copy, V: Clone, const N: usize> Clone for Node<K, V, N> {
     fn clone(&self) -> Self {
         fn copy<T: Clone>(items: &Vec<T>) -> Vec<T> {
@@ -332,7 +336,8 @@ fn find<K: Ord, V>(pairs: &[(K, V)], key: K) -> Result<usize, usize> {
     pairs.binary_search_by(|(other, _)| other.cmp(&key))
 }
 
-/// Like [`find`], with a fast path for the first key.
+/// Binary search like [`find`], with a fast path for the first key. Returns `Ok` with the key's
+/// index, or `Err` with the index at which to insert it.
 #[inline]
 fn find_from_start<K: Ord, V>(pairs: &[(K, V)], key: K) -> Result<usize, usize> {
     match pairs.first() {
@@ -341,7 +346,8 @@ fn find_from_start<K: Ord, V>(pairs: &[(K, V)], key: K) -> Result<usize, usize> 
     }
 }
 
-/// Like [`find`], with a fast path for a key that sorts after all others.
+/// Binary search like [`find`], with a fast path for a key that sorts after all others. Returns
+/// `Ok` with the key's index, or `Err` with the index at which to insert it.
 #[inline]
 fn find_from_end<K: Ord, V>(pairs: &[(K, V)], key: K) -> Result<usize, usize> {
     match pairs.last() {
@@ -381,8 +387,9 @@ fn before<K: Ord>(key: K, end: Bound<K>) -> bool {
     }
 }
 
-/// Inserts `item` at index `at`. If the node is full, splits it and returns the items for the new
-/// right sibling: half of them, or only the new item if it is the last.
+/// Inserts `item` at index `at` of a B+tree node's `items`. If the node already has `len_max`,
+/// splits it and returns the items for the new right sibling: half of them, or only the new item if
+/// it is the last.
 fn place<T>(items: &mut Vec<T>, at: usize, item: T, len_max: usize) -> Option<Vec<T>> {
     if items.len() < len_max {
         grow_if_full(items, len_max);
@@ -526,7 +533,8 @@ impl<K, V, const N: usize> Default for Node<K, V, N> {
 }
 
 impl<K, V, const N: usize> SortedChunks<K, V, N> {
-    /// Defragments the nodes, and calls `f` to defragment the allocations that each value owns.
+    /// Defragments the B+tree's nodes, and calls `f` to defragment the allocations that each value
+    /// owns. Skips nodes that a clone shares.
     pub fn defragment(&mut self, mover: &mut Mover, f: &mut impl FnMut(&mut Mover, &mut V)) {
         if let Some(root) = &mut self.root {
             Self::defragment_node(root, mover, f);

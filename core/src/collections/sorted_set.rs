@@ -32,12 +32,13 @@ impl SortedSetSnapshot {
         self.order.len()
     }
 
-    /// Frees part of the snapshot and returns whether more remains. See [`SortedSet::drop_some`].
+    /// Frees about `budget` allocations of this sorted set snapshot, to drop it incrementally.
+    /// Returns whether more remain. See [`SortedSet::drop_some`].
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.order.drop_some(budget) || self.records.drop_some(budget)
     }
 
-    /// Iterates over members and scores in descending order, starting at `rank`.
+    /// Iterates over members and scores from the ascending, zero-based `rank` down to rank 0.
     pub fn down_from(&self, rank: usize) -> impl Iterator<Item = (&[u8], f64)> {
         self.order.down_from(rank).map(|Element { score, id }| {
             (Scored::key(self.records.record(RecordId::from_bits(id))), score)
@@ -65,7 +66,8 @@ impl Members for MovedMembers<'_> {
     }
 }
 
-/// The records that garbage collection moved during an insert or removal. Usually empty.
+/// The score, old ID and new ID of each sorted set member's record that garbage collection moved
+/// during an insert or removal. Usually empty.
 #[derive(Default)]
 struct Moves(Vec<Moved>);
 
@@ -75,7 +77,8 @@ impl Moves {
         self.0.push(moved);
     }
 
-    /// Collapses successive moves of the same record into one.
+    /// Collapses the listed garbage collection moves of the same record into one, from its first ID
+    /// to its last.
     fn join(&mut self) {
         let mut index: HashMap<u32, usize> = HashMap::with_capacity(self.0.len());
         let mut joined: Vec<Moved> = Vec::with_capacity(self.0.len());
@@ -122,7 +125,8 @@ impl SortedSet {
         self.records.memory_bytes() + self.order.memory_bytes()
     }
 
-    /// Bytes of arena address space in use. See [`Records::arena_bytes`].
+    /// Bytes that the sorted set uses of the 16 GiB address space for its members, which limits its
+    /// size. See [`Records::arena_bytes`].
     #[inline]
     pub fn arena_bytes(&self) -> usize {
         self.records.arena_bytes()
@@ -134,8 +138,8 @@ impl SortedSet {
         self.records.has_room()
     }
 
-    /// Frees about `budget` allocations and returns whether any remain. After the first call, no
-    /// other method may be used.
+    /// Frees about `budget` of the sorted set's allocations, to drop it incrementally. Returns
+    /// whether any remain. After the first call, no other method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.order.drop_some(budget) || self.records.drop_some(budget)
     }
@@ -191,7 +195,8 @@ impl SortedSet {
         self.order.insert(score, id.to_bits(), &self.records);
     }
 
-    /// Adds a record for a new member. The caller must add it to the tree.
+    /// Stores a new sorted set member with its score and returns its record ID. The caller must add
+    /// that to the B+tree. `hash` is the member's hash.
     fn insert_record(&mut self, hasher: &Hasher, hash: u64, member: &[u8], score: f64) -> RecordId {
         let mut moves = Moves::default();
         let bytes = score.to_le_bytes();
@@ -268,7 +273,8 @@ impl SortedSet {
         self.follow(moves);
     }
 
-    /// Updates the tree with the new IDs of moved records.
+    /// Updates the sorted set's B+tree with the new IDs of member records that garbage collection
+    /// moved.
     #[inline]
     fn follow(&mut self, moves: Moves) {
         if !moves.0.is_empty() {
@@ -293,7 +299,7 @@ impl SortedSet {
         self.order.from(rank).map(|element| self.resolve(element))
     }
 
-    /// Iterates over members and scores in descending order, starting at `rank`.
+    /// Iterates over members and scores from the ascending, zero-based `rank` down to rank 0.
     pub fn down_from(&self, rank: usize) -> impl Iterator<Item = (&[u8], f64)> + Clone {
         self.order.down_from(rank).map(|element| self.resolve(element))
     }
@@ -331,7 +337,8 @@ impl SortedSet {
         Some((self.records.key(id), self.records.score(id)))
     }
 
-    /// Runs one step of a cursor scan over members and scores. See [`Records::scan`].
+    /// Runs one ZSCAN step: calls `f` with about `limit` members and their scores from `cursor`.
+    /// Returns the next cursor, or 0 at the end. See [`Records::scan`].
     pub fn scan(&self, cursor: u64, limit: usize, mut f: impl FnMut(&[u8], f64)) -> u64 {
         self.records.scan(cursor, limit, |id, _| f(self.records.key(id), self.records.score(id)))
     }

@@ -59,8 +59,9 @@ impl Stream {
         self.log.memory_bytes() + self.groups.memory_bytes()
     }
 
-    /// Frees about `budget` allocations and returns whether any remain. After the first call, no
-    /// other method may be used.
+    /// Frees about `budget` of the stream's nodes, pending entries or consumers, to drop it
+    /// incrementally. Returns whether any remain. After the first call, no other method may be
+    /// used.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.log.drop_some(budget) || self.groups.drop_some(budget)
     }

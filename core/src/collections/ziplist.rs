@@ -17,7 +17,8 @@ use super::listpack::Element;
 const HEADER_BYTES: usize = 10;
 const END: u8 = 0xff;
 
-/// The element count in a ziplist's header when the real count does not fit.
+/// The sentinel in a ziplist header's count field that means "too many elements to store; count
+/// them by scanning".
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
 /// The error for bytes that are not a valid ziplist.
@@ -84,7 +85,8 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// Parses the element at the start of `bytes`. Returns `None` if it is invalid or truncated.
+    /// Parses the ziplist element at the start of `bytes`. Returns `None` if it is invalid or
+    /// truncated.
     fn parse(bytes: &'a [u8]) -> Option<Entry<'a>> {
         let (previous, bytes) = match bytes.split_first()? {
             (254, bytes) => {

@@ -59,8 +59,8 @@ impl<'a> Zipmap<'a> {
 
 type Field<'a> = (&'a [u8], &'a [u8]);
 
-/// Parses the field at the start of `bytes` and returns it with the remaining bytes, or `None` if
-/// it is invalid.
+/// Parses the zipmap field at the start of `bytes`. Returns its name and value with the remaining
+/// bytes, or `None` if it is invalid.
 fn field(bytes: &[u8]) -> Option<(Field<'_>, &[u8])> {
     let (length, bytes) = length(bytes)?;
     let (name, bytes) = bytes.split_at_checked(length)?;

@@ -8,7 +8,8 @@ use super::polygon::Polygon;
 /// Half the length of the equator in the Mercator projection, in meters.
 const MERCATOR_MAX: f64 = 20037726.37;
 
-/// A search area around a centre. `unit` is the number of meters per unit of length in `extent`.
+/// A geo search area around a centre: a circle, rectangle or polygon. `unit` is the number of
+/// meters per unit of length in `extent`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Shape {
     pub center: Position,
@@ -75,7 +76,8 @@ impl Shape {
         }
     }
 
-    /// The distance from the centre of a geo search area to its farthest point, in meters.
+    /// The distance in meters from the centre of a geo search area to its farthest point, or to the
+    /// farthest corner of a polygon's bounding box.
     fn reach(&self) -> f64 {
         let reach = match self.extent {
             Extent::Circle { radius } => radius,
@@ -116,7 +118,8 @@ fn steps_for(mut radius: f64, latitude: f64) -> u32 {
     steps.clamp(1, STEPS_MAX as i32) as u32
 }
 
-/// Returns distinct cells of equal size that together cover `shape`, and possibly more.
+/// Returns up to nine distinct geohash cells of equal size that together cover the search area
+/// `shape`, and possibly more.
 pub fn cover(shape: &Shape) -> Vec<Cell> {
     let bounds = shape.bounds();
     let steps = steps_for(shape.reach(), shape.center.latitude);

@@ -1,6 +1,7 @@
 //! Geohashes: the interleaved bits of a longitude and a latitude, starting with the longitude.
 
-/// The coordinate limits of the Web Mercator projection (EPSG:900913), in degrees.
+/// The greatest absolute latitude that a geo position may have, in degrees: the limit of the Web
+/// Mercator projection (EPSG:900913).
 pub const LATITUDE_MAX: f64 = 85.05112878;
 pub const LONGITUDE_MAX: f64 = 180.0;
 
@@ -70,7 +71,8 @@ fn encode(position: &Position, latitude_max: f64, steps: u32) -> u64 {
     spread(latitude) | spread(longitude) << 1
 }
 
-/// Moves each bit to an even position, with zeros in between.
+/// Moves bit n of `bits` to bit 2n, with zeros in between, to interleave the coordinates of a
+/// geohash.
 fn spread(bits: u32) -> u64 {
     let mut bits = u64::from(bits);
     for (shift, mask) in [
@@ -85,7 +87,8 @@ fn spread(bits: u32) -> u64 {
     bits
 }
 
-/// The inverse of [`spread`]. Ignores the odd bits.
+/// Packs the even bits of `bits` together, to extract one coordinate from a geohash. The inverse of
+/// [`spread`].
 fn gather(bits: u64) -> u32 {
     let mut bits = bits & LATITUDE_BITS;
     for (shift, mask) in [
@@ -163,7 +166,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The expected values are redis-server 7.0.15's replies to ZSCORE, GEOPOS and GEOHASH.
+    /// Checks geohash encoding and decoding against redis-server 7.0.15's replies to ZSCORE, GEOPOS
+    /// and GEOHASH.
     #[test]
     fn hashes_match_redis() {
         let palermo = Position { longitude: 13.361389, latitude: 38.115556 };

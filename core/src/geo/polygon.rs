@@ -18,8 +18,8 @@ impl Polygon {
         (vertices.len() >= 3).then_some(Polygon { vertices })
     }
 
-    /// The point that distances are measured from: the mean of the vertices as unit vectors,
-    /// projected back onto the sphere.
+    /// The centre of a geo search polygon, which distances are measured from: the mean of the
+    /// vertices as unit vectors, projected back onto the sphere.
     pub fn center(&self) -> Position {
         let [x, y, z] = self.vertices.iter().fold([0.0; 3], |[x, y, z], vertex| {
             let (longitude, latitude) = (radians(vertex.longitude), radians(vertex.latitude));

@@ -66,7 +66,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Computes the checksum bit by bit, from its definition.
+    /// Continues the CRC-64 `seed` over `bytes` bit by bit, from its definition, as a reference for
+    /// tests.
     fn model(seed: u64, bytes: &[u8]) -> u64 {
         bytes.iter().fold(seed, |checksum, byte| {
             (0..8).fold(checksum ^ u64::from(*byte), |state, _| {

@@ -38,8 +38,8 @@ enum PartialValue {
 }
 
 impl ValueDecoder {
-    /// Creates a decoder for the next collection in `input`. `type_byte` must have passed
-    /// [`check_type`](super::value::check_type).
+    /// Creates a resumable decoder for the next RDB collection in `input`. Fails for a module
+    /// value. `type_byte` must have passed [`check_type`](super::value::check_type).
     #[inline]
     pub fn of_collection(type_byte: u8, input: &mut Input) -> Result<ValueDecoder, DecodeError> {
         let start = input.position();
@@ -59,8 +59,8 @@ impl ValueDecoder {
         Ok(ValueDecoder { type_byte, start, partial })
     }
 
-    /// Creates a decoder for the next string if it is long. Otherwise returns `None` and leaves
-    /// `input` unchanged.
+    /// If the next RDB string is long enough to decode incrementally, consumes its header and
+    /// returns a decoder for it. Otherwise returns `None` and leaves `input` unchanged.
     #[inline]
     pub fn of_long_string(input: &mut Input) -> Option<ValueDecoder> {
         let start = input.position();
@@ -68,8 +68,9 @@ impl ValueDecoder {
         Some(ValueDecoder { type_byte: super::value::STRING, start, partial })
     }
 
-    /// Continues decoding from `input`, which starts at the last checkpoint. After any result other
-    /// than [`DecodeError::CutShort`], the decoder must not be used again.
+    /// Continues decoding an RDB value from `input`, which starts at the last checkpoint. Returns
+    /// the complete value, or [`DecodeError::CutShort`] if it needs more input. After any other
+    /// result, the decoder must not be used again.
     #[inline]
     pub fn resume(
         &mut self,
@@ -105,8 +106,8 @@ impl ValueDecoder {
         }
     }
 
-    /// The number of input bytes, from where decoding will resume, that are already known to belong
-    /// to the RDB value being decoded.
+    /// The number of input bytes that remain to be read of a long RDB string being decoded, as its
+    /// header declared. Always 0 for a collection.
     pub fn announced_bytes(&self) -> usize {
         match &self.partial {
             PartialValue::String(string) => string.unread_bytes(),
@@ -121,7 +122,8 @@ impl std::fmt::Debug for ValueDecoder {
     }
 }
 
-/// Tracks progress through a sequence that is encoded as a count and that many elements.
+/// A resumable RDB decoder's progress through a sequence that is encoded as a count and that many
+/// elements.
 #[derive(Default)]
 pub(super) struct Repeat {
     count: Option<u64>,
@@ -129,13 +131,16 @@ pub(super) struct Repeat {
 }
 
 impl Repeat {
-    /// Reads the count, or returns the one that an earlier call read.
+    /// Reads the element count of an RDB sequence from `input`, or returns the one that an earlier
+    /// call read.
     #[inline]
     pub(super) fn count(&mut self, input: &mut Input) -> Result<u64, DecodeError> {
         once(&mut self.count, input, length::parse_plain).copied()
     }
 
-    /// Calls `element` for each element that no earlier call has finished.
+    /// Decodes an RDB sequence of a count and that many elements, resuming where an earlier call
+    /// ran out of input. Calls `element` for each unfinished element, and sets a checkpoint after
+    /// each.
     #[inline]
     pub(super) fn run<'a>(
         &mut self,
@@ -170,8 +175,8 @@ pub(super) fn once<'s, 'a, T>(
     }
 }
 
-/// The tests of every type decode through these functions, so every test input, valid or not, also
-/// checks that splitting the input does not change the result.
+/// Test helpers that decode an RDB value both whole and in pieces, and assert that the results
+/// agree. The tests of every type use them for all input, valid or not.
 #[cfg(test)]
 pub(super) mod testing {
     use super::*;

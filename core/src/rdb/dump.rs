@@ -10,19 +10,19 @@ use super::value::{self, DecodeContext, Format, RdbFlavor, StoredValue};
 use super::{crc64, length, module, opcode};
 use crate::store::{EntryRef, Value};
 
-/// The newest RDB version that Redis 7.0 reads.
+/// The default RDB version for writing DUMP payloads: the newest that Redis 7.0 reads.
 pub const VERSION: u16 = 10;
 
-/// The RDB versions that can be read, in payloads and files. 17 is Redis 8.12. Valkey uses its own
-/// range.
+/// The Redis RDB versions that Ringfort reads, in DUMP payloads and files. 17 is Redis 8.12. Valkey
+/// uses its own range.
 pub const REDIS_VERSIONS: std::ops::RangeInclusive<u16> = 1..=17;
 pub const VALKEY_VERSIONS: std::ops::RangeInclusive<u16> = 80..=82;
 
 /// The first RDB version in which a DUMP payload may omit its checksum.
 const VERSION_WITHOUT_CHECKSUM: u16 = 13;
 
-/// The version used for payloads with hash field TTLs, regardless of `rdb-compat`. A reader without
-/// field TTLs rejects this version.
+/// The RDB version (Valkey 9's) of DUMP payloads with hash field TTLs, regardless of `rdb-compat`.
+/// A reader without field TTLs rejects this version.
 const VERSION_WITH_FIELD_TIMES: u16 = 80;
 
 /// Serializes an entry's value as a DUMP payload.
@@ -70,7 +70,8 @@ pub enum LoadError {
     Value(DecodeError),
 }
 
-/// Verifies a payload's version and checksum, and returns its body and version.
+/// Verifies the RDB version and checksum at the end of a DUMP payload, and returns the bytes before
+/// them and the version. Payloads of Redis 8.6 and later may have a zero checksum.
 pub fn unsealed(payload: &[u8]) -> Result<(&[u8], u16), LoadError> {
     let (summed, checksum) = payload.split_last_chunk::<8>().ok_or(LoadError::VersionOrChecksum)?;
     let (body, version) = summed.split_last_chunk::<2>().ok_or(LoadError::VersionOrChecksum)?;
@@ -85,7 +86,8 @@ pub fn unsealed(payload: &[u8]) -> Result<(&[u8], u16), LoadError> {
     Ok((body, version))
 }
 
-/// Verifies and decodes a payload. As in Redis, bytes after the value are ignored.
+/// Verifies a DUMP payload's version and checksum and decodes its value, for RESTORE. As in Redis,
+/// bytes after the value are ignored.
 pub fn load<'a>(
     payload: &'a [u8],
     builder: &DecodeContext,
@@ -157,8 +159,9 @@ mod tests {
         }
     }
 
-    /// redis-server 8.8 sends payloads without a checksum to its replicas. Older versions and
-    /// Valkey must have one.
+    /// Checks that a DUMP payload with a zero checksum is accepted only in the RDB versions of
+    /// Redis 8.6 and later, not in older or Valkey ones. redis-server 8.8 sends such payloads to
+    /// its replicas.
     #[test]
     fn a_checksum_may_be_missing_from_redis_8_6_on() {
         for (version, is_taken) in [(10, false), (12, false), (13, true), (17, true), (80, false)] {

@@ -9,7 +9,8 @@ use super::string;
 use super::value::{self, Format, STRING};
 use crate::store::{StringValue, Value};
 
-/// An entry's LRU or LFU information, depending on the writer's eviction policy.
+/// A key's LRU idle time or LFU counter as stored in an RDB, or neither, depending on the writer's
+/// eviction policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AccessHint {
     #[default]
@@ -20,12 +21,13 @@ pub enum AccessHint {
     Frequency(u8),
 }
 
-/// The maximum size of the framing of a key in an RDB: expiry time, idle time, type, and two
-/// lengths.
+/// An upper bound on the bytes of an RDB entry besides the contents of its key and value: expiry
+/// time, idle time, type, and two lengths.
 const FRONT_BYTES_MAX: usize = 9 + 1 + length::BYTES_MAX + 1 + 2 * length::BYTES_MAX;
 
-/// Appends an entry. `expire_at` is in milliseconds since the Unix epoch. The key is written as a
-/// plain string, which is cheapest and which all readers accept.
+/// Appends a key with its value, expiry time and LRU or LFU hint to `out`, in RDB format.
+/// `expire_at` is in milliseconds since the Unix epoch. The key is written as a plain string, which
+/// is cheapest and which all readers accept.
 #[inline]
 pub fn write_entry(
     out: &mut Vec<u8>,
@@ -46,8 +48,8 @@ pub fn write_entry(
     value::write(out, value, format);
 }
 
-/// Appends a string entry up to the first byte of its value. The caller must then append the
-/// `value_bytes` bytes of the value.
+/// Appends the RDB entry of a string key up to and including its value's length. The caller must
+/// then append the `value_bytes` raw bytes of the value.
 #[inline]
 pub fn write_entry_header(
     out: &mut Vec<u8>,
@@ -61,7 +63,8 @@ pub fn write_entry_header(
     length::write(out, value_bytes as u64);
 }
 
-/// Appends everything that precedes an entry's value: expiry time, access hint, type byte and key.
+/// Appends everything that precedes the value in an RDB entry: expiry time, LRU or LFU hint, type
+/// byte and key.
 #[inline]
 pub fn write_key(
     out: &mut Vec<u8>,

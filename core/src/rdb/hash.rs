@@ -39,7 +39,8 @@ use crate::store::{Collection, DropSome, Hasher, LargeValue, Packing, Value};
 use crate::values::hash::{HashView, unpacked};
 use std::borrow::Cow;
 
-/// The first RDB versions of Redis and Valkey that store field expiry times.
+/// The first RDB version of Redis that stores hash field expiry times. The next constant is
+/// Valkey's.
 const REDIS_WITH_TIMES: u16 = 12;
 const VALKEY_WITH_TIMES: u16 = 80;
 
@@ -59,7 +60,7 @@ pub fn type_byte(value: &Value, format: Format) -> u8 {
     }
 }
 
-/// Appends a hash's encoding, without the type byte.
+/// Appends a hash's RDB encoding to `out`, without the type byte.
 pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     match (type_byte(value, format), value) {
         (type_byte::HASH_LISTPACK, Value::Packed(_, packed)) => {
@@ -81,7 +82,8 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     }
 }
 
-/// The RDB encoding chosen for writing a large hash.
+/// The settings for writing a large hash to an RDB: its type byte, its earliest field expiry time,
+/// and whether to compress.
 struct LargeLayout {
     type_byte: u8,
     /// The earliest expiry time of the hash's fields. Used only by RDB type 24, Redis's hash with
@@ -222,7 +224,8 @@ impl HashDecoder {
     }
 }
 
-/// Decodes a hash that is stored as one string: a zipmap, ziplist or listpack.
+/// Decodes an RDB hash that is stored as one string: a zipmap, a ziplist, or a listpack with or
+/// without field expiry times. `fields` accumulates the result.
 fn parse_packed(
     type_byte: u8,
     input: &mut Input,
@@ -274,7 +277,8 @@ fn parse_packed(
 
 const EMPTY: &str = "empty hash";
 
-/// Builds a hash from decoded fields, keeping it packed while the limits allow.
+/// A builder for a hash from the fields decoded from an RDB. It uses a listpack while the limits
+/// allow, and then the large encoding.
 struct Fields {
     /// The position of the hash in the RDB input, for errors.
     at: usize,
@@ -339,7 +343,8 @@ impl Fields {
         Ok(())
     }
 
-    /// Adds fields from a flat sequence of names, values and, if `with_times`, expiry times.
+    /// Adds fields to the hash being loaded, from a flat sequence of names, values and, if
+    /// `with_times`, expiry times (0 for none).
     fn add_elements<'e>(
         &mut self,
         builder: &DecodeContext,
@@ -365,8 +370,9 @@ impl Fields {
         Ok(())
     }
 
-    /// Builds the hash from a validated listpack with `fields` fields. The listpack is used
-    /// unchanged if it is within the limits.
+    /// Builds a loaded hash from the validated listpack `blob` with `fields` fields. The listpack
+    /// is used unchanged if it is within the limits, and otherwise converted. Fails if it is empty
+    /// or has duplicate names.
     fn whole_listpack(
         &mut self,
         builder: &DecodeContext,
@@ -446,7 +452,8 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// Regression: a name is a duplicate even if it is encoded differently the second time.
+    /// Regression: a hash field name that a listpack stores once as a string and once as an integer
+    /// is a duplicate.
     #[test]
     fn a_string_and_an_equal_integer_are_duplicate_names() {
         let (string, integer, value) = ([0x81, b'7', 2], [7, 1], [0x81, b'v', 2]);

@@ -6,15 +6,18 @@ use std::fmt;
 /// Why RDB bytes could not be decoded. Positions are those of the [`Input`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// The input is incomplete. Decoding can continue once it reaches position `needs`.
+    /// The RDB input is incomplete. Decoding can continue once the input extends to the absolute
+    /// byte position `needs`.
     CutShort { needs: usize },
-    /// The bytes at position `at` violate the format.
+    /// The bytes at position `at` violate the RDB format.
     Malformed { at: usize, reason: &'static str },
-    /// An empty collection, which is not a valid value. It has been consumed completely.
+    /// The RDB collection at position `at` has no elements, which is not a valid value. It has been
+    /// consumed completely.
     Empty { at: usize, reason: &'static str },
     /// A known RDB type or opcode that Ringfort does not support.
     NotSupported { at: usize, type_byte: u8, name: &'static str },
-    /// A value of a module-defined type.
+    /// The RDB value at position `at` has the module-defined type `module_type`, which Ringfort
+    /// cannot load.
     ModuleValue { at: usize, module_type: u64 },
 }
 
@@ -43,9 +46,11 @@ impl std::error::Error for DecodeError {}
 #[derive(Clone, Debug)]
 pub struct Input<'a> {
     bytes: &'a [u8],
-    /// The position of `bytes[0]` in the whole input.
+    /// The byte position in the whole RDB file or payload at which this cursor's slice, `bytes`,
+    /// starts.
     offset: usize,
-    /// The index of the next byte in `bytes`. `checkpoint` is also such an index.
+    /// The index in the RDB cursor's slice, `bytes`, of the next byte to read. `checkpoint` is also
+    /// such an index.
     at: usize,
     checkpoint: usize,
 }
@@ -61,7 +66,8 @@ impl<'a> Input<'a> {
         Input { bytes, offset, at: 0, checkpoint: 0 }
     }
 
-    /// The position of the next byte.
+    /// The position of the next unread byte, counted from the start of the whole RDB file or
+    /// payload.
     #[inline]
     pub fn position(&self) -> usize {
         self.offset + self.at

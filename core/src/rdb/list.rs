@@ -25,7 +25,7 @@ pub fn type_byte(_value: &Value, format: Format) -> u8 {
     if format.has_listpacks() { type_byte::LIST_QUICKLIST_2 } else { type_byte::LIST }
 }
 
-/// Appends a list's encoding, without the type byte.
+/// Appends a list's RDB encoding to `out`, without the type byte.
 pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     match ListRef::of(*value) {
         ListRef::Small(listpack) => {
@@ -39,7 +39,8 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     }
 }
 
-/// The count written before a large list: its nodes, or its elements in formats without listpacks.
+/// The count that starts a large list's RDB encoding: its nodes, or its elements in RDB versions
+/// without listpacks.
 fn large_len(list: &List, format: Format) -> u64 {
     let len = if format.has_listpacks() { list.node_count() } else { list.len() };
     len as u64

@@ -55,8 +55,9 @@ impl LongString {
         Some(LongString { length, unread_bytes, decompressor, output: Output::Unallocated })
     }
 
-    /// Continues decoding, and returns the string once it is complete. `start` is the position of
-    /// its header, for errors.
+    /// Continues decoding a long RDB string, decompressing it if necessary. Returns it once it is
+    /// complete, and a `CutShort` error until then. `start` is the position of its header, for
+    /// errors.
     pub(super) fn resume(
         &mut self,
         start: usize,

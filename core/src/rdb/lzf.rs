@@ -8,7 +8,7 @@
 //! Source: Marc Lehmann's description of the LibLZF format; `src/rdb.c` of Redis 7.0 for when to
 //! compress.
 
-/// Strings up to this length are not compressed.
+/// Strings of up to this many bytes are not LZF-compressed.
 const INPUT_BYTES_MIN: usize = 20;
 /// The minimum number of bytes that LZF compression must save for a string to be stored compressed.
 const SAVING_BYTES_MIN: usize = 4;
@@ -18,8 +18,8 @@ const MATCH_BYTES_MIN: usize = 3;
 const MATCH_BYTES_MAX: usize = 7 + 255 + 2;
 const DISTANCE_MAX: usize = 1 << 13;
 
-/// Compresses `input`. Returns `None` if it has at most 20 bytes or compression would save fewer
-/// than 4.
+/// Compresses `input` with LZF. Returns `None` if it has at most 20 bytes or compression would save
+/// fewer than 4.
 pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
     if input.len() <= INPUT_BYTES_MIN || u32::try_from(input.len()).is_err() {
         return None;
@@ -53,7 +53,8 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
     (out.len() <= bytes_max).then_some(out)
 }
 
-/// A hash table from three-byte sequences to their most recent position.
+/// The LZF compressor's hash table from three-byte sequences to their most recent position in the
+/// input.
 struct MatchTable {
     /// The LZF compressor's hash table. Each entry holds the input position of a three-byte
     /// sequence plus one, or zero if it is empty.
@@ -69,8 +70,8 @@ impl MatchTable {
         MatchTable { positions: vec![0; 1 << bits], shift: u32::BITS - bits }
     }
 
-    /// Records the three bytes at `at`, and returns their previous position if it is within
-    /// reference distance.
+    /// Records `at` as the latest position of the three input bytes there, in the LZF match table.
+    /// Returns their previous position, if it is known and near enough for a back reference.
     #[inline]
     fn replace(&mut self, input: &[u8], at: usize) -> Option<usize> {
         let three = three_bytes(input, at);
@@ -130,8 +131,8 @@ fn write_reference(out: &mut Vec<u8>, length: usize, distance: usize) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt;
 
-/// Decompresses `input` to exactly `length` bytes. It checks that length against the runs before
-/// its single allocation, so a false length cannot reserve memory.
+/// Decompresses the LZF data `input` to exactly `length` bytes. It checks that length against the
+/// data before its single allocation, so a false length cannot reserve memory.
 pub fn decompress(input: &[u8], length: usize) -> Result<Vec<u8>, Corrupt> {
     if decompressed_bytes(input) != Some(length) {
         return Err(Corrupt);
@@ -192,8 +193,8 @@ impl Decompressor {
     }
 }
 
-/// Expands a reference that overlaps its own output, by repeating the bytes from `start` until
-/// `length` bytes are appended.
+/// Expands an LZF back reference that overlaps its own output, by repeating the bytes of `out` from
+/// `start` until `length` bytes are appended.
 fn repeat(out: &mut Vec<u8>, start: usize, length: usize) {
     let end = out.len() + length;
     while out.len() < end {
@@ -202,7 +203,8 @@ fn repeat(out: &mut Vec<u8>, start: usize, length: usize) {
     }
 }
 
-/// Computes the decompressed size. Returns `None` if the last run is truncated.
+/// Computes the decompressed size of the LZF data `input` without decompressing it. Returns `None`
+/// if it is truncated.
 fn decompressed_bytes(input: &[u8]) -> Option<usize> {
     let mut bytes = 0;
     let mut rest = input;
@@ -229,8 +231,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Splits the first run from the rest of `input`. Returns `None` if `input` is empty or the run
-    /// is truncated.
+    /// Parses the first LZF run (literals or a back reference) and returns it with the rest of
+    /// `input`. Returns `None` if `input` is empty or the run is truncated.
     #[inline]
     fn split(input: &'a [u8]) -> Option<(Run<'a>, &'a [u8])> {
         let (&control, rest) = input.split_first()?;

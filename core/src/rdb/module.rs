@@ -10,7 +10,7 @@
 use super::input::{DecodeError, Input};
 use super::{length, opcode, string};
 
-/// The opcodes that prefix each part of module data.
+/// The opcodes that give the type of each item in a Redis module's data in an RDB, or mark its end.
 mod mark {
     pub const END: u64 = 0;
     pub const SIGNED: u64 = 1;
@@ -26,7 +26,8 @@ pub enum ModulePart {
     End,
 }
 
-/// Skips the next part of module data, and returns whether it was data or the end marker.
+/// Skips the next typed item (number or string) of a Redis module's data in an RDB, and returns
+/// whether it was data or the end marker.
 pub fn skip_part(input: &mut Input) -> Result<ModulePart, DecodeError> {
     let at = input.position();
     match length::parse_plain(input)? {

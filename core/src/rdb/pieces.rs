@@ -45,7 +45,8 @@ impl Pieces {
         self.len() == 0
     }
 
-    /// Returns the pieces in order. The copied ones are slices of one buffer.
+    /// Converts the byte sequence into a list of buffers in order, without copying: the shared
+    /// buffers, and between them slices of the bytes that were copied in.
     pub fn into_list(self) -> Vec<Bytes> {
         let tail = Bytes::from(self.tail);
         let mut list = Vec::with_capacity(2 * self.referred.len() + 1);

@@ -26,7 +26,7 @@ pub fn type_byte(value: &Value, format: Format) -> u8 {
     }
 }
 
-/// Appends a set's encoding, without the type byte.
+/// Appends a set's RDB encoding to `out`, without the type byte.
 pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     match value {
         Value::Packed(_, bytes) if type_byte(value, format) != byte::SET => {
@@ -176,7 +176,8 @@ fn refuse_duplicates(view: SetView, builder: &DecodeContext, at: usize) -> Resul
     if seen.len() == view.len() { Ok(()) } else { Err(twice(at)) }
 }
 
-/// Whether all members are short enough for a listpack.
+/// Whether all members of a loaded set are within `set-max-listpack-value`. The member count is not
+/// checked.
 fn fits(view: SetView, builder: &DecodeContext) -> bool {
     let mut fits = true;
     view.each_while(|member| {

@@ -21,17 +21,17 @@ use super::value::Format;
 use super::{hash, list, set, sorted_set, stream};
 use crate::store::{DropSome, Value};
 
-/// A value that is serialized incrementally. It is also freed incrementally, because it may be the
-/// last owner of the parts that it shares.
+/// A snapshot of a large collection that is serialized to RDB incrementally. It is also freed
+/// incrementally, because it may be the last owner of the parts that it shares.
 pub trait Slices: DropSome + Send {
-    /// Appends the next slice of about `bytes_max` bytes; a single element may exceed that. Returns
-    /// `true` once the value is complete.
+    /// Appends about `bytes_max` more bytes of the value's RDB encoding to `out`; a single element
+    /// may exceed that. Returns `true` once the value is complete.
     fn write_some(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> bool;
 }
 
-/// Clones a value for incremental serialization, without its type byte. Returns `None` if the
-/// caller should write it in one call: it is not a large collection, or uses less than `bytes_min`
-/// bytes.
+/// Takes a copy-on-write snapshot of a value, to write its RDB encoding incrementally, without the
+/// type byte. Returns `None` if the caller should write it in one call: it is not a large
+/// collection, or uses less than `bytes_min` bytes.
 pub fn hold(value: &Value, format: Format, bytes_min: usize) -> Option<Box<dyn Slices>> {
     if value.outside_bytes() < bytes_min {
         return None;
@@ -80,7 +80,7 @@ mod tests {
         Hasher::new([1, 2, 3, 4])
     }
 
-    /// One collection of each type, all modified together.
+    /// A test fixture of a large list, set, hash and sorted set, all modified together.
     #[derive(Default)]
     struct All {
         list: List,

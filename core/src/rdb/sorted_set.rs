@@ -35,7 +35,7 @@ pub fn type_byte(value: &Value, format: Format) -> u8 {
     }
 }
 
-/// Appends a sorted set's encoding, without the type byte.
+/// Appends a sorted set's RDB encoding to `out`, without the type byte.
 pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     if let Value::Packed(_, packed) = value
         && format.has_listpacks()
@@ -231,8 +231,8 @@ fn is_unique<M: AsRef<[u8]>>(members: &[(M, f64)]) -> bool {
     unique.len() == members.len()
 }
 
-/// Reads a score in the legacy text format: a length and digits, or a single byte for infinity or
-/// NaN.
+/// Reads a sorted set score in the legacy RDB text format: a length and digits, or a single byte
+/// for infinity. NaN is an error.
 fn parse_score_text(input: &mut Input) -> Result<f64, DecodeError> {
     let at = input.position();
     match input.byte()? {

@@ -32,10 +32,12 @@ use crate::collections::Stream;
 use crate::collections::stream::{ConsumerId, Group, StreamId};
 use crate::store::{Collection, LargeValue};
 
-/// The value written when a group's `entries_read` is unknown.
+/// The sentinel that an RDB stores for a stream consumer group whose `entries_read` counter is
+/// unknown.
 const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
 
-/// The active time written for a consumer that never received an entry.
+/// The sentinel that an RDB stores as the active time of a stream consumer that never received an
+/// entry.
 const NEVER: i64 = -1;
 
 /// Returns the RDB type that [`write()`] uses for streams in this format.
@@ -135,14 +137,15 @@ fn parse_counters(
     Ok(())
 }
 
-/// A resumable decoder for a consumer group.
+/// A decoder for a stream consumer group in an RDB that can resume when more input arrives.
 struct GroupDecoder {
     start: usize,
     name: Vec<u8>,
     group: Group,
     pending_start: usize,
     pending: Repeat,
-    /// The number of pending entries assigned to a consumer so far.
+    /// The number of a consumer group's pending entries that have been assigned to any of its
+    /// consumers so far, while it is decoded from an RDB.
     assigned: usize,
     consumers: Repeat,
     /// The stream consumer being decoded from an RDB, and the progress through its pending entries.
@@ -245,7 +248,7 @@ fn parse_consumer(
     Ok(consumer)
 }
 
-/// Skips a stream's deduplication state for idempotent producers.
+/// A resumable parser that skips a stream's deduplication state for idempotent producers in an RDB.
 #[derive(Default)]
 struct ProducersSkipper {
     settings: Option<()>,
@@ -346,7 +349,8 @@ mod tests {
         out
     }
 
-    /// Formats all pending entries, by group and consumer.
+    /// Formats each pending entry of a stream as a line with its group, consumer, ID, delivery time
+    /// and delivery count, for comparison in tests.
     fn pending_of_all(stream: &Stream) -> Vec<String> {
         let of_group = |(name, group): (&[u8], &Group)| {
             let of_consumer = |(id, consumer): (_, &Consumer)| {
@@ -365,8 +369,9 @@ mod tests {
         stream.groups.iter().flat_map(of_group).collect()
     }
 
-    /// The payloads are DUMP replies from redis-server 7.0.15 and Valkey 9.1 after the same
-    /// commands, without `rdbcompression`.
+    /// Checks that streams load from DUMP payloads and serialize back to the same bytes. The
+    /// payloads come from redis-server 7.0.15 and Valkey 9.1 after the same commands, without
+    /// `rdbcompression`.
     #[test]
     fn redis_and_valkey_streams_round_trip_exactly() {
         for (type_byte, version, hex) in [(19, 10, TYPE_19), (21, 11, TYPE_21)] {

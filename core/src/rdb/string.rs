@@ -16,11 +16,11 @@ const INT16: u8 = 1;
 const INT32: u8 = 2;
 const LZF: u8 = 3;
 
-/// The length of the longest number that has an integer encoding: `-2147483648`.
+/// The length of the longest decimal text that an RDB stores in an integer encoding: `-2147483648`.
 const DIGITS_MAX: usize = 11;
 
-/// Appends a string. It is encoded as an integer if it is a canonical `i32`, otherwise compressed
-/// if `compress` is set and that saves space, otherwise plain.
+/// Appends `bytes` as an RDB string. It is encoded as an integer if it is a canonical `i32`,
+/// otherwise LZF-compressed if `compress` is set and that saves space, otherwise plain.
 #[inline]
 pub fn write(out: &mut Vec<u8>, bytes: &[u8], compress: bool) {
     if bytes.len() <= DIGITS_MAX
@@ -35,7 +35,7 @@ pub fn write(out: &mut Vec<u8>, bytes: &[u8], compress: bool) {
     write_plain(out, bytes);
 }
 
-/// Appends a collection element as a string, as [`write()`] does.
+/// Appends a collection element as an RDB string, integer-encoded or compressed as in [`write()`].
 pub fn write_element(out: &mut Vec<u8>, element: Element, compress: bool) {
     match element {
         Element::Bytes(bytes) => write(out, bytes, compress),
@@ -43,14 +43,15 @@ pub fn write_element(out: &mut Vec<u8>, element: Element, compress: bool) {
     }
 }
 
-/// Appends a string as its length and bytes, without integer encoding or compression.
+/// Appends an RDB string as its length and bytes, without integer encoding or compression.
 #[inline]
 pub fn write_plain(out: &mut Vec<u8>, bytes: &[u8]) {
     length::write(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
-/// Appends `number` as a string, using an integer encoding if it fits 32 bits.
+/// Appends `number` as an RDB string: in an integer encoding if it fits 32 bits, otherwise as
+/// decimal text.
 #[inline]
 pub fn write_integer(out: &mut Vec<u8>, number: i64) {
     match i32::try_from(number) {
@@ -72,8 +73,8 @@ fn write_int32(out: &mut Vec<u8>, number: i32) {
     }
 }
 
-/// Appends a compressed string. Returns `false` and writes nothing if compression would not save
-/// enough.
+/// Appends `bytes` as an LZF-compressed RDB string. Returns `false` and writes nothing if
+/// compression would not save enough.
 fn write_compressed(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
     let Some(compressed) = lzf::compress(bytes) else { return false };
     out.push(SPECIAL | LZF);
@@ -83,7 +84,8 @@ fn write_compressed(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
     true
 }
 
-/// A string's decoded header: its encoding and lengths. No length exceeds [`BYTES_MAX`].
+/// The decoded header of an RDB string: the lengths of a plain or compressed one, or the value of
+/// an integer-encoded one. No length exceeds [`BYTES_MAX`].
 pub(super) enum Header {
     Plain { length: usize },
     Compressed { stored_bytes: usize, length: usize },
@@ -105,7 +107,8 @@ pub(super) fn parse_header(input: &mut Input) -> Result<Header, DecodeError> {
     })
 }
 
-/// Reads the next string, borrowing it from the input if it is stored plain.
+/// Reads the next RDB string. A plain one is borrowed from the input, a compressed one is
+/// decompressed, and an integer-encoded one is returned as an integer.
 #[inline]
 pub fn parse<'a>(input: &mut Input<'a>) -> Result<StoredValue<'a>, DecodeError> {
     let at = input.position();
@@ -119,7 +122,8 @@ pub fn parse<'a>(input: &mut Input<'a>) -> Result<StoredValue<'a>, DecodeError> 
     }
 }
 
-/// Like [`parse`], but formats an integer as decimal text.
+/// Reads the next RDB string as bytes. Unlike [`parse`], it formats an integer-encoded one as
+/// decimal text.
 #[inline]
 pub fn parse_bytes<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, DecodeError> {
     Ok(match parse(input)? {
@@ -129,7 +133,7 @@ pub fn parse_bytes<'a>(input: &mut Input<'a>) -> Result<Cow<'a, [u8]>, DecodeErr
     })
 }
 
-/// Skips the next string without decompressing it.
+/// Skips the next RDB string without decompressing it.
 pub fn skip(input: &mut Input) -> Result<(), DecodeError> {
     match parse_header(input)? {
         Header::Plain { length: stored_bytes } | Header::Compressed { stored_bytes, .. } => {

@@ -40,26 +40,28 @@ pub mod type_byte {
     /// 7.2).
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM_3: u8 = 21;
-    /// Valkey 9 (RDB 80): a hash with field expiry times.
+    /// The RDB type of a hash with field expiry times in Valkey 9 (RDB 80).
     pub const HASH_2: u8 = 22;
-    /// Redis 7.4 (RDB 12): a hash with field expiry times.
+    /// The RDB type of a hash with field expiry times in Redis 7.4 (RDB 12).
     pub const HASH_METADATA: u8 = 24;
     pub const HASH_LISTPACK_EX: u8 = 25;
-    /// Redis 8.6 (RDB 13): a stream with deduplication state for idempotent producers.
+    /// The RDB type of a stream with deduplication state for idempotent producers, since Redis 8.6
+    /// (RDB 13).
     pub const STREAM_4: u8 = 26;
-    /// Redis 8.8 (RDB 14): a stream with entries released by XNACK.
+    /// The RDB type of a stream with pending entries released by XNACK, since Redis 8.8 (RDB 14).
     pub const STREAM_5: u8 = 27;
-    /// Redis 8.10 (RDB 15): hashes whose field names are stored separately. A payload has the names
-    /// before the values. A file has them before all keys, in templates that hashes refer to.
+    /// The RDB type of a hash stored as its field names followed by a listpack of values, since
+    /// Redis 8.10 (RDB 15). Types 29 to 32 all store the names separately: a DUMP payload has them
+    /// before the values, and a file before all keys, in templates that hashes refer to.
     pub const HASH_TEMPLATE_LISTPACK: u8 = 29;
     pub const HASH_TEMPLATE_LISTPACK_REF: u8 = 30;
     pub const HASH_TEMPLATE_ARRAY: u8 = 31;
     pub const HASH_TEMPLATE_ARRAY_REF: u8 = 32;
 }
 
-/// The server that wrote a file or payload. From type 22 and opcode 242 onwards, Redis and Valkey
-/// give the same numbers different meanings. A file's magic string identifies the server, and a
-/// payload's version does.
+/// Whether Redis or Valkey wrote an RDB file or DUMP payload. From type 22 and opcode 242 onwards,
+/// they give the same numbers different meanings. A file's magic string identifies the server, and
+/// a payload's version does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RdbFlavor {
     #[default]
@@ -68,7 +70,7 @@ pub enum RdbFlavor {
 }
 
 impl RdbFlavor {
-    /// Returns the server that uses this RDB version number.
+    /// Returns Valkey for RDB versions from 80 onwards, and Redis for lower ones.
     pub fn of_version(version: u16) -> RdbFlavor {
         if version >= 80 { RdbFlavor::Valkey } else { RdbFlavor::Redis }
     }
@@ -79,9 +81,9 @@ pub use type_byte::STRING;
 /// The options for serializing values in RDB format: the target version and compression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Format {
-    /// The RDB version that the reader supports. No newer type is written.
+    /// The RDB version to write, which the receiving server must support. No newer type is written.
     pub version: u16,
-    /// Whether long strings and packed collections are compressed.
+    /// Whether long strings and packed collections are LZF-compressed when written to an RDB.
     pub compress: bool,
 }
 
@@ -145,7 +147,8 @@ impl StoredValue<'_> {
         }
     }
 
-    /// Returns a string value as bytes, or `None` for a collection.
+    /// Copies a string value into a `Vec`, formatting an integer as decimal text. Returns `None`
+    /// for a collection.
     pub fn to_vec(&self) -> Option<Vec<u8>> {
         match self {
             StoredValue::String(bytes) => Some(bytes.to_vec()),
@@ -155,7 +158,8 @@ impl StoredValue<'_> {
     }
 }
 
-/// Describes a type byte for messages. Returns `None` if the type is unknown.
+/// Returns a human-readable name for an RDB type byte as Redis or Valkey (`family`) defines it, or
+/// `None` if the type is unknown.
 pub fn type_name(family: RdbFlavor, type_byte: u8) -> Option<&'static str> {
     Some(match (type_byte, family) {
         (STRING, _) => "string",
@@ -197,8 +201,9 @@ pub fn type_name(family: RdbFlavor, type_byte: u8) -> Option<&'static str> {
     })
 }
 
-/// Returns an error that names the type if it is unsupported or unknown. `at` is the position of
-/// the type byte.
+/// Checks that Ringfort can load an RDB type as Redis or Valkey (`family`) defines it. The error
+/// names an unsupported type, or reports an unknown one as malformed. `at` is the position of the
+/// type byte.
 pub fn check_type(family: RdbFlavor, type_byte: u8, at: usize) -> Result<(), DecodeError> {
     let is_held = match type_byte {
         // A module value (7) is rejected later, with the name of its module type.
@@ -231,7 +236,7 @@ pub fn type_byte_of(value: &Value, format: Format) -> u8 {
     }
 }
 
-/// Appends a value's encoding, without the type byte.
+/// Appends the RDB encoding of a value of any type to `out`, without the type byte.
 #[inline]
 pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     match value {
@@ -249,8 +254,8 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
     }
 }
 
-/// Decodes the next value, whose type must have passed [`check_type`]. `templates` are the hash
-/// templates of the same file.
+/// Decodes the next RDB value in one call. Its type must have passed [`check_type`]. `templates`
+/// are the same file's lists of field names that hashes share.
 #[inline]
 pub fn parse<'a>(
     type_byte: u8,
@@ -296,7 +301,8 @@ mod tests {
         }
     }
 
-    /// The module type ID is the one that redis-server 8.0 writes for a vector set.
+    /// Checks that loading a module value fails with an error that names its type. The module type
+    /// ID is the one that redis-server 8.0 writes for a vector set.
     #[test]
     fn module_value_is_rejected_with_its_type_name() {
         let builder =

@@ -4,10 +4,12 @@ use memchr::memchr;
 
 use super::value::{ReplyError, length, length_of_attribute};
 
-/// A simple string, error or number line that has not ended after this many bytes is an error.
+/// The most bytes of a RESP reply line (simple string, error or number) that may arrive without a
+/// line ending before the reply is rejected.
 const LINE_BYTES_MAX: usize = 1 << 16;
 
-/// Finds the end of the reply that a connection is receiving.
+/// An incremental scanner that finds where a RESP reply ends, without decoding it, so that it can
+/// be forwarded.
 #[derive(Debug)]
 pub struct ReplyFrame {
     /// The offset in the reply being received at which scanning resumes. While a bulk string is
@@ -77,8 +79,8 @@ impl ReplyFrame {
     }
 }
 
-/// The fast path for the most common value: returns the encoded length of a complete bulk string at
-/// the start of `bytes`.
+/// Returns the encoded length of the complete RESP bulk string at the start of `bytes`, or `None`
+/// for anything else. It is the reply scanner's fast path for the most common value.
 #[inline]
 fn whole_string(bytes: &[u8]) -> Option<usize> {
     const DIGITS_MAX: usize = 9;
@@ -106,7 +108,8 @@ fn more(missing: usize, count: Option<usize>, each: usize) -> Result<usize, Repl
     members.and_then(|members| missing.checked_add(members)).ok_or(ReplyError::BadLength)
 }
 
-/// Returns the first line of `bytes`, including its CRLF, or `None` if it is incomplete.
+/// Returns the first RESP line of `bytes`, including its CRLF, or `None` if it is incomplete. Fails
+/// if the line lacks the CR, or is incomplete and too long.
 #[inline]
 fn line_of(bytes: &[u8]) -> Result<Option<&[u8]>, ReplyError> {
     match memchr(b'\n', bytes) {
@@ -252,7 +255,8 @@ mod tests {
         }
     }
 
-    /// Regression: a length with a leading zero is invalid, even if the whole string has arrived.
+    /// Regression: a bulk string's length with a leading zero is invalid, even if the whole string
+    /// has arrived.
     #[test]
     fn length_with_a_leading_zero_is_rejected_however_it_is_split() {
         let reply = b"$01\r\na\r\n";

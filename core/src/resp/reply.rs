@@ -10,8 +10,8 @@ pub enum Protocol {
     Resp3,
 }
 
-/// Writes one reply. An aggregate is written as a header with a count, followed by that many
-/// elements (twice as many for a map).
+/// A writer that appends one RESP2 or RESP3 reply to an output buffer. An aggregate is written as a
+/// header with a count, followed by that many elements (twice as many for a map).
 ///
 /// A reply may have a size limit ([`Reply::limited`]). Strings that would exceed it are dropped.
 /// The output is then invalid RESP, and the caller must close the client.
@@ -27,7 +27,8 @@ pub struct Reply<'a> {
     error_at: Option<usize>,
 }
 
-/// The position of an aggregate header whose length is not yet known. See [`Reply::deferred`].
+/// The position in a reply at which an array, map or set header is inserted once its length is
+/// known. See [`Reply::deferred`].
 #[must_use]
 pub struct Deferred {
     at: usize,
@@ -125,9 +126,10 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// Reserves `needed` bytes, at least doubling the buffer if the limit allows. Returns `false`
-    /// if they would exceed the limit. The limit is checked only here, on allocation, so the fast
-    /// path does not pay for it.
+    /// Reserves `needed` more bytes in the reply buffer, at least doubling it if the reply's size
+    /// limit allows. If they would exceed the limit, marks the reply as truncated and returns
+    /// `false`. The limit is checked only here, on allocation, so the fast path does not pay for
+    /// it.
     #[cold]
     fn grow(&mut self, needed: usize) -> bool {
         let len = self.out.len();
@@ -138,8 +140,9 @@ impl<'a> Reply<'a> {
         !self.is_cut
     }
 
-    /// Calls `element` `count` times, stopping at the reply's limit. Use it where a client can
-    /// request any number of elements, regardless of the data's size.
+    /// Calls `element` `count` times to write reply elements, stopping early once the reply is
+    /// truncated at its size limit. Use it where a client can request any number of elements,
+    /// regardless of the data's size.
     pub fn repeat(&mut self, count: usize, mut element: impl FnMut(&mut Self)) {
         for _ in 0..count {
             if self.is_cut {
@@ -229,8 +232,8 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Marks the current position, where [`Reply::finish_array`] or a similar method later inserts
-    /// the aggregate's header.
+    /// Starts an array, map or set reply of unknown length. Writes nothing, and returns the current
+    /// position, where [`Reply::finish_array`] or a similar method later inserts the header.
     pub fn deferred(&mut self) -> Deferred {
         Deferred { at: self.out.len() }
     }

@@ -44,7 +44,8 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// The error reply without its leading `-`.
+    /// The text of the error reply for this protocol violation (`ERR Protocol error: …`), without
+    /// the leading `-`.
     pub fn text(&self) -> String {
         let what = match self {
             ProtocolError::MultibulkLength => "invalid multibulk length".into(),
@@ -72,7 +73,7 @@ impl ProtocolError {
 struct Parsed {
     first: u32,
     count: u32,
-    /// The buffer offset at which the command ends.
+    /// The offset in the input buffer just after this parsed command.
     end: u32,
     inline: bool,
 }
@@ -82,7 +83,8 @@ struct Parsed {
 pub struct Batch {
     ranges: Vec<ArgRange>,
     commands: Vec<Parsed>,
-    /// The arguments of inline commands, which are not slices of the buffer.
+    /// The unquoted copies of the arguments of the batch's inline (non-RESP) commands, which cannot
+    /// be slices of the input buffer.
     inline: Vec<OwnedArgs>,
 }
 
@@ -293,7 +295,8 @@ impl Parser {
 
 enum Bulk {
     Whole(ArgRange, usize),
-    /// The argument is incomplete. Holds the buffer length needed, or 0 if unknown.
+    /// The request's bulk string argument has not fully arrived. Holds the input buffer length
+    /// needed, or 0 if unknown.
     Cut(usize),
 }
 

@@ -100,7 +100,7 @@ impl fmt::Display for ReplyError {
 
 impl std::error::Error for ReplyError {}
 
-/// The maximum length of a line that holds a number, length or double.
+/// The maximum length in bytes of a RESP reply line that holds an integer, length or double.
 const NUMBER_BYTES_MAX: usize = 64;
 
 /// The memory overhead per element of a parsed reply, in addition to its bytes.
@@ -116,7 +116,7 @@ enum AggregateKind {
     Set,
     Map,
     Push,
-    /// RESP3 metadata about the next value. It is discarded.
+    /// A RESP3 attribute: a map of metadata about the next value. The reply parser discards it.
     Attribute,
 }
 
@@ -134,7 +134,8 @@ pub struct ReplyParser {
     /// The RESP aggregates, such as arrays and maps, that the reply parser has started but not
     /// completed, outermost first.
     open: Vec<OpenAggregate>,
-    /// The bytes received so far of an incomplete line or string.
+    /// The bytes that the reply parser has received so far of an incomplete RESP line or bulk
+    /// string.
     partial: Vec<u8>,
     /// The length of the bulk string being received, including its CRLF, and whether it is
     /// verbatim.
@@ -205,8 +206,9 @@ impl ReplyParser {
         Ok(Some(Value::Bulk(string)))
     }
 
-    /// Consumes input up to the end of a line, and parses the line once it is complete. Only a line
-    /// that is split across reads is copied.
+    /// Consumes `data` up to the end of a RESP line, and parses the line once it is complete.
+    /// Returns its value, or `None` if the line is incomplete or starts a bulk string or aggregate.
+    /// Only a line that is split across reads is copied.
     fn take_line(&mut self, data: &mut &[u8]) -> Result<Option<Value>, ReplyError> {
         let end = memchr(b'\n', data);
         let (taken, rest) = data.split_at(end.map_or(data.len(), |end| end + 1));
@@ -286,8 +288,9 @@ impl ReplyParser {
         Ok(None)
     }
 
-    /// Adds a value to the innermost open aggregate. Returns the top-level reply if that is now
-    /// complete.
+    /// Adds a parsed RESP value to the innermost unfinished aggregate (such as an array), closing
+    /// each aggregate that this completes. Returns the top-level reply if that is now complete,
+    /// which is the value itself if no aggregate is open.
     fn place(&mut self, mut value: Value) -> Option<Value> {
         while let Some(open) = self.open.last_mut() {
             open.members.push(value);
@@ -316,7 +319,8 @@ fn is_known(first: u8) -> bool {
     b"+-:$*_#,(=!~%>|".contains(&first)
 }
 
-/// Parses a length. Returns `None` for -1, which means null.
+/// Parses the length in a RESP bulk string or aggregate header. Returns `None` for -1, which means
+/// null.
 pub(super) fn length(text: &[u8]) -> Result<Option<usize>, ReplyError> {
     match number::parse_integer(text) {
         Some(-1) => Ok(None),
@@ -325,7 +329,8 @@ pub(super) fn length(text: &[u8]) -> Result<Option<usize>, ReplyError> {
     }
 }
 
-/// Parses an attribute's length. Unlike other lengths, it cannot be null.
+/// Parses the number of pairs in a RESP3 attribute's header. Unlike other lengths, it cannot be
+/// null (-1).
 pub(super) fn length_of_attribute(text: &[u8]) -> Result<usize, ReplyError> {
     length(text)?.ok_or(ReplyError::BadLength)
 }

@@ -11,7 +11,8 @@ pub enum Case {
     Insensitive,
 }
 
-/// Whether `pattern` matches all of `text`.
+/// Whether the glob `pattern` matches all of `text`. As in Redis, only the empty pattern matches an
+/// empty text.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     if text.is_empty() {
         // As in Redis, even `*` does not match an empty text. Callers that need it to must check
@@ -47,13 +48,13 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     }
 }
 
-/// Whether the pattern is exactly `*`, which callers treat as "no filter".
+/// Whether the glob pattern is exactly `*`, which callers treat as "no filter".
 pub fn is_everything(pattern: &[u8]) -> bool {
     pattern == b"*"
 }
 
-/// Matches the pattern element at `at` against `byte`. Returns the next element's offset on
-/// success.
+/// Matches `byte` against the glob pattern's element at offset `at`: a literal, an escape, `?` or a
+/// character class. Returns the next element's offset on success.
 fn element(pattern: &[u8], at: usize, byte: u8, case: Case) -> Option<usize> {
     match *pattern.get(at)? {
         b'?' => Some(at + 1),
@@ -93,8 +94,8 @@ fn class(pattern: &[u8], mut at: usize, byte: u8, case: Case) -> (bool, usize) {
     }
 }
 
-/// Whether `byte` is in the range. Bytes compare as signed characters, and the range may be
-/// reversed.
+/// Whether `byte` is in the inclusive range from `start` to `end` of a glob character class. Bytes
+/// compare as signed characters, and the range may be reversed.
 fn in_range(start: u8, end: u8, byte: u8, case: Case) -> bool {
     let (start, end) = if start as i8 > end as i8 { (end, start) } else { (start, end) };
     let fold = |byte: u8| match case {
@@ -178,7 +179,7 @@ mod tests {
         check(&("*a".repeat(40) + "*"), &text, true);
     }
 
-    /// A naive backtracking matcher, as the reference.
+    /// Whether the glob `pattern` matches `text`, by naive backtracking, as a reference for tests.
     fn model(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern, text) {
             ([], _) => text.is_empty(),

@@ -21,8 +21,8 @@ const EXPONENT_MAX: i32 = 16320;
 /// rejected.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 
-/// An extended-precision number, ±mantissa · 2^exponent. The mantissa's top bit is set unless the
-/// exponent is the minimum.
+/// A software emulation of x87's `long double`, for INCRBYFLOAT: zero, infinity, or ±mantissa ·
+/// 2^exponent. The 64-bit mantissa's top bit is set unless the exponent is the minimum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LongDouble {
     negative: bool,
@@ -155,8 +155,9 @@ fn fraction_to_decimal(mantissa: u64, shift: u32) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// Rounds `value` · 2^`exponent` to the nearest representable number. `sticky` means that the exact
-/// value is slightly greater; `value` must then have more than 64 bits.
+/// Rounds `value` · 2^`exponent` to the nearest x87 `long double` magnitude, ties to even, which
+/// may be zero or infinite. `sticky` means that the exact value is slightly greater; `value` must
+/// then have more than 64 bits.
 fn round(value: u128, exponent: i32, sticky: bool) -> Magnitude {
     if value == 0 {
         return Magnitude::Zero;
@@ -260,7 +261,8 @@ impl ParsedNumber {
     }
 }
 
-/// Parses an exponent. A huge one is clamped to a value that is still out of range.
+/// Parses the signed decimal exponent of a floating-point number's text, or returns `None` if it is
+/// invalid. A huge one is clamped to a value that is still out of range.
 fn read_exponent(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -443,7 +445,8 @@ mod tests {
         }
     }
 
-    /// The expected sums come from redis-server 7.0.15.
+    /// Checks `long double` addition and formatting, as INCRBYFLOAT uses them, against sums from
+    /// redis-server 7.0.15.
     #[test]
     fn sums_match_redis() {
         for (left, right, sum) in [

@@ -5,7 +5,8 @@
 
 use crate::error::Error;
 
-/// Parses `text` as a canonical decimal `i64`.
+/// Parses `text` as a canonical decimal `i64`, as Redis does. Returns `None` for a `+`, leading
+/// zeros, spaces, `-0` or overflow.
 #[inline]
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
@@ -51,7 +52,7 @@ pub fn int32(text: &[u8]) -> Result<i32, Error> {
 }
 
 /// Parses a floating-point number as `strtod` does: decimal, exponent, hexadecimal or `inf`.
-/// Rejects NaN and surrounding spaces.
+/// Rejects NaN, surrounding spaces, and digits that overflow to infinity.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     if text.is_empty() || text.len() > 5 * 1024 {
@@ -95,7 +96,7 @@ fn parse_hex_double(text: &str) -> Option<f64> {
 mod tests {
     use super::*;
 
-    /// Regression: multi-byte characters and extreme exponents must not panic.
+    /// Regression: parsing a double must not panic on multi-byte characters or extreme exponents.
     #[test]
     fn unusual_text_is_parsed_as_a_double_without_a_panic() {
         for text in ["€", "-€", "0€", "0x€", "0x1p€", "0x"] {

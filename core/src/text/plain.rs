@@ -5,8 +5,8 @@
 /// INFO line or a message.
 const BYTES_MAX: usize = 1024;
 
-/// Whether `word` is safe to embed as one field: 1 to 1,024 printable ASCII characters, without
-/// spaces, quotes, backslashes or commas.
+/// Whether an untrusted `word` is safe to embed as one field in a file line, INFO line or message:
+/// 1 to 1,024 printable ASCII characters, without spaces, quotes, backslashes or commas.
 pub fn is_plain(word: &str) -> bool {
     let is_plain =
         |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\' | b',');

@@ -14,7 +14,7 @@ use std::fmt::Write as _;
 /// digits, a point and `e-324`, or 17 digits and the zeros that replace a small exponent.
 const TEXT_BYTES: usize = 48;
 
-/// A formatted score, stored on the stack.
+/// A sorted set score formatted as text, in a fixed-size buffer on the stack.
 #[derive(Clone, Copy)]
 pub struct ScoreText {
     bytes: [u8; TEXT_BYTES],
@@ -131,7 +131,7 @@ mod tests {
         String::from_utf8(format(score).to_vec()).unwrap()
     }
 
-    /// The expected texts come from Valkey 9.
+    /// Checks the formatting of sorted set scores against texts from Valkey 9.
     #[test]
     fn scores_are_formatted_as_in_redis() {
         for (score, expected) in [

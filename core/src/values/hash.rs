@@ -43,7 +43,8 @@ impl<'a> HashView<'a> {
         Some(HashView { form, seen_from })
     }
 
-    /// Like [`Self::new`], but also shows expired fields.
+    /// Creates a view of a hash that, unlike [`Self::new`], also shows expired fields. Returns
+    /// `None` if the value is not a hash.
     pub fn whole(value: Value<'a>) -> Option<HashView<'a>> {
         HashView::new(value, i64::MIN)
     }
@@ -145,7 +146,8 @@ impl<'a> HashView<'a> {
         }
     }
 
-    /// Picks one random field and its value, using the bits of `random`.
+    /// Picks one unexpired hash field and its value, using the bits of `random`. Returns `None` if
+    /// there is none.
     pub fn random(&self, random: u64) -> Option<(Element<'a>, Element<'a>)> {
         match self.form {
             Form::Packed(listpack) => {
@@ -180,7 +182,9 @@ impl<'a> HashView<'a> {
     }
 }
 
-/// Sets a field's value, converting the encoding if necessary. Returns `true` if the field is new.
+/// Sets a field of the hash in `entry`, and keeps, clears or sets its expiry time according to
+/// `expiry`. Converts a listpack to the large encoding if `limits` or an expiry time require it.
+/// Returns `true` if the field is new.
 #[inline]
 pub fn set(
     entry: &mut OwnedEntry,
@@ -250,7 +254,7 @@ pub fn set_expiry(
     make_large(entry, hasher).set_expiry(hasher, hasher.hash(name), name, expire_at)
 }
 
-/// Removes a field. Returns `false` if it did not exist.
+/// Removes the field `name` from the hash in `entry`. Returns `false` if it did not exist.
 #[inline]
 pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, name: &[u8]) -> bool {
     match entry.value_mut() {
@@ -266,7 +270,8 @@ pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, name: &[u8]) -> bool {
     }
 }
 
-/// Looks up a field, expired or not, in an entry that is being modified.
+/// Returns the value and expiry time of the field `name`, expired or not, of the hash in `entry`,
+/// for commands that modify that hash.
 #[inline]
 pub fn get<'e>(entry: &'e OwnedEntry, hasher: &Hasher, name: &[u8]) -> Option<FieldValue<'e>> {
     HashView::whole(entry.get().value())?.get(hasher, name)

@@ -21,7 +21,8 @@ pub enum SetView<'a> {
     Large(&'a Set),
 }
 
-/// A member to look up in several sets. It caches its hash, so that this is computed at most once.
+/// A member to look up in several sets, with its hash value cached so that it is computed at most
+/// once.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberLookup<'m, 'h> {
     member: Element<'m>,
@@ -68,7 +69,8 @@ impl<'a> SetView<'a> {
         }
     }
 
-    /// Like [`Self::contains`], but reuses the hash cached in `sought`.
+    /// Whether the set contains the member in `sought`. Unlike [`Self::contains`], it caches the
+    /// member's hash in `sought` and reuses it.
     pub fn contains_lookup(self, sought: &mut MemberLookup) -> bool {
         match self {
             SetView::Intset(intset) => {
@@ -130,7 +132,8 @@ impl<'m, 'h> MemberLookup<'m, 'h> {
     }
 }
 
-/// Returns the initial encoding for a set whose first member is `first`.
+/// Returns the initial encoding for a set whose first member is `first`: an intset if that is an
+/// integer, otherwise a listpack.
 #[inline]
 pub fn packing_for(first: &[u8]) -> Packing {
     match Element::of(first) {
@@ -156,7 +159,8 @@ pub fn expect_more(entry: &mut OwnedEntry, hasher: &Hasher, limits: &Limits, mor
     }
 }
 
-/// Adds a member, converting the encoding if necessary. Returns `false` if it was already present.
+/// Adds a member to the set in `entry`, converting its encoding if the member or `limits` require
+/// it. Returns `false` if it was already present.
 #[inline]
 pub fn add(entry: &mut OwnedEntry, hasher: &Hasher, limits: &Limits, member: &[u8]) -> bool {
     match entry.value_mut() {
@@ -281,12 +285,14 @@ impl<'h> SetBuilder<'h> {
         !matches!(&self.form, Form::Large(set) if !set.has_room())
     }
 
-    /// Whether the set exceeds the size limit for collections that commands build.
+    /// Whether the set being built exceeds `collection_bytes_max`, the limit of about 16 GiB for
+    /// collections that commands build.
     pub fn is_over_limit(&self) -> bool {
         matches!(&self.form, Form::Large(set) if set.arena_bytes() > self.limits.collection_bytes_max)
     }
 
-    /// Adds a member. Returns `false` if it was already present.
+    /// Adds a member to the set being built, converting its encoding if necessary. Returns `false`
+    /// if it was already present.
     pub fn add(&mut self, member: Element) -> bool {
         if let (Form::Intset(bytes), Some(integer)) = (&mut self.form, member.integer()) {
             let mut intset = IntsetMut::new(bytes);
@@ -309,7 +315,9 @@ impl<'h> SetBuilder<'h> {
         member.with_bytes(|member| self.add_text(member))
     }
 
-    /// The part of [`Self::add`] for a set that is not an intset.
+    /// Adds a member to a listpack or large set being built, converting a listpack that would
+    /// exceed its limits. Returns `false` if it was already present. [`Self::add`] has already
+    /// converted an intset.
     fn add_text(&mut self, member: &[u8]) -> bool {
         if let Form::Listpack(bytes) = &mut self.form {
             let mut packed = ListpackMut::new(bytes);

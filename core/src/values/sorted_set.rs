@@ -195,7 +195,8 @@ impl<'a> SortedSetView<'a> {
         start..end.max(start)
     }
 
-    /// The number of members less than `member`, or also equal if `through`.
+    /// The number of sorted set members that are lexicographically less than `member`, or also
+    /// equal if `through`. Assumes that all scores are equal.
     fn members_before(self, member: &[u8], through: bool) -> usize {
         match self {
             SortedSetView::Packed(packed) => packed.count_while(|pair| {
@@ -232,8 +233,9 @@ impl<'a> SortedSetView<'a> {
         }
     }
 
-    /// Runs one step of a cursor scan, as [`SortedSet::scan`] does. A packed set is visited in one
-    /// step.
+    /// Runs one ZSCAN step, calling `f` with each member and score. A packed sorted set is visited
+    /// completely, and a large one for about `limit` members from `cursor`, as in
+    /// [`SortedSet::scan`]. Returns the next cursor, or 0 at the end.
     pub fn scan(self, cursor: u64, limit: usize, mut f: impl FnMut(&[u8], f64)) -> u64 {
         match self {
             SortedSetView::Packed(packed) => {

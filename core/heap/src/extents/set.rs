@@ -24,7 +24,8 @@ impl RangeSet {
         self.bytes
     }
 
-    /// `range` extended by the ranges of the set that touch it. It must not overlap them.
+    /// Returns the address `range` extended by the set's ranges directly before and after it,
+    /// without changing the set. `range` must not overlap them.
     pub(super) fn with_neighbors(&self, range: Range<usize>) -> Range<usize> {
         let mut merged = range.clone();
         for (&start, &end) in self.by_start.range(..=range.end).rev().take(2) {
@@ -38,7 +39,7 @@ impl RangeSet {
         merged
     }
 
-    /// Adds a range, and returns the merged range that contains it.
+    /// Adds a free address range, merging it with adjacent ones, and returns the merged range.
     pub(super) fn insert(&mut self, range: Range<usize>) -> Range<usize> {
         let merged = self.with_neighbors(range.clone());
         self.unlink(merged.start..range.start);
@@ -57,14 +58,15 @@ impl RangeSet {
         self.bytes -= part.len();
     }
 
-    /// The shortest range with room for an aligned block, and of those the lowest.
+    /// Finds the shortest free address range with room for a block of `bytes` at alignment `align`,
+    /// and of those the lowest. Returns `None` if it finds none.
     pub(super) fn best_fit(&self, bytes: usize, align: usize) -> Option<Range<usize>> {
         let fits = |range: &Range<usize>| range.start.next_multiple_of(align) + bytes <= range.end;
         let tight = self.at_least(bytes).take(UNALIGNED_TRIES).find(fits);
         tight.or_else(|| self.at_least(bytes + align).next())
     }
 
-    /// The ranges of at least `bytes`, shortest first.
+    /// Iterates over the free address ranges that are at least `bytes` long, shortest first.
     pub(super) fn at_least(&self, bytes: usize) -> impl DoubleEndedIterator<Item = Range<usize>> {
         self.by_length.range((bytes, 0)..).map(|&(length, start)| start..start + length)
     }

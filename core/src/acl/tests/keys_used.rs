@@ -15,8 +15,8 @@ use crate::store::LOOKED_UP;
 
 const CALLS: usize = 400;
 
-/// Each command group's name, with the commands that create a key of its type. `K` stands for the
-/// key's name.
+/// Test fixtures: each command group's name, with the commands that create a key of its type. `K`
+/// stands for the key's name.
 const FILLINGS: [(&str, &[&str]); 9] = [
     ("string", &["set K 1"]),
     ("bitmap", &["set K 1"]),
@@ -31,7 +31,8 @@ const FILLINGS: [(&str, &[&str]); 9] = [
 
 struct Caller {
     random: u64,
-    /// The command's option keywords, which are also tried as key names and values.
+    /// The option keywords seen so far while generating random calls of a command. The test also
+    /// uses them as key names and values.
     tokens: Vec<&'static str>,
 }
 

@@ -86,8 +86,9 @@ impl Arena {
         }
     }
 
-    /// Selects the emptiest sampled page that is at least a quarter dead for collection. Returns
-    /// `false` if there is none.
+    /// Chooses the next arena page to garbage collect: the emptiest in a sample that is at least a
+    /// quarter dead. If new records go to that page, starts another for them. Returns `false` if no
+    /// page qualifies.
     fn choose_page(&mut self) -> bool {
         let count = self.pages.len();
         let looked_at = (0..CHOICE.min(count)).map(|index| (self.tidying.from + index) % count);
@@ -107,8 +108,10 @@ impl Arena {
         true
     }
 
-    /// Continues moving live records out of the page being collected. Returns the records and bytes
-    /// scanned.
+    /// Continues moving live records out of the arena page being garbage collected, calling `moved`
+    /// with each one's payload, old ID and new ID. Within that page, it scans at least
+    /// `records_min` records, and more to keep pace with freed bytes, up to `records_max`. Returns
+    /// the records and bytes scanned.
     fn walk(
         &mut self,
         records_max: usize,

@@ -40,7 +40,8 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Creates the header for an inline payload of `length` bytes.
+    /// Creates the header of a live arena record whose payload of `length` bytes is stored inside
+    /// the page.
     #[inline]
     pub(super) fn new(length: usize) -> Header {
         debug_assert!(length <= PAYLOAD_MAX);
@@ -79,7 +80,8 @@ impl Header {
         if self.length as usize > SHORT_MAX { 2 } else { 1 }
     }
 
-    /// The range of an inline payload within the record.
+    /// The byte range of the payload within an arena record that stores it inline, after the
+    /// header.
     #[inline]
     pub(super) fn payload(self) -> Range<usize> {
         self.header_bytes()..self.header_bytes() + self.length as usize
@@ -112,7 +114,8 @@ impl Header {
     }
 }
 
-/// Writes the header, payload and padding into `record`, which must have exactly the record's size.
+/// Encodes an arena record into `record`, which must have exactly its size: the header, the
+/// concatenation of `parts` as payload, and zero padding.
 pub(super) fn write(record: &mut [u8], header: Header, parts: &[&[u8]]) {
     let Range { start, end } = header.payload();
     record[..start].copy_from_slice(&header.bytes()[..start]);
@@ -127,14 +130,16 @@ pub(super) fn write(record: &mut [u8], header: Header, parts: &[&[u8]]) {
 /// The bytes of records that an arena page of the maximum size can hold.
 pub(super) const PAGE_RECORDS_BYTES: usize = PAGE_BYTES - COUNTS_BYTES;
 
-/// Returns the page capacity for `bytes`, capped at the maximum. It rounds up to a size class of
-/// common allocators (four per power of two), so that no memory is wasted.
+/// Returns the capacity for an arena page that is to hold `bytes`, capped at the maximum page size.
+/// It rounds up to a size class of common allocators (four per power of two), so that no memory is
+/// wasted.
 pub(super) fn capacity_for(bytes: usize) -> usize {
     let allocated = (bytes + COUNTS_BYTES).clamp(ALLOCATED_MIN, PAGE_BYTES);
     allocated.next_multiple_of(1 << (allocated.ilog2() - 2)) - COUNTS_BYTES
 }
 
-/// A page of records. It grows only through [`Page::grow`]. Clones share its bytes, copy-on-write.
+/// One page of a collection's arena: a byte buffer of consecutive records (members or fields). It
+/// grows only through [`Page::grow`]. Clones share its bytes, copy-on-write.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Page {
     /// An arena page's whole allocation, including unused capacity.
@@ -195,14 +200,15 @@ impl Page {
         self.capacity() - self.len()
     }
 
-    /// Reallocates the page with `capacity` bytes.
+    /// Reallocates the arena page with `capacity` bytes, keeping its records.
     pub(super) fn grow(&mut self, capacity: usize) {
         let mut memory = CopyOnWrite::filled(0, capacity);
         memory.to_mut()[..self.len()].copy_from_slice(self.bytes());
         self.memory = memory;
     }
 
-    /// Appends a record, which must fit, and returns its offset.
+    /// Appends a record to the arena page, with the concatenation of `parts` as its payload, and
+    /// returns its byte offset. It must fit.
     #[inline]
     pub(super) fn push(&mut self, header: Header, parts: &[&[u8]]) -> usize {
         self.push_with(header.size(), |record| write(record, header, parts))
@@ -232,7 +238,7 @@ impl Page {
         at
     }
 
-    /// Accounts for `size` bytes of records that were marked as dead.
+    /// Subtracts `size` bytes of newly freed records from this arena page's count of live bytes.
     #[inline]
     pub(super) fn count_dead(&mut self, size: usize) {
         self.live -= size as u32;

@@ -20,7 +20,8 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts `registers` more registers with the six-bit `value`.
+    /// Adds `registers` to the histogram's count of HyperLogLog registers that have the six-bit
+    /// `value`.
     #[inline]
     pub(super) fn add(&mut self, value: u8, registers: usize) {
         self.counts[value as usize & 63] += registers;
@@ -38,7 +39,8 @@ impl Histogram {
     }
 }
 
-/// The estimator's correction term for registers at the maximum value (Ertl's τ).
+/// The HyperLogLog estimator's correction term for registers at the maximum value (Ertl's τ).
+/// `share` is the fraction of registers below the maximum.
 fn tau(share: f64) -> f64 {
     if share == 0.0 || share == 1.0 {
         return 0.0;
@@ -55,7 +57,8 @@ fn tau(share: f64) -> f64 {
     }
 }
 
-/// The estimator's correction term for registers that are zero (Ertl's σ).
+/// The HyperLogLog estimator's correction term for registers that are zero (Ertl's σ). `share` is
+/// the fraction of such registers.
 fn sigma(share: f64) -> f64 {
     if share == 1.0 {
         return f64::INFINITY;

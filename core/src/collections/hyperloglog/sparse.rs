@@ -36,8 +36,8 @@ pub(super) struct RunLocation {
 }
 
 impl Run {
-    /// Decodes the run at the start of `bytes` and returns it with its encoded length, or `None` if
-    /// it is truncated.
+    /// Decodes the sparse HyperLogLog opcode at the start of `bytes`. Returns its run of equal
+    /// registers and its length in bytes, or `None` if it is truncated.
     fn read(bytes: &[u8]) -> Option<(Run, usize)> {
         let first = *bytes.first()?;
         let low = usize::from(first & 0x3f);

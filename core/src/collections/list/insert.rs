@@ -39,13 +39,13 @@ impl List {
         }
     }
 
-    /// The bytes to preallocate for the node that follows `full`: the same size, capped at a
-    /// fraction of the list's memory.
+    /// The bytes to preallocate for a new node at an end of a large list: the size of the `full`
+    /// node next to it (0 if there is none), capped at a fraction of the list's memory.
     fn preallocation_bytes(&self, full: Option<&Node>) -> usize {
         full.map_or(0, Node::bytes).min(self.allocated / AHEAD_DIVISOR)
     }
 
-    /// Replaces the element at `index`.
+    /// Replaces the list element at `index`, keeping the list's nodes within the size `limit`.
     ///
     /// Panics if `index` is out of range.
     pub fn set(&mut self, index: usize, element: Element, limit: Limit) {
@@ -94,9 +94,9 @@ impl List {
         }
     }
 
-    /// Splits a node at `place` and inserts the element there. The halves are merged with their
-    /// neighbours if they fit, because repeated inserts could otherwise leave many nearly empty
-    /// nodes.
+    /// Inserts `element` into the middle of a full list node, by splitting the node at `place`. The
+    /// halves are merged with their neighbours if they fit within `limit`, because repeated inserts
+    /// could otherwise leave many nearly empty nodes.
     fn insert_between_halves(&mut self, place: ElementLocation, element: Element, limit: Limit) {
         let half =
             self.edit(place.chunk, place.node, |node| node.packed_mut().split_off(place.index));

@@ -50,7 +50,8 @@ impl<'l> Iter<'l> {
         Iter { list, chunk, node, elements, is_backwards, left }
     }
 
-    /// Advances to the next node in the direction of iteration. That node must exist.
+    /// Moves the list iterator to the next node (listpack or single large element) in its
+    /// direction. That node must exist.
     #[inline(never)]
     fn step(&mut self) {
         if self.is_backwards {

@@ -37,8 +37,9 @@ impl Limit {
         }
     }
 
-    /// Whether a list has shrunk enough to convert back to a single listpack. The threshold is half
-    /// the limit, so that a list near the limit does not convert back and forth.
+    /// Whether a list of `bytes` bytes and `count` elements has shrunk enough to convert back to a
+    /// single listpack. The threshold is half the limit, so that a list near the limit does not
+    /// convert back and forth.
     pub fn admits_shrunk(self, bytes: usize, count: usize) -> bool {
         match self {
             Limit::Bytes(max) => bytes <= max / 2,

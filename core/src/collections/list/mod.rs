@@ -89,7 +89,8 @@ pub struct NodeLocation {
     node: usize,
 }
 
-/// A borrowed node, for writing the list to an RDB.
+/// A borrowed node of a large list, either a listpack or one plain element, for writing the list to
+/// an RDB.
 #[derive(Clone, Copy, Debug)]
 pub enum NodeRef<'l> {
     Packed(Listpack<'l>),
@@ -129,7 +130,8 @@ impl List {
         }
     }
 
-    /// Appends the element of a plain RDB node. It is stored in a listpack if it fits.
+    /// Appends `text`, the element of a plain quicklist node in an RDB, to the list. It is stored
+    /// in a listpack if it fits within `limit`.
     pub fn push_plain(&mut self, text: &[u8], limit: Limit) {
         self.push_back(Element::of(text), limit);
     }
@@ -226,8 +228,9 @@ impl List {
         Some(ElementLocation { chunk, node, index })
     }
 
-    /// Applies `f` to a node and updates the length and memory counts. The caller must remove a
-    /// node that becomes empty.
+    /// Applies `f` to the list node at index `node` of chunk (group of nodes) `chunk`, updates the
+    /// length and memory counts, and returns the result of `f`. The caller must remove a node that
+    /// becomes empty.
     #[inline]
     fn edit<T>(&mut self, chunk: usize, node: usize, f: impl FnOnce(&mut Node) -> T) -> T {
         let chunk = &mut self.chunks[chunk];
@@ -240,8 +243,8 @@ impl List {
         result
     }
 
-    /// Inserts a node at index `at` of a chunk, splitting the chunk if it is full. Returns the
-    /// node's final chunk and index.
+    /// Inserts a list node at index `at` of chunk (group of nodes) `chunk`, splitting the chunk if
+    /// it is full. Returns the node's final chunk and index.
     fn insert_node(&mut self, mut chunk: usize, mut at: usize, node: Node) -> (usize, usize) {
         if self.chunks[chunk].nodes.len() == CHUNK_NODES_MAX {
             self.split_chunk(chunk);
@@ -282,7 +285,9 @@ impl List {
         node
     }
 
-    /// Removes and returns a node. The caller must then call `settle` on its chunk.
+    /// Removes and returns the list node at index `at` of chunk (group of nodes) `chunk`. The
+    /// caller must then call `settle`, which removes or merges a chunk that has become empty or
+    /// small.
     fn take_node(&mut self, chunk: usize, at: usize) -> Node {
         let chunk = &mut self.chunks[chunk];
         let node = chunk.nodes.to_mut().remove(at).expect("a node");

@@ -24,7 +24,8 @@ pub(super) enum Node {
 const _: () = assert!(size_of::<Node>() == 32);
 
 impl Node {
-    /// Creates a node with one element, preallocating `bytes_hint` bytes for expected growth.
+    /// Creates a list node with one element: a plain node if the element is too large for `limit`,
+    /// otherwise a listpack with at least `bytes_hint` bytes preallocated for growth.
     pub fn new(element: Element, limit: Limit, bytes_hint: usize) -> Node {
         let bytes = listpack::EMPTY_BYTES + element.stored_bytes();
         match element {
@@ -52,8 +53,8 @@ impl Node {
         Node::Packed(packed)
     }
 
-    /// Returns the packed node for editing. Panics on a plain node, which callers rule out because
-    /// it never admits more elements.
+    /// Returns this list node's listpack for editing. Panics on a plain node (one large element),
+    /// which callers rule out because it never admits more elements.
     #[inline]
     pub fn packed_mut(&mut self) -> &mut Packed {
         match self {
@@ -79,7 +80,8 @@ impl Node {
         }
     }
 
-    /// The size of the node's contents, in bytes.
+    /// The size in bytes of this list node's listpack, or of its single plain element, without
+    /// spare capacity.
     pub fn bytes(&self) -> usize {
         match self {
             Node::Packed(packed) => packed.bytes().len(),
@@ -87,7 +89,7 @@ impl Node {
         }
     }
 
-    /// The number of elements equal to `needle`.
+    /// The number of elements in this list node that equal `needle`.
     pub fn count(&self, needle: &Needle) -> usize {
         match self {
             Node::Packed(packed) => {
@@ -97,7 +99,8 @@ impl Node {
         }
     }
 
-    /// Releases spare capacity if it exceeds about an eighth of the contents.
+    /// Releases the spare capacity of this list node's buffer if it exceeds about an eighth of the
+    /// contents.
     pub fn shrink_capacity(&mut self) {
         if let Node::Packed(packed) = self {
             let len = packed.bytes().len();
@@ -107,7 +110,8 @@ impl Node {
         }
     }
 
-    /// Whether `element` can be added without exceeding `limit`.
+    /// Whether `element` can be added to this list node without exceeding `limit`. Always false for
+    /// a plain node (one large element).
     #[inline]
     pub fn admits(&self, element: Element, limit: Limit) -> bool {
         match self {
@@ -118,7 +122,8 @@ impl Node {
         }
     }
 
-    /// Whether `other` can be merged into this node without exceeding `limit`.
+    /// Whether this list node and `other` are both listpacks and can be merged without exceeding
+    /// `limit`.
     pub fn admits_node(&self, other: &Node, limit: Limit) -> bool {
         match (self, other) {
             (Node::Packed(one), Node::Packed(other)) => {
@@ -157,7 +162,7 @@ impl Node {
     }
 }
 
-/// A listpack of at most about 64 KiB.
+/// A large list's node that holds a listpack of at most about 64 KiB.
 ///
 /// Its buffer can have spare capacity on both sides. An insert or removal near the front therefore
 /// moves only the bytes before it, such as the listpack header, and not everything after it.
@@ -188,7 +193,8 @@ impl Packed {
         self.view().seek(index as i64).unwrap_or(self.view().end())
     }
 
-    /// Applies `f` to the listpack. All edits use this, to keep `count` up to date.
+    /// Applies `f` to this list node's listpack, refreshes the cached element count, and returns
+    /// the result of `f`. All edits must use this.
     #[inline]
     pub fn edit<T>(&mut self, f: impl FnOnce(&mut ListpackMut<Packed>) -> T) -> T {
         let result = f(&mut ListpackMut::new(self));
@@ -221,7 +227,7 @@ impl Packed {
         self.edit(|listpack| listpack.replace(position, element));
     }
 
-    /// Removes the first element. The node must not be empty, as for `pop_back`.
+    /// Removes the first element of this list node, which must not be empty, as for `pop_back`.
     #[inline]
     pub fn pop_front(&mut self) {
         self.edit(|listpack| listpack.remove(listpack.view().first()));
@@ -399,7 +405,8 @@ mod tests {
         }
     }
 
-    /// Pushing at the front must not usually move the whole listpack.
+    /// Checks that repeated pushes at either end of a list node rarely move its whole listpack in
+    /// memory.
     #[test]
     fn pushes_at_either_end_rarely_move_the_listpack() {
         for is_front in [false, true] {

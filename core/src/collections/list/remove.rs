@@ -131,7 +131,8 @@ impl List {
         count - left
     }
 
-    /// Removes empty chunks and merges small ones, after nodes were removed throughout the list.
+    /// Removes a large list's empty chunks (groups of nodes) and merges small ones, after nodes
+    /// were removed throughout the list.
     fn settle_all(&mut self) {
         for chunk in (0..self.chunks.len()).rev() {
             self.settle(chunk);

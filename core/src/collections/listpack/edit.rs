@@ -91,7 +91,8 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
         removed
     }
 
-    /// Appends `count` already encoded elements, copied from another listpack.
+    /// Appends the bytes `elements` to the listpack and updates its header. They are `count`
+    /// already encoded elements, copied from another listpack.
     pub fn append_raw(&mut self, elements: &[u8], count: usize) {
         let end = self.view().end();
         self.buffer.splice(end, 0, elements.len());
@@ -102,8 +103,8 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
         self.change_count(0, count);
     }
 
-    /// Replaces the `removed` elements in the byte range `positions` with `elements`, shifting the
-    /// rest once. Returns the position after the new elements.
+    /// Replaces the listpack's byte range `positions`, which holds `removed` elements, with
+    /// `elements`, shifting the rest once. Returns the byte offset after the new elements.
     #[inline]
     pub fn exchange(
         &mut self,
@@ -126,9 +127,9 @@ impl<'b, B: Buffer> ListpackMut<'b, B> {
         position
     }
 
-    /// Updates the element count in the header. As in Redis, a count that overflows the field
-    /// becomes "unknown". It then stays unknown, because recounting would cost a full scan on each
-    /// removal.
+    /// Adjusts the element count in the listpack's header by `inserted` minus `removed`. As in
+    /// Redis, a count that overflows the field becomes "unknown". It then stays unknown, because
+    /// recounting would cost a full scan on each removal.
     #[inline]
     fn change_count(&mut self, removed: usize, inserted: usize) {
         let bytes = self.buffer.bytes_mut();

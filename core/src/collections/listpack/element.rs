@@ -82,7 +82,8 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// The encoded size in bytes, including the header and the back-length.
+    /// The bytes that this element occupies when encoded in a listpack, including its header and
+    /// back-length.
     #[inline]
     pub fn stored_bytes(self) -> usize {
         let bytes = match self {
@@ -92,7 +93,8 @@ impl<'a> Element<'a> {
         bytes + back_length_bytes(bytes)
     }
 
-    /// Encodes the element at the start of `out` and returns the number of bytes written.
+    /// Writes the element's listpack encoding at the start of `out` and returns the number of bytes
+    /// written.
     #[inline]
     pub(super) fn write(self, out: &mut [u8]) -> usize {
         let bytes = match self {
@@ -106,13 +108,14 @@ impl<'a> Element<'a> {
         bytes + write_back_length(bytes, &mut out[bytes..])
     }
 
-    /// Decodes the element at the start of `bytes`.
+    /// Decodes the listpack element at the start of `bytes`.
     #[inline]
     pub(super) fn read(bytes: &'a [u8]) -> Element<'a> {
         Element::read_stored(bytes).0
     }
 
-    /// Decodes the element at the start of `bytes` and returns it with its total encoded size.
+    /// Decodes the listpack element at the start of `bytes` and returns it with its total encoded
+    /// size.
     #[inline]
     pub(super) fn read_stored(bytes: &'a [u8]) -> (Element<'a>, usize) {
         let first = bytes[0];
@@ -132,7 +135,8 @@ impl<'a> Element<'a> {
     }
 }
 
-/// A search value, prepared for comparison with many elements.
+/// A byte string to search for in listpacks, with its integer value parsed in advance for
+/// comparison with many elements.
 #[derive(Clone, Copy, Debug)]
 pub struct Needle<'n> {
     text: &'n [u8],
@@ -155,7 +159,7 @@ impl<'n> Needle<'n> {
         }
     }
 
-    /// Whether the encoded element at the start of `bytes` equals the needle.
+    /// Whether the encoded listpack element at the start of `bytes` equals this search value.
     #[inline]
     pub(super) fn is_at(&self, bytes: &[u8]) -> bool {
         match bytes[0] {
@@ -198,7 +202,8 @@ const STORED_BYTES: [u8; 256] = {
     bytes
 };
 
-/// The total encoded size of the element at the start of `bytes`.
+/// The total encoded size in bytes of the listpack element at the start of `bytes`, including its
+/// back-length.
 #[inline]
 pub(super) fn stored_bytes(bytes: &[u8]) -> usize {
     match STORED_BYTES[usize::from(bytes[0])] {
@@ -210,7 +215,8 @@ pub(super) fn stored_bytes(bytes: &[u8]) -> usize {
     }
 }
 
-/// The size of the element at the start of `bytes`, excluding its back-length.
+/// The encoded size in bytes of the listpack element at the start of `bytes`: its header and data,
+/// excluding its back-length.
 #[inline]
 pub(super) fn content_bytes(bytes: &[u8]) -> usize {
     let first = bytes[0];
@@ -304,8 +310,8 @@ fn read_integer(bytes: &[u8]) -> i64 {
     }
 }
 
-/// The size of the back-length field for an element of `bytes` bytes. As in Redis, some lengths of
-/// all one bits take one byte more than necessary.
+/// The size of the back-length field for a listpack element of `bytes` bytes. As in Redis, some
+/// lengths of all one bits take one byte more than necessary.
 #[inline]
 pub(super) fn back_length_bytes(bytes: usize) -> usize {
     match bytes {
@@ -336,7 +342,8 @@ pub(super) fn write_back_length(bytes: usize, out: &mut [u8]) -> usize {
     width
 }
 
-/// Decodes the back-length at the end of `bytes`. Returns its value and its size.
+/// Decodes the back-length field of the listpack element that ends where `bytes` ends. Returns the
+/// element's size without that field, and the field's size.
 #[inline]
 pub(super) fn read_back_length(bytes: &[u8]) -> (usize, usize) {
     let mut at = bytes.len() - 1;

@@ -36,7 +36,8 @@ const HEADER_BYTES: usize = 6;
 
 const END: u8 = 0xff;
 
-/// The element count in a listpack's header when the real count does not fit.
+/// The sentinel in a listpack header's count field that means "too many elements to store; count
+/// them by scanning".
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
 /// The largest listpack that Redis creates, in bytes.

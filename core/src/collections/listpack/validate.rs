@@ -31,7 +31,8 @@ pub fn validate(bytes: &[u8]) -> Result<usize, Invalid> {
     Ok(count)
 }
 
-/// Validates the first element in the non-empty slice `elements` and returns its encoded size.
+/// Validates the first encoded listpack element in the non-empty slice `elements` and returns its
+/// total size in bytes.
 fn element_bytes(elements: &[u8]) -> Result<usize, Invalid> {
     let header = match elements[0] {
         0xf0 => 5,
@@ -58,7 +59,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// If the bytes validate, runs all reads and some edits on them. None may panic.
+    /// If `bytes` validate as a listpack, runs all reads and some edits on it and checks the
+    /// results. None may panic.
     fn exercise(bytes: &[u8]) {
         let Ok(count) = validate(bytes) else { return };
         let listpack = Listpack::new(bytes);

@@ -300,8 +300,8 @@ mod tests {
         assert_eq!((Listpack::new(&bytes).len(), &bytes[4..6]), (65_534, &[0xfe, 0xff][..]));
     }
 
-    /// Another implementation may store a number as a string, or in a wider encoding than
-    /// necessary.
+    /// Checks that a listpack search finds a number that is stored as a string, or in a wider
+    /// encoding than necessary, as another implementation may do.
     #[test]
     fn find_matches_non_canonical_encodings() {
         let bytes = b"\x11\0\0\0\x02\0\x8278\x03\xf3\x07\0\0\0\x05\xff";

@@ -8,7 +8,8 @@ use super::{Element, Members, NIL, RankTree};
 const LEAF_SHARE_MAX: usize = LEAF - LEAF / 8;
 
 impl RankTree {
-    /// Inserts an element that is not in the tree. `members` must already resolve `id`.
+    /// Inserts a sorted set element, its `score` and record `id`, into the B+tree, which must not
+    /// contain it. `members` must already resolve `id` to its member, to break ties.
     pub fn insert<M: Members + ?Sized>(&mut self, score: f64, id: u32, members: &M) {
         debug_assert!(!score.is_nan());
         if self.len == 0 {
@@ -48,7 +49,8 @@ impl RankTree {
         self.insert_into(node, at, score, id);
     }
 
-    /// Appends an element that sorts after all others.
+    /// Appends a sorted set element, its `score` and record `id`, to the B+tree. It must sort after
+    /// all others.
     pub fn push_back(&mut self, score: f64, id: u32) {
         debug_assert!(!score.is_nan());
         if self.len == 0 {
@@ -67,7 +69,8 @@ impl RankTree {
         self.insert_into(node, at, score, id);
     }
 
-    /// Changes an element's score from `old` to `new`, in place if its order does not change.
+    /// Changes the score of the B+tree's element with record `id` from `old` to `new`: in place if
+    /// its order does not change, otherwise by removing and reinserting it.
     pub fn update<M: Members + ?Sized>(&mut self, old: f64, new: f64, id: u32, members: &M) {
         debug_assert!(!new.is_nan());
         let located = self.locate(old, id, members);
@@ -104,8 +107,9 @@ impl RankTree {
         (self.root, self.height, self.first, self.last, self.len) = (index, 0, index, index, 1);
     }
 
-    /// Inserts an element into a leaf. The ancestors' counts and first elements must already
-    /// include it.
+    /// Inserts an element at index `at` of a B+tree leaf. A full leaf shares elements with a
+    /// neighbour or is split. The ancestors' counts and first elements must already include the
+    /// element.
     fn insert_into(&mut self, leaf: u32, at: usize, score: f64, id: u32) {
         if self.leaves[leaf].len() < LEAF {
             return self.leaves[leaf].insert(at, score, id);
@@ -155,8 +159,8 @@ impl RankTree {
         self.add_leaf(leaf, behind);
     }
 
-    /// Rebalances two adjacent leaves, one of them full, and inserts `new`. `at` is an index into
-    /// `other` if `in_other`, otherwise into `one`.
+    /// Evens out the adjacent B+tree leaves `one` and `other`, one of them full, and inserts `new`.
+    /// `at` is its index before that: in `other` if `in_other`, otherwise in `one`.
     fn share_and_insert(&mut self, one: u32, other: u32, in_other: bool, at: usize, new: Element) {
         let (left, right) = self.leaves.pair(one, other);
         let at = if in_other { left.len() + at } else { at };
@@ -171,7 +175,8 @@ impl RankTree {
         self.refresh_leaf(other);
     }
 
-    /// Returns the previous and next leaf if they have the same parent, otherwise [`NIL`].
+    /// Returns the B+tree leaves before and after `leaf`. Each is [`NIL`] if it does not exist or
+    /// has another parent.
     fn siblings(&self, leaf: u32) -> [u32; 2] {
         let leaf = &self.leaves[leaf];
         [leaf.previous, leaf.next].map(|beside| match beside {
@@ -181,8 +186,8 @@ impl RankTree {
         })
     }
 
-    /// Links `new` into the leaf list after `leaf` and returns its index. The caller must add it to
-    /// a parent.
+    /// Stores the B+tree leaf `new`, links it after `leaf` in the list of leaves, and returns its
+    /// index. The caller must add it to a parent.
     fn link_after(&mut self, leaf: u32, mut new: Leaf) -> u32 {
         let next = self.leaves[leaf].next;
         (new.previous, new.next) = (leaf, next);
@@ -195,8 +200,9 @@ impl RankTree {
         index
     }
 
-    /// Adds the leaf `new`, already linked after `leaf`, to the parent. Also refreshes the parent's
-    /// entry for `leaf`, which may have lost elements.
+    /// Adds the B+tree leaf `new`, already linked after `leaf`, to the parent of `leaf`, or to a
+    /// new root if there is none. Also refreshes the parent's entry for `leaf`, which may have lost
+    /// elements.
     fn add_leaf(&mut self, leaf: u32, new: u32) {
         let child = self.leaves[new].as_child(new);
         if self.leaves[leaf].parent == NIL {
@@ -218,8 +224,9 @@ impl RankTree {
         (parent, at)
     }
 
-    /// Inserts a child into `parent`, splitting it if it is full. The counts in the ancestors of
-    /// `parent` must already include the child.
+    /// Inserts `child` at index `at` of the B+tree inner node `parent`. A full node is split,
+    /// recursively up to the root. The element counts in the ancestors of `parent` must already
+    /// include the child.
     fn add_child(&mut self, parent: u32, at: usize, child: Child) {
         let level = self.inners[parent].level;
         if self.inners[parent].len() < INNER {
@@ -257,7 +264,7 @@ impl RankTree {
         self.add_child(above, at + 1, other);
     }
 
-    /// Whether an inner node is the last on its level or, if `last` is false, the first.
+    /// Whether a B+tree inner node is the last on its level or, if `last` is false, the first.
     fn is_at_end(&self, mut node: u32, last: bool) -> bool {
         loop {
             let parent = self.inners[node].parent;

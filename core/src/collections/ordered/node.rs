@@ -8,16 +8,17 @@
 use super::{Members, NIL, Pool};
 use std::ops::Range;
 
-/// The maximum number of elements in a leaf. It makes a leaf just under 1 KiB, so a pool chunk of
-/// 64 leaves and its reference counts fits in 64 KiB. Allocators would round anything larger up by
-/// a quarter.
+/// The maximum number of elements in a leaf of a sorted set's B+tree. It makes a leaf just under 1
+/// KiB, so a pool chunk of 64 leaves and its reference counts fits in 64 KiB. Allocators would
+/// round anything larger up by a quarter.
 pub(super) const LEAF: usize = 83;
 /// The maximum number of children of an inner node in a sorted set's B+tree.
 pub(super) const INNER: usize = 64;
 
 const _: () = assert!(Pool::<Leaf>::CHUNK_BYTES <= 1 << 16);
 
-/// A leaf: sorted elements, with links to the parent and the adjacent leaves.
+/// A leaf of a sorted set's B+tree: scores and member record IDs in order, with links to the parent
+/// and the adjacent leaves.
 #[derive(Clone)]
 pub(super) struct Leaf {
     scores: [f64; LEAF],
@@ -28,7 +29,8 @@ pub(super) struct Leaf {
     pub(super) next: u32,
 }
 
-/// An inner node: sorted children, each with its first element and its element count.
+/// An inner node of a sorted set's B+tree: its children in order, each with its subtree's first
+/// element and element count.
 #[derive(Clone)]
 pub(super) struct Inner {
     scores: [f64; INNER],
@@ -41,7 +43,8 @@ pub(super) struct Inner {
     pub(super) level: u32,
 }
 
-/// An inner node's entry for one child: its index, first element and element count.
+/// A B+tree inner node's entry for one child: the child's node index, and its subtree's first
+/// element and element count.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Child {
     pub(super) node: u32,
@@ -68,7 +71,8 @@ fn ties(scores: &[f64], score: f64) -> Range<usize> {
     smaller..end
 }
 
-/// The number of elements that sort before `(score, member)`.
+/// The number of a B+tree node's entries, given as sorted parallel `scores` and record `ids`, that
+/// sort before `(score, member)`. `members` resolves the IDs, to break ties.
 #[inline]
 fn lower<M: Members + ?Sized>(
     scores: &[f64],
@@ -163,7 +167,8 @@ impl Leaf {
         self.ids[at] = id;
     }
 
-    /// Moves elements between this leaf and `next` until this one has `len` elements.
+    /// Moves elements between this B+tree leaf and its right neighbour `next`, keeping their order,
+    /// until this one has `len` elements.
     pub(super) fn share(&mut self, next: &mut Leaf, len: usize) {
         let before = self.len();
         if len < before {
@@ -183,7 +188,8 @@ impl Leaf {
         self.len = len as u32;
     }
 
-    /// Returns the parent's entry for this leaf, whose index is `node`.
+    /// Builds the entry that a parent stores for this B+tree leaf: its index `node`, first element
+    /// and element count.
     #[inline]
     pub(super) fn as_child(&self, node: u32) -> Child {
         Child { node, score: self.scores[0], id: self.ids[0], count: self.len }
@@ -228,7 +234,8 @@ impl Inner {
         &self.counts[..self.len as usize]
     }
 
-    /// The number of children whose first element sorts before `(score, member)`.
+    /// The number of this B+tree node's children whose first element sorts before `key`, a score
+    /// and a member.
     #[inline]
     pub(super) fn lower<M: Members + ?Sized>(&self, key: (f64, &[u8]), members: &M) -> usize {
         lower(self.scores(), self.ids(), key, members)
@@ -252,7 +259,8 @@ impl Inner {
             .expect("a node is among its parent's children")
     }
 
-    /// The number of elements under the first `end` children.
+    /// The number of sorted set elements in the subtrees of this B+tree node's first `end`
+    /// children.
     #[inline]
     pub(super) fn count_before(&self, end: usize) -> usize {
         self.counts[..end].iter().map(|&count| count as usize).sum()
@@ -268,7 +276,8 @@ impl Inner {
         self.counts[at] -= count;
     }
 
-    /// Records the first element of the child at index `at`.
+    /// Sets the separator key of this B+tree node's child at index `at`: the `score` and record
+    /// `id` of that child's first element.
     #[inline]
     pub(super) fn set_first(&mut self, at: usize, score: f64, id: u32) {
         self.scores[at] = score;
@@ -303,8 +312,8 @@ impl Inner {
         self.len -= range.len() as u32;
     }
 
-    /// Moves children between this node and `next` until this one has `len`. The caller must update
-    /// the parent links of the moved children.
+    /// Moves children between this B+tree inner node and its right neighbour `next` until this one
+    /// has `len`. The caller must update the parent links of the moved children.
     pub(super) fn share(&mut self, next: &mut Inner, len: usize) {
         let before = self.len();
         if len < before {
@@ -330,7 +339,8 @@ impl Inner {
         self.len = len as u32;
     }
 
-    /// Returns the parent's entry for this node, whose index is `node`.
+    /// Builds the entry that a parent stores for this B+tree inner node: its index `node`, and its
+    /// subtree's first element and element count.
     pub(super) fn as_child(&self, node: u32) -> Child {
         let count = self.counts().iter().sum();
         Child { node, score: self.scores[0], id: self.ids[0], count }

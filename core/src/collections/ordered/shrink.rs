@@ -13,7 +13,8 @@ const LEAF_JOINED: usize = LEAF / 4 * 3;
 const INNER_JOINED: usize = INNER / 4 * 3;
 
 impl RankTree {
-    /// Removes an element. Returns `false` if it is not in the tree.
+    /// Removes the element with `score` and record `id` from a sorted set's B+tree. Returns `false`
+    /// if it is not there. `members` resolves IDs to members, to break ties.
     pub fn remove<M: Members + ?Sized>(&mut self, score: f64, id: u32, members: &M) -> bool {
         let Some((place, _)) = self.locate(score, id, members) else { return false };
         self.remove_at(place, 1);
@@ -36,7 +37,8 @@ impl RankTree {
         }
     }
 
-    /// Removes `count` elements from one leaf, starting at `place`, and rebalances.
+    /// Removes `count` elements from one B+tree leaf, starting at `place`, updates the ancestors,
+    /// and rebalances.
     pub(super) fn remove_at(&mut self, place: LeafSlot, count: usize) {
         let leaf = &mut self.leaves[place.leaf];
         leaf.remove(place.at..place.at + count);
@@ -59,7 +61,8 @@ impl RankTree {
         }
     }
 
-    /// Merges an underfull leaf with a neighbour, or borrows elements from it.
+    /// Merges an underfull B+tree leaf with a sibling, or borrows elements from it. Does nothing if
+    /// it has no sibling.
     fn fill_leaf(&mut self, leaf: u32) {
         let parent = self.leaves[leaf].parent;
         if parent == NIL || self.inners[parent].len() == 1 {
@@ -81,7 +84,7 @@ impl RankTree {
         }
     }
 
-    /// Unlinks and frees an empty leaf.
+    /// Unlinks and frees an empty B+tree leaf, and rebalances its parent.
     fn remove_leaf(&mut self, leaf: u32) {
         debug_assert_eq!(self.leaves[leaf].len(), 0);
         let (parent, previous, next) = {
@@ -106,7 +109,8 @@ impl RankTree {
         }
     }
 
-    /// Removes the entry for `child` from `parent`.
+    /// Removes the entry for the node `child` from the B+tree inner node `parent`, and updates the
+    /// ancestors' separator keys if it was the first. It neither frees nor rebalances.
     fn take_child(&mut self, parent: u32, child: u32) {
         let inner = &mut self.inners[parent];
         let at = inner.place_of(child);
@@ -116,7 +120,7 @@ impl RankTree {
         }
     }
 
-    /// Rebalances an inner node that has lost a child, or removes it if it is empty.
+    /// Rebalances a B+tree inner node that has lost a child, or removes it if it is empty.
     fn settle(&mut self, node: u32) {
         if self.inners[node].len() > 0 {
             return self.fill_inner(node);
@@ -130,15 +134,15 @@ impl RankTree {
         }
     }
 
-    /// Unlinks and frees an inner node that has no children.
+    /// Removes a childless B+tree inner node from `parent`, frees it, and rebalances the parent.
     fn remove_inner(&mut self, node: u32, parent: u32) {
         self.take_child(parent, node);
         let moved = self.free_inner(node);
         self.settle(if parent == moved { node } else { parent });
     }
 
-    /// Merges an underfull inner node with a neighbour, or borrows children from it. A root with
-    /// one child is removed.
+    /// If a B+tree inner node is underfull, merges it with a sibling or borrows children from it. A
+    /// root with one child is replaced by that child.
     fn fill_inner(&mut self, node: u32) {
         let parent = self.inners[node].parent;
         if parent == NIL {
@@ -178,7 +182,8 @@ impl RankTree {
         }
     }
 
-    /// Updates an inner node's ancestors after its first element changed.
+    /// Copies a B+tree inner node's changed first element into the ancestors that hold it as a
+    /// separator key.
     fn inner_first_changed(&mut self, node: u32) {
         let (score, id) = (self.inners[node].scores()[0], self.inners[node].ids()[0]);
         let (mut node, mut parent) = (node, self.inners[node].parent);
@@ -193,7 +198,8 @@ impl RankTree {
         }
     }
 
-    /// Frees an unlinked leaf. The pool's last leaf moves to its index.
+    /// Frees an unlinked B+tree leaf. To keep the array of leaves dense, moves its last leaf to the
+    /// freed index and updates the links to it.
     fn free_leaf(&mut self, leaf: u32) {
         let moved = self.leaves.len() - 1;
         let last = self.leaves.pop().expect("a leaf");
@@ -218,8 +224,8 @@ impl RankTree {
         self.leaves[leaf] = last;
     }
 
-    /// Frees an unlinked inner node. The pool's last inner node moves to its index. Returns the
-    /// moved node's former index.
+    /// Frees an unlinked B+tree inner node. To keep the array of inner nodes dense, moves its last
+    /// node to the freed index and updates the links to it. Returns that last node's former index.
     fn free_inner(&mut self, node: u32) -> u32 {
         let moved = self.inners.len() - 1;
         let last = self.inners.pop().expect("an inner node");

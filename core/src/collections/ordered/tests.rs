@@ -38,7 +38,8 @@ impl Model {
 }
 
 impl RankTree {
-    /// Checks all structural invariants of the tree.
+    /// Asserts all structural invariants of a sorted set's B+tree. `names` resolves record IDs to
+    /// members.
     fn check(&self, names: &Names) {
         let pair = |element: Element| (element.score, element.id);
         let all: Vec<_> = self.from(0).map(pair).collect();
@@ -99,7 +100,8 @@ impl RankTree {
     }
 }
 
-/// Enough elements for a tree of three levels.
+/// The number of distinct sorted set members in the property test: enough for a B+tree of three
+/// levels.
 const IDS: u32 = 12_000;
 
 #[derive(Clone, Debug)]

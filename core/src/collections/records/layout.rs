@@ -12,17 +12,18 @@
 /// Defines where the lookup key (the member or field name) is within a record of a large set, hash
 /// or sorted set.
 pub trait Layout {
-    /// Returns the key of a record that has this layout.
+    /// Returns the lookup key (the member or field name) within the bytes of a record that has this
+    /// layout.
     fn key(record: &[u8]) -> &[u8];
 }
 
-/// The layout of a set member: only the key.
+/// The record layout of a large set: only the member's bytes.
 pub enum Member {}
 
-/// The layout of a sorted set member: a score and a key.
+/// The record layout of a large sorted set: a score, then the member's bytes.
 pub enum Scored {}
 
-/// The layout of a hash field: a key, a value, and an optional expiry time.
+/// The record layout of a large hash: a field's name, its value, and an optional expiry time.
 pub enum Field {}
 
 impl Layout for Member {
@@ -35,7 +36,8 @@ impl Layout for Member {
 const SCORE_BYTES: usize = 8;
 
 impl Scored {
-    /// Returns the slices that make up a record. `score` is `score.to_le_bytes()`.
+    /// Returns the slices whose concatenation is a sorted set member's record: `score`, which is
+    /// `score.to_le_bytes()`, and the member `key`.
     #[inline]
     pub fn parts<'a>(score: &'a [u8; SCORE_BYTES], key: &'a [u8]) -> [&'a [u8]; 2] {
         [score, key]
@@ -123,8 +125,8 @@ impl Head {
 }
 
 impl Field {
-    /// Encodes a field as the parts of a record. `expire_at` is stored as is, so the caller chooses
-    /// its unit.
+    /// Encodes a hash field, with the name `key`, as the slices that make up its record.
+    /// `expire_at` is stored as is, so the caller chooses its unit.
     #[inline]
     pub fn parts<'a>(key: &'a [u8], value: &'a [u8], expire_at: Option<i64>) -> FieldParts<'a> {
         let mut head = [0; HEAD_MAX];
@@ -164,7 +166,7 @@ impl Field {
         record[head.at..].first_chunk().map(|bytes| i64::from_le_bytes(*bytes))
     }
 
-    /// Splits a field's record into its key and value.
+    /// Extracts the name and value from a hash field's encoded record.
     #[inline]
     pub fn key_and_value(record: &[u8]) -> (&[u8], &[u8]) {
         let head = Head::read(record);

@@ -22,8 +22,8 @@ impl<L: Layout> RecordsSnapshot<L> {
         self.len
     }
 
-    /// Frees part of the snapshot and returns whether more remains. See
-    /// [`Records::drop_some`](super::Records::drop_some).
+    /// Frees about `budget` allocations of this snapshot of a collection, to drop it incrementally.
+    /// Returns whether more remain. See [`Records::drop_some`](super::Records::drop_some).
     pub fn drop_some(&mut self, budget: usize) -> bool {
         self.arena.drop_some(budget)
     }

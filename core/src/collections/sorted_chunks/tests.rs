@@ -2,7 +2,8 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// A map with tiny chunks, so that few pairs need many chunks. Inner nodes keep their normal width.
+/// A B+tree map for tests with tiny leaves (chunks), so that few pairs need many leaves. Inner
+/// nodes keep their normal width.
 type Small = SortedChunks<u32, u32, 4>;
 type Model = BTreeMap<u32, u32>;
 
@@ -206,7 +207,8 @@ fn memory_stays_compact_after_appends_and_random_removals() {
     assert_eq!((map.len(), map.range(..).count()), (0, 0));
 }
 
-/// Returns the number of chunks that the maps share, and the number of chunks in the first map.
+/// Returns the number of leaves (chunks) that two copy-on-write B+trees share in memory, and the
+/// number of leaves in the first.
 fn shared(one: &SortedChunks<u32, u32, 128>, two: &SortedChunks<u32, u32, 128>) -> (usize, usize) {
     fn chunks(node: &CopyOnWrite<Node<u32, u32, 128>>, list: &mut Vec<*const (u32, u32)>) {
         match &**node {

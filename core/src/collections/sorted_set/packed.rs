@@ -34,7 +34,8 @@ pub struct Pair<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid;
 
-/// Converts an element to a score. Returns 0 for invalid text, which validation rules out.
+/// Converts a listpack element to a sorted set score. Returns 0 for invalid text, which validation
+/// rules out.
 #[inline]
 fn score_of(element: Element) -> f64 {
     match element {
@@ -92,13 +93,14 @@ impl<'a> Packed<'a> {
         Some((before.count() / 2, found.score))
     }
 
-    /// Returns the pair at `rank`.
+    /// Returns the member and score at the zero-based `rank`, or `None` if it is out of range.
     pub fn nth(self, rank: usize) -> Option<Pair<'a>> {
         let position = self.listpack.seek(rank as i64 * 2)?;
         Some(self.pair(position))
     }
 
-    /// Counts the leading pairs for which `before` is true. It must be false for all later pairs.
+    /// Counts the sorted set's leading member-score pairs for which `before` is true. It must be
+    /// false for all later pairs.
     pub fn count_while(self, mut before: impl FnMut(&Pair<'a>) -> bool) -> usize {
         self.iter().take_while(|pair| before(pair)).count()
     }
@@ -108,14 +110,15 @@ impl<'a> Packed<'a> {
         Pairs { packed: self, front: self.listpack.first(), back: self.listpack.end() }
     }
 
-    /// Iterates in ascending order, starting at `rank`.
+    /// Iterates over the member-score pairs in ascending order, starting at the zero-based `rank`.
     pub fn from(self, rank: usize) -> Pairs<'a> {
         let end = self.listpack.end();
         let front = self.listpack.seek(rank as i64 * 2).unwrap_or(end);
         Pairs { packed: self, front, back: end }
     }
 
-    /// Iterates in descending order, starting at `rank`.
+    /// Iterates over the member-score pairs from the ascending, zero-based `rank` down to rank 0.
+    /// Starts at the last pair if `rank` is out of range.
     pub fn down_from(self, rank: usize) -> std::iter::Rev<Pairs<'a>> {
         let front = self.listpack.first();
         let back = self.listpack.seek(rank as i64 * 2 + 2).unwrap_or(self.listpack.end());
@@ -123,7 +126,7 @@ impl<'a> Packed<'a> {
     }
 }
 
-/// A double-ended iterator over pairs in sorted order.
+/// A double-ended iterator over the member-score pairs of a sorted set's listpack, in order.
 #[derive(Clone, Debug)]
 pub struct Pairs<'a> {
     packed: Packed<'a>,
@@ -224,7 +227,8 @@ impl<'b, B: Buffer> PackedMut<'b, B> {
         old
     }
 
-    /// Removes up to `count` pairs, starting at `rank`. Returns the number removed.
+    /// Removes up to `count` members with their scores, starting at `rank`. Returns the number of
+    /// members removed.
     pub fn remove_range(&mut self, rank: usize, count: usize) -> usize {
         let listpack = self.view().listpack;
         let Some(position) = listpack.seek(rank as i64 * 2) else { return 0 };

@@ -22,8 +22,8 @@ impl EntryLog {
             && id <= self.max_deleted_id
     }
 
-    /// The number of entries ever added up to and including `id`, or `None` if the stream's
-    /// counters do not determine it.
+    /// The number of entries ever added to the stream up to and including `id`, or `None` if the
+    /// stream's counters do not determine it.
     pub fn entries_up_to(&self, id: StreamId) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);
@@ -42,8 +42,8 @@ impl EntryLog {
 }
 
 impl Group {
-    /// Records the delivery of entry `id`, which must be after the last delivered ID, and updates
-    /// `entries_read`.
+    /// Advances a consumer group's last delivered ID to `id`, which must be greater, and updates
+    /// its `entries_read` counter from the stream's `log`.
     pub fn advance(&mut self, id: StreamId, log: &EntryLog) {
         let last = self.last_delivered_id;
         let is_next = last >= log.first_id && !log.may_have_gap_from(last);

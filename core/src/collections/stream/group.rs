@@ -27,8 +27,8 @@ type Ids = SortedChunks<StreamId, (), PENDING_PER_CHUNK>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(u64);
 
-/// The consumer of a pending entry between [`Group::add_unassigned_pending`] and
-/// [`Group::assign_pending`].
+/// The placeholder consumer ID of a pending stream entry that has no consumer yet while an RDB is
+/// loaded, between [`Group::add_unassigned_pending`] and [`Group::assign_pending`].
 const UNASSIGNED: ConsumerId = ConsumerId(u64::MAX);
 
 /// The delivery state of a stream entry that a consumer has not acknowledged.
@@ -91,7 +91,8 @@ impl Consumer {
 
 #[derive(Clone, Debug)]
 pub struct Group {
-    /// The group's read position. Later entries have not been delivered.
+    /// The ID of the last stream entry delivered to the consumer group: its read position. Later
+    /// entries have not been delivered.
     pub last_delivered_id: StreamId,
     /// A consumer group's read counter: the number of entries ever added to the stream up to
     /// `last_delivered_id`, or `None` if unknown.
@@ -147,12 +148,14 @@ impl Group {
         &self.consumers[&id]
     }
 
-    /// Records that a consumer tried to read or claim. Panics if it was removed.
+    /// Sets a stream consumer's seen time, that of its last attempt to read or claim, to `now`.
+    /// Panics if it was removed.
     pub fn consumer_seen(&mut self, id: ConsumerId, now: i64) {
         self.consumer_mut(id).seen_at = now;
     }
 
-    /// Records that a consumer received an entry. Panics if it was removed.
+    /// Sets a stream consumer's active time, when it last received an entry, to `now`. Panics if it
+    /// was removed.
     pub fn consumer_active(&mut self, id: ConsumerId, now: i64) {
         self.consumer_mut(id).active_at = Some(now);
     }
@@ -269,7 +272,8 @@ impl Group {
         true
     }
 
-    /// Removes an entry from the pending entries. Returns `false` if it was not pending.
+    /// Acknowledges the stream entry `id`: removes it from the pending entries of the group and of
+    /// its consumer. Returns `false` if it was not pending.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.pending.remove(id) else { return false };
         self.detach(pending.consumer, id);
@@ -308,7 +312,8 @@ impl Group {
         self.drop_parts(&mut budget)
     }
 
-    /// Like [`Group::drop_some`], but subtracts the work done from `budget`.
+    /// Frees about `budget` of a consumer group's pending entries or consumers and returns whether
+    /// any remain, like [`Group::drop_some`], but also subtracts the work done from `budget`.
     pub(super) fn drop_parts(&mut self, budget: &mut usize) -> bool {
         if self.pending.drop_some(budget) {
             return true;

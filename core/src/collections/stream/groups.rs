@@ -82,7 +82,8 @@ fn whole_bytes(name: &[u8], group: &Group) -> usize {
     name.len() + size_of::<Group>() + group.memory_bytes()
 }
 
-/// Mutable access to a group. Dropping this guard updates the stream's memory count.
+/// Mutable access to a stream's consumer group. Dropping this guard updates the stream's memory
+/// count.
 #[derive(Debug)]
 pub struct GroupMut<'a> {
     group: &'a mut Group,

@@ -47,13 +47,15 @@ pub enum AppendError {
     TooLarge,
 }
 
-/// A stream's entries, oldest first.
+/// A stream without its consumer groups: the entries, oldest first, with the last ID and the other
+/// stream-wide counters.
 #[derive(Clone, Debug, Default)]
 pub struct EntryLog {
     pub(super) nodes: Nodes,
     pub(super) len: u64,
     pub(super) first_id: StreamId,
-    /// The last ID that was generated, or set with XSETID.
+    /// The stream's last ID: that of the newest entry ever added, even if since deleted, or the one
+    /// set with XSETID.
     pub last_id: StreamId,
     /// The greatest ID of an explicitly deleted entry. Trimming does not update it.
     pub max_deleted_id: StreamId,
@@ -122,8 +124,9 @@ impl EntryLog {
         if id > last { Ok(id) } else { Err(AppendError::NotAfterLast) }
     }
 
-    /// Appends an entry and returns its ID. `pairs` alternates fields and values, and must have an
-    /// even length.
+    /// Appends a stream entry and returns its ID. Starts a new node if the last one has reached
+    /// `limits`. `pairs` alternates fields and values, and must have an even length. Fails if the
+    /// ID is not after the last one or the entry is too large.
     pub fn append<'p>(
         &mut self,
         id: NewId,
@@ -149,7 +152,8 @@ impl EntryLog {
         Ok(id)
     }
 
-    /// Whether an entry with `bytes` of fields and values fits in the last node.
+    /// Whether a new stream entry with `bytes` of fields and values fits in the stream's last node
+    /// within `limits`. False if there is no node.
     fn fits_last_node(&self, bytes: usize, limits: &NodeLimits) -> bool {
         let Some(last) = self.nodes.last() else { return false };
         let bytes_max = match limits.bytes {
@@ -160,7 +164,8 @@ impl EntryLog {
         last.bytes() + bytes < bytes_max && (limits.entries == 0 || live + deleted < limits.entries)
     }
 
-    /// Deletes the entry `id`. Returns `false` if it does not exist.
+    /// Deletes the stream entry `id`, as XDEL does, and updates the greatest deleted ID. Returns
+    /// `false` if it does not exist.
     pub fn delete(&mut self, id: StreamId) -> bool {
         let Some(node) = self.nodes.at_or_before(id) else { return false };
         let Some(raw) = node.find(id) else { return false };
@@ -181,7 +186,7 @@ impl EntryLog {
         true
     }
 
-    /// Recomputes `first_id` after entries were removed.
+    /// Recomputes `first_id`, the ID of the stream's first live entry, after entries were removed.
     pub(super) fn find_first(&mut self) {
         let first = self.range(StreamId::MIN..=StreamId::MAX).next_raw();
         self.first_id = first.map_or(StreamId::MIN, |(_, _, raw)| raw.id);
@@ -199,14 +204,16 @@ impl EntryLog {
         self.nodes_from(Bound::Unbounded)
     }
 
-    /// Like [`EntryLog::nodes`], but skips nodes with keys before `start`.
+    /// Iterates over the key ID and listpack of each stream node, like [`EntryLog::nodes`], but
+    /// skips nodes with keys before `start`.
     pub fn nodes_from(&self, start: Bound<StreamId>) -> impl Iterator<Item = (StreamId, &[u8])> {
         self.nodes.iter_from(start)
     }
 
-    /// Validates and appends a loaded node, or skips it if it has no live entries. The caller must
-    /// set `last_id`, `max_deleted_id` and `entries_added`. Fails if the node is invalid or does
-    /// not come after all existing entries.
+    /// Validates a stream node loaded from an RDB, the listpack `bytes` with the master ID `key`,
+    /// and appends it, or skips it if it has no live entries. The caller must set `last_id`,
+    /// `max_deleted_id` and `entries_added`. Fails if the node is invalid or does not come after
+    /// all existing entries.
     pub fn push_node(&mut self, key: StreamId, bytes: Vec<u8>) -> Result<(), Invalid> {
         let checked = node::validate(key, &bytes)?;
         let Some((first_id, _)) = checked.edges else { return Ok(()) };

@@ -20,8 +20,8 @@ use crate::collections::listpack::{self, Element, Invalid, Listpack, ListpackMut
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
-/// The listpack elements in every stream entry besides fields and values: the flags, two ID deltas,
-/// and the element count.
+/// The number of listpack elements in every stream entry besides fields and values: the flags, two
+/// ID deltas, and the element count.
 const FRAME_ELEMENTS: usize = 4;
 
 /// A read-only view of a valid stream node (a listpack of entries): one that was built here or
@@ -147,7 +147,8 @@ impl<'a> Node<'a> {
         self.entry_at(master, at)
     }
 
-    /// Returns a view of the entry `raw` that gives access to its fields and values.
+    /// Returns a view of the stream entry with the header `raw` that gives access to its fields and
+    /// values. `master` locates the node's shared field names.
     #[inline]
     pub fn open(&self, master: &Master, raw: &RawEntry) -> Entry<'a> {
         let fields_at = raw.has_same_fields().then_some(master.fields_at);
@@ -160,13 +161,14 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The ID of the last entry, live or deleted. A node always has at least one.
+    /// The ID of this stream node's last entry, live or deleted. A node always has at least one.
     pub fn last_id(&self) -> StreamId {
         let master = self.master();
         self.entry_before(&master, self.end()).map_or(self.key, |entry| entry.id)
     }
 
-    /// Finds the entry `id`, unless it is absent or deleted.
+    /// Returns the header of the entry `id` in this stream node, or `None` if it is absent or
+    /// deleted.
     pub fn find(&self, id: StreamId) -> Option<RawEntry> {
         let master = self.master();
         let mut at = master.entries_at;
@@ -295,8 +297,8 @@ impl<'a> Elements<'a> {
     }
 }
 
-/// Builds a node with one entry, whose fields also become the master entry's. `pairs` alternates
-/// fields and values.
+/// Builds the listpack of a new stream node with one entry, whose fields also become the master
+/// entry's. `pairs` alternates fields and values.
 pub(super) fn with_entry<'p>(pairs: impl Iterator<Item = &'p [u8]> + Clone) -> Vec<u8> {
     let mut elements = Elements::new();
     elements.push(Element::Integer(1));
@@ -356,14 +358,15 @@ pub(super) fn append<'p>(
     edit.replace(edit.view().first(), Element::Integer(live as i64 + 1));
 }
 
-/// Sets a live entry's deleted flag, without moving any bytes. The caller must update the counts
-/// with `count_deleted`.
+/// Sets the deleted flag of a live `entry` in the stream node `bytes`, without moving any bytes.
+/// The caller must update the node's counts with `count_deleted`.
 pub(super) fn flag_deleted(bytes: &mut Vec<u8>, entry: &RawEntry) {
     let flags = Element::Integer(entry.flags | DELETED);
     ListpackMut::new(bytes).replace(entry.at, flags);
 }
 
-/// Moves `count` entries from the node's live count to its deleted count.
+/// Subtracts `count` from the live entry count in the header of the stream node `bytes`, and adds
+/// it to the deleted count.
 pub(super) fn count_deleted(bytes: &mut Vec<u8>, count: u64) {
     let (live, deleted) = Node::new(StreamId::MIN, bytes).counts();
     let mut edit = ListpackMut::new(bytes);
@@ -373,7 +376,7 @@ pub(super) fn count_deleted(bytes: &mut Vec<u8>, count: u64) {
     edit.exchange(first..behind, 2, &counts.map(|number| Element::Integer(number as i64)));
 }
 
-/// The facts about a stream node that validating its bytes yields.
+/// The result of validating a stream node: its number of live entries, and their first and last ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeSummary {
     pub live: u64,
@@ -381,10 +384,12 @@ pub(super) struct NodeSummary {
     pub edges: Option<(StreamId, StreamId)>,
 }
 
-/// Validates untrusted bytes as the node with `key`: a listpack of complete entries that match the
-/// master entry's counts, with live IDs in ascending order. The IDs of deleted entries are not
-/// checked, because they are never used. A node without live entries is valid: Redis leaves one
-/// when trimming by ID stops at a deleted entry.
+/// Validates untrusted bytes as the stream node with the master ID `key`: a listpack of complete
+/// entries that match the master entry's counts, with live IDs in ascending order. Returns the
+/// number of live entries and their first and last ID.
+///
+/// The IDs of deleted entries are not checked, because they are never used. A node without live
+/// entries is valid: Redis leaves one when trimming by ID stops at a deleted entry.
 pub(super) fn validate(key: StreamId, bytes: &[u8]) -> Result<NodeSummary, Invalid> {
     listpack::validate(bytes)?;
     let mut walk =

@@ -53,7 +53,8 @@ impl Nodes {
         self.tail.as_ref().map(|(key, bytes)| Node::new(*key, bytes))
     }
 
-    /// Returns the last node whose key is at most `id`.
+    /// Returns the last stream node whose key (master ID) is at most `id`: the only node that can
+    /// hold that entry.
     #[inline]
     pub fn at_or_before(&self, id: StreamId) -> Option<Node<'_>> {
         match &self.tail {
@@ -62,13 +63,13 @@ impl Nodes {
         }
     }
 
-    /// Returns the first node whose key is greater than `key`.
+    /// Returns the first stream node whose key (master ID) is greater than `key`.
     pub fn after(&self, key: StreamId) -> Option<Node<'_>> {
         let behind = (Bound::Excluded(key), Bound::Unbounded);
         self.full.range(behind).next().map(node).or_else(|| self.tail().filter(|n| n.key() > key))
     }
 
-    /// Returns the last node whose key is less than `key`.
+    /// Returns the last stream node whose key (master ID) is less than `key`.
     pub fn before(&self, key: StreamId) -> Option<Node<'_>> {
         key.previous().and_then(|id| self.at_or_before(id))
     }
@@ -81,7 +82,8 @@ impl Nodes {
         full.chain(tail.map(|(key, bytes)| (*key, &bytes[..])))
     }
 
-    /// Appends a node. Its key must be greater than all others.
+    /// Appends a stream node, the listpack `bytes`. Its `key` (master ID) must be greater than all
+    /// others.
     pub fn push(&mut self, key: StreamId, bytes: Vec<u8>) {
         debug_assert!(self.last().is_none_or(|last| last.key() < key));
         self.seal_tail();
@@ -108,7 +110,8 @@ impl Nodes {
         }
     }
 
-    /// Applies `edit` to the last node. Returns `None` if the stream has no nodes.
+    /// Calls `edit` with the key and listpack of the stream's last node and returns its result, or
+    /// `None` if the stream has no nodes.
     #[inline]
     pub fn edit_last<R>(&mut self, edit: impl FnOnce(StreamId, &mut Vec<u8>) -> R) -> Option<R> {
         if let Some((key, _)) = self.tail {
@@ -118,7 +121,8 @@ impl Nodes {
         self.edit_full(key, |bytes| edit(key, bytes))
     }
 
-    /// Applies `edit` to the node with `key`. Returns `None` if that node does not exist.
+    /// Calls `edit` with the listpack of the stream node with `key` and returns its result, or
+    /// `None` if that node does not exist.
     pub fn edit<R>(&mut self, key: StreamId, edit: impl FnOnce(&mut Vec<u8>) -> R) -> Option<R> {
         match &self.tail {
             Some((tail, _)) if *tail == key => self.edit_tail(edit),
@@ -297,7 +301,8 @@ mod tests {
         }
     }
 
-    /// Returns the address of each node's bytes.
+    /// Returns the memory address of each stream node's bytes, so that a test can tell which nodes
+    /// clones share.
     fn places(nodes: &Nodes) -> Vec<*const u8> {
         nodes.iter_from(Bound::Unbounded).map(|(_, bytes)| bytes.as_ptr()).collect()
     }

@@ -24,7 +24,8 @@ impl<'a> Range<'a> {
         Range { nodes, start, end, current: first.map(enter) }
     }
 
-    /// Returns the next live entry's header, with its node and master entry.
+    /// Advances to the next live stream entry in the range and returns its node, that node's master
+    /// entry, and the entry's header. Returns `None` at the end.
     pub(super) fn next_raw(&mut self) -> Option<(Node<'a>, Master, RawEntry)> {
         loop {
             let (node, master, at) = self.current.as_mut()?;

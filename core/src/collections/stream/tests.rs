@@ -73,7 +73,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Returns the IDs that an exact trim would remove.
+/// Returns the IDs in a test's reference model of a stream that an exact trim to `keep` would
+/// remove.
 fn outdated(model: &Model, keep: TrimThreshold) -> Vec<StreamId> {
     let ids = model.keys().copied();
     match keep {
@@ -276,8 +277,9 @@ fn out_of_order_nodes_are_rejected() {
     assert_eq!(log.len(), 2);
 }
 
-/// Trimming by ID stops at a deleted entry at or after the threshold. Redis keeps the node although
-/// it has no live entries; Ringfort removes it.
+/// Checks that a stream node left without live entries is removed by trimming and skipped by
+/// loading. That happens when trimming by ID stops at a deleted entry at or after the threshold;
+/// Redis keeps such a node.
 #[test]
 fn node_without_live_entries_is_removed() {
     let mut log = EntryLog::default();

@@ -7,7 +7,7 @@ use super::id::StreamId;
 use super::log::EntryLog;
 use super::node::{self, Node};
 
-/// The entries that trimming a stream keeps (MAXLEN or MINID).
+/// The threshold for trimming a stream, which selects the entries to keep: MAXLEN or MINID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrimThreshold {
     /// Keep this many of the newest entries (MAXLEN).
@@ -59,8 +59,9 @@ impl EntryLog {
         removed
     }
 
-    /// Flags the oldest entries of a node as deleted and returns their number. Removes the node if
-    /// no live entries remain, which happens when only a deleted entry reached the threshold.
+    /// Flags as deleted the oldest entries of the stream node `key` that fall outside the threshold
+    /// `keep`, and returns their number. Removes the node if no live entries remain, which happens
+    /// when only a deleted entry reached the threshold.
     fn trim_node(&mut self, key: StreamId, keep: TrimThreshold) -> u64 {
         let len = self.len;
         let trimmed = self.nodes.edit(key, |bytes| {

@@ -30,8 +30,9 @@ type Names = Vec<Box<[u8]>>;
 pub struct Templates(BTreeMap<u64, Names>);
 
 impl Templates {
-    /// Reads a template's header and registers the template. Returns its ID and the number of field
-    /// names that follow as strings.
+    /// Reads the header of a hash template (a shared list of field names) from an RDB and registers
+    /// it, still empty. Returns its ID and the number of field names that follow as strings. Fails
+    /// on a duplicate ID or no fields.
     pub fn begin(&mut self, input: &mut Input) -> Result<(u64, u64), DecodeError> {
         let at = input.position();
         let number = length::parse_plain(input)?;
@@ -97,7 +98,8 @@ impl Templates {
     }
 }
 
-/// Decodes the field names in a DUMP payload.
+/// Decodes the list of field names that precedes the values in the DUMP payload of a template hash
+/// (Redis 8.10): either a listpack, or a count and strings.
 fn parse_names(input: &mut Input) -> Result<Names, DecodeError> {
     let at = input.position();
     match length::parse_plain(input)? {
@@ -116,7 +118,7 @@ fn parse_names(input: &mut Input) -> Result<Names, DecodeError> {
     }
 }
 
-/// Reads and validates a listpack. Returns its bytes and its element count.
+/// Reads an RDB string and validates it as a listpack. Returns its bytes and its element count.
 fn parse_listpack<'a>(input: &mut Input<'a>) -> Result<(Cow<'a, [u8]>, usize), DecodeError> {
     let at = input.position();
     let blob = string::parse_bytes(input)?;
@@ -140,7 +142,7 @@ mod tests {
         DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }
     }
 
-    /// Formats the fields and values, sorted by name.
+    /// Formats a hash as sorted `name=value` pairs, for comparison in tests.
     fn contents(collection: &Collection) -> String {
         let mut fields = Vec::new();
         HashView::whole(collection.get()).expect("a hash").for_each(|name, found| {
@@ -157,8 +159,8 @@ mod tests {
         out
     }
 
-    /// Loads `body` as a version 15 payload without a checksum, as in Redis 8.10's replication
-    /// stream.
+    /// Loads `body` as a version 15 DUMP payload without a checksum, as in Redis 8.10's replication
+    /// stream, and returns the hash's fields as text.
     fn restored(body: &[u8]) -> Result<String, LoadError> {
         let payload = [body, &[15, 0], &[0; 8]].concat();
         dump::load(&payload, &builder()).map(|loaded| match loaded.value {
@@ -167,7 +169,8 @@ mod tests {
         })
     }
 
-    /// Returns two templates: ID 5 with the fields `a` and `bb`, and ID 70 with `a`.
+    /// Returns two hash templates (shared lists of field names) for tests: ID 5 with the fields `a`
+    /// and `bb`, and ID 70 with `a`.
     fn templates() -> Templates {
         let mut templates = Templates::default();
         for (record, names) in

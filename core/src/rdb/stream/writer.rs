@@ -15,7 +15,7 @@ use crate::rdb::{length, string};
 use crate::store::DropSome;
 use std::ops::Bound;
 
-/// Appends a stream's encoding, without the type byte.
+/// Appends a stream's whole RDB encoding to `out`, without the type byte.
 pub fn write(out: &mut Vec<u8>, stream: &Stream, format: Format) {
     let is_done = Cursor::default().write_some(out, stream, format, usize::MAX);
     debug_assert!(is_done);
@@ -59,7 +59,8 @@ struct Cursor {
     group: Bound<Box<[u8]>>,
 }
 
-/// The next part of the stream to write.
+/// The point at which the incremental RDB serialization of a stream resumes: its nodes, or a part
+/// of a consumer group.
 #[derive(Clone, Copy, Debug)]
 enum WritePhase {
     Start,
@@ -83,8 +84,8 @@ impl Default for Cursor {
 }
 
 impl Cursor {
-    /// Appends the next slice and returns whether the stream is complete. See
-    /// [`Slices::write_some`].
+    /// Appends about `bytes_max` more bytes of the RDB encoding of `stream` to `out`, and returns
+    /// whether the stream is complete. See [`Slices::write_some`].
     fn write_some(
         &mut self,
         out: &mut Vec<u8>,
@@ -173,7 +174,8 @@ impl Cursor {
         }
     }
 
-    /// Returns the group that is being written.
+    /// Returns the consumer group of `stream` that is being serialized. Panics if none has been
+    /// started.
     fn group<'s>(&self, stream: &'s Stream) -> &'s Group {
         match &self.group {
             Bound::Excluded(name) => stream.groups.get(name).expect("the current group exists"),
@@ -195,7 +197,8 @@ fn write_counters(out: &mut Vec<u8>, stream: &Stream, type_byte: u8) {
     length::write(out, stream.groups.len() as u64);
 }
 
-/// Writes a group's read position and its number of pending entries, which follow its name.
+/// Writes a consumer group's last delivered ID, its `entries_read` counter if the RDB type has one,
+/// and its number of pending entries. These follow its name.
 fn write_group_head(out: &mut Vec<u8>, group: &Group, type_byte: u8) {
     write_id(out, group.last_delivered_id);
     if type_byte >= type_byte::STREAM_2 {
@@ -210,7 +213,8 @@ fn write_pending(out: &mut Vec<u8>, id: StreamId, pending: &Pending) {
     length::write(out, pending.deliveries);
 }
 
-/// Writes a consumer's times and its number of pending IDs, which follow its name.
+/// Writes a stream consumer's seen time, its active time if the RDB type has one, and its number of
+/// pending IDs. These follow its name.
 fn write_consumer_head(out: &mut Vec<u8>, consumer: &Consumer, type_byte: u8) {
     out.extend_from_slice(&consumer.seen_at.to_le_bytes());
     if type_byte >= type_byte::STREAM_3 {

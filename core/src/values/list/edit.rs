@@ -41,7 +41,8 @@ fn large(list: List) -> Collection {
     Collection::Large(LargeValue::List(Box::new(list)))
 }
 
-/// Pushes each of `texts` at `end`. Returns the new length.
+/// Pushes each of `texts` at `end` of the list in `entry`, converting a listpack that would exceed
+/// `limit` to the large encoding. Returns the new length.
 pub fn push<'t>(
     entry: &mut OwnedEntry,
     end: End,
@@ -56,7 +57,8 @@ pub fn push<'t>(
     }
 }
 
-/// Pushes one element at `end`. Returns the new length.
+/// Pushes `text` at `end` of the list in `entry`, converting a listpack that would exceed `limit`
+/// to the large encoding. Returns the new length.
 #[inline]
 pub fn push_one(entry: &mut OwnedEntry, end: End, text: &[u8], limit: Limit) -> usize {
     push(entry, end, std::iter::once(text), limit)
@@ -101,8 +103,9 @@ fn push_large<'t>(
     list.len()
 }
 
-/// Passes the element at `end` to `f`, removes it, and returns the result of `f`. Returns `None` if
-/// the list is empty.
+/// Passes the element at `end` of the list in `entry` to `f`, removes it, and returns the result of
+/// `f`, or `None` if the list is empty. A list that shrinks to half of `limit` becomes a listpack
+/// again.
 #[inline]
 pub fn pop<T>(
     entry: &mut OwnedEntry,
@@ -136,7 +139,8 @@ pub fn pop<T>(
     }
 }
 
-/// Pops up to `count` elements from `end`, passing each to `f`.
+/// Pops up to `count` elements from `end` of the list in `entry`, passing each to `f`. A list that
+/// shrinks to half of `limit` becomes a listpack again.
 pub fn pop_many(
     entry: &mut OwnedEntry,
     end: End,
@@ -173,8 +177,8 @@ pub fn pop_many(
     }
 }
 
-/// Inserts `text` before or after the first element equal to `pivot`. Returns the new length, or
-/// `None` if `pivot` is not found.
+/// Inserts `text` before or after the first list element equal to `pivot`, as LINSERT does. Returns
+/// the new length, or `None` if `pivot` is not found. `limit` decides the list's encoding.
 pub fn insert(
     entry: &mut OwnedEntry,
     pivot: &[u8],
@@ -202,8 +206,8 @@ pub fn insert(
     }
 }
 
-/// Replaces the element at `index`, which counts from the end if negative. Returns `false` if it is
-/// out of range.
+/// Replaces the list element at `index`, which counts from the end if negative, as LSET does.
+/// Returns `false` if it is out of range. `limit` decides the list's encoding.
 pub fn set(entry: &mut OwnedEntry, index: i64, text: &[u8], limit: Limit) -> bool {
     grow(entry, text.len(), 1, limit);
     match entry.value_mut() {
@@ -222,7 +226,8 @@ pub fn set(entry: &mut OwnedEntry, index: i64, text: &[u8], limit: Limit) -> boo
     true
 }
 
-/// Removes all elements outside the index range `kept`. Returns the number removed.
+/// Removes all list elements outside the index range `kept`, as LTRIM does. Returns the number
+/// removed. `limit` decides the list's encoding.
 pub fn trim(entry: &mut OwnedEntry, kept: Range<usize>, limit: Limit) -> usize {
     let before = ListRef::of(entry.get().value()).len();
     let left = kept.len();

@@ -5,8 +5,8 @@ use crate::collections::Set;
 use crate::collections::listpack::Element;
 use crate::store::Hasher;
 
-/// Members are drawn at random only if at most 1/`DRAW_UP_TO` of the set is wanted. For more, one
-/// pass over all members is cheaper.
+/// The divisor that selects how distinct random set members are sampled: by repeated random picks
+/// if at most 1/`DRAW_UP_TO` of the set is wanted. For more, one pass over all members is cheaper.
 const DRAW_UP_TO: usize = 3;
 
 /// Calls `f` with `count` distinct random members. `count` must not exceed the set's size. `random`
