@@ -99,7 +99,8 @@ pub struct ShardPorts {
 }
 
 impl ShardPorts {
-    /// Returns `None` if `first` or `workers` is 0, or if the range extends past port 65535.
+    /// Creates the range of per-worker client ports that starts at `first` and has one port for
+    /// each of `workers`. Returns `None` if either is 0, or if the range extends past port 65535.
     pub fn new(first: u16, workers: u16) -> Option<ShardPorts> {
         (first > 0 && first.checked_add(workers.checked_sub(1)?).is_some())
             .then_some(ShardPorts { first, workers })
@@ -132,7 +133,8 @@ bitflags::bitflags! {
         /// The handshake is in progress, so the node's real ID is not known yet.
         const HANDSHAKE = 1 << 5;
         const NO_ADDRESS = 1 << 6;
-        /// The node must be sent a MEET.
+        /// The cluster node must be sent a MEET instead of a PING, because it may not know this
+        /// node yet.
         const MEET = 1 << 7;
         /// A primary that has had replicas, which makes it eligible for replica migration.
         const MIGRATE_TO = 1 << 8;
@@ -140,7 +142,8 @@ bitflags::bitflags! {
         const NO_FAILOVER = 1 << 9;
         /// The node supports heartbeat extensions.
         const EXTENSIONS = 1 << 10;
-        /// The node supports PUBLISH with a light header.
+        /// The cluster node accepts PUBLISH bus messages with the light header, a short one that
+        /// does not describe the sender.
         const LIGHT_PUBLISH = 1 << 11;
         /// The node supports module messages with a light header, and accepts a MEET from a node
         /// that it already knows.
@@ -213,8 +216,8 @@ pub struct Gossip {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipNode {
     pub id: NodeId,
-    /// When the gossip's sender sent this node a ping that is still unanswered, in Unix seconds, or
-    /// 0 if none is pending.
+    /// When the gossip's sender sent the described node a ping that is still unanswered, in Unix
+    /// seconds, or 0 if none is pending.
     pub ping_sent_s: u32,
     pub pong_received_s: u32,
     pub ip: Option<IpOrName>,

@@ -78,7 +78,8 @@ pub fn write(state: &ClusterState) -> String {
     text
 }
 
-/// Formats a node's host name and auxiliary fields, in the order that Valkey writes them.
+/// A `Display` wrapper that writes a node's host name and auxiliary fields (such as `shard-id=…`)
+/// for nodes.conf, in the order that Valkey writes them.
 struct NodeAuxFields<'a>(&'a Node);
 
 impl Display for NodeAuxFields<'_> {
@@ -212,7 +213,8 @@ impl ParsedFile {
         }
     }
 
-    /// Parses a migrating slot, `<slot>->-<id>`, or an importing slot, `<slot>-<-<id>`.
+    /// Parses and records a nodes.conf entry for a migrating slot, `<slot>->-<id>`, or an importing
+    /// slot, `<slot>-<-<id>`.
     fn take_open_slot(&mut self, text: &str) -> Parsed<()> {
         let (set, (number, id)) = match (text.split_once("->-"), text.split_once("-<-")) {
             (Some(parts), _) => (&mut self.migrating, parts),

@@ -112,7 +112,8 @@ pub enum FailReason {
     /// The cluster state is `fail` because this node has just started or returned, and is waiting
     /// for the others to confirm its role.
     Starting,
-    /// Full coverage is required, and some slots have no owner or a failed one.
+    /// The cluster state is `fail` because no slot is assigned, or because full coverage is
+    /// required and some slots have no owner or a failed one.
     SlotsUncovered,
     /// A majority of the primaries is unreachable: this node is on the minority side of a
     /// partition.
@@ -340,7 +341,8 @@ impl ClusterState {
     }
 }
 
-/// The owner of each slot. Node IDs are 40 bytes, so each slot stores an index into `names`.
+/// The owner of each cluster slot. Node IDs are 40 bytes, so each slot stores an index into the
+/// list of IDs, `names`.
 #[derive(Clone, Debug)]
 struct Owners {
     of_slot: Box<[u16; SLOTS]>,
@@ -393,7 +395,8 @@ impl Owners {
         (self.names.len() - 1) as u16
     }
 
-    /// Compacts `names` to the IDs that own a slot, of which there are at most as many as slots.
+    /// Removes the node IDs that own no slot from the list of slot owners (`names`), and renumbers
+    /// the slots' indexes. At most as many IDs as slots remain.
     fn drop_unused_names(&mut self) {
         let mut kept: Vec<NodeId> = Vec::new();
         let mut numbers = vec![NOBODY; self.names.len()];

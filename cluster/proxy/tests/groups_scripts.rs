@@ -22,7 +22,7 @@ use ringfort_proxy::groups::{Epoch, Group, Location, MoveStage, Slot, SlotRecord
 
 use tables::Tables;
 
-/// A `redis-server` process that is killed on drop.
+/// A `redis-server` process for a test, with a connection to it. The process is killed on drop.
 struct Redis {
     process: Child,
     stream: TcpStream,
@@ -65,7 +65,8 @@ impl Redis {
         self.ask_in_time(command).1
     }
 
-    /// Sends a command. Returns the node's time in milliseconds just before it ran, and the reply.
+    /// Sends TIME and then `command` to the test's `redis-server`. Returns that time in Unix
+    /// milliseconds, and the command's reply.
     fn ask_in_time(&mut self, command: &[Vec<u8>]) -> (u64, Value) {
         let mut bytes = b"TIME\r\n".to_vec();
         write_command(&mut bytes, command.iter().map(Vec::as_slice));

@@ -44,9 +44,10 @@ pub enum Action {
         /// mean nothing.
         keeps_history: bool,
     },
-    /// Stop replicating and start accepting writes.
+    /// Stop replicating and start accepting writes, because this cluster node is now a primary.
     BecomePrimary,
-    /// Pause all writes, then call `writes_paused` with the final replication offset.
+    /// Pause all writes for a manual failover, until `until_ms` at the latest. Then call
+    /// `writes_paused` with the final replication offset.
     PauseWrites {
         until_ms: u64,
     },

@@ -17,7 +17,8 @@ use crate::state::ClusterState;
 use super::election::NO_COPY;
 use super::{Action, Level, Machine};
 
-/// The facts about the key space that CLUSTER subcommands need.
+/// The facts about the key space that CLUSTER subcommands need: whether it is empty, and whether a
+/// given slot has keys.
 pub struct KeyspaceInfo<'a> {
     pub is_empty: bool,
     pub has_keys_in: &'a dyn Fn(Slot) -> bool,

@@ -27,7 +27,9 @@ impl Machine {
         self.todo.slots_changed = true;
     }
 
-    /// Updates the epochs, flags and offset of the member `sender` from a message header.
+    /// Updates what this node knows of the member `sender` (epochs, flags, offset, last contact)
+    /// from a bus message header. If it is this node's primary, also notes a restart with lost data
+    /// or a write pause for a manual failover.
     pub(super) fn update_from_header(&mut self, sender: NodeId, header: &Header) {
         let now_ms = self.now_ms;
         let peer = self.peer_mut(sender);
@@ -70,14 +72,16 @@ impl Machine {
         }
     }
 
-    /// Whether the message predates the sender's known config epoch. Such stale messages arrive
-    /// when a partition heals, or when a message on one link is overtaken by newer ones on another.
+    /// Whether a bus message's current epoch is below the sender's known config epoch. Such stale
+    /// messages arrive when a partition heals, or when a message on one link is overtaken by newer
+    /// ones on another.
     pub(super) fn is_stale_message(&self, sender: NodeId, header: &Header) -> bool {
         self.state.node(&sender).is_some_and(|node| header.current_epoch < node.config_epoch)
     }
 
-    /// Applies the role and slots from a heartbeat. Returns `false` if the message is stale and
-    /// must be ignored entirely.
+    /// Applies the role and slots that `sender` claims in a heartbeat, sends an UPDATE on `link` if
+    /// the claim is outdated, and resolves config epoch collisions. Returns `false` if the message
+    /// is stale and must be ignored entirely.
     pub(super) fn apply_claims(&mut self, link: LinkId, sender: NodeId, header: &Header) -> bool {
         let node = self.state.node(&sender).expect("a member");
         let was_replica = node.is_replica();
@@ -101,8 +105,9 @@ impl Machine {
         true
     }
 
-    /// Records that `sender` is a replica of `primary`. Returns `false` if the message is stale and
-    /// must be ignored.
+    /// Records that `sender` is a replica of `primary`. If it was a primary, its slots pass to
+    /// `primary` after a failover within the shard, and are otherwise unassigned. Returns `false`
+    /// if the message is stale and must be ignored.
     fn update_replica(&mut self, sender: NodeId, primary: NodeId, header: &Header) -> bool {
         let node = self.state.node(&sender).expect("a member");
         let followed = self.state.member(&primary);
@@ -418,7 +423,8 @@ impl Machine {
         }
     }
 
-    /// Makes this node a replica of `primary`.
+    /// Makes this cluster node a replica of `primary`: joins its shard, ends any failover attempt,
+    /// starts replication and tells the other nodes.
     pub(super) fn follow(&mut self, primary: NodeId) {
         let shard_id = self.state.node(&primary).expect("a member").shard_id;
         let keeps_history = shard_id == self.myself().shard_id;

@@ -33,7 +33,7 @@ pub(super) struct PendingConfirmation {
     confirmed_ms: Option<u64>,
 }
 
-/// How long after a primary returns from an absence the pongs of Redis and Valkey nodes start to
+/// The delay, from a primary's return after an absence, before the pongs of Redis and Valkey nodes
 /// count as confirmation that it has not been replaced.
 const PEERS_DELAY_MS: u64 = 2000;
 
@@ -149,8 +149,9 @@ impl Machine {
         confirmed.count() >= self.quorum()
     }
 
-    /// Whether a restarted primary may resume with its own data instead of waiting for a replica
-    /// that has more. `age_ms` is the time since a majority confirmed it.
+    /// Whether a restarted primary may resume with its own data: no replica has more, or waiting
+    /// for one to answer or take over has timed out or is pointless. `age_ms` is the time since a
+    /// majority confirmed its role.
     fn has_enough_data(&mut self, doubt: PendingConfirmation, age_ms: u64) -> bool {
         let myself = self.my_id();
         let replicas = self

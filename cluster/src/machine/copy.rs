@@ -6,8 +6,8 @@
 use super::Machine;
 
 impl Machine {
-    /// Updates this replica's sync status in the cluster state machine, after the data workers have
-    /// reported a new replication state.
+    /// Records when this replica was last in sync with its primary, and that its first sync is
+    /// complete, if the data workers have reported receiving the replication stream.
     pub(super) fn note_copy(&mut self) {
         if self.myself().is_primary() || self.facts.in_step_ms.is_none() {
             return;
@@ -18,7 +18,8 @@ impl Machine {
         }
     }
 
-    /// Marks the local data as not belonging to this shard until the first sync completes.
+    /// Marks this new replica as awaiting its first sync, until which its local data does not count
+    /// as a copy of the shard's.
     pub(super) fn begin_copy(&mut self) {
         self.state.awaits_sync = true;
         self.in_step_ms = None;

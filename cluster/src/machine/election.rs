@@ -63,8 +63,8 @@ enum ElectionCause {
 const SPACING_MS: u64 = 10;
 /// An extra election delay for a replica without data, which may not know the other replicas yet.
 const EMPTY_REPLICA_MS: u64 = 500;
-/// An election normally finishes within this time. A replica that wins later first checks that no
-/// other node has won a newer election.
+/// The time within which a failover election normally finishes. A replica that takes longer to win
+/// must have a majority confirm that no other node has won a newer election.
 const VOTES_MS: u64 = 500;
 /// The minimum time for which a replica's failover election accepts votes. See [`Ballot`].
 const OPEN_MS_MIN: u64 = 2000;
@@ -145,8 +145,8 @@ impl Machine {
         }
     }
 
-    /// Returns why this node should run an election now, or `None` if none is needed. Returns `Err`
-    /// with an explanation if one is needed but not possible.
+    /// Returns why this replica should run a failover election now, or `None` if none is needed.
+    /// Returns `Err` with an explanation if one is needed but not possible.
     fn cause(&self) -> Result<Option<ElectionCause>, String> {
         let primary = self.myself().primary.and_then(|id| self.state.node(&id));
         let Some(primary) = primary.filter(|_| self.myself().is_replica()) else { return Ok(None) };
@@ -315,7 +315,8 @@ impl Machine {
         }
     }
 
-    /// Handles a replica's request for this node's vote.
+    /// Handles a replica's request for this node's failover vote, if this node is a voter. Grants
+    /// the vote, or refuses it and sends an UPDATE if the candidate's slot information is outdated.
     pub(super) fn handle_auth_request(&mut self, link: LinkId, candidate: NodeId, header: &Header) {
         if !self.myself().may_vote() {
             return;
@@ -431,8 +432,8 @@ impl Machine {
         }
     }
 
-    /// Abandons elections up to `config_epoch`. Another node owns slots under that epoch, so they
-    /// can no longer be won.
+    /// Abandons this replica's failover elections with epochs up to `config_epoch`. Another node
+    /// owns slots under that epoch, so they can no longer be won.
     pub(super) fn give_up_election_won_by(&mut self, config_epoch: u64) {
         self.ballots.retain(|epoch, _| *epoch > config_epoch);
         if matches!(&self.candidacy, Candidacy::Asking { epoch, .. } if *epoch <= config_epoch) {

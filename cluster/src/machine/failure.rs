@@ -83,8 +83,8 @@ impl Machine {
         self.reports.get_mut(&id).map_or(0, |reports| reports.len(now_ms, stretch_ms))
     }
 
-    /// Marks a suspected node as failed if a majority agrees. Reports from others are not enough
-    /// while the node still answers this one.
+    /// Marks a `PFAIL` cluster node as `FAIL`, and broadcasts that, if a majority of primaries
+    /// agrees. Reports from others are not enough while the node still answers this one.
     fn judge(&mut self, id: NodeId) {
         if !self.state.node(&id).is_some_and(|node| node.flags.contains(NodeFlags::MAYBE_FAILED)) {
             return;

@@ -16,8 +16,8 @@ use crate::state::{Announced, Node};
 use super::{LinkId, Machine};
 
 const ENTRIES_MIN: usize = 3;
-/// A heartbeat to a Redis or Valkey node gossips about one in this many cluster nodes. `OUR_PART`
-/// is the same for Ringfort nodes.
+/// The divisor for gossip to Redis and Valkey nodes: each heartbeat to one describes a tenth of the
+/// cluster's nodes.
 const PEERS_PART: usize = 10;
 const OUR_PART: usize = 20;
 
@@ -121,8 +121,9 @@ impl Machine {
         of_itself.into_iter().flatten().chain(news).collect()
     }
 
-    /// Applies a member's gossip about other nodes. Gossip from non-members is ignored: it could
-    /// name a thousand nodes that do not exist, and this node would try to connect to all of them.
+    /// Applies the gossip in a heartbeat from the member `sender`: failure reports, newly
+    /// discovered nodes and extensions. The caller ignores gossip from non-members: it could name a
+    /// thousand nodes that do not exist, and this node would try to connect to all of them.
     pub(super) fn apply_gossip(&mut self, sender: NodeId, gossip: Gossip) {
         for entry in gossip.nodes {
             if entry.id == self.my_id() {

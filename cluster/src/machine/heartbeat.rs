@@ -39,12 +39,13 @@ pub(super) enum HeartbeatKind {
 /// An action that the cluster's periodic check finds due for another node, such as connecting,
 /// pinging or marking it `PFAIL`.
 enum PeerAction {
-    /// Remove the node: its handshake has timed out.
+    /// Remove the cluster node, because its handshake has timed out.
     GiveUp,
     Connect,
     /// Resolve the node's host name, because its address may have changed.
     LookUp,
-    /// Reopen the link, which may be broken even though the node is healthy.
+    /// Reopen the cluster bus link to the node, because the link may be broken even though the node
+    /// is healthy.
     Reconnect,
     Ping,
     /// Mark the node as `PFAIL`: it has not answered for the node timeout.
@@ -60,8 +61,8 @@ const RANDOM_PING_TICKS: u64 = 10;
 /// size of the largest clusters.
 const MET_MAX: usize = 1000;
 
-/// A node that has been unreachable for this long has its host name resolved, and again after each
-/// node timeout.
+/// How long a cluster node must be unreachable before its host name is resolved anew. The lookup is
+/// then repeated after each node timeout.
 const LOST_MS: u64 = 1000;
 
 impl Machine {
@@ -162,8 +163,9 @@ impl Machine {
         }
     }
 
-    /// Returns when the node will have been silent for the node timeout, if a ping is pending. Any
-    /// message from it proves that it is alive.
+    /// Returns the time at which a cluster node becomes `PFAIL`: one node timeout after the pending
+    /// ping or its last message, whichever is later. `None` if no ping is pending or it is in its
+    /// handshake.
     fn fails_ms(&self, node: &Node, peer: &Peer) -> Option<u64> {
         let silent_since_ms = node.ping_sent_ms?.max(peer.heard_ms);
         (!node.is_in_handshake()).then_some(silent_since_ms + self.config.node_timeout_ms + 1)
@@ -187,7 +189,9 @@ impl Machine {
         }
     }
 
-    /// Sends a heartbeat to the node on the outbound link, if there is one.
+    /// Sends a heartbeat on the outbound cluster bus link to node `id`, if there is one, and
+    /// records when a ping was sent. The first ping on a link to a node that is to be met becomes a
+    /// MEET.
     pub(super) fn send_heartbeat_to(&mut self, id: NodeId, kind: HeartbeatKind) {
         let now_ms = self.now_ms;
         let Some(peer) = self.peers.get_mut(&id) else { return };
@@ -212,7 +216,8 @@ impl Machine {
         self.send_heartbeat(link, kind);
     }
 
-    /// Sends a heartbeat on `link`, unless the link has been closed in the meantime.
+    /// Sends a PING, PONG or MEET with gossip on a cluster bus link, unless the link has been
+    /// closed in the meantime.
     pub(super) fn send_heartbeat(&mut self, link: LinkId, kind: HeartbeatKind) {
         if !self.links.contains_key(&link) {
             return;
@@ -304,8 +309,9 @@ impl Machine {
         self.clear_failure(id);
     }
 
-    /// Identifies the node that answered on an outbound link, completing its handshake if it is
-    /// new. Returns `None`, and closes the link, if it is not the expected node.
+    /// Returns the ID of the node that answered on an outbound bus link, completing its handshake
+    /// if it is new. If it is not the expected node, closes the link, corrects the recorded
+    /// addresses and returns `None`.
     fn recognise(&mut self, link: LinkId, header: &Header) -> Option<NodeId> {
         let expected = self.links[&link].node.expect("an outbound link has a node");
         if expected == header.sender {
@@ -381,8 +387,8 @@ impl Machine {
         !is_unasked && met.count() < MET_MAX
     }
 
-    /// Whether the sender is a forgotten node that Redis or Valkey nodes have readmitted and given
-    /// slots.
+    /// Whether the sender of a bus message is a node removed by CLUSTER FORGET that claims slots
+    /// under a newer config epoch, which shows that Redis or Valkey nodes have readmitted it.
     fn is_back(&self, header: &Header) -> bool {
         self.state.forgotten.contains(&header.sender) && self.owns_by_newer_epoch(header)
     }
@@ -423,7 +429,8 @@ impl Machine {
         self.settle();
     }
 
-    /// Reports the address that an unreachable node's host name now resolves to.
+    /// Updates the address of cluster node `id` to `ip`, which its host name now resolves to,
+    /// unless the node is connected.
     pub fn handle_resolved(&mut self, now_ms: u64, id: NodeId, ip: IpAddr) {
         self.advance_to(now_ms);
         if let Some(ports) =
@@ -434,7 +441,8 @@ impl Machine {
         self.settle();
     }
 
-    /// Updates a node's address, and reconnects if its bus address has changed.
+    /// Updates a cluster node's address, and reconnects if its bus address has changed. If it is
+    /// this node's primary, replication follows it to the new address.
     pub(super) fn move_node(&mut self, id: NodeId, ip: IpOrName, ports: Ports) {
         let node = self.state.node_mut(&id).expect("a member");
         if (node.ip, node.ports) == (Some(ip), ports) {

@@ -38,8 +38,8 @@ pub(super) struct Link {
     /// Whether the node at the other end of the bus link supports no heartbeat extension but the
     /// host name, like Redis 7.0. See [`super::gossip::has_names_only`].
     pub(super) reads_names_only: bool,
-    /// Whether the other end is known to associate this link with us: it has answered a ping sent
-    /// after it learned our ID.
+    /// Whether the node at the other end of this bus link is known to associate it with this node:
+    /// it has answered a ping sent after it learned this node's ID.
     pub(super) is_recognised: bool,
     /// Whether a MEET has been sent on this link. Valkey 8.0 crashes if a second one arrives during
     /// its handshake.
@@ -66,7 +66,8 @@ pub fn number_of(body: &Body) -> usize {
 }
 
 impl Machine {
-    /// Registers an inbound connection, and returns the link ID to pass with its messages.
+    /// Registers an inbound cluster bus connection, and returns the link ID to pass with its
+    /// messages. Closes the oldest unidentified link if there are too many.
     pub fn accept(&mut self, now_ms: u64, peer_ip: IpAddr, local_ip: IpAddr) -> LinkId {
         self.advance_to(now_ms);
         self.limit_unidentified_links();
@@ -100,8 +101,8 @@ impl Machine {
         }
     }
 
-    /// Reports that an outbound connection has been established. `local_ip` is the address of its
-    /// local end.
+    /// Reports that an outbound cluster bus link has been established, and sends the first PING or
+    /// MEET on it. `local_ip` is the address of its local end.
     pub fn link_up(&mut self, now_ms: u64, link: LinkId, local_ip: IpAddr) {
         self.advance_to(now_ms);
         let Some(known) = self.links.get_mut(&link).filter(|link| !link.is_inbound) else { return };
@@ -124,7 +125,7 @@ impl Machine {
         self.settle();
     }
 
-    /// Reports that a link was closed or could not be opened.
+    /// Tells the cluster state machine that a bus link was closed or could not be opened.
     pub fn link_down(&mut self, now_ms: u64, link: LinkId) {
         self.advance_to(now_ms);
         self.forget_link(link);
@@ -152,8 +153,9 @@ impl Machine {
         }
     }
 
-    /// Whether the light header, which does not name the sender, may be used on a link. Valkey
-    /// closes a link that delivers such a message before it knows the sender.
+    /// Whether the peer on this cluster bus link is known to have identified this node, so that the
+    /// light header, which does not name the sender, may be used. Valkey closes a link that
+    /// delivers such a message before it knows the sender.
     pub fn is_recognised(&self, link: LinkId) -> bool {
         self.links.get(&link).is_some_and(|link| link.is_recognised)
     }
@@ -262,8 +264,8 @@ impl Machine {
         }
     }
 
-    /// Returns the member that sent a message, if any, and associates an inbound link with that
-    /// member.
+    /// Returns the other cluster member that sent a bus message, or `None` if the sender is not
+    /// one. Also makes an inbound `link` that member's, closing its previous one.
     pub(super) fn sender_of(&mut self, link: LinkId, header: &Header) -> Option<NodeId> {
         let id = self.state.member(&header.sender)?.id;
         if id == self.my_id() {
@@ -304,7 +306,8 @@ impl Machine {
         LinkId(self.last_link)
     }
 
-    /// Removes a cluster bus link from the state machine, and returns whether it existed.
+    /// Removes a cluster bus link from the state machine, and returns whether it existed. Losing an
+    /// outbound link marks its node as disconnected and starts the failure timer.
     fn forget_link(&mut self, link: LinkId) -> bool {
         let Some(ended) = self.links.remove(&link) else { return false };
         let Some((id, peer)) = ended.node.and_then(|id| Some((id, self.peers.get_mut(&id)?)))

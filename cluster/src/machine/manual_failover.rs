@@ -49,8 +49,8 @@ const MARGIN_MS: u64 = 1000;
 const SYNC_MS: u64 = 60_000;
 
 impl Machine {
-    /// Reports that the data workers have paused all writes for a manual failover, and that the
-    /// replication stream ends at `offset`.
+    /// Reports that the data workers have paused all writes for a manual failover, and sends the
+    /// replica `offset`, at which the replication stream ends.
     pub fn writes_paused(&mut self, now_ms: u64, offset: u64) {
         self.advance_to(now_ms);
         self.facts.offset = offset;
@@ -117,7 +117,8 @@ impl Machine {
         }
     }
 
-    /// Advances this replica's manual failover. Returns whether its stage changed.
+    /// Advances this replica's manual failover: asks the primary to pause writes once in sync, and
+    /// allows the election once caught up. Returns whether its stage changed.
     pub(super) fn pursue_manual_failover(&mut self) -> bool {
         let (has_copy, offset) = (self.has_copy(), self.offset());
         let is_linked = has_copy && self.facts.in_step_ms.is_some();

@@ -98,8 +98,8 @@ pub struct Machine {
     /// The number of cluster nodes that this node suspects of having failed (`PFAIL`, the
     /// `MAYBE_FAILED` flag).
     suspects_len: usize,
-    /// Slots that their owner no longer claims. It remains their owner until another node claims
-    /// them, but this is not passed on to other nodes.
+    /// Slots that their recorded owner no longer claims in its heartbeats. Clients are still sent
+    /// to it until another node claims them, but UPDATE messages omit these slots.
     disclaimed: SlotSet,
     strays: StrayKeys,
     /// The node that took the last slots of this node's shard, and whose replica this node may
@@ -223,8 +223,8 @@ struct Peer {
     pinged_ms: u64,
     /// When the oldest ping that the cluster peer has not answered was sent.
     asked_ms: u64,
-    /// The cluster peer has answered a ping that was sent at or after this time. `None` if it has
-    /// answered none.
+    /// The send time of the ping that the cluster peer most recently answered (the earliest, if
+    /// several were pending). `None` if it has answered none.
     answered_ms: Option<u64>,
     /// When this node first sent the cluster peer a pong, which told it this node's ID. `None`
     /// until then.
@@ -251,9 +251,9 @@ struct Peer {
 struct DeferredWork {
     /// nodes.conf must be written and fsynced before any further action.
     persist: bool,
-    /// nodes.conf must be written, but later actions need not wait for the fsync, so a power loss
-    /// may undo the change. During resharding, tools open and close thousands of slots in a row,
-    /// and fsyncs would take most of the time.
+    /// Whether nodes.conf must be written without later actions waiting for the fsync, so a power
+    /// loss may undo the change. During resharding, tools open and close thousands of slots in a
+    /// row, and fsyncs would take most of the time.
     write: bool,
     /// nodes.conf should be persisted at the next tick.
     save: bool,
@@ -263,7 +263,8 @@ struct DeferredWork {
     /// Whether the cluster state machine must review its slot migrations, because some may have
     /// finished.
     moves: bool,
-    /// A heartbeat must be broadcast to all members now.
+    /// Whether a heartbeat must be broadcast to all cluster members once the current input has been
+    /// handled.
     tell_all: bool,
 }
 
@@ -281,7 +282,7 @@ pub(crate) enum InjectedBug {
 }
 
 impl Machine {
-    /// Creates a machine from a new `state` or one read from nodes.conf.
+    /// Creates a cluster node's state machine from a new `state` or one read from nodes.conf.
     /// [`ClusterState::unix_zero_ms`] defines time zero, and `now_ms` may be 0. Equal seeds and
     /// inputs produce equal actions. Two nodes must not share a seed.
     pub fn new(
@@ -416,7 +417,8 @@ impl Machine {
         }
     }
 
-    /// Handles a message received on `link`. Messages on closed links are ignored.
+    /// Handles a cluster bus message received on `link`. Messages on closed links are ignored, and
+    /// so is everything but heartbeats from non-members.
     pub fn handle_message(&mut self, now_ms: u64, link: LinkId, message: Message) {
         self.advance_to(now_ms);
         let Some(known) = self.links.get_mut(&link) else { return };
@@ -489,15 +491,16 @@ impl Machine {
     }
 
     /// Advances the cluster state machine's clock. Timestamps may come from several threads, so
-    /// earlier ones are ignored.
+    /// earlier ones are ignored. After a jump that suggests a freeze, a primary must have its role
+    /// confirmed again.
     fn advance_to(&mut self, now_ms: u64) {
         let still_ms = now_ms.saturating_sub(self.now_ms);
         self.now_ms = self.now_ms.max(now_ms);
         self.note_stand_still(still_ms);
     }
 
-    /// Performs the work, such as saving nodes.conf, that the cluster state machine deferred while
-    /// handling an input.
+    /// Performs the work that the cluster state machine deferred while handling an input: reviews
+    /// health, elections and slot migrations, broadcasts changes, and saves nodes.conf.
     fn settle(&mut self) {
         self.review_claim();
         // Health comes first, because elections use the voter count that it computes.
@@ -591,8 +594,8 @@ impl Machine {
         }
     }
 
-    /// Picks a random node at which to start iterating, so that all nodes are covered however their
-    /// IDs are distributed.
+    /// Returns the ID of a uniformly random cluster node, possibly a removed one, at which to start
+    /// iterating. So all nodes are covered however their IDs are distributed.
     fn random_start(&mut self) -> NodeId {
         self.numbered[self.random.below(self.numbered.len() as u64) as usize]
     }
@@ -622,7 +625,7 @@ impl Machine {
         self.fault = fault;
     }
 
-    /// Whether the slot's owner no longer claims it. See `disclaimed`.
+    /// Whether the slot's recorded owner has stopped claiming it in its heartbeats.
     #[cfg(test)]
     pub(crate) fn is_disclaimed(&self, slot: ringfort_core::slot::Slot) -> bool {
         self.disclaimed.contains(slot)

@@ -88,7 +88,8 @@ impl Machine {
         self.end_move(name, MigrationStage::Done, "");
     }
 
-    /// Whether a slot claim is waiting for confirmation by a majority. Writes are paused meanwhile.
+    /// Whether this node has claimed slots, such as migrated ones, and is waiting for a majority of
+    /// primaries to confirm the claim. Writes are paused meanwhile.
     pub fn is_unconfirmed(&self) -> bool {
         self.claimed_ms.is_some()
     }

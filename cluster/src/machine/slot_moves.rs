@@ -129,8 +129,8 @@ impl MigrationStage {
 /// `migrate_to_successor`.
 const HOME_TICKS: u64 = 10;
 
-/// A slot migration that has sent its snapshot normally finishes within milliseconds. If it takes
-/// this long, the next queued one starts concurrently.
+/// How long a slot migration may keep running after its snapshot was sent before the next queued
+/// one starts concurrently. It normally finishes within milliseconds.
 const LINGER_MS: u64 = 100;
 
 /// How long a slot migration's source keeps writes paused after allowing the target to claim the
@@ -383,7 +383,7 @@ impl Machine {
         self.moves_given().next().is_some()
     }
 
-    /// Returns the running migrations whose source is this node.
+    /// Returns the running slot migrations whose source is this node, without the queued ones.
     fn moves_given(&self) -> impl Iterator<Item = &SlotMove> {
         let is_under_way =
             |stage: MigrationStage| !stage.has_ended() && stage != MigrationStage::Waiting;
@@ -415,8 +415,8 @@ impl Machine {
         }
     }
 
-    /// Reports the progress of a migration. At the source: its stage, the bytes waiting to be sent,
-    /// and that the target has answered since the last call. At the target: that data has arrived.
+    /// Records the progress of slot migration `name`, at its source or target: its `stage`, which
+    /// never goes back, the bytes waiting to be sent, and that the other node has shown activity.
     pub fn report_copy_progress(
         &mut self,
         now_ms: u64,
@@ -444,7 +444,8 @@ impl Machine {
     }
 
     /// At the source of slot migration `name`: reports that the target has all data and writes are
-    /// paused, so the slots can be handed over.
+    /// paused, and allows the target to claim the slots. Fails the migration if the target has
+    /// failed.
     pub fn slots_copied(&mut self, now_ms: u64, name: NodeId) {
         self.advance_to(now_ms);
         if let Some(each) = self.move_mut(name).filter(|each| !each.stage.has_ended()) {
@@ -568,8 +569,8 @@ impl Machine {
         }
     }
 
-    /// Fails slot migration `name` and revokes the target's permission to claim the slots, which
-    /// stay on this node.
+    /// Fails slot migration `name` with the reason `why`, and takes a new config epoch, which
+    /// revokes the target's permission to claim the slots. They stay on this node.
     fn keep_granted(&mut self, name: NodeId, why: &str) {
         // The new epoch supersedes any claim that the target has made.
         self.take_new_epoch();
@@ -667,8 +668,9 @@ impl Machine {
         self.start_next_move();
     }
 
-    /// Returns the pending check with a majority that a slot migration's failed target has not
-    /// claimed the slots, if any migration is waiting for one.
+    /// Returns the state of a pending check, in which the source of a slot migration asks a
+    /// majority of primaries whether the failed target has claimed the slots. `None` if there is
+    /// none.
     pub(super) fn doubt_of_moves(&self) -> Option<PendingConfirmation> {
         self.slot_moves.iter().find_map(|each| each.doubt)
     }

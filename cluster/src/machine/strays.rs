@@ -33,8 +33,8 @@ pub(super) struct StrayKeys {
     /// Slots that this node's shard owned until another node claimed them. This node has all their
     /// keys, so it reclaims them without delay. A replica keeps this set in case it takes over.
     given: SlotSet,
-    /// Slots in which this node found keys that it does not own and did not hand over, each with
-    /// the time since which no node is known to claim it, if so.
+    /// The slots of other nodes in which this node has found keys, other than those it handed over.
+    /// Each has the time since which no node claims it, or `None` while one does.
     found: BTreeMap<Slot, Option<u64>>,
 }
 
@@ -70,16 +70,18 @@ impl StrayKeys {
         }
     }
 
-    /// Whether any of `slots` was given away and may still have keys here.
+    /// Whether another node has taken any of `slots` from this node's shard, and its keys may not
+    /// have been deleted here yet.
     pub(super) fn has_any_of(&self, slots: &SlotSet) -> bool {
         slots.without(&self.given) != *slots
     }
 }
 
 impl Machine {
-    /// Reports which slots have keys on this node. Call it after loading the data at startup, and
-    /// after this node takes over from its primary. A replica ignores it, because its primary
-    /// determines its keys.
+    /// Tells the cluster state machine which slots have keys on this node. It claims the unassigned
+    /// ones, and marks the keys in other nodes' slots for deletion once their owners confirm. Call
+    /// it after loading the data at startup, and after this node takes over from its primary. A
+    /// replica ignores it, because its primary determines its keys.
     pub fn keys_found(&mut self, now_ms: u64, slots: &SlotSet) {
         self.advance_to(now_ms);
         if self.state.taken.take_if(|_| self.claimed_ms.is_none()).is_some() {

@@ -19,8 +19,8 @@ use super::admin::{error, parse_slot, text};
 use super::{Level, Machine};
 
 impl Machine {
-    /// Applies a CLUSTER command received in the primary's replication stream. `args` starts with
-    /// CLUSTER.
+    /// Applies a CLUSTER SETSLOT or CLUSTER FAILOVER received in the primary's replication stream.
+    /// `args` starts with CLUSTER. Does nothing if this node has become a primary.
     pub fn handle_replicated_command(&mut self, now_ms: u64, args: &Args<'_>) -> Result<(), Error> {
         self.advance_to(now_ms);
         let heard = match self.myself().primary {

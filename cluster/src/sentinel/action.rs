@@ -17,7 +17,8 @@ pub enum Action {
     /// Durably write the sentinel's configuration file from the current `lines`. Then call `saved`,
     /// unless another `Persist` is pending by then.
     Persist,
-    /// Open a connection, and report the result with `connected` or `disconnected`.
+    /// Open a connection from the sentinel to a data node or another sentinel, and report the
+    /// result with `connected` or `disconnected`.
     Connect {
         connection: ConnectionId,
         ip: String,
@@ -36,7 +37,8 @@ pub enum Action {
     LookUp {
         host: String,
     },
-    /// Log an event and, unless its level is `Debug`, publish it on the channel `kind`.
+    /// Log a sentinel event, such as `+sdown`, and, unless its level is `Debug`, publish it on the
+    /// channel `kind`.
     Event {
         level: Level,
         kind: &'static str,

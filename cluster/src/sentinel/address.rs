@@ -20,10 +20,12 @@ impl Address {
     }
 }
 
-/// How often the host name of an unreachable process is resolved again.
+/// The interval at which a sentinel resolves the host name of an unreachable data node or sentinel
+/// again.
 pub(super) const LOST_AGE_MS: u64 = 1000;
 
-/// The resolution state of a host name.
+/// A sentinel's DNS cache entry for one host name: its last IP address, when it was looked up, and
+/// whether a lookup is running.
 #[derive(Debug, Default)]
 struct ResolvedName {
     /// The IP address that a host name last resolved to, or `None` if it never has. It is kept if a

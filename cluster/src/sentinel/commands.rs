@@ -17,7 +17,8 @@ use super::own::{LocalSentinel, Periods};
 use super::primary::Primary;
 use super::{Machine, act};
 
-/// The file system queries that SENTINEL subcommands need from the caller.
+/// The file system check that SENTINEL subcommands need from the caller: whether a script's path is
+/// executable.
 pub struct CommandEnv<'a> {
     pub is_executable: &'a dyn Fn(&str) -> bool,
 }
@@ -56,8 +57,8 @@ impl Machine {
         (monitors && !is_ip(host)).then_some(host)
     }
 
-    /// Runs a SENTINEL subcommand that is in the command table. Its changes are on disk once the
-    /// resulting actions have been carried out.
+    /// Runs the SENTINEL subcommand in `args`, which must be in the command table, and writes its
+    /// reply. Its changes are on disk once the resulting actions have been carried out.
     pub fn command(
         &mut self,
         now_ms: u64,
@@ -413,7 +414,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Handles `SENTINEL DEBUG [name milliseconds …]`.
+    /// Handles `SENTINEL DEBUG [name milliseconds …]`: lists the sentinel's intervals and timeouts,
+    /// or sets the named ones.
     fn debug(&mut self, args: &Args, reply: &mut Reply) -> CommandResult {
         if args.len() == 2 {
             let all = self.own.periods.all();

@@ -57,8 +57,8 @@ pub const NAMES: [&str; 23] = [
     "sentinel-pass",
 ];
 
-/// Maps a directive's alias to the name that is written to the file, which sentinels of all
-/// versions can read.
+/// Maps the alias of a `sentinel` directive to the name that is written to the file, which
+/// sentinels of all versions can read. Other names are returned unchanged.
 pub fn current_name(name: &str) -> &str {
     match name {
         "known-slave" => "known-replica",

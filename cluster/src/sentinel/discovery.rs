@@ -17,7 +17,8 @@ use super::{Machine, act};
 const HEARD_AGE_MS: u64 = 10_000;
 
 impl LocalSentinel {
-    /// Adds another sentinel, or updates its address.
+    /// Adds the sentinel `id` to those that this one connects to, or updates its address and
+    /// reconnects.
     pub(super) fn add_peer_sentinel(&mut self, id: &str, address: Address) {
         let LocalSentinel { peer_sentinels, out, .. } = self;
         let now_ms = out.now_ms;
@@ -40,7 +41,8 @@ impl Machine {
         self.meet(message);
     }
 
-    /// Processes a hello message, received through a data node or directly.
+    /// Processes another sentinel's hello message, received through a data node or directly:
+    /// registers the sender, and adopts a newer epoch or primary that it announces.
     pub(super) fn meet(&mut self, message: &[u8]) {
         let Some(hello) = Hello::read(message) else { return };
         let can_be_used = |host: &str| self.own.options.resolve_hostnames || is_ip(host);
@@ -71,7 +73,7 @@ impl Machine {
     }
 
     /// Registers the sender of a hello message as a sentinel that monitors the primary it names,
-    /// and updates the sender's address.
+    /// and updates the sender's address. Forgets any other sentinel known at that address.
     fn note_sender(&mut self, hello: &Hello) {
         let own = &mut self.own;
         let address = Address::new(hello.host.as_str(), hello.port);
@@ -124,7 +126,8 @@ impl Machine {
         });
     }
 
-    /// Handles another sentinel's reply to `request`.
+    /// Handles the reply of the sentinel `id` to `request`: a pong, its down report and vote, or
+    /// the address of its primary.
     pub(super) fn handle_peer_reply(&mut self, id: &str, request: Request, reply: &Value) {
         let now_ms = self.own.out.now_ms;
         match request {
@@ -178,7 +181,8 @@ impl Machine {
 
 impl Primary {
     /// Compares the primary's config epoch with that in another sentinel's hello. If the hello's is
-    /// higher, adopts it and switches to the primary that the hello names.
+    /// higher, adopts it and switches to the primary that the hello names. If they are equal but
+    /// the primaries differ, resolves that conflict.
     fn handle_config(&mut self, own: &mut LocalSentinel, hello: &Hello) {
         let to = Address::new(hello.primary_host.as_str(), hello.primary_port);
         let is_same = own.names.are_same(&to, self.current_address());

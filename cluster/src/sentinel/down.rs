@@ -10,7 +10,8 @@ use super::link::{NO_CANDIDATE, Renames, Request};
 use super::own::{LocalSentinel, PeerSentinel, Periods};
 use super::primary::Primary;
 
-/// Returns the ping interval for a process whose failure must be detected after `down_after_ms`.
+/// Returns the sentinel's ping interval for a process whose failure must be detected after
+/// `down_after_ms`: a tenth of that, between 20 ms and the configured ping period.
 pub(super) fn ping_period_ms(periods: &Periods, down_after_ms: u64) -> u64 {
     const PERIOD_MS_MIN: u64 = 20;
     (down_after_ms / 10).max(PERIOD_MS_MIN).min(periods.ping)
@@ -129,7 +130,8 @@ impl Primary {
     }
 
     /// Asks the other sentinels whether they see the primary as down and, in an election, for their
-    /// votes. If `now` is set, also asks those that were asked recently.
+    /// votes. Does nothing unless this sentinel sees it as down or is a candidate. If `now` is set,
+    /// also asks those that were asked recently.
     pub fn ask_peers(&mut self, own: &mut LocalSentinel, now: bool) {
         /// The interval between SENTINEL IS-MASTER-DOWN-BY-ADDR requests to another sentinel while
         /// its answer is urgent. Urgency lasts at most `HURRIES_MS`.

@@ -71,7 +71,7 @@ impl Primary {
         self.majority().max(self.settings.quorum as usize)
     }
 
-    /// Counts this sentinel and the others that are not down.
+    /// Counts the sentinels that monitor this primary and are not down, including this one.
     pub fn usable_sentinels(&self) -> usize {
         self.opinions.values().filter(|opinion| opinion.down_ms.is_none()).count() + 1
     }

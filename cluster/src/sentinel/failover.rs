@@ -167,8 +167,8 @@ impl Primary {
         self.failover.enter(own.now_ms(), FailoverStep::None);
     }
 
-    /// Schedules an early retry of a failed failover, because the other sentinels wait a long time
-    /// before they try.
+    /// Schedules this sentinel's early retry of a failed failover after a short random delay,
+    /// because the other sentinels wait a long time before they try.
     fn retry_soon(&mut self, own: &mut LocalSentinel) {
         // Wait long enough for the others to notice, with jitter.
         let retry_ms = own.now_ms() + 200 + own.random.below(500);
@@ -305,7 +305,8 @@ impl Primary {
     /// Sends FAILOVER to the live primary, which waits for the replica to catch up and then swaps
     /// roles with it.
     fn order_hand_over(&mut self, own: &mut LocalSentinel) {
-        /// The minimum timeout to give the FAILOVER command.
+        /// The minimum timeout that a sentinel gives the FAILOVER command. With less time left, it
+        /// aborts the coordinated failover.
         const TIMEOUT_MS_MIN: u64 = 1000;
         let passed_ms = own.now_ms() - self.failover.since_ms;
         let left_ms = self.settings.failover_timeout_ms.saturating_sub(passed_ms);
@@ -372,8 +373,9 @@ impl Primary {
         }
     }
 
-    /// Handles the replica at index `at`, which was chosen for promotion, reporting that it is a
-    /// primary. From now on clients are directed to it, whatever else happens.
+    /// Advances the sentinel's failover after the chosen replica, at index `at`, has reported that
+    /// it is a primary: adopts the new config epoch, announces it, and starts reconfiguring the
+    /// other replicas. From now on clients are directed to it, whatever else happens.
     pub fn promoted(&mut self, own: &mut LocalSentinel, at: usize) {
         self.config_epoch = self.failover.epoch;
         self.failover.enter(own.now_ms(), FailoverStep::Reconfiguration);
@@ -394,7 +396,8 @@ impl Primary {
         self.publish_if_due(own);
     }
 
-    /// Points the other replicas at the new primary, at most `parallel-syncs` at a time.
+    /// Points the other replicas at the new primary, at most `parallel-syncs` at a time. Ends the
+    /// failover when they are done or it times out.
     fn reconfigure_replicas(&mut self, own: &mut LocalSentinel) {
         let Some(promoted) = self.chosen() else {
             self.failover.enter(own.now_ms(), FailoverStep::Switch);

@@ -25,7 +25,7 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// Parses a hello message. Returns `None` if it is malformed or has invalid values.
+    /// Parses a sentinel's hello message. Returns `None` if it is malformed or has invalid values.
     pub fn read(message: &[u8]) -> Option<Hello> {
         let message = std::str::from_utf8(message).ok()?;
         let words: Vec<&str> = message.split(',').collect();

@@ -18,9 +18,10 @@ pub(super) enum Request {
     /// A command from the sentinel to a data node whose reply is ignored, because its result shows
     /// in INFO.
     Order,
-    /// The EXEC of a transaction that contains FAILOVER.
+    /// The sentinel's EXEC of a transaction that pauses a primary's clients and sends it FAILOVER.
     HandOver,
-    /// The EXEC of a transaction that unpauses clients.
+    /// The sentinel's EXEC of a transaction that unpauses a data node's clients after a coordinated
+    /// failover.
     Release,
     Auth,
     Ping {
@@ -45,7 +46,8 @@ pub(super) type Renames = BTreeMap<String, String>;
 /// a vote.
 pub(super) const NO_CANDIDATE: &str = "*";
 
-/// The client name, credentials and command renames used to set up a connection.
+/// The client name, credentials and command renames with which a sentinel sets up an outgoing
+/// connection.
 #[derive(Clone, Debug)]
 pub(super) struct Login {
     name: String,
@@ -55,7 +57,8 @@ pub(super) struct Login {
 }
 
 impl Login {
-    /// Creates a login whose client name is derived from the sentinel's `id`.
+    /// Creates the client name and credentials for a sentinel's outgoing connections. The name is
+    /// `sentinel-` and the first eight characters of its `id`.
     pub fn new(id: &str, user: &str, password: &str, renames: Renames) -> Login {
         let name = format!("sentinel-{}", id.get(..8).unwrap_or(id));
         let (user, password) = (user.to_owned(), password.to_owned());
@@ -82,7 +85,7 @@ fn is_promise(command: &[&str], request: &Request) -> bool {
 
 #[derive(Debug)]
 enum LinkState {
-    /// Disconnected. The next connection attempt is not before `until_ms`.
+    /// The sentinel's connection is closed. The next attempt to open it is not before `until_ms`.
     Closed {
         until_ms: u64,
     },
@@ -112,8 +115,8 @@ impl LinkState {
     }
 }
 
-/// The maximum number of commands awaiting replies. No more are sent to a process that does not
-/// answer.
+/// The maximum number of a sentinel's commands that await replies on one connection. No more are
+/// sent to a process that does not answer.
 const WAITING_MAX: usize = 100;
 
 #[derive(Debug)]
@@ -131,7 +134,7 @@ pub(super) struct Link {
     /// is pending.
     pub unanswered_ms: Option<u64>,
     pub pinged_ms: Option<u64>,
-    /// When the process last gave a valid ping reply. `replied_ms` is when it last gave any reply.
+    /// When the monitored process last gave the sentinel a valid ping reply.
     pub alive_ms: u64,
     pub replied_ms: u64,
     /// When the last ping that got a valid reply was sent. Unlike `alive_ms`, this is not moved
@@ -200,8 +203,9 @@ impl Link {
         }
     }
 
-    /// Handles a newly established connection: authenticates, sets the client name, and then
-    /// subscribes or pings.
+    /// Sets up a sentinel's newly established connection: authenticates and sets the client name.
+    /// Then subscribes to hello messages on the Pub/Sub connection, or pings on the command
+    /// connection.
     pub fn connected(
         &mut self,
         out: &mut SentinelOutput,
@@ -240,7 +244,8 @@ impl Link {
         self.ping(out, renames);
     }
 
-    /// Handles a connection that was closed or could not be opened, and schedules a retry.
+    /// Marks one of the sentinel's connections to a monitored process as closed, and schedules a
+    /// reconnect with exponential backoff.
     pub fn disconnected(&mut self, out: &mut SentinelOutput, connection: ConnectionId) {
         /// The sentinel's delay before it reconnects after the first connection failure. It doubles
         /// with each further failure.
@@ -264,8 +269,8 @@ impl Link {
         self.unanswered_ms.get_or_insert(self.alive_ms);
     }
 
-    /// Closes a connection on which SUBSCRIBE was denied, and delays the next attempt because
-    /// frequent retries are pointless.
+    /// Closes a sentinel's connection on which SUBSCRIBE was denied, and delays the next attempt by
+    /// a second because frequent retries are pointless.
     pub fn refused(&mut self, out: &mut SentinelOutput, connection: ConnectionId) {
         const PAUSE_MS: u64 = 1000;
         if let Some(link) = self.links().find(|link| link.connection() == Some(connection)) {
@@ -281,7 +286,9 @@ impl Link {
         self.lose_replies();
     }
 
-    /// Closes connections that have been silent for longer than expected.
+    /// Closes the sentinel's hung connections to a monitored process: the command connection after
+    /// half of `down_after_ms` without a reply, and the Pub/Sub one after three hello periods of
+    /// silence. Recently opened ones are kept.
     pub fn close_hung(&mut self, out: &mut SentinelOutput, periods: &Periods, down_after_ms: u64) {
         let now_ms = out.now_ms;
         let is_old = |since_ms: u64| now_ms > since_ms + periods.min_link_reconnect;
@@ -302,8 +309,9 @@ impl Link {
         }
     }
 
-    /// Sends a command and records `request` as its purpose. Returns `false`, without sending, if
-    /// there is no connection, too many replies are pending, or state must be persisted first.
+    /// Sends a command from the sentinel to a monitored process, and records `request` as its
+    /// purpose. Returns `false`, without sending, if there is no connection, too many replies are
+    /// pending, or it would reveal an epoch or vote that is not on disk yet.
     pub fn ask(
         &mut self,
         out: &mut SentinelOutput,
@@ -352,8 +360,8 @@ impl Link {
         Some(self.waiting.pop_front().unwrap_or(Request::Order))
     }
 
-    /// Handles the reply to a ping sent at `sent_ms`. Returns whether the reply counts as valid:
-    /// PONG, LOADING or MASTERDOWN.
+    /// Records a monitored process as alive if its `reply` to the ping sent at `sent_ms` is valid:
+    /// PONG, LOADING or MASTERDOWN. Returns whether it was.
     pub fn handle_pong(&mut self, now_ms: u64, sent_ms: u64, reply: &Value) -> bool {
         let words = [&b"PONG"[..], b"LOADING", b"MASTERDOWN"];
         let text = reply.bytes().unwrap_or_default();
@@ -374,7 +382,8 @@ impl Link {
         (self.alive_ms, self.replied_ms) = (now_ms, now_ms);
     }
 
-    /// Returns how long a ping has been unanswered, or 0 if none is.
+    /// Returns how long a monitored process has left the sentinel's ping unanswered, or 0 if none
+    /// is pending.
     pub fn silent_ms(&self, now_ms: u64) -> u64 {
         self.unanswered_ms.map_or(0, |ms| now_ms - ms)
     }

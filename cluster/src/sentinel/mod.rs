@@ -99,8 +99,9 @@ impl Machine {
         self.own.out.wake_ms
     }
 
-    /// Advances the clock. After a long freeze all processes would seem silent, so the sentinel
-    /// enters TILT mode and takes no action for a while.
+    /// Advances the sentinel's clock to `now_ms`. If the jump shows a long freeze, after which all
+    /// processes would seem silent, enters TILT mode, in which the sentinel takes no action for a
+    /// while.
     fn begin(&mut self, now_ms: u64) {
         let stood_ms = now_ms.saturating_sub(self.own.out.now_ms);
         self.own.out.now_ms = now_ms;
@@ -132,7 +133,8 @@ impl Machine {
         own.scripts.tick(&mut own.out, &own.periods);
     }
 
-    /// Reports that a connection has been established. `local_ip` is the address of its local end.
+    /// Tells the sentinel state machine that an outgoing connection has been established, so that
+    /// it sends the setup commands. `local_ip` is the address of its local end.
     pub fn connected(&mut self, now_ms: u64, connection: ConnectionId, local_ip: IpAddr) {
         self.begin(now_ms);
         let local_ip = local_ip.to_canonical().to_string();
@@ -164,7 +166,8 @@ impl Machine {
         }
     }
 
-    /// Reports that a connection was closed or could not be opened.
+    /// Tells the sentinel state machine that an outgoing connection was closed or could not be
+    /// opened, so that it schedules a reconnect.
     pub fn disconnected(&mut self, now_ms: u64, connection: ConnectionId) {
         self.begin(now_ms);
         match self.own.out.owners.remove(&connection) {
@@ -272,7 +275,8 @@ impl Machine {
         }
     }
 
-    /// Reports the result of resolving `host`. `ip` is `None` if the lookup failed.
+    /// Gives the sentinel state machine the result of resolving `host`, and drops replicas that
+    /// turn out to be duplicates. `ip` is `None` if the lookup failed.
     pub fn looked_up(&mut self, now_ms: u64, host: &str, ip: Option<IpAddr>) {
         self.begin(now_ms);
         self.own.names.looked_up(host, ip, now_ms);

@@ -124,8 +124,8 @@ impl SentinelOutput {
         self.push(Action::Log { level, text });
     }
 
-    /// Requests that the state be written to disk before other sentinels hear of it or clients see
-    /// its consequences.
+    /// Requests that the sentinel's state be written to its configuration file before other
+    /// sentinels hear of it or clients see its consequences.
     pub fn persist(&mut self) {
         self.is_unsaved = true;
         if self.actions.back() != Some(&Action::Persist) {
@@ -137,7 +137,8 @@ impl SentinelOutput {
         self.wake_ms = self.wake_ms.min(ms.max(self.now_ms + 1));
     }
 
-    /// Returns a new unique number, for use as a process, connection or job ID.
+    /// Returns a new number, unique within this sentinel, to identify a monitored node, a
+    /// connection or a script run.
     pub fn number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -210,7 +211,8 @@ impl LocalSentinel {
         self.out.push(Action::Event { level, kind, text });
     }
 
-    /// Returns the login that this sentinel uses for connections to other sentinels.
+    /// Returns the client name and credentials that this sentinel uses for connections to other
+    /// sentinels: `sentinel-user` and `sentinel-pass`, or else its own `requirepass`.
     pub fn login_for_peers(&self) -> Login {
         let SentinelOptions { sentinel_user, sentinel_pass, own_password, .. } = &self.options;
         let (user, password) = match sentinel_pass.is_empty() {

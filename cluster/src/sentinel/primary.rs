@@ -102,7 +102,8 @@ pub(super) struct Primary {
     /// state and vote, by sentinel ID.
     pub opinions: BTreeMap<String, PeerView>,
     pub config_epoch: u64,
-    /// The epoch of this sentinel's latest vote. After a restart, `voted_for` is unknown.
+    /// The epoch in which this sentinel last voted for a failover leader for this primary. Unlike
+    /// the candidate (`voted_for`), it survives a restart.
     pub voted_epoch: u64,
     pub voted_for: Option<String>,
     /// Since when the primary has been objectively down (ODOWN).
@@ -156,7 +157,8 @@ impl Primary {
         self.label_of(names, "slave", &names.shown_with_port(address), address)
     }
 
-    /// Emits an event about the primary, with `more` appended to its label.
+    /// Emits the sentinel event `kind` about this primary. Its text is `master <name> <ip> <port>`
+    /// followed by `more`.
     pub fn event(&self, own: &mut LocalSentinel, level: Level, kind: &'static str, more: &str) {
         let text = self.label(&own.names) + more;
         self.say(own, level, kind, text);
@@ -248,7 +250,8 @@ impl Primary {
             && own.now_ms() < informed_ms + own.periods.info * 2
     }
 
-    /// Adds a replica. Returns `false` if it is already known.
+    /// Starts monitoring the node at `address` as a replica of this primary, without emitting an
+    /// event. Returns `false` if it is already known.
     pub fn add_replica(&mut self, own: &mut LocalSentinel, address: Address) -> bool {
         if self.replica_at(&own.names, &address).is_some() {
             return false;
@@ -258,7 +261,8 @@ impl Primary {
         true
     }
 
-    /// Adds a replica and emits `+slave`. Returns `false` if it is already known.
+    /// Starts monitoring the node at `address` as a replica of this primary, and emits the `+slave`
+    /// event. Returns `false` if it is already known.
     pub fn find_replica(&mut self, own: &mut LocalSentinel, address: Address) -> bool {
         let is_new = self.add_replica(own, address);
         if is_new {
@@ -267,8 +271,8 @@ impl Primary {
         is_new
     }
 
-    /// Makes the node at `address` the monitored primary, and the old primary a replica. The known
-    /// replicas are kept.
+    /// Updates the sentinel's own records so that the node at `address` is the monitored primary
+    /// and the old primary a replica, and resets the failover state. The known replicas are kept.
     pub fn switch_to(&mut self, own: &mut LocalSentinel, address: Address) {
         let is_same = own.names.are_same(&self.process.address, &address);
         let old = self.process.address.clone();

@@ -35,8 +35,8 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Creates the state for a data node that is, or belongs to, the monitored primary named
-    /// `primary`.
+    /// Creates the sentinel's monitoring state for the data node at `address`, with the expected
+    /// `role`. `primary` is the name of the monitored primary that it is or replicates.
     pub fn new(out: &mut SentinelOutput, primary: &str, address: Address, role: Role) -> Process {
         let (number, now_ms) = (out.number(), out.now_ms);
         let owner = ConnectionPeer::Data { primary: primary.to_owned(), number };
@@ -165,15 +165,15 @@ impl Process {
         self.transaction_for(out, renames, &commands, Request::HandOver)
     }
 
-    /// Rolls back a handover at any stage: the node stays the primary, and its clients are
-    /// unpaused.
+    /// Rolls back a coordinated failover at any stage by sending this node FAILOVER ABORT and
+    /// CLIENT UNPAUSE, so that it stays the primary.
     pub fn abort_hand_over(&mut self, out: &mut SentinelOutput, renames: &Renames) {
         let commands = [vec!["FAILOVER", "ABORT"], vec!["CLIENT", "UNPAUSE"]];
         self.transaction_for(out, renames, &commands, Request::Release);
     }
 
-    /// Releases clients that were paused for a failover. Their connections are closed, so that they
-    /// look up the new primary.
+    /// Tells this data node to rewrite its configuration, close its clients' connections so that
+    /// they look up the new primary, and end the pause of a coordinated failover.
     pub fn release_clients(&mut self, out: &mut SentinelOutput, renames: &Renames) {
         let commands = [
             vec!["CONFIG", "REWRITE"],
@@ -193,8 +193,9 @@ impl Process {
         self.transaction_for(out, renames, commands, Request::Order)
     }
 
-    /// Sends `commands` in MULTI/EXEC, followed by INFO, which shows the result. `end` is the
-    /// request recorded for EXEC. Returns `false` if there is no connection.
+    /// Sends `commands` to this data node in MULTI/EXEC, followed by INFO, which shows the result.
+    /// `end` tells the sentinel how to handle EXEC's reply. Returns `false` if there is no
+    /// connection.
     fn transaction_for(
         &mut self,
         out: &mut SentinelOutput,

@@ -10,8 +10,9 @@ use super::own::{LocalSentinel, PeerSentinel};
 use super::primary::{Primary, ReconfProgress};
 
 impl Primary {
-    /// Handles an INFO reply from the replica at index `replica`, or from the primary if that is
-    /// `None`.
+    /// Applies an INFO reply from the replica at index `replica`, or from the primary if that is
+    /// `None`: notes restarts and role changes, discovers replicas, advances a failover, and
+    /// corrects misconfigured replicas.
     pub fn handle_info(&mut self, own: &mut LocalSentinel, replica: Option<usize>, text: &str) {
         let info = Info::read(text);
         let now_ms = own.now_ms();
@@ -139,8 +140,8 @@ impl Primary {
         }
     }
 
-    /// Records whether sentinel `id`, which reported `address` as the primary, agrees with this
-    /// one.
+    /// Records whether the sentinel `id`, which reported `address` as the primary, agrees with this
+    /// one. These confirmations allow a replaced primary to be made a replica without delay.
     pub fn handle_primary_address_reply(
         &mut self,
         own: &LocalSentinel,

@@ -12,7 +12,8 @@ use super::own::{Periods, SentinelOutput};
 const WAITING_MAX: usize = 256;
 const RUNNING_MAX: usize = 16;
 const TRIES_MAX: u32 = 10;
-/// The exit status with which a script asks to be retried.
+/// The exit status with which a sentinel's notification or reconfiguration script asks to be
+/// retried.
 const TRY_AGAIN: i32 = 1;
 
 /// How the process of a sentinel notification or reconfiguration script ended.
@@ -28,7 +29,8 @@ pub enum ScriptExit {
 pub struct Script {
     number: u64,
     pub command: Vec<String>,
-    /// The script's process ID, or 0 until it is known.
+    /// The process ID of a sentinel's notification or reconfiguration script, or 0 until it is
+    /// known.
     pub pid: u32,
     pub is_running: bool,
     /// When a sentinel script started or, if it is queued, the earliest time at which it may start.

@@ -25,7 +25,7 @@ pub(super) struct Data {
     pub(super) file: Image,
     pub(super) follows: Option<IpOrName>,
     pub(super) link: Link,
-    /// When this replica last received stream data from its current primary.
+    /// When this simulated replica last received stream data from its current primary.
     pub(super) in_step_ms: Option<u64>,
     pub(super) paused_until_ms: u64,
     pub(super) giving: Giving,
@@ -33,14 +33,15 @@ pub(super) struct Data {
     /// offset. It does once it has had a replica, has taken over, or has loaded a file with an
     /// offset.
     has_log: bool,
-    /// The slots that accept writes according to the latest slot map.
+    /// The slots for which the simulated node accepts writes, according to its latest slot map.
     pub(super) served: SlotSet,
     /// The slots that simulated clients wrote to on this node in the latest simulation step.
     written: Vec<Slot>,
-    /// Whether the data is complete: it came from a sync or a file, or the node was a primary.
+    /// Whether the simulated node's data is complete: it came from a sync or a file, or the node
+    /// was a primary.
     is_whole: bool,
-    /// Whether the node has just taken over from its primary, inheriting that primary's slot
-    /// migrations.
+    /// Whether the simulated node has just taken over from its primary, inheriting that primary's
+    /// slot migrations.
     pub(super) has_taken_over: bool,
 }
 
@@ -59,7 +60,8 @@ pub(super) struct Image {
     before: (u64, u64),
 }
 
-/// The state of replication from the primary or, at startup, of loading the file.
+/// A simulated node's state of replication from its primary or, at startup, of loading its saved
+/// file.
 #[derive(Debug, Default)]
 pub(super) enum Link {
     #[default]
@@ -182,8 +184,8 @@ impl World {
         self.after(WORK_MS, Event::Work);
     }
 
-    /// Finishes loading a file or a full sync if it is due. Returns whether the host is still
-    /// loading.
+    /// Finishes a simulated host's loading of a file or full sync if it is due, and tells its
+    /// cluster state machine which slots have keys. Returns whether the host is still loading.
     pub(super) fn finish_loading(&mut self, host: Host) -> bool {
         let now_ms = self.now_ms;
         let data = &mut self.hosts[host].data;
@@ -199,7 +201,7 @@ impl World {
         false
     }
 
-    /// Simulates one client write to each slot that the process serves.
+    /// Simulates one client write to each slot that the host serves, unless its writes are paused.
     fn write(&mut self, host: Host) {
         let now_ms = self.now_ms;
         let data = &mut self.hosts[host].data;
@@ -253,7 +255,7 @@ impl World {
         }
     }
 
-    /// Copies the host's data to all replicas that are streaming from it.
+    /// Copies a simulated host's data to all replicas that are streaming from it.
     pub(super) fn feed_replicas(&mut self, host: Host) {
         let (ip, image) = (self.hosts[host].announced_ip(), self.hosts[host].data.now.clone());
         let is_fed =
@@ -261,7 +263,8 @@ impl World {
         self.hosts.iter_mut().filter(is_fed).for_each(|it| it.data.now = image.clone());
     }
 
-    /// Marks the latest writes as confirmed if all replicas of the shard have them, as WAIT would.
+    /// Marks each simulated primary's latest writes as confirmed if all its replicas have them, as
+    /// WAIT would. In strict mode, asserts that they build on the earlier confirmed writes.
     fn confirm(&mut self) {
         for (host, process) in self.hosts.iter().enumerate() {
             let written = &process.data.written;
@@ -298,8 +301,8 @@ impl World {
         }
     }
 
-    /// Returns the slot's last confirmed write that survives on any host, in memory or in the file
-    /// of a dead process.
+    /// Returns the slot's last confirmed simulated write that survives on any host, in memory or in
+    /// the file of a dead process.
     fn still_there(&self, slot: Slot) -> Write {
         self.still_with(slot, self.hosts.iter())
     }
@@ -317,7 +320,8 @@ impl World {
         common.max_by_key(|last| self.writes.len(*last)).unwrap_or_default()
     }
 
-    /// Erases the host's data, and excuses the loss of any writes that only it had.
+    /// Erases a simulated host's in-memory data, and stops requiring the survival of confirmed
+    /// writes that only it had.
     pub(super) fn lose_data(&mut self, host: Host) {
         self.hosts[host].data.now = Image::default();
         self.forgive_lost();
@@ -333,8 +337,9 @@ impl World {
         }
     }
 
-    /// Excuses the loss of writes that are missing from a dying host's shard, in slots that it
-    /// firmly owned. The previous owners may have deleted their copies, or be about to.
+    /// Stops the simulation from requiring the survival of confirmed writes that are missing from a
+    /// dying host's shard, in the host's own slots, unless it has an unconfirmed claim. The
+    /// previous owners may have deleted their copies, or be about to.
     pub(super) fn forgive_owned(&mut self, host: Host) {
         let disk = &self.hosts[host].disk;
         if disk.taken.is_some() {
@@ -348,8 +353,8 @@ impl World {
         }
     }
 
-    /// Asserts that every confirmed write still has a copy after the event `what`, in which no
-    /// process died.
+    /// Asserts, if the simulation is strict, that every confirmed write still has a copy. `what`
+    /// describes the preceding event, in which no process died, for the failure message.
     pub(super) fn check_copies(&self, what: &str) {
         for slot in self.writes.confirmed.slots().filter(|_| self.is_strict) {
             let (confirmed, left) = (self.writes.confirmed.last(slot), self.still_there(slot));

@@ -14,7 +14,7 @@ struct Fleet {
     world: World,
     random: Random,
     primaries: usize,
-    /// A node that has not joined the cluster yet.
+    /// A simulated node that has not joined the cluster yet, or `None` once it has.
     spare: Option<Host>,
     node_timeout_ms: u64,
 }
@@ -71,7 +71,8 @@ impl Fleet {
         self.members().into_iter().filter(owns).collect()
     }
 
-    /// Runs until all nodes agree, no migration is in progress, and all replicas are in sync.
+    /// Runs the simulation until all nodes agree, no migration is in progress, and all replicas are
+    /// in sync. Then asserts that the number of primaries is unchanged and that each has a replica.
     fn settle(&mut self) {
         let spare = self.spare;
         let is_settled = |world: &mut World| {
@@ -135,8 +136,9 @@ impl Fleet {
         }
     }
 
-    /// Returns the candidates for the next fault. Usually starts a random slot migration, runs it
-    /// partway, and returns its two ends and their replicas. Otherwise returns all members.
+    /// Returns the simulated hosts that the next fault may hit. Usually starts a random slot
+    /// migration, runs it partway, and returns its two ends and their replicas. Otherwise returns
+    /// all members.
     fn victims(&mut self) -> Vec<Host> {
         let (members, owners) = (self.members(), self.owners());
         let (source, target) = (self.choose(&owners), self.choose(&owners));
@@ -168,7 +170,8 @@ impl Fleet {
         members.into_iter().filter(is_concerned).collect()
     }
 
-    /// Kills the host as with `kill -9`, and restarts it either soon or after it has been replaced.
+    /// Kills a simulated host as with `kill -9`, runs the simulation for a short while or until the
+    /// host has been replaced, and restarts it.
     fn kill(&mut self, host: Host) {
         let (id, had_slots) =
             (self.world.id(host), self.world.machine(host).state().myself().may_vote());
@@ -185,8 +188,8 @@ impl Fleet {
         self.world.start(host);
     }
 
-    /// Adds the spare node as an empty replica, then may request a failover to it or kill its
-    /// primary.
+    /// Adds the spare simulated node to the cluster as an empty replica of a random primary, then
+    /// may request a failover to it or kill that primary.
     fn join(&mut self) {
         let spare = self.spare.take().expect("checked by the caller");
         let owners = self.owners();

@@ -56,25 +56,25 @@ struct World {
     /// The chance, in thousandths, that a simulated node is killed after each action that it
     /// carries out.
     kills_per_mille: u64,
-    /// The minimum time before a randomly killed process restarts.
+    /// The minimum time before a randomly killed simulated node restarts.
     restart_ms_min: u64,
-    /// Whether to occasionally partition a migration's target from its source just before it claims
-    /// the slots.
+    /// Whether the simulation occasionally partitions a slot migration's target from its source
+    /// just before it claims the slots.
     cuts_claims: bool,
     fault: Option<InjectedBug>,
     writes: writes::Writes,
     /// The chance, in thousandths, that a simulated node saves its data to disk at each step of
     /// writes and replication.
     saves_per_mille: u64,
-    /// The maximum duration of a full sync or of loading a file.
+    /// The upper bound of the random time that a simulated full sync or file load takes.
     sync_ms_max: u64,
     /// Whether to print the processes' actions, for debugging a seed.
     is_loud: bool,
-    /// Whether losing a confirmed write fails the test. It requires faults that leave the nodes
-    /// time to recover.
+    /// Whether losing a simulated write that all replicas had confirmed fails the test. It requires
+    /// faults that leave the nodes time to recover.
     is_strict: bool,
-    /// Whether disks are modelled and invariants are checked. That is too expensive with thousands
-    /// of nodes.
+    /// Whether the simulation models each node's nodes.conf and checks its invariants. That is too
+    /// expensive with thousands of nodes.
     is_watched: bool,
 }
 
@@ -89,11 +89,12 @@ struct Process {
     /// The cluster state that the simulated node is writing to disk, if any. No other action runs
     /// until that finishes.
     writing: Option<ClusterState>,
-    /// The number of times the process has started, used to drop events for an earlier incarnation.
+    /// The number of times the simulated process has started, used to drop events for an earlier
+    /// incarnation.
     life: u32,
     links: BTreeMap<LinkId, (Wire, usize)>,
     tick_ms: u64,
-    /// The process is frozen until this time.
+    /// The simulated time until which the process is frozen.
     frozen_until_ms: u64,
     data: data::Data,
 }
@@ -107,15 +108,15 @@ impl Process {
 #[derive(Debug)]
 enum Event {
     Tick(Host),
-    /// A connection request reaches its destination.
+    /// A simulated connection request reaches its destination.
     Dial(Wire),
-    /// The connecting node learns whether the connection succeeded.
+    /// The simulated node that opened this connection learns whether it succeeded (`true`).
     Dialled(Wire, bool),
     /// A bus message arrives at one end of a simulated connection. The number is 0 for the client
     /// and 1 for the server.
     Arrive(Wire, usize, Box<Message>),
     HangUp(Wire, usize),
-    /// The first host's lookup of the second host's name completes.
+    /// A simulated DNS lookup completes: the first host learns the second host's IP address.
     LookedUp(Host, Host),
     Start(Host),
     Thawed(Host),
@@ -123,11 +124,11 @@ enum Event {
     /// the process that started it.
     Written(Host, u32),
     Copy(slot_moves::Copy),
-    /// All nodes write and replicate data.
+    /// A periodic simulation event at which all nodes write and replicate data.
     Work,
 }
 
-/// Returns the default IP address of a host.
+/// Returns the IP address that the simulated host with this index starts with.
 fn address(host: Host) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, (host / 250) as u8, (host % 250) as u8 + 1))
 }
@@ -140,7 +141,8 @@ fn new_node(host: Host, id: NodeId) -> Node {
 }
 
 impl World {
-    /// Starts `hosts` processes that do not know each other.
+    /// Creates a simulation of `hosts` running cluster nodes that do not know each other. `seed`
+    /// determines all its randomness.
     fn new(seed: u64, hosts: usize, config: &Config) -> World {
         let mut random = Random::new(seed);
         let nodes = (0..hosts).map(|host| new_node(host, random.id()));
@@ -149,7 +151,8 @@ impl World {
         world
     }
 
-    /// Creates one process for each saved state in `disks`, without starting them.
+    /// Creates a simulation with one cluster node for each nodes.conf state in `disks`, without
+    /// starting them.
     fn with_disks(seed: u64, disks: Vec<ClusterState>, config: &Config) -> World {
         let make = |(host, disk): (Host, ClusterState)| Process {
             machine: None,
@@ -190,8 +193,8 @@ impl World {
         self.after(0, Event::Work);
     }
 
-    /// Forms a cluster of `primaries` with `replicas` replicas each, as redis-cli does. It uses few
-    /// slots, because all slots of one owner behave alike.
+    /// Creates a simulated cluster of `primaries` primaries with `replicas` replicas each, formed
+    /// as redis-cli does. It uses few slots, because all slots of one owner behave alike.
     fn cluster(seed: u64, primaries: usize, replicas: usize, config: &Config) -> World {
         let config = Config { require_full_coverage: false, ..config.clone() };
         let mut world = World::new(seed, primaries * (replicas + 1), &config);
@@ -349,7 +352,7 @@ impl World {
         self.hosts[host].frozen_until_ms > self.now_ms
     }
 
-    /// Freezes the process for `for_ms`. It then handles the events that arrived meanwhile.
+    /// Freezes a simulated node for `for_ms`. It then handles the events that arrived meanwhile.
     fn freeze(&mut self, host: Host, for_ms: u64) {
         if self.is_loud {
             println!("{:>6} {host} is frozen for {for_ms} ms", self.now_ms);
@@ -405,12 +408,13 @@ impl World {
         self.with(host, |machine| machine.tick(now_ms));
     }
 
-    /// Saves the host's data to its file.
+    /// Saves a simulated host's data as the snapshot that a restart would load.
     fn save(&mut self, host: Host) {
         self.hosts[host].data.save();
     }
 
-    /// Kills the process and closes its connections.
+    /// Kills a simulated node and closes its connections. Confirmed writes that die with it are no
+    /// longer required to survive.
     fn kill(&mut self, host: Host) {
         if self.is_loud {
             println!("{:>6} {host} dies", self.now_ms);
@@ -506,13 +510,15 @@ impl World {
         }
     }
 
-    /// Describes the first way in which the running nodes disagree about the cluster, or returns
-    /// `None` if they agree.
+    /// Describes the first way in which the running simulated nodes are unhealthy or disagree about
+    /// slot owners or roles. Returns `None` if they have converged.
     fn disagreement(&self) -> Option<String> {
         self.disagreement_but(None)
     }
 
-    /// Like `disagreement`, but ignores the host `alone`, which is not in the cluster.
+    /// Describes the first way in which the running simulated nodes are unhealthy or disagree about
+    /// slot owners or roles, or returns `None`. Ignores the host `alone`, which is not in the
+    /// cluster.
     fn disagreement_but(&self, alone: Option<Host>) -> Option<String> {
         rules::disagreement(self, alone)
     }

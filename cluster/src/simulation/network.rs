@@ -21,12 +21,12 @@ pub(super) struct Network {
     last: Wire,
     /// One-way partitions: no messages get from the first host to the second.
     pub(super) cuts: BTreeSet<(Host, Host)>,
-    /// Whether messages are reordered, lost and duplicated. TCP prevents that on one connection,
-    /// but two nodes share two connections, which can break.
+    /// Whether the simulated network reorders, loses and duplicates messages. TCP prevents that on
+    /// one connection, but two nodes share two connections, which can break.
     pub(super) is_rough: bool,
     pub(super) delay_max_ms: u64,
-    /// Whether nodes appear to each other as Redis nodes, and so use the Redis gossip and voting
-    /// rules.
+    /// Whether the simulated nodes appear to each other as Redis nodes, and so use the Redis gossip
+    /// and voting rules.
     pub(super) hides_family: bool,
     /// When each simulated host last voted for a replica of each shard, by host and shard ID. Used
     /// to imitate Redis, which votes for a shard only once in two node timeouts.
@@ -42,11 +42,13 @@ struct End {
     link: Option<LinkId>,
     /// When the last message sent to this end of a simulated connection arrives.
     last_ms: u64,
-    /// Arriving messages wait until this time, behind those that a partition has delayed.
+    /// The time until which messages arriving at this end of a simulated connection wait, behind
+    /// those that a partition has delayed.
     held_until_ms: u64,
 }
 
-/// Estimates the encoded size of a message, in bytes.
+/// Estimates the encoded size of a cluster bus message in bytes, for the simulation's traffic
+/// count.
 fn wire_bytes(message: &Message) -> u64 {
     let body = match &message.body {
         Body::Ping(gossip) | Body::Pong(gossip) | Body::Meet(gossip) => {
@@ -60,7 +62,8 @@ fn wire_bytes(message: &Message) -> u64 {
 }
 
 impl Network {
-    /// Returns the host at end `side` of a connection, or `None` if the connection is closed.
+    /// Returns the host at end `side` (0 is the client, 1 the server) of a simulated connection, or
+    /// `None` if the connection is closed.
     pub(super) fn host_at(&self, wire: Wire, side: usize) -> Option<Host> {
         Some(self.wires.get(&wire)?[side].host)
     }
@@ -99,14 +102,14 @@ impl World {
         }
     }
 
-    /// Partitions the host from all others, in both directions.
+    /// Partitions a simulated host from all others, in both directions.
     pub(super) fn cut_off(&mut self, host: Host) {
         let others = 0..self.hosts.len();
         self.network.cuts.extend(others.flat_map(|other| [(host, other), (other, host)]));
     }
 
-    /// Starts a connection attempt. An attempt to an unused address, or across a partition, gets no
-    /// answer.
+    /// Starts a simulated attempt by `host` to open the cluster bus link `link` to `ip`. An attempt
+    /// to an unused address, or across a partition, gets no answer.
     pub(super) fn dial(&mut self, host: Host, link: LinkId, ip: IpOrName) {
         let Some(called) = self.host_of(ip) else { return };
         let end = |host: Host, life: u32, link: Option<LinkId>| End {
@@ -154,8 +157,8 @@ impl World {
         self.travel(wire, 1 - side, Event::HangUp(wire, 1 - side));
     }
 
-    /// Schedules `event` for end `side` of the connection, after a random delay. A partition drops
-    /// events other than messages.
+    /// Schedules `event` for end `side` of a simulated connection, after a random delay. A
+    /// partition drops events other than messages.
     fn travel(&mut self, wire: Wire, side: usize, event: Event) {
         let Some(ends) = self.network.wires.get(&wire) else { return };
         let is_message = matches!(event, Event::Arrive(..));
@@ -227,8 +230,8 @@ impl World {
         self.with(host, |machine| machine.link_down(now_ms, link));
     }
 
-    /// Returns the host and link at this end of the connection, unless that process has since
-    /// restarted or closed it.
+    /// Returns the host and link ID at end `side` of a simulated connection, or `None` if that
+    /// process has since restarted or closed it.
     fn end_alive(&self, wire: Wire, side: usize) -> Option<(Host, LinkId)> {
         let end = self.network.wires.get(&wire)?[side];
         let process = &self.hosts[end.host];

@@ -16,18 +16,21 @@ use super::{Host, World};
 
 #[derive(Default)]
 pub(super) struct Rules {
-    /// For each host, the highest current epoch that it has sent to others or started with.
+    /// For each simulated host, the highest current epoch that it has sent to others or started
+    /// with.
     epochs: BTreeMap<Host, u64>,
     votes: BTreeMap<(NodeId, u64), Host>,
-    /// The connection ends from which a MEET has been sent. Valkey 8.0 crashes on a second one.
+    /// The simulated connection ends from which a MEET has been sent, to check that none sends two.
+    /// Valkey 8.0 crashes on a second one.
     pub(super) met: BTreeSet<(Wire, usize)>,
     pub(super) elected: BTreeMap<u64, NodeId>,
-    /// The epoch of each won election, with the slots that its winner took.
+    /// The epoch of each failover election won in the simulation, with the slots that its winner
+    /// took.
     won: Vec<(u64, SlotSet)>,
     /// For each simulated host, the config epoch that it last knew for each node, to check that
     /// these never decrease.
     config_epochs: BTreeMap<Host, BTreeMap<NodeId, u64>>,
-    /// The hosts with a slot claim that a majority has not confirmed.
+    /// The simulated hosts with a slot claim that a majority has not confirmed.
     unconfirmed: BTreeSet<Host>,
     /// For each simulated host, the owner that it last saw for each shard's first slot, to check
     /// that ownership moves only to higher epochs.
@@ -105,8 +108,9 @@ impl Rules {
         }
     }
 
-    /// Records a message that `host` sends. If it is a vote, checks that it is the only one in its
-    /// epoch and is on the sender's `disk`.
+    /// Records the epoch of a bus message that a simulated `host` sends to `receiver`. If it is a
+    /// failover vote, asserts that it is the only one in its epoch and is in the sender's saved
+    /// state, `disk`.
     pub(super) fn sent(
         &mut self,
         host: Host,
@@ -144,7 +148,8 @@ impl Rules {
         }
     }
 
-    /// Asserts that the final, agreed `state` has not undone the result of any election.
+    /// Asserts that in the simulation's final, agreed `state`, every slot won in a failover
+    /// election has an owner whose config epoch is at least that election's.
     pub(super) fn check_outcome(&self, state: &ClusterState) {
         for (epoch, slots) in &self.won {
             for slot in slots.iter() {

@@ -26,7 +26,7 @@ impl World {
         self.machine(host).state().owner(Slot::new(slot)?).map(|node| node.id)
     }
 
-    /// Whether all running nodes see `host` as the owner of slot 0.
+    /// Whether all running simulated nodes see `host` as the owner of slot 0.
     fn all_see_owner(&self, host: Host) -> bool {
         self.machines().all(|(other, _)| self.owner(other, 0) == Some(self.id(host)))
     }
@@ -161,8 +161,9 @@ fn primary_that_lost_data_in_a_restart_is_replaced() {
     assert!(world.hosts.iter().step_by(3).all(|process| process.data.now.offset >= offset));
 }
 
-/// Returns three primaries with one replica each, plus host 6, which has just become a replica of
-/// host 0 and has no data yet. Confirmed writes must not be lost.
+/// Returns a simulated cluster of three primaries with one replica each, plus host 6, which has
+/// just become a replica of host 0 and has no data yet. Losing a confirmed write in it fails the
+/// test.
 fn joined() -> World {
     let config = Config { require_full_coverage: false, ..config() };
     let mut world = World::new(1, 7, &config);

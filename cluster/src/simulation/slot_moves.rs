@@ -9,7 +9,7 @@ use crate::machine::{MigrationStage, Service};
 use crate::slots::SlotSet;
 use ringfort_core::slot::Slot;
 
-/// Keys received in a slot migration, which this node does not own yet.
+/// The slots and keys that a simulated node has received in a slot migration, and does not own yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Arriving {
     slots: SlotSet,
@@ -30,7 +30,8 @@ impl Giving {
     }
 }
 
-/// A slot copy in progress, from one incarnation of `host` to `target`.
+/// A simulated slot migration's transfer of keys in progress, from one incarnation of `host` to
+/// `target`.
 #[derive(Clone, Debug)]
 pub(super) struct Copy {
     host: Host,
@@ -82,8 +83,9 @@ impl World {
         }
     }
 
-    /// Applies a simulated host's current slot ownership to its clients, and adopts the migrated
-    /// keys of slots that it now owns.
+    /// Updates which slots a simulated host accepts writes for, from its cluster state, and adopts
+    /// the migrated keys of slots that it now owns. After a failover, also reports which slots have
+    /// keys.
     pub(super) fn take_map(&mut self, host: Host) {
         let process = &mut self.hosts[host];
         let machine = process.machine.as_ref().expect("the machine is running");
@@ -171,7 +173,8 @@ impl World {
         self.after(pause_ms, Event::Copy(Copy { step: next, ..copy }));
     }
 
-    /// Starts migrating a random slot from `host` to `target`, if `host` owns more than one.
+    /// Starts migrating a random slot from the simulated `host` to `target`, if `host` is running
+    /// and owns more than one.
     pub(super) fn move_a_slot(&mut self, random: &mut Random, host: Host, target: Host) {
         let Some(machine) = &self.hosts[host].machine else { return };
         let slots: Vec<Slot> = machine.state().myself().slots().iter().collect();
@@ -263,8 +266,8 @@ fn target_that_restarts_after_claiming_returns_the_slots() {
     world.check_data();
 }
 
-/// Returns a cluster in which host 1 has claimed a slot granted by host 0, and is partitioned
-/// before any node hears of it. Host `i` has host `i + 3` as its replica.
+/// Returns a simulated cluster in which host 1 has claimed a slot migrated from host 0, and is
+/// partitioned before any node hears of it. Host `i` has host `i + 3` as its replica.
 fn claimed_unheard() -> World {
     let config =
         Config { node_timeout_ms: 1000, allow_replica_migration: false, ..Config::default() };

@@ -13,7 +13,7 @@ use ringfort_core::slot::Slot;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Write(u32);
 
-/// One copy of the data, represented as the last write to each slot.
+/// One copy of the simulated data, represented as the last write to each slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys(Vec<Write>);
 
@@ -30,7 +30,7 @@ impl Keys {
         self.0[at] = last;
     }
 
-    /// Returns the slots that have at least one write.
+    /// Returns the slots that have at least one simulated write in this copy of the data.
     pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
         let written = self.0.iter().enumerate().filter(|(_, last)| **last != Write::default());
         written.filter_map(|(at, _)| Slot::new(at as u16))
@@ -61,7 +61,7 @@ impl Writes {
         Write(self.before.len() as u32 - 1)
     }
 
-    /// Returns the number of writes in the history that ends with `last`.
+    /// Returns the number of simulated writes to one slot in the history that ends with `last`.
     pub(super) fn len(&self, last: Write) -> u32 {
         self.before[last.0 as usize].1
     }

@@ -12,7 +12,8 @@ use crate::message::NodeFlags;
 use crate::slots::SlotSet;
 use crate::state::{ClusterState, FailReason, Health, Node, Traffic};
 
-/// Byte counters for the cluster bus. Message counts are in the state.
+/// The cluster bus counters for CLUSTER INFO: bytes sent and received, and links closed for
+/// exceeding their buffer limit. Message counts are in the cluster state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BusStats {
     pub bytes_sent: u64,

@@ -50,8 +50,8 @@ pub enum Endpoint {
     Unknown,
 }
 
-/// How a client is connected to this node. It is given addresses of other nodes that it can reach
-/// in the same way.
+/// Whether a client is connected over IPv6 and over TLS. Cluster replies give it addresses of other
+/// nodes that it can reach in the same way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Client {
     pub is_ipv6: bool,
@@ -97,8 +97,9 @@ impl View<'_> {
         if self.client.is_tls { tls_port(node) } else { plain_port(node) }
     }
 
-    /// Returns the port on `node` at which clients reach `slot`. `node` is the slot's `owner` or
-    /// one of its replicas.
+    /// Returns the client port of `node` for `slot`: the port of the slot's worker with
+    /// `cluster-shard-ports`, otherwise the main one. `node` is the slot's `owner` or one of its
+    /// replicas, and uses its main port for TLS or if their worker counts differ.
     fn port_of(&self, slot: Slot, owner: &Node, node: &Node) -> u16 {
         // A replica with a different number of workers divides the slots differently.
         let workers = owner.announced.shard_ports.map(ShardPorts::workers);

@@ -13,8 +13,8 @@ macro_rules! captured {
     };
 }
 
-/// Builds the cluster state of a real node whose replies were captured, from the text `conf` of its
-/// nodes.conf, filling in the link states and offsets.
+/// Parses `conf`, a nodes.conf captured from a real Redis or Valkey node, into a healthy cluster
+/// state for a test, filling in the link states and offsets.
 fn state(conf: &str) -> ClusterState {
     let mut state = nodes_conf::parse(conf.as_bytes(), false).unwrap().unwrap();
     let ids: Vec<NodeId> = state.nodes().map(|node| node.id).collect();

@@ -45,8 +45,8 @@ impl<'a> Reader<'a> {
         NodeId::parse(self.array::<ID_BYTES>()?).ok_or(FieldError::Name)
     }
 
-    /// Reads an address field. Returns `Ok(None)` if it is empty, or is neither an IP address nor a
-    /// host name.
+    /// Reads the fixed-size address field of a cluster bus message. Returns `Ok(None)` if it is
+    /// empty, or is neither an IP address nor a host name.
     pub fn ip(&mut self) -> Result<Option<IpOrName>, FieldError> {
         self.bytes(IP_BYTES).map(|bytes| IpOrName::parse(text(bytes)?))
     }

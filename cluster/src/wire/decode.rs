@@ -25,7 +25,8 @@ pub struct MessagePrefix {
 }
 
 impl MessagePrefix {
-    /// Parses the start of a cluster bus message. Returns `Ok(None)` if more bytes are needed.
+    /// Parses the 16-byte prefix of a cluster bus message, with its length and type. Returns
+    /// `Ok(None)` if more bytes are needed, and fails if the signature is wrong.
     pub fn read(bytes: &[u8]) -> Result<Option<MessagePrefix>, Error> {
         let seen = bytes.len().min(SIGNATURE.len());
         if bytes[..seen] != SIGNATURE[..seen] {
@@ -67,8 +68,9 @@ impl MessagePrefix {
         }
     }
 
-    /// Validates the length that a cluster bus message announces. Returns `Ok(false)` if the
-    /// message is unsupported and should be skipped.
+    /// Checks the length that a cluster bus message announces, and fails if it does not fit the
+    /// type or exceeds `bytes_max`. Returns `Ok(false)` if the message is unsupported and should be
+    /// skipped.
     pub fn check(&self, bytes_max: usize) -> Result<bool, Error> {
         let wrong = Error::Length { kind: self.kind, announced: self.length };
         let Some((least, most)) = self.bounds() else {

@@ -18,7 +18,8 @@ fn is_valkey(peer: NodeFlags) -> bool {
     peer.contains(NodeFlags::LIGHT_PUBLISH)
 }
 
-/// Whether a peer with these flags will interpret the extension correctly.
+/// Whether a cluster peer with these flags will interpret the heartbeat extension correctly, so
+/// that it may be sent.
 pub fn is_for(peer: NodeFlags, extension: &Extension) -> bool {
     peer.contains(NodeFlags::EXTENSIONS)
         && match extension {

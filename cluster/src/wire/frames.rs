@@ -84,8 +84,8 @@ impl Frames {
         self.bytes.len() - self.taken
     }
 
-    /// Returns the sender of a partially received message, once that part of the header has
-    /// arrived.
+    /// Returns the sender's ID from a partially received cluster bus message. `None` until that
+    /// part of the header has arrived, and for a light header, which has none.
     pub fn sender(&self) -> Option<NodeId> {
         let rest = &self.bytes[self.taken..];
         let start = MessagePrefix::read(rest).ok()??;

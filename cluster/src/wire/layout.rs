@@ -90,7 +90,8 @@ pub const GOSSIP_BYTES: usize = ID_BYTES + 2 * 4 + IP_BYTES + 5 * 2;
 pub const EXTENSION_HEADER_BYTES: usize = 8;
 /// The length in bytes of every cluster heartbeat extension is a multiple of this.
 pub const EXTENSION_ALIGNMENT: usize = 8;
-/// The size of the channel length and message length fields in a Pub/Sub message.
+/// The combined size of the channel length and message length fields in a cluster bus Pub/Sub
+/// message.
 pub const PUBLISH_BYTES: usize = 2 * 4;
 pub const UPDATE_BYTES: usize = 8 + ID_BYTES + SET_BYTES;
 /// The size of a slot migration message's body: the migration's name and an epoch.

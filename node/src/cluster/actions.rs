@@ -101,13 +101,15 @@ impl<D: Data> Control<D> {
         D::order(self, Order::Map(Arc::new(map)));
     }
 
-    /// Sends the data workers a fresh slot map, when they ask whether theirs is still valid.
+    /// Runs the cluster state machine and sends the data workers a fresh slot map, when they ask
+    /// whether theirs is still valid.
     pub fn confirm_map(&mut self) {
         self.advance();
         self.order_map();
     }
 
-    /// Writes nodes.conf. If `synced` is set, later actions wait until the file is fsynced.
+    /// Starts writing nodes.conf in the background, or queues the write if one is running. If
+    /// `synced` is set, later cluster actions wait until the file is fsynced.
     pub(super) fn write_state(&mut self, synced: bool) {
         self.writing.holds_actions |= synced;
         self.writing.next = Some(synced || self.writing.next == Some(true));

@@ -19,8 +19,8 @@ use ringfort_tls::looks_like_tls;
 
 use super::{Control, Data};
 
-/// The maximum size of a received message. It covers the largest Pub/Sub message and a heartbeat in
-/// a cluster of a thousand nodes.
+/// The maximum size of a received cluster bus message. It covers the largest Pub/Sub message and a
+/// heartbeat in a cluster of a thousand nodes.
 const MESSAGE_BYTES_MAX: usize = 512 << 20;
 
 /// The buffer limit for a cluster bus link whose peer is not a member, applied separately to a
@@ -28,7 +28,8 @@ const MESSAGE_BYTES_MAX: usize = 512 << 20;
 /// describes two thousand nodes.
 const STRANGER_BYTES_MAX: usize = 256 << 10;
 
-/// The maximum number of bytes of Pub/Sub messages queued on one link.
+/// The maximum number of bytes of Pub/Sub messages queued on one cluster bus link. Further ones are
+/// dropped.
 const PUBLISHED_BYTES_MAX: usize = 64 << 20;
 
 pub struct BusLink {
@@ -51,7 +52,8 @@ fn is_published(body: &Body) -> bool {
     matches!(body, Body::Publish { .. } | Body::PublishShard { .. })
 }
 
-/// Moves queued Pub/Sub messages to a link's output, if it has nothing more urgent to send.
+/// Moves a batch of queued Pub/Sub messages to a cluster bus link's output buffer, if it has
+/// nothing more urgent to send.
 pub fn send_published<D: Data>(connection: &mut Connection<Control<D>>) {
     /// How many bytes of queued Pub/Sub messages are moved to a cluster bus link's output at a
     /// time. It is small because an urgent message may have to queue behind them.
@@ -70,7 +72,8 @@ pub fn send_published<D: Data>(connection: &mut Connection<Control<D>>) {
 }
 
 impl<D: Data> Control<D> {
-    /// Accepts an inbound bus connection from another node.
+    /// Registers an inbound cluster bus connection with the state machine and the event loop. Drops
+    /// it if its use of TLS does not match `tls-cluster`.
     pub(super) fn accept_link(&mut self, socket: Stream) {
         // `tls-cluster` may have changed during the connection's handshake.
         if socket.is_tls() != self.machine.config().tls_bus {
@@ -133,8 +136,8 @@ impl<D: Data> Control<D> {
         }
     }
 
-    /// Decodes bytes received on a cluster bus link and queues the messages. The cluster state
-    /// machine handles them after all sockets have been served.
+    /// Decodes bytes received on a cluster bus link, and queues the messages until all sockets have
+    /// been served. Closes the link on a protocol error, or if an unknown node sends too much.
     pub(super) fn receive(
         &mut self,
         index: u32,

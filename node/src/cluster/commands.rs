@@ -57,7 +57,9 @@ pub async fn answer<D: Data>(
 }
 
 impl<D: Data> Control<D> {
-    /// Runs a CLUSTER subcommand. Returns the reply, and whether the subcommand was read-only.
+    /// Runs a CLUSTER subcommand on the control worker. Returns the encoded reply, and whether the
+    /// subcommand was read-only. `client` determines which addresses the reply gives, and `keys`
+    /// has the node's key counts.
     fn answer(
         &mut self,
         args: &OwnedArgs,
@@ -167,13 +169,15 @@ impl<D: Data> Control<D> {
         self.follows_ordered -= 1;
     }
 
-    /// Reports that every data worker uses the slot map with this number.
+    /// Records that every data worker uses the cluster slot map with this number, and wakes the
+    /// CLUSTER commands that wait for that.
     pub fn map_in_force(&mut self, number: u64) {
         self.maps.1 = number;
         self.wake_settled_waiters();
     }
 
-    /// Reports that writes are paused at this replication offset.
+    /// Tells the cluster state machine that the data workers have paused writes for a manual
+    /// failover, at this replication offset.
     pub fn writes_paused(&mut self, offset: u64) {
         let now_ms = self.now_ms();
         self.machine.writes_paused(now_ms, offset);

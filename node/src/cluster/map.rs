@@ -26,7 +26,8 @@ pub struct SlotMap {
     own: SlotSet,
     /// The slots of this node's primary, which READONLY clients may read here.
     copied: SlotSet,
-    /// The slots that are migrating away, each with the address for ASK redirections.
+    /// The slots that are migrating away (CLUSTER SETSLOT MIGRATING), each with the address for ASK
+    /// redirections.
     leaving: BTreeMap<Slot, Address>,
     /// The slots that this node is importing (CLUSTER SETSLOT IMPORTING).
     coming: SlotSet,
@@ -37,8 +38,8 @@ pub struct SlotMap {
     /// node's slots. It is `false` if writes are refused anyway, so that waiting clients get the
     /// error.
     pub holds_writes: bool,
-    /// Whether replicas may sync from this node. A restarted primary may have less data than they
-    /// do.
+    /// Whether replicas may sync from this node. It is `false` for a restarted primary that may
+    /// have less data than they do.
     pub feeds_replicas: bool,
     service: Service,
     /// For each slot, the index of its owner in `nodes`.
@@ -90,7 +91,8 @@ impl SlotMap {
         map
     }
 
-    /// Whether commands on keys in this slot run here without further checks.
+    /// Whether commands on keys in this slot run here without further checks: this node owns it, it
+    /// is not being migrated, and the cluster is up.
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
         self.served.contains(slot)
@@ -123,8 +125,8 @@ impl SlotMap {
     }
 
     /// Returns the slots that clients may have read here, but whose changes this node may miss
-    /// under the `next` map. Either the node no longer holds them, or they start migrating, so that
-    /// new keys are created elsewhere.
+    /// under the `next` slot map. Either it no longer owns, replicates or imports them, or they
+    /// start migrating, so that new keys are created elsewhere.
     pub fn unseen_in(&self, next: &SlotMap) -> SlotSet {
         let readable = self.own.with(&self.copied).with(&self.coming);
         let opened = next.leaving.keys().filter(|slot| !self.leaving.contains_key(slot));

@@ -28,9 +28,10 @@ pub struct Member {
 }
 
 impl Member {
-    /// Loads the cluster state and opens the bus port. Returns `Ok(None)` if cluster mode is
-    /// disabled, and a log message on error. `workers` is the number of data workers. `random`
-    /// supplies a new node's ID and the cluster state machine's random seed.
+    /// Loads the cluster state from nodes.conf, or creates a new node, and opens the bus port.
+    /// Returns `Ok(None)` if cluster mode is disabled, and a log message on error. `workers` is the
+    /// number of data workers. `random` supplies a new node's ID and the cluster state machine's
+    /// random seed.
     pub fn load(
         config: &Config,
         workers: usize,

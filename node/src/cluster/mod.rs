@@ -61,7 +61,8 @@ pub enum Order {
         port: u16,
     },
     BecomePrimary,
-    /// Pause writes, then call [`Control::writes_paused`] with the replication offset.
+    /// Pause writes for a manual failover, for at most `for_ms`. Then call
+    /// [`Control::writes_paused`] with the replication offset.
     PauseWrites {
         for_ms: u64,
     },
@@ -179,7 +180,8 @@ impl<D: Data> Control<D> {
         }
     }
 
-    /// Returns the view from which read-only CLUSTER replies are built.
+    /// Returns the cluster state, replication offset and endpoint type from which read-only CLUSTER
+    /// replies are built.
     fn view(&self) -> View<'_> {
         View {
             state: self.machine.state(),

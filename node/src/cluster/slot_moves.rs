@@ -8,8 +8,8 @@ use ringfort_core::error::Error;
 use super::{Control, Data};
 
 impl<D: Data> Control<D> {
-    /// Reports the progress of a migration. See
-    /// [`ringfort_cluster::machine::Machine::report_copy_progress`].
+    /// Tells the cluster state machine the stage of slot migration `name`, and the bytes waiting to
+    /// be sent. See [`ringfort_cluster::machine::Machine::report_copy_progress`].
     pub fn report_copy_progress(
         &mut self,
         name: NodeId,
@@ -20,7 +20,8 @@ impl<D: Data> Control<D> {
         self.machine.report_copy_progress(now_ms, name, stage, waiting_bytes);
     }
 
-    /// Asks whether writes may be paused for a migration. See
+    /// Asks the cluster state machine whether the source of slot migration `name` may pause writes
+    /// now, which only one migration may at a time. See
     /// [`ringfort_cluster::machine::Machine::may_hold_writes`].
     pub fn may_hold_writes(&mut self, name: NodeId) -> bool {
         let now_ms = self.now_ms();
@@ -33,7 +34,8 @@ impl<D: Data> Control<D> {
         self.carry_out();
     }
 
-    /// Reports that the migration's target has all data, and that writes are paused on this node.
+    /// Tells the cluster state machine that the target of slot migration `name` has all data and
+    /// that writes are paused here, so that it hands the slots over.
     pub fn slots_copied(&mut self, name: NodeId) {
         let now_ms = self.now_ms();
         self.machine.slots_copied(now_ms, name);
@@ -58,8 +60,8 @@ impl<D: Data> Control<D> {
         moves.any(|each| each.name == name && !each.stage.has_ended())
     }
 
-    /// Reports that all keys of an incoming migration have arrived here and at this node's
-    /// replicas.
+    /// Tells the cluster state machine that all keys of the incoming slot migration `name` have
+    /// arrived here and at this node's replicas.
     pub fn slots_received(&mut self, name: NodeId) {
         let now_ms = self.now_ms();
         self.machine.slots_received(now_ms, name);

@@ -52,7 +52,8 @@ impl Gathers {
     }
 }
 
-/// Parses `bytes`, which this process encoded, and calls `work` for each command.
+/// Parses `bytes`, RESP commands that the proxy itself encoded, and calls `work` for each known
+/// command.
 pub fn each_command(bytes: &[u8], mut work: impl FnMut(Command)) {
     let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
     let (mut parser, mut batch, mut at) = (Parser::default(), Batch::default(), 0);
@@ -69,8 +70,9 @@ pub fn each_command(bytes: &[u8], mut work: impl FnMut(Command)) {
 }
 
 impl Proxy {
-    /// Handles one reply from a node: either retries its command or passes the reply on. An error
-    /// means that the connection must be closed.
+    /// Matches one reply from a backend node to its pending command, and either retries the command
+    /// (for example after MOVED) or passes the reply on. An error means that the connection must be
+    /// closed.
     #[inline]
     pub(super) fn replied(&mut self, upstream: &mut Upstream, reply: &[u8]) -> Result<(), String> {
         let Some(answered) = upstream.answered(reply)? else { return Ok(()) };

@@ -39,7 +39,8 @@ pub enum BackendTopology {
         /// Whether an unresponsive node is ejected from the ring until it answers again.
         ejects: bool,
     },
-    /// Groups, each a primary with its replicas, that share slots which can be moved between them.
+    /// Backend groups, each a primary with its replicas, over which the proxy spreads 1,024 slots
+    /// that can be moved between them.
     Groups {
         groups: Vec<GroupLine>,
         /// The sentinels that resolve the primaries of groups configured by name.
@@ -58,7 +59,7 @@ pub struct GroupLine {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Primary {
     At(Address),
-    /// The name under which sentinels monitor the primary.
+    /// A backend group's primary, given by the name under which sentinels monitor it.
     Named(String),
 }
 
@@ -212,7 +213,8 @@ fn group(number: &str, primary: &str, slots: &[&str]) -> Result<GroupLine, Strin
     Ok(GroupLine { group, primary, slots: slots.collect::<Result<_, _>>()? })
 }
 
-/// Divides the slots evenly among the groups, unless any group has slots configured.
+/// Divides the proxy's 1,024 slots evenly among the backend groups, unless any group has slots
+/// configured.
 fn share_slots(groups: &mut [GroupLine]) {
     if groups.iter().any(|group| !group.slots.is_empty()) {
         return;
@@ -224,8 +226,9 @@ fn share_slots(groups: &mut [GroupLine]) {
     }
 }
 
-/// Parses the `place` of a ring server: `host:port`, or `host:port:weight` like in nutcracker's
-/// configuration. `name`, if given, determines its position on the ring instead.
+/// Parses a `backend server` line. `place` is `host:port`, or `host:port:weight` like in
+/// nutcracker's configuration. `name`, if given, determines the server's position on the hash ring
+/// instead of its address.
 fn server(place: &str, name: Option<&str>) -> Result<Server, String> {
     let wrong = || format!("'{place}' is not host:port or host:port:weight");
     let weighted = place.rsplit_once(':').and_then(|(node, weight)| {

@@ -93,7 +93,8 @@ impl Proxy {
         Ok(Flow::Next)
     }
 
-    /// Parses and validates the database number given to SELECT.
+    /// Parses and validates the database number that a proxy client gave to SELECT. With a cluster
+    /// backend, only 0 is allowed.
     fn database_named(&self, name: &[u8]) -> Result<usize, Error> {
         let database = usize::try_from(number::int32(name)?).ok();
         if self.places.has_slots() && database != Some(0) {

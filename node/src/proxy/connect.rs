@@ -31,7 +31,8 @@ impl Shared {
     }
 }
 
-/// Opens a new connection to a node.
+/// Opens a TCP or TLS connection from the proxy to a backend node, within `backend timeout`. Does
+/// not authenticate.
 pub(super) async fn open(worker: &Handle, node: &Address) -> io::Result<Stream> {
     let shared = Arc::clone(&worker.borrow().shared);
     let timeout = Duration::from_millis(shared.backends.timeout_ms);

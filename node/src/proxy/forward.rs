@@ -12,7 +12,8 @@ use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable};
 use super::upstream::{Exclusivity, Origin, PendingCommand, UpstreamKind};
 use super::{Connection, Proxy};
 
-/// The maximum number of one client's commands that may be waiting for replies from nodes.
+/// The maximum number of one proxy client's commands that may be waiting for replies from backend
+/// nodes.
 const REMOTE_MAX: u32 = 1024;
 
 /// The maximum number of one client's commands with possibly large replies that the proxy keeps in
@@ -34,7 +35,9 @@ pub enum KeySpread {
 }
 
 impl Proxy {
-    /// Routes a client's command by its keys and forwards it.
+    /// Forwards a proxy client's command to the backend node that has its keys. A command that
+    /// spans slots or servers is split or rejected, and a blocking one gets its own connection. The
+    /// client may first have to wait for earlier replies.
     #[inline]
     pub(super) fn forward(
         &mut self,
@@ -61,8 +64,9 @@ impl Proxy {
         self.forward_to(index, connection, command, place)
     }
 
-    /// Forwards a client's command to the node that serves the slot or ring server `place`, or
-    /// queues it for a retry if there is none.
+    /// Forwards a proxy client's command to the backend node that serves the slot or ring server
+    /// `place`, or queues it for a retry if there is none. The client waits if that connection's
+    /// backlog is full.
     #[inline]
     fn forward_to(
         &mut self,
@@ -105,7 +109,8 @@ impl Proxy {
         Flow::Next
     }
 
-    /// Forwards PUBLISH or SPUBLISH to the node at which this proxy subscribes to the channel.
+    /// Forwards PUBLISH or SPUBLISH to the backend node at which this proxy subscribes to the
+    /// channel, or rejects it if there is none.
     pub(super) fn publish(
         &mut self,
         index: u32,
@@ -123,7 +128,8 @@ impl Proxy {
         self.forward_to_node(index, connection, command, node)
     }
 
-    /// Returns the node at which this proxy subscribes to a channel.
+    /// Returns the backend node at which this proxy publishes and subscribes to a channel, chosen
+    /// by hashing its name. `None` if no node is available.
     pub(super) fn channel_node(&self, channel: &[u8]) -> Option<NodeNumber> {
         match &self.places {
             // With groups, a channel does not move with its slot, and needs no lease.
@@ -140,8 +146,8 @@ impl Proxy {
         self.places.node_of(place, is_read, self.server.now.mono_ms())
     }
 
-    /// Whether the client's next command must wait for earlier ones, because too many are in flight
-    /// or one may be retried.
+    /// Whether a proxy client's next command must wait for the replies to earlier ones, because too
+    /// many are in flight, their replies may be too large, or one may be retried.
     #[inline]
     pub(super) fn must_wait(&self, index: u32, connection: &Connection, command: &Command) -> bool {
         let large_max = match connection.last_remote_reply_bytes {
@@ -198,8 +204,8 @@ impl Proxy {
         }
     }
 
-    /// Queues a command on an upstream, reusing the client's original bytes if they are a valid
-    /// RESP frame.
+    /// Queues a client's command on the backend connection with the number `upstream`, reusing the
+    /// client's original bytes if they are a valid RESP frame.
     #[inline]
     pub(super) fn submit_args(&mut self, upstream: usize, args: &Args, waiting: PendingCommand) {
         match args.frame() {
@@ -313,7 +319,8 @@ impl Proxy {
         Flow::Next
     }
 
-    /// Returns the error that explains why no node serves `place`.
+    /// Returns the error for a proxy client that explains why no backend node serves the slot or
+    /// ring server `place`.
     #[cold]
     pub(super) fn no_node_error(&self, place: KeyPartition) -> Error {
         if self.places.has_slots() {
@@ -326,8 +333,9 @@ impl Proxy {
     }
 }
 
-/// Whether the reply is always a status or a number, whatever the keys hold. Only commands that are
-/// common in deep pipelines, such as bulk loads, are listed.
+/// Whether the command's reply is known to be short, such as a status or a number, whatever the
+/// keys hold. The proxy keeps more of these in flight. Only commands that are common in deep
+/// pipelines, such as bulk loads, are listed.
 #[rustfmt::skip]
 fn has_short_reply(command: &Command) -> bool {
     let args = &command.args;

@@ -50,8 +50,9 @@ pub struct Moves {
     /// flight, by number.
     movers: HashMap<u64, Mover>,
     last: u64,
-    /// The replies to MIGRATE from this event loop iteration. They are handled later, because that
-    /// may need the upstream they arrived on.
+    /// The backends' replies in this event loop iteration to MIGRATE and to reads at the source of
+    /// a moving slot, each with its request's number. They are handled later, because that may need
+    /// the connection they arrived on.
     answers: Vec<(u64, Vec<u8>)>,
     draining: Option<Draining>,
 }
@@ -95,7 +96,8 @@ impl Groups {
     }
 }
 
-/// Sends a command to a group's primary. Returns `None` if there is no reply in time.
+/// Sends a command to a backend group's primary and returns the reply. Returns `None` if the
+/// primary is unknown or does not reply within a second.
 async fn ask_group(worker: &Handle, group: Group, command: &[Vec<u8>]) -> Option<Value> {
     let target = {
         let proxy = worker.borrow();
@@ -104,7 +106,8 @@ async fn ask_group(worker: &Handle, group: Group, command: &[Vec<u8>]) -> Option
     ask(worker, &target, command.iter().map(Vec::as_slice), PATIENCE_MS).await.ok()
 }
 
-/// Releases the proxy's leases at shutdown. No command may be in flight.
+/// Writes the slot table back to all backend groups and releases the proxy's leases there, at
+/// shutdown. No command may be in flight.
 pub async fn leave(worker: &Handle) {
     let last_words = worker.borrow_mut().with_machine(|machine, now_ms| {
         machine.leave(now_ms);
@@ -183,8 +186,9 @@ impl Proxy {
         self.groups.is_some() && waits
     }
 
-    /// Updates the address of each backend group's primary on this worker. `primaries` is indexed
-    /// by group number.
+    /// Updates the address of each backend group's primary on this proxy worker, moves
+    /// subscriptions accordingly, and makes clients wait for their in-flight commands. `primaries`
+    /// is indexed by group number.
     pub(super) fn place_groups(&mut self, primaries: &[Option<Address>]) {
         let nodes = primaries.iter().map(|primary| match primary {
             Some(address) => self.node_at(address),
@@ -318,8 +322,8 @@ impl Proxy {
         node.map_or(RouteDecision::Wait, RouteDecision::Send)
     }
 
-    /// Returns the reason to report when a slot cannot be routed, or `None` if the backends are not
-    /// groups.
+    /// Returns why the proxy cannot route the slot `place` to a backend group, as text for an error
+    /// reply. `None` if the backends are not groups.
     pub(super) fn why_no_group(&self, place: KeyPartition) -> Option<&'static str> {
         let RoutingTable::Groups(map, _) = &self.places else { return None };
         match map.route(group_slot(place)?, self.server.now.mono_ms()) {
@@ -467,9 +471,10 @@ impl Proxy {
         }
     }
 
-    /// Handles BUSYKEY, which means that the target already has one of the command's keys: removes
-    /// the source's stale copy, then starts over. BUSYKEY does not name the key, and the others may
-    /// have failed for another reason, so several keys are first migrated one at a time.
+    /// Handles a BUSYKEY reply to the MIGRATE that precedes the client command `again`: the target
+    /// group `to` already has one of its keys. Deletes the stale copy at `from`, then retries the
+    /// command. BUSYKEY does not name the key, and the others may have failed for another reason,
+    /// so several keys are first migrated one at a time.
     fn remove_stale_copy(&mut self, again: PendingRetry, from: Group, to: Group) {
         let mut keys = keys_in(&again.command);
         let key = match again.to {

@@ -18,7 +18,8 @@ const SECTIONS: [&str; 9] =
 /// send INFO when they connect.
 const PATIENCE_MS: u64 = 300;
 
-/// One worker's contribution to INFO.
+/// One proxy worker's client counts, statistics and backend connection states, which INFO sums over
+/// all workers.
 struct WorkerInfo {
     clients: usize,
     blocked_clients: usize,
@@ -27,7 +28,8 @@ struct WorkerInfo {
     server: ServerStats,
     error_replies: u64,
     stats: Stats,
-    /// The connection state of each node, by address.
+    /// This worker's open connections, pending commands and last error for each backend node, by
+    /// address.
     nodes: BTreeMap<String, NodeState>,
 }
 

@@ -79,7 +79,8 @@ struct Proxy {
     /// The numbers of the proxy's backend connections (upstreams) that have queued commands to
     /// flush.
     listed: Vec<usize>,
-    /// The index and generation of each node connection that must be closed.
+    /// The connection index and generation of each of the proxy's backend connections that must be
+    /// closed, because it failed or is no longer used.
     faulty: Vec<(u32, u32)>,
     lost: Vec<upstreams::UnsentCommand>,
     /// The multi-key commands that the proxy has split across backends and that are waiting for
@@ -102,8 +103,8 @@ struct Proxy {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Stats {
-    /// The number of commands forwarded to nodes. `sent_again` counts retries, and `failed` counts
-    /// commands that could not be delivered.
+    /// The number of client commands that this proxy worker has forwarded to backend nodes, not
+    /// counting retries.
     forwarded: u64,
     sent_again: u64,
     failed: u64,
@@ -112,7 +113,8 @@ struct Stats {
 impl Role for Proxy {
     type Prepared = Option<&'static Spec>;
     type Replica = ();
-    /// The purpose of a connection to a node: an upstream, or Pub/Sub messages.
+    /// The purpose of the proxy's connection to a backend node: forwarded commands, or Pub/Sub
+    /// messages.
     type Link = upstreams::Link;
 
     const AUDIENCE: ProcessRole = ProcessRole::OfProxy;

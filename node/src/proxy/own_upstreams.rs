@@ -49,7 +49,7 @@ struct OwnUpstream {
     /// The slot or backend server of a proxy client's watched keys, set by its first WATCH. `None`
     /// if it watches no keys.
     watched: Option<KeyPartition>,
-    /// Whether the node has acknowledged a WATCH on this connection.
+    /// Whether the backend node has acknowledged a WATCH on this client's exclusive connection.
     holds: bool,
     /// Whether an acknowledged WATCH may have been lost. EXEC then behaves as if the keys had
     /// changed.
@@ -110,8 +110,9 @@ impl Proxy {
         Some(self.own_upstream(client, kind))
     }
 
-    /// Updates the client's blocking and WATCH state after a command on its exclusive upstream was
-    /// answered, and releases the upstream if possible.
+    /// Updates a proxy client's blocking and WATCH state after a command on its exclusive backend
+    /// connection was answered, with an error if `is_error`. Returns the connection to the pool
+    /// unless the client is watching keys.
     pub(super) fn own_upstream_answered(&mut self, waiting: &PendingCommand, is_error: bool) {
         let Origin::Client { index, generation, .. } = waiting.origin else { return };
         if let Some(client) = self.server.connection_of(index, generation)
@@ -142,14 +143,16 @@ impl Proxy {
         self.own_upstreams.spare.push((own.number, self.server.now.mono_ms()));
     }
 
-    /// Marks any WATCH on this upstream as lost, because its connection has ended.
+    /// Marks any client's WATCH on the backend connection `number` as lost, because the connection
+    /// has ended.
     pub(super) fn break_watches(&mut self, number: usize) {
         for own in self.own_upstreams.clients.values_mut().filter(|own| own.number == number) {
             own.is_broken |= std::mem::take(&mut own.holds);
         }
     }
 
-    /// Forwards a blocking command on a backend connection that the client has to itself.
+    /// Forwards a blocking command, such as BLPOP, on a backend connection that the client has to
+    /// itself, once its earlier commands are answered. Registers the client as blocked.
     pub(super) fn forward_blocking(
         &mut self,
         index: u32,
@@ -245,7 +248,8 @@ impl Proxy {
         self.end_wait(waiting, &reply);
     }
 
-    /// Answers a blocked client with `reply` instead of the node's, and closes its upstream.
+    /// Answers a blocked proxy client with `reply` instead of the backend's, and closes its
+    /// exclusive backend connection, which loses any WATCH.
     fn end_wait(&mut self, waiting: &PendingCommand, reply: &[u8]) {
         let Some(client) = self.waiting_client(waiting) else { return };
         let index = client.token.0 as u32;
@@ -268,7 +272,8 @@ impl Proxy {
         self.answer(waiting.origin, reply);
     }
 
-    /// Closes the client's exclusive upstream and discards its pending replies.
+    /// Closes the backend connection that a proxy client has to itself, if any, and discards its
+    /// pending replies.
     fn drop_own_upstream(&mut self, client: u32) {
         if let Some(own) = self.own_upstreams.clients.remove(&client) {
             self.upstream(own.number).forget_waiting();
@@ -276,7 +281,8 @@ impl Proxy {
         }
     }
 
-    /// Closes the connection of an unused upstream, after which the upstream can be reused.
+    /// Closes the unused exclusive backend connection with this number, after which the number can
+    /// be reused.
     fn close_upstream(&mut self, number: usize) {
         let upstream = self.upstream(number);
         if let UpstreamState::Open { index, generation } = upstream.state {
@@ -288,13 +294,14 @@ impl Proxy {
         }
     }
 
-    /// Makes an unused upstream available for reuse once its connection has closed.
+    /// Makes the number of an exclusive backend connection available for reuse, once that
+    /// connection has closed.
     pub(super) fn upstream_closed(&mut self, number: usize) {
         self.own_upstreams.closed.push(number);
     }
 
-    /// Forwards a SELECT to the client's exclusive upstream if it is watching keys, so that they
-    /// stay watched.
+    /// Sends a client's SELECT on its exclusive backend connection if it is watching keys, so that
+    /// they stay watched. The reply is discarded.
     pub(super) fn select_while_watching(&mut self, connection: &Connection) {
         let database = connection.session.database;
         if let Some((number, ..)) = self.watching_upstream(connection.token.0 as u32) {
@@ -319,7 +326,8 @@ impl Proxy {
         }
     }
 
-    /// Ends the client's WATCH, if any, and releases its exclusive upstream.
+    /// Ends a proxy client's WATCH, if any, and returns its exclusive backend connection to the
+    /// pool.
     pub(super) fn end_watching(&mut self, connection: &mut Connection) {
         let client = connection.token.0 as u32;
         if self.watching_upstream(client).is_some() {
@@ -327,8 +335,8 @@ impl Proxy {
         }
     }
 
-    /// If the client is watching keys, returns its upstream's number, whether the WATCH is still
-    /// intact, and the keys' slot or server.
+    /// If a proxy client is watching keys, returns the number of its exclusive backend connection,
+    /// whether the WATCH is still intact, and the keys' slot or server.
     pub(super) fn watching_upstream(&self, client: u32) -> Option<(usize, bool, KeyPartition)> {
         let own = self.own_upstreams.clients.get(&client)?;
         Some((own.number, !own.is_broken, own.watched?))
@@ -340,7 +348,8 @@ impl Proxy {
         }
     }
 
-    /// Releases or closes the exclusive upstream of a client that has disconnected.
+    /// Cleans up after a proxy client has disconnected: returns its exclusive backend connection to
+    /// the pool if that is idle, and otherwise closes it.
     pub(super) fn forget_client(&mut self, client: u32) {
         self.held.remove(&client);
         let Some(own) = self.own_upstreams.clients.get(&client).copied() else { return };
@@ -351,7 +360,8 @@ impl Proxy {
         }
     }
 
-    /// Periodically closes exclusive upstreams that have been unused for `UNUSED_MS`.
+    /// Closes the pooled exclusive backend connections that have been unused for `UNUSED_MS`.
+    /// Called periodically.
     pub(super) fn close_unused_upstreams(&mut self) {
         let now_ms = self.server.now.mono_ms();
         let is_old = |(_, since_ms): &(usize, u64)| now_ms >= since_ms + UNUSED_MS;

@@ -19,8 +19,9 @@ use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream, UpstreamKin
 /// The delay before the proxy retries sending a command to a backend, in microseconds.
 pub const PAUSE_US: u64 = 10_000;
 
-/// Error texts which show that a node did not run the command. They are needed for scripts, which
-/// can return any error code after having run.
+/// Substrings of error replies which show that a backend node did not run the command, so that the
+/// proxy may retry it. They are needed for scripts, which can return any error code after having
+/// run.
 const REFUSALS: [&str; 7] = [
     "Multiple keys request during rehashing",
     "The slot is being handed over",
@@ -47,7 +48,8 @@ pub enum RetryTarget {
     Reroute,
     /// Send the command to this node, preceded by ASKING, after an ASK redirection.
     Asked(NodeNumber),
-    /// The command's keys have just been migrated from the first group to the second.
+    /// Send the retried command to the second backend group, to which its keys have just been
+    /// migrated from the first.
     Moved(Group, Group),
     /// Route the retried command by its keys, but if its slot is moving, migrate only the key at
     /// this position next.
@@ -63,14 +65,16 @@ pub enum RouteDecision {
     Send(NodeNumber),
     /// The command's keys must first be migrated from the first group to the second.
     Move(Group, Group),
-    /// The command's slot is moving between these groups, and the target is unreachable.
+    /// The command's slot is moving from the first backend group to the second, which is
+    /// unreachable. Only reads can be served, by the first.
     SourceOnly(Group, Group),
     Wait,
 }
 
 impl Proxy {
-    /// Schedules a retry if a node's `error` means that the command did not run and can run
-    /// elsewhere or later. Returns whether it did so.
+    /// Schedules a retry if a backend's `error`, such as MOVED, ASK or LOADING, means that the
+    /// command did not run and can run elsewhere or later. Learns a slot's new owner from MOVED.
+    /// Returns `false` for other errors, or if the command has timed out.
     #[cold]
     pub(super) fn retry_on_error(
         &mut self,
@@ -135,8 +139,9 @@ impl Proxy {
         self.server.now.mono_us >= waiting.began_us + self.shared.backends.timeout_ms * 1000
     }
 
-    /// Queues a command for the proxy to resend to `to` after `wait_us` microseconds. `reason` says
-    /// why the last attempt failed.
+    /// Queues a command for the proxy to resend to `to` after `wait_us` microseconds, and holds
+    /// back its client's later commands so that they cannot overtake it. `reason` says why the last
+    /// attempt failed.
     pub(super) fn keep(
         &mut self,
         wait_us: u64,
@@ -152,7 +157,8 @@ impl Proxy {
         self.again.push(PendingRetry { due_us, kind, command, waiting, to, reason });
     }
 
-    /// Makes the client's next command wait until its outstanding commands have been answered.
+    /// Makes the next command of the proxy client behind `origin` wait until its outstanding
+    /// commands have been answered.
     pub(super) fn hold_client(&mut self, origin: Origin) {
         let whole = match origin {
             Origin::Part { gather, .. } => self.gathers.origin(gather),
@@ -163,8 +169,9 @@ impl Proxy {
         }
     }
 
-    /// Retries or fails a command whose connection was lost or could not be opened. `was_sent` says
-    /// whether the node may have run it.
+    /// Retries a proxied command whose backend connection was lost or could not be opened. It fails
+    /// with `reason` instead if it is a write that may have run (`was_sent`), has timed out, or no
+    /// other node can take over.
     #[cold]
     pub(super) fn lose(
         &mut self,
@@ -210,7 +217,8 @@ impl Proxy {
         self.keep(0, kind, command, waiting, RetryTarget::Reroute, error.0.into_owned());
     }
 
-    /// Resends the queued commands that are due, and fails those that have timed out.
+    /// Routes and resends the proxy's queued retries that are due, migrating their keys first if
+    /// their slot is moving. Fails those that have timed out.
     pub(super) fn send_due_retries(&mut self) {
         let now_us = self.server.now.mono_us;
         let all = std::mem::take(&mut self.again).into_iter();
@@ -277,8 +285,9 @@ impl Proxy {
         self.submit(upstream, &command, waiting);
     }
 
-    /// Decides where to send encoded `commands`, based on their channel or their first key. `moved`
-    /// gives the groups between which the keys were just migrated.
+    /// Decides to which backend node the proxy sends the RESP-encoded `commands`, based on their
+    /// Pub/Sub channel or their first key. `moved` gives the source and target groups between which
+    /// the keys were just migrated, if any.
     pub(super) fn turn_of(&self, commands: &[u8], moved: Option<(Group, Group)>) -> RouteDecision {
         if let Some(channel) = channel_in(commands) {
             return self.channel_node(&channel).map_or(RouteDecision::Wait, RouteDecision::Send);

@@ -123,7 +123,8 @@ impl RoutingTable {
         (node != NOBODY).then_some(node)
     }
 
-    /// Returns the distinct nodes that hold keys.
+    /// Returns the distinct backend nodes that hold keys: the primaries, or the live servers of a
+    /// ring.
     pub fn nodes(&self) -> Vec<NodeNumber> {
         let mut nodes = match self {
             RoutingTable::Unknown => Vec::new(),
@@ -137,7 +138,8 @@ impl RoutingTable {
         nodes
     }
 
-    /// Records a slot's owner from a MOVED redirection. Returns whether the owner changed.
+    /// Records `node` as a cluster slot's primary and read target, after a MOVED redirection.
+    /// Returns whether the primary changed. Does nothing for other backends.
     pub fn learn(&mut self, slot: u16, node: NodeNumber) -> bool {
         let RoutingTable::Cluster { primaries, readers } = self else { return false };
         readers[usize::from(slot)] = node;

@@ -14,8 +14,9 @@ use ringfort_server::outgoing::{Target, ask};
 
 use super::Client;
 
-/// A proxy's SCAN cursor is the node's cursor times this, plus the node's index in address order.
-/// With Ringfort's 36-bit cursors that makes 46 bits, which any client can represent.
+/// The multiplier in a proxy's SCAN cursor, and so the most nodes that it can address: the cursor
+/// is the node's cursor times this, plus the node's index in address order. With Ringfort's 36-bit
+/// cursors that makes 46 bits, which any client can represent.
 const NODES_MAX: u64 = 1024;
 
 pub async fn run(
@@ -80,7 +81,8 @@ fn is_clients(key: &Value) -> bool {
     !key.bytes().is_some_and(|key| key.starts_with(groups::scripts::PREFIX))
 }
 
-/// Counts the proxies' own keys on `nodes`, so that DBSIZE can exclude them.
+/// Counts the keys on the backend `nodes` in which the proxies store their own state, so that
+/// DBSIZE can exclude them.
 async fn own_keys(client: &Client, nodes: &[Address]) -> i64 {
     if client.worker.borrow().shared.connection_name.is_none() || client.database > 0 {
         return 0;
@@ -128,7 +130,8 @@ pub async fn ask_within(
     }
 }
 
-/// Implements SCAN by iterating over the nodes one after another.
+/// Implements the proxy's SCAN: each call scans one backend node, and the cursor encodes which.
+/// Hides the proxies' internal keys.
 async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let nodes = nodes(client)?;
     let cursor =

@@ -21,7 +21,7 @@ use crate::config::{ConfigError, LoadedConfig};
 use crate::random;
 use crate::startup::{self, layout};
 
-/// The number of file descriptors reserved for connections to nodes.
+/// The number of file descriptors that a proxy reserves for connections to backend nodes.
 const FILES_FOR_NODES: u64 = 4096;
 
 /// Runs the proxy until it is shut down.

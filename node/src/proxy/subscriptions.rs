@@ -82,7 +82,8 @@ fn homes() -> NumberSet {
 }
 
 impl Proxy {
-    /// Runs SUBSCRIBE, UNSUBSCRIBE, or one of their pattern and shard variants.
+    /// Runs SUBSCRIBE, UNSUBSCRIBE, or one of their pattern and shard variants for a proxy client.
+    /// Subscribing continues as a task, which waits for the backend nodes to confirm.
     pub(super) fn change_subscriptions(
         &mut self,
         index: u32,
@@ -119,7 +120,8 @@ impl Proxy {
         Flow::Next
     }
 
-    /// Returns the nodes at which to subscribe to a channel or pattern.
+    /// Returns the backend nodes at which the proxy subscribes: one for a channel, and all for a
+    /// pattern, except in a cluster, where one is enough.
     fn publishers_of(&self, kind: SubscriptionKind, name: &[u8]) -> Vec<NodeNumber> {
         // A pattern needs every node, except in a cluster, whose nodes forward messages to each
         // other.
@@ -287,7 +289,9 @@ impl Proxy {
         }
     }
 
-    /// Handles bytes received on a node's Pub/Sub connection.
+    /// Parses bytes received on the proxy's Pub/Sub connection to a backend node: delivers messages
+    /// to subscribed clients, and records confirmations. Closes the connection on a protocol or
+    /// setup error.
     pub(super) fn publisher_received(&mut self, connection: &mut Connection, mut data: &[u8]) {
         let generation = self.server.generation(connection.token.0 as u32);
         let faulty = (connection.token.0 as u32, generation);
@@ -369,8 +373,8 @@ impl Proxy {
     }
 }
 
-/// Subscribes a client, replying only after the nodes have confirmed, so that no message published
-/// after the reply is missed.
+/// Subscribes a proxy client, replying only after the backend nodes have confirmed, so that no
+/// message published after the reply is missed. Fails if they do not confirm in time.
 async fn join(client: &Client, kind: SubscriptionKind, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let names: Vec<Box<[u8]>> = args.args().from(1).iter().map(Into::into).collect();
     let mut is_confirmed = true;

@@ -17,7 +17,7 @@ use super::backends::{BackendTopology, Backends, Primary, Reads};
 use super::routing::{NodeNumber, RoutingTable, TopologyView};
 use super::{Handle, Proxy};
 
-/// The normal interval between topology refreshes.
+/// The normal interval between the proxy's refreshes of its backend topology.
 const PERIOD_MS: u64 = 5000;
 
 /// The minimum interval between requested refreshes of the proxy's backend topology.
@@ -60,7 +60,8 @@ impl Proxy {
         });
     }
 
-    /// Rebuilds this worker's routing table from the topology that worker 0 has found.
+    /// Rebuilds this proxy worker's routing table from the backend topology `view`, moves
+    /// subscriptions accordingly, and makes clients wait for their in-flight commands.
     fn place(&mut self, view: &TopologyView) {
         let shared = Arc::clone(&self.shared);
         self.places = match (view, &shared.backends.kind) {
@@ -87,8 +88,8 @@ impl Proxy {
     }
 }
 
-/// Refreshes the topology on worker 0 for the life of the process. Calls `began` after the first
-/// refresh.
+/// Refreshes the proxy's backend topology periodically and on request, and passes changes to all
+/// workers. Runs on worker 0 for the life of the process. Calls `began` after the first refresh.
 pub async fn watch(worker: Handle, began: impl FnOnce()) {
     let mut began = Some(began);
     let shared = Arc::clone(&worker.borrow().shared);
@@ -134,7 +135,8 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Queries the backends for their topology. Returns `None` if no node of a cluster answers.
+    /// Queries the proxy's backends for their topology: a cluster's slots, the groups' primaries,
+    /// or which ring servers are alive. Returns `None` if no node of a cluster answers.
     async fn look(&mut self, worker: &Handle, backends: &Backends) -> Option<TopologyView> {
         match &backends.kind {
             BackendTopology::Cluster(seeds) => self.query_cluster(worker, backends, seeds).await,

@@ -167,7 +167,8 @@ impl Proxy {
         self.reject(connection, spec, Error::text(text))
     }
 
-    /// Forwards WATCH on an upstream that stays exclusive to the client until it stops watching.
+    /// Forwards WATCH on a backend connection that the client has to itself until it stops
+    /// watching. Rejects it inside MULTI, or if the watched keys would span slots or servers.
     pub(super) fn watch(
         &mut self,
         index: u32,

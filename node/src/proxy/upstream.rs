@@ -16,8 +16,8 @@ use ringfort_core::text::number;
 
 use super::routing::NodeNumber;
 
-/// The properties of an upstream. Clients share one only if all of these match, because the
-/// protocol, the database and READONLY are per-connection state at the node.
+/// The settings of a proxy's backend connection (upstream). Clients share one only if all of these
+/// match, because the protocol, the database and READONLY are per-connection state at the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UpstreamKind {
     pub node: NodeNumber,
@@ -60,7 +60,8 @@ pub enum Exclusivity {
     Blocked,
     /// The command is a WATCH, after which the client keeps the backend connection to itself.
     Watch,
-    /// The command is the EXEC that ends the client's watch.
+    /// The command is the EXEC that ends the client's WATCH, so it must use the same backend
+    /// connection.
     Exec,
 }
 
@@ -106,7 +107,8 @@ pub enum UpstreamState {
 pub struct Upstream {
     pub kind: UpstreamKind,
     pub state: UpstreamState,
-    /// The number of connection attempts, used to recognize the result of an abandoned one.
+    /// The number of attempts to open this backend connection, used to recognize the result of an
+    /// abandoned one.
     pub attempts: u32,
     /// The RESP-encoded commands queued on a backend connection. Those from `head` on are
     /// unanswered, and those before `sent` have been handed to the socket.
@@ -129,7 +131,8 @@ pub struct Upstream {
     /// transaction on a backend connection. `first_error` is the first error among them.
     passed_over: u32,
     first_error: Option<Vec<u8>>,
-    /// Whether the upstream is listed for flushing at the end of the event loop iteration.
+    /// Whether this backend connection is listed for flushing at the end of the event loop
+    /// iteration.
     pub is_listed: bool,
     /// The connection indexes of the clients whose next command waits for this backend connection's
     /// backlog to shrink.
@@ -144,8 +147,9 @@ pub struct Upstream {
 }
 
 impl PendingCommand {
-    /// Returns this command's state for a retry. Time spent blocked at a node does not count
-    /// against its timeout.
+    /// Returns this proxied command's state for a retry. A blocking command's start time is moved
+    /// forward by the time it waited at the node, which does not count against the proxy's retry
+    /// timeout.
     pub fn for_retry(self, now_us: u64) -> PendingCommand {
         let waited_us = if self.alone == Exclusivity::Blocked {
             now_us.saturating_sub(self.sent_us)
@@ -223,7 +227,8 @@ impl Upstream {
         self.pushed
     }
 
-    /// Returns the blocking command that is waiting at the node, if there is one.
+    /// Returns the bytes and state of the oldest pending command on this backend connection, if it
+    /// is a blocking one such as BLPOP.
     pub fn blocked_command(&self) -> Option<(&[u8], PendingCommand)> {
         let front = self.waiting.front()?;
         (front.alone == Exclusivity::Blocked).then(|| (self.answered_command(front), *front))
@@ -250,7 +255,8 @@ impl Upstream {
         unsent
     }
 
-    /// Returns why the last connection failed, if the upstream is backing off.
+    /// Returns why the last attempt to use this backend connection failed, if it is backing off
+    /// before reconnecting.
     pub fn trouble(&self) -> Option<&str> {
         match &self.state {
             UpstreamState::Resting { reason, .. } => Some(reason),
@@ -284,8 +290,8 @@ impl Upstream {
         &self.bytes[from..]
     }
 
-    /// Splits received bytes into replies and calls `answer` for each. An incomplete reply is
-    /// buffered.
+    /// Splits bytes received from a backend into RESP replies and calls `answer` for each. An
+    /// incomplete reply is buffered. Fails on invalid RESP, or if `answer` does.
     pub fn receive(
         &mut self,
         data: &[u8],
@@ -321,8 +327,9 @@ impl Upstream {
         Ok(())
     }
 
-    /// Matches a reply to its command. Returns `Ok(None)` for push messages, setup replies and
-    /// skipped transaction replies. Fails if setup was rejected or no command was sent.
+    /// Matches a backend's reply to the oldest pending command on this connection, and dequeues it.
+    /// Returns `Ok(None)` for push messages, setup replies and skipped transaction replies. Fails
+    /// if setup was rejected or no command was sent.
     #[inline]
     pub fn answered(&mut self, reply: &[u8]) -> Result<Option<Answered>, String> {
         if reply[0] == b'>' {
@@ -392,8 +399,8 @@ impl Upstream {
         self.waiting.iter_mut().for_each(|waiting| waiting.origin = Origin::Nobody);
     }
 
-    /// Resets the upstream after its connection has ended. Returns the unanswered commands, each
-    /// with whether the node may have received it.
+    /// Resets this backend connection's state after it has ended. Returns the unanswered commands,
+    /// each with whether the node may have received it.
     pub fn end(&mut self) -> Vec<(Vec<u8>, PendingCommand, bool)> {
         let mut at = self.head;
         let waiting = std::mem::take(&mut self.waiting).into_iter();

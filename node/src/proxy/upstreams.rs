@@ -58,7 +58,8 @@ impl Proxy {
         self.upstreams[number].as_deref_mut().expect("the upstream is not being received from")
     }
 
-    /// Returns the number of the shared upstream of this kind, creating it if necessary.
+    /// Returns the number of the backend connection with these settings that the proxy's clients
+    /// share, creating its state if necessary.
     #[inline]
     pub(super) fn shared_upstream(&mut self, kind: UpstreamKind) -> usize {
         let node = &self.nodes[usize::from(kind.node)];
@@ -77,7 +78,9 @@ impl Proxy {
         self.upstreams.len() - 1
     }
 
-    /// Queues a command on an upstream, to be sent at the end of the event loop iteration.
+    /// Queues a command on the backend connection `number`, to be sent at the end of the event loop
+    /// iteration. If the connection is backing off or, with backend groups, not ready, the command
+    /// is retried or fails instead.
     #[inline]
     pub(super) fn submit(&mut self, number: usize, command: &[u8], waiting: PendingCommand) {
         let now_us = self.server.now.mono_us;
@@ -106,8 +109,9 @@ impl Proxy {
         }
     }
 
-    /// Connects the upstream and schedules the command to be routed again. With groups, a command
-    /// must not be queued without a connection, because its slot may move meanwhile.
+    /// Starts opening the backend connection `number`, and schedules the command to be routed
+    /// again. With backend groups, a command must not be queued without a connection, because its
+    /// slot may move meanwhile.
     #[cold]
     fn submit_later(&mut self, number: usize, command: &[u8], waiting: PendingCommand) {
         let upstream = self.upstream(number);
@@ -123,8 +127,9 @@ impl Proxy {
         }
     }
 
-    /// Writes this iteration's queued commands to their connections, and connects upstreams that
-    /// have none. With groups, the lease is checked again just before writing.
+    /// Writes the commands queued in this event loop iteration to their backend connections, and
+    /// opens those that are closed. With backend groups, the proxy's lease is checked again just
+    /// before writing.
     pub(super) fn flush_upstreams(&mut self) {
         for number in std::mem::take(&mut self.listed) {
             let node = self.upstream(number).kind.node;
@@ -154,8 +159,8 @@ impl Proxy {
         }
     }
 
-    /// Takes an upstream's unsent commands back and routes them again, because nothing may be sent
-    /// to its node without a lease.
+    /// Takes the unsent commands off the backend connection `number` and retries or fails them,
+    /// because the proxy's lease at that node's group has expired.
     #[cold]
     fn take_back(&mut self, number: usize) {
         let upstream = self.upstream(number);
@@ -212,8 +217,8 @@ impl Proxy {
         }
     }
 
-    /// Returns the number of setup commands (AUTH, HELLO, SELECT and so on) for a new connection,
-    /// and their encoding.
+    /// Returns the number of setup commands (AUTH, HELLO, SELECT and so on) for a new backend
+    /// connection of the proxy, and their RESP encoding.
     pub(super) fn greeting(&self, kind: UpstreamKind) -> (usize, Vec<u8>) {
         let backends = &self.shared.backends;
         let database = kind.database.to_string();
@@ -239,7 +244,9 @@ impl Proxy {
         (commands.len(), commands.into_iter().flat_map(outgoing::encoded).collect())
     }
 
-    /// Handles bytes received from a node on the upstream `number`.
+    /// Processes the replies in `data`, received on the proxy's backend connection `number`, and
+    /// resumes clients that waited for its backlog to shrink. A protocol error marks the connection
+    /// for closing.
     pub(super) fn upstream_received(&mut self, number: usize, data: &[u8]) {
         let mut upstream = self.upstreams[number].take().expect("receiving is not reentrant");
         if upstream.fault.is_some() {
@@ -269,7 +276,8 @@ impl Proxy {
         self.upstreams[number] = Some(upstream);
     }
 
-    /// Closes the connections marked as faulty, such as those with protocol errors or timeouts.
+    /// Closes the proxy's backend connections that are marked for closing, for example after
+    /// protocol errors or timeouts.
     pub(super) fn close_faulty(&mut self) {
         for (index, generation) in std::mem::take(&mut self.faulty) {
             if self.server.connection_of(index, generation).is_some() {
@@ -278,8 +286,9 @@ impl Proxy {
         }
     }
 
-    /// Handles an upstream connection that was closed or could not be opened. Its unanswered
-    /// commands are retried or fail.
+    /// Handles a backend connection of the proxy that was closed, or could not be opened for
+    /// `reason`. Its unanswered commands are retried or fail. Unless it was idle and healthy,
+    /// reconnecting backs off and the topology is refreshed.
     pub(super) fn upstream_ended(&mut self, number: usize, reason: Option<String>) {
         let now_ms = self.server.now.mono_ms();
         let upstream = self.upstream(number);
@@ -313,8 +322,9 @@ impl Proxy {
         }
     }
 
-    /// Periodically marks connections as faulty if their node has been silent for `backend timeout`
-    /// with replies pending.
+    /// Marks the proxy's backend connections for closing if their node has been silent for
+    /// `backend timeout` with replies pending, unless a blocking command waits there. Called
+    /// periodically.
     pub(super) fn time_out_silent_nodes(&mut self) {
         let (now_ms, timeout_ms) = (self.server.now.mono_ms(), self.shared.backends.timeout_ms);
         for upstream in self.upstreams.iter_mut().flatten() {

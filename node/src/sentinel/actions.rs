@@ -17,7 +17,8 @@ use crate::startup::configure_log;
 /// The exit status for a crash requested by SENTINEL SIMULATE-FAILURE.
 const SIMULATED_CRASH: i32 = 99;
 
-/// Whether a sentinel may carry out this action before its configuration file is saved.
+/// Whether a sentinel may carry out this action before its configuration file is saved. True only
+/// for network actions: connecting, disconnecting, sending a command and resolving a name.
 fn may_precede_save(action: &Action) -> bool {
     matches!(
         action,
@@ -87,7 +88,7 @@ impl Sentinel {
     }
 
     /// Carries out the sentinel's queued actions, except those that must wait for its configuration
-    /// file to be saved.
+    /// file to be saved. Starts that save if none is running.
     pub(super) fn carry_out(&mut self) {
         self.collect();
         let mut held = VecDeque::new();

@@ -56,8 +56,8 @@ async fn run_looked_up(client: Client<Sentinel>, host: String, args: OwnedArgs) 
     when_saved(client, version, reply, true).await
 }
 
-/// Returns `reply` once `version` of the configuration has been saved. If saving fails and
-/// `must_be` is set, an OK reply becomes an error.
+/// Waits until the sentinel has written `version` of its configuration file, then returns the
+/// client's `reply`. If the write fails and `must_be` is set, an OK reply becomes an error.
 async fn when_saved(
     client: Client<Sentinel>,
     version: u64,
@@ -199,7 +199,7 @@ impl Sentinel {
         Ok(Flow::Next)
     }
 
-    /// Runs SUBSCRIBE, UNSUBSCRIBE, or one of their pattern variants.
+    /// Runs SUBSCRIBE, UNSUBSCRIBE, or one of their pattern variants for a sentinel's client.
     fn change(
         &mut self,
         connection: &mut Connection<Sentinel>,

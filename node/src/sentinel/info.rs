@@ -16,7 +16,8 @@ pub fn text(sentinel: &Sentinel, args: &Args) -> String {
     sections(sentinel, args, clients.count() + 1)
 }
 
-/// Returns the INFO text and per-primary metrics for an HTTP client. See [`Role::describe`].
+/// Returns a sentinel's INFO text for an HTTP client, followed by per-primary metrics if its user
+/// may run SENTINEL MASTERS. See [`Role::describe`].
 pub async fn for_http_client(http_client: &HttpClient<Sentinel>) -> String {
     let (worker, mut steps, mut clients) = (&http_client.client.worker, Steps::begin(), 0);
     steps.each_connection(worker, |it| clients += usize::from(it.purpose.is_client())).await;

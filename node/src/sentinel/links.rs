@@ -87,8 +87,8 @@ impl Sentinel {
         self.server.list_dirty(index);
     }
 
-    /// Parses and queues replies from a monitored process. The sentinel state machine handles them
-    /// after all sockets have been served.
+    /// Parses replies from a data node or another sentinel, and queues them until all sockets have
+    /// been served. Closes the connection on a protocol error.
     pub(super) fn receive(
         &mut self,
         index: u32,

@@ -19,8 +19,8 @@ use crate::config::{Config, ConfigError, LoadedConfig};
 use crate::random;
 use crate::startup::{self, Signals, layout::WorkerLayout, pinning::PinnedCpus};
 
-/// The number of file descriptors reserved for monitored processes: two per data node and one per
-/// other sentinel.
+/// The total number of file descriptors that a sentinel reserves for its outgoing connections. It
+/// needs two per data node and one per other sentinel.
 const FILES_FOR_OTHERS: u64 = 4096;
 
 /// Runs the sentinel until it is shut down.

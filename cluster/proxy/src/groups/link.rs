@@ -24,7 +24,7 @@ pub(super) struct GroupLink {
     /// Whether the backend group stored no slot ownership records at its last reply.
     pub is_bare: bool,
     pub until_ms: u64,
-    /// Whether this proxy is the one that moves slots away from this group.
+    /// Whether the backend group has made this proxy the one that moves slots away from it.
     pub is_mover: bool,
     /// Versions of a backend group's slot table that the proxy's workers do not all route by yet,
     /// as pairs of routing map serial and table version.
@@ -57,7 +57,8 @@ impl GroupLink {
         !self.known.life.is_empty()
     }
 
-    /// Brings the next lease renewal forward to at most `pace_ms` after the previous one.
+    /// Brings the proxy's next lease renewal at this backend group forward to at most `pace_ms`
+    /// after the previous one.
     pub fn hurry(&mut self, pace_ms: u64) {
         self.due_ms = self.due_ms.min(self.asked_ms + pace_ms);
     }
@@ -78,8 +79,9 @@ impl GroupLink {
 }
 
 impl Machine {
-    /// Renews the proxy's lease at each backend group where it is due, or where a newer slot table
-    /// version can be acknowledged.
+    /// Sends a lease renewal to each backend group where one is due, or where a newer slot table
+    /// version can be acknowledged. Also sends CLIENT KILL for connections that the proxy has
+    /// abandoned.
     pub(super) fn renew(&mut self) {
         let now_ms = self.now_ms;
         for group in self.links.keys().copied().collect::<Vec<Group>>() {
@@ -193,8 +195,8 @@ impl Machine {
         self.out.ask(group, command, CallPurpose::Tell(group));
     }
 
-    /// Handles the result of sending slot ownership records to a backend group. `is_done` is
-    /// `false` after a failure, which the next lease renewal retries.
+    /// Records that a write of slot ownership records to a backend group has ended. If it succeeded
+    /// (`is_done`), brings the next lease renewal forward. Otherwise the next renewal retries it.
     pub(super) fn handle_told(&mut self, group: Group, is_done: bool) {
         let Some(link) = self.links.get_mut(&group) else { return };
         (link.is_being_told, link.is_bare) = (false, false);

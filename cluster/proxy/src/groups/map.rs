@@ -29,7 +29,7 @@ pub enum UnroutableReason {
     /// The slot's owner is unknown, because some backend groups have not replied since this proxy
     /// started.
     NotYetKnown,
-    /// No group owns the slot.
+    /// No backend group owns the slot.
     Unclaimed,
     /// The slot belongs to a group that is not in this proxy's configuration.
     UnknownGroup,
@@ -63,8 +63,9 @@ pub struct RouteMap {
 }
 
 impl RouteMap {
-    /// Returns the route for a command on `slot`, valid only if the command is sent immediately.
-    /// Costs two loads and a comparison.
+    /// Returns the backend group to which the proxy sends a command on `slot`, or why it cannot.
+    /// The command is held if a lease that it needs has expired at `now_ms`. The result is valid
+    /// only if the command is sent immediately. Costs two loads and a comparison.
     pub fn route(&self, slot: Slot, now_ms: u64) -> Route {
         let route = self.routes[slot.index()];
         let is_open = match route {

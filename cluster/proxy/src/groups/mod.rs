@@ -163,7 +163,8 @@ impl Machine {
         }
     }
 
-    /// Returns the CLIENT SETNAME name for connections that carry client commands.
+    /// Returns the CLIENT SETNAME name, which contains this proxy's ID, for its backend connections
+    /// that carry client commands.
     pub fn connection_name(&self) -> String {
         format!("{}{}", moves::NAME_PREFIX, self.id)
     }
@@ -195,17 +196,18 @@ impl Machine {
         self.handle(now_ms, call, None);
     }
 
-    /// Reports that all workers route by the map with this serial or a later one, and that no
-    /// command is in flight for a slot that the map closes. Commands that are blocked at a node
-    /// (BLPOP) must be ended first, preferably with CLIENT UNBLOCK.
+    /// Tells the resharding state machine that all proxy workers route by the map with this serial
+    /// or a later one, and that no command is in flight for a slot that the map closes for a move.
+    /// Commands that are blocked at a node (BLPOP) must be ended first, preferably with CLIENT
+    /// UNBLOCK.
     pub fn drained(&mut self, now_ms: u64, serial: u64) {
         self.now_ms = now_ms;
         self.links.values_mut().for_each(|link| link.put_in_force(serial));
         self.go_on();
     }
 
-    /// Reports that the caller closed a connection to the group while commands were in flight.
-    /// `client` is the connection's CLIENT ID.
+    /// Reports that the proxy closed a connection to a backend group while commands were in flight,
+    /// so that the state machine kills it at the group. `client` is the connection's CLIENT ID.
     pub fn given_up(&mut self, now_ms: u64, group: Group, client: i64) {
         self.now_ms = now_ms;
         self.note_given_up(group, client);
@@ -222,7 +224,8 @@ impl Machine {
         is_moving.then(|| scripts::remove(LEASE_MS, &[(key.to_vec(), record.epoch)]))
     }
 
-    /// Releases all leases at shutdown, so that no move has to wait for them to expire. Call it
+    /// Queues requests that write the slot table back to every backend group and release this
+    /// proxy's leases at shutdown, so that no slot move has to wait for them to expire. Call it
     /// only when no command is in flight, then carry out the queued actions.
     pub fn leave(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
@@ -300,7 +303,7 @@ impl Machine {
     }
 }
 
-/// Formats an error or unexpected reply from a group as text for operators.
+/// Formats an error or unexpected reply from a backend group as text for operators.
 fn refusal(reply: &Value) -> String {
     match reply.bytes() {
         Some(text) => String::from_utf8_lossy(text).into_owned(),

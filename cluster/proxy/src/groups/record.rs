@@ -43,7 +43,8 @@ const WRITER_BITS: u32 = 16;
 const EPOCH_MAX: u64 = 1 << 53;
 
 impl Epoch {
-    /// Returns an epoch greater than both `self` and `other`, tagged with the low bits of `writer`.
+    /// Returns a version number (epoch) for a slot ownership record that is greater than both
+    /// `self` and `other`. Its low bits come from `writer`, which identifies the proxy.
     pub fn after(self, other: Epoch, writer: u64) -> Epoch {
         let count = (self.max(other).0 >> WRITER_BITS) + 1;
         Epoch(count << WRITER_BITS | writer & ((1 << WRITER_BITS) - 1))
@@ -171,7 +172,8 @@ impl RecordTable {
         self.0.iter().map(|(slot, record)| (*slot, *record))
     }
 
-    /// Stores `record` if it is newer than the known one, and returns whether it was.
+    /// Stores `record` as the slot's ownership record if it has a higher epoch than the known one,
+    /// or none is known. Returns whether it was stored.
     pub fn merge(&mut self, slot: Slot, record: SlotRecord) -> bool {
         let is_newer = self.get(slot).is_none_or(|known| known.epoch < record.epoch);
         if is_newer {

@@ -26,7 +26,7 @@ pub enum MoveError {
     NoSuchGroup(Group),
     /// The slots in a move request are not an ascending range within 0 to 1023.
     NoSuchSlots,
-    /// No group is known to own any of the slots.
+    /// No backend group is known to own any of the slots in a move request.
     NotClaimed,
 }
 
@@ -97,7 +97,8 @@ impl Machine {
         self.wish(now_ms, slots, MoveRequest::Move(to))
     }
 
-    /// Cancels the pending moves of these slots, unless their keys are already moving.
+    /// Requests that these slots stay at their backend groups, which cancels their moves unless
+    /// keys are already moving. Fails if the range is invalid or no group owns any of it.
     pub fn keep_slots(&mut self, now_ms: u64, slots: RangeInclusive<u16>) -> Result<(), MoveError> {
         self.wish(now_ms, slots, MoveRequest::Stay)
     }

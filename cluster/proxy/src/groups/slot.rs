@@ -6,7 +6,8 @@ use std::fmt;
 
 pub const SLOTS: u16 = 1024;
 
-/// A slot number below [`SLOTS`].
+/// One of the 1,024 ([`SLOTS`]) hash slots that a proxy spreads over its backend groups. Not a
+/// Redis Cluster slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(u16);
 
@@ -15,9 +16,9 @@ impl Slot {
         (number < SLOTS).then_some(Slot(number))
     }
 
-    /// Returns the slot of a key. Hashes the text between the first `{` and the next `}` if the key
-    /// has both, otherwise the whole key. Unlike in Redis Cluster, an empty tag is hashed as the
-    /// empty string.
+    /// Returns the proxy slot of a key: its CRC-32 modulo 1,024. Hashes the text between the first
+    /// `{` and the next `}` if the key has both, otherwise the whole key. Unlike in Redis Cluster,
+    /// an empty tag is hashed as the empty string.
     pub fn of(key: &[u8]) -> Slot {
         Slot((crc32fast::hash(tag(key)) % u32::from(SLOTS)) as u16)
     }

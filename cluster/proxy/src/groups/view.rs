@@ -8,8 +8,8 @@ use super::slot::Slot;
 use super::{Machine, UnroutableReason};
 
 impl Machine {
-    /// Returns a status line for each group, and one for each range of slots with the same
-    /// location.
+    /// Returns status lines for operators: one per backend group with the proxy's lease and any
+    /// errors, and one per range of slots with its owner or move stage.
     pub fn describe(&self, now_ms: u64) -> Vec<String> {
         let groups = self.links.iter().map(|(group, link)| {
             let mut line = format!("group {group}: ");

@@ -92,7 +92,8 @@ pub struct Ring {
     /// If set, a key's hash is reduced modulo this value before it is looked up among the hash
     /// ring's points.
     modulus: Option<NonZeroU32>,
-    /// The ring's points, sorted by position.
+    /// The hash ring's points, sorted by position. Each ends a range of hashes that map to one
+    /// server.
     points: Vec<Point>,
 }
 
@@ -162,7 +163,7 @@ impl Ring {
     }
 }
 
-/// A live server on the ring.
+/// A live backend server on the consistent hashing ring, with its name and weight.
 struct Member {
     name: String,
     weight: u32,

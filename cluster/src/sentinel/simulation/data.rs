@@ -10,7 +10,7 @@ use ringfort_core::resp::Value;
 use super::network::{Message, Wire};
 use super::{Event, PORT, World};
 
-/// The time after which a replica considers the link to a silent primary down.
+/// The simulated time after which a simulated replica considers the link to a silent primary down.
 const REPL_TIMEOUT_MS: u64 = 10_000;
 const WORK_MS: u64 = 50;
 
@@ -18,7 +18,7 @@ type Command = Vec<Vec<u8>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Node {
-    /// The node's primary, or `None` if it is a primary.
+    /// The address of the simulated data node's primary, or `None` if it is a primary.
     pub(super) follows: Option<IpAddr>,
     /// The simulated node's primary as saved by the last CONFIG REWRITE, which applies after a
     /// restart. `None` means that it restarts as a primary.
@@ -27,17 +27,18 @@ pub(super) struct Node {
     pub(super) offset: u64,
     pub(super) priority: u32,
     pub(super) is_linked: bool,
-    /// When the node last received data from its primary.
+    /// When the simulated replica last received data from its primary.
     heard_ms: u64,
-    /// Until this time, the node is loading its data and answers some commands with LOADING.
+    /// The time until which the simulated node is loading its data and answers some commands with
+    /// LOADING.
     pub(super) loads_until_ms: u64,
-    /// When CLIENT PAUSE ends. Writes and PUBLISH are blocked until then.
+    /// When the simulated node's CLIENT PAUSE ends. Writes and PUBLISH are blocked until then.
     paused_until_ms: u64,
-    /// The target and catch-up deadline of a running FAILOVER, which also blocks writes and
-    /// PUBLISH.
+    /// The target and catch-up deadline of the simulated node's running FAILOVER, which also blocks
+    /// writes and PUBLISH.
     fails_over: Option<(IpAddr, u64)>,
     pub(super) refuses_failover: bool,
-    /// The number of SLAVEOF commands that have made the node a replica.
+    /// The number of SLAVEOF commands that have pointed the simulated node at a primary.
     pub(super) orders: u32,
     clients: BTreeMap<Wire, Client>,
 }
@@ -97,7 +98,8 @@ impl World {
         self.nodes[node].clients.remove(&wire);
     }
 
-    /// Handles a command that has arrived at a data node.
+    /// Runs a command that has arrived on `wire` at a simulated data node, and sends the reply.
+    /// Queues it instead inside MULTI, or if a write pause blocks it.
     pub(super) fn serve(&mut self, node: usize, wire: Wire, command: Command) {
         let data = &mut self.nodes[node];
         let is_paused = data.is_paused(self.now_ms);
@@ -246,8 +248,8 @@ impl World {
         text
     }
 
-    /// Runs one step on all data nodes: clients write, replicas replicate, and commands blocked by
-    /// an ended pause resume.
+    /// Runs one step on all simulated data nodes: clients write, replicas replicate, FAILOVER
+    /// advances, and commands blocked by an ended pause resume.
     pub(super) fn work(&mut self) {
         for node in 0..self.nodes.len() {
             let process = &self.processes[self.data_host(node)];
@@ -273,8 +275,9 @@ impl World {
         }
     }
 
-    /// Advances FAILOVER: waits until the successor has caught up, follows it, and asks it to take
-    /// over until it answers.
+    /// Advances a simulated primary's FAILOVER command: once `successor` has caught up, the node
+    /// becomes its replica and promotes it when it is reachable. Aborts if it has not caught up by
+    /// `until_ms`, or no longer follows this node.
     fn hand_over(&mut self, node: usize, successor: IpAddr, until_ms: u64) {
         let host = self.host_of(successor).expect("a data node");
         let heir = host - self.settings.sentinels;
@@ -299,7 +302,7 @@ impl World {
         }
     }
 
-    /// Aborts FAILOVER, leaving the node a primary.
+    /// Aborts a simulated data node's FAILOVER, leaving it a primary.
     pub(super) fn stay_primary(&mut self, node: usize) {
         self.nodes[node].fails_over = None;
         self.nodes[node].follow(None);

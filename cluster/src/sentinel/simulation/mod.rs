@@ -33,7 +33,8 @@ use rules::Rules;
 /// The index of a simulated process. Sentinels come first, then data nodes.
 type Host = usize;
 
-/// The name of the first monitored primary. Further ones are "m1" and so on.
+/// The name of the first monitored primary in the sentinel simulation. Further ones are "m1" and so
+/// on.
 const NAME: &str = "m0";
 const PORT: u16 = 6379;
 
@@ -42,12 +43,13 @@ const PORT: u16 = 6379;
 struct Settings {
     sentinels: usize,
     primaries: usize,
-    /// The number of data nodes per primary, including the primary, which is initially the first.
+    /// The number of simulated data nodes per monitored primary, including the primary, which is
+    /// initially the first.
     nodes: usize,
     quorum: usize,
     down_after_ms: u64,
     failover_timeout_ms: u64,
-    /// Arguments for SENTINEL DEBUG, applied at every startup.
+    /// Arguments for SENTINEL DEBUG, which set the simulated sentinels' intervals at every startup.
     periods: &'static str,
 }
 
@@ -79,7 +81,8 @@ struct World {
     /// The chance, in thousandths, that a simulated sentinel is killed after each action that it
     /// carries out.
     kills_per_mille: u64,
-    /// The maximum time that writing a configuration file takes.
+    /// The upper bound of the random time that a simulated sentinel takes to write its
+    /// configuration file.
     save_ms_max: u64,
     fault: Option<InjectedBug>,
     /// Whether to print the sentinels' logs, for debugging a seed.
@@ -89,10 +92,10 @@ struct World {
 struct Process {
     ip: IpAddr,
     is_running: bool,
-    /// Whether the process is frozen, while its host keeps accepting data for it.
+    /// Whether the simulated process is frozen. Data sent to it waits until it resumes.
     is_stopped: bool,
-    /// The number of times the process has been killed, used to drop events for an earlier
-    /// incarnation.
+    /// The number of times the simulated process has been killed, used to drop events for an
+    /// earlier incarnation.
     life: u32,
 }
 
@@ -157,15 +160,15 @@ enum Event {
     /// A simulated sentinel's configuration write finishes. Holds the host, its incarnation, the
     /// configuration version and the lines written.
     Saved(Host, u32, u64, Lines),
-    /// A connection request reaches its destination.
+    /// A simulated connection request reaches its destination.
     Dial(Wire),
-    /// A connection attempt times out.
+    /// A simulated connection attempt times out, unless it has succeeded.
     GiveUp(Wire),
     /// Delivers the next message on a simulated connection to its client (0) or server (1) end.
     Arrive(Wire, usize),
     Start(Host),
     Continue(Host),
-    /// Data nodes write and replicate data.
+    /// A periodic simulation event at which data nodes write and replicate data.
     Work,
 }
 
@@ -224,7 +227,8 @@ impl World {
         world
     }
 
-    /// Runs until all sentinels have discovered each other and the replicas.
+    /// Runs the simulation until all sentinels have discovered each other and the replicas, and
+    /// have saved that.
     fn form(&mut self) {
         self.run_until("all know each other", |world| world.disagreement().is_none());
         // Let the configurations reach the disk, so that a restarted sentinel remembers the others.
@@ -327,7 +331,8 @@ impl World {
         self.with(host, |machine| machine.tick(now_ms));
     }
 
-    /// Kills a process and closes its connections.
+    /// Kills a simulated sentinel or data node and closes its connections. A sentinel loses its
+    /// unsaved state.
     fn kill(&mut self, host: Host) {
         let process = &mut self.processes[host];
         if !process.is_running {
@@ -402,7 +407,8 @@ impl World {
         parsed.expect("the reply is valid").expect("the reply is complete")
     }
 
-    /// Handles a command that another process has sent to a sentinel.
+    /// Runs a command that has arrived on `wire` at the simulated sentinel `host`, and queues the
+    /// reply, which may wait for the disk.
     fn answer(&mut self, host: Host, wire: Wire, command: &[Vec<u8>]) {
         let now_ms = self.now_ms;
         let (reply, waits) = match &command[0][..] {
@@ -441,8 +447,8 @@ impl World {
         (vote.leader != "*").then(|| (format!("m{}", node / self.settings.nodes), vote))
     }
 
-    /// Checks the invariants, and moves the pending actions of a simulated sentinel's state machine
-    /// into its task queue.
+    /// Checks the invariants, moves the pending actions of a simulated sentinel's state machine
+    /// into its task queue, and schedules its next tick.
     fn collect(&mut self, host: Host) {
         let sentinel = &mut self.sentinels[host];
         let machine = sentinel.machine.as_mut().expect("the sentinel is running");
@@ -461,7 +467,8 @@ impl World {
         }
     }
 
-    /// Performs the sentinel's queued tasks, except those that must wait for the disk.
+    /// Performs a simulated sentinel's queued actions and replies, except those that must wait for
+    /// the disk, then starts any pending save. May kill it at random after each one.
     fn carry_out(&mut self, host: Host) {
         let mut held = VecDeque::new();
         let mut held_wires = BTreeSet::new();
@@ -527,7 +534,8 @@ impl World {
         }
     }
 
-    /// Starts writing the configuration file if it has unsaved changes.
+    /// Starts a simulated write of the sentinel's configuration file, which takes a random time, if
+    /// it has unsaved changes and no write is running.
     fn save(&mut self, host: Host) {
         let sentinel = &mut self.sentinels[host];
         let version = sentinel.wanted;
@@ -562,8 +570,8 @@ impl World {
         }
     }
 
-    /// Describes the first way in which the sentinels and data nodes have not converged, or returns
-    /// `None` if they have.
+    /// Describes the first way in which the simulated sentinels and data nodes have not converged,
+    /// or returns `None` if they have.
     fn disagreement(&self) -> Option<String> {
         rules::disagreement(self)
     }

@@ -10,7 +10,7 @@ use super::{ConnectionId, Event, Host, World};
 /// Identifies a simulated connection. End 0 is the client and end 1 is the server.
 pub(super) type Wire = u64;
 
-/// The timeout for a connection attempt.
+/// The timeout for a simulated sentinel's connection attempt.
 const CONNECT_MS_MAX: u64 = 1000;
 
 #[derive(Debug)]
@@ -78,7 +78,8 @@ impl World {
         self.random.below(self.network.delay_max_ms + 1)
     }
 
-    /// Sends a message to end `side` of the connection, with a random delay.
+    /// Sends a message to end `side` (0 is the client, 1 the server) of a simulated connection, in
+    /// order and with a random delay.
     pub(super) fn send(&mut self, wire: Wire, side: usize, message: Message) {
         let delay_ms = self.delay_ms();
         let Some(connection) = self.network.connections.get_mut(&wire) else { return };
@@ -89,14 +90,16 @@ impl World {
         self.after(ms, Event::Arrive(wire, side));
     }
 
-    /// Closes end `side` of the connection.
+    /// Closes end `side` (0 is the client, 1 the server) of a simulated connection, and notifies
+    /// the other end.
     pub(super) fn hang_up(&mut self, wire: Wire, side: usize) {
         let Some(connection) = self.network.connections.get_mut(&wire) else { return };
         connection.ends[side].is_closed = true;
         self.send(wire, 1 - side, Message::Closed);
     }
 
-    /// Closes the client's end of the connection, and drops its undelivered messages.
+    /// Closes the client's end of a simulated connection, and drops the messages that it has sent
+    /// but that have not arrived.
     pub(super) fn abandon(&mut self, wire: Wire) {
         let Some(connection) = self.network.connections.get_mut(&wire) else { return };
         connection.ends[1].messages.iter_mut().for_each(|message| *message = Message::Nothing);
@@ -113,7 +116,8 @@ impl World {
         ends.into_iter().for_each(|(wire, side)| self.hang_up(wire, side));
     }
 
-    /// Delivers held messages whose path is clear again, as TCP retransmission would.
+    /// Schedules the delivery of simulated messages that a partition or frozen process held back,
+    /// if their path is clear again, as TCP retransmission would.
     pub(super) fn release_held(&mut self) {
         let mut free = Vec::new();
         for (wire, connection) in &mut self.network.connections {
@@ -203,7 +207,7 @@ impl World {
         }
     }
 
-    /// Tells the connecting sentinel that the connection has failed or closed.
+    /// Tells the simulated sentinel that opened `wire` that the connection has failed or closed.
     fn lose(&mut self, wire: Wire) {
         let connection = &self.network.connections[&wire];
         let (now_ms, host, id) = (self.now_ms, connection.ends[0].host, connection.id);

@@ -15,10 +15,10 @@ use super::{Host, Lines, Machine, Settings, World};
 pub(super) struct Rules {
     quorum: usize,
     majority: usize,
-    /// The election history of each primary, by name.
+    /// The history of simulated failover elections for each monitored primary, by name.
     elections: BTreeMap<String, Elections>,
-    /// Each simulated sentinel's current epoch and config epochs. `shown` has those that it has
-    /// announced to others.
+    /// Each simulated sentinel's last seen current epoch and config epochs, to check that they
+    /// never decrease.
     epochs: BTreeMap<Host, Epochs>,
     shown: BTreeMap<Host, Epochs>,
     /// The kind of failover that the simulated operator is currently requesting, if any.
@@ -40,13 +40,14 @@ struct Elections {
     /// epoch.
     votes: BTreeMap<(Host, u64), String>,
     leaders: BTreeMap<u64, Host>,
-    /// The sentinels and epochs of forced failovers.
+    /// The simulated sentinels that started a forced failover, each with its epoch.
     forced: BTreeSet<(Host, u64)>,
-    /// For each sentinel and primary address, when the sentinel last saw it as down.
+    /// For each simulated sentinel and primary address, when the sentinel last saw it as down.
     downs: BTreeMap<(Host, String), u64>,
-    /// For each sentinel, the address of its current primary and since when it has been that.
+    /// For each simulated sentinel, the address of its current primary and since when it has been
+    /// that.
     since: BTreeMap<Host, (String, u64)>,
-    /// The primary's address in each config epoch.
+    /// The primary's address that the simulated sentinels have announced for each config epoch.
     addresses: BTreeMap<u64, String>,
 }
 
@@ -75,7 +76,8 @@ impl Rules {
         }
     }
 
-    /// Returns the number of elections that were won.
+    /// Returns the number of failover leader elections that simulated sentinels have won, for all
+    /// primaries.
     pub(super) fn leaders(&self) -> usize {
         self.elections.values().map(|elections| elections.leaders.len()).sum()
     }
@@ -101,8 +103,9 @@ impl Rules {
         }
     }
 
-    /// Checks the simulation's invariants for an action that the sentinel on `host` has just
-    /// emitted.
+    /// Checks an action that the simulated sentinel `host` has just emitted: an automatic failover
+    /// may start only if a quorum saw the primary as down, and a leader must have enough votes and
+    /// be the only one in its epoch. Other actions are ignored.
     pub(super) fn decided(&mut self, now_ms: u64, host: Host, machine: &Machine, action: &Action) {
         let Action::Event { kind, text, .. } = action else { return };
         if !["+try-failover", "+elected-leader"].contains(kind) {
@@ -141,7 +144,8 @@ impl Rules {
         self.elections.entry(name.to_owned()).or_default().vote(host, vote.epoch, &vote.leader);
     }
 
-    /// Records and checks the epochs in a command that `host` sends, if it is a hello.
+    /// If the simulated sentinel `host` sends a hello in `command`, records its epochs, and asserts
+    /// that each config epoch has only one primary unless a failover was forced.
     pub(super) fn sent(&mut self, host: Host, command: &[Vec<u8>]) {
         let Some(hello) = command.get(2).filter(|_| command[0] == b"PUBLISH") else { return };
         let Hello { current_epoch, config_epoch, primary, primary_host, .. } =
@@ -234,7 +238,7 @@ pub(super) fn disagreement(world: &World) -> Option<String> {
     None
 }
 
-/// Returns the address of a data node whose clients are paused, if any.
+/// Returns the address of a simulated data node whose clients are paused, if any.
 pub(super) fn paused(world: &World) -> Option<IpAddr> {
     let mut nodes =
         (0..world.nodes.len()).filter(|node| world.nodes[*node].is_paused(world.now_ms));

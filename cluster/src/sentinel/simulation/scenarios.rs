@@ -24,13 +24,14 @@ impl World {
         self.host_of(std::str::from_utf8(ip).unwrap().parse().unwrap()).expect("a data node")
     }
 
-    /// Whether all running sentinels report a primary other than `old`.
+    /// Whether all running simulated sentinels report a primary other than the host `old`.
     fn is_replaced(&mut self, old: Host) -> bool {
         let sentinels: Vec<Host> = self.machines().map(|(host, _)| host).collect();
         sentinels.into_iter().all(|host| self.primary_at(host) != old)
     }
 
-    /// Returns the sentinels in the order in which they start elections.
+    /// Returns the running simulated sentinels sorted by ID, which is the order in which they start
+    /// elections.
     fn by_rank(&self) -> Vec<Host> {
         let mut hosts: Vec<Host> = self.machines().map(|(host, _)| host).collect();
         hosts.sort_by_key(|host| self.machine(*host).id().to_owned());

@@ -69,8 +69,8 @@ impl World {
         assert_eq!(rules::paused(self), None, "paused though the failover is over");
     }
 
-    /// Injects one random fault. If `has_operator` is set, it may be a failover requested by an
-    /// operator.
+    /// Injects one random fault into the sentinel simulation (a kill, freeze or partition), or
+    /// heals all partitions. If `has_operator` is set, it may instead run SENTINEL FAILOVER.
     fn trouble(&mut self, random: &mut Random, has_operator: bool) {
         let hosts = self.processes.len() as u64;
         let host = random.below(hosts) as usize;

@@ -20,15 +20,16 @@ use super::{CALM_MS, Machine, RETRY_MS};
 
 use steps::MoveStep;
 
-/// The prefix of the name of connections that carry client commands. The proxy's ID follows it.
+/// The prefix of the CLIENT SETNAME name of a proxy's backend connections that carry client
+/// commands. The proxy's ID follows it.
 pub(super) const NAME_PREFIX: &str = "ringfort-proxy:";
 
 /// The longest time that clients wait while a slot closes for a move, that is, while all proxies
 /// drain its commands. After that, the slot is reopened for a while.
 const CLOSING_MS_MAX: u64 = 500;
-/// The timeout for closing a slot (draining its commands before a move) doubles after this many
-/// failed attempts, at most twice. A silent proxy's lease has expired by then, so the cause is slow
-/// or distant nodes, whose slots would otherwise never close.
+/// The number of failed attempts to close a slot (drain its commands before a move) after which the
+/// timeout for that doubles, at most twice. A silent proxy's lease has expired by then, so the
+/// cause is slow or distant nodes, whose slots would otherwise never close.
 const ATTEMPTS_PER_LIMIT: u32 = 5;
 /// How long a slot serves clients again after draining its commands for a move has timed out.
 /// Doubles with each further timeout.
@@ -175,8 +176,8 @@ impl Mover {
 }
 
 impl Machine {
-    /// Returns the lease renewal interval for the group, which is shorter while its slots are
-    /// moving.
+    /// Returns the interval at which the proxy renews its lease at a backend group. It is shorter
+    /// while slots are moving to or from the group.
     pub(super) fn pace_ms(&self, group: Group) -> u64 {
         let moves = self.moves.iter().filter(|(from, to, _)| group == *from || group == *to);
         let paces = moves.map(|(.., stage)| match stage {

@@ -48,7 +48,8 @@ pub(super) enum MoveStep {
 }
 
 impl MoveStep {
-    /// Returns the location of the batch's slots after [`MoveStep::Advance`] or
+    /// Returns where a batch of moving slots is after this step: still between the two groups, at
+    /// the new stage, after [`MoveStep::Advance`], or at the target group after
     /// [`MoveStep::Settle`].
     fn next_place(&self, batch: &Batch) -> Location {
         match self {
@@ -271,7 +272,8 @@ fn scan(cursor: &[u8]) -> Vec<Vec<u8>> {
     words(&[b"SCAN", cursor, b"COUNT", SCAN_KEYS.to_string().as_bytes()])
 }
 
-/// Parses a SCAN reply into the next cursor and the keys that belong to the batch's slots.
+/// Parses a SCAN reply into the next cursor and the client keys that belong to this batch of moving
+/// slots. Returns `None` if it is malformed.
 fn page(reply: &Value, batch: &Batch) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
     let [cursor, keys] = reply.members() else { return None };
     let keys = keys.members().iter().filter_map(Value::bytes);

@@ -9,7 +9,8 @@ use ringfort_core::resp::Value;
 use super::record::{Epoch, SlotRecord};
 use super::slot::Slot;
 
-/// The prefix of the proxies' own keys. They are not client data and are never moved.
+/// The prefix of the keys in which the proxies store their own state at a backend. They are not
+/// client data and are never moved.
 pub const PREFIX: &[u8] = b"{ringfort-proxy}:";
 
 /// The keys in which the proxies store their slot table, leases and shared state at each backend
@@ -29,7 +30,7 @@ type Command = Vec<Vec<u8>>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseRole {
     Guest,
-    /// The only proxy that moves slots away from the group.
+    /// The proxy asks to be the only one that moves slots away from the backend group.
     Mover,
     /// The proxy is shutting down and releases its lease.
     Gone,

@@ -75,7 +75,7 @@ enum Event {
     },
     Continue(usize),
     Start(usize),
-    /// Copies each primary's data to its replica.
+    /// A periodic simulation event that copies each backend primary's data to its replica.
     Replicate,
 }
 
@@ -90,12 +90,12 @@ struct World {
     /// whether the resharding state machine's connections (`true`) or the workers' (`false`) are
     /// cut.
     cuts: BTreeSet<(usize, usize, bool)>,
-    /// Whether groups are unable to reach each other, so that MIGRATE fails.
+    /// Whether the simulated backend groups are unable to reach each other, so that MIGRATE fails.
     is_migration_cut: bool,
     delay_ms_max: u64,
     events: BTreeMap<(u64, u64), Event>,
     events_len: u64,
-    /// The expected value of each key, given the commands that have run.
+    /// The expected value of each simulated key, given the commands that have run.
     truth: BTreeMap<Vec<u8>, u64>,
     /// Whether the proxy simulation checks its invariants. Cleared by a failover, which may lose
     /// writes.
@@ -211,7 +211,8 @@ impl World {
         }
     }
 
-    /// Freezes the proxy for `ms` milliseconds, while its host keeps accepting data for it.
+    /// Freezes the simulated proxy with this index for `ms` milliseconds. Its events and incoming
+    /// data wait until it resumes.
     fn pause(&mut self, proxy: usize, ms: u64) {
         if self.proxies[proxy].machine.is_some() && !self.proxies[proxy].is_paused {
             self.tell(|| format!("proxy {proxy} is paused for {ms} ms"));

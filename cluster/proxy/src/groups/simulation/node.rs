@@ -16,14 +16,15 @@ struct Data {
 #[derive(Debug, Default)]
 pub(super) struct Node {
     data: Data,
-    /// The replica's copy of the data.
+    /// The simulated replica's copy of the data, which may lag and is what a failover keeps.
     replicated: Data,
     run: u64,
-    /// Whether the node is out of memory and rejects commands that add keys.
+    /// Whether the simulated backend node is out of memory and rejects commands that add keys.
     pub is_full: bool,
 }
 
-/// The number of keys per SCAN reply. It is small, so that many events occur during a scan.
+/// The number of keys that a simulated node examines per SCAN call. It is small, so that many
+/// events occur during a scan.
 const PAGE: usize = 3;
 
 impl Node {
@@ -37,13 +38,13 @@ impl Node {
         self.data.tables.run = self.run;
     }
 
-    /// Restarts the node and its replica with no data.
+    /// Restarts the simulated backend node and its replica with no data.
     pub fn lose_all(&mut self) {
         self.replicated = Data::default();
         self.become_replica();
     }
 
-    /// Sets whether the node rejects all writes.
+    /// Sets whether the simulated backend node rejects all writes.
     pub fn set_shut(&mut self, is_shut: bool) {
         self.data.tables.is_shut = is_shut;
     }

@@ -58,7 +58,9 @@ impl World {
         }
     }
 
-    /// Describes the first way in which the system has not converged, or returns `None` if it has.
+    /// Describes the first way in which the proxy simulation has not converged, such as a slot that
+    /// is still moving, or a proxy that is dead or routes by an old map. Returns `None` if it has
+    /// converged.
     pub(super) fn disagreement(&self) -> Option<String> {
         for tag in 0..TAGS {
             let slot = slot(tag);
@@ -92,7 +94,8 @@ impl World {
         None
     }
 
-    /// Asserts that each key is at the group that owns its slot and has the value last written.
+    /// Asserts that the proxy simulation has converged, and that each key is at the backend group
+    /// that owns its slot and has the value last written.
     pub(super) fn check_outcome(&self) {
         assert_eq!(self.disagreement(), None);
         for (at, node) in self.nodes.iter().enumerate() {
@@ -107,7 +110,8 @@ impl World {
         assert_eq!(keys, self.truth.len(), "keys are missing");
     }
 
-    /// Resumes invariant checks after failovers, taking the current data as the expected state.
+    /// Asserts that the proxy simulation has converged after failovers, and resumes its invariant
+    /// checks with the current data as the expected state.
     pub(super) fn be_strict_again(&mut self) {
         assert_eq!(self.disagreement(), None);
         self.truth.clear();

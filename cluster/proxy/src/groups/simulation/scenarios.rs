@@ -190,7 +190,8 @@ fn slots_move_between_distant_groups() {
     world.run_until_moved();
 }
 
-/// Returns a world of three groups in which all slots have moved to group 1.
+/// Returns a simulation of one proxy and three backend groups in which all slots have moved to
+/// group 1.
 fn moved_to_group_1() -> World {
     let mut world = World::new(1, 1, 3);
     world.start_all();
@@ -209,7 +210,8 @@ impl World {
         }
     }
 
-    /// Restarts the simulated proxy, and asserts that it finds all slots at group 1.
+    /// Starts the simulated proxy, which was killed earlier, and asserts that it finds all slots at
+    /// backend group 1.
     fn check_map_after_start(&mut self) {
         self.start(0);
         self.run_until_moved();
@@ -256,7 +258,8 @@ fn a_map_that_is_lost_everywhere_is_reported() {
     assert!(world.warnings[0].starts_with("No group stores a slot map"), "{:?}", world.warnings);
 }
 
-/// Regression: a move waits for a silent proxy even if its lease was evicted.
+/// Regression: a slot move waits for a silent proxy even if the backend has evicted the key that
+/// recorded its lease.
 #[test]
 fn evicted_leases_are_waited_for() {
     let mut world = settled(2);
@@ -269,7 +272,8 @@ fn evicted_leases_are_waited_for() {
     world.run_until_moved();
 }
 
-/// Returns a world in which group 1 ran out of memory after receiving some of group 0's keys.
+/// Returns a proxy simulation in which a slot move is stuck: backend group 1 ran out of memory
+/// after receiving some of group 0's keys.
 fn stuck_move(seed: u64) -> World {
     let mut world = World::new(seed, 2, 2);
     world.start_all();

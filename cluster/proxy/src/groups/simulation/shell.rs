@@ -29,7 +29,7 @@ pub(super) enum Event {
         worker: usize,
         map: RouteMap,
     },
-    /// A client issues a command.
+    /// A recurring simulation event at which a client sends a random command to the proxy.
     Client,
     /// A simulated proxy routes this client command by its current slot map and sends it.
     Try(Op),
@@ -66,7 +66,8 @@ pub(super) struct Op {
     /// The source and target groups between which a simulated command's key has been migrated, or
     /// `None` if it has not been.
     moved: Option<(Group, Group)>,
-    /// Whether the last MIGRATE of the command's key failed.
+    /// Whether the last MIGRATE of a simulated command's key returned an error, so that a read
+    /// should try the move's source.
     is_stuck: bool,
 }
 
@@ -96,7 +97,8 @@ pub(super) struct Proxy {
     pub machine: Option<Machine>,
     pub life: u32,
     pub is_paused: bool,
-    /// The events that occurred while the proxy was paused.
+    /// The events that occurred while the simulated proxy was paused, to be handled when it
+    /// resumes.
     pub missed: Vec<Event>,
     pub workers: [Worker; WORKERS],
     /// A simulated proxy's backend connections by group and worker index, each with whether it is
@@ -126,7 +128,8 @@ impl World {
         self.handle(at, Event::Tick);
     }
 
-    /// Kills the proxy. Commands that it has sent may still arrive.
+    /// Kills simulated proxy `at` and closes its connections. Commands that it has sent may still
+    /// arrive.
     pub(super) fn kill(&mut self, at: usize) {
         if self.proxies[at].machine.is_none() {
             return;

@@ -27,7 +27,7 @@ pub struct Tables {
     lives: u64,
     /// When the simulated backend node last recorded a proxy's lease.
     granted_ms: u64,
-    /// Whether the node rejects writes.
+    /// Whether the simulated backend node rejects writes.
     pub is_shut: bool,
 }
 

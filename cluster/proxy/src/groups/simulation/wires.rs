@@ -24,12 +24,13 @@ pub(super) struct Wire {
     pub life: u32,
     pub group: usize,
     pub is_machines: bool,
-    /// The connection's CLIENT SETNAME name. `client` is its CLIENT ID.
+    /// The simulated connection's CLIENT SETNAME name.
     pub name: String,
     pub client: i64,
-    /// Whether the connection is open at the node (0) and at the proxy (1).
+    /// Whether the simulated connection is open at the backend node (index 0) and at the proxy
+    /// (index 1).
     pub is_open: [bool; 2],
-    /// Messages in flight to the node (0) and to the proxy (1).
+    /// The simulated messages in flight to the backend node (index 0) and to the proxy (index 1).
     messages: [VecDeque<Message>; 2],
     held: [usize; 2],
     last_ms: [u64; 2],
@@ -114,7 +115,7 @@ impl World {
         }
     }
 
-    /// Closes the proxy's end of the connection and fails its pending requests.
+    /// Closes the proxy's end of a simulated connection and fails its pending requests.
     pub(super) fn lose(&mut self, id: WireId) {
         let Some(wire) = self.wires.get_mut(&id) else { return };
         wire.is_open[1] = false;
@@ -125,7 +126,8 @@ impl World {
         }
     }
 
-    /// Closes the node's end of every connection that matches `which`.
+    /// Closes the backend node's end of every simulated connection that matches `which`, and
+    /// notifies the proxy's end.
     pub(super) fn break_wires(&mut self, which: impl Fn(&Wire) -> bool) {
         let broken = self.wires.iter_mut().filter(|(_, wire)| wire.is_open[0] && which(wire));
         let broken = broken.map(|(id, wire)| {
@@ -137,8 +139,9 @@ impl World {
         }
     }
 
-    /// Delivers held messages on connections that are no longer partitioned, as TCP retransmission
-    /// would.
+    /// Schedules the delivery of held messages on simulated connections that are no longer
+    /// partitioned, as TCP retransmission would. Also discards connections that are closed and
+    /// empty.
     pub(super) fn release_held(&mut self) {
         let mut free = Vec::new();
         for (id, wire) in &mut self.wires {
