@@ -13,7 +13,8 @@ use crate::role::Role;
 use crate::server::Server;
 use crate::tls::begin_handshake;
 
-/// Handles a newly accepted socket: starts its TLS handshake, or passes it to the role.
+/// Handles a newly accepted socket: starts its TLS handshake, or passes it to the role if the
+/// listener has no TLS. Then aborts handshakes that are too old or too many.
 pub fn came<R: Role>(role: &mut R, listener: usize, socket: OwnedFd) {
     match role.tls_callers(listener) {
         Some(callers) => begin_handshake(role.server_mut(), listener, socket, callers),
@@ -73,8 +74,8 @@ impl<R: Role> Server<R> {
         self.insert_connection(index, connection);
     }
 
-    /// Attaches a connection that this process has opened itself. It counts towards the number of
-    /// clients.
+    /// Creates the connection for a socket that this process has opened itself, and returns it with
+    /// its index, at which the caller must insert it. It counts towards the number of clients.
     pub fn attach_own(
         &mut self,
         stream: Stream,
@@ -86,8 +87,8 @@ impl<R: Role> Server<R> {
         self.attach(stream, session, purpose)
     }
 
-    /// Attaches the stream to the ring and creates its connection. The caller must still insert the
-    /// connection at the returned index.
+    /// Registers the socket with the worker's io_uring and creates its connection. The caller must
+    /// still insert that in the connection table, at the returned index.
     fn attach(
         &mut self,
         stream: Stream,

@@ -27,8 +27,8 @@ impl Activity {
         }
     }
 
-    /// Counts a connection as active, once per window. `window` is the one in which it was last
-    /// counted.
+    /// Counts a connection as active in the current time window, unless `window`, the one in which
+    /// it was last counted, is already that one. Updates `window`.
     #[inline]
     pub fn note(&mut self, window: &mut u32) {
         if *window != self.window {
@@ -37,7 +37,8 @@ impl Activity {
         }
     }
 
-    /// Whether only a few connections are active.
+    /// Returns whether only a few connections were active in the current and the previous time
+    /// window, so that spinning before sleeping pays off.
     pub fn is_low(&self) -> bool {
         self.last.max(self.counted) <= Self::FEW
     }

@@ -4,7 +4,7 @@
 #[derive(Debug)]
 pub(crate) struct BufferPool {
     spare: Vec<Vec<u8>>,
-    /// The total capacity of the spare buffers.
+    /// The total capacity in bytes of the spare input and output buffers in the pool.
     spare_bytes: usize,
     limit_bytes: usize,
 }

@@ -16,7 +16,8 @@ use crate::eviction;
 use crate::role::Role;
 use crate::tasks::Handle;
 
-/// A connection whose command runs as a task.
+/// A handle to the client whose command runs as an async task: a copy of its session state, and
+/// access to its connection.
 pub struct Client<R: Role> {
     /// The worker that owns the connection.
     pub worker: Handle<R>,
@@ -30,7 +31,8 @@ pub struct Client<R: Role> {
     /// The user whose permissions apply to the task, even after a disconnect. `None` if no ACL
     /// applies.
     pub user: Option<Arc<User>>,
-    /// Milliseconds since the Unix epoch, one value for the whole command or transaction.
+    /// The time that the client's command runs with, in milliseconds since the Unix epoch. It is
+    /// one value for the whole command or transaction.
     pub now: i64,
     /// Whether the client's command runs inside a transaction or script.
     pub inside: bool,

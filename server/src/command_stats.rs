@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use ringfort_core::command_table::{Spec, rows};
 
-/// Histogram buckets per power of two of nanoseconds. With four, a percentile is at most 25% off.
+/// The number of buckets per power of two of nanoseconds in a command's latency histogram. With
+/// four, a percentile is at most 25% off.
 const STEPS: usize = 4;
 const BUCKETS: usize = 40 * STEPS;
 
@@ -17,7 +18,8 @@ pub struct CommandCounter {
     pub ns: u64,
     pub rejected: u64,
     pub failed: u64,
-    /// Call counts by duration, allocated at the first call.
+    /// The command's latency histogram: its call counts by duration. Empty until the first call
+    /// with latency tracking on.
     pub histogram: Vec<u64>,
 }
 
@@ -46,7 +48,8 @@ impl CommandStats {
         }
     }
 
-    /// Records a call that took `ns` nanoseconds.
+    /// Records a call of the command `spec` that took `ns` nanoseconds in its counters and latency
+    /// histogram.
     #[inline]
     pub fn ran(&mut self, spec: &Spec, ns: u64, failed: bool) {
         let counter = &mut self.commands[spec.id()];
@@ -79,7 +82,7 @@ impl CommandStats {
         }
     }
 
-    /// Adds the counts of another worker.
+    /// Adds the command counters, latency histograms and error counts of another worker.
     pub fn merge(&mut self, other: &CommandStats) {
         self.commands.resize_with(self.commands.len().max(other.commands.len()), Default::default);
         for (own, other) in self.commands.iter_mut().zip(&other.commands) {
@@ -108,7 +111,8 @@ impl CommandStats {
 }
 
 impl CommandCounter {
-    /// The duration in nanoseconds that `percent` of the calls did not exceed.
+    /// Returns the command's latency at percentile `percent`, in nanoseconds, rounded up to the end
+    /// of its histogram bucket. 0 if there were no calls.
     pub fn percentile_ns(&self, percent: f64) -> u64 {
         let calls: u64 = self.histogram.iter().sum();
         let wanted = (calls as f64 * percent / 100.0).ceil() as u64;
@@ -150,7 +154,7 @@ fn bucket_of(ns: u64) -> usize {
     ((power - 2) * STEPS + step).min(BUCKETS - 1)
 }
 
-/// The longest duration that falls into `bucket`.
+/// Returns the upper bound, in nanoseconds, of a bucket of the command latency histogram.
 fn bucket_end_ns(bucket: usize) -> u64 {
     let (power, step) = (bucket / STEPS + 2, bucket % STEPS);
     ((STEPS + step + 1) as u64) << (power - 2)

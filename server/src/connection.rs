@@ -26,11 +26,12 @@ pub enum Wait {
     Stripes,
     /// The connection waits for the async task that is running its last command.
     Task,
-    /// Clients are paused, for example by CLIENT PAUSE.
+    /// The connection's next command waits for a pause to end, such as that of CLIENT PAUSE.
     Paused,
-    /// The client is not reading its replies fast enough.
+    /// The connection runs no commands because its client is not reading its replies fast enough.
     Output,
-    /// Backpressure, such as a full channel to another worker.
+    /// The connection waits because of backpressure, such as a full mailbox of another worker or a
+    /// lagging slot migration.
     Backlog,
 }
 
@@ -134,8 +135,8 @@ impl<R: Role> ConnectionKind<R> {
         }
     }
 
-    /// Turns a link into a plain client and returns its link state. Returns `None` for other
-    /// connections.
+    /// Turns an internal link, such as the one to the primary, into a plain client and returns its
+    /// link state. Returns `None` for other connections.
     pub fn take_link(&mut self) -> Option<Box<R::Link>> {
         match std::mem::replace(self, ConnectionKind::Client) {
             ConnectionKind::Link(link) => Some(link),
@@ -170,12 +171,13 @@ impl<R: Role> ConnectionKind<R> {
 }
 
 thread_local! {
-    /// A pool of empty buffers for [`QueuedReply::Ready`], which nearly every remote command needs.
+    /// A per-thread pool of empty buffers for replies that are queued behind a command forwarded to
+    /// another node ([`QueuedReply::Ready`]). Nearly every forwarded command needs one.
     static SPARE_REPLIES: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The capacities of the reply buffers that are pooled. With `SPARE_REPLIES_MAX`, a worker keeps at
-/// most 1 MiB.
+/// The range of capacities, in bytes, of the buffers for queued replies that are kept for reuse.
+/// With `SPARE_REPLIES_MAX`, a worker keeps at most 1 MiB.
 const SPARE_REPLY_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 const SPARE_REPLIES_MAX: usize = 1024;
 
@@ -195,7 +197,8 @@ fn reuse_reply(mut reply: Vec<u8>) {
     }
 }
 
-/// A short delay of a connection's output, to batch it with pending remote replies.
+/// A short delay of a connection's output, to send it together with pending replies from other
+/// nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct OutputDelay {
     /// The sequence number after that of the last forwarded command whose reply the delayed output
@@ -215,7 +218,7 @@ pub struct Connection<R: Role> {
     pub parser: Parser,
     /// Input that was received but has not run yet.
     pub input: InputBuffer,
-    /// The bytes for the next send.
+    /// The connection's output buffer: the bytes for its next send.
     pub output: Vec<u8>,
     /// Replies queued, in command order, behind a command that was forwarded to another node.
     pub owed: VecDeque<QueuedReply>,
@@ -239,7 +242,8 @@ pub struct Connection<R: Role> {
     /// The number of bytes in the send in flight, or 0 if there is none.
     pub sending_bytes: usize,
     pub is_sending: bool,
-    /// The connection is scheduled for the flush at the end of the event loop iteration.
+    /// Whether the connection is scheduled for the output flush at the end of the event loop
+    /// iteration.
     pub is_dirty: bool,
     /// Close the connection once all output has been sent.
     pub close_after_reply: bool,
@@ -377,8 +381,8 @@ impl<R: Role> Connection<R> {
             || self.peer.starts_with('/')
     }
 
-    /// Ends the connection's wait if its remote replies have arrived or its output has drained.
-    /// Returns whether it did.
+    /// Ends the connection's wait if it waits for replies from other nodes and all have arrived, or
+    /// for its output to drain and that has been sent. Returns whether it did.
     pub fn may_resume(&mut self) -> bool {
         let over = match self.wait {
             Wait::Remote => self.remote == 0,
@@ -421,8 +425,8 @@ impl<R: Role> Connection<R> {
         size_of_val(self) + buffers + self.session.memory_bytes()
     }
 
-    /// Returns the buffer for the reply of a command that runs locally now. It follows any pending
-    /// remote replies.
+    /// Returns the buffer for the reply of a command that runs locally now: the connection's
+    /// output, or a queue entry behind any pending replies from other nodes.
     #[inline]
     pub fn reply_buffer(&mut self) -> &mut Vec<u8> {
         if self.owed.is_empty() {
@@ -437,7 +441,8 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// Returns the buffer for a push message, which is a separate one while pushes are held.
+    /// Returns the buffer for an out-of-band push, such as a pub/sub message: the reply buffer, or
+    /// a separate one while pushes are held back.
     pub fn push_buffer(&mut self) -> &mut Vec<u8> {
         if self.held_pushes.is_none() {
             return self.reply_buffer();
@@ -453,8 +458,8 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// Appends the held pushes to the output. Call this after writing the reply that they waited
-    /// for.
+    /// Appends the pub/sub messages that were held back to the output, and stops holding them. Call
+    /// this after writing the reply that they waited for.
     pub fn release_pushes(&mut self) {
         if let Some(held) = self.held_pushes.take() {
             self.reply_buffer().extend_from_slice(&held);
@@ -472,7 +477,8 @@ impl<R: Role> Connection<R> {
         self.owed_first + self.owed.len() as u64 - 1
     }
 
-    /// Returns whether the reply with number `sequence` is still outstanding.
+    /// Returns whether the reply to the forwarded command with number `sequence` is still
+    /// outstanding.
     #[inline]
     pub fn awaits(&self, sequence: u64) -> bool {
         let index = sequence.checked_sub(self.owed_first);
@@ -480,8 +486,8 @@ impl<R: Role> Connection<R> {
         matches!(owed, Some(QueuedReply::Waiting { .. }))
     }
 
-    /// Stores the remote reply with number `sequence`, and moves all replies that are now in order
-    /// to the output.
+    /// Stores the reply from another node to the forwarded command with number `sequence`, and
+    /// moves all replies that are now in order to the output.
     pub fn settle(&mut self, sequence: u64, reply: &[u8]) {
         self.last_remote_reply_bytes = reply.len();
         let index = (sequence - self.owed_first) as usize;
@@ -511,13 +517,15 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// Returns whether the output should be delayed briefly for outstanding remote replies. The
-    /// replies to a pipeline then go out in one send, instead of one per answering node.
+    /// Returns whether the output should be delayed briefly for outstanding replies from other
+    /// nodes, and starts or clears that delay. The replies to a pipeline then go out in one send,
+    /// instead of one per answering node.
     pub fn holds_output(&mut self, now_us: u64) -> bool {
         /// The longest that output is delayed for outstanding replies from other nodes: a few round
         /// trips to a node on the same machine.
         const HELD_US_MAX: u64 = 500;
-        /// Output of this size is sent at once, because batching more gains nothing.
+        /// Output of this many bytes is sent without waiting for outstanding replies from other
+        /// nodes, because batching more gains nothing.
         const HELD_BYTES_MAX: usize = 16 << 10;
         let end = self.owed_first + self.owed.len() as u64;
         // The rest of the pipeline is still waiting to run, so the client is not reading these
@@ -534,7 +542,8 @@ impl<R: Role> Connection<R> {
         holds
     }
 
-    /// Returns the number of bytes queued behind the send in flight.
+    /// Returns the bytes of output and queued replies that wait to be sent, excluding any send in
+    /// flight.
     #[inline]
     pub fn waiting_output_bytes(&self) -> usize {
         let last = match self.owed.back() {

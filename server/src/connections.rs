@@ -92,7 +92,8 @@ impl<R: Role> Server<R> {
         place.connection.as_deref_mut()
     }
 
-    /// Returns the connection with client ID `id`.
+    /// Returns this worker's connection with client ID `id`. `None` if there is none, or while it
+    /// is taken out of the connection table.
     pub fn client(&mut self, id: u64) -> Option<&mut Connection<R>> {
         let index = self.client_index(id)?;
         self.connection(index)
@@ -138,8 +139,9 @@ impl<R: Role> Server<R> {
         places.filter_map(|place| place.connection.as_deref_mut())
     }
 
-    /// Queues a published message for a connection. If the connection is taken out of the table,
-    /// delivery is deferred.
+    /// Appends a pub/sub message to the output of the connection that `token` identifies, unless it
+    /// is closing. If the connection is taken out of the table to run commands, delivery is
+    /// deferred.
     pub fn push(&mut self, token: Token, push: &mut Push) {
         let Some(index) = self.index_of(token) else { return };
         let Some(connection) = self.connection(index) else {
@@ -158,13 +160,15 @@ impl<R: Role> Server<R> {
         self.list_dirty(index);
     }
 
-    /// Returns whether deferred pushes wait for a connection that is taken out of the table.
+    /// Returns whether any pub/sub messages are deferred because their connection is taken out of
+    /// the connection table.
     #[inline]
     pub fn has_deferred_pushes(&self) -> bool {
         !self.connections.late.is_empty()
     }
 
-    /// Delivers the pushes that were deferred while this connection was out of the table.
+    /// Appends to the connection's output the pub/sub messages that were deferred while it was out
+    /// of the connection table.
     #[cold]
     pub fn deliver_deferred_pushes(&mut self, index: u32, connection: &mut Connection<R>) {
         let protocol = connection.session.protocol;
@@ -184,8 +188,9 @@ impl<R: Role> Server<R> {
     }
 }
 
-/// Closes a connection on behalf of client `by`. The socket is shut down at once, so `by` can rely
-/// on that when it gets its reply.
+/// Closes connection `index` on behalf of client `by`, as for CLIENT KILL. The socket is shut down
+/// at once, so `by` can rely on that when it gets its reply. A client that kills itself is closed
+/// after its reply.
 pub(crate) fn kill<R: Role>(role: &mut R, index: u32, by: u64) {
     let Some(connection) = role.server_mut().connection(index) else { return };
     if connection.id == by {

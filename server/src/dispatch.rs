@@ -83,8 +83,8 @@ pub(crate) fn dispatch<R: Role>(
     route(role, index, connection, command, prepared)
 }
 
-/// Clears CLIENT CACHING, which applies to one command or one transaction. CLIENT subcommands do
-/// not count.
+/// Clears the session's CLIENT CACHING flag after `command`, because it applies to one command or
+/// one transaction. Keeps it inside MULTI and after a CLIENT subcommand.
 fn end_caching_exception(session: &mut Session, command: &str) {
     if !session.in_transaction() && !command.starts_with("client|") {
         session.set_opted(false);
@@ -106,7 +106,9 @@ fn route<R: Role>(
     role.route(index, connection, command, prepared)
 }
 
-/// The slow path of [`dispatch`], which runs every check before routing the command.
+/// The slow path of [`dispatch`]: checks authentication, ACL permissions, subscriber mode, the
+/// role's restrictions and pauses. Then queues the command in MULTI or runs it, honouring CLIENT
+/// REPLY.
 #[cold]
 fn dispatch_checked<R: Role>(
     role: &mut R,
@@ -175,7 +177,9 @@ fn dispatch_checked<R: Role>(
     flow
 }
 
-/// Rejects a command that is unknown or has the wrong number of arguments.
+/// Rejects a command that is unknown or has the wrong number of arguments, which also fails an open
+/// transaction. On an internal link it reports the error to the role instead. A command that looks
+/// like HTTP closes the connection.
 #[cold]
 pub(crate) fn answer_unknown<R: Role>(
     role: &mut R,
@@ -220,8 +224,8 @@ pub fn abort_exec<R: Role>(role: &mut R, connection: &mut Connection<R>, error: 
     answer_error(role, connection, Error::text(text))
 }
 
-/// Replies with `error` instead of running the command, and counts it as rejected; see
-/// [`Role::reject`].
+/// Replies with `error` instead of running the command, counts it as rejected, and makes an open
+/// transaction fail at EXEC; see [`Role::reject`].
 pub(crate) fn reject<R: Role>(
     role: &mut R,
     connection: &mut Connection<R>,

@@ -24,8 +24,8 @@ impl<T> std::ops::Deref for Version<T> {
     }
 }
 
-/// The owner of a versioned process-wide value. Workers cache the version in effect, and do not
-/// read this to run a command.
+/// Holds the current version of a process-wide value, such as the configuration, and serializes
+/// changes to it. Workers cache the version in effect, and do not read this to run a command.
 #[derive(Debug)]
 pub struct Fact<T> {
     current: Mutex<Arc<Version<T>>>,
@@ -52,19 +52,21 @@ pub struct Change<T> {
     _alone: AsyncMutexGuard<Fact<T>>,
 }
 
-/// Starts a change, after waiting for any other change to this value on any worker.
+/// Starts a change to the process-wide value `fact`, after waiting for any other change to it on
+/// any worker. The returned guard excludes other changes.
 pub async fn begin<R: Role, T>(worker: &Handle<R>, fact: &Arc<Fact<T>>) -> Change<T> {
     let _alone = alone(worker, Arc::clone(fact), |fact| &fact.changes).await;
     Change { fact: Arc::clone(fact), _alone }
 }
 
 impl<T: Send + Sync + 'static> Change<T> {
-    /// Returns the value before the change.
+    /// Returns the current version of the process-wide value that is being changed.
     pub fn current(&self) -> Arc<Version<T>> {
         self.fact.current()
     }
 
-    /// Stores `value` as the new version. Returns once `put` has applied it on every worker.
+    /// Stores `value` as the new version of a process-wide value, such as the configuration.
+    /// Returns once `put` has applied it on every worker.
     pub async fn put<R: Role>(
         &self,
         worker: &Handle<R>,

@@ -10,7 +10,7 @@ use crate::process;
 use crate::server::ServerStats;
 use crate::shared::Shared;
 
-/// Writes `name:value` lines.
+/// Appends `name:value` lines in INFO format to a string.
 #[macro_export]
 macro_rules! fields {
     ($text:expr, $($name:literal: $value:expr),* $(,)?) => {
@@ -31,14 +31,15 @@ pub fn write_field(text: &mut String, name: &str, value: &dyn Display) {
     text.push_str("\r\n");
 }
 
-/// Appends the counters of ACL denials, summed over all workers.
+/// Appends the INFO fields that count ACL denials, summed over all workers.
 pub fn write_denied<'s>(text: &mut String, workers: impl Iterator<Item = &'s ServerStats> + Clone) {
     for (at, name) in Denied::FIELDS.into_iter().enumerate() {
         write_field(text, name, &workers.clone().map(|worker| worker.denied[at]).sum::<u64>());
     }
 }
 
-/// Returns whether the arguments of INFO select `section`.
+/// Returns whether the arguments of INFO select `section`: they name it, are `default`, `all` or
+/// `everything`, or are absent.
 pub fn is_wanted(section: &str, args: &Args) -> bool {
     let all = ["default", "all", "everything"];
     let mut asked = args.iter().skip(1);
@@ -83,7 +84,7 @@ pub struct ProcessInfo<'a> {
     pub has_several_workers: bool,
 }
 
-/// Appends the common fields of the `server` section, without its title.
+/// Appends the fields of INFO's `server` section that all roles share, without its title.
 pub fn write_process(text: &mut String, about: &ProcessInfo) {
     let wall_ms = ringfort_net::clock::wall_clock_ms();
     let uptime_s = (wall_ms - about.shared.started_ms) / 1000;
@@ -117,7 +118,7 @@ pub fn write_process(text: &mut String, about: &ProcessInfo) {
     );
 }
 
-/// Appends the `cpu` section, without its title.
+/// Appends the `cpu` section of INFO, without its title.
 pub fn write_cpu(text: &mut String) {
     let own = process::cpu_times(libc::RUSAGE_SELF);
     let children = process::cpu_times(libc::RUSAGE_CHILDREN);

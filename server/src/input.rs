@@ -121,8 +121,9 @@ fn run_kept_input<R: Role>(role: &mut R, index: u32, connection: &mut Connection
     }
 }
 
-/// Finishes a run of input: enforces the buffer limits, pauses or resumes receiving, and returns
-/// the connection to the table.
+/// Finishes processing a connection's input: closes it if it exceeds the query buffer limit, pauses
+/// or resumes receiving, schedules its output, and returns it to the connection table. May evict
+/// clients for `maxmemory-clients`.
 fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connection<R>>) {
     let waiting_bytes = connection.input.len();
     let is_link = connection.purpose.is_link();
@@ -167,7 +168,9 @@ fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connectio
     }
 }
 
-/// Runs the commands at the front of `buffer`. Returns the number of bytes consumed.
+/// Parses and runs the commands at the front of `buffer`, until it is used up or the connection
+/// must wait or close. A new connection's HTTP request is served instead. Returns the number of
+/// bytes consumed.
 fn run_input<R: Role>(
     role: &mut R,
     index: u32,

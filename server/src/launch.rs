@@ -25,8 +25,8 @@ pub struct Running {
 }
 
 /// Starts one worker per entry of `starts`, numbered in that order. The threads are named after
-/// `name` and pinned to `cpus`, as far as that list goes. Returns once each has its ring, or the
-/// process is shutting down because one could not get it. The error is a message for the log.
+/// `name` and pinned to `cpus`, as far as that list goes. Returns once each has its io_uring, or
+/// the process is shutting down because one could not get it. The error is a message for the log.
 pub fn launch(
     name: &str,
     cpus: &[usize],

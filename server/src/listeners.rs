@@ -12,7 +12,8 @@ use ringfort_net::listen::{self, ListenError};
 pub const PLAIN: usize = 0;
 pub const TLS: usize = 1;
 
-/// Listening sockets with their listener numbers, to be registered with a ring.
+/// Listening sockets, each with the number of its kind of listener (such as plain text or TLS), to
+/// be registered with a worker's io_uring.
 #[derive(Debug, Default)]
 pub struct Listeners(Vec<(usize, OwnedFd)>);
 
@@ -45,7 +46,8 @@ pub struct Host {
 #[derive(Clone, Copy, Debug)]
 pub struct CannotListen;
 
-/// Opens a listening socket for each address in `wanted`.
+/// Opens a listening socket for each address in `wanted`, skipping optional ones that are
+/// unavailable. Opens none for port 0. Fails if a required address fails, or if all are skipped.
 pub fn open(wanted: &Listen) -> Result<Vec<OwnedFd>, CannotListen> {
     let open = |host: &Host| listen_when_free(&host.name, wanted.port, wanted.backlog);
     let opened = opened(wanted.hosts.iter().filter(|_| wanted.port != 0), open)?;

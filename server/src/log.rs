@@ -38,7 +38,7 @@ impl Level {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Role {
-    /// A process that is not serving yet, or a child process.
+    /// The role letter `C` in log lines, for a process that is not serving yet or a child process.
     Child = b'C',
     Primary = b'M',
     Replica = b'S',
@@ -75,7 +75,8 @@ pub fn is_on(level: Level) -> bool {
     level as u8 >= THRESHOLD.load(Ordering::Relaxed)
 }
 
-/// Writes one line. Prefer [`notice!`](crate::notice) and the related macros.
+/// Writes one line to the server log in Redis's format, if `level` is enabled. Prefer
+/// [`notice!`](crate::notice) and the related macros.
 pub fn log(level: Level, text: fmt::Arguments<'_>) {
     if !is_on(level) {
         return;
@@ -92,15 +93,16 @@ pub fn log(level: Level, text: fmt::Arguments<'_>) {
     write(line.as_bytes());
 }
 
-/// Writes `text` without a prefix at the notice level. Used for the startup banner.
+/// Writes `text` to the server log without a prefix, if the notice level is enabled. Used for the
+/// startup banner.
 pub fn raw(text: &str) {
     if is_on(Level::Notice) {
         write(text.as_bytes());
     }
 }
 
-/// Writes `text` from a crash handler, which may run while this thread holds a lock. It neither
-/// allocates nor waits for a lock; if that is impossible, the text is dropped.
+/// Writes `text` to the server log from a crash handler, which may run while this thread holds a
+/// lock. It neither allocates nor waits for a lock; if that is impossible, the text is dropped.
 pub fn raw_in_crash(text: &[u8]) {
     let Ok(file) = FILE.try_read() else { return };
     let opened = match &*file {

@@ -29,7 +29,8 @@ pub struct Maintenance {
     spin_us: u64,
 }
 
-/// Per-second rates, sampled every 100 ms and averaged over 16 samples, as in Redis.
+/// A worker's per-second rates of commands, network bytes, event loop iterations and busy time.
+/// They are sampled every 100 ms and averaged over 16 samples, as in Redis.
 #[derive(Debug, Default)]
 struct Meter {
     samples: [[f64; METERS]; 16],
@@ -72,8 +73,8 @@ impl Maintenance {
     }
 }
 
-/// Tells the role if the worker was frozen, which shows as overdue maintenance. Called first in
-/// every iteration.
+/// Tells the role if the worker was frozen, for example in a stopped process, which shows as
+/// maintenance overdue by more than 100 ms. Called first in every event loop iteration.
 pub(crate) fn note_stand_still<R: Role>(role: &mut R) {
     const NOTABLE_US: u64 = 100_000;
     let server = role.server();
@@ -83,7 +84,9 @@ pub(crate) fn note_stand_still<R: Role>(role: &mut R) {
     }
 }
 
-/// Runs the periodic maintenance if it is due. Called in every iteration.
+/// Runs the worker's periodic maintenance if it is due: load statistics, the end of pauses, the
+/// role's periodic work, timeouts, client limits and freeing memory. Called in every event loop
+/// iteration.
 pub(crate) fn run_if_due<R: Role>(role: &mut R) {
     let server = role.server_mut();
     if server.now.mono_us < server.maintenance.due_us {
@@ -175,7 +178,8 @@ fn size_buffers<R: Role>(role: &mut R) {
     trim_buffers(role);
 }
 
-/// Frees spare buffers, and the receive buffers that were not needed since the last call.
+/// Frees the worker's spare and scratch buffers, including the role's, and the receive buffers that
+/// were not needed since the last call.
 pub(crate) fn trim_buffers<R: Role>(role: &mut R) {
     let server = role.server_mut();
     server.ring.trim_receive_buffers();

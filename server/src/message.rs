@@ -44,7 +44,8 @@ fn expected<R: 'static>(role: &mut dyn Any) -> &mut R {
     role.downcast_mut().expect("the receiving worker has the role that the job expects")
 }
 
-/// The index of a worker, typed with its role.
+/// The index of a worker thread. The type parameter is its role, such as data worker or cluster
+/// control, so that the compiler checks the jobs sent to it.
 pub struct WorkerId<R> {
     pub worker: usize,
     role: PhantomData<fn(&mut R)>,

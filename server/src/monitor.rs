@@ -75,7 +75,7 @@ impl<R: Role> Server<R> {
         (self.shared.monitors.load(Relaxed) > 0).then(|| label(connection))
     }
 
-    /// Queues lines for the monitors of all workers.
+    /// Queues formatted MONITOR lines for every worker that has MONITOR clients.
     pub fn tell_monitors(&mut self, lines: &[u8]) {
         if lines.is_empty() {
             return;
@@ -154,8 +154,9 @@ pub(crate) fn begin<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     server.shared.monitors.fetch_add(1, Relaxed);
 }
 
-/// Sends `lines` to the monitors after all earlier lines of the workers in `workers` and before
-/// their later ones. Those workers must run no commands meanwhile.
+/// Sends `lines` to the MONITOR clients, ordered after all earlier lines of the workers in
+/// `workers` and before their later ones, as a transaction needs. Those workers must run no
+/// commands meanwhile.
 pub async fn feed_alone<R: Role>(
     worker: &Handle<R>,
     workers: impl Iterator<Item = usize>,

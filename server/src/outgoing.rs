@@ -70,7 +70,8 @@ impl fmt::Display for OutgoingError {
 
 impl std::error::Error for OutgoingError {}
 
-/// The maximum number of commands that may wait for one target.
+/// The maximum number of outgoing commands from one worker that may wait to be sent to one server
+/// or answered by it. Further ones fail as busy.
 const WAITING_MAX: usize = 10_000;
 
 /// Exponential backoff between failed attempts.
@@ -135,7 +136,7 @@ pub async fn open<R: Role>(
     })
 }
 
-/// One worker's outgoing connections, by target.
+/// One worker's outgoing connections to other servers, one per address and set of session options.
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing(HashMap<Target, TargetLink>);
 
@@ -341,8 +342,8 @@ impl<R: Role> Server<R> {
         self.outgoing.0.entry(target).or_default().state = TargetState::Open { index, generation };
     }
 
-    /// Marks the target as unreachable. Waiting callers get this error, and so do all others until
-    /// the next attempt.
+    /// Marks another server as unreachable and starts its backoff. Callers that wait for the
+    /// connection get this error, and so do all others until the next attempt.
     fn target_failed(&mut self, target: &Target, reason: &str) {
         let Some(link) = self.outgoing.0.get_mut(target) else { return };
         let now_ms = ringfort_net::clock::monotonic_us() / 1000;
@@ -388,8 +389,9 @@ impl<R: Role> Server<R> {
     }
 }
 
-/// Parses replies received on an outgoing connection and completes their calls. Returns false if
-/// the connection must be closed, for example after an invalid reply.
+/// Parses replies received on an outgoing connection and passes them to the waiting tasks. Once the
+/// setup commands (AUTH, SELECT, HELLO) are answered, sends the commands held back for them.
+/// Returns false if the connection must be closed, for example after an invalid reply.
 pub(crate) fn received<R: Role>(
     server: &mut Server<R>,
     connection: &mut Connection<R>,
@@ -469,7 +471,8 @@ pub(crate) fn close_unused<R: Role>(role: &mut R) {
     }
 }
 
-/// Fails the calls that wait on an outgoing connection that has closed.
+/// Fails the requests that wait on an outgoing connection that has closed and, unless it was idle,
+/// starts the backoff for that server. Does nothing for other connections.
 pub(crate) fn closed<R: Role>(server: &mut Server<R>, connection: &mut Connection<R>) {
     let ConnectionKind::Peer(peer) = &mut connection.purpose else { return };
     let is_idle = peer.waiting.is_empty() && peer.fault.is_none();

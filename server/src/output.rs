@@ -15,11 +15,13 @@ use crate::server::Server;
 use crate::settings::OutputLimit;
 use crate::tracking;
 
-/// The bytes of output that do not count against any limit, like the static reply buffer of a Redis
-/// client. The limits are meant for slow readers, not for a single reply.
+/// The bytes of a client's output that do not count against `client-output-buffer-limit`, like the
+/// static reply buffer of a Redis client. The limits are meant for slow readers, not for a single
+/// reply.
 pub const OUTPUT_UNLIMITED_BYTES: usize = 16 << 10;
 
-/// The connections that need attention at the end of an event loop iteration.
+/// One worker's lists of connections whose output needs attention: ready to send, delayed, over the
+/// soft limit or truncated.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     /// Connections with output to send.
@@ -35,7 +37,9 @@ pub(crate) struct Output {
     truncated_clients: Vec<u64>,
 }
 
-/// Sends the output of every connection that has some and has no send in flight.
+/// Ends an event loop iteration: runs the role's flush hooks, delivers invalidations and MONITOR
+/// lines, and starts a send on each scheduled connection that has none in flight. Closes
+/// connections that are finished or over their output limit.
 pub fn flush<R: Role>(role: &mut R) -> std::io::Result<()> {
     close_truncated_clients(role);
     role.server_mut().name_slow_entries();
@@ -207,7 +211,8 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Returns whether any connection is scheduled for the flush.
+    /// Returns whether any connection is scheduled for the output flush at the end of the event
+    /// loop iteration.
     pub(crate) fn has_dirty(&self) -> bool {
         !self.output.dirty.is_empty()
     }
@@ -222,7 +227,7 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Schedules connection `index` for this iteration's flush.
+    /// Schedules connection `index` for the output flush at the end of this event loop iteration.
     pub fn list_dirty(&mut self, index: u32) {
         if let Some(connection) = self.connection(index)
             && !connection.is_dirty
@@ -232,7 +237,8 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Appends an out-of-band message to the output of connection `index`.
+    /// Appends out-of-band bytes, such as MONITOR lines, to the output of connection `index`, and
+    /// schedules its flush.
     pub fn deliver(&mut self, index: u32, bytes: &[u8]) {
         if let Some(connection) = self.connection(index) {
             connection.reply_buffer().extend_from_slice(bytes);
@@ -252,7 +258,8 @@ impl<R: Role> Server<R> {
         holds
     }
 
-    /// Schedules the connections whose output delay has expired for the flush.
+    /// Schedules the output flush of the connections whose brief wait for replies from other nodes
+    /// has expired.
     fn release_held(&mut self) {
         while let Some(&(until_us, index)) = self.output.held.front()
             && until_us <= self.now.mono_us
@@ -273,7 +280,8 @@ impl<R: Role> Server<R> {
         self.ring.send(slot, output);
     }
 
-    /// Returns when the next delayed output must be sent, in monotonic microseconds.
+    /// Returns the earliest time, in monotonic microseconds, at which output that waits for replies
+    /// from other nodes must be sent. `None` if no output is delayed.
     pub(crate) fn next_held_us(&mut self) -> Option<u64> {
         while let Some(&(until_us, index)) = self.output.held.front() {
             let held = self.connection(index).and_then(|connection| connection.held);
@@ -285,7 +293,8 @@ impl<R: Role> Server<R> {
         None
     }
 
-    /// Rechecks the connections that are over their soft output limit. Called periodically.
+    /// Schedules the connections that are over their soft output limit for the flush, which closes
+    /// them if the limit's time has run out. Called periodically.
     pub(crate) fn watch_soft_limits(&mut self) {
         let mut over = std::mem::take(&mut self.output.over_soft_limit);
         over.retain(|index| {

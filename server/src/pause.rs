@@ -14,8 +14,9 @@ pub enum PauseMode {
     All,
 }
 
-/// The cause of a pause. Each cause ends only its own pause, so that CLIENT UNPAUSE cannot let a
-/// write through before the final save.
+/// The cause of a pause of client commands, such as CLIENT PAUSE, a failover or a shutdown. Each
+/// cause ends only its own pause, so that CLIENT UNPAUSE cannot let a write through before the
+/// final save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PauseBy {
     Client,
@@ -29,8 +30,8 @@ pub enum PauseBy {
     /// Clients are paused while a replica replaces its data. Their commands would otherwise get
     /// LOADING errors.
     Loading,
-    /// Writes are paused while a writable replica stores its clients' earlier writes in its AOF,
-    /// before it becomes a primary.
+    /// Writes are paused while a replica is promoted to primary, including while a writable replica
+    /// stores its clients' earlier writes in its AOF.
     Promotion,
 }
 
@@ -38,7 +39,7 @@ pub enum PauseBy {
 pub struct Pause {
     /// For each [`PauseBy`], the end of its pause in monotonic milliseconds, and its mode.
     by: [Option<(u64, PauseMode)>; 7],
-    /// Whether any pause is active. Cached, because every command checks it.
+    /// Whether client commands are paused for any cause. Cached, because every command checks it.
     is_active: bool,
     /// The connections that wait for a pause to end.
     pub(crate) waiters: Vec<u32>,
@@ -50,8 +51,8 @@ impl Pause {
         self.is_active
     }
 
-    /// Starts or extends a pause. Of two pauses with the same cause, the later end and the stricter
-    /// mode apply.
+    /// Starts or extends a pause of client commands. Of two pauses with the same cause, the later
+    /// end and the stricter mode apply.
     fn start(&mut self, by: PauseBy, until_ms: u64, mode: PauseMode, now_ms: u64) {
         let own = &mut self.by[by as usize];
         // Ignore an expired pause that has not been cleared yet.
@@ -61,14 +62,15 @@ impl Pause {
         self.is_active = true;
     }
 
-    /// Returns whether writes are paused. This also stops expiry and eviction.
+    /// Returns whether writes are paused, which they are during any pause. Callers also stop expiry
+    /// and eviction then.
     pub fn holds_writes(&self) -> bool {
         self.is_active
     }
 
-    /// Returns whether the replication offset must not advance, so that not even a PING may be
-    /// appended. A failover and an operator compare offsets, and a shutdown stores the offset in
-    /// its file.
+    /// Returns whether a failover, CLIENT PAUSE or a shutdown is pausing clients. The replication
+    /// offset must then not advance, so that not even a PING may be appended: a failover and an
+    /// operator compare offsets, and a shutdown stores the offset in its file.
     pub fn holds_stream(&self) -> bool {
         [PauseBy::Failover, PauseBy::Client, PauseBy::Shutdown].into_iter().any(|by| self.is_by(by))
     }
@@ -77,7 +79,8 @@ impl Pause {
         self.by[by as usize].is_some()
     }
 
-    /// Returns whether a pause delays this command of this connection.
+    /// Returns whether a pause, such as CLIENT PAUSE, delays this command of this connection. EXEC
+    /// is judged by its queued commands. The primary and replicas are never delayed.
     pub fn holds<R: Role>(&self, role: &R, command: &Command, connection: &Connection<R>) -> bool {
         let (spec, now_ms) = (command.spec, role.server().now.mono_ms());
         let mut pauses = self.by;
@@ -122,7 +125,8 @@ pub fn start<R: Role>(role: &mut R, by: PauseBy, until_ms: u64, mode: PauseMode)
     role.paused(true);
 }
 
-/// Ends this worker's pause with the cause `by`.
+/// Ends this worker's pause of client commands with the cause `by`, and resumes the waiting
+/// connections.
 pub fn end<R: Role>(role: &mut R, by: PauseBy) {
     role.server_mut().pause.by[by as usize] = None;
     ended(role);

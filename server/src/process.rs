@@ -1,6 +1,6 @@
 //! Process statistics from the operating system: memory and CPU time.
 
-/// CPU time in seconds.
+/// System and user CPU time in seconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CpuTimes {
     pub system: f64,

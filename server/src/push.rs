@@ -13,13 +13,14 @@ pub struct Push<'a> {
 }
 
 impl<'a> Push<'a> {
-    /// Creates the message for subscribers of the channel itself.
+    /// Creates a pub/sub `message`, or `smessage` for a shard channel, for subscribers of the
+    /// channel itself.
     pub fn by_name(kind: SubscriptionKind, channel: &'a [u8], message: &'a [u8]) -> Self {
         let word = if kind == SubscriptionKind::ShardChannel { "smessage" } else { "message" };
         Push { word, pattern: None, channel, message, resp2: None, resp3: None }
     }
 
-    /// Creates the message for subscribers of a pattern that matches the channel.
+    /// Creates a pub/sub `pmessage` for subscribers of a pattern that matches the channel.
     pub fn by_pattern(pattern: &'a [u8], channel: &'a [u8], message: &'a [u8]) -> Self {
         let pattern = Some(pattern);
         Push { word: "pmessage", pattern, channel, message, resp2: None, resp3: None }

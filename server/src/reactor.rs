@@ -16,10 +16,11 @@ use crate::role::Role;
 use crate::tasks::{Handle, Tasks};
 use crate::{accept, input, maintenance, output, tracking};
 
-/// The maximum number of messages handled per iteration, so that sockets are not starved.
+/// The maximum number of messages from other workers that are handled per event loop iteration, so
+/// that sockets are not starved.
 const MESSAGES_PER_ITERATION: usize = 256;
 
-/// Runs the worker until the process shuts down. Fails if its ring breaks.
+/// Runs the worker's event loop until the process shuts down. Fails if its io_uring breaks.
 pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
     let (waker, mut spin_us) = {
         let mut role = handle.borrow_mut();
@@ -65,7 +66,8 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
     }
 }
 
-/// If there is no work, spins for a bounded time and then sleeps until there is.
+/// If the worker has no work, sleeps until an event arrives or its next timer is due. With few
+/// active connections, it first spins for a bounded time.
 fn sleep_if_idle<R: Role>(role: &mut R, tasks: &Tasks, spin: &mut Spin) -> std::io::Result<()> {
     if has_work(role) || tasks.are_woken() {
         return Ok(());
@@ -161,7 +163,8 @@ fn serve_mailbox<R: Role>(role: &mut R) -> bool {
     false
 }
 
-/// Runs the input of the connections whose wait has ended.
+/// Runs the buffered commands of the connections whose wait, for example for a lock or a task, has
+/// ended.
 fn run_resumed<R: Role>(role: &mut R) {
     // A connection that is resumed again meanwhile waits for the next iteration.
     let mut resumed = std::mem::take(&mut role.server_mut().resume);

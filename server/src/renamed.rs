@@ -38,7 +38,8 @@ pub(crate) fn dispatch_unknown<R: Role>(
     }
 }
 
-/// Dispatches `args` as if the connection had sent them.
+/// Looks up, checks and runs `args`, a renamed command under its original name, as if the
+/// connection had sent it.
 fn dispatch_as<R: Role>(
     role: &mut R,
     index: u32,

@@ -20,8 +20,9 @@ use crate::message::Message;
 use crate::server::Server;
 use crate::tasks::Tasks;
 
-/// The role-specific state and behaviour of one worker. One thread owns it: the event loop borrows
-/// it for an iteration, and tasks borrow it between awaits.
+/// One worker's state and behaviour for its kind of process (its role), such as data node, sentinel
+/// or proxy. The event loop calls it. One thread owns it: the event loop borrows it for an
+/// iteration, and tasks borrow it between awaits.
 pub trait Role: Sized + 'static {
     /// The result of looking up a command ahead of running it. The default value means an unknown
     /// command.
@@ -32,9 +33,11 @@ pub trait Role: Sized + 'static {
     /// to the primary or on the cluster bus.
     type Link: 'static;
 
-    /// The set of commands that this role offers to its clients.
+    /// The kind of process, such as data node, sentinel or proxy, which determines the commands
+    /// that clients are offered.
     const AUDIENCE: ProcessRole = ProcessRole::OfData;
-    /// Returns whether CLIENT LIST and CLIENT KILL include this link.
+    /// Returns whether CLIENT LIST and CLIENT KILL include this internal link, such as the
+    /// connection to the primary. False by default.
     fn is_listed(_link: &Self::Link) -> bool {
         false
     }
@@ -68,8 +71,8 @@ pub trait Role: Sized + 'static {
         prepared: &Self::Prepared,
     ) -> Flow;
 
-    /// Returns whether [`Role::refuse`] must be called. This runs for every command, so it must be
-    /// cheap.
+    /// Returns whether the role's state, such as loading or read-only, may forbid the command, so
+    /// that [`Role::refuse`] must be called. This runs for every command, so it must be cheap.
     #[inline]
     fn may_refuse(&self, _spec: &'static Spec) -> bool {
         false
@@ -87,7 +90,7 @@ pub trait Role: Sized + 'static {
         command.spec.may_write()
     }
 
-    /// Queues a command for EXEC.
+    /// Queues a command for EXEC. By default rejects it, for roles without transactions.
     fn queue(&mut self, connection: &mut Connection<Self>, command: &Command) -> Flow {
         crate::dispatch::reject(self, connection, command.spec, Error::NESTED_MULTI)
     }
@@ -150,7 +153,7 @@ pub trait Role: Sized + 'static {
         Some(output)
     }
 
-    /// Called after the iteration's output has been handed to the ring.
+    /// Called after the event loop iteration's output has been handed to io_uring.
     fn after_flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -171,12 +174,12 @@ pub trait Role: Sized + 'static {
     /// machine was stopped. It runs before any input that arrived meanwhile.
     fn on_freeze(&mut self, _ms: u64) {}
 
-    /// Called when a pause starts or ends, with whether any is still active; see
+    /// Called when a pause of client commands starts or ends, with whether any is still active; see
     /// [`crate::pause::PauseMode`].
     fn paused(&mut self, _is_active: bool) {}
 
-    /// Returns the kind of peers that connect to a TLS listener, or `None` if the listener has no
-    /// TLS.
+    /// Returns whether clients or other nodes connect to this TLS listener, or `None` if the
+    /// listener has no TLS.
     fn tls_callers(&self, listener: usize) -> Option<PeerKind> {
         (listener == crate::listeners::TLS).then_some(PeerKind::Clients)
     }
@@ -217,12 +220,12 @@ pub trait Role: Sized + 'static {
 
     // --- Replicas and links ----------------------------------------------------------------------
 
-    /// Called with the number of bytes whenever some arrive on a link, even if they are not
-    /// processed yet.
+    /// Called with the number of bytes whenever some arrive on an internal link, such as the one to
+    /// the primary, even if they are not processed yet.
     fn on_link_input(&mut self, _connection: &mut Connection<Self>, _bytes: usize) {}
 
-    /// Processes bytes received on a link. Returns how many bytes at the end of the data are
-    /// commands for the server to run.
+    /// Processes bytes received on an internal link, such as the one to the primary. Returns how
+    /// many bytes at the end of the data are commands for the server to run.
     fn link_received(
         &mut self,
         _index: u32,
@@ -232,8 +235,8 @@ pub trait Role: Sized + 'static {
         0
     }
 
-    /// Lets the role intercept a command on a link. Returns how the input continues, or `None` to
-    /// run the command normally.
+    /// Lets the role intercept a command on an internal link, such as the one to the primary.
+    /// Returns how the input continues, or `None` to run the command normally.
     fn link_refuses(
         &mut self,
         _index: u32,
@@ -250,23 +253,26 @@ pub trait Role: Sized + 'static {
         false
     }
 
-    /// Returns whether a link delivers data faster than the role consumes it, so that receiving
-    /// must pause.
+    /// Returns whether an internal link, such as the one to the primary, delivers data faster than
+    /// the role consumes it, so that receiving must pause.
     fn is_link_ahead(&self, _connection: &Connection<Self>) -> bool {
         false
     }
 
-    /// Called after a link's command has run or started. It ends `end` bytes into the current
-    /// input.
+    /// Called after a command from an internal link, such as the one to the primary, has run or
+    /// started. The command ends `end` bytes into the current input.
     fn link_ran(&mut self, _connection: &mut Connection<Self>, _end: usize) {}
 
-    /// Called with the bytes of a link's input whose commands have run or started.
+    /// Called with the input bytes of an internal link, such as the one to the primary, whose
+    /// commands have run or started.
     fn link_begun(&mut self, _connection: &mut Connection<Self>, _bytes: &[u8]) {}
 
-    /// Called when a link delivers an unknown command or invalid RESP.
+    /// Called when an internal link, such as the one to the primary, delivers an unknown command or
+    /// invalid RESP.
     fn on_link_error(&mut self, _index: u32, _connection: &mut Connection<Self>, _reason: &str) {}
 
-    /// Flushes the output of a replica or link. Returns false if the connection should be closed.
+    /// Called in the output flush, so that the role can send or prepare the output of a replica or
+    /// an internal link. Returns false if the connection should be closed.
     fn flush_stream(&mut self, _connection: &mut Connection<Self>) -> bool {
         true
     }
@@ -281,7 +287,7 @@ pub trait Role: Sized + 'static {
 
     // --- Services that the server provides -------------------------------------------------------
 
-    /// Sends a message to worker `to`.
+    /// Sends a message to worker `to`, after letting the role log its pending writes.
     fn send(&mut self, to: usize, message: Message) {
         self.before_leaving();
         self.server_mut().mailbox.send(to, message);
@@ -297,7 +303,8 @@ pub trait Role: Sized + 'static {
         }
     }
 
-    /// Runs `job` on every worker that serves clients, including this one.
+    /// Runs `job` on every worker that serves clients: immediately on this one, and without waiting
+    /// for the others.
     fn post_all(&mut self, job: impl Fn(&mut Self) + Send + Clone + 'static) {
         for to in 0..self.server().workers {
             let job = job.clone();
@@ -315,7 +322,8 @@ pub trait Role: Sized + 'static {
         crate::input::received(self, index, bytes);
     }
 
-    /// Closes a connection immediately and releases its session's state.
+    /// Closes a connection immediately and releases its session's state, unless the role defers the
+    /// close.
     fn close_connection(&mut self, index: u32) {
         crate::connections::close(self, index);
     }
@@ -330,7 +338,8 @@ pub trait Role: Sized + 'static {
         }
     }
 
-    /// Replies with an error instead of running the command, and counts it as rejected.
+    /// Replies with an error instead of running the command, counts it as rejected, and makes an
+    /// open transaction fail at EXEC.
     #[cold]
     fn reject(
         &mut self,

@@ -31,7 +31,7 @@ use crate::stalled::StalledClients;
 use crate::tasks::{Calls, Handle, Task, Tasks};
 use crate::tls::{Handshakes, WarningLimiter};
 
-/// A worker's cached time.
+/// A worker's cached readings of the wall clock and the monotonic clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
     /// Milliseconds since the Unix epoch. TTLs depend on it, so it is refreshed between commands
@@ -68,7 +68,7 @@ pub struct ServerStats {
     pub output_limit_disconnections: u64,
     pub query_limit_disconnections: u64,
     pub evicted_clients: u64,
-    /// ACL denials, indexed by [`Denied`].
+    /// The number of ACL denials of each kind, indexed by [`Denied`].
     pub denied: [u64; Denied::FIELDS.len()],
     /// The CPU time of the worker's thread excluding spins, in microseconds. Updated periodically.
     pub busy_us: u64,
@@ -93,10 +93,11 @@ pub struct Server<R: Role> {
     pub(crate) outgoing: Outgoing,
     pub(crate) handshakes: Handshakes,
     pub(crate) complaints: WarningLimiter,
-    /// Connections whose input can be resumed.
+    /// The indexes of the connections whose wait has ended, and whose buffered commands are to run
+    /// next.
     pub resume: Vec<u32>,
     pub calls: Calls,
-    /// Tasks to be polled for the first time.
+    /// The async tasks that were spawned on this worker but not polled yet.
     pub new_tasks: Vec<Task>,
     pub(crate) handle: Weak<RefCell<R>>,
     pub pause: Pause,
@@ -106,8 +107,8 @@ pub struct Server<R: Role> {
     pub latency: LatencyMonitor,
     pub stats: ServerStats,
     pub maintenance: Maintenance,
-    /// When the last timed command ended, which is also the start time from which the next one is
-    /// measured.
+    /// The clock reading from which the current command's duration is measured: when its timing was
+    /// started, or when the previous command ended.
     pub timed_until: Ticks,
     pub(crate) activity: Activity,
     /// The worker that gets the next connection if several have equally few.
@@ -120,8 +121,8 @@ pub struct Server<R: Role> {
 }
 
 impl<R: Role> Server<R> {
-    /// Creates a worker's server. `workers` is the number of workers that serve clients; the mesh
-    /// may have further threads after them.
+    /// Creates one worker's role-independent state. `workers` is the number of workers that serve
+    /// clients; further threads, such as the cluster's control thread, may follow them.
     pub fn new(
         workers: usize,
         shared: Arc<Shared>,
@@ -165,7 +166,8 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Applies changed settings.
+    /// Replaces this worker's settings. Turning `import-mode` off also ends CLIENT IMPORT-SOURCE
+    /// for its clients.
     pub fn configure(&mut self, settings: Settings) {
         self.command_stats.track_latency = settings.latency_tracking;
         if self.settings.import_mode && !settings.import_mode {
@@ -174,7 +176,7 @@ impl<R: Role> Server<R> {
         self.settings = settings;
     }
 
-    /// Performs CONFIG RESETSTAT on this worker.
+    /// Resets this worker's client, network, command and error statistics, for CONFIG RESETSTAT.
     pub fn reset_statistics(&mut self) {
         self.stats = ServerStats::default();
         self.command_stats = CommandStats::new();
@@ -191,15 +193,17 @@ impl<R: Role> Server<R> {
         self.new_tasks.push(Box::pin(task));
     }
 
-    /// Reads the clocks at the start of an event loop iteration.
+    /// Updates the worker's cached wall-clock and monotonic times, and the time window for counting
+    /// active connections. Called at the start of an event loop iteration.
     pub fn tick(&mut self) {
         self.read_wall_clock(Ticks::now());
         self.now.mono_us = ringfort_net::clock::monotonic_us();
         self.activity.tick(self.now.mono_us);
     }
 
-    /// Brings `now.wall_ms` up to date. Timing a command does the same at no extra cost; call this
-    /// after other work that can take long and can precede a command.
+    /// Updates the cached wall-clock time, `now.wall_ms`, if it is more than 250 microseconds old.
+    /// Call this after work that can take long and can precede a command; timing a command already
+    /// does it.
     #[inline]
     pub fn refresh_wall_clock(&mut self) {
         self.refresh_wall_clock_at(Ticks::now());
@@ -219,15 +223,17 @@ impl<R: Role> Server<R> {
         self.wall_clock_due = now.plus_ns(AGE_NS_MAX);
     }
 
-    /// Starts timing a command. Consecutive commands need only one clock reading each, because the
-    /// end of one is the start of the next.
+    /// Stores the current time as the start of the next command's measured duration, and refreshes
+    /// the cached wall-clock time if it is stale. It is not needed between consecutive commands.
     #[inline]
     pub fn start_timing(&mut self) {
         self.timed_until = Ticks::now();
         self.refresh_wall_clock_at(self.timed_until);
     }
 
-    /// Records a command that has just run, and returns its duration in nanoseconds.
+    /// Records a command that has just run in the statistics, and returns its duration in
+    /// nanoseconds since `timed_until`. Advances that to now, so the next command needs no clock
+    /// reading to start.
     #[inline]
     pub(crate) fn count(&mut self, spec: &'static Spec, failed: bool) -> u64 {
         let now = Ticks::now();

@@ -24,7 +24,8 @@ pub struct Settings {
     pub query_buffer_bytes_max: usize,
     /// `maxmemory-clients` in bytes, or 0 for no limit.
     pub client_bytes_max: u64,
-    /// `maxmemory`, which bounds the workers' buffers; 0: no limit.
+    /// `maxmemory` in bytes, or 0 for no limit. Here it is used to bound the workers' network
+    /// buffers.
     pub maxmemory_bytes: u64,
     /// `import-mode`: clients may declare themselves import sources with CLIENT IMPORT-SOURCE.
     pub import_mode: bool,
@@ -63,7 +64,8 @@ pub struct Settings {
     pub http: crate::http::Settings,
     /// How many microseconds a worker spins for work before it sleeps.
     pub spin_us: u64,
-    /// The number of maintenance ticks per second.
+    /// The configured `hz`: the number of periodic maintenance ticks per second. Workers run at
+    /// least 10.
     pub hz: u64,
 }
 

@@ -58,8 +58,8 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Creates the shared state. `workers` counts all event loop threads, including those without
-    /// clients.
+    /// Creates the state about clients that all workers share. `workers` counts all event loop
+    /// threads, including those without clients.
     pub fn new(workers: usize, run_id: String) -> Self {
         Shared {
             workers: (0..workers).map(|_| WorkerCounters::default()).collect(),

@@ -13,7 +13,7 @@ use crate::server::Server;
 /// One slow command.
 #[derive(Clone, Debug)]
 pub struct SlowEntry {
-    /// The entry's ID, unique and increasing across the node.
+    /// The slow log entry's ID, unique and increasing across the node.
     pub id: u64,
     /// The timestamp of the slow log entry, in microseconds since the Unix epoch.
     pub at_us: i64,
@@ -192,7 +192,8 @@ impl<R: Role> Server<R> {
         Some((connection.peer.clone(), connection.session.name.clone()))
     }
 
-    /// Records an event in the latency monitor if it reaches the threshold.
+    /// Records that `event` took `took_us` microseconds in the latency monitor, if that reaches
+    /// `latency-monitor-threshold`.
     pub fn note_latency(&mut self, event: &'static str, took_us: u64) {
         let ms = took_us / 1000;
         if self.settings.latency_ms > 0 && ms >= self.settings.latency_ms {

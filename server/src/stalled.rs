@@ -13,7 +13,8 @@ use crate::server::Server;
 
 const STALLED_PAUSE_BYTES: u64 = 16 << 20;
 
-/// A client is stalled if its socket has made no progress for this long.
+/// A client that is paused for unsent output counts as no longer reading once its send has made no
+/// progress for this many milliseconds.
 const STALL_MS: u64 = 20;
 
 #[derive(Debug, Default)]
@@ -36,7 +37,8 @@ struct WatchedSend {
 }
 
 impl<R: Role> Server<R> {
-    /// Whether a connection has too much unsent output to run another command.
+    /// Returns whether a connection has too much unsent output to run another command. If so,
+    /// remembers it as a candidate for the larger limit of a client that has stopped reading.
     #[inline]
     pub(crate) fn must_pause_for_output(&mut self, connection: &Connection<R>) -> bool {
         connection.waiting_output_bytes() > OUTPUT_PAUSE_BYTES
@@ -83,7 +85,8 @@ impl<R: Role> Server<R> {
     }
 
     /// Resumes a client that is paused for unsent output and has stopped reading, with a larger
-    /// limit, unless another client on this worker has that limit. Returns whether it did.
+    /// limit, unless another client on this worker has that limit or `maxmemory` is set. Returns
+    /// whether it did.
     #[cold]
     fn favor_if_stalled(&mut self, connection: &mut Connection<R>) -> bool {
         // Without a send in progress the replies wait for the AOF, not for the client.

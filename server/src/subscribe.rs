@@ -18,15 +18,15 @@ pub enum Change {
 }
 
 impl<R: Role> Connection<R> {
-    /// Returns this connection's key in the subscription registries.
+    /// Returns the ID that identifies this connection in the pub/sub subscription registries.
     pub fn subscriber(&self) -> Subscriber {
         Subscriber(self.token.0)
     }
 }
 
-/// Registers subscription changes on this worker. Returns the encoded confirmations and the names
-/// whose subscription actually changed. `homes` returns the workers that route the messages for a
-/// name; see [`Subscribers::join`].
+/// Subscribes the connection to the channels or patterns in `names`, or unsubscribes it, on this
+/// worker. Returns the encoded confirmations and the names whose subscription actually changed.
+/// `homes` returns the workers that route the messages for a name; see [`Subscribers::join`].
 pub fn register<R: Role>(
     subscribers: &mut Subscribers,
     connection: &mut Connection<R>,
@@ -73,7 +73,8 @@ pub fn register<R: Role>(
     (confirmation, changed)
 }
 
-/// Returns the `given` names or, if there are none, all of the client's subscriptions of this kind.
+/// Returns the `given` channel or pattern names or, if there are none, all of the client's
+/// subscriptions of this kind, as for a bare UNSUBSCRIBE.
 pub fn names<'a>(
     subscribers: &Subscribers,
     subscriber: Subscriber,
@@ -104,8 +105,8 @@ fn count<R: Role>(
     change: Change,
     name: &[u8],
 ) {
-    /// The memory of a subscription in addition to its name: its entries in the tables of this
-    /// worker and the home worker.
+    /// The estimated bytes of a pub/sub subscription in addition to its name: its entries in the
+    /// tables of this worker and of the worker that routes the channel.
     const PLACES_BYTES: usize = 100;
     let session = &mut connection.session;
     match change {
@@ -126,7 +127,8 @@ fn count<R: Role>(
     }
 }
 
-/// Delivers a message from worker `home` to this worker's matching subscribers.
+/// Delivers a pub/sub message, routed by worker `home`, to this worker's subscribers of the channel
+/// and of matching patterns.
 pub fn deliver<R: Role>(
     server: &mut Server<R>,
     subscribers: &Subscribers,

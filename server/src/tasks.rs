@@ -29,14 +29,14 @@ pub type Handle<R> = Rc<RefCell<R>>;
 
 pub type Task = Pin<Box<dyn Future<Output = ()>>>;
 
-/// The tasks of one worker.
+/// The running async tasks of one worker, which its event loop polls.
 pub struct Tasks {
     running: FuturesUnordered<Task>,
     waker: Waker,
     woken: Arc<LoopWaker>,
 }
 
-/// Wakes the worker's event loop, which polls its tasks in every iteration.
+/// The waker of a worker's async tasks. It sets a flag and wakes the event loop, which polls them.
 struct LoopWaker {
     worker: ringfort_net::Waker,
     /// A task was woken since the last poll. The worker's own waker does nothing while it is awake,
@@ -197,9 +197,10 @@ pub async fn next_iteration() {
     .await;
 }
 
-/// Splits a task's work into small steps, between which the worker can serve its clients.
+/// A timer that lets a long task yield to the event loop once its time slice is used up, so that
+/// the worker can serve its clients.
 pub struct Steps {
-    /// When the task last yielded. `None` if it never yields.
+    /// When the long task's current time slice began. `None` if it never yields to the event loop.
     since: Option<Ticks>,
 }
 

@@ -89,7 +89,7 @@ fn a_role_without_data_serves_clients_on_the_same_loop() {
     assert_eq!(running.join(), []);
 }
 
-/// A role that only increments a counter and has no commands.
+/// A test role for a worker that has no clients or commands, only a counter that a task increments.
 struct Counter {
     server: Server<Counter>,
     count: u32,

@@ -15,7 +15,8 @@ use super::execute::Context;
 use super::locks::{StripeGuard, lock_free};
 use super::worker::{Connection, Worker};
 
-/// A connection whose command runs as a task.
+/// A handle to the client whose command runs as an async task, with the writes that the task has
+/// yet to propagate.
 #[derive(Clone)]
 pub struct Client {
     client: ringfort_server::Client<Worker>,
@@ -58,14 +59,15 @@ impl Client {
         }
     }
 
-    /// Like [`Client::enter`], for a write that was admitted earlier. If writes have been paused
-    /// since, it waits for the pause to end.
+    /// Locks `stripes` like [`Client::enter`], for a write that was admitted earlier. If writes
+    /// have been paused since, it first waits for the pause to end.
     pub async fn enter_late(&self, stripes: NumberSet) -> Result<StripeGuard, Error> {
         self.enter_late_if(stripes, |_| true).await
     }
 
-    /// [`Client::enter_late`] for a command that may be read-only. `may_write` is evaluated with
-    /// the stripes locked, because a function's flags can change until then.
+    /// Locks `stripes` like [`Client::enter_late`], but waits for a pause of writes to end only if
+    /// `may_write` returns true. That is evaluated with the stripes locked, because a function's
+    /// flags can change until then.
     pub async fn enter_late_if(
         &self,
         stripes: NumberSet,
@@ -81,8 +83,8 @@ impl Client {
         }
     }
 
-    /// Returns whether this client's writes are paused. Always false inside a transaction, because
-    /// a pause waits for running transactions.
+    /// Returns whether this client's writes are paused. Always false for the primary, and inside a
+    /// transaction, because a pause waits for running transactions.
     pub fn is_held(&self) -> bool {
         let is_free = self.inside || self.caller.is_primary;
         !is_free && self.worker.borrow().server.pause.holds_writes()
@@ -101,8 +103,8 @@ impl Client {
         self.worker.borrow().check_role(self.caller, writes)
     }
 
-    /// Delays invalidation messages for later changes until after the reply. Call this after
-    /// locking the stripes.
+    /// Holds back this client's CLIENT TRACKING invalidations for later key changes until after its
+    /// reply. Call this after locking the stripes.
     pub fn hold_invalidations(&mut self) {
         if self.with_connection(|_, connection| connection.hold_invalidations()).is_none() {
             // The connection closed while waiting, and its tracker ID may have been reused.
@@ -111,7 +113,7 @@ impl Client {
     }
 
     /// Appends the command's writes to the replication log, then unlocks the stripes that
-    /// [`Client::enter`] locked.
+    /// [`Client::enter`] locked. Does nothing if an enclosing transaction holds them.
     pub fn leave(&self, locked: StripeGuard) {
         locked.release_with(&self.worker, &mut self.propagated.borrow_mut());
     }
@@ -123,7 +125,8 @@ impl Client {
         propagated.verbatim(self.database, args);
     }
 
-    /// Adds the propagated commands that this command produced on its locked stripes.
+    /// Queues `propagated`, the writes that this client's command has made, for propagation to
+    /// replicas and the AOF.
     pub fn add_all_propagated(&self, propagated: PropagatedCommands) {
         self.propagated.borrow_mut().append_all(propagated);
     }

@@ -48,7 +48,7 @@ pub struct WorkerCluster {
     orders: VecDeque<Order>,
     is_executing_orders: bool,
     /// Worker 0 only: the slots whose keys are being deleted, one set per task. A new slot map that
-    /// assigns such a slot to this node is not applied until then.
+    /// assigns such a slot to this node is not applied until the deletion ends.
     removals: Vec<Rc<SlotSet>>,
     /// This node may have been replaced as primary, so writes are paused until the next slot map
     /// arrives.
@@ -60,7 +60,8 @@ pub struct WorkerCluster {
     gone: SlotSet,
 }
 
-/// The interface through which the cluster's control thread accesses the state of the data workers.
+/// The data node's side of the interface to the cluster's control thread. Through it, that thread
+/// reads the replication state and sends instructions and pub/sub messages to the workers.
 pub struct NodeData(pub Arc<Shared>);
 
 impl Data for NodeData {
@@ -111,7 +112,7 @@ impl Worker {
         self.cluster.as_ref().is_none_or(|cluster| cluster.map.feeds_replicas)
     }
 
-    /// Returns whether this node or its primary owns the slot.
+    /// Returns whether this node or its primary owns the slot. False outside cluster mode.
     pub fn holds(&self, slot: Slot) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.map.has_left(slot))
     }
@@ -122,8 +123,8 @@ impl Worker {
         self.cluster.as_ref().is_some_and(|cluster| cluster.map.keeps(slots))
     }
 
-    /// Stops serving a slot that is about to change owner, so that it gets no new keys before the
-    /// next slot map arrives.
+    /// Stops this worker from serving a slot that is about to change owner, so that it gets no new
+    /// keys before the next slot map arrives.
     pub fn close_slot(&mut self, slot: Slot) {
         if let Some(cluster) = self.cluster.as_mut().filter(|cluster| cluster.map.serves(slot)) {
             Arc::make_mut(&mut cluster.map).withhold(slot);
@@ -189,8 +190,8 @@ impl Worker {
         self.run_admitted(&Permit::OF_NODE.admit(command, handler, context), &mut Vec::new());
     }
 
-    /// Deletes a batch of keys from a slot whose stripe is locked. Returns false if the slot was
-    /// empty.
+    /// Deletes a batch of keys from a slot whose stripe is locked, and propagates the deletion.
+    /// Returns false if the slot was empty.
     fn drop_some_keys(&mut self, slot: Slot) -> bool {
         const KEYS_MAX: usize = 100;
         let mut parts = (0..self.settings.databases).map(|database| {
@@ -257,8 +258,8 @@ impl Worker {
         self.tell_control(Control::confirm_map);
     }
 
-    /// Pauses writes until a slot map allows them. If the cluster is unreachable, a map arrives
-    /// that rejects them.
+    /// Pauses writes on this worker, because this node may have been replaced as primary, until a
+    /// slot map allows them. If the cluster is unreachable, a map arrives that rejects them.
     fn hold_writes_in_doubt(&mut self) {
         pause::start(self, PauseBy::Doubt, u64::MAX, PauseMode::Write);
     }
@@ -277,7 +278,8 @@ impl Worker {
         leave_channels(self, |channel| map.has_left(slot_of(channel)));
     }
 
-    /// Forwards a changed configuration to the control thread. Does nothing except on worker 0.
+    /// Forwards a changed configuration to the cluster's control thread. Does nothing except on
+    /// worker 0.
     pub fn configure_cluster(&mut self) {
         if self.server.id == 0 {
             let config = Arc::clone(&self.config);
@@ -375,8 +377,8 @@ async fn execute_orders(worker: WorkerHandle) {
     }
 }
 
-/// Tells the control thread which slots have keys, so that it can decide what to do with keys in
-/// slots that this node does not own.
+/// Tells the cluster's control thread which slots have keys on this node, so that it can decide
+/// what to do with keys in slots that this node does not own.
 pub async fn report_slots_with_keys(worker: &WorkerHandle) {
     if worker.borrow().cluster.is_none() {
         return;

@@ -6,12 +6,13 @@ use ringfort_core::maintenance::active_expiry;
 
 use crate::data::worker::Worker;
 
-/// Background work that a worker has yet to finish.
+/// Background work that a worker has yet to finish: active expiry, eviction and freeing flushed
+/// tables.
 #[derive(Default)]
 pub struct CronState {
     /// Active expiry used up its time slice while expired keys remained.
     pub expiry_unfinished: bool,
-    /// Flushed tables that are being freed incrementally.
+    /// The key tables of flushed databases, which are being freed incrementally.
     pub detached: Vec<ringfort_core::store::DetachedTables>,
     /// The node may be over `maxmemory`: a command has allocated, the limit has changed, or this
     /// worker's last eviction slice was not enough.
@@ -32,15 +33,16 @@ const EXPIRY_SLICE_US: u64 = 1_000;
 const FREED_PER_ITERATION: usize = 2_000;
 
 impl CronState {
-    /// Returns whether the event loop should run another iteration without sleeping.
+    /// Returns whether eviction is due or flushed tables remain to be freed, so that the event loop
+    /// must not sleep.
     pub fn has_work(&self) -> bool {
         self.eviction_is_due || !self.detached.is_empty()
     }
 }
 
 impl Worker {
-    /// Runs in every event loop iteration: handles signals and continues unfinished background
-    /// work.
+    /// Handles shutdown signals and continues unfinished expiry, eviction and freeing of flushed
+    /// tables. Runs in every event loop iteration.
     #[inline]
     pub fn run_cron(&mut self) {
         if self.server.id == 0

@@ -45,7 +45,8 @@ struct Finished {
 }
 
 impl DefragSchedule {
-    /// Returns the CPU share of the running defragmentation pass, or 0 if none is running.
+    /// Returns the percentage of the worker's time that the running defragmentation pass may use,
+    /// or 0 if none is running.
     pub fn cpu_percent(&self) -> u32 {
         self.running.map_or(0, |running| running.cpu_percent)
     }
@@ -124,8 +125,8 @@ impl Worker {
         self.config.memory.activedefrag && !self.is_data_partial()
     }
 
-    /// Runs `pass` for one time slice. Returns the milliseconds to sleep, or `None` if the pass has
-    /// ended.
+    /// Runs the defragmentation `pass` for one time slice. Returns the milliseconds to sleep to
+    /// stay within its CPU share, or `None` if the pass has ended.
     fn defragment_slice(&mut self, pass: &mut DefragPass) -> Option<u64> {
         // A step unlocks all stripes, so earlier writes must be in the log.
         self.end_unit();

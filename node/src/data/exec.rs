@@ -248,8 +248,8 @@ impl MonitorFeed {
         }
     }
 
-    /// Appends EXEC itself and sends the lines to the monitors. Call this before unlocking the
-    /// stripes.
+    /// Appends the line for EXEC to the transaction's MONITOR lines and sends them all to the
+    /// monitors. Call this before unlocking the stripes.
     async fn tell(mut self, client: &Client) {
         if let Some(label) = &self.label {
             monitor::write_line(&mut self.lines, client.database, label, &self.exec.get());
@@ -401,8 +401,8 @@ fn database_after(client: &Client, which: SessionCommand, args: &OwnedArgs) -> u
     chosen.filter(|database| *database < databases).unwrap_or(client.database)
 }
 
-/// Runs a key command inside a task that holds its locks, and returns the reply. `permit` is the
-/// transaction's permit, if still valid.
+/// Runs one key command of a transaction that runs as a task and holds its locks, and returns the
+/// encoded reply. Without the transaction's `permit`, the cluster checks are repeated first.
 fn run_on_keys(
     client: &Client,
     locked: &StripeGuard,
@@ -428,7 +428,8 @@ fn run_on_keys(
     reply
 }
 
-/// Runs a session command and returns its reply instead of writing it to the connection's output.
+/// Runs a connection-level command, such as SELECT or PING, and returns its reply instead of
+/// writing it to the connection's output. The reply is empty if the client has disconnected.
 pub fn run_session_command(client: &Client, which: SessionCommand, command: &Command) -> Vec<u8> {
     client
         .with_connection(|worker, connection| {
@@ -454,7 +455,8 @@ impl Worker {
         self.publish_events(events);
     }
 
-    /// Publishes the events returned by [`Worker::collect_key_events`].
+    /// Publishes the keyspace notifications of a finished transaction or script, as returned by
+    /// [`Worker::collect_key_events`].
     pub fn publish_events(&mut self, events: Vec<KeyEvent>) {
         if !events.is_empty() {
             self.keyspace.events.list = events;
@@ -474,7 +476,7 @@ impl Worker {
         is_clean
     }
 
-    /// Removes all of the connection's watches.
+    /// Removes all of the connection's watched keys, as UNWATCH does.
     pub fn unwatch(&mut self, connection: &mut Connection) {
         let stripes = watched_stripes(connection);
         connection.session.watched.clear();

@@ -20,7 +20,7 @@ pub struct Context {
     pub caller: Caller,
     /// The client ID, for the slow log.
     pub client: u64,
-    /// Milliseconds since the Unix epoch.
+    /// The time that the command runs with, in milliseconds since the Unix epoch.
     pub now: i64,
 }
 
@@ -64,7 +64,8 @@ impl Worker {
         }
     }
 
-    /// Runs a command and appends its reply to `out`. If it would block, returns what it waits for,
+    /// Runs a key command and appends its reply to `out`. Also updates the statistics and client
+    /// tracking, and publishes its keyspace events. If it would block, returns what it waits for,
     /// without replying or counting the command.
     #[inline]
     pub fn attempt(&mut self, admitted: &Admitted, out: &mut Vec<u8>) -> Option<Wait> {
@@ -107,7 +108,8 @@ impl Worker {
         None
     }
 
-    /// Disconnects the client whose reply was truncated at the output buffer limit.
+    /// Disconnects the client whose reply was truncated at the output buffer limit. Does nothing if
+    /// the reply was for the primary or a script.
     #[cold]
     pub fn close_on_output_limit(&mut self, context: Context) {
         // Replies to the primary are discarded, and a script detects the truncation itself.

@@ -86,7 +86,8 @@ impl FileSink {
         self.queued_bytes.get()
     }
 
-    /// Marks the end of the data. The file is then synced and renamed.
+    /// Marks the end of the data. The file is then fsynced and renamed to its final path in the
+    /// background.
     pub fn finish(self) {
         let _ = self.pieces.unbounded_send(WriterMessage::End);
     }
@@ -106,8 +107,9 @@ async fn write(
     let _ = tell.unbounded_send(WriterEvent::Done(result));
 }
 
-/// Writes all received buffers, then syncs and renames the file. Returns the number of bytes
-/// written.
+/// Writes the buffers from `taken` to the file `temporary`, reporting progress to `tell`, then
+/// fsyncs it and renames it to `path`. Returns the number of bytes written. Fails if `taken` closes
+/// before the end is marked.
 async fn write_whole(
     taken: UnboundedReceiver<WriterMessage>,
     tell: &UnboundedSender<WriterEvent>,

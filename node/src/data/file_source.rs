@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ringfort_net::Waker;
 use ringfort_net::blocking::{self, Pending};
 
-/// The number of bytes per read.
+/// The number of bytes read from a file at a time.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// A read-ahead file reader. It uses its own offset, not the file's shared position.
@@ -20,7 +20,8 @@ pub struct FileSource {
 }
 
 impl FileSource {
-    /// Starts reading at `offset`. `waker` wakes the worker that consumes the chunks.
+    /// Creates a reader that starts reading `file` at `offset` on a background thread. `waker`
+    /// wakes the worker that consumes the chunks.
     pub fn new(file: Arc<File>, offset: u64, waker: Waker) -> FileSource {
         let next = read(&file, offset, &waker);
         FileSource { file, offset, waker, next }

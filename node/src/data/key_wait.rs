@@ -79,7 +79,7 @@ impl Blocked {
     }
 }
 
-/// All blocked clients of the node.
+/// The node-wide registry of clients that are blocked on keys, for example in BLPOP.
 #[derive(Default)]
 pub struct KeyWaits {
     blocked: Mutex<HashMap<Waiter, Arc<Blocked>>>,
@@ -115,7 +115,8 @@ struct Parked {
     ended: Answer,
 }
 
-/// Runs a command that may block its client.
+/// Runs a blocking command such as BLPOP: replies at once if a key has data, and otherwise blocks
+/// the client on its keys. If the stripes are locked, the connection waits and retries.
 pub fn start(
     worker: &mut Worker,
     index: u32,
@@ -152,7 +153,8 @@ pub fn start(
     worker.start_task(index, connection, move |client| wait(client, parked))
 }
 
-/// Waits until the client is served or its wait ends. Returns its reply.
+/// Waits until a client blocked on keys is served, times out or is unblocked. Returns its encoded
+/// reply.
 async fn wait(client: Client, parked: Parked) -> Vec<u8> {
     let Parked { blocked, wait, ended_call, mut served, ended } = parked;
     if let Some(deadline) = wait.deadline {
@@ -387,8 +389,8 @@ impl Worker {
         }
     }
 
-    /// Unblocks all of this worker's clients with UNBLOCKED and closes their connections, as Redis
-    /// does when it becomes a replica.
+    /// Unblocks this worker's blocked clients with an UNBLOCKED error, after which their
+    /// connections close, as Redis does when it becomes a replica.
     pub fn unblock_key_waits(&mut self) {
         let mut ended = Vec::new();
         for connection in self.server.connections_mut() {

@@ -35,7 +35,8 @@ struct WaitingTask {
     /// The ID of the one-shot wait that is completed to make the task retry its stripe locks.
     call: u64,
     stripes: NumberSet,
-    /// Fail with BUSY instead of waiting for a long script.
+    /// Whether this task, which waits for stripe locks, fails with BUSY if a long-running script
+    /// holds them.
     is_refusable: bool,
 }
 
@@ -60,7 +61,8 @@ pub fn all_stripes() -> NumberSet {
 }
 
 impl Worker {
-    /// Returns the stripes that contain a command's keys.
+    /// Returns the stripes that contain a command's keys, or all stripes for SORT with BY or GET
+    /// patterns.
     pub fn stripes_of(&self, command: &Command) -> NumberSet {
         if command.has_pattern_keys() {
             return all_stripes();
@@ -68,8 +70,8 @@ impl Worker {
         command.keys().map(|key| slot_of(key).stripe()).collect()
     }
 
-    /// Tries to lock all of `stripes` until [`Worker::end_unit`]. Returns false, with none locked,
-    /// if any is unavailable.
+    /// Releases the stripes that this worker holds, then tries to lock all of `stripes` until
+    /// [`Worker::end_unit`]. Returns false, with none locked, if any is unavailable.
     #[inline]
     pub fn lock(&mut self, stripes: &NumberSet) -> bool {
         // Never wait for a lock while holding another one: that could deadlock.
@@ -96,16 +98,17 @@ impl Worker {
         Flow::Wait(Wait::Stripes)
     }
 
-    /// Ends an atomic unit: serves clients blocked on its keys, logs its writes, then unlocks its
-    /// stripes.
+    /// Ends a command, transaction or other atomic unit: serves clients blocked on its keys,
+    /// appends its writes to the replication log, then unlocks its stripes.
     #[inline]
     pub fn end_unit(&mut self) {
         self.serve_waiters();
         self.unlock_all();
     }
 
-    /// Like [`Worker::end_unit`], for a pipelined command. A few consecutive writes are logged
-    /// together, which halves the cost; their stripes stay locked until then.
+    /// Ends a pipelined command like [`Worker::end_unit`]: serves blocked clients, logs its writes
+    /// and unlocks its stripes. A few consecutive writes are logged together, which halves the
+    /// cost; their stripes stay locked until then.
     #[inline]
     pub fn end_command(&mut self) {
         const COMMANDS_TOGETHER: u32 = 8;
@@ -202,8 +205,8 @@ pub async fn lock_all(worker: &WorkerHandle) -> StripeGuard {
     lock(worker, all_stripes()).await
 }
 
-/// Like [`lock`], but fails with BUSY if a long-running script holds one of the locks. Commands
-/// from this node's primary wait instead, or the replica would diverge.
+/// Locks `stripes` like [`lock`], but fails with BUSY if a long-running script holds one of the
+/// locks. Commands from this node's primary wait instead, or the replica would diverge.
 pub async fn lock_free(
     worker: &WorkerHandle,
     stripes: NumberSet,
@@ -288,7 +291,8 @@ impl StripeGuard {
         StripeGuard { stripes, is_own: false }
     }
 
-    /// Wraps stripes whose locks have already been transferred to the task.
+    /// Creates a guard that owns `stripes`, whose locks the worker has already transferred to the
+    /// task.
     pub fn parked(stripes: NumberSet) -> StripeGuard {
         StripeGuard { stripes, is_own: true }
     }
@@ -326,8 +330,9 @@ impl StripeGuard {
         on_all_workers(worker, move |worker| worker.with_lent(&stripes, &job)).await
     }
 
-    /// Logs `propagated` as one transaction, then unlocks the stripes, so that later writes follow
-    /// it in the log.
+    /// Appends `propagated` to the replication log as one transaction, then unlocks the stripes, so
+    /// that later writes follow it in the log. Does nothing if the stripes belong to an enclosing
+    /// transaction.
     pub fn release_with(self, worker: &WorkerHandle, propagated: &mut PropagatedCommands) {
         if self.is_own {
             worker.borrow_mut().publish_transaction(propagated);

@@ -11,7 +11,7 @@ use ringfort_net::clock::monotonic_us;
 
 use super::worker::Worker;
 
-/// Keys that are evicted between two checks of the memory and the clock.
+/// The maximum number of keys evicted between two checks of the memory use and the clock.
 const EVICTIONS_PER_STEP: usize = 64;
 
 /// The maximum number of eviction batches that one write may run to keep the excess over
@@ -57,9 +57,9 @@ impl Worker {
         self.counted_memory_bytes() > self.settings.maxmemory
     }
 
-    /// Evicts keys to get under `maxmemory` before a command of `caller`; see
-    /// [`Worker::make_room`]. A primary's writes are never refused, but a replica with its own
-    /// limit evicts for them.
+    /// Evicts keys to get under `maxmemory` before a command of `caller`, or fails with OOM; see
+    /// [`Worker::make_room`]. Writes from this node's primary are never refused, but a replica with
+    /// its own limit evicts for them.
     pub fn make_room_for(&mut self, caller: Caller) -> Result<(), Error> {
         if self.settings.maxmemory == 0 {
             return Ok(());

@@ -31,8 +31,8 @@ pub async fn warn_at_startup(worker: &WorkerHandle) {
     }
 }
 
-/// Logs a warning if `maxmemory` is too large or too small. Returns true if it leaves no room for
-/// keys.
+/// Logs a warning if `maxmemory` does not fit the container or machine, is unset in a container, or
+/// is too small for the node's own overhead. Returns true only in the last case.
 pub fn warn_about_setting(worker: &Worker) -> bool {
     let maxmemory = worker.settings.maxmemory;
     let (limit, available) = (cgroup::memory_limit(), cgroup::available_memory_bytes());
@@ -56,7 +56,8 @@ pub fn warn_about_setting(worker: &Worker) -> bool {
     is_too_small
 }
 
-/// Memory that counts against `maxmemory` on a busy node without keys.
+/// Estimates the bytes that count against `maxmemory` on a busy node without keys: startup memory,
+/// network buffers and a small margin.
 fn overhead_bytes(worker: &Worker) -> u64 {
     let workers = worker.server.workers;
     // Each worker has receive buffers and spare output buffers.
@@ -65,7 +66,8 @@ fn overhead_bytes(worker: &Worker) -> u64 {
     worker.shared.server.startup_bytes() + buffer_bytes as u64 + FIRST_KEYS_BYTES
 }
 
-/// The size of the replication backlog, if the node is known to keep one.
+/// Returns the configured `repl-backlog-size` if the node is known to keep a replication backlog,
+/// and otherwise 0.
 fn backlog_bytes(worker: &Worker) -> u64 {
     let config = &worker.config;
     let keeps_log = config.persistence.appendonly

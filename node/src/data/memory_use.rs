@@ -21,8 +21,8 @@ use ringfort_core::tracking::InFlightBytes;
 
 use super::worker::Worker;
 
-/// How long a finished snapshot or slot migration still counts as running for `maxmemory`
-/// accounting. Its last buffers are sent and freed later, partly by other threads.
+/// How many milliseconds a finished snapshot or slot migration still counts as running for
+/// `maxmemory` accounting. Its last buffers are sent and freed later, partly by other threads.
 const LINGER_MS: u64 = 300;
 
 /// One worker's share of the node's memory. Any worker frees what another allocated, so a share may
@@ -71,7 +71,7 @@ pub struct MemoryUse {
     transfers_until_ms: Cell<u64>,
 }
 
-/// The node's memory, divided by whether it counts against `maxmemory`.
+/// The node's memory in bytes, split by whether it counts against `maxmemory`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccountedMemory {
     pub counted_bytes: u64,
@@ -150,7 +150,8 @@ impl Worker {
     }
 
     /// Samples memory use periodically, so that the baseline of memory outside the dataset stays
-    /// current even without writes.
+    /// current even without writes. Also publishes how many bytes of old values this worker holds
+    /// for a running snapshot.
     pub fn sample_memory_use(&self) {
         self.account_memory();
         let handed_over_bytes = match self.replication.snapshot.is_running() {

@@ -13,7 +13,8 @@ use super::route::Prepared;
 use super::worker::Worker;
 
 impl Worker {
-    /// Looks up a command and computes the slot and hash of its first key.
+    /// Looks up a command in the command table and computes the slot and hash of its first key, if
+    /// any. Returns the default value if it is unknown or has the wrong number of arguments.
     #[inline]
     fn prepare_one(&self, args: &Args) -> Prepared {
         let Ok(spec) = command_table::resolve(args) else {
@@ -78,8 +79,9 @@ impl Worker {
         }
     }
 
-    /// Like [`Worker::prepare_pipeline`], and also prefetches the client tracking table's entries
-    /// for writes, and for reads that the client may cache.
+    /// Looks up a pipeline's commands and prefetches their keys like [`Worker::prepare_pipeline`].
+    /// Also prefetches the client tracking table's entries for writes, and for reads that the
+    /// client may cache.
     #[inline(never)]
     fn prepare_tracked(
         &self,

@@ -112,8 +112,8 @@ impl Role for Worker {
     }
 
     fn work(&mut self, drained: bool) {
-        /// Allocations of deleted large values freed per iteration. This takes well under a
-        /// millisecond.
+        /// The maximum number of allocations of deleted large values that are freed per event loop
+        /// iteration. This takes well under a millisecond.
         const FREED_PER_ITERATION: usize = 2000;
         if self.pubsub.has_events() {
             self.publish_stamped_events(drained);

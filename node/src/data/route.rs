@@ -90,7 +90,8 @@ impl Worker {
     }
 
     /// Runs a key command immediately, or makes the connection wait if another worker holds its
-    /// locks.
+    /// locks. First rejects it if its slot is served elsewhere or the node is out of memory. A
+    /// command such as BLPOP may block the client.
     #[inline]
     fn route_keys(
         &mut self,
@@ -156,8 +157,9 @@ impl Worker {
         if self.lock(&stripes) { Ok(()) } else { Err(stripes) }
     }
 
-    /// Resumes waiting publishers once the channels to all workers have room. Until then they are
-    /// not scheduled at all: retrying in every iteration would keep this worker spinning.
+    /// Resumes the clients whose PUBLISH waits under backpressure, once the mailboxes of all
+    /// workers have room. Until then they are not scheduled at all: retrying in every iteration
+    /// would keep this worker spinning.
     #[cold]
     pub fn end_backlog_waits(&mut self) {
         if !self.is_publishing_backlogged() {
@@ -167,7 +169,8 @@ impl Worker {
         }
     }
 
-    /// Queues a command for EXEC, or rejects it.
+    /// Queues a command for EXEC and replies QUEUED. Rejects it if it is not allowed, the node is
+    /// out of memory, or the cluster checks fail.
     pub fn queue_command(&mut self, connection: &mut Connection, command: &Command) -> Flow {
         let spec = command.spec;
         if spec.flags.contains(Flags::NO_MULTI) {

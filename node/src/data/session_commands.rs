@@ -13,8 +13,8 @@ use ringfort_server::{Flow, Role, reply_to};
 use crate::data::worker::{Connection, Worker};
 
 impl Worker {
-    /// Runs [`Worker::session_command`], writes any error as the reply, and records the command in
-    /// the statistics.
+    /// Runs a connection-level command, such as SELECT or MULTI ([`Worker::session_command`]),
+    /// writes any error as the reply, and records the command in the statistics.
     pub fn session_command_timed(
         &mut self,
         index: u32,
@@ -132,7 +132,8 @@ impl Worker {
         Ok(Flow::Next)
     }
 
-    /// Adds a watch on a key. Its stripe must be locked.
+    /// Registers a WATCH of the key `bytes` for `watcher`, noting whether the key has already
+    /// expired. Its stripe must be locked.
     pub fn watch_key(&mut self, watcher: Watcher, database: usize, bytes: &[u8]) {
         let (key, now) = (self.keyspace.hasher.key(bytes), self.server.now.wall_ms);
         let entry = self.keyspace.databases[database].get(&key);

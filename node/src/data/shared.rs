@@ -51,16 +51,16 @@ pub struct Shared {
     pub event_stamps: AtomicU64,
     /// The state of a requested shutdown.
     pub shutdown: Mutex<Shutdown>,
-    /// Reports signals that request a shutdown.
+    /// Reports the OS signals that request a shutdown: SIGTERM and SIGINT.
     pub signals: Signals,
-    /// The executor that writes files.
+    /// The background executor that writes files, such as RDB snapshots, for the workers.
     pub files: FileExecutor,
     /// The node's replication state. In its own `Arc`, so that it can outlive a borrow of the
     /// worker.
     pub replication: Arc<Replication>,
     /// The seeds of the key hash, which are the same on every worker.
     pub hash_seeds: [u64; 4],
-    /// The key space.
+    /// The databases that all workers share. Empty with a single worker, which keeps its own.
     pub databases: Databases,
     pub key_waits: KeyWaits,
     pub migrate_gate: MigrateGate,

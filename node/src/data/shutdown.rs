@@ -22,7 +22,8 @@ use crate::data::shared::Shared;
 use crate::data::worker::{Worker, WorkerHandle};
 use crate::startup::ShutdownSignal;
 
-/// Handles SHUTDOWN. On success there is no reply; the connection closes when the node exits.
+/// Handles SHUTDOWN and SHUTDOWN ABORT. A successful shutdown has no reply; the connection closes
+/// when the node exits.
 pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let Some(mut how) = ShutdownOn::asked(&args.args())? else {
         let mut worker = client.worker.borrow_mut();
@@ -71,7 +72,7 @@ pub struct Shutdown {
 enum ShutdownStage {
     #[default]
     None,
-    /// Waiting for replicas. The shutdown can still be aborted.
+    /// The shutdown is waiting for replicas to catch up, and can still be aborted.
     Waiting,
     Aborted,
     /// The last stage of a shutdown: saving, if required, and stopping the workers.
@@ -218,8 +219,8 @@ async fn hold_writes(worker: &WorkerHandle) {
     }
 }
 
-/// Pauses writes and waits until every replica has caught up, `shutdown-timeout` expires, or the
-/// shutdown is hurried or aborted.
+/// Before a shutdown, pauses writes and waits until every online replica has caught up,
+/// `shutdown-timeout` expires, or the shutdown is hurried or aborted.
 async fn wait_for_replicas(worker: &WorkerHandle) {
     let shared = Arc::clone(&worker.borrow().shared);
     let replication = &shared.replication;

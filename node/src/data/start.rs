@@ -28,7 +28,8 @@ pub const OWN_PORT: usize = usize::MAX;
 /// The number of file descriptors reserved per worker.
 const FILES_PER_WORKER: u64 = 24;
 
-/// Runs the node until it is shut down.
+/// Starts a data node with this configuration, from its listeners to its workers, and runs it until
+/// it is shut down. Returns the process's exit code.
 pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     let layout = match startup::layout::choose(loaded.config.threading.workers as usize) {
         Ok(layout) => layout,

@@ -28,8 +28,9 @@ pub async fn invalidate_slots(worker: WorkerHandle, slots: SlotSet) {
 }
 
 impl Worker {
-    /// Records the keys that a tracking client has read. Call this after the command, because a
-    /// read may delete an expired key, which clears its trackers.
+    /// Records the keys that a read-only command has read for a CLIENT TRACKING client that may
+    /// cache them. Call this after the command, because a read may delete an expired key, which
+    /// clears its trackers.
     #[inline(never)]
     pub fn remember_keys(&mut self, Admitted { command, context, first, .. }: &Admitted) {
         let caches = context.caller.caches && command.spec.flags.contains(Flags::READONLY);

@@ -47,13 +47,15 @@ pub struct Worker {
     pub stats: WorkerStats,
 
     pub keyspace: Keyspace,
-    /// Set while the running code is part of an unfinished atomic unit; see [`Worker::inside`].
+    /// Set while the running code is part of an unfinished atomic unit, such as a transaction or
+    /// script; see [`Worker::inside`].
     pub is_inside: bool,
     pub stripe_waits: StripeWaits,
     /// The number of pipelined commands whose stripes are still locked; see
     /// [`Worker::end_command`].
     pub commands_together: u32,
-    /// Publishing connections that wait because the channel to some worker is full.
+    /// The indexes of the connections whose PUBLISH waits because the mailbox of some worker is
+    /// full.
     pub backlogged: Vec<u32>,
 
     pub pubsub: PubSub,

@@ -13,7 +13,8 @@ use crate::machine::{Cache, Registers, Unwinder};
 use crate::sampler::read_memory;
 
 const FRAMES_MAX: usize = 128;
-/// The number of symbols to read before yielding the CPU, which a worker may be waiting for.
+/// The number of ELF symbols that the CPU profiler indexes before it yields the CPU, which a worker
+/// may be waiting for.
 const SYMBOLS_PER_TURN: usize = 256;
 
 pub struct Images {
@@ -29,8 +30,8 @@ struct Image {
     /// The contents of the executable or shared library. Empty if the file cannot be read, for
     /// example because it was replaced.
     file: Bytes,
-    /// Maps each function's start address in memory to the length of its code and its symbol table
-    /// index.
+    /// Maps the start address in memory of each function in this executable or shared library to
+    /// the length of its code and its ELF symbol table index.
     functions: BTreeMap<u64, (u32, u32)>,
 }
 
@@ -51,8 +52,9 @@ impl Images {
         Ok(all)
     }
 
-    /// Unwinds a copied stack. Returns the start address of each frame's function, innermost first.
-    /// All frames without a symbol in one image share one address.
+    /// Unwinds the stack copy of a CPU profiler sample. Returns the start address of each frame's
+    /// function, innermost first. All frames without a symbol in one executable or library share
+    /// one address.
     pub fn unwind(&mut self, registers: Registers, stack: &[u8]) -> Vec<u64> {
         let mut read = |address: u64| {
             let at = address.checked_sub(registers.stack_start());
@@ -72,8 +74,9 @@ impl Images {
         std::iter::from_fn(next).take(FRAMES_MAX).collect()
     }
 
-    /// Returns the name for an address from [`Images::unwind`]. Semicolons are replaced, because
-    /// they separate frames in a folded stack.
+    /// Returns the demangled function name for an address from [`Images::unwind`], or the library's
+    /// name in brackets if it has no symbol. Semicolons are replaced, because they separate frames
+    /// in a folded stack.
     pub fn name_of(&self, function: u64) -> String {
         let image = self.images.iter().find(|image| image.code.contains(&function));
         let name =
@@ -83,8 +86,9 @@ impl Images {
 }
 
 impl Image {
-    /// Indexes the image's functions and returns its unwind tables. `offset` is the file offset of
-    /// the executable mapping.
+    /// Indexes the function symbols of this ELF executable or library and returns its unwind
+    /// tables, or `None` if it cannot be parsed. `offset` is the file offset of the executable
+    /// mapping.
     fn read_tables(&mut self, offset: u64) -> Option<Module<Bytes>> {
         let elf = object::File::parse(&*self.file).ok()?;
         let text = elf.section_by_name(".text")?;

@@ -25,8 +25,8 @@ const COLLECT_EVERY: Duration = Duration::from_millis(10);
 /// attributed to their thread only.
 const STACKS_MAX: usize = 10_000;
 
-/// Samples the named `threads`, blocking for `duration`. Returns folded stacks: lines of the form
-/// `name;caller;callee samples`.
+/// Takes a CPU profile of the named `threads`, blocking for `duration`. Returns folded stacks:
+/// lines of the form `name;caller;callee samples`.
 ///
 /// Fails if another profile is in progress or a required system call is forbidden.
 pub fn take(threads: &[(String, Thread)], duration: Duration) -> io::Result<Vec<String>> {
@@ -69,7 +69,8 @@ mod tests {
         }
     }
 
-    /// Spends CPU time in this function, in libc and in the vDSO.
+    /// A workload for the profiler's test: spends CPU time in this function, in libc and in the
+    /// vDSO.
     #[inline(never)]
     fn inner_work() {
         for _ in 0..10_000 {

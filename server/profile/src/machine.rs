@@ -11,8 +11,8 @@ pub use framehop::x86_64::{
 
 pub const IS_KNOWN: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
 
-/// The number of bytes copied from below the stack pointer. Unwinding a function in its epilogue
-/// reads registers that it has already popped.
+/// The number of bytes below the stack pointer that a CPU profiler sample copies. Unwinding a
+/// function in its epilogue reads registers that it has already popped.
 const RED_ZONE_BYTES: u64 = 128;
 
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +45,8 @@ impl Registers {
         unreachable!("the sampler does not start on this architecture")
     }
 
-    /// The address at which the copy of the stack begins.
+    /// Returns the address at which a profiler sample's copy of the stack begins: the stack pointer
+    /// minus the red zone.
     pub fn stack_start(&self) -> u64 {
         self.frame.sp().saturating_sub(RED_ZONE_BYTES)
     }

@@ -12,11 +12,13 @@ use memmap2::MmapMut;
 
 use crate::machine::{self, Registers};
 
-/// 199 samples per second of CPU time, a rate that avoids lockstep with periodic tasks.
+/// The interval between two profiler samples, in CPU time: 199 per second, a rate that avoids
+/// lockstep with periodic tasks.
 const PERIOD: libc::timespec = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000_000 / 199 };
 /// The number of stack bytes copied per sample. Callers beyond that are missing from the profile.
 const STACK_BYTES: usize = 128 << 10;
-/// The number of samples per thread that can await collection. Further samples are dropped.
+/// The number of buffers, per sampled thread, for CPU profiler samples that await collection. While
+/// all are full, further samples are dropped.
 const SLOTS_PER_THREAD: usize = 8;
 
 static SLOTS: [Mutex<Option<Slot>>; 512] = [const { Mutex::new(None) }; 512];
@@ -26,15 +28,16 @@ struct Slot {
     /// The profiler sample that awaits collection, if any, and the number of stack bytes copied for
     /// it.
     sample: Option<(Sample, usize)>,
-    /// The stack copy. It is mapped directly so that it does not count against `maxmemory`.
+    /// The buffer for a profiler sample's copy of the stack. It is mapped directly so that it does
+    /// not count against `maxmemory`.
     stack: MmapMut,
 }
 
 pub struct Sample {
-    /// The index of the thread in the list of sampled threads.
+    /// The index of this sample's thread in the list of threads being profiled.
     pub thread: usize,
-    /// The number of timer periods this sample represents. More than one if the signal was delayed,
-    /// for example by a long system call.
+    /// The number of profiler timer periods that this sample represents. More than one if the
+    /// signal was delayed, for example by a long system call.
     pub periods: u64,
     pub registers: Registers,
 }
@@ -54,7 +57,7 @@ impl Thread {
     }
 }
 
-/// Samples a set of threads until it is dropped.
+/// A running CPU profiler, which samples the stacks of a set of threads until it is dropped.
 pub struct Sampler {
     timers: Vec<libc::timer_t>,
     slots: &'static [Mutex<Option<Slot>>],
@@ -105,8 +108,8 @@ impl Sampler {
         checked(unsafe { libc::timer_settime(timer, 0, &times, ptr::null_mut()) })
     }
 
-    /// Calls `take` for each sample since the last call, with its stack copy, which starts at
-    /// [`Registers::stack_start`].
+    /// Calls `take` for each profiler sample since the last call, with its stack copy, which starts
+    /// at [`Registers::stack_start`].
     pub fn collect(&self, mut take: impl FnMut(Sample, &[u8])) {
         for slot in self.slots {
             if let Some(slot) = &mut *lock(slot)

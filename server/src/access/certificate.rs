@@ -9,7 +9,7 @@ use crate::connection::Connection;
 use crate::role::Role;
 use crate::server::Server;
 
-/// The certificate field that holds the user name.
+/// The field of a TLS client certificate that holds the ACL user name.
 #[derive(Clone, Copy, Debug)]
 pub enum UserField {
     CommonName,
@@ -18,8 +18,9 @@ pub enum UserField {
 }
 
 impl<R: Role> Server<R> {
-    /// Authenticates a connection as the enabled user named in its certificate. If there is none,
-    /// the connection keeps the default user.
+    /// Authenticates a connection as the enabled ACL user named in its TLS certificate. If there is
+    /// none, the connection keeps the default user and the failure goes to ACL LOG. Does nothing
+    /// unless `tls-auth-clients-user` is set.
     pub(crate) fn log_in_by(&mut self, certificate: &Certificate, connection: &mut Connection<R>) {
         let names = match self.settings.user_field {
             None => return,

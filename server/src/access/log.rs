@@ -9,8 +9,8 @@ use crate::role::Role;
 use crate::server::Server;
 use crate::shared::lock;
 
-/// A repeated denial is counted in its existing entry if that is among this many latest entries and
-/// at most `RECENT_MS` old.
+/// A repeated denial is counted in its existing ACL LOG entry if that is among this many latest
+/// entries and at most `RECENT_MS` old.
 const RECENT_ENTRIES: usize = 10;
 const RECENT_MS: i64 = 60_000;
 
@@ -25,12 +25,12 @@ pub enum Denied {
     Key,
     Channel,
     Database,
-    /// The client's certificate names no enabled user.
+    /// An ACL denial because the client's TLS certificate names no enabled user.
     Certificate,
 }
 
 impl Denied {
-    /// The INFO field that counts each kind of denial, in variant order.
+    /// The names of the INFO fields that count each kind of ACL denial, in variant order.
     pub const FIELDS: [&str; 6] = [
         "acl_access_denied_auth",
         "acl_access_denied_cmd",
@@ -45,7 +45,8 @@ impl Denied {
     }
 }
 
-/// The context in which a command's permissions are checked.
+/// Where a command's ACL permissions are checked: at the top level, while it is queued, in EXEC or
+/// in a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
     TopLevel,
@@ -65,7 +66,8 @@ impl Context {
     }
 }
 
-/// Identifies the client whose command is being checked.
+/// Identifies, for ACL LOG, the client whose permissions are being checked: by its connection or
+/// its ID.
 pub enum Sender<'c, R: Role> {
     Here(&'c Connection<R>),
     /// The ID of the client whose permissions are checked. If its connection is currently taken out

@@ -136,8 +136,9 @@ pub(crate) fn log_in<R: Role>(
     Ok(())
 }
 
-/// Replies with an error if the connection's user may not run or queue the command. Returns `None`
-/// if it is allowed.
+/// Replies with an error if the connection's ACL user may not run or queue the command; a denied
+/// EXEC aborts the transaction. Returns `None` if it is allowed. A queued SELECT sets the database
+/// for the checks of later queued commands.
 pub(crate) fn refuse<R: Role>(
     role: &mut R,
     connection: &mut Connection<R>,

@@ -16,8 +16,9 @@ use crate::server::Server;
 use crate::subscribe::{Change, word};
 use crate::tracking;
 
-/// Updates this worker's connections to the current definitions of their users, and closes those
-/// that are no longer permitted. `by` is the ID of the client that made the change.
+/// Updates this worker's connections to the current ACL definitions of their users. Closes those
+/// whose user was deleted or may no longer have their subscriptions or streams, and ends blocking
+/// commands that are now forbidden. `by` is the ID of the client that made the change.
 pub fn review<R: Role>(role: &mut R, by: u64) {
     let (mut has_changed, mut closing) = (false, Vec::new());
     for index in 0..role.server().connection_places() {

@@ -63,7 +63,8 @@ impl ClientType {
     }
 }
 
-/// Parses argument 2 as ON (true) or OFF (false).
+/// Parses argument 2 of a CLIENT subcommand as ON (true) or OFF (false). Anything else is a syntax
+/// error.
 fn switch(args: &Args) -> Result<bool, Error> {
     if args.is(2, "on") {
         Ok(true)

@@ -35,7 +35,8 @@ pub async fn run<R: Role>(
 }
 
 /// Returns whether CLIENT LIST and CLIENT KILL include the connection. They skip outgoing
-/// connections and links that the role hides.
+/// connections on which this process is the client, and internal links that the role hides, such as
+/// an AOF replay.
 fn is_listed<R: Role>(connection: &Connection<R>) -> bool {
     let purpose = &connection.purpose;
     !purpose.is_peer() && purpose.link().is_none_or(R::is_listed)
@@ -238,7 +239,8 @@ async fn pause<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, 
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
+/// Handles `CLIENT UNBLOCK id [TIMEOUT | ERROR]` for a client on any worker. Replies 1 if it was
+/// blocked, and 0 otherwise.
 async fn unblock<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let how = match args.len() {
         3 => Unblock::Timeout,

@@ -18,8 +18,9 @@ use crate::{access, monitor, tracking};
 pub use client::ClientType;
 pub use session::{run as run_session_command, write_time};
 
-/// Runs a command that inspects or affects the clients of all workers. Returns `None` if `which` is
-/// not such a command.
+/// Runs a command that concerns the clients of all workers: CLIENT LIST, KILL, PAUSE, UNPAUSE,
+/// UNBLOCK and TRACKING, SLOWLOG, LATENCY or MONITOR. Returns `None` if `which` is not such a
+/// command.
 pub async fn run<R: Role>(
     client: &Client<R>,
     which: NodeCommand,

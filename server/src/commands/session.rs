@@ -123,7 +123,8 @@ fn auth<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> C
     Ok(())
 }
 
-/// `HELLO [version [AUTH user password] [SETNAME name]]`.
+/// Handles `HELLO [version [AUTH user password] [SETNAME name]]`: authenticates, sets the client's
+/// name and protocol version, and replies with the server's details.
 fn hello<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> CommandResult {
     let mut protocol = connection.session.protocol;
     if let Some(version) = args.get(1) {

@@ -10,7 +10,7 @@ use crate::role::Role;
 use crate::slow::SlowEntry;
 use crate::tasks::on_all_workers;
 
-/// The number of entries returned if the client gives no count.
+/// The number of entries that SLOWLOG GET returns if the client gives no count.
 const COUNT_DEFAULT: usize = 10;
 
 pub async fn run<R: Role>(
@@ -64,8 +64,8 @@ async fn get<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec<u8>, E
     }))
 }
 
-/// Returns the latest entries of all workers, newest first, with their clients' addresses and names
-/// where known.
+/// Returns the latest `slowlog-max-len` slow log entries of all workers, newest first, with their
+/// clients' addresses and names where known.
 async fn entries<R: Role>(client: &Client<R>) -> Vec<SlowEntry> {
     let max = client.worker.borrow().server().settings.slowlog_max;
     let logs =

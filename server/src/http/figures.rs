@@ -36,7 +36,7 @@ pub struct MonitoringData {
 pub struct WorkerLoad {
     pub stats: ServerStats,
     pub connections: usize,
-    /// The fraction of time spent working, from 0 to 1.
+    /// The recent fraction of time that the worker spent working, from 0 to 1.
     pub busy: f64,
     pub commands_per_second: f64,
     pub commands_per_iteration: f64,

@@ -8,7 +8,8 @@ use super::figures::{MonitoringData, WorkerLoad};
 use crate::command_stats::CommandCounter;
 use crate::tasks::Steps;
 
-/// Renders the Prometheus text. The response body is the concatenation of the returned strings.
+/// Renders the node's statistics in the Prometheus text format. The response body is the
+/// concatenation of the returned strings.
 pub async fn write(figures: MonitoringData) -> Vec<String> {
     let (mut out, mut info, mut steps) =
         (Exposition::default(), InfoConverter::default(), Steps::begin());

@@ -31,8 +31,8 @@ pub use permissions::HttpClient;
 
 /// The maximum number of HTTP requests in progress or queued. Further ones get a 503 response.
 const REQUESTS_MAX: usize = 32;
-/// The bytes of a response sent per event loop iteration, because the kernel copies them on the
-/// worker's CPU time.
+/// The bytes of an HTTP response sent per event loop iteration, because the kernel copies them on
+/// the worker's CPU time.
 const ITERATION_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Debug, Default)]
@@ -54,9 +54,11 @@ pub enum Enabled {
 /// The role-specific status for metrics and the dashboard.
 #[derive(Debug, Default)]
 pub struct Description {
-    /// Text in INFO format, without the per-command sections.
+    /// The node's status in INFO format, without the per-command sections, for metrics and the
+    /// dashboard.
     pub info: String,
-    /// Text in CLUSTER NODES format.
+    /// The output of CLUSTER NODES, for the dashboard. `None` outside cluster mode, for metrics, or
+    /// if the user may not run it.
     pub cluster_nodes: Option<String>,
 }
 

@@ -39,8 +39,8 @@ impl<R: Role> HttpClient<R> {
         self.resource == Resource::State
     }
 
-    /// Checks the permission for the requested resource again after a wait, during which the user
-    /// may have changed.
+    /// Fails with 403 unless the HTTP client's user may still access the requested resource. Call
+    /// this after a wait, during which its permissions may have changed.
     pub(super) fn check_again(&self) -> Result<(), Refusal> {
         let command = command_behind(self.resource);
         if self.may_run(command) { Ok(()) } else { Err(lacks(Status::Forbidden, command)) }

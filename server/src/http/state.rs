@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::figures::MonitoringData;
 use crate::tasks::Steps;
 
-/// Client names are truncated to this many characters.
+/// Client names in the dashboard's slow log are truncated to this many characters.
 const NAME_LETTERS_MAX: usize = 128;
 
 /// Renders the dashboard's data as JSON. The response body is the concatenation of the returned
@@ -47,7 +47,8 @@ fn readable(bytes: &[u8]) -> String {
     str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
 }
 
-/// Builds a JSON object of arrays incrementally, one element per step.
+/// Builds the dashboard's JSON object of arrays element by element, yielding to the event loop
+/// periodically.
 struct Object {
     parts: Vec<String>,
     steps: Steps,

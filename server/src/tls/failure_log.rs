@@ -7,7 +7,8 @@ use crate::role::Role;
 use crate::server::Server;
 
 const PERIOD_MS: u64 = 60_000;
-/// The maximum number of distinct warnings logged per minute, because a peer can vary some reasons.
+/// The maximum number of distinct warnings about TLS failures, or about forbidden HTTP requests,
+/// that are logged per minute, because a peer can vary some reasons.
 const WARNINGS_MAX: usize = 16;
 
 #[derive(Debug, Default)]

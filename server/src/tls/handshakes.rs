@@ -16,11 +16,11 @@ use ringfort_tls::{PeerKind, TlsError};
 use crate::role::Role;
 use crate::server::Server;
 
-/// The number of concurrent TLS handshakes that a worker may always have. A client over
-/// `maxclients` can receive its error only after a handshake.
+/// The number of concurrent TLS handshakes that a worker may have even when `maxclients` is
+/// reached. A client over `maxclients` can receive its error only after a handshake.
 const SPARE: usize = 16;
 
-/// The maximum number of handshake threads. Each uses two of the reserved file descriptors.
+/// The maximum number of TLS handshake threads. Each uses two of the reserved file descriptors.
 const THREADS_MAX: usize = 8;
 
 /// The nice value of handshake threads, so that they yield a shared CPU when the worker wakes. They
@@ -30,7 +30,7 @@ const NICE: i32 = 5;
 
 #[derive(Default)]
 pub(crate) struct Handshakes {
-    /// The handshake threads, started on demand.
+    /// The helper threads that perform TLS handshakes, started on demand.
     threads: Vec<Handshaker>,
     /// The TLS handshakes in progress by sequence number, oldest first.
     under_way: BTreeMap<u64, PendingHandshake>,
@@ -106,8 +106,8 @@ impl<R: Role> Server<R> {
         Ok(threads[thread].begin(number, socket, handshake))
     }
 
-    /// Aborts the oldest handshakes while they have timed out or there are too many. Called
-    /// periodically and after every accept.
+    /// Aborts the oldest TLS handshakes while they have timed out or there are too many for
+    /// `maxclients`. Called periodically and after every accept.
     pub(crate) fn limit_handshakes(&mut self) {
         while let Some((&number, oldest)) = self.handshakes.under_way.first_key_value() {
             let all = self.shared.clients.load(Relaxed) + self.shared.handshakes.load(Relaxed);

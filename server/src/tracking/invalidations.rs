@@ -11,7 +11,8 @@ use crate::connection::{Connection, Wait};
 use crate::eviction;
 use crate::role::Role;
 
-/// The invalidation state of a connection that has enabled tracking or is a redirect target.
+/// The state of client-side caching invalidations for a connection that has enabled CLIENT TRACKING
+/// or is a redirect target.
 pub(crate) struct Invalidations {
     inbox: Arc<Inbox>,
     /// The offset in the pending output after the last invalidate-all message that replaced
@@ -43,9 +44,9 @@ impl<R: Role> Connection<R> {
         Arc::clone(&self.invalidations.get_or_insert_with(new).inbox)
     }
 
-    /// Writes pending invalidations ahead of the next reply. The role calls this after locking a
-    /// command's keys and before running it. Does nothing if replies are off, because the output
-    /// would be discarded; `dispatch` has written them then.
+    /// Writes pending client tracking invalidations ahead of the next reply. The role calls this
+    /// after locking a command's keys and before running it. Does nothing if replies are off,
+    /// because the output would be discarded; `dispatch` has written them then.
     #[inline]
     pub fn invalidate_before_reply(&mut self) {
         if self.has_notices() && self.session.reply_mode == ReplyMode::On {
@@ -61,7 +62,8 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// Writes the invalidations that need not wait for a reply.
+    /// Writes the connection's pending client tracking invalidations to its output, except those
+    /// held back until a running command replies.
     #[inline]
     pub(crate) fn write_invalidations(&mut self) {
         if self.has_notices() {
@@ -130,7 +132,8 @@ impl Invalidations {
     }
 }
 
-/// Writes the invalidations posted for the client with this ID, and schedules its flush.
+/// Writes the client tracking invalidations posted for the client with this ID, and schedules its
+/// flush. May evict clients if that exceeds `maxmemory-clients`.
 pub(super) fn deliver<R: Role>(role: &mut R, client: u64) {
     let server = role.server_mut();
     let Some(index) = server.client_index(client) else { return };

@@ -17,7 +17,8 @@ use crate::role::Role;
 use crate::tasks::{Handle, on_all_workers};
 pub(crate) use invalidations::Invalidations;
 
-/// `CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
+/// Handles `CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT]
+/// [NOLOOP]`, which turns client-side caching invalidations on or off.
 pub(crate) async fn switch<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let request = TrackingRequest::parse(args)?;
     let redirect = match request.redirect {
@@ -68,7 +69,8 @@ fn begin<R: Role>(
     Ok(())
 }
 
-/// Turns tracking off for a connection. Its inbox stays, because other clients may redirect to it.
+/// Turns CLIENT TRACKING off for a connection. Its inbox for invalidations stays, because other
+/// clients may redirect to it.
 pub(crate) fn end<R: Role>(role: &mut R, Connection { session, .. }: &mut Connection<R>) {
     if let Some((tracking, options)) = role.tracking().zip(session.replace_tracking(None)) {
         session.set_opted(false);
@@ -82,7 +84,8 @@ pub(crate) fn closed<R: Role>(role: &mut R, connection: &Connection<R>) {
     }
 }
 
-/// Updates a tracking connection's permissions after its user or that user's rules have changed.
+/// Updates the ACL user that is registered for a CLIENT TRACKING connection, after its user or that
+/// user's rules have changed.
 pub(crate) fn user_changed<R: Role>(role: &mut R, Connection { session, .. }: &Connection<R>) {
     if let (Some(tracking), Some(id), Some(user)) =
         (role.tracking(), session.caller.tracker, session.user())
@@ -109,7 +112,8 @@ pub(crate) fn has_work<R: Role>(role: &mut R) -> bool {
     role.tracking().is_some_and(|tracking| tracking.has_work())
 }
 
-/// Removes stale entries from the tracking table. Called periodically; only worker 0 does the work.
+/// Removes stale entries from the client tracking table. Called periodically; only worker 0 does
+/// the work.
 pub(crate) fn sweep<R: Role>(role: &mut R) {
     if role.server().id == 0
         && let Some(tracking) = role.tracking()

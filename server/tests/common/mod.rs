@@ -94,8 +94,9 @@ async fn answer(client: Client<Tiny>, which: NodeCommand, args: OwnedArgs) -> Ve
     }
 }
 
-/// Starts `workers` workers of the role on a free port, and runs `first` on worker 0. Set
-/// [`Shared::shutting_down`] to stop them.
+/// Starts a minimal test server with `workers` workers on a free port, and runs `first` as a task
+/// on worker 0. Returns the port, the shared state and the workers. Set [`Shared::shutting_down`]
+/// to stop them.
 pub fn start<T>(
     workers: usize,
     settings: Settings,

@@ -16,7 +16,7 @@ const OTHER_METHODS: [&str; 7] = ["POST", "PUT", "DELETE", "PATCH", "CONNECT", "
 const PROFILE_SECONDS_DEFAULT: u64 = 5;
 const PROFILE_SECONDS_MAX: u64 = 60;
 
-/// The classification of a connection's first bytes.
+/// Whether a connection's first bytes are an HTTP request and, if so, which.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ConnectionPreface {
     /// The connection's first bytes are not an HTTP request: they are Redis commands, or an
@@ -28,7 +28,7 @@ pub enum ConnectionPreface {
     Request(Method, Result<Box<Request>, Refusal>),
 }
 
-/// The methods that are served. Health checks use HEAD and OPTIONS.
+/// The HTTP methods that are served. Health checks use HEAD and OPTIONS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
     Get,
@@ -60,7 +60,7 @@ pub struct Credentials {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
     Page,
-    /// The JSON data that the dashboard displays.
+    /// The HTTP resource `/state`: the JSON data that the dashboard displays.
     State,
     Metrics,
     Profile {

@@ -50,7 +50,7 @@ pub fn options() -> String {
     format!("{}\r\nAllow: GET, HEAD, OPTIONS\r\n\r\n", head.trim_end())
 }
 
-/// Returns the status line and headers of a response.
+/// Returns the status line and headers of an HTTP response, including its security headers.
 pub fn head(status: Status, media: MediaType, body_bytes: usize) -> String {
     let status = match status {
         Status::Ok => "200 OK",

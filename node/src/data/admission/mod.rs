@@ -34,7 +34,8 @@ pub struct Admitted<'a> {
     pub context: Context,
     /// The command's first key, if it has already been hashed.
     pub first: Option<Key<'a>>,
-    /// Private, so that only this module can construct the struct.
+    /// Proof that the command has passed the checks before execution (admission). Private, so that
+    /// only this module can construct the struct.
     permit: Permit,
 }
 
@@ -83,8 +84,9 @@ impl Worker {
         Ok(Admitted { command, handler, context, first, permit: Permit(()) })
     }
 
-    /// Runs the checks before execution, such as cluster redirection, for a group of commands that
-    /// run atomically. The first one runs in `database`.
+    /// Returns a permit for a group of commands that run atomically, or the cluster error or
+    /// redirection for their keys. Always succeeds outside cluster mode. The first command runs in
+    /// `database`.
     #[inline]
     pub fn admit_all<'a>(
         &self,
@@ -114,8 +116,8 @@ impl Worker {
         )))
     }
 
-    /// Evicts keys if necessary before a command that may allocate. Fails with OOM if the node
-    /// remains over `maxmemory`.
+    /// Evicts keys if the node is over `maxmemory` and the command may allocate (DENYOOM). Fails
+    /// with OOM if the node is over the limit and nothing can be evicted.
     #[inline]
     pub fn check_memory(&mut self, spec: &Spec) -> Result<(), Error> {
         if self.settings.maxmemory == 0 || !spec.flags.contains(Flags::DENYOOM) {
@@ -127,8 +129,9 @@ impl Worker {
         self.make_room()
     }
 
-    /// Replies with an error if the node's state forbids the command, or closes a replica's
-    /// connection if replicas may not send it. Returns `None` if the command may proceed.
+    /// Replies with an error if the node's state (loading, read-only, a busy script) forbids the
+    /// command, which also aborts an EXEC. Closes a replica's connection if replicas may not send
+    /// it. Returns `None` if the command may proceed.
     #[cold]
     pub fn refuse_restricted(
         &mut self,

@@ -18,7 +18,8 @@ pub mod restriction {
     pub const LOADING: u32 = 1;
     /// The node is a read-only replica and accepts writes only from its primary.
     pub const READ_ONLY: u32 = 2;
-    /// The node is a replica that has lost its link and is configured not to serve stale data.
+    /// The node is a replica that has lost its link to the primary and is configured not to serve
+    /// stale data.
     pub const STALE: u32 = 4;
     /// Too few replicas are up to date (`min-replicas-to-write`).
     pub const FEW_REPLICAS: u32 = 8;
@@ -38,8 +39,10 @@ pub mod restriction {
 }
 
 impl Worker {
-    /// Fails if the node's state forbids the command. The checks run in the same order as in Redis.
-    /// `others` are the commands that it would run (the queue of an EXEC).
+    /// Fails if the node's state, such as loading or read-only, forbids the command. The checks run
+    /// in the same order as in Redis, and commands from the primary always pass. `others` are the
+    /// commands that it would run (the queue of an EXEC). Also records that a writable replica has
+    /// accepted a write.
     pub fn check_restrictions<'s>(
         &self,
         caller: Caller,
@@ -79,8 +82,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Checks the node's restrictions against the declared flags of each script in a transaction,
-    /// so that the transaction runs completely or not at all.
+    /// Fails if the node's state, such as read-only or stale, forbids any script among a
+    /// transaction's `commands`, judged by its declared flags. So the transaction runs completely
+    /// or not at all.
     pub fn check_restrictions_of_scripts<'c>(
         &self,
         commands: impl Iterator<Item = Command<'c>>,
@@ -93,7 +97,8 @@ impl Worker {
         declared.try_for_each(|flags| self.check_restrictions_of_script(flags, caller))
     }
 
-    /// Fails if the node's state forbids a script with these declared flags.
+    /// Fails if the node's state, such as read-only or stale, forbids a script with these declared
+    /// flags. Scripts from the primary always pass.
     pub fn check_restrictions_of_script(
         &self,
         flags: FunctionFlags,
@@ -123,9 +128,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Rejects a client write if the node is a read-only replica. Tasks call this after locking
-    /// their stripes: the node may have become a replica while the command waited, and the write
-    /// would not be logged.
+    /// Rejects a client write if the node is a read-only replica; a writable replica records that
+    /// it has local writes. Tasks call this after locking their stripes: the node may have become a
+    /// replica while the command waited, and the write would not be logged.
     pub fn check_role(&self, caller: Caller, writes: bool) -> Result<(), Error> {
         if writes && !caller.is_primary && self.shared.replication.is_replica() {
             if self.config.replication.replica_read_only {

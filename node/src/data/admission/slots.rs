@@ -87,7 +87,8 @@ impl Worker {
     }
 
     /// Checks that all keys of `commands`, which run atomically, are in one slot that this node
-    /// serves.
+    /// serves, and that cluster mode allows the commands. Fails with a redirection or cluster
+    /// error. Always passes outside cluster mode and for commands from the primary.
     #[cold]
     pub fn check_slots<'a>(
         &self,
@@ -171,7 +172,8 @@ impl Worker {
         redirected.map_or(Ok(()), Err)
     }
 
-    /// Checks that all shard channels are in one slot that this node or its primary serves.
+    /// Checks that all sharded pub/sub `channels` are in one slot that this node or its primary
+    /// serves. Always passes outside cluster mode.
     pub fn check_channels<'a>(
         &self,
         mut channels: impl Iterator<Item = &'a [u8]>,

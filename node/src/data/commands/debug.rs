@@ -113,7 +113,8 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     Err(Error::subcommand_arity("DEBUG", &words[1]))
 }
 
-/// `DEBUG RELOAD [NOSAVE]`: saves an RDB file, then replaces the dataset with its contents.
+/// `DEBUG RELOAD [NOSAVE]`: saves an RDB file, unless NOSAVE is given, then replaces the dataset
+/// with the file's contents. Fails inside a transaction.
 async fn reload(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     if client.inside {
         return Err(Error::new("ERR DEBUG RELOAD inside MULTI is not supported by this node"));
@@ -130,8 +131,8 @@ async fn reload(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// `DEBUG SLOTMIGRATION PREVENT-PAUSE|PREVENT-FAILOVER 0|1`: halts outgoing slot migrations before
-/// that step.
+/// `DEBUG SLOTMIGRATION PREVENT-PAUSE|PREVENT-FAILOVER 0|1`: with 1, halts outgoing slot migrations
+/// before they pause writes or hand over the slots; 0 lets them continue.
 async fn halt_slot_moves(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let (pause, grant) = (words.is(2, "prevent-pause"), words.is(2, "prevent-failover"));
     if !pause && !grant {

@@ -59,7 +59,8 @@ async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     }))
 }
 
-/// SCAN: iterates over the stripes, locking one at a time.
+/// Handles SCAN and returns the encoded reply. Continues from the cursor through the stripes,
+/// locking one at a time, until COUNT is used up.
 async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let options = scan::ScanOptions::parse(&args.args())?;
     let (database, now) = (client.database, client.now);
@@ -124,7 +125,8 @@ async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
     }))
 }
 
-/// Returns a random key, or `None` if the database is empty. All stripes must be locked.
+/// Returns a random key of the client's database, or `None` if it is empty. Expired keys that it
+/// finds are deleted. All stripes must be locked.
 async fn draw_key(client: &Client, locked: &StripeGuard) -> Option<Vec<u8>> {
     let (database, now) = (client.database, client.now);
     let sizes =
@@ -178,9 +180,10 @@ pub(super) fn is_async_flush(args: &Args) -> Result<Option<bool>, Error> {
     }
 }
 
-/// FLUSHDB of `database`, or FLUSHALL if it is `None`. The tables are detached immediately and
-/// freed incrementally, so that other clients do not wait. With SYNC, the reply is sent once they
-/// are freed.
+/// Handles FLUSHDB of `database`, or FLUSHALL if it is `None`. The tables are detached immediately
+/// and freed incrementally, so that other clients do not wait. With SYNC, the reply is sent once
+/// they are freed. Slot migrations are cancelled. FLUSHALL also cancels a BGSAVE and, with save
+/// points, saves a new RDB file.
 async fn flush(
     client: &Client,
     args: &OwnedArgs,
@@ -244,7 +247,8 @@ async fn replace_file(client: &Client) {
     }
 }
 
-/// Propagates a node-wide command and counts it as one change, instead of once per worker.
+/// Queues a node-wide write, such as FLUSHALL or SWAPDB, for propagation and counts it as one
+/// change to the dataset, instead of once per worker.
 fn note_change(client: &Client, args: &Args) {
     client.add_propagated(args);
     client.worker.borrow_mut().keyspace.stats.dirty += 1;

@@ -130,8 +130,9 @@ async fn lock_and_migrate(
     found
 }
 
-/// Sends the keys to the target and returns whether any of them existed. A key that the target
-/// rejects stays here, and the remaining keys are still sent.
+/// Performs MIGRATE: sends the keys to the target with RESTORE and, without COPY, deletes those
+/// that it accepts. Returns whether any of the keys existed. A key that the target rejects stays
+/// here; the remaining keys are still sent, and then the first error is returned.
 async fn migrate(
     client: &Client,
     locks: &StripeGuard,
@@ -175,7 +176,7 @@ async fn migrate(
 /// A key serialized by MIGRATE, as the arguments of the RESTORE that is sent to the target.
 struct KeyDump<'a> {
     key: &'a [u8],
-    /// The remaining time to live, or 0 if the key does not expire.
+    /// The key's remaining time to live in milliseconds, or 0 if it does not expire.
     ttl_ms: i64,
     payload: Vec<u8>,
 }

@@ -16,7 +16,8 @@ use crate::data::client::Client;
 use crate::data::pubsub::{by_home, home_of, homes_of, published_kind};
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 
-/// How long a publisher under backpressure waits before it retries.
+/// How many milliseconds a PUBLISH waits before it retries, while messages between workers are
+/// backed up.
 const BACKLOG_WAIT_MS: u64 = 1;
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -47,8 +48,10 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
     })
 }
 
-/// Handles SUBSCRIBE, UNSUBSCRIBE and their variants. The confirmation is sent once every home
-/// worker has registered the change. Messages that arrive meanwhile are delivered after it.
+/// Handles SUBSCRIBE, UNSUBSCRIBE and their variants. The confirmation is sent once every worker
+/// that routes those channels has registered the change. Messages that arrive meanwhile are
+/// delivered after it. Returns the confirmation inside a transaction; otherwise writes it directly
+/// and returns nothing.
 async fn change(
     client: Client,
     kind: SubscriptionKind,
@@ -112,8 +115,8 @@ pub fn leave_channels(worker: &mut Worker, is_gone: impl Fn(&[u8]) -> bool) {
     }
 }
 
-/// Registers subscription changes on this worker. Returns the encoded confirmations and the names
-/// whose subscription actually changed.
+/// Subscribes the connection to the channels or patterns in `names`, or unsubscribes it, on this
+/// worker. Returns the encoded confirmations and the names whose subscription actually changed.
 fn register(
     worker: &mut Worker,
     connection: &mut Connection,
@@ -173,7 +176,8 @@ async fn tell_home(
     answer.await;
 }
 
-/// Handles PUBLISH inside a transaction, or when another worker routes the channel's messages.
+/// Handles PUBLISH or SPUBLISH inside a transaction, or when another worker routes the channel's
+/// messages. Returns the encoded number of receivers.
 async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8> {
     let kind = published_kind(which);
     let home = home_of(args.args().at(1), client.worker.borrow().server.workers);
@@ -203,7 +207,8 @@ async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8
     }
 }
 
-/// PUBSUB CHANNELS and SHARDCHANNELS: each home worker lists its own channels.
+/// Handles PUBSUB CHANNELS and SHARDCHANNELS: collects the active channels that match the optional
+/// pattern from all workers.
 async fn channels(
     client: Client,
     kind: SubscriptionKind,
@@ -232,7 +237,8 @@ fn wrong_subcommand(args: &OwnedArgs) -> Error {
     Error::subcommand_arity("PUBSUB", args.args().at(1))
 }
 
-/// PUBSUB NUMSUB and SHARDNUMSUB: each home worker counts the subscribers of its own channels.
+/// Handles PUBSUB NUMSUB and SHARDNUMSUB: replies with each given channel and its number of
+/// subscribers on all workers.
 async fn listeners(client: Client, kind: SubscriptionKind, args: &OwnedArgs) -> Vec<u8> {
     let names = Arc::new(args.clone());
     let counts = on_all_workers(&client.worker, move |worker| {

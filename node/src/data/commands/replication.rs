@@ -30,7 +30,8 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
     }
 }
 
-/// REPLICAOF host port, REPLICAOF NO ONE.
+/// Handles `REPLICAOF host port`, which makes this node a replica, and `REPLICAOF NO ONE`, which
+/// promotes it.
 async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
     let replication = Arc::clone(&client.worker.borrow().shared.replication);
@@ -72,9 +73,10 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// `WAIT numreplicas timeout`. If the connection has written anything, this waits for the current
-/// end of the log, because per-connection offsets are not recorded. Every WAIT that blocks appends
-/// its own GETACK.
+/// `WAIT numreplicas timeout`: waits for replicas to acknowledge the connection's writes, and
+/// replies with how many have. If the connection has written anything, this waits for the current
+/// end of the replication log, because per-connection offsets are not recorded. Every WAIT that
+/// blocks appends its own GETACK.
 async fn wait(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
     let worker = &client.worker;
@@ -152,9 +154,10 @@ fn timeout_ms(text: &[u8], now_ms: i64) -> Result<u64, Error> {
     u64::try_from(timeout_ms).map_err(|_| Error::new("ERR timeout is negative"))
 }
 
-/// Waits until this connection's writes are sufficiently acknowledged, or for `timeout_ms` (0: no
-/// timeout), and returns the last result of `look`. `look` takes the log offset to reach, and
-/// returns the current result and whether it is sufficient.
+/// Blocks a WAIT or WAITAOF until the connection's writes are sufficiently acknowledged, or for
+/// `timeout_ms` (0: no timeout), and returns the last result of `look`. `look` takes the log offset
+/// to reach, and returns the current result and whether it is sufficient. Never blocks in a
+/// transaction. Fails after CLIENT UNBLOCK ERROR, or if this node becomes a replica.
 async fn acknowledged<T>(
     client: &Client,
     timeout_ms: u64,

@@ -30,7 +30,8 @@ pub struct StampedEvent {
 const EVENTS_MAX: usize = 10_000;
 
 impl Worker {
-    /// Publishes the pending keyspace events, oldest first.
+    /// Publishes this worker's pending keyspace events, oldest first. Leaves them pending while a
+    /// transaction or script collects them, and drops them if the node has no subscribers.
     pub fn publish_key_events(&mut self) {
         if self.pubsub.collects_events {
             return;
@@ -76,8 +77,9 @@ impl Worker {
         self.post(home, move |worker| worker.pubsub.events.push(event));
     }
 
-    /// Publishes the events received by this home worker, in sequence order. `drained` says whether
-    /// the mailbox was emptied; if not, a small batch waits.
+    /// Publishes the keyspace events that were sent to this worker, which routes their channels, in
+    /// sequence order. Does nothing if the mailbox was not `drained` and only few are pending,
+    /// because earlier events may still be in it.
     #[cold]
     pub fn publish_stamped_events(&mut self, drained: bool) {
         if !drained && self.pubsub.events.len() < EVENTS_MAX {

@@ -44,7 +44,8 @@ pub struct PubSubFigures {
 }
 
 impl PubSubFigures {
-    /// Adds another worker's statistics.
+    /// Adds another worker's pub/sub channel and client counts. The pattern count is the same on
+    /// all workers, so it is copied.
     pub fn add(&mut self, other: &PubSubFigures) {
         self.channels += other.channels;
         self.patterns = other.patterns;
@@ -90,8 +91,9 @@ pub fn published_kind(which: NodeCommand) -> SubscriptionKind {
 }
 
 impl Worker {
-    /// Runs PUBLISH or SPUBLISH (`which`) without a task. Returns `None`, without running it, if
-    /// another worker routes the channel's messages.
+    /// Runs PUBLISH or SPUBLISH (`which`) on this worker and replies, or makes the connection wait
+    /// under backpressure. Returns `None`, without running it, if another worker routes the
+    /// channel's messages.
     pub fn publish_here(
         &mut self,
         index: u32,
@@ -132,8 +134,9 @@ impl Worker {
         })
     }
 
-    /// Runs PUBLISH on the channel's home worker and returns the number of receivers. It touches no
-    /// key, so it needs no lock and is propagated immediately.
+    /// Runs PUBLISH or SPUBLISH: delivers the message, forwards it to the replicas or the cluster
+    /// bus, and returns the number of receivers on this node. Call this on the worker that routes
+    /// the channel. It touches no key, so it needs no lock and is propagated immediately.
     pub fn publish_command(&mut self, kind: SubscriptionKind, args: &Args) -> usize {
         match self.cluster {
             // The cluster bus also delivers the message to replicas.
@@ -143,7 +146,8 @@ impl Worker {
         self.publish(kind, &args[1], &args[2])
     }
 
-    /// Publishes a message on the channel's home worker. Returns the number of receivers.
+    /// Delivers a pub/sub message to its subscribers on all workers of this node, and returns their
+    /// number. Call this on the worker that routes the channel (its home).
     pub fn publish(&mut self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> usize {
         let audience = self.pubsub.directory.audience(kind, channel);
         self.stats.pubsub_messages += 1;
@@ -172,7 +176,7 @@ impl Worker {
         audience.receivers
     }
 
-    /// Delivers a message from worker `home` to this worker's subscribers.
+    /// Delivers a pub/sub message, routed by worker `home`, to this worker's subscribers.
     fn deliver_published(
         &mut self,
         home: usize,

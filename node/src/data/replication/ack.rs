@@ -38,7 +38,8 @@ impl Worker {
         replicas.iter().filter(there).count()
     }
 
-    /// Wakes all commands that wait for acknowledgements, so that they recheck their condition.
+    /// Wakes all tasks that wait for acknowledgements from replicas, such as WAIT, so that they
+    /// recheck their condition.
     pub fn wake_ack_waiters(&mut self) {
         let calls = std::mem::take(&mut *lock(&self.shared.replication.acks.0));
         for (to, number) in calls {
@@ -55,8 +56,8 @@ impl Worker {
         }
     }
 
-    /// Requests acknowledgements immediately, for a caller that has paused the stream itself. The
-    /// request advances the log's end, which the caller must account for.
+    /// Appends REPLCONF GETACK to the replication log immediately, for a caller that has paused the
+    /// stream itself. The request advances the log's end, which the caller must account for.
     pub fn request_last_acks(&mut self) {
         self.publish_propagated();
         self.shared.replication.log.append_keyless(GETACK);

@@ -44,8 +44,8 @@ impl Worker {
         log_bytes.min(workers.map(|worker| worker.handed_over_bytes.load(Relaxed)).sum())
     }
 
-    /// Aborts snapshots and disconnects lagging replicas whose buffers would exceed the container's
-    /// memory limit.
+    /// Aborts the running snapshot or disconnects lagging replicas if their buffers would exceed
+    /// the container's memory limit.
     pub fn limit_buffers_to_container(&mut self, accounted: AccountedMemory) {
         const RETRY_MS: u64 = 20;
         let AccountedMemory { counted_bytes, retained_bytes, lagging_log_bytes } = accounted;

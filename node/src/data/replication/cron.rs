@@ -26,8 +26,8 @@ impl Worker {
         }
     }
 
-    /// Sends replicas a PING every `repl-ping-replica-period`, so that an idle primary does not
-    /// time out.
+    /// Sends replicas a PING every `repl-ping-replica-period`, so that they do not time out on an
+    /// idle primary.
     fn ping_replicas(&mut self) {
         let period_ms = u64::from(self.config.replication.repl_ping_replica_period_seconds) * 1000;
         let replication = Arc::clone(&self.shared.replication);

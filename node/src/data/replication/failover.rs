@@ -33,7 +33,8 @@ fn replicas(replication: &Replication) -> Vec<Replica> {
         .collect()
 }
 
-/// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`.
+/// Handles `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`: starts or aborts a
+/// handover to a replica. Replies OK without waiting for the handover.
 pub async fn command(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let worker = &client.worker;
     let command = Command::parse(&args.args())?;

@@ -68,7 +68,8 @@ pub struct LoadTarget {
     /// The ID of the load (from a file or a full sync) that is filling these databases.
     number: u64,
     databases: Vec<Database>,
-    /// The number of duplicate keys. A valid RDB has none.
+    /// The number of duplicate keys that this worker has found in the RDB being loaded. A valid RDB
+    /// has none.
     duplicates: u64,
 }
 
@@ -91,7 +92,8 @@ struct BatchEntry {
 }
 
 enum BatchValue {
-    /// A string of this length, stored after the key in the batch's buffer.
+    /// A string value from an RDB with this length in bytes, stored after its key in the batch's
+    /// buffer.
     String(u32),
     /// A string value from an RDB that is too long to be worth copying into the batch's buffer.
     LongString(Vec<u8>),
@@ -125,9 +127,9 @@ pub struct Loader {
     /// The ID of the one-shot wait of a paused RDB reader, if any. It is completed once
     /// `in_flight_bytes` is low enough to continue.
     waited_for: Option<u64>,
-    /// Whether expired keys are dropped. They are kept anyway if the RDB has a replication offset:
-    /// replicas that resume from it have them too, and need the DEL that expiry propagates. A
-    /// replica always keeps them, because its primary deletes them.
+    /// Whether expired keys are dropped while loading an RDB. They are kept anyway if the RDB has a
+    /// replication offset: replicas that resume from it have them too, and need the DEL that expiry
+    /// propagates. A replica always keeps them, because its primary deletes them.
     drops_expired: bool,
     /// Only validate the RDB, without storing anything.
     verifies_only: bool,
@@ -143,7 +145,7 @@ pub struct Loader {
 #[derive(Clone, Debug)]
 pub struct LoadFailure {
     text: String,
-    /// The data itself is unsupported, so a retry would fail again.
+    /// Whether the RDB's data itself is unsupported, so that loading it again would fail too.
     pub is_permanent: bool,
 }
 
@@ -215,8 +217,8 @@ impl Loader {
         }
     }
 
-    /// Returns whether the reader should wait, because too much is in flight to other workers or
-    /// `key-load-delay` applies.
+    /// Returns whether reading the RDB should pause, because too many parsed keys are in flight to
+    /// other workers or `key-load-delay` applies.
     pub fn is_ahead(&self) -> bool {
         self.in_flight_bytes > IN_FLIGHT_BYTES_MAX || self.rests
     }
@@ -241,14 +243,16 @@ impl Loader {
         self.ended.take()
     }
 
-    /// Records that a batch of `bytes` from load `number` has been inserted.
+    /// Subtracts `bytes` from the parsed RDB data in flight to other workers, because one has
+    /// inserted a batch. Ignored unless `number` identifies this load.
     pub fn settled(&mut self, number: u64, bytes: usize) {
         if self.number == number {
             self.in_flight_bytes -= bytes;
         }
     }
 
-    /// Parses the next bytes of the RDB. The error says what is invalid and where.
+    /// Parses the next bytes of the RDB and passes its keys to the workers that own them. The error
+    /// says what is invalid and where.
     pub fn feed(&mut self, worker: &mut Worker, bytes: &[u8]) -> Result<(), LoadFailure> {
         let mut reader = self.reader.take().expect("the reader is put back after each feed");
         reader.push(bytes);
@@ -293,7 +297,8 @@ impl Loader {
         Ok(())
     }
 
-    /// Sends the remaining batches at the end of the input. Fails if the RDB is incomplete.
+    /// Sends the remaining batches of parsed keys to their workers at the end of the input. Fails
+    /// if the RDB is incomplete.
     pub fn finish(&mut self, worker: &mut Worker) -> Result<(), LoadFailure> {
         let reader = self.reader.as_ref().expect("the reader is put back after each feed");
         reader.finish()?;
@@ -331,7 +336,7 @@ impl Loader {
 
     /// Skips a key whose collection is empty, instead of failing the load, as Redis does since 7.0.
     fn pass_over(&self, worker: &Worker, key: &[u8]) {
-        /// The maximum number of skipped keys whose names are logged.
+        /// The maximum number of empty keys, skipped while loading an RDB, whose names are logged.
         const NAMED: u64 = 10;
         if self.verifies_only {
             return;
@@ -474,8 +479,8 @@ pub enum Duplicates {
     KeepLast,
 }
 
-/// Replaces the dataset with the loaded data while all stripes are locked, and runs `inside` before
-/// unlocking them.
+/// Replaces the dataset and the function libraries with the loaded ones while all stripes are
+/// locked, and runs `inside` before unlocking them.
 ///
 /// The caller must hold the exclusive right to take a snapshot ([`super::snapshot::interrupt`]),
 /// because a running snapshot would be incomplete. Fails without changing anything if duplicate
@@ -535,8 +540,9 @@ pub(super) async fn commit_with(
 }
 
 impl Worker {
-    /// Resumes replication at startup from the replication ID, offset and database stored with the
-    /// data.
+    /// Restarts the replication log at startup from the replication ID, offset and database stored
+    /// with the data, to allow partial resynchronization. A replica adopts the ID; a primary keeps
+    /// it as its secondary ID.
     pub fn resume_replication_at(&mut self, replid: Replid, offset: u64, database: u32) {
         let replication = Arc::clone(&self.shared.replication);
         // The cluster may have made this node a replica meanwhile.
@@ -554,14 +560,15 @@ impl Worker {
         }
     }
 
-    /// Enables logging of this worker's writes if the node is a primary with an active log, and
-    /// disables it otherwise. All stripes must be locked, to exclude a role change.
+    /// Enables propagation of this worker's writes to the replication log if the node is a primary
+    /// with an active log, and disables it otherwise. All stripes must be locked, to exclude a role
+    /// change.
     pub fn log_own_writes(&mut self) {
         let is_logged = self.shared.replication.log.is_active();
         self.keyspace.propagated.enabled = is_logged && !self.keyspace.settings.is_replica;
     }
 
-    /// Discards the data of load `number` on all workers.
+    /// Discards, on all workers, the not yet installed databases of the RDB load with ID `number`.
     pub fn drop_load(&mut self, number: u64) {
         self.post_all(move |worker| {
             if let Some(mut target) =
@@ -640,7 +647,7 @@ pub async fn read_file(
     result.map(|()| (loader.position, end.unwrap_or(0)))
 }
 
-/// Runs `work` with the file loader and its worker.
+/// Runs `work` with the worker and its loader of the RDB file being read. Panics if there is none.
 fn with_loader<R>(worker: &WorkerHandle, work: impl FnOnce(&mut Loader, &mut Worker) -> R) -> R {
     let mut worker = worker.borrow_mut();
     worker.server.tick();
@@ -650,8 +657,8 @@ fn with_loader<R>(worker: &WorkerHandle, work: impl FnOnce(&mut Loader, &mut Wor
     result
 }
 
-/// Returns a future to wait for if the file loader must pause, for example because too much is in
-/// flight to other workers.
+/// Returns a future that completes when the RDB file loader may continue, or `None` if it need not
+/// pause. It pauses for `key-load-delay`, and while too much is in flight to other workers.
 fn wait_if_ahead(worker: &WorkerHandle) -> Option<Answer> {
     let mut worker = worker.borrow_mut();
     let worker = &mut *worker;

@@ -69,11 +69,11 @@ pub struct Replication {
     identity: Mutex<Identity>,
     /// Whether this node is a replica.
     pub is_replica: AtomicBool,
-    /// Serializes role changes.
+    /// A lock that serializes changes between the primary and replica roles.
     role_changes: AsyncMutex,
-    /// Serializes the actions of a failover.
+    /// A lock that serializes the actions of the FAILOVER command across workers.
     failover_steps: AsyncMutex,
-    /// This node's replicas, in any stage.
+    /// This node's replicas, whether waiting for a full sync, receiving one or online.
     replicas: Mutex<Vec<Arc<Replica>>>,
     /// For each worker, the number of its replica connections that receive the replication log.
     pub readers: Vec<AtomicUsize>,
@@ -106,9 +106,10 @@ pub struct Replication {
     pub waiting: Mutex<Vec<serve::WaitingReplica>>,
     pub loading: Loading,
     pub counters: Counters,
-    /// Since when the backlog has been unneeded, in monotonic milliseconds. 0 while it is needed.
+    /// Since when the replication backlog has been unneeded, in monotonic milliseconds, for
+    /// `repl-backlog-ttl`. 0 while it is needed.
     pub idle_since_ms: AtomicU64,
-    /// When replicas were last sent a PING.
+    /// When replicas were last sent a PING, in monotonic milliseconds.
     pub pinged_ms: AtomicU64,
     pub failover: Mutex<Failover>,
 }
@@ -128,7 +129,7 @@ pub struct WorkerReplication {
     /// When this worker last found the snapshot and replica buffers too large for the container's
     /// memory limit, in monotonic milliseconds.
     buffers_limited_ms: u64,
-    /// Replies that wait for the AOF.
+    /// This worker's replies that are held back until the AOF has stored their writes.
     pub kept: HeldReplies,
     /// Commands have appended to the replication log in this event loop iteration.
     has_appended: bool,
@@ -170,7 +171,7 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Resets the counters for CONFIG RESETSTAT, except `unknown_commands`.
+    /// Resets the replication counters for CONFIG RESETSTAT, except `unknown_commands`.
     pub fn reset(&self) {
         let Counters {
             sync_full,
@@ -190,9 +191,10 @@ impl Counters {
 /// The state and progress of loading a dataset.
 #[derive(Debug, Default)]
 pub struct Loading {
-    /// A load is in progress; see [`load::LoadGuard`].
+    /// Whether a load from a file or a primary is in progress; see [`load::LoadGuard`].
     locked: AtomicBool,
-    /// The number of loads so far, which is also the ID of the latest one.
+    /// The number of dataset loads, from a file or a primary, begun so far. It is also the ID of
+    /// the latest one.
     loads: AtomicU64,
     /// 0: not loading; 1: loading, and clients are rejected; 2: loading, and the old data is still
     /// served.

@@ -30,7 +30,8 @@ impl Pace {
     }
 
     fn due_us(&self, delay: i32) -> u64 {
-        /// The actual duration of a one-microsecond sleep on Linux.
+        /// The assumed duration in microseconds of a one-microsecond sleep on Linux. It converts a
+        /// negative per-key save or load delay into time.
         const SHORTEST_SLEEP_US: u64 = 50;
         let each = u64::from(delay.unsigned_abs());
         let took_us = match delay > 0 {

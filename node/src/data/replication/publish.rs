@@ -18,8 +18,8 @@ use ringfort_server::tasks::call_on;
 use crate::data::worker::Worker;
 
 impl Worker {
-    /// Appends this worker's pending propagated commands to the log, unless an atomic unit is still
-    /// open.
+    /// Appends this worker's pending propagated commands to the replication log, unless a
+    /// transaction or script is still running.
     #[inline]
     pub fn publish_propagated(&mut self) {
         if !self.keyspace.propagated.is_empty() && !self.is_inside {
@@ -44,8 +44,9 @@ impl Worker {
         self.server.refresh_wall_clock();
     }
 
-    /// Logs writes that need not be atomic, or writes to slots still being imported. Does nothing
-    /// if this node has become a replica meanwhile, because the log then belongs to the primary.
+    /// Appends `propagated` to the replication log without MULTI and EXEC: writes that need not be
+    /// atomic, or writes to slots still being imported. Does nothing if this node has become a
+    /// replica meanwhile, because the log then belongs to the primary.
     pub fn publish_apart(&mut self, propagated: &PropagatedCommands) {
         if !propagated.is_empty() && self.keyspace.propagated.enabled {
             self.shared.replication.log.append_propagated(propagated.runs());
@@ -53,8 +54,9 @@ impl Worker {
         }
     }
 
-    /// Notifies the log's readers if commands have appended to it. Call this once per event loop
-    /// iteration.
+    /// Wakes the workers that send the replication log to replicas, and trims the backlog if due,
+    /// provided commands have appended to the log since the last call. Call this once per event
+    /// loop iteration.
     #[inline]
     pub fn notify_log_readers(&mut self) {
         if std::mem::take(&mut self.replication.has_appended) {
@@ -62,7 +64,8 @@ impl Worker {
         }
     }
 
-    /// Wakes the log's readers after an append, and trims the backlog if enough has been added.
+    /// Wakes the workers that send the replication log to replicas after an append, and trims the
+    /// backlog if enough has been added.
     pub fn log_grew(&mut self) {
         /// The backlog may exceed its configured size by this many bytes.
         const TRIM_BYTES: u64 = 256 << 10;
@@ -87,7 +90,8 @@ impl Worker {
         }
     }
 
-    /// Logs the writes of a transaction, wrapped in MULTI and EXEC if there is more than one.
+    /// Moves the writes of a transaction from `propagated` to the replication log, wrapped in MULTI
+    /// and EXEC if there is more than one.
     pub fn publish_transaction(&mut self, propagated: &mut PropagatedCommands) {
         if propagated.is_empty() {
             return;
@@ -97,7 +101,8 @@ impl Worker {
         self.log_grew();
     }
 
-    /// Replicates a command that touches no key.
+    /// Appends a command that touches no key, such as PUBLISH, to the replication log after this
+    /// worker's pending writes. Does nothing if propagation is off.
     pub fn replicate_keyless(&mut self, args: &Args) {
         if !self.keyspace.propagated.enabled {
             return;
@@ -123,8 +128,8 @@ impl Worker {
         }
     }
 
-    /// Sends the migrating and importing slots to all replicas again, because a replica that has
-    /// just finished a full sync does not know them.
+    /// Sends CLUSTER SETSLOT for each migrating or importing slot to all replicas again, because a
+    /// replica that has just finished a full sync does not know these states.
     pub fn repeat_open_slots(&mut self) {
         let control = self.cluster.as_ref().map(|cluster| cluster.control);
         let Some(control) = control.filter(|_| !self.shared.replication.is_replica()) else {

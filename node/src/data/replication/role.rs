@@ -22,8 +22,8 @@ use crate::data::locks::lock_all;
 use crate::data::worker::{Worker, WorkerHandle};
 
 impl Replication {
-    /// Returns whether a command must go through [`Worker::check_restrictions`]. Reads on a healthy
-    /// replica skip it.
+    /// Returns whether the node's state, such as loading or read-only, may forbid the command, so
+    /// that it must go through [`Worker::check_restrictions`]. Reads on a healthy replica skip it.
     #[inline]
     pub fn may_refuse(&self, spec: &Spec) -> bool {
         let restrictions = self.restrictions.load(Relaxed);
@@ -79,7 +79,8 @@ impl Replication {
 }
 
 impl Worker {
-    /// Recomputes the restrictions after a change of configuration or role.
+    /// Recomputes the flags that make the node reject commands (stale, read-only, too few replicas,
+    /// failed save) after a change of configuration or role.
     pub fn update_restrictions(&self) {
         let replication = &self.shared.replication;
         let config = &self.config.replication;

@@ -61,7 +61,8 @@ const READS_OPEN_SLOTS: [u8; 3] = [8, 0, 0];
 const TAKES_SUCCESSORS: [u8; 3] = [9, 0, 0];
 
 impl Worker {
-    /// Handles `REPLCONF option value ...`.
+    /// Handles `REPLCONF option value ...`: stores what a replica announces, processes its ACK, or
+    /// records a GETACK from the primary.
     pub fn replconf(
         &mut self,
         index: u32,
@@ -103,7 +104,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Handles `PSYNC replid offset [FAILOVER]` and `SYNC`.
+    /// Handles `PSYNC replid offset [FAILOVER]` and `SYNC`: turns the connection into a replica,
+    /// and either continues from the backlog or queues it for a full sync. With FAILOVER, this node
+    /// is promoted first.
     pub fn psync(
         &mut self,
         index: u32,
@@ -304,7 +307,9 @@ impl Worker {
             .store(self.replication.readers.len(), Relaxed);
     }
 
-    /// Handles a REPLCONF ACK from a replica, with its applied and synced offsets.
+    /// Handles a REPLCONF ACK from a replica: records its applied and fsynced offsets, starts the
+    /// live stream after a diskless full sync, and wakes waiters such as WAIT. Closes the link if
+    /// `offset` is past the end of the log.
     fn acknowledged(&mut self, index: u32, connection: &mut Connection, offset: u64, synced: u64) {
         let Some(replica) = connection.purpose.replica_mut() else { return };
         let Some(shared) = &replica.shared else { return };
@@ -448,7 +453,8 @@ impl Worker {
 
     // --- Sending ---------------------------------------------------------------------------------
 
-    /// Returns whether the log has new data for this worker's replicas.
+    /// Returns whether the replication log has grown since this worker last scheduled sends to its
+    /// replicas. False if it has none.
     pub fn has_log_to_send(&self) -> bool {
         !self.replication.readers.is_empty()
             && self.shared.replication.log.end() != self.replication.log_end_seen
@@ -466,7 +472,8 @@ impl Worker {
         }
     }
 
-    /// Sends the next bytes to a replica, unless a send to it is already in flight.
+    /// Sends the next snapshot or replication log bytes to a replica, unless a send to it is
+    /// already in flight.
     pub fn send_to_replica(&mut self, connection: &mut Connection) {
         let log_end = self.shared.replication.log.end();
         let now_ms = self.server.now.mono_ms();
@@ -526,7 +533,8 @@ impl Worker {
         self.repeat_open_slots();
     }
 
-    /// Handles the completion of a send to a replica.
+    /// Handles the completion of a send to a replica: reports sent snapshot data to its producer,
+    /// then schedules the next send, or closes the connection after an error.
     pub fn replica_send_completed(
         &mut self,
         token: ringfort_net::Token,

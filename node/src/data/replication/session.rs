@@ -39,8 +39,8 @@ impl ReplicaStage {
         }
     }
 
-    /// Returns the stage's name in INFO. With `is_diskless` the snapshot is sent while it is taken,
-    /// which Redis reports as `wait_bgsave`.
+    /// Returns the name of a replica's sync stage in INFO. With `is_diskless` the snapshot is sent
+    /// while it is taken, which Redis reports as `wait_bgsave`.
     pub fn word(self, is_diskless: bool) -> &'static str {
         match self {
             ReplicaStage::Announced | ReplicaStage::Waiting => "wait_bgsave",
@@ -70,28 +70,29 @@ pub struct ReplicaSession {
     pub(super) reader: Option<Reader>,
     /// The live stream starts only after the replica has acknowledged the snapshot.
     pub(super) starts_on_ack: bool,
-    /// Snapshot data waiting to be sent.
+    /// The snapshot data of a full sync that waits to be sent to this replica.
     pub(super) payload: VecDeque<Bytes>,
     pub(super) payload_bytes: usize,
     /// The rest of this replica's snapshot is queued in `payload`; no more will be added.
     pub(super) payload_ended: bool,
-    /// The whole snapshot has been sent.
+    /// Whether the whole snapshot has been sent to this replica.
     pub(super) payload_sent: bool,
     /// The ID of the one-shot wait to complete once the replica's queued snapshot data (`payload`)
     /// is drained, so that more is read from the snapshot file.
     pub(super) payload_taken: Option<u64>,
-    /// The number of bytes in the send that is in flight.
+    /// The number of bytes in the send to this replica that is in flight.
     pub(super) sending_bytes: usize,
-    /// The part of `sending_bytes` that is snapshot data.
+    /// The part of the bytes in flight to this replica (`sending_bytes`) that is snapshot data.
     pub(super) sending_payload_bytes: usize,
-    /// The worker to notify when snapshot data has been sent.
+    /// The index of the worker that assembles this replica's snapshot, which is notified when
+    /// snapshot data has been sent.
     pub(super) streamer: usize,
     pub(super) sent_newline_ms: u64,
 }
 
-/// The maximum bytes per send. The kernel copies them inside the system call, and over loopback
-/// also receives them there. With a megabyte, that stalled other clients for more than two
-/// milliseconds.
+/// The maximum bytes of the replication stream per send to a replica. The kernel copies them inside
+/// the system call, and over loopback also receives them there. With a megabyte, that stalled other
+/// clients for more than two milliseconds.
 const SEND_BYTES_MAX: usize = 1 << 16;
 
 /// The maximum bytes of snapshot data per send to a replica. It is smaller than for the live stream
@@ -135,7 +136,8 @@ impl ReplicaSession {
         self.payload_ended && self.payload.is_empty()
     }
 
-    /// Returns the buffers for the next send, or an empty list if there is nothing to send now.
+    /// Takes the buffers for the next send to this replica: queued snapshot data or, once it is
+    /// online, the replication log. Returns an empty list if there is nothing to send now.
     pub(super) fn next_pieces(&mut self) -> Vec<Bytes> {
         let mut pieces = Vec::new();
         let mut bytes = 0;

@@ -53,9 +53,9 @@ use crate::startup::temporary_files;
 
 pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
 
-/// The size of a chunk in bytes; `CHUNK_ENTRIES` limits the entries examined for one. A chunk is a
-/// worker's snapshot work per iteration, about 10 µs, and clients wait for it and for its send.
-/// Larger chunks would gain nothing, because the loading replica is slower anyway.
+/// The size of a snapshot chunk in bytes; `CHUNK_ENTRIES` limits the entries examined for one. A
+/// chunk is a worker's snapshot work per iteration, about 10 µs, and clients wait for it and for
+/// its send. Larger chunks would gain nothing, because the loading replica is slower anyway.
 const CHUNK_BYTES: usize = 8 << 10;
 const CHUNK_ENTRIES: usize = 1024;
 
@@ -90,7 +90,7 @@ pub struct SnapshotReport {
     pub last_save_failed: bool,
     pub last_save_took_s: Option<u64>,
     pub saves: u64,
-    /// How long the last snapshot point blocked commands, in microseconds.
+    /// How long commands were blocked while the last snapshot was started, in microseconds.
     pub cut_us: u64,
     pub cuts: u64,
     /// The node's total number of dataset changes at the snapshot point of the last successful
@@ -99,7 +99,7 @@ pub struct SnapshotReport {
     pub last_try_s: i64,
     pub keys_done: u64,
     pub keys_total: u64,
-    /// The timeline of the latest snapshot. `None` before the first one.
+    /// The progress and timing of the latest snapshot, for INFO. `None` before the first one.
     pub timeline: Option<Timeline>,
 }
 
@@ -157,13 +157,15 @@ struct SnapshotPoint {
     /// The database selected in a replica's stream at the snapshot point. `None` on a primary,
     /// which emits SELECT afterwards.
     database: Option<u32>,
-    /// The RDB may include the offset, so that a restart from it can resume replication there.
+    /// Whether the RDB may include the replication offset, so that a restart from it can resume
+    /// replication there.
     is_resumable: bool,
     sizes: Vec<DatabaseSize>,
     /// The RDB version that is written.
     version: u16,
     dirty: u64,
-    /// The requested log readers, positioned at the snapshot point.
+    /// The requested readers of the replication log, for replicas or the AOF, positioned at the
+    /// snapshot point.
     readers: Vec<Option<Reader>>,
 }
 
@@ -235,12 +237,13 @@ struct SnapshotOptions {
     field_times: bool,
     /// Start the replication log at the snapshot point if it is not active.
     log_it: bool,
-    /// The number of log readers to create at the snapshot point.
+    /// The number of replication log readers to create at the snapshot point: one per replica, or
+    /// one for the AOF.
     readers: usize,
 }
 
-/// Sets a snapshot point: locks all stripes, starts the snapshot on each worker, and reads the end
-/// of the log.
+/// Starts a snapshot: briefly locks all stripes, begins the snapshot on each worker, and returns
+/// its snapshot point with the replication offset.
 async fn cut(worker: &WorkerHandle, snapshot_options: SnapshotOptions) -> SnapshotPoint {
     let still = FrozenDataset::begin(worker).await;
     let cut = snapshot_frozen(worker, &still, snapshot_options).await;
@@ -248,7 +251,8 @@ async fn cut(worker: &WorkerHandle, snapshot_options: SnapshotOptions) -> Snapsh
     cut
 }
 
-/// Like [`cut`], for a caller that already holds a [`FrozenDataset`].
+/// Starts a snapshot on each worker and returns its snapshot point, like [`cut`], for a caller that
+/// has already locked all stripes with a [`FrozenDataset`].
 async fn snapshot_frozen(
     worker: &WorkerHandle,
     still: &FrozenDataset,
@@ -366,7 +370,8 @@ pub fn give_up(worker: &mut Worker) {
     give_up_if(worker, |_| true);
 }
 
-/// Aborts the running snapshot as a failure. Returns whether there was one.
+/// Aborts the running snapshot for lack of memory, which counts as a failure. Returns whether there
+/// was one.
 pub fn abort_for_memory(worker: &mut Worker) -> bool {
     let mut report = lock(&worker.shared.replication.snapshot);
     let is_running = report.busy && !report.is_unwanted;
@@ -423,8 +428,8 @@ pub async fn interrupt(worker: &WorkerHandle) {
     }
 }
 
-/// Releases the exclusive right to take a snapshot once all workers have finished scanning their
-/// keys, and starts the next pending snapshot.
+/// Releases the exclusive right to take a snapshot, and starts a pending full sync, BGSAVE or AOF
+/// rewrite. Call this once all workers have finished scanning their keys.
 pub fn release(worker: &WorkerHandle) {
     let mut worker = worker.borrow_mut();
     lock(&worker.shared.replication.snapshot).busy = false;
@@ -487,7 +492,9 @@ async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>,
 }
 
 impl Worker {
-    /// Produces one chunk of the snapshot. Call this only if [`WorkerSnapshot::has_work`] is true.
+    /// Serializes the next chunk of this worker's keys for the running snapshot and sends it to the
+    /// merging worker, or reports that none are left. Call this only if
+    /// [`WorkerSnapshot::has_work`] is true.
     #[cold]
     pub fn produce_chunk(&mut self) {
         let mut freed: Vec<DetachedTables> = Vec::new();

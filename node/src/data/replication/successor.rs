@@ -11,12 +11,13 @@ use ringfort_core::propagation::commands::write_command;
 use super::{Replica, next_ack};
 use crate::data::worker::WorkerHandle;
 
-/// The milliseconds allowed for replicas to acknowledge the end of the stream, and again for the
-/// successor to acknowledge the failover command.
+/// The milliseconds that SHUTDOWN FAILOVER allows for replicas to acknowledge the end of the
+/// stream, and again for the successor to acknowledge the failover command.
 const ANSWER_MS: u64 = 1_000;
 
-/// Picks a replica that has the whole stream and tells it to take over. Writes must stay paused
-/// from before this call until the process exits.
+/// For SHUTDOWN FAILOVER, picks a replica that has the whole replication stream and tells it to
+/// take over. Gives up if none catches up in time or any is too old a version. Writes must stay
+/// paused from before this call until the process exits.
 pub async fn name_successor(worker: &WorkerHandle) {
     let replication = Arc::clone(&worker.borrow().shared.replication);
     if replication.is_replica() {

@@ -44,7 +44,7 @@ pub struct Cache {
 #[derive(Debug, Default)]
 struct CachedScripts {
     sources: HashMap<Digest, Arc<Source>>,
-    /// The number of evictable scripts, which came from EVAL.
+    /// The number of cached scripts that came from EVAL and can therefore be evicted.
     passing: usize,
     passing_bytes: usize,
     evicted: u64,
@@ -149,7 +149,7 @@ impl Source {
         Ok(Source { text: text.into(), flags, used: AtomicU64::new(0) })
     }
 
-    /// Returns the Lua code to compile.
+    /// Returns the script's Lua code, without its shebang line.
     pub fn code(&self) -> &[u8] {
         read_script(&self.text).expect("the text was validated in Source::new").code
     }

@@ -18,9 +18,10 @@ pub struct Scripts {
     machine: Option<Interpreter>,
     has_machine: bool,
     scripts: HashMap<Digest, (Arc<Source>, Reference)>,
-    /// The total source size of all compiled scripts.
+    /// The total source size in bytes of the Lua scripts that this worker has compiled.
     text_bytes: usize,
-    /// The loaded functions, by lowercase name.
+    /// The library functions (for FCALL) loaded in this worker's Lua interpreter, by lowercase
+    /// name.
     functions: HashMap<String, (FunctionInfo, Reference)>,
     loaded: Vec<Arc<Library>>,
     /// The version of the node's list of function libraries that this worker has compiled
@@ -38,7 +39,8 @@ pub struct Scripts {
 const TEXT_BYTES_MAX: usize = 32 << 20;
 
 impl Scripts {
-    /// Hands the interpreter to a script. Panics if another script has it.
+    /// Takes the worker's Lua interpreter for a script that starts running. Panics if another
+    /// script has it.
     pub fn take_machine(&mut self) -> Interpreter {
         self.machine
             .take()
@@ -50,7 +52,7 @@ impl Scripts {
         self.machine = Some(machine);
     }
 
-    /// Returns whether a running script has the interpreter.
+    /// Returns whether a running script has the worker's Lua interpreter.
     fn is_taken(&self) -> bool {
         self.machine.is_none() && self.has_machine
     }
@@ -90,7 +92,7 @@ impl Scripts {
         Ok(())
     }
 
-    /// Frees a script that the node's cache has evicted.
+    /// Frees this worker's compiled copy of a script that the node's script cache has evicted.
     pub fn forget(&mut self, digest: &Digest) {
         if let Some((source, function)) = self.scripts.remove(digest) {
             self.text_bytes -= source.text.len();
@@ -190,7 +192,8 @@ fn load(
     Ok(registered.into_iter().map(split).collect())
 }
 
-/// The script host used while a library is loaded. It allows no commands.
+/// The environment in which the Lua code of a function library runs while it is loaded. It allows
+/// no Redis commands, and may impose a timeout.
 struct LibraryLoadHost {
     until_us: Option<u64>,
 }
@@ -201,8 +204,8 @@ impl LibraryLoadHost {
         LibraryLoadHost { until_us: Some(ringfort_net::clock::monotonic_us() + TIME_US) }
     }
 
-    /// Creates a host without a timeout, for a library that has loaded before and so terminates.
-    /// Failing it would stop startup or replication.
+    /// Creates the environment for loading a function library without a timeout, for a library that
+    /// has loaded before and so terminates. Failing it would stop startup or replication.
     fn without_timeout() -> LibraryLoadHost {
         LibraryLoadHost { until_us: None }
     }

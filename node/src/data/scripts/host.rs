@@ -45,14 +45,15 @@ pub struct ScriptState {
     /// `maxmemory` was exceeded when the script started, so commands that may allocate are
     /// rejected.
     pub out_of_memory: bool,
-    /// The slot of the first key, declared or not, for scripts whose keys must all be in one slot.
+    /// The hash slot of the script's first key, declared or not, for scripts whose keys must all be
+    /// in one slot. `None` until there is a key.
     pub slot: Option<Slot>,
     pub turn_began: Ticks,
     /// The undo log for rolling back the script's writes. `None` if the script has locked all
     /// stripes and is never rolled back.
     pub undo: Option<Undo>,
-    /// The script needs more locks. It is aborted, rolled back, and restarted with all stripes
-    /// locked.
+    /// Whether the script needs more stripe locks than it holds. It is then aborted, rolled back,
+    /// and restarted with all stripes locked.
     pub needs_all_stripes: bool,
     /// The command that the script's task must run while the script is suspended.
     pub asked: Option<DeferredCommand>,
@@ -79,8 +80,9 @@ pub struct ScriptHost<'t> {
 }
 
 impl ScriptHost<'_> {
-    /// Checks that the script may run the command `found`, which is `None` if unknown. Returns it
-    /// with a permit.
+    /// Checks that a script may run the command `found`, which is `None` if unknown: its arity and
+    /// flags, ACL permissions, memory, the node's state and cluster slots. Returns it with a
+    /// permit.
     fn admit<'a>(&mut self, found: Option<Command<'a>>) -> Result<(Command<'a>, Permit), Error> {
         let Some(command @ Command { spec, args }) = found else {
             return Err(Error::new("ERR Unknown Redis command called from script"));
@@ -158,8 +160,8 @@ impl ScriptHost<'_> {
         Ok(())
     }
 
-    /// Runs a command that needs only this worker and the script's locks. Returns false, without
-    /// running it, if it needs more.
+    /// Runs a script's command, appending to `reply`, if it needs only this worker and the script's
+    /// locks. Returns false, without running it, if it needs more or could not be rolled back.
     fn run(
         &mut self,
         command: &Command,

@@ -15,7 +15,8 @@ use crate::data::worker::Worker;
 pub struct Functions {
     /// The libraries, by name.
     pub libraries: RedBlackTreeMapSync<String, Arc<Library>>,
-    /// The flags of all functions, by [`FunctionInfo::key`].
+    /// The declared flags, such as `no-writes`, of all library functions, by lowercase name
+    /// ([`FunctionInfo::key`]).
     flags: RedBlackTreeMapSync<String, FunctionFlags>,
 }
 
@@ -130,7 +131,8 @@ impl Functions {
 }
 
 impl Worker {
-    /// Appends all libraries to `out` in RDB format.
+    /// Appends all function libraries to `out` in RDB format. Writes nothing if `rdb_version` does
+    /// not support functions.
     pub fn write_functions(&self, out: &mut Vec<u8>, rdb_version: u16) {
         /// The first RDB version that supports functions.
         const SINCE: u16 = 10;
@@ -169,7 +171,8 @@ mod tests {
         assert_eq!(library("a", &[]).unwrap_err(), "No functions registered");
     }
 
-    /// Regression: the check for duplicate names must not take quadratic time.
+    /// Regression: checking a function library for duplicate function names must not take quadratic
+    /// time.
     #[test]
     fn library_with_many_functions_loads_quickly() {
         let names: Vec<String> = (0..200_000).map(|number| format!("f{number}")).collect();

@@ -26,7 +26,7 @@ use crate::data::worker::{Connection, Worker};
 impl Worker {
     /// Returns the stripes that a script locks initially: those of its declared keys, plus this
     /// worker's first stripe. The latter guards the worker's only Lua interpreter, so that no other
-    /// script can start while one is suspended.
+    /// script can start while one is suspended. With a single worker, returns all stripes.
     fn stripes_of_script(&self, command: &Command) -> NumberSet {
         // With a single worker this blocks nobody, and a script with all stripes needs no rollback.
         if self.server.workers == 1 {
@@ -38,7 +38,8 @@ impl Worker {
     }
 }
 
-/// Runs a connection's EVAL, EVALSHA or FCALL command.
+/// Runs a connection's EVAL, EVALSHA or FCALL command with the stripes of its declared keys locked.
+/// It continues as a task if it outlasts one time slice or must restart with all stripes locked.
 pub fn start(
     worker: &mut Worker,
     index: u32,

@@ -32,7 +32,7 @@ pub struct Request<'a> {
     pub which: ScriptCommand,
     pub command: Command<'a>,
     pub context: Context,
-    /// The user whose permissions apply. `None` if it is unrestricted.
+    /// The ACL user whose permissions apply to the script. `None` if it is unrestricted.
     pub user: Option<&'a Arc<User>>,
     /// The stripes that are locked for the script.
     pub stripes: NumberSet,
@@ -55,7 +55,8 @@ pub enum SliceOutcome {
     Ended(ScriptOutcome),
     /// The script needs more locks. It was rolled back and must restart with all stripes locked.
     NeedsAllStripes,
-    /// The script has yielded.
+    /// The script is suspended, because its time slice is used up or its task must run a command
+    /// for it.
     Yielded,
 }
 
@@ -90,7 +91,9 @@ impl Worker {
         }
     }
 
-    /// Finds the script or function, compiles it if necessary, and prepares its call.
+    /// Finds the requested script or function, compiles it if necessary, and returns it ready to
+    /// run. Fails if it is missing or invalid, or if its flags, its keys or the node's state forbid
+    /// running it.
     pub fn begin_script(&mut self, request: &Request) -> Result<ScriptRun, Error> {
         let Request { which, command, context, user, stripes, out_of_memory } = request;
         let args = &command.args;
@@ -292,7 +295,9 @@ impl Worker {
         progress
     }
 
-    /// Records a finished script in the command and error statistics.
+    /// Records a finished script in the command and error statistics. Also disconnects the client
+    /// if the reply was truncated at the output limit, and reports the failure of a script from the
+    /// primary.
     pub fn count_script(&mut self, run: &ScriptRun, command: &Command, outcome: &ScriptOutcome) {
         let context = run.progress.context;
         if outcome.is_cut {

@@ -33,8 +33,8 @@ struct UndoEntry {
     entry: Option<OwnedEntry>,
 }
 
-/// Larger entries are not copied to a script's undo log. A script that would change one restarts
-/// with all stripes locked, and then needs no undo log.
+/// Entries of more than this many bytes are not copied to a script's undo log. A script that would
+/// change one restarts with all stripes locked, and then needs no undo log.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 
 impl Undo {
@@ -84,7 +84,8 @@ impl Undo {
 }
 
 impl Worker {
-    /// Rolls back all of the script's writes.
+    /// Rolls back all of a script's writes from its undo log, and drops the commands and events
+    /// that they would have propagated.
     pub fn take_back(&mut self, progress: &mut ScriptState) {
         let Some(undo) = progress.undo.take() else { return };
         if let Some((propagated, events)) = undo.first_write {

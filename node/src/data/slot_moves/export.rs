@@ -18,8 +18,8 @@ use super::HELD_BYTES_MIN;
 const STALL_MS: u64 = 500;
 
 pub struct Export {
-    /// The outgoing queues of a slot migration, one per worker, which scans the slots that it owns.
-    /// A worker that changes keys reports the change to all of them.
+    /// The outgoing queues of a slot migration, one per worker. Each worker scans the slots that it
+    /// owns, and a worker that changes keys reports the change to all queues.
     pub(super) departures: Box<[Mutex<SlotExporter>]>,
     /// When the target of the slot migration last answered, in monotonic milliseconds.
     answered_ms: AtomicU64,

@@ -110,13 +110,14 @@ impl Worker {
         }
     }
 
-    /// Tells the outgoing migrations that already reported writes to this key have been rolled
-    /// back.
+    /// Tells the outgoing slot migrations that a script's writes to this key, which were already
+    /// reported to them, have been rolled back.
     pub fn follow_undone(&mut self, database: usize, key: &[u8]) {
         self.tell_departures(|departure, keyspace| departure.take_back(keyspace, database, key));
     }
 
-    /// Takes the pending propagated commands, for a caller that logs them together with others.
+    /// Takes this worker's pending propagated commands, after reporting them to any outgoing slot
+    /// migrations, for a caller that appends them to the replication log together with others.
     pub fn take_propagated(&mut self) -> PropagatedCommands {
         self.follow_propagated();
         self.keyspace.propagated.take()

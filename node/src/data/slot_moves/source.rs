@@ -37,7 +37,7 @@ const PARTS_IN_FLIGHT: usize = 16;
 /// writes are paused. It normally needs only a few.
 const HELD_MS: u64 = 5_000;
 
-/// How often a halted slot migration checks whether it may continue.
+/// The milliseconds between checks of whether a halted slot migration may continue.
 const HALT_MS: u64 = 10;
 
 /// How often an outgoing slot migration is checked for a failure and against the replicas' soft

@@ -37,7 +37,8 @@ pub struct IncomingMigration {
     is_over: bool,
 }
 
-/// The milliseconds to wait for replicas to acknowledge the imported keys.
+/// The maximum milliseconds that the target of a slot migration waits for its replicas to
+/// acknowledge the imported keys.
 const REPLICAS_MS: u64 = 500;
 
 /// Handles CLUSTER SYNCSLOTS, from a migration's source or from this node's primary. The parent
@@ -97,16 +98,17 @@ struct MigrationNotice {
     leaves: bool,
 }
 
-/// Parses a migration announcement in the format of Valkey and Ringfort.
+/// Parses the CLUSTER SYNCSLOTS command with which a Valkey or Ringfort primary announces the start
+/// or end of a slot migration to its replicas.
 fn parse_event(args: &Args<'_>) -> Result<MigrationNotice, Error> {
     let (name, _, slots) = parse_move(&args.from(3))?;
     let (arrives, leaves) = (args.is(2, "establish"), args.is(2, "leave"));
     Ok(MigrationNotice { name, slots, arrives, leaves })
 }
 
-/// Parses the announcement that Redis 8.4 and later sends at each state change: `CONF ASM-TASK
-/// name:source:target:import|migrate:state:first-last
-/// …`. Source: redis `src/cluster_asm.c`, `asmTaskSerialize`.
+/// Parses the slot migration announcement that a primary with Redis 8.4 or later sends at each
+/// state change: `CONF ASM-TASK name:source:target:import|migrate:state:first-last
+/// …`. Returns `None` for anything else. Source: redis `src/cluster_asm.c`, `asmTaskSerialize`.
 fn parse_task(args: &Args<'_>) -> Option<MigrationNotice> {
     let task = std::str::from_utf8(args.get(4).filter(|_| args.is(3, "asm-task"))?).ok()?;
     let parts: Vec<&str> = task.split(':').collect();
@@ -123,8 +125,8 @@ fn parse_task(args: &Args<'_>) -> Option<MigrationNotice> {
     Some(MigrationNotice { name: NodeId::parse(name.as_bytes())?, slots, arrives, leaves })
 }
 
-/// Parses `[SOURCE id] NAME name [SLOTSRANGE first last …]`, in any order, ignoring other options.
-/// Returns the name, source and slots.
+/// Parses the options of CLUSTER SYNCSLOTS, `[SOURCE id] NAME name [SLOTSRANGE first last …]`, in
+/// any order, ignoring others. Returns the slot migration's name, source node and slots.
 fn parse_move(args: &Args<'_>) -> Result<(NodeId, Option<NodeId>, SlotSet), Error> {
     let (mut name, mut source, mut slots) = (None, None, SlotSet::default());
     let id = |at: usize| args.get(at).and_then(NodeId::parse).ok_or(Error::SYNTAX);
@@ -223,7 +225,8 @@ async fn finish(worker: &WorkerHandle, name: NodeId) -> Result<(), Error> {
 
 const NO_MOVE: Error = Error::new("ERR No such slot migration");
 
-/// Deletes the keys imported by a failed migration.
+/// Deletes the keys imported by the failed slot migration `name`, and announces its end to the
+/// replicas.
 pub async fn drop_received(worker: WorkerHandle, name: NodeId) {
     let stop = move |worker: &mut Worker| {
         if let Some(arriving) = worker.arriving(name) {
@@ -282,15 +285,16 @@ impl Worker {
         result
     }
 
-    /// Returns the stripes of the imported slots that `map` assigns to this node.
+    /// Returns the stripes of the slots of those incoming slot migrations that `map` completes by
+    /// assigning the slots to this node.
     pub fn stripes_arrived(&self, map: &SlotMap) -> NumberSet {
         let arriving = self.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
         let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
         arrived.flat_map(|arrived| arrived.slots.iter()).map(Slot::stripe).collect()
     }
 
-    /// Merges the imported keys into the key space for the slots that `map` assigns to this node.
-    /// Their stripes must be locked.
+    /// Merges this worker's separately stored keys of incoming slot migrations into the key space,
+    /// for the slots that `map` assigns to this node. Their stripes must be locked.
     pub fn settle_arrived(&mut self, map: &SlotMap) {
         let Some(cluster) = &mut self.cluster else { return };
         let moves = std::mem::take(&mut cluster.moves.arriving).into_iter();
@@ -302,8 +306,8 @@ impl Worker {
         }
     }
 
-    /// Announces to the replicas the end of the migrations that `map` completes. Call this before
-    /// any client writes to those slots.
+    /// Announces to the replicas the end of the incoming slot migrations that `map` completes. Call
+    /// this before any client writes to those slots.
     pub fn tell_replicas_of_arrived(&mut self, map: &SlotMap) {
         let Some(cluster) = &self.cluster else { return };
         let arriving = cluster.moves.arriving.iter();
@@ -312,7 +316,8 @@ impl Worker {
         names.into_iter().for_each(|name| self.tell_replicas_of_end(name, true));
     }
 
-    /// Deletes a batch of keys imported by a failed migration. Returns whether more may remain.
+    /// Deletes a batch of keys imported by the failed slot migration `name`, and propagates that.
+    /// Returns whether more may remain; if not, unregisters the migration on this worker.
     fn drop_some_arrived(&mut self, name: NodeId) -> bool {
         const KEYS_MAX: usize = 500;
         let Some(arriving) = self.arriving(name) else { return false };
@@ -327,8 +332,8 @@ impl Worker {
         false
     }
 
-    /// Records on a replica the start (`Some`) or end (`None`) of one of its primary's migrations.
-    /// Returns the slots previously recorded for it.
+    /// Records on a replica the start (`Some`) or end (`None`) of one of its primary's slot
+    /// migrations. Returns the slots previously recorded for it.
     fn note_at_primary(&mut self, name: NodeId, slots: Option<SlotSet>) -> Option<SlotSet> {
         let at_primary = &mut self.cluster.as_mut()?.moves.at_primary;
         match slots {
@@ -337,14 +342,15 @@ impl Worker {
         }
     }
 
-    /// Forgets the former primary's migrations after this node is promoted.
+    /// Forgets the slot migrations that the former primary announced, after this node is promoted.
     pub fn forget_moves_at_primary(&mut self) {
         if let Some(cluster) = &mut self.cluster {
             cluster.moves.at_primary.clear();
         }
     }
 
-    /// Announces to the replicas that an export of `slots` is starting.
+    /// Announces to the replicas that the outgoing migration `name` of `slots` is starting, and
+    /// remembers to announce its end.
     pub fn tell_replicas_of_leave(&mut self, name: NodeId, slots: SlotSet) {
         self.tell_replicas_of_move(b"LEAVE", name, &slots);
         if let Some(cluster) = &mut self.cluster {
@@ -352,8 +358,8 @@ impl Worker {
         }
     }
 
-    /// Announces to the replicas the end of the exports whose slots are all in `slots`, once their
-    /// keys are deleted.
+    /// Announces to the replicas the end of the outgoing slot migrations whose slots are all in
+    /// `slots`. Call this once their keys are deleted.
     pub fn announce_slots_left(&mut self, slots: &SlotSet) {
         let Some(cluster) = &mut self.cluster else { return };
         let told = std::mem::take(&mut cluster.moves.told).into_iter();
@@ -365,7 +371,8 @@ impl Worker {
         }
     }
 
-    /// Announces to the replicas the end of export `name` if this node keeps its slots after all.
+    /// Announces to the replicas the end of the outgoing slot migration `name` if this node keeps
+    /// its slots after all.
     pub fn announce_export_cancelled(&mut self, name: NodeId) {
         let told = self.cluster.as_ref().and_then(|it| it.moves.told.get(&name).cloned());
         if let Some(slots) = told.filter(|slots| self.keeps(slots)) {
@@ -424,8 +431,8 @@ impl Worker {
         self.arriving_keyspaces().find(|keyspace| snapshot::is_under_way(keyspace))
     }
 
-    /// Adds all remaining imported keys to the running snapshot, because their slots are about to
-    /// be merged into the key space.
+    /// Adds the remaining keys of the incoming slot migration `arrival` to the running snapshot, if
+    /// any, because they are about to be merged into the key space.
     fn end_capture(&mut self, arrival: &mut SlotImporter) {
         let mut freed: Vec<DetachedTables> = Vec::new();
         while let Some(captured) = snapshot::step(arrival.keyspace(), usize::MAX, &mut freed) {

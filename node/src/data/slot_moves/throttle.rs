@@ -59,7 +59,7 @@ impl Worker {
     }
 
     /// Returns whether one worker's unsent slot migration data (`departure`) is large enough to
-    /// delay writers, provided the target is not stalled.
+    /// delay writers. The caller checks whether the target is stalled.
     pub(super) fn is_export_behind(&self, departure: &SlotExporter) -> bool {
         // Writers must slow down well before the export fails.
         let limit = self.server.settings.output_replica;

@@ -12,8 +12,8 @@ pub enum MetricKind {
     Histogram,
 }
 
-/// The approximate size of one chunk of a metric's text. A single growing buffer would stall the
-/// worker when it is reallocated.
+/// The approximate size in bytes of one chunk of a Prometheus metric's text. A single growing
+/// buffer would stall the worker when it is reallocated.
 const PART_BYTES: usize = 8 << 10;
 
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub struct Exposition {
     metrics: BTreeMap<String, Vec<String>>,
 }
 
-/// A writer for the samples of one metric.
+/// A writer for the samples of one Prometheus metric.
 pub struct Metric<'a> {
     name: &'a str,
     lines: &'a mut String,
@@ -41,7 +41,7 @@ impl Exposition {
         Metric { name, lines: parts.last_mut().expect("a metric has at least one chunk") }
     }
 
-    /// Returns the text as chunks to be sent in order.
+    /// Returns the Prometheus text of all metrics, as chunks to be sent in order.
     pub fn into_parts(self) -> Vec<String> {
         self.metrics.into_values().flatten().collect()
     }
@@ -52,7 +52,8 @@ impl Metric<'_> {
         self.add_as("", labels, value);
     }
 
-    /// Adds a sample whose name ends in `suffix`: `_sum`, `_count` or `_bucket`.
+    /// Appends a Prometheus sample line with `labels` and `value`. Its name is the metric's name
+    /// followed by `suffix`: `_sum`, `_count`, `_bucket` or nothing.
     pub fn add_as(&mut self, suffix: &str, labels: &[(&str, &str)], value: f64) {
         let lines = &mut *self.lines;
         lines.extend([self.name, suffix]);

@@ -25,12 +25,12 @@ const OF_INSTANCE: [&str; 10] = [
 /// empty.
 const EMPTY_DATABASES_MAX: usize = 16;
 
-/// Converts INFO lines to metrics, and remembers the fields it has read.
+/// Converts INFO lines to Prometheus metrics, and remembers the fields it has read.
 #[derive(Debug, Default)]
 pub struct InfoConverter<'t> {
     fields: HashMap<&'t str, &'t str>,
-    /// The label sets already written. Two replicas may announce the same address, and Prometheus
-    /// rejects duplicate series.
+    /// The Prometheus label sets already written, each with the kind of its INFO record. Two
+    /// replicas may announce the same address, and Prometheus rejects duplicate series.
     records: HashSet<(&'static str, Vec<(&'static str, &'t str)>)>,
 }
 
@@ -87,8 +87,9 @@ impl<'t> InfoConverter<'t> {
         }
     }
 
-    /// Adds the metrics that derive from several fields. `databases` is the configured number of
-    /// databases.
+    /// Adds the Prometheus metrics that do not come from a single INFO field: `redis_up`, the
+    /// instance, build and replica information, and zero key counts for empty databases.
+    /// `databases` is the configured number of databases.
     pub fn finish(self, databases: usize, out: &mut Exposition) {
         let mut describe =
             |name, help, labels: &[_]| out.metric(name, Gauge, help).add(labels, 1.0);

@@ -12,7 +12,8 @@ pub struct MetricName {
     pub divisor: f64,
 }
 
-/// INFO fields grouped by the pattern of their metric name, in which `*` is the field name.
+/// The INFO fields that are exported to Prometheus under a regular name. Each row has a name
+/// pattern, in which `*` is the field name, the metric type, and the fields.
 #[rustfmt::skip]
 const REGULAR: &[(&str, MetricKind, &[&str])] = &[
     ("redis_*", Gauge, &[
@@ -134,12 +135,13 @@ pub struct Record {
     /// The name of a numbered INFO field without its number, such as `db` for `db0`.
     pub field: &'static str,
     pub labels: &'static [(&'static str, Label)],
-    /// For each value: its name in the record, the metric name, the metric type and the unit
-    /// divisor.
+    /// For each value in a multi-value INFO field: its name there, the Prometheus metric's name and
+    /// type, and the divisor that converts its unit.
     pub values: &'static [(&'static str, &'static str, MetricKind, f64)],
 }
 
-/// The source of a label's value: the field name, its number, or a value in the record.
+/// The source of a Prometheus label's value for a numbered INFO field such as `db0`: the field
+/// name, its number, or one of its values.
 pub enum Label {
     Field,
     Number,

@@ -13,7 +13,7 @@ const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str =
     concat!(include_str!("elements.js"), include_str!("flame.js"), include_str!("panels.js"));
 
-/// The parts of the HTML document, to be sent in order.
+/// The parts of the dashboard's HTML document, to be sent in order.
 pub const PARTS: [&str; 6] = [
     include_str!("page.html"),
     "<style>",

@@ -17,7 +17,7 @@ use crate::data::worker::{Connection, Worker, WorkerHandle, WorkerStats};
 pub struct DatabaseSummary {
     pub keys: usize,
     pub expires: usize,
-    /// Hashes with fields that expire.
+    /// The number of hashes that have fields with an expiry time.
     pub with_field_expiries: usize,
     /// The sum of the TTLs of all expiring keys, in milliseconds, estimated from a sample.
     pub ttl_sum_ms: f64,
@@ -102,8 +102,8 @@ pub struct Summary {
     /// The bytes of old values that writes have buffered for the running snapshot and that it has
     /// not taken yet; see [`ringfort_core::keyspace::snapshot::handed_over_bytes`].
     pub handed_over_bytes: usize,
-    /// The highest CPU share among the workers' running defragmentation passes. `defrag_running_ms`
-    /// is their longest duration.
+    /// The highest CPU budget, in percent of a worker's time, among the running defragmentation
+    /// passes. `defrag_running_ms` is their longest duration.
     pub defrag_cpu_percent: u32,
     pub defrag_running_ms: u64,
     pub commands: CommandStats,

@@ -448,7 +448,8 @@ impl Info<'_> {
         }
     }
 
-    /// Writes the `ringfort` section: per-worker statistics that Redis has no fields for.
+    /// Appends the fields of INFO's `ringfort` section, which Redis does not have: lock, event
+    /// loop, snapshot and replication statistics, and one line per worker.
     fn ringfort(&self, text: &mut String) {
         let summary = self.summary;
         fields!(text,

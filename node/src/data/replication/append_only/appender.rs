@@ -32,10 +32,10 @@ use super::group_commit::GroupCommit;
 use super::output::IncrementWriter;
 use crate::config::AppendFsync;
 
-/// The interval between the starts of two syncs with `everysec`.
+/// The interval between the starts of two AOF fsyncs with `appendfsync everysec`.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 
-/// A sync that takes more than this many microseconds counts as delayed, as in Redis.
+/// An AOF fsync that takes more than this many microseconds counts as delayed, as in Redis.
 const DELAYED_US: u64 = 2_000_000;
 
 const RETRY: Duration = Duration::from_millis(100);
@@ -111,7 +111,7 @@ enum AofOperation {
     Sync = 4,
 }
 
-/// A helper thread that sleeps until it is signalled.
+/// A handle for waking one of the AOF's background threads, which sleeps until it is signalled.
 #[derive(Default)]
 struct HelperThread {
     thread: OnceLock<Thread>,
@@ -138,7 +138,7 @@ impl HelperThread {
     }
 }
 
-/// Methods that workers may call.
+/// The methods of the AOF appender that workers may call.
 impl Appender {
     /// Creates the AOF appender, which copies `log` to `output`, and starts its threads. `workers`
     /// are woken when the AOF advances, and `tell` is called when it starts or stops failing. Fails
@@ -204,15 +204,16 @@ impl Appender {
         self.wake_waiting();
     }
 
-    /// Switches to a new incremental file. Call this at a rewrite's snapshot point, before any
-    /// later write.
+    /// Queues `output` as the next incremental AOF file, which takes over at its starting log
+    /// offset. Call this at a rewrite's snapshot point, before any later write.
     pub(super) fn switch_increment(&self, output: IncrementWriter) {
         lock(&self.next).push_back(output);
         // All files except the last must be fully synced.
         self.syncer.call();
     }
 
-    /// With `everysec`, starts the next sync immediately because a client is waiting for it.
+    /// With `appendfsync everysec`, starts the next AOF fsync immediately because a client is
+    /// waiting for it.
     pub fn hurry(&self) {
         if self.is(AppendFsync::EverySecond) {
             self.syncer.call();
@@ -234,8 +235,8 @@ impl Appender {
         }
     }
 
-    /// Returns the replication log offset up to which the AOF has stored writes well enough, under
-    /// `appendfsync`, to acknowledge them to clients.
+    /// Returns the replication log offset up to which writes may be acknowledged to clients: the
+    /// AOF's fsynced offset with `appendfsync always`, and otherwise its written offset.
     #[inline]
     pub(super) fn stored(&self) -> u64 {
         if self.is(AppendFsync::Always) { &self.synced } else { &self.written }.load(Acquire)
@@ -273,7 +274,8 @@ impl Appender {
         self.fails(AofOperation::Sync)
     }
 
-    /// Records that the manifest now lists this appender's files together with a base.
+    /// Records that the AOF manifest now lists this appender's files together with a base file, so
+    /// that a restart would load them. Wakes the workers that wait for the AOF.
     pub(super) fn note_base(&self) {
         self.has_base.store(true, Release);
         self.wake_waiting();
@@ -367,7 +369,8 @@ impl Appender {
         }
     }
 
-    /// Switches `output` to the next incremental file. Returns false if there is none.
+    /// Closes `output` and replaces it with the next queued incremental AOF file. Returns false if
+    /// there is none.
     fn take_next(&self, output: &mut IncrementWriter) -> bool {
         let Some(mut next) = lock(&self.next).pop_front() else { return false };
         (next.checksum_before, next.room_bytes) = (output.checksum(), output.room_bytes);
@@ -400,7 +403,7 @@ impl Appender {
     }
 }
 
-/// Methods that block on the disk. Workers must not call them.
+/// The methods of the AOF appender that block on the disk. Workers must not call them.
 impl Appender {
     /// Writes the replication log to the AOF, up to its current end.
     pub(super) fn write_all(&self) -> io::Result<()> {
@@ -444,7 +447,8 @@ impl Appender {
         self.figures.closed_bytes.store(bytes, Relaxed);
     }
 
-    /// Fsyncs everything that has been written to the AOF.
+    /// Fsyncs everything that has been written to the AOF, advances the synced offset and wakes the
+    /// waiting workers. After one failure it keeps failing until a rewrite.
     fn sync(&self) -> io::Result<()> {
         let _alone = lock(&self.syncing);
         let written = self.written.load(Acquire);
@@ -469,7 +473,8 @@ impl Appender {
         Ok(())
     }
 
-    /// The loop of the thread that writes the AOF. Like the fsync thread it ignores errors, which
+    /// The loop of the thread that writes the AOF and, with `appendfsync always`, fsyncs it in
+    /// group commits, until the appender is closed. Like the fsync thread it ignores errors, which
     /// [`Appender::note`] has already reported.
     fn run_writer(&self) {
         // This first write detects a full disk.

@@ -120,12 +120,13 @@ impl AofDirectory {
         Ok(())
     }
 
-    /// Advances the sequence numbers of `manifest` past any file names that already hold data.
+    /// Advances the sequence numbers of the AOF `manifest` past the names of existing files that
+    /// hold data, so that new files do not overwrite them.
     pub fn skip_taken_names(&self, manifest: &mut Manifest) {
         manifest.skip_taken_names(&self.layout.file, |name| self.layout.holds_data(name));
     }
 
-    /// Creates an incremental file. An empty file with that name is unlinked, not reused: the
+    /// Creates an incremental AOF file. An empty file with that name is unlinked, not reused: the
     /// thread of a closed appender may still write to it.
     pub fn create(&self, increment: &ManifestEntry) -> io::Result<File> {
         self.make()?;
@@ -137,13 +138,14 @@ impl AofDirectory {
         Ok(file)
     }
 
-    /// Deletes an obsolete file. Errors are ignored, because a leftover file is harmless.
+    /// Deletes an obsolete AOF file. Errors are ignored, because a leftover file is harmless.
     fn remove(&self, entry: &ManifestEntry) {
         lock(&self.known_files).remove(&self.absolute_path(entry));
         let _ = fs::remove_file(self.path(&entry.name));
     }
 
-    /// Records that this process has loaded or written the file.
+    /// Records that this process has loaded or written this AOF file, so that a rewrite may delete
+    /// it as obsolete.
     pub fn mark_known(&self, entry: &ManifestEntry) {
         lock(&self.known_files).insert(self.absolute_path(entry));
     }
@@ -152,8 +154,8 @@ impl AofDirectory {
         lock(&self.known_files).contains(&self.absolute_path(entry))
     }
 
-    /// Returns the file's absolute path, because `CONFIG SET dir` changes the meaning of a relative
-    /// one.
+    /// Returns an AOF file's absolute path, because `CONFIG SET dir` changes the meaning of a
+    /// relative one.
     fn absolute_path(&self, entry: &ManifestEntry) -> PathBuf {
         let path = self.path(&entry.name);
         std::path::absolute(&path).unwrap_or(path)
@@ -172,7 +174,8 @@ impl AofDirectory {
         write_synced(&self.layout.journal_path(), &journal)
     }
 
-    /// Deletes the leftovers of a rewrite that failed or crashed, and then its journal.
+    /// Deletes the files that an AOF rewrite's journal names and the manifest does not, which are
+    /// leftovers of a failure or crash. Then deletes the journal.
     pub fn close_journal(&self) {
         let path = self.layout.journal_path();
         if !path.exists() {
@@ -186,9 +189,9 @@ impl AofDirectory {
         let _ = fs::remove_file(&path).and_then(|()| disk::sync_directory_of(&path));
     }
 
-    /// Returns the files in `manifest` that this process never loaded, and saves a copy of the
-    /// manifest if there are any. Call this before replacing the manifest; those files must not
-    /// become history.
+    /// Returns the non-empty AOF files in `manifest` that this process never loaded or wrote, and
+    /// saves a copy of the manifest if there are any. Call this before replacing the manifest;
+    /// those files must not become history, which is deleted.
     pub fn preserve_unknown(&self, manifest: &Manifest) -> io::Result<Vec<ManifestEntry>> {
         let is_unknown =
             |it: &&ManifestEntry| !self.is_known(it) && self.layout.holds_data(&it.name);
@@ -207,16 +210,16 @@ impl AofDirectory {
         Ok(unknown)
     }
 
-    /// Opens an incremental file for appending. Returns the file and its size in bytes.
+    /// Opens an incremental AOF file for appending. Returns the file and its size in bytes.
     pub fn reopen(&self, increment: &ManifestEntry) -> io::Result<(File, u64)> {
         let file = OpenOptions::new().append(true).open(self.path(&increment.name))?;
         let bytes = file.metadata()?.len();
         Ok((file, bytes))
     }
 
-    /// Converts an RDB snapshot, parsed with `builder`, into a base file of commands. `now_s` is
-    /// the timestamp to annotate, if any. Fails on an I/O or format error, or once `is_unwanted`
-    /// returns true.
+    /// Converts an RDB snapshot, parsed with `builder`, into the AOF base file `base` in command
+    /// format. `now_s` is the timestamp to annotate, if any. Fails on an I/O or format error, or
+    /// once `is_unwanted` returns true.
     pub fn write_commands(
         &self,
         base: &ManifestEntry,
@@ -225,7 +228,8 @@ impl AofDirectory {
         now_s: Option<i64>,
         is_unwanted: impl Fn() -> bool,
     ) -> io::Result<()> {
-        /// The size of the read buffer.
+        /// The size in bytes of the buffer for reading an RDB snapshot that is converted into an
+        /// AOF base.
         const READ_BYTES: usize = 256 << 10;
         /// Fsync the new AOF base after this many bytes, because a large fsync can stall those of
         /// other files.
@@ -270,8 +274,8 @@ impl AofDirectory {
         files.into_iter().map(bytes).sum()
     }
 
-    /// Deletes the history files that rewrites have replaced. After a failure, the next rewrite or
-    /// startup retries.
+    /// Deletes the AOF files that rewrites have replaced (the history in `manifest`), and writes
+    /// the manifest without them. After a failure, the next rewrite or startup retries.
     pub fn delete_history(&self, manifest: &mut Manifest) {
         let history = std::mem::take(&mut manifest.history);
         if history.is_empty() {

@@ -99,8 +99,9 @@ impl GroupCommit {
         has_come
     }
 
-    /// Records that the batch from [`GroupCommit::gather`] took `us` microseconds to write and
-    /// sync.
+    /// Records that the AOF group commit begun by [`GroupCommit::gather`] took `us` microseconds to
+    /// write and fsync. Replies that began to wait meanwhile are added to the number expected for
+    /// the next one.
     pub fn note_took(&self, us: u64) {
         let mut past = lock(&self.past);
         past.took_us = us;

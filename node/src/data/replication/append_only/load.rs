@@ -66,7 +66,8 @@ async fn read_manifest(
     blocking_io(worker, move || Ok(directory.read_for_loading())).await?
 }
 
-/// DEBUG LOADAOF: replaces the dataset with the contents of the AOF. Writes are blocked meanwhile.
+/// DEBUG LOADAOF: replaces the dataset with the contents of the AOF. Clients get LOADING errors
+/// meanwhile.
 pub async fn reload(worker: &WorkerHandle) -> Result<(), String> {
     let directory = AofDirectory::of(&worker.borrow());
     let replication = Arc::clone(&worker.borrow().shared.replication);
@@ -139,7 +140,9 @@ async fn load_all(
     Ok(loaded)
 }
 
-/// Loads one AOF file. `checksum_before` is the checksum of the files that precede it.
+/// Loads one AOF file: its RDB preamble, if any, then its commands. An incomplete write at the end
+/// of the last file is truncated; other damage is an error. Returns the replication position at its
+/// end, and `checksum_before`, that of the preceding files, extended over it.
 async fn load_one(
     worker: &WorkerHandle,
     load_guard: &load::LoadGuard,
@@ -215,10 +218,10 @@ fn verify_place(
 
 /// The result of replaying the commands of one AOF file.
 struct ReplayResult {
-    /// The file offset after the last complete command or transaction.
+    /// The offset in the AOF file after the last complete command or transaction.
     whole_bytes: u64,
-    /// The file offset of the first incomplete or invalid command. Inside a transaction it is past
-    /// `whole_bytes`.
+    /// The offset in the AOF file of the first incomplete or invalid command. Inside a transaction
+    /// it is past `whole_bytes`.
     broken_at: u64,
     /// The replication position in the `#PLACE:` annotation that the AOF file ends with, if any,
     /// and the annotation's offset in the file.
@@ -226,7 +229,9 @@ struct ReplayResult {
     in_transaction: bool,
 }
 
-/// Replays the commands of a file, starting at offset `from`.
+/// Replays the commands of an AOF file from offset `from`, up to its end or the first incomplete or
+/// malformed command, and returns how far it got. Fails on a read error or a command that cannot be
+/// applied.
 async fn run_commands(
     worker: &WorkerHandle,
     file: &Arc<File>,
@@ -338,7 +343,9 @@ async fn cut_off(
     Ok(())
 }
 
-/// Starts the replication log after the load, and appends it to the last incremental file.
+/// Resumes writing the AOF after it was loaded at startup: deletes obsolete files, opens or creates
+/// the last incremental file, and starts the replication log and the appender. Replication resumes
+/// from the position in `loaded`, if any.
 async fn go_on(
     worker: &WorkerHandle,
     directory: AofDirectory,

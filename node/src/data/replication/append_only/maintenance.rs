@@ -17,8 +17,8 @@ use crate::data::worker::{Worker, WorkerHandle};
 const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
 
 impl Worker {
-    /// Passes the current fsync settings to the appender. Call this when the configuration changes
-    /// and when a snapshot starts or ends.
+    /// Passes the current fsync and timestamp settings, and whether a snapshot is running, to the
+    /// AOF appender. Call this when the configuration changes and when a snapshot starts or ends.
     pub fn configure_appender(&self) {
         let replication = &self.shared.replication;
         let Some(appender) = replication.append_only.appender() else { return };
@@ -92,7 +92,8 @@ pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Confi
     }
 }
 
-/// Writes and syncs the whole log to the AOF, if there is one.
+/// Writes the replication log to the AOF, up to its current end, and fsyncs it. Does nothing
+/// without an AOF.
 pub async fn sync(worker: &WorkerHandle) -> Result<(), String> {
     let appender = worker.borrow().shared.replication.append_only.appender();
     let Some(appender) = appender else { return Ok(()) };
@@ -172,7 +173,8 @@ fn lacks_base(worker: &Worker) -> bool {
         && worker.shared.replication.append_only.synced().is_none()
 }
 
-/// Flushes the AOF at shutdown and appends the replication offset. Client writes must have stopped.
+/// Flushes the AOF at shutdown and appends the replication position, unless this is a replica whose
+/// data has diverged. Client writes must have stopped.
 pub async fn end(worker: &WorkerHandle) {
     link::hold(worker).await;
     let replication = Arc::clone(&worker.borrow().shared.replication);

@@ -59,7 +59,7 @@ pub struct AppendOnly {
     failure: Mutex<String>,
     /// The status of AOF rewrites. Lock order: lock this before [`Replication::snapshot`].
     pub report: Mutex<RewriteReport>,
-    /// The absolute paths of the files that this process has loaded or written. A rewrite makes
+    /// The absolute paths of the AOF files that this process has loaded or written. A rewrite makes
     /// only these obsolete: the data of any other file was never in memory.
     known_files: Arc<Mutex<HashSet<PathBuf>>>,
 }
@@ -86,8 +86,9 @@ impl AppendOnly {
         Error::text(format!("MISCONF Errors writing to the AOF file: {}", lock(&self.failure)))
     }
 
-    /// Detaches and returns the appender. It still writes the log up to its current end, but
-    /// replies no longer wait for it.
+    /// Stops the AOF: detaches and returns its appender, if any, and stops rejecting writes for AOF
+    /// errors. The appender still writes the log up to its current end, but replies no longer wait
+    /// for it.
     pub fn close(&self, replication: &Replication) -> Option<Arc<Appender>> {
         let mut appender = lock(&self.appender);
         self.generation.fetch_add(1, Release);
@@ -111,8 +112,9 @@ impl AppendOnly {
 }
 
 impl Worker {
-    /// Starts an appender that writes the log to `output`. Fails if the AOF was closed since
-    /// `generation`. All stripes must be locked.
+    /// Starts and installs the AOF appender, which writes the replication log to `output`. Fails if
+    /// the AOF was closed since `generation`, its change counter, was read. All stripes must be
+    /// locked.
     fn open_append_only(
         &self,
         output: IncrementWriter,

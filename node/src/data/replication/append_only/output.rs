@@ -17,7 +17,7 @@ use rustix::io::Errno;
 /// replication log.
 const WRITE_PIECES_MAX: usize = 16;
 
-/// Between one and two times this many bytes are preallocated past the end of the file. A full disk
+/// Between one and two times this many bytes are preallocated past the end of the AOF. A full disk
 /// is then detected early: new writes are rejected, and those already accepted still fit.
 const ROOM_BYTES: u64 = 1 << 20;
 
@@ -51,8 +51,8 @@ pub struct IncrementWriter {
 }
 
 impl IncrementWriter {
-    /// Creates an output that appends the log, starting at `reader`, to `file`, whose current size
-    /// is `file_bytes`.
+    /// Creates a writer that appends the replication log, starting at `reader`, to the incremental
+    /// AOF `file`, whose current size is `file_bytes`.
     pub fn new(file: File, file_bytes: u64, reader: Reader) -> IncrementWriter {
         IncrementWriter {
             file: Arc::new(file),
@@ -86,8 +86,9 @@ impl IncrementWriter {
         self.rest.push_back(bytes.into());
     }
 
-    /// Writes the log up to `end`, which must be a record boundary. `now_s` is the timestamp to
-    /// annotate, if any. After an error, the next call continues with the unwritten data.
+    /// Writes the replication log to the AOF up to offset `end`, which must be a record boundary.
+    /// `now_s` is the timestamp to annotate, if any. After an error, the next call continues with
+    /// the unwritten data.
     pub fn write(&mut self, end: u64, now_s: Option<i64>) -> io::Result<()> {
         loop {
             self.read(end, now_s);
@@ -115,7 +116,7 @@ impl IncrementWriter {
         Ok(())
     }
 
-    /// Closes the file and releases its preallocated space.
+    /// Closes the incremental AOF file and releases its preallocated disk space.
     pub fn end(self) {
         // If this fails, the space is released when the file is deleted.
         let _ = self.file.metadata().and_then(|metadata| self.file.set_len(metadata.len()));

@@ -53,8 +53,9 @@ impl HeldReplies {
             || self.generation != file.generation()
     }
 
-    /// Like [`HeldReplies::has_news`], for a worker that has announced it is about to sleep. Also
-    /// registers `worker` to be woken by later progress.
+    /// Returns whether the AOF has made work for a worker that has announced it is about to sleep;
+    /// see [`HeldReplies::has_news`]. If replies or an fsync are awaited, also registers `worker`
+    /// to be woken by later progress.
     pub fn has_news_or_waits(&self, file: &AppendOnly, worker: usize) -> bool {
         if let Some(appender) = &self.appender
             && (!self.replies.is_empty() || self.awaited.is_some())
@@ -66,8 +67,9 @@ impl HeldReplies {
 }
 
 impl Worker {
-    /// Stores the new part of the log and releases the replies that waited for it. Runs at the end
-    /// of each event loop iteration.
+    /// Writes the new part of the replication log to the AOF, or has its writer thread do so. Then
+    /// releases the replies whose writes are stored, and notifies WAITAOF clients and the primary
+    /// of fsyncs. Runs at the end of each event loop iteration.
     #[inline]
     pub fn serve_append_only(&mut self) {
         if self.replication.kept.generation != self.shared.replication.append_only.generation() {
@@ -102,8 +104,8 @@ impl Worker {
         None
     }
 
-    /// Arranges for WAITAOF clients and the primary to be notified of each sync, until the current
-    /// end of the log is synced.
+    /// Arranges for WAITAOF clients and the primary to be notified of each AOF fsync, until the
+    /// current end of the replication log is synced.
     pub fn await_sync(&mut self) {
         self.replication.kept.awaited = Some(self.shared.replication.log.end());
     }

@@ -43,14 +43,14 @@ pub struct RewriteReport {
 }
 
 impl RewriteReport {
-    /// Schedules or unschedules a rewrite, and clears the backoff from earlier failures.
+    /// Schedules or unschedules an AOF rewrite, and clears the backoff from earlier failures.
     pub fn schedule(&mut self, is_scheduled: bool) {
         (self.is_scheduled, self.rests_until_ms) = (is_scheduled, 0);
     }
 }
 
 impl Worker {
-    /// Starts a background rewrite. Returns false if another snapshot or a load is in progress.
+    /// Starts a background AOF rewrite. Returns false if another snapshot or a load is in progress.
     pub fn start_rewrite(&mut self) -> bool {
         if self.is_data_partial() || !snapshot::try_reserve(self) {
             return false;
@@ -63,8 +63,9 @@ impl Worker {
         true
     }
 
-    /// Starts a rewrite if one was scheduled, the AOF has grown enough, a sync has failed, or the
-    /// AOF is enabled but not yet started.
+    /// Starts an AOF rewrite if one was scheduled, the AOF has grown enough, an fsync has failed,
+    /// or the AOF is enabled but not yet started. Does nothing during the backoff after a failed
+    /// rewrite.
     pub fn rewrite_if_due(&mut self) {
         let file = &self.shared.replication.append_only;
         let persistence = &self.config.persistence;
@@ -190,8 +191,9 @@ impl Rewrite {
         self.appender.inspect(|appender| appender.note_base());
     }
 
-    /// Writes the new AOF files and returns their total size. `received` is an existing RDB file to
-    /// use as the base.
+    /// Writes the new files and manifest of an AOF rewrite, and returns the AOF's total size in
+    /// bytes. `received` is an existing RDB file to use as the base instead of a new snapshot.
+    /// Leftovers are deleted after a failure.
     async fn write(
         &mut self,
         worker: &WorkerHandle,
@@ -291,7 +293,8 @@ impl Rewrite {
     }
 }
 
-/// Renames the RDB file of a full sync to the base. Its snapshot point is the end of the log,
+/// Renames `received`, the RDB file of a full sync, to the AOF base file `base`. Then calls
+/// `at_snapshot_point` with the end of the replication log, which is the file's snapshot point
 /// because the stream has not resumed yet.
 async fn take_received(
     worker: &WorkerHandle,
@@ -334,7 +337,7 @@ async fn write_commands(
 }
 
 struct RewriteFiles {
-    /// The manifest with the new incremental file, but without the new base.
+    /// The AOF manifest during a rewrite: with the new incremental file, but without the new base.
     manifest: Manifest,
     base: ManifestEntry,
     /// The new incremental file of an AOF rewrite. `None` if no writes are appended after the base.

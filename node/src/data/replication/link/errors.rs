@@ -30,7 +30,7 @@ pub struct StreamErrors {
     /// The error of a replicated command that must break the replication link. A command handler
     /// cannot reach the connection, so the link picks this up before it runs or logs anything else.
     pending: Option<FatalError>,
-    /// Validates commands without applying them. Created on first use.
+    /// A validator that checks replicated commands without applying them. Created on first use.
     dry_run: Option<Box<DryRun>>,
 }
 
@@ -48,8 +48,8 @@ impl StreamErrors {
         self.dry_run.get_or_insert_default().check(command)
     }
 
-    /// Validates a replicated command before it is queued for EXEC. The error says why it cannot be
-    /// applied.
+    /// Checks by a dry run that a replicated command with options or a payload can be applied,
+    /// before it is queued for EXEC. Other commands pass. The error says why it cannot be applied.
     pub(super) fn validate_queued(&mut self, command: &Command) -> Result<(), String> {
         if !has_options_or_payload(command) {
             return Ok(());
@@ -59,7 +59,9 @@ impl StreamErrors {
 }
 
 impl Worker {
-    /// Handles a replicated key command that has failed with the error `text`.
+    /// Handles a key command from the primary or the AOF that has failed with the error `text`. An
+    /// unsupported write ends the link or the load. Otherwise a replica that evicts drops the
+    /// command's keys, and any other node follows `propagation-error-behavior`.
     #[cold]
     pub fn note_primary_key_error(&mut self, command: &Command, context: &Context, text: &[u8]) {
         let is_malformed = self.replication.errors.dry_run(command).is_err();
@@ -71,8 +73,9 @@ impl Worker {
         self.handle_primary_error(command.spec, text, is_unsupported);
     }
 
-    /// Handles a replicated command, other than a key command, that has failed with the error
-    /// `text`.
+    /// Handles a command from the primary or the AOF, other than a key command, that has failed
+    /// with the error `text`. An unsupported write ends the link or the load; other errors follow
+    /// `propagation-error-behavior`. A script's failure is ignored on a replica that evicts.
     #[cold]
     pub fn note_primary_error(&mut self, spec: &Spec, text: &[u8]) {
         // Redis up to version 6 replicates whole scripts, which may fail on an evicted key too.
@@ -120,7 +123,8 @@ impl Worker {
     }
 
     /// Closes the replication link if its last command failed in a way that requires it, and
-    /// excludes that command from the replication offset. Returns whether it did.
+    /// excludes that command from the replication offset. Returns whether it did. After a
+    /// half-applied transaction it also discards the replication ID, which forces a full sync.
     #[inline]
     pub(super) fn break_link_after_error(&mut self, connection: &mut Connection) -> bool {
         let Some(link) = connection.purpose.link_mut() else { return false };

@@ -56,8 +56,8 @@ pub use errors::StreamErrors;
 pub use replay::Replay;
 pub use stream::validate_stored;
 
-/// Returns the backoff between connection attempts. It grows after each attempt that fails because
-/// of invalid data from the primary.
+/// Creates the backoff between attempts to connect to the primary, from 1 to 30 seconds. It grows
+/// after each attempt that fails because of invalid data from the primary.
 pub fn backoff() -> Backoff {
     Backoff::new(1000, 30_000)
 }
@@ -69,14 +69,15 @@ pub struct Following {
     pub port: u16,
     /// Incremented at each change of primary. Tasks that belong to an earlier value stop.
     pub attempt: u64,
-    /// The first PSYNC carries FAILOVER: this node was the primary and asks the target to take
-    /// over.
+    /// Whether the first PSYNC carries FAILOVER: this node was the primary and asks the target to
+    /// take over.
     pub failover: bool,
     /// The delay before the next attempt to connect to the primary. It is skipped if the last link
     /// came up and the primary was not at fault.
     pub backoff: Backoff,
     pub linked: bool,
-    /// The last link ended because the primary sent something that could not be applied.
+    /// Whether the last replication link ended because the primary sent something that could not be
+    /// applied.
     pub at_fault: bool,
 }
 
@@ -90,7 +91,7 @@ pub struct LinkReport {
     pub down_since_ms: u64,
     pub sync_total_bytes: u64,
     pub sync_read_bytes: u64,
-    /// The error that ended the last link, if the primary caused it.
+    /// The last error that the primary caused on the replication link, or an empty string.
     pub last_fault: String,
     /// The replication ID of a primary whose data this node cannot load; see [`refused`].
     pub refused: Option<Replid>,
@@ -107,7 +108,7 @@ pub enum LinkState {
 }
 
 impl LinkState {
-    /// Returns the state's name in the reply to ROLE.
+    /// Returns the name of the replication link's state in the reply to ROLE.
     pub fn word(self) -> &'static str {
         match self {
             LinkState::Connect => "connect",
@@ -210,7 +211,8 @@ impl PrimaryLink {
         self.held || !self.is_streaming()
     }
 
-    /// Returns whether the snapshot arrives faster than it can be loaded or written to disk.
+    /// Returns whether the RDB of a full sync is arriving from the primary faster than it can be
+    /// loaded or written to disk.
     pub fn is_ahead(&self) -> bool {
         match &self.phase {
             LinkPhase::Receive(receive) => receive.is_ahead(),
@@ -239,7 +241,8 @@ pub fn take_output(connection: &mut Connection) {
     }
 }
 
-/// Returns whether every command that the link has started has been applied.
+/// Returns whether every command from the primary that this connection has started has been
+/// applied.
 fn is_drained(connection: &Connection) -> bool {
     connection.wait != Wait::Task
 }
@@ -431,8 +434,9 @@ impl Worker {
         }
     }
 
-    /// Feeds `data` to the handshake. Returns the number of bytes consumed, or `None` if the
-    /// handshake failed.
+    /// Feeds `data` to the replication handshake with the primary and queues its next requests.
+    /// Once that completes, starts applying the stream or receiving a full sync. Returns the number
+    /// of bytes consumed, or `None` on failure.
     fn advance_handshake(
         &mut self,
         index: u32,
@@ -522,8 +526,8 @@ impl Worker {
 
     // --- The stream ------------------------------------------------------------------------------
 
-    /// Records that a replicated command has run or started. It ends `end` bytes into the current
-    /// input.
+    /// Advances the link's position in the primary's stream past a command that has run or started,
+    /// unless a transaction is open. The command ends `end` bytes into the current input.
     pub fn note_ran(&mut self, connection: &mut Connection, end: usize) {
         let in_transaction = connection.session.in_transaction();
         let Some(link) = connection.purpose.link_mut() else { return };
@@ -547,8 +551,9 @@ impl Worker {
         link.begun_bytes += bytes.len() as u64;
     }
 
-    /// Appends the applied commands to the log and answers a pending GETACK. Runs at the end of an
-    /// event loop iteration. Returns false if the connection can now be removed.
+    /// Appends the applied commands from the primary to this replica's replication log and answers
+    /// a pending GETACK. Runs at the end of an event loop iteration. Returns false if the link is
+    /// closing and its connection can now be removed.
     pub fn settle_link(&mut self, connection: &mut Connection) -> bool {
         // A command that runs as a task may not have been applied yet.
         let is_settled = is_drained(connection);
@@ -598,8 +603,9 @@ impl Worker {
         }
     }
 
-    /// Closes the link to the primary because its stream cannot be applied. The data and the
-    /// replication offset stay unchanged.
+    /// Closes the link to the primary, and logs `reason`, because its stream cannot be applied. The
+    /// data and the replication offset stay unchanged. If the link replays an AOF, stops the replay
+    /// instead.
     pub fn break_link(&mut self, index: u32, connection: &mut Connection, reason: &str) {
         if connection.purpose.link_mut().is_some_and(|link| link.refuse_file(reason)) {
             return;
@@ -620,8 +626,8 @@ impl Worker {
         self.server.mark_dirty(index, connection);
     }
 
-    /// Returns whether the link's connection can be removed now. If a command is still running,
-    /// closes only the socket and returns false.
+    /// Returns whether a connection can be removed now. If it is the link to the primary and one of
+    /// its commands is still running, closes only the socket and returns false.
     pub fn may_close_link(&mut self, index: u32, connection: &mut Connection) -> bool {
         let drained = is_drained(connection);
         let Some(link) = connection.purpose.link_mut() else { return true };
@@ -638,7 +644,8 @@ impl Worker {
         false
     }
 
-    /// Cleans up after the connection to the primary has closed.
+    /// Cleans up after the connection to the primary has closed: logs the applied commands, fails
+    /// an unfinished full sync, marks the link as down and wakes the task that reconnects.
     pub fn forget_link(&mut self, connection: &mut Connection) {
         self.settle_link(connection);
         let Some(link) = connection.purpose.take_link() else { return };

@@ -117,8 +117,9 @@ impl Worker {
         Some(())
     }
 
-    /// Processes bytes of the snapshot. Returns the number of bytes consumed, or `None` if the
-    /// snapshot is invalid.
+    /// Passes bytes of a full sync's RDB to the loader or the temporary file, and starts installing
+    /// the data once it is complete. Returns the number of bytes consumed, or `None` if the RDB is
+    /// invalid.
     pub(super) fn receive_snapshot(
         &mut self,
         index: u32,
@@ -202,8 +203,8 @@ impl Worker {
         }
     }
 
-    /// Records that another worker has inserted a batch of `bytes` from load `number`, and resumes
-    /// reading if possible.
+    /// Records that another worker has inserted a batch of parsed keys of size `bytes` for load
+    /// `number`, and resumes reading the RDB, from a file or the primary, if possible.
     pub fn load_settled(&mut self, number: u64, bytes: usize) {
         if let Some(loader) = &mut self.replication.file_loader {
             loader.settled(number, bytes);
@@ -239,7 +240,7 @@ impl Worker {
         self.server.calls.finish(call, Box::new(done));
     }
 
-    /// Throttles or resumes a load from the link according to `delay`, the value of
+    /// Throttles or resumes the diskless load of a full sync according to `delay`, the value of
     /// `key-load-delay`.
     pub fn throttle_link_load(&mut self, delay: i32) {
         let Some(index) = self.replication.link_index else { return };
@@ -251,7 +252,8 @@ impl Worker {
         self.resume_link_if_taken();
     }
 
-    /// Resumes receiving from the primary once enough of the payload has been consumed.
+    /// Resumes receiving a full sync from the primary, if that was paused and enough of the RDB has
+    /// been loaded or written to disk.
     fn resume_link_if_taken(&mut self) {
         let Some(index) = self.replication.link_index else { return };
         let Some(connection) = self.server.connection(index) else { return };
@@ -264,7 +266,9 @@ impl Worker {
     }
 }
 
-/// Installs a completely received snapshot as the dataset, then starts applying the stream.
+/// Installs the completely received RDB of a full sync as the dataset, then starts applying the
+/// primary's stream on the connection identified by `index` and `generation`. A failure closes that
+/// connection.
 async fn finish_sync(worker: WorkerHandle, index: u32, generation: u32, receive: Receive) {
     let Receive { load_guard, mut sink, replid, offset, .. } = receive;
     // A small snapshot arrives in one read, but must still honour `key-load-delay`.
@@ -339,7 +343,8 @@ async fn put_in_place(
     }
 }
 
-/// Loads the received RDB file, and keeps the file once its data is installed.
+/// Verifies the RDB file of a full sync and replaces the dataset with it, adopting the primary's
+/// `replid` and `offset`. Then keeps the file as the AOF base or as `dbfilename`.
 async fn load_received(
     worker: &WorkerHandle,
     load_guard: &load::LoadGuard,
@@ -377,7 +382,8 @@ fn log_payload_start(bulk: &BulkReader, sink: &Sink) {
     }
 }
 
-/// Flushes the databases and loads the already verified RDB file of a full sync.
+/// Flushes the databases and loads the already verified RDB file of a full sync, adopting the
+/// primary's `replid` and `offset`. After a failure the old data is gone.
 async fn replace_data(
     worker: &WorkerHandle,
     load_guard: &load::LoadGuard,
@@ -416,7 +422,8 @@ async fn replace_data(
     }
 }
 
-/// Installs the loaded data and adopts the primary's replication ID and offset.
+/// Installs the data loaded in a full sync and adopts the primary's replication ID and offset. Also
+/// closes the AOF and disconnects this node's own replicas.
 async fn take_over(
     worker: &WorkerHandle,
     load_guard: &load::LoadGuard,

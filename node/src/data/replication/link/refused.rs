@@ -17,7 +17,8 @@ use ringfort_server::tasks::sleep_ms;
 use super::{Following, current};
 use crate::data::worker::WorkerHandle;
 
-/// The interval between requests for the primary's replid.
+/// The milliseconds between requests for the replication ID of a primary whose data this node
+/// cannot load. Also the timeout of each request.
 const PAUSE_MS: u64 = 5000;
 
 /// Polls the primary until its replication ID differs from the one whose data could not be loaded.

@@ -47,8 +47,9 @@ enum StreamAction {
 }
 
 impl Worker {
-    /// Filters a command from the primary. Returns `None` if it should run normally; otherwise it
-    /// has been handled here, and the result says how the link continues.
+    /// Filters a command from the primary or the AOF. Returns `None` if it should run normally.
+    /// Otherwise it was skipped, was handled here (TRIMSLOTS) or broke the link, and the result
+    /// says how the input continues.
     pub fn refuse_streamed(
         &mut self,
         index: u32,

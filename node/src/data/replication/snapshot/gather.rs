@@ -49,7 +49,7 @@ pub(super) struct ChunkMerger {
 pub(super) struct Chunk {
     pub(super) worker_id: usize,
     pub(super) captured: SnapshotPart,
-    /// The CRC of the chunk's bytes, if checksums are enabled.
+    /// The CRC-64 of this snapshot chunk's bytes, or 0 if RDB checksums are disabled.
     pub(super) crc: u64,
 }
 
@@ -93,7 +93,8 @@ impl ChunkMerger {
         }
     }
 
-    /// Writes framing bytes, such as the RDB header, to all sinks.
+    /// Writes RDB framing bytes, such as the header, to all replicas and the file that receive the
+    /// snapshot, and adds them to the checksum.
     pub(super) fn write(&mut self, worker: &mut Worker, bytes: Vec<u8>) {
         self.checksum = self.checksum.map(|crc| crc64::checksum(crc, &bytes));
         self.hand_over(worker, vec![bytes.into()], false);
@@ -189,7 +190,8 @@ impl ChunkMerger {
         }
     }
 
-    /// Cancels the snapshot by failing all sinks.
+    /// Cancels the snapshot: disconnects the replicas that receive it, discards its file, and tells
+    /// the workers to discard their output.
     pub(super) fn abandon(&mut self, worker: &mut Worker) {
         for sink in self.sinks.iter_mut().filter(|sink| !sink.failed) {
             sink.failed = true;
@@ -235,7 +237,8 @@ impl ChunkMerger {
         }
     }
 
-    /// Records that one worker has delivered its whole part, and ends the RDB after the last one.
+    /// Records that one worker has delivered its whole part of the snapshot. After the last one,
+    /// ends the RDB and wakes the waiting task.
     pub(super) fn worker_ended(&mut self, worker: &mut Worker) {
         self.workers_left -= 1;
         if self.workers_left == 0 {

@@ -32,8 +32,8 @@ pub async fn save(worker: &WorkerHandle) -> Result<(), String> {
     result
 }
 
-/// Saves immediately, cancelling any running snapshot. That snapshot's replicas must request a new
-/// sync.
+/// Saves the RDB file immediately, cancelling any running snapshot. That snapshot's replicas must
+/// request a new sync.
 pub async fn save_before_all(worker: &WorkerHandle) -> Result<(), String> {
     interrupt(worker).await;
     let result = save_locked(worker, None).await;

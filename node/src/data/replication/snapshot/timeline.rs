@@ -20,7 +20,8 @@ pub struct Timeline {
     began_s: i64,
     began_us: u64,
     sweeps: Vec<Sweep>,
-    /// When the snapshot ended, and whether any sink received all of it.
+    /// When the snapshot ended, in monotonic microseconds, and whether any replica or file received
+    /// all of it. `None` while it runs.
     end: Option<(u64, bool)>,
 }
 
