@@ -655,7 +655,7 @@ mod tests {
             ("pidfile", "/tmp/none/ringfort.pid"),
             ("maxmemory-policy", "allkeys-lru"),
             ("loglevel", "verbose"),
-            ("shards", "2"),
+            ("workers", "2"),
         ];
         for directive in crate::config::table::directives() {
             for line in 0..12 {
