@@ -156,8 +156,9 @@ fn multi_pop(args: &Args, at: usize) -> Result<MultiPop<End>, Error> {
     MultiPop::parse(args, at, |index| End::parse(args.at(index)).ok_or(Error::SYNTAX))
 }
 
-/// Runs ZMPOP: pops from the first key that holds a sorted set, replies and propagates. Returns
-/// `false` without writing a reply if none of the keys exists.
+/// Pops from the first existing key for ZMPOP and BZMPOP, replies, and propagates it as ZPOPMIN or
+/// ZPOPMAX. Fails with WRONGTYPE if that key is not a sorted set. Returns `false` without writing a
+/// reply if none of the keys exists.
 fn pop_first(cx: &mut Cx, args: &Args, options: &MultiPop<End>) -> Result<bool, Error> {
     for index in options.keys.clone() {
         let key = cx.keys.key(args.at(index));
