@@ -12,7 +12,7 @@ use ringfort_server::tls::Certificates;
 use ringfort_tls::{Context, LoadError};
 use rustix::fs::{Access, access};
 
-use super::{Listening, failed_listening, resolver};
+use super::{Listening, failed_listening};
 use crate::config::Config;
 
 impl Config {
@@ -49,7 +49,6 @@ impl Config {
     }
 
     fn probe_addresses(&self) -> Result<(), String> {
-        resolver::use_built_in_sources_only();
         let hosts = self.network.listen().hosts;
         let mut bound: Vec<SocketAddr> = Vec::new();
         for host in &hosts {

@@ -13,7 +13,6 @@ mod listening;
 mod open_files;
 mod pid_file;
 pub mod pinning;
-mod resolver;
 mod signals;
 mod supervision;
 pub mod temporary_files;
@@ -66,7 +65,6 @@ pub fn begin(loaded: &LoadedConfig, reserved_files: u64) -> Result<Process, io::
     crash_report::watch();
     // Caches the limit, so that no worker has to read the cgroup files.
     crate::cgroup::memory_limit();
-    resolver::use_built_in_sources_only();
     enter_directory(config).inspect_err(|error| {
         crate::warning!(
             "Can't chdir to '{}': {}",

@@ -3,6 +3,9 @@
 //! glibc loads a shared library for each source in `nsswitch.conf` except its two built-in ones. In
 //! a static binary that also loads the system's glibc, and the process crashes unless the two
 //! versions match.
+//!
+//! This module belongs to the binary, not the library, because `packaging/build` enables
+//! `crt-static` only for the binary crate.
 
 /// Limits name lookups in a static binary to `/etc/hosts` and DNS. The process must have only one
 /// thread.
