@@ -62,6 +62,7 @@ unit: export RINGFORT_SKIP_LOG = $(TARGET_DIRECTORY)/tmp/skipped-tests
 unit: ## run the unit, property, model and integration tests; ARGS='filter'
 	@rm -f "$$RINGFORT_SKIP_LOG"
 	$(NEXTEST) $(ARGS)
+	$(if $(ARGS)$(RINGFORT_IO_BACKEND),,RINGFORT_IO_BACKEND=epoll $(NEXTEST) --profile epoll)
 	$(if $(ARGS),,$(CARGO) test --workspace --bench '*')
 	@cat "$$RINGFORT_SKIP_LOG" 2>/dev/null || true
 

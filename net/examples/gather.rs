@@ -1,8 +1,8 @@
 //! Measures the value size from which vectored sends are cheaper than copying.
 //!
 //! Sends uncached values, each preceded by a small header, over loopback to a thread that only
-//! reads. The values are either copied into successive 64 KiB buffers ([`Ring::send`]), or sent as
-//! lists of header and value pairs ([`Ring::send_pieces`]). For each value size, prints the
+//! reads. The values are either copied into successive 64 KiB buffers ([`Sockets::send`]), or sent as
+//! lists of header and value pairs ([`Sockets::send_pieces`]). For each value size, prints the
 //! throughput, the sending thread's CPU time per value (the median of interleaved runs), and the
 //! CPU time of vectored sends as a percentage of that of copying.
 //!
@@ -18,7 +18,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ringfort_net::{ConnectionSlot, Event, Ring, RingOptions, Token};
+use ringfort_net::{Backend, ConnectionSlot, DriverOptions, Drivers, Event, Sockets, Token};
 
 const SIZES: [usize; 9] = [64, 256, 512, 1 << 10, 2 << 10, 4 << 10, 8 << 10, 16 << 10, 64 << 10];
 const HEADER: &[u8] = b"key:00000001";
@@ -106,27 +106,28 @@ fn run(way: Way, values: &[Bytes]) -> (Duration, Duration) {
             }
         }
     });
-    let options = RingOptions { zero_copy_bytes_min: 0, ..RingOptions::default() };
-    let mut ring = Ring::new(options).expect("a ring");
-    let slot = ring.attach(Token(0), stream.into());
+    let options = DriverOptions { zero_copy_bytes_min: 0, ..DriverOptions::default() };
+    let drivers = Drivers::select(Backend::Auto, 1).expect("auto falls back");
+    let mut sockets = Sockets::open(&drivers, options).expect("a driver");
+    let slot = sockets.attach(Token(0), stream.into());
 
     let (wall, cpu) = (Instant::now(), thread_cpu_time());
     match way {
-        Way::Copied => send_copied(&mut ring, slot, values),
+        Way::Copied => send_copied(&mut sockets, slot, values),
         Way::Pieces(pairs, bytes_max) => {
             let size = values.first().map_or(1, Bytes::len);
-            send_pieces(&mut ring, slot, values, pairs.min(bytes_max / size));
+            send_pieces(&mut sockets, slot, values, pairs.min(bytes_max / size));
         }
     }
     let cpu = thread_cpu_time() - cpu;
-    ring.close(slot);
-    drop(ring);
+    sockets.close(slot);
+    drop(sockets);
     let expected: usize = values.iter().map(|value| value.len() + HEADER.len()).sum();
     assert_eq!(reader.join().expect("no panic"), expected);
     (wall.elapsed(), cpu)
 }
 
-fn send_copied(ring: &mut Ring, slot: ConnectionSlot, values: &[Bytes]) {
+fn send_copied(sockets: &mut Sockets, slot: ConnectionSlot, values: &[Bytes]) {
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     for value in values {
         for part in [HEADER, value] {
@@ -136,18 +137,18 @@ fn send_copied(ring: &mut Ring, slot: ConnectionSlot, values: &[Bytes]) {
                 buffer.extend_from_slice(&part[..fits]);
                 part = &part[fits..];
                 if buffer.len() == BUFFER_BYTES {
-                    ring.send(slot, buffer);
-                    buffer = sent(ring);
+                    sockets.send(slot, buffer);
+                    buffer = sent(sockets);
                     buffer.clear();
                 }
             }
         }
     }
-    ring.send(slot, buffer);
-    sent(ring);
+    sockets.send(slot, buffer);
+    sent(sockets);
 }
 
-fn send_pieces(ring: &mut Ring, slot: ConnectionSlot, values: &[Bytes], pairs: usize) {
+fn send_pieces(sockets: &mut Sockets, slot: ConnectionSlot, values: &[Bytes], pairs: usize) {
     for values in values.chunks(pairs) {
         // Write all headers into one buffer and split it, as an encoder would.
         let mut headers = Vec::with_capacity(HEADER.len() * values.len());
@@ -160,15 +161,15 @@ fn send_pieces(ring: &mut Ring, slot: ConnectionSlot, values: &[Bytes], pairs: u
             pieces.push(headers.split_to(HEADER.len()));
             pieces.push(value.clone());
         }
-        ring.send_pieces(slot, pieces);
-        sent(ring);
+        sockets.send_pieces(slot, pieces);
+        sent(sockets);
     }
 }
 
 /// Waits for the send to complete. Returns its buffer, or an empty one after a vectored send.
-fn sent(ring: &mut Ring) -> Vec<u8> {
+fn sent(sockets: &mut Sockets) -> Vec<u8> {
     loop {
-        match ring.next_event() {
+        match sockets.next_event() {
             Some(Event::Sent { result, buffer, .. }) => {
                 result.expect("sent");
                 return buffer;
@@ -179,7 +180,7 @@ fn sent(ring: &mut Ring) -> Vec<u8> {
             }
             Some(other) => panic!("{other:?}"),
             None => {
-                ring.iterate_waiting().expect("the ring works");
+                sockets.iterate_waiting().expect("the driver works");
             }
         }
     }

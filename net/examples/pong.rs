@@ -17,7 +17,7 @@ use std::collections::HashSet;
 
 use ringfort_net::cpu::spawn_workers;
 use ringfort_net::listen::{configure_connection, listen_tcp};
-use ringfort_net::{ConnectionSlot, Event, Ring, RingOptions, Spin, Token};
+use ringfort_net::{Backend, ConnectionSlot, DriverOptions, Drivers, Event, Sockets, Spin, Token};
 use std::os::fd::AsRawFd;
 
 const REPLY: &[u8] = b"+PONG\r\n";
@@ -34,13 +34,12 @@ fn main() {
     let mut arguments = std::env::args().skip(1).map(|a| a.parse().expect("numbers"));
     let port: u32 = arguments.next().expect("a port");
     let spin_us = arguments.next().unwrap_or(50);
-    let defaults = RingOptions::default();
-    let options = RingOptions {
+    let defaults = DriverOptions::default();
+    let options = DriverOptions {
         buffers: arguments.next().unwrap_or(u32::from(defaults.buffers)) as u16,
         buffer_bytes: arguments.next().unwrap_or(defaults.buffer_bytes),
         ..defaults
     };
-    ringfort_net::system::check().unwrap_or_else(|error| fail(&error));
     let start = move || serve(port as u16, u64::from(spin_us), options);
     spawn_workers("pong", &[], vec![start]).unwrap_or_else(|error| fail(&error)).join();
 }
@@ -50,17 +49,18 @@ fn fail(error: &dyn std::error::Error) -> ! {
     std::process::exit(1)
 }
 
-fn serve(port: u16, spin_us: u64, options: RingOptions) {
-    let mut ring = Ring::new(options).unwrap_or_else(|error| fail(&error));
+fn serve(port: u16, spin_us: u64, options: DriverOptions) {
+    let drivers = Drivers::select(Backend::Auto, 1).unwrap_or_else(|error| fail(&error));
+    let mut sockets = Sockets::open(&drivers, options).unwrap_or_else(|error| fail(&error));
     let mut spin = Spin::new(spin_us);
-    ring.listen(0, listen_tcp("127.0.0.1", port, 511).unwrap_or_else(|error| fail(&error)));
+    sockets.listen(0, listen_tcp("127.0.0.1", port, 511).unwrap_or_else(|error| fail(&error)));
     let mut connections: Vec<Option<Connection>> = Vec::new();
     let mut closed = HashSet::new();
     // Connections with pending output.
     let mut speaking: Vec<usize> = Vec::new();
     loop {
-        ring.iterate().expect("a working ring");
-        while let Some(event) = ring.next_event() {
+        sockets.iterate().expect("a working driver");
+        while let Some(event) = sockets.next_event() {
             match event {
                 Event::Accepted { socket, .. } => {
                     let _ = configure_connection(socket.as_raw_fd(), 300);
@@ -72,7 +72,7 @@ fn serve(port: u16, spin_us: u64, options: RingOptions) {
                         }
                     };
                     connections[at] = Some(Connection {
-                        slot: ring.attach(Token(at as u64), socket.into()),
+                        slot: sockets.attach(Token(at as u64), socket.into()),
                         output: Vec::new(),
                         spare: Vec::new(),
                         sending: false,
@@ -104,7 +104,7 @@ fn serve(port: u16, spin_us: u64, options: RingOptions) {
                 Event::Ended { token, .. } => {
                     let at = token.0 as usize;
                     let connection = connections[at].take().expect("open");
-                    ring.close(connection.slot);
+                    sockets.close(connection.slot);
                     closed.insert(at);
                 }
                 Event::PiecesSent { .. } => unreachable!("only buffers are sent here"),
@@ -121,10 +121,10 @@ fn serve(port: u16, spin_us: u64, options: RingOptions) {
             }
             connection.sending = true;
             let spare = std::mem::take(&mut connection.spare);
-            ring.send(connection.slot, std::mem::replace(&mut connection.output, spare));
+            sockets.send(connection.slot, std::mem::replace(&mut connection.output, spare));
         }
-        if !ring.has_work() && !spin.spin(|| ring.has_work()) {
-            ring.wait(u64::MAX, || false).expect("a working ring");
+        if !sockets.has_work() && !spin.spin(|| sockets.find_work()) {
+            sockets.wait(u64::MAX, || false).expect("a working driver");
             spin.woke();
         }
     }

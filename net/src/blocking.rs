@@ -200,16 +200,18 @@ mod tests {
     #[test]
     fn result_wakes_the_worker_and_is_taken_once() {
         let waker = Waker::new().unwrap();
-        let mut ring = crate::Ring::new(crate::RingOptions::default()).unwrap();
-        ring.set_waker(&waker);
+        let drivers = crate::Drivers::select(crate::Backend::Auto, 1).unwrap();
+        let mut sockets = crate::Sockets::open(&drivers, Default::default()).unwrap();
+        sockets.set_waker(&waker).unwrap();
         let mut pending = run(&waker, "blocked", || 7).unwrap();
         let mut taken = None;
         while taken.is_none() {
-            ring.wait(u64::MAX, || {
-                taken = pending.try_take();
-                taken.is_some()
-            })
-            .unwrap();
+            sockets
+                .wait(u64::MAX, || {
+                    taken = pending.try_take();
+                    taken.is_some()
+                })
+                .unwrap();
             taken = taken.or_else(|| pending.try_take());
         }
         assert_eq!(taken, Some(7));

@@ -21,7 +21,7 @@ pub fn wall_clock_us() -> i64 {
     }
 }
 
-/// Returns `CLOCK_MONOTONIC` in microseconds. It never goes backwards, and the ring's timers use it
+/// Returns `CLOCK_MONOTONIC` in microseconds. It never goes backwards, and the drivers' timers use it
 /// too.
 pub fn monotonic_us() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };

@@ -1,7 +1,7 @@
 //! Outgoing connections to other nodes, and their socket options.
 //!
 //! Connecting blocks, because name resolution does, so call it on a separate thread
-//! ([`crate::blocking`]). The socket is then attached to a worker's ring. Retries are up to the
+//! ([`crate::blocking`]). The socket is then attached to a worker. Retries are up to the
 //! caller.
 
 use std::io;
@@ -85,7 +85,7 @@ pub fn set_nodelay(fd: RawFd, on: bool) -> io::Result<()> {
     with_socket(fd, |socket| socket.set_nodelay(on))
 }
 
-/// Shuts down both directions of a socket, which wakes any blocked call or ring operation on it.
+/// Shuts down both directions of a socket, which wakes any blocked call or io_uring operation on it.
 /// Fails if the socket is not connected.
 pub fn shut_down(fd: RawFd) -> io::Result<()> {
     with_socket(fd, |socket| socket.shutdown(Shutdown::Both))

@@ -1,35 +1,52 @@
-//! Writes files on a dedicated glommio executor, so that workers and the disk never wait for each
-//! other.
+//! Writes files on a dedicated thread, so that workers and the disk never wait for each other.
 //!
-//! A caller submits a job and communicates with it by messages. This module does not know what is
-//! written.
+//! The thread runs a glommio executor, or makes blocking system calls where io_uring is
+//! unavailable. A caller submits a job and communicates with it by messages. This module does not
+//! know what is written.
 
-mod writer;
+mod blocking_writer;
+mod direct_writer;
 
 use std::future::Future;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::mpsc;
 use std::time::Duration;
 use std::{io, thread};
 
-use futures_channel::mpsc::{UnboundedSender, unbounded};
+use futures_channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures_lite::future::block_on;
 use futures_util::StreamExt;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 use io_uring::{IoUring, Probe};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
+use crate::driver::{Drivers, RingError};
 use crate::locked_memory;
-use crate::ring::RingError;
+use blocking_writer::BlockingWriter;
+use direct_writer::DirectWriter;
 
-pub use writer::Writer;
+type Job = Box<dyn FnOnce(FileSystem) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
-type Job = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>;
-
-/// A handle to the glommio executor thread that runs file I/O. Clones share the executor, which
-/// exits when the last handle is dropped and its jobs have finished.
+/// A handle to the thread that runs file I/O. Clones share the thread, which exits when the last
+/// handle is dropped and its jobs have finished.
 #[derive(Clone, Debug)]
 pub struct FileExecutor {
     jobs: UnboundedSender<Job>,
+}
+
+/// A job's access to files, in the way that suits the thread it runs on.
+#[derive(Clone, Copy)]
+pub struct FileSystem {
+    has_glommio: bool,
+}
+
+/// Writes a new file sequentially.
+pub struct Writer(WriterKind);
+
+enum WriterKind {
+    Direct(DirectWriter),
+    Blocking(BlockingWriter),
 }
 
 /// A duration of one year, given to glommio as its preemption timer so that it never fires in
@@ -46,12 +63,25 @@ const IO_MEMORY_BYTES: usize = 64 << 10;
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
 
 impl FileExecutor {
-    /// Starts the file I/O executor on a thread called `name`. Call it before the workers start,
-    /// because it briefly disables huge pages for the process.
+    /// Starts the file I/O thread, called `name`. Call it before the workers start, because it may
+    /// briefly disable huge pages for the process.
     ///
-    /// Returns an error message if the locked memory limit is too low, or a thread or io_uring
-    /// cannot be created.
-    pub fn start(name: &str) -> Result<FileExecutor, String> {
+    /// Returns an error message if no thread can be created, or if `drivers` demands io_uring and
+    /// glommio cannot start.
+    pub fn start(name: &str, drivers: &Drivers) -> Result<FileExecutor, String> {
+        if drivers.uses_io_uring() {
+            match FileExecutor::start_glommio(name) {
+                Ok(executor) => return Ok(executor),
+                Err(reason) => drivers.fall_back_for_files(reason)?,
+            }
+        }
+        let (jobs, taken) = unbounded();
+        let run = move || block_on(run_jobs(taken, FileSystem { has_glommio: false }));
+        thread::Builder::new().name(name.to_owned()).spawn(run).map_err(no_thread)?;
+        Ok(FileExecutor { jobs })
+    }
+
+    fn start_glommio(name: &str) -> Result<FileExecutor, String> {
         if let Some(limit) = locked_memory::limit().filter(|limit| *limit < LOCKED_BYTES_MIN) {
             return Err(format!(
                 "the limit on locked memory is {} KiB, at least {} KiB are needed; raise it: ulimit -l, LimitMEMLOCK= of a \
@@ -60,12 +90,12 @@ impl FileExecutor {
                 LOCKED_BYTES_MIN / 1024
             ));
         }
-        let (jobs, taken) = unbounded::<Job>();
+        let (jobs, taken) = unbounded();
         let (started, outcome) = mpsc::channel();
         let run = move || match make_executor() {
             Ok(executor) => {
                 let _ = started.send(Ok(()));
-                executor.run(taken.for_each_concurrent(None, |job| job()));
+                executor.run(run_jobs(taken, FileSystem { has_glommio: true }));
             }
             Err(error) => drop(started.send(Err(error))),
         };
@@ -76,12 +106,46 @@ impl FileExecutor {
         })
     }
 
-    /// Queues `job` for the file I/O executor thread and returns at once. That thread calls it and
-    /// runs the resulting future, which need not be `Send`, concurrently with other jobs.
-    pub fn run<F: Future<Output = ()> + 'static>(&self, job: impl FnOnce() -> F + Send + 'static) {
-        let job: Job = Box::new(move || Box::pin(job()));
+    /// Queues `job` for the file I/O thread and returns at once. That thread calls it and runs the
+    /// resulting future, which need not be `Send`, concurrently with other jobs.
+    pub fn run<F: Future<Output = ()> + 'static>(
+        &self,
+        job: impl FnOnce(FileSystem) -> F + Send + 'static,
+    ) {
+        let job: Job = Box::new(move |files| Box::pin(job(files)));
         // This cannot fail: the executor runs as long as any handle exists.
         let _ = self.jobs.unbounded_send(job);
+    }
+}
+
+async fn run_jobs(jobs: UnboundedReceiver<Job>, files: FileSystem) {
+    jobs.for_each_concurrent(None, |job| job(files)).await;
+}
+
+impl FileSystem {
+    /// Creates the file, or truncates an existing one.
+    pub async fn create(self, path: &Path) -> io::Result<Writer> {
+        Ok(Writer(match self.has_glommio {
+            true => WriterKind::Direct(DirectWriter::create(path).await?),
+            false => WriterKind::Blocking(BlockingWriter::create(path)?),
+        }))
+    }
+}
+
+impl Writer {
+    pub async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match &mut self.0 {
+            WriterKind::Direct(writer) => writer.write_all(bytes).await,
+            WriterKind::Blocking(writer) => writer.write_all(bytes),
+        }
+    }
+
+    /// Writes the remaining bytes, syncs the file to disk and closes it.
+    pub async fn close(self) -> io::Result<()> {
+        match self.0 {
+            WriterKind::Direct(writer) => writer.close().await,
+            WriterKind::Blocking(writer) => writer.close(),
+        }
     }
 }
 
@@ -111,4 +175,53 @@ fn without_huge_pages<T>(run: impl FnOnce() -> T) -> T {
     let result = run();
     let _ = change.then(|| disable_transparent_huge_pages(false));
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::direct_writer::{BUFFER_BYTES, WRITES_MAX};
+    use super::*;
+    use crate::Backend;
+
+    /// Runs `job` on the file I/O thread of `backend` with a temporary path that includes `name`,
+    /// and returns the content that it wrote there. The path is next to the test binary, because
+    /// `/tmp` is often a tmpfs, which accepts any alignment.
+    pub(super) fn written_by<F: Future<Output = io::Result<()>> + 'static>(
+        backend: Backend,
+        name: &str,
+        job: impl FnOnce(FileSystem, Box<Path>) -> F + Send + 'static,
+    ) -> Vec<u8> {
+        let name = format!("writer-{name}-{}", std::process::id());
+        let path = std::env::current_exe().unwrap().with_file_name(name);
+        let (done, result) = mpsc::channel();
+        let for_job = path.as_path().into();
+        let drivers = Drivers::select(backend, 0).unwrap();
+        let executor = FileExecutor::start("test-files", &drivers).unwrap();
+        executor.run(move |files| async move { done.send(job(files, for_job).await).unwrap() });
+        let (result, content) = (result.recv().unwrap(), std::fs::read(&path));
+        std::fs::remove_file(path).unwrap();
+        result.unwrap();
+        content.unwrap()
+    }
+
+    fn pattern(length: usize) -> Vec<u8> {
+        (0..length).map(|at| (at % 251) as u8).collect()
+    }
+
+    #[test]
+    fn a_file_of_any_length_is_written_exactly() {
+        let lengths = [0, 1, 512, BUFFER_BYTES, (WRITES_MAX + 13) * BUFFER_BYTES + 513];
+        for backend in [Backend::IoUring, Backend::Epoll] {
+            for length in lengths {
+                let content = written_by(backend, "length", move |files, path| async move {
+                    let mut writer = files.create(&path).await?;
+                    for piece in pattern(length).chunks(100_000) {
+                        writer.write_all(piece).await?;
+                    }
+                    writer.close().await
+                });
+                assert!(content == pattern(length), "{length} bytes with {backend:?}");
+            }
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Listening sockets, and the options and addresses of connections.
 //!
 //! Error messages and address formats match Redis, because users and test suites search for them.
-//! The caller chooses the addresses to listen on, and the ring accepts the connections.
+//! The caller chooses the addresses to listen on, and a worker's driver accepts the connections.
 
 use std::fmt;
 use std::io;

@@ -106,7 +106,7 @@ impl<T: Send> Mailbox<T> {
         self.peers.len()
     }
 
-    /// Returns the waker that ends this worker's sleep, for its io_uring and for threads that have
+    /// Returns the waker that ends this worker's sleep, for its driver and for threads that have
     /// no mailbox.
     pub fn waker(&self) -> &Waker {
         self.waker_of(self.worker)
@@ -195,21 +195,26 @@ impl<T: Send> Mailbox<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Ring, RingOptions};
+    use crate::{Backend, DriverOptions, Drivers, Sockets};
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     fn mailboxes<const N: usize>(window: u32) -> [Mailbox<u32>; N] {
         mesh(N, window).unwrap().try_into().ok().unwrap()
     }
 
-    fn ring_for(mailbox: &Mailbox<u32>) -> Ring {
-        let mut ring = Ring::new(RingOptions::default()).unwrap();
-        ring.set_waker(mailbox.waker());
-        ring
+    fn sockets_for(mailbox: &Mailbox<u32>) -> Sockets {
+        // Alternate between the drivers, so that each test has a thread on both.
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let backend = [Backend::IoUring, Backend::Epoll][NEXT.fetch_add(1, Ordering::Relaxed) % 2];
+        let drivers = Drivers::select(backend, 1).unwrap();
+        let mut sockets = Sockets::open(&drivers, DriverOptions::default()).unwrap();
+        sockets.set_waker(mailbox.waker()).unwrap();
+        sockets
     }
 
-    fn sleep(ring: &mut Ring, mailbox: &Mailbox<u32>) {
-        ring.wait(u64::MAX, || mailbox.has_work()).unwrap();
-        assert!(ring.next_event().is_none());
+    fn sleep(sockets: &mut Sockets, mailbox: &Mailbox<u32>) {
+        sockets.wait(u64::MAX, || mailbox.has_work()).unwrap();
+        assert!(sockets.next_event().is_none());
     }
 
     #[test]
@@ -261,21 +266,21 @@ mod tests {
         let [mut receiver, senders @ ..] = mailboxes::<4>(2);
         let threads = senders.map(|mut mailbox| {
             std::thread::spawn(move || {
-                let mut ring = ring_for(&mailbox);
+                let mut sockets = sockets_for(&mailbox);
                 for message in 0..MESSAGES {
                     mailbox.send(0, message);
                     mailbox.flush();
                     while mailbox.overflow_len(0) > 0 {
-                        sleep(&mut ring, &mailbox);
+                        sleep(&mut sockets, &mailbox);
                         mailbox.flush();
                     }
                 }
             })
         });
-        let mut ring = ring_for(&receiver);
+        let mut sockets = sockets_for(&receiver);
         let mut expected = [MESSAGES, 0, 0, 0];
         while expected != [MESSAGES; 4] {
-            sleep(&mut ring, &receiver);
+            sleep(&mut sockets, &receiver);
             receiver.receive(5, |from, message| {
                 assert_eq!(message, expected[from]);
                 expected[from] += 1;
@@ -297,7 +302,7 @@ mod tests {
             .into_iter()
             .map(|mut mailbox| {
                 std::thread::spawn(move || {
-                    let mut ring = ring_for(&mailbox);
+                    let mut sockets = sockets_for(&mailbox);
                     let to = 1 - mailbox.worker();
                     let (mut sent, mut received) = (0, 0);
                     while sent < MESSAGES || received < MESSAGES || mailbox.overflow_len(to) > 0 {
@@ -312,7 +317,7 @@ mod tests {
                         mailbox.flush();
                         let done = received == MESSAGES && mailbox.overflow_len(to) == 0;
                         if !done && (sent == MESSAGES || mailbox.overflow_len(to) >= 4) {
-                            sleep(&mut ring, &mailbox);
+                            sleep(&mut sockets, &mailbox);
                         }
                     }
                 })

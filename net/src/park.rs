@@ -1,8 +1,8 @@
-//! Wakes a worker that sleeps in its ring.
+//! Wakes a worker that sleeps in its driver.
 //!
-//! An idle worker blocks in exactly one place, [`Ring::wait`](crate::Ring::wait), until a
-//! completion, the timeout or a [`Waker`] wakes it. Any thread may use a waker. It writes to an
-//! eventfd that the ring reads, but only if the worker is asleep or about to sleep.
+//! An idle worker blocks in exactly one place, [`Sockets::wait`](crate::Sockets::wait), until an
+//! event, the timeout or a [`Waker`] wakes it. Any thread may use a waker. It writes to an eventfd
+//! that the driver watches, but only if the worker is asleep or about to sleep.
 
 mod protocol;
 mod sync {
@@ -10,7 +10,7 @@ mod sync {
 }
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::Arc;
 
 use protocol::Parked;
@@ -28,7 +28,7 @@ pub struct Waker(Arc<Shared>);
 impl Waker {
     /// Creates a waker with its own eventfd. Fails if the process is out of file descriptors.
     pub fn new() -> io::Result<Waker> {
-        // The eventfd is blocking, so that a read in the ring waits.
+        // The eventfd is blocking, so that a read through io_uring waits.
         //
         // SAFETY: no pointers are passed.
         let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
@@ -44,7 +44,7 @@ impl Waker {
     pub fn wake(&self) {
         if self.0.parked.take_wake() {
             let one = 1u64.to_ne_bytes();
-            // The write fails only if the counter is full, and then the worker is awake anyway.
+            // The write fails only if the counter is full, which takes 2^64 wake-ups.
             //
             // SAFETY: the descriptor is open, and `one` has eight readable bytes. (The call is also
             // async-signal-safe.)
@@ -58,9 +58,9 @@ impl Waker {
         &self.0.parked
     }
 
-    /// Returns the eventfd that the worker's io_uring reads in order to be woken.
-    pub(crate) fn eventfd(&self) -> RawFd {
-        self.0.eventfd.as_raw_fd()
+    /// Returns the eventfd that the worker's driver watches in order to be woken.
+    pub(crate) fn eventfd(&self) -> BorrowedFd<'_> {
+        self.0.eventfd.as_fd()
     }
 }
 

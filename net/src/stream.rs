@@ -1,7 +1,7 @@
 //! A connected byte stream, with or without TLS. Any handshake is already complete, and once the
-//! stream is attached to a ring, both kinds behave the same.
+//! stream is attached, both kinds behave the same.
 
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
 use ringfort_tls::{Certificate, Established};
 use socket2::SockRef;
@@ -50,6 +50,6 @@ impl Stream {
 }
 
 /// Sends final bytes on a best-effort basis: never blocks, and ignores errors.
-pub(crate) fn send_best_effort(socket: &OwnedFd, bytes: &[u8]) {
-    let _ = SockRef::from(socket).send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL);
+pub(crate) fn send_best_effort(socket: impl AsFd, bytes: &[u8]) {
+    let _ = SockRef::from(&socket).send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL);
 }

@@ -99,7 +99,7 @@ async fn reopen_listeners<R: Role>(
 ) -> Result<(), CannotListen> {
     let (plain, tls) = (config.network.listen(), config.listen_for_tls());
     on_worker(&client.worker, 0, move |worker| {
-        listeners::reopen_listeners(&mut worker.server_mut().ring, &plain, &tls)
+        listeners::reopen_listeners(&mut worker.server_mut().sockets, &plain, &tls)
     })
     .await
 }

@@ -87,7 +87,7 @@ impl<R: Role> Server<R> {
         self.attach(stream, session, purpose)
     }
 
-    /// Registers the socket with the worker's io_uring and creates its connection. The caller must
+    /// Registers the socket with the worker's driver and creates its connection. The caller must
     /// still insert that in the connection table, at the returned index.
     fn attach(
         &mut self,
@@ -102,7 +102,7 @@ impl<R: Role> Server<R> {
         let (peer, local) = (listen::peer_address(file), listen::local_address(file));
         let id = self.shared.next_client.fetch_add(1, Relaxed);
         let (index, token) = self.reserve_connection();
-        let slot = self.ring.attach(token, stream);
+        let slot = self.sockets.attach(token, stream);
         let now_ms = self.now.mono_ms();
         let mut connection = Connection::new(id, token, slot, session, file, peer, local, now_ms);
         connection.purpose = purpose;

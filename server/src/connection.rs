@@ -259,7 +259,7 @@ pub struct Connection<R: Role> {
     /// milliseconds.
     pub active_ms: u64,
     /// A number that changes whenever the peer receives more output, as last read from
-    /// [`Ring::send_progress`](ringfort_net::Ring::send_progress).
+    /// [`Sockets::send_progress`](ringfort_net::Sockets::send_progress).
     pub(crate) send_progress: u64,
     /// The time window in which this connection was last counted as active; see
     /// [`crate::activity`].

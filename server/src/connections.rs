@@ -199,7 +199,7 @@ pub(crate) fn kill<R: Role>(role: &mut R, index: u32, by: u64) {
         return;
     }
     let slot = connection.slot;
-    role.server_mut().ring.hang_up(slot);
+    role.server_mut().sockets.hang_up(slot);
     role.close_connection(index);
 }
 
@@ -222,7 +222,7 @@ pub(crate) fn close<R: Role>(role: &mut R, index: u32) {
     tracking::closed(role, &connection);
     let server = role.server_mut();
     outgoing::closed(server, &mut connection);
-    server.ring.close(connection.slot);
+    server.sockets.close(connection.slot);
     let Connections { places, free, clients, .. } = &mut server.connections;
     clients.remove(&connection.id);
     let place = &mut places[index as usize];

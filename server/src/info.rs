@@ -99,7 +99,7 @@ pub fn write_process(text: &mut String, about: &ProcessInfo) {
         "os": process::system_name(),
         "arch_bits": usize::BITS,
         "monotonic_clock": "POSIX clock_gettime",
-        "multiplexing_api": "io_uring",
+        "multiplexing_api": about.shared.drivers.name(),
         "atomicvar_api": "c11-builtin",
         "gcc_version": "0.0.0",
         "process_id": std::process::id(),

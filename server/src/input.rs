@@ -149,9 +149,9 @@ fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connectio
     if pause != connection.receiving_paused {
         connection.receiving_paused = pause;
         if pause {
-            server.ring.pause(connection.slot);
+            server.sockets.pause(connection.slot);
         } else {
-            server.ring.resume(connection.slot);
+            server.sockets.resume(connection.slot);
         }
     }
     if connection.ended && connection.wait == Wait::None {

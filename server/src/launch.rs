@@ -1,11 +1,11 @@
-//! Starts the workers of a process, each with a thread, a ring and a mailbox, and waits for them to
-//! stop.
+//! Starts the workers of a process, each with a thread, a driver and a mailbox, and waits for them
+//! to stop.
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
-use ringfort_net::{Mailbox, Ring, RingOptions, Waker, cpu, mesh};
+use ringfort_net::{DriverOptions, Mailbox, Sockets, Waker, cpu, mesh};
 
 use crate::message::Message;
 use crate::shared::Shared;
@@ -16,7 +16,7 @@ const WINDOW_MESSAGES: u32 = 1024;
 
 /// A worker's entry point, called on its own thread. It creates the role and runs it
 /// ([`reactor::run`](crate::reactor::run)).
-pub type Start = Box<dyn FnOnce(Ring, Mailbox<Message>) -> io::Result<()> + Send>;
+pub type Start = Box<dyn FnOnce(Sockets, Mailbox<Message>) -> io::Result<()> + Send>;
 
 /// A handle to the running workers of the process.
 pub struct Running {
@@ -25,7 +25,7 @@ pub struct Running {
 }
 
 /// Starts one worker per entry of `starts`, numbered in that order. The threads are named after
-/// `name` and pinned to `cpus`, as far as that list goes. Returns once each has its io_uring, or
+/// `name` and pinned to `cpus`, as far as that list goes. Returns once each has its driver, or
 /// the process is shutting down because one could not get it. The error is a message for the log.
 pub fn launch(
     name: &str,
@@ -33,11 +33,12 @@ pub fn launch(
     shared: &Arc<Shared>,
     starts: Vec<Start>,
 ) -> Result<Running, String> {
+    assert_eq!(starts.len(), shared.workers.len(), "the drivers wait for every worker");
     let mailboxes = mesh::<Message>(starts.len(), WINDOW_MESSAGES)
         .map_err(|error| format!("Can't create the mailboxes of the workers: {error}"))?;
     let wakers: Arc<[Waker]> = mailboxes.iter().map(|mailbox| mailbox.waker().clone()).collect();
     shared.base_memory_bytes.store(ringfort_heap::bytes_of_other_threads() as i64, Relaxed);
-    // Each worker drops its sender once it has created its ring or failed to.
+    // Each worker drops its sender once it has created its driver or failed to.
     let (begins, begun) = mpsc::channel::<()>();
     let starts = starts.into_iter().zip(mailboxes).map(|(start, mailbox)| {
         let (shared, wakers, begins) = (Arc::clone(shared), Arc::clone(&wakers), begins.clone());
@@ -49,14 +50,14 @@ pub fn launch(
                 wakers.iter().for_each(Waker::wake);
                 others_did
             };
-            let ring = match Ring::new(RingOptions::default()) {
-                Ok(ring) => ring,
+            let sockets = match Sockets::open(&shared.drivers, DriverOptions::default()) {
+                Ok(sockets) => sockets,
                 // Another worker has already failed, for the same reason, so report it only once.
                 Err(_) if stop_all() => return Ok(()),
                 Err(error) => return Err(error.to_string()),
             };
             drop(begins);
-            start(ring, mailbox).map_err(|error| {
+            start(sockets, mailbox).map_err(|error| {
                 stop_all();
                 error.to_string()
             })
@@ -66,6 +67,9 @@ pub fn launch(
         .map_err(|error| format!("Can't create the worker threads: {error}"))?;
     drop(begins);
     let _ = begun.recv();
+    if let Some(notice) = shared.drivers.fallback_notice() {
+        crate::notice!("{notice}");
+    }
     Ok(Running { workers, wakers })
 }
 

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use ringfort_net::Ring;
+use ringfort_net::Sockets;
 use ringfort_net::listen::{self, ListenError};
 
 /// The listener number for plain-text clients. Roles may define numbers other than this and `TLS`.
@@ -13,7 +13,7 @@ pub const PLAIN: usize = 0;
 pub const TLS: usize = 1;
 
 /// Listening sockets, each with the number of its kind of listener (such as plain text or TLS), to
-/// be registered with a worker's io_uring.
+/// be registered with a worker's driver.
 #[derive(Debug, Default)]
 pub struct Listeners(Vec<(usize, OwnedFd)>);
 
@@ -22,8 +22,8 @@ impl Listeners {
         self.0.extend(sockets.into_iter().map(|socket| (number, socket)));
     }
 
-    pub fn accept_in(self, ring: &mut Ring) {
-        self.0.into_iter().for_each(|(number, socket)| ring.listen(number, socket));
+    pub fn accept_in(self, sockets: &mut Sockets) {
+        self.0.into_iter().for_each(|(number, socket)| sockets.listen(number, socket));
     }
 }
 
@@ -100,9 +100,14 @@ pub fn check_apart(plain: &Listen, tls: &Listen) -> Result<(), CannotListen> {
 
 /// Changes the TCP listeners to match `plain` and `tls`. A port that switches between the two keeps
 /// its socket, and existing connections stay open. After an error, the listeners are unchanged.
-pub fn reopen_listeners(ring: &mut Ring, plain: &Listen, tls: &Listen) -> Result<(), CannotListen> {
+pub fn reopen_listeners(
+    sockets: &mut Sockets,
+    plain: &Listen,
+    tls: &Listen,
+) -> Result<(), CannotListen> {
     check_apart(plain, tls)?;
-    let old = ring.listeners().filter(|(number, file)| *number <= TLS && !listen::is_unix(*file));
+    let old =
+        sockets.listeners().filter(|(number, file)| *number <= TLS && !listen::is_unix(*file));
     let old: Vec<_> = old.map(|(_, file)| file).collect();
     let (mut kept, mut new) = (HashMap::new(), Listeners::default());
     for (number, wanted) in [(PLAIN, plain), (TLS, tls)].into_iter().filter(|it| it.1.port != 0) {
@@ -121,9 +126,9 @@ pub fn reopen_listeners(ring: &mut Ring, plain: &Listen, tls: &Listen) -> Result
         }
         new.add(number, opened);
     }
-    ring.renumber(
+    sockets.renumber(
         |number, file| if old.contains(&file) { kept.get(&file).copied() } else { Some(number) },
     );
-    new.accept_in(ring);
+    new.accept_in(sockets);
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! A worker's periodic maintenance for its clients: idle timeouts, limits, the end of pauses, and
 //! load statistics.
 
+use ringfort_net::Trim;
+
 use crate::connection::Wait;
 use crate::eviction;
 use crate::memory::HeapMaintenance;
@@ -146,12 +148,12 @@ impl<R: Role> Server<R> {
             || !connection.purpose.is_client();
         let waits = !matches!(connection.wait, Wait::None | Wait::Output) || connection.remote > 0;
         let (slot, is_sending) = (connection.slot, connection.is_sending);
-        let waits_for_disk = is_sending && !self.ring.is_sending(slot);
+        let waits_for_disk = is_sending && !self.sockets.is_sending(slot);
         if listens || waits || waits_for_disk {
             return 0;
         }
         let (progress, now_ms) =
-            (is_sending.then(|| self.ring.send_progress(slot)), self.now.mono_ms());
+            (is_sending.then(|| self.sockets.send_progress(slot)), self.now.mono_ms());
         let Some(connection) = self.connection(index) else { return 0 };
         if let Some(progress) = progress.filter(|it| *it != connection.send_progress) {
             connection.send_progress = progress;
@@ -169,20 +171,20 @@ fn size_buffers<R: Role>(role: &mut R) {
     const TRIM_PERIOD_US: u64 = 2_000_000;
     let server = role.server_mut();
     let limit_bytes = server.settings.buffer_limit_bytes(server.workers).unwrap_or(usize::MAX);
-    server.ring.limit_receive_buffers(limit_bytes);
+    server.sockets.limit_receive_buffers(limit_bytes);
     server.buffers.set_limit(limit_bytes);
     if server.now.mono_us < server.maintenance.trim_due_us {
         return;
     }
     server.maintenance.trim_due_us = server.now.mono_us + TRIM_PERIOD_US;
-    trim_buffers(role);
+    trim_buffers(role, Trim::ToRecentDemand);
 }
 
 /// Frees the worker's spare and scratch buffers, including the role's, and the receive buffers that
-/// were not needed since the last call.
-pub(crate) fn trim_buffers<R: Role>(role: &mut R) {
+/// `trim` does not keep.
+pub(crate) fn trim_buffers<R: Role>(role: &mut R, trim: Trim) {
     let server = role.server_mut();
-    server.ring.trim_receive_buffers();
+    server.sockets.trim_receive_buffers(trim);
     server.buffers.clear();
     // These grow to the largest command that the worker has parsed.
     server.batch = Default::default();

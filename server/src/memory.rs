@@ -2,6 +2,7 @@
 //! kernel.
 
 use ringfort_heap as heap;
+use ringfort_net::Trim;
 
 use crate::maintenance::trim_buffers;
 use crate::role::Role;
@@ -20,7 +21,7 @@ pub(crate) struct HeapMaintenance {
 impl<R: Role> Server<R> {
     /// The memory of the receive buffers and spare buffers that this worker's connections share.
     pub fn shared_buffer_bytes(&self) -> usize {
-        self.ring.receive_buffer_bytes() + self.buffers.spare_bytes()
+        self.sockets.receive_buffer_bytes() + self.buffers.spare_bytes()
     }
 
     /// Flushes this worker's allocation cache and returns idle pages to the kernel. Called
@@ -45,12 +46,8 @@ impl<R: Role> Server<R> {
 
 /// MEMORY PURGE: frees spare buffers and returns all free pages to the kernel.
 pub async fn purge<R: Role>(worker: &Handle<R>) {
-    on_all_workers(worker, |role| {
-        role.server_mut().ring.forget_receive_demand();
-        trim_buffers(role);
-    })
-    .await;
-    // The ring frees receive buffers in its next iteration.
+    on_all_workers(worker, |role| trim_buffers(role, Trim::ToMinimum)).await;
+    // The driver frees receive buffers in its next iteration.
     sleep_ms(worker, 1).await;
     on_all_workers(worker, |_| {
         heap::flush_cache();

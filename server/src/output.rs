@@ -127,7 +127,7 @@ fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     let server = role.server_mut();
     connection.output_bytes += output.len() as u64;
     server.stats.output_bytes += output.len() as u64;
-    server.ring.send(connection.slot, output);
+    server.sockets.send(connection.slot, output);
 }
 
 /// Returns whether the connection exceeds the hard `client-output-buffer-limit`, or has exceeded
@@ -277,7 +277,7 @@ impl<R: Role> Server<R> {
         connection.output_bytes += output.len() as u64;
         let slot = connection.slot;
         self.stats.output_bytes += output.len() as u64;
-        self.ring.send(slot, output);
+        self.sockets.send(slot, output);
     }
 
     /// Returns the earliest time, in monotonic microseconds, at which output that waits for replies

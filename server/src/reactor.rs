@@ -1,9 +1,9 @@
 //! The event loop of one worker, for any role.
 //!
-//! In each iteration, one `io_uring_enter` submits what the previous iteration queued and reaps the
-//! completions. Received commands run, messages from other workers are handled, and tasks are
-//! polled. Then all output is sent together. An idle worker spins for a bounded time, and then
-//! sleeps in its ring until a completion, a message or its next timer.
+//! In each iteration, the driver starts the I/O that the previous iteration queued and collects the
+//! events. Received commands run, messages from other workers are handled, and tasks are polled.
+//! Then all output is sent together. An idle worker spins for a bounded time, and then sleeps in its
+//! driver until an event, a message or its next timer.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,14 +20,14 @@ use crate::{accept, input, maintenance, output, tracking};
 /// that sockets are not starved.
 const MESSAGES_PER_ITERATION: usize = 256;
 
-/// Runs the worker's event loop until the process shuts down. Fails if its io_uring breaks.
+/// Runs the worker's event loop until the process shuts down. Fails if its driver breaks.
 pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
     let (waker, mut spin_us) = {
         let mut role = handle.borrow_mut();
         let server = role.server_mut();
         server.handle = Rc::downgrade(handle);
         let waker = server.mailbox.waker().clone();
-        server.ring.set_waker(&waker);
+        server.sockets.set_waker(&waker)?;
         (waker, server.settings.spin_us)
     };
     let mut tasks = Tasks::new(waker);
@@ -38,9 +38,9 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
             let server = role.server_mut();
             server.tick();
             server.stats.iterations += 1;
-            server.ring.iterate()?;
+            server.sockets.iterate()?;
             maintenance::note_stand_still(role);
-            serve_ring(role);
+            serve_sockets(role);
             output::close_truncated_clients(role);
             let drained = serve_mailbox(role);
             maintenance::run_if_due(role);
@@ -69,13 +69,13 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
 /// If the worker has no work, sleeps until an event arrives or its next timer is due. With few
 /// active connections, it first spins for a bounded time.
 fn sleep_if_idle<R: Role>(role: &mut R, tasks: &Tasks, spin: &mut Spin) -> std::io::Result<()> {
-    if has_work(role) || tasks.are_woken() {
+    if role.server_mut().sockets.has_work() || has_work(role) || tasks.are_woken() {
         return Ok(());
     }
     // Do not spin while a TLS handshake thread may be waiting for this CPU.
     if role.server().activity.is_low() && !role.server().handshakes.are_under_way() {
         let from = ringfort_net::clock::monotonic_us();
-        let fruitful = spin.spin(|| has_work(role));
+        let fruitful = spin.spin(|| role.server_mut().sockets.find_work() || has_work(role));
         let stats = &mut role.server_mut().stats;
         stats.spins += 1;
         stats.spin_us += ringfort_net::clock::monotonic_us() - from;
@@ -110,20 +110,19 @@ fn run_tasks<R: Role>(handle: &Handle<R>, tasks: &mut Tasks) {
     }
 }
 
-/// Returns whether another iteration would have work to do.
+/// Returns whether another iteration would have work to do, apart from socket I/O.
 fn has_work<R: Role>(role: &mut R) -> bool {
     let server = role.server_mut();
     server.has_dirty()
         || !server.resume.is_empty()
         || !server.new_tasks.is_empty()
-        || server.ring.has_work()
         || server.mailbox.has_work()
         || role.has_work()
         || tracking::has_work(role)
 }
 
-fn serve_ring<R: Role>(role: &mut R) {
-    while let Some(event) = role.server_mut().ring.next_event() {
+fn serve_sockets<R: Role>(role: &mut R) {
+    while let Some(event) = role.server_mut().sockets.next_event() {
         match event {
             Event::Received { token, buffer } => {
                 if let Some(index) = role.server().index_of(token) {

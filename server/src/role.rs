@@ -153,7 +153,7 @@ pub trait Role: Sized + 'static {
         Some(output)
     }
 
-    /// Called after the event loop iteration's output has been handed to io_uring.
+    /// Called after the event loop iteration's output has been handed to the driver.
     fn after_flush(&mut self) -> io::Result<()> {
         Ok(())
     }

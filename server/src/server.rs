@@ -1,4 +1,4 @@
-//! The role-independent state of one worker: its ring, its connections, their output and its tasks.
+//! The role-independent state of one worker: its sockets, its connections, their output and its tasks.
 //!
 //! It is a field of the worker's role, and owned by its thread. Operations that also need the role,
 //! such as running a command or closing a connection, are methods of [`Role`].
@@ -9,7 +9,7 @@ use std::{cell::RefCell, io};
 
 use ringfort_core::command_table::Spec;
 use ringfort_core::resp::Batch;
-use ringfort_net::{Mailbox, Ring, Ticks};
+use ringfort_net::{Mailbox, Sockets, Ticks};
 
 use crate::access::Denied;
 use crate::activity::Activity;
@@ -84,7 +84,7 @@ pub struct Server<R: Role> {
     pub now: Now,
     /// When the cached wall-clock time, `now.wall_ms`, becomes too old for the next command.
     wall_clock_due: Ticks,
-    pub ring: Ring,
+    pub sockets: Sockets,
     pub mailbox: Mailbox<Message>,
     pub(crate) connections: Connections<R>,
     pub(crate) output: Output,
@@ -127,7 +127,7 @@ impl<R: Role> Server<R> {
         workers: usize,
         shared: Arc<Shared>,
         settings: Settings,
-        ring: Ring,
+        sockets: Sockets,
         mailbox: Mailbox<Message>,
     ) -> Self {
         Server {
@@ -136,7 +136,7 @@ impl<R: Role> Server<R> {
             settings,
             now: Now::default(),
             wall_clock_due: Ticks::now(),
-            ring,
+            sockets,
             connections: Connections::default(),
             output: Output::default(),
             stalled: StalledClients::default(),
@@ -274,7 +274,7 @@ impl<R: Role> Server<R> {
         is_woken: impl FnOnce() -> bool,
     ) -> io::Result<()> {
         let mailbox = &self.mailbox;
-        self.ring.wait(until_us, || mailbox.has_work() || tasks.are_woken() || is_woken())
+        self.sockets.wait(until_us, || mailbox.has_work() || tasks.are_woken() || is_woken())
     }
 
     /// Resumes connection `index` if it is still waiting for the reason `wait`.

@@ -5,6 +5,8 @@ use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
+use ringfort_net::{Backend, Drivers, RingError};
+
 use crate::tls::Certificates;
 
 /// The counters that one worker publishes and all workers read. Aligned to avoid false sharing.
@@ -28,6 +30,7 @@ pub struct WorkerCounters {
 #[derive(Debug)]
 pub struct Shared {
     pub workers: Vec<WorkerCounters>,
+    pub drivers: Drivers,
     /// The bytes allocated by non-worker threads before the workers started.
     pub base_memory_bytes: AtomicI64,
     pub next_client: AtomicU64,
@@ -59,9 +62,10 @@ pub struct Shared {
 
 impl Shared {
     /// Creates the state about clients that all workers share. `workers` counts all event loop
-    /// threads, including those without clients.
-    pub fn new(workers: usize, run_id: String) -> Self {
-        Shared {
+    /// threads, including those without clients. Fails if `backend` is unavailable.
+    pub fn new(workers: usize, backend: Backend, run_id: String) -> Result<Self, RingError> {
+        Ok(Shared {
+            drivers: Drivers::select(backend, workers)?,
             workers: (0..workers).map(|_| WorkerCounters::default()).collect(),
             base_memory_bytes: AtomicI64::new(0),
             next_client: AtomicU64::new(1),
@@ -77,7 +81,7 @@ impl Shared {
             kept: Mutex::new(None),
             run_id,
             started_ms: ringfort_net::clock::wall_clock_ms(),
-        }
+        })
     }
 
     /// Keeps a resource, such as the reservation of CPUs, until the workers stop serving. It is

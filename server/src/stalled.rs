@@ -92,11 +92,11 @@ impl<R: Role> Server<R> {
         // Without a send in progress the replies wait for the AOF, not for the client.
         if self.stalled.favored.is_some()
             || self.settings.maxmemory_bytes > 0
-            || !self.ring.is_sending(connection.slot)
+            || !self.sockets.is_sending(connection.slot)
         {
             return false;
         }
-        let (client_id, progress) = (connection.id, self.ring.send_progress(connection.slot));
+        let (client_id, progress) = (connection.id, self.sockets.send_progress(connection.slot));
         let now_ms = self.now.mono_ms();
         self.stalled.watched.take_if(|it| (it.client_id, it.progress) != (client_id, progress));
         let first = WatchedSend { client_id, progress, since_ms: now_ms };

@@ -121,13 +121,13 @@ impl Role for Counter {
 
 #[test]
 fn worker_without_clients_runs_while_another_is_busy() {
-    let shared = Arc::new(Shared::new(2, "f".repeat(40)));
+    let shared = Arc::new(Shared::new(2, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
     let counter = WorkerId::<Counter>::new(1);
     let (counted, hears) = mpsc::channel();
     let (told, outcome) = mpsc::channel();
     let of_tiny = Arc::clone(&shared);
-    let tiny: Start = Box::new(move |ring, mailbox| {
-        let server = Server::new(1, of_tiny, Settings::default(), ring, mailbox);
+    let tiny: Start = Box::new(move |sockets, mailbox| {
+        let server = Server::new(1, of_tiny, Settings::default(), sockets, mailbox);
         let worker = Rc::new(RefCell::new(Tiny { server }));
         let handle = Rc::clone(&worker);
         worker.borrow_mut().server.spawn(async move {
@@ -140,8 +140,8 @@ fn worker_without_clients_runs_while_another_is_busy() {
         reactor::run(&worker)
     });
     let of_counter = Arc::clone(&shared);
-    let counter: Start = Box::new(move |ring, mailbox| {
-        let server = Server::new(1, of_counter, Settings::default(), ring, mailbox);
+    let counter: Start = Box::new(move |sockets, mailbox| {
+        let server = Server::new(1, of_counter, Settings::default(), sockets, mailbox);
         let worker = Rc::new(RefCell::new(Counter { server, count: 0 }));
         let handle = Rc::clone(&worker);
         worker.borrow_mut().server.spawn(async move {
@@ -166,11 +166,11 @@ fn worker_without_clients_runs_while_another_is_busy() {
 #[test]
 fn kept_resource_is_released_before_connections_close() {
     let (kept, gone) = mpsc::channel::<()>();
-    let shared = Arc::new(Shared::new(1, "f".repeat(40)));
+    let shared = Arc::new(Shared::new(1, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
     let of_worker = Arc::clone(&shared);
     let (told, outcome) = mpsc::channel();
-    let start: Start = Box::new(move |ring, mailbox| {
-        let server = Server::new(1, of_worker, Settings::default(), ring, mailbox);
+    let start: Start = Box::new(move |sockets, mailbox| {
+        let server = Server::new(1, of_worker, Settings::default(), sockets, mailbox);
         let worker = Rc::new(RefCell::new(Tiny { server }));
         let ran = reactor::run(&worker);
         told.send(gone.try_recv()).unwrap();

@@ -156,7 +156,7 @@ impl<D: Data> Control<D> {
     /// machine in `member` runs on the system's monotonic clock, from which it derives Unix time.
     pub fn new(mut server: Server<Control<D>>, data: D, member: Member) -> Control<D> {
         let Member { machine, file, endpoint, source_ip, listeners, bus_port } = member;
-        listeners.into_iter().for_each(|socket| server.ring.listen(0, socket));
+        listeners.into_iter().for_each(|socket| server.sockets.listen(0, socket));
         Control {
             server,
             data,

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures_util::StreamExt;
-use ringfort_net::files::Writer;
+use ringfort_net::files::FileSystem;
 
 use crate::data::worker::Worker;
 use crate::disk::rename;
@@ -52,7 +52,7 @@ impl FileSink {
     ) -> FileSink {
         let (pieces, taken) = unbounded();
         let (tell, mut told) = unbounded();
-        worker.shared.files.run(move || write(taken, tell, path));
+        worker.shared.files.run(move |files| write(files, taken, tell, path));
         let queued_bytes = Rc::<Cell<usize>>::default();
         let queued = Rc::clone(&queued_bytes);
         let handle = worker.server.handle();
@@ -94,12 +94,13 @@ impl FileSink {
 }
 
 async fn write(
+    files: FileSystem,
     taken: UnboundedReceiver<WriterMessage>,
     tell: UnboundedSender<WriterEvent>,
     path: PathBuf,
 ) {
     let temporary = temporary_files::name();
-    let result = write_whole(taken, &tell, &temporary, &path).await;
+    let result = write_whole(files, taken, &tell, &temporary, &path).await;
     if result.is_err() {
         let _ = std::fs::remove_file(&temporary);
     }
@@ -111,6 +112,7 @@ async fn write(
 /// fsyncs it and renames it to `path`. Returns the number of bytes written. Fails if `taken` closes
 /// before the end is marked.
 async fn write_whole(
+    files: FileSystem,
     taken: UnboundedReceiver<WriterMessage>,
     tell: &UnboundedSender<WriterEvent>,
     temporary: &Path,
@@ -119,7 +121,7 @@ async fn write_whole(
     /// The maximum number of buffers written to the file between two progress reports to the
     /// worker.
     const PIECES_MAX: usize = 32;
-    let mut writer = Writer::create(temporary).await?;
+    let mut writer = files.create(temporary).await?;
     let mut written_bytes = 0;
     let mut taken = taken.ready_chunks(PIECES_MAX);
     while let Some(pieces) = taken.next().await {

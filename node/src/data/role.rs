@@ -172,7 +172,7 @@ impl Role for Worker {
         }
         if self.replication.snapshot.has_work() {
             // Submit the replies now, so that they do not wait for the next snapshot chunk.
-            self.server.ring.iterate()?;
+            self.server.sockets.iterate()?;
             self.produce_chunk();
         }
         self.publish_memory_use();

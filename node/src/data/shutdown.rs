@@ -202,7 +202,7 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     let mut worker = worker.borrow_mut();
     worker.shared.server.shutting_down.store(true, Relaxed);
     worker.post_all(|worker| {
-        worker.server.ring.unlisten_all();
+        worker.server.sockets.unlisten_all();
         worker.server.stopped = true;
     });
     true

@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
 use ringfort_net::files::FileExecutor;
-use ringfort_net::system;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::{CannotListen, Listen, Listeners};
 use ringfort_server::{Role, Server, Settings, WorkerId, listeners, reactor};
@@ -46,17 +45,16 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     let Ok(process) = startup::begin(&loaded, reserved) else {
         return ExitCode::FAILURE;
     };
-    if let Err(error) = system::check() {
-        return fail(format_args!("{error}"));
-    }
+    let threads = workers + usize::from(loaded.config.cluster.cluster_enabled);
+    let Ok(server) = startup::server_state(&loaded.config, threads) else {
+        return ExitCode::FAILURE;
+    };
     loaded.config.clients.maxclients = process.maxclients;
     if layout.is_crowded {
         loaded.config.threading.io_spin_us = 0;
     }
     let mode = if loaded.config.cluster.cluster_enabled { "cluster" } else { "standalone" };
     startup::announce_running(mode, &loaded.config, &layout);
-    let threads = workers + usize::from(loaded.config.cluster.cluster_enabled);
-    let server = Arc::new(ringfort_server::Shared::new(threads, random::hex()));
     let opened = startup::open_listeners(&loaded.config, &server.certificates);
     let opened = opened.and_then(|opened| Ok((opened, open_shard_ports(&loaded.config, workers)?)));
     let ((listeners, listening), mut shard_ports) = match opened {
@@ -66,7 +64,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     startup::announce_initialized();
     ringfort_net::Ticks::calibrate();
 
-    let files = match FileExecutor::start("ringfort-files") {
+    let files = match FileExecutor::start("ringfort-files", &server.drivers) {
         Ok(files) => files,
         Err(error) => return fail(format_args!("Can't start the file writer thread: {error}")),
     };
@@ -148,13 +146,13 @@ fn start(
     map: Option<Arc<SlotMap>>,
     loaded: mpsc::Sender<Result<(), String>>,
 ) -> Start {
-    Box::new(move |mut ring, mailbox| {
+    Box::new(move |mut sockets, mailbox| {
         let is_first = listeners.is_some();
-        listeners.unwrap_or_default().accept_in(&mut ring);
-        own_port.into_iter().for_each(|socket| ring.listen(OWN_PORT, socket));
+        listeners.unwrap_or_default().accept_in(&mut sockets);
+        own_port.into_iter().for_each(|socket| sockets.listen(OWN_PORT, socket));
         let config = shared.config.current();
         let (workers, settings) = (shared.workers.len(), config.server_settings());
-        let server = Server::new(workers, Arc::clone(&shared.server), settings, ring, mailbox);
+        let server = Server::new(workers, Arc::clone(&shared.server), settings, sockets, mailbox);
         let mut worker = Worker::new(server, shared, config);
         worker.cluster = map.map(|map| WorkerCluster::new(WorkerId::new(workers), map));
         let worker = Rc::new(RefCell::new(worker));
@@ -167,12 +165,12 @@ fn start(
 }
 
 fn start_control(shared: Arc<Shared>, member: cluster::Member) -> Start {
-    Box::new(move |ring, mailbox| {
+    Box::new(move |sockets, mailbox| {
         // The control thread is not latency-critical, and spinning would take CPU time from the
         // workers.
         let settings = Settings { spin_us: 0, ..shared.config.current().server_settings() };
         let (workers, data) = (shared.workers.len(), NodeData(Arc::clone(&shared)));
-        let server = Server::new(workers, Arc::clone(&shared.server), settings, ring, mailbox);
+        let server = Server::new(workers, Arc::clone(&shared.server), settings, sockets, mailbox);
         let control = Control::new(server, data, member);
         reactor::run(&Rc::new(RefCell::new(control)))
     })

@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 
-use ringfort_net::system;
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};
@@ -46,16 +45,15 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     let workers = layout.workers;
     let reserved = startup::FILES_RESERVED + FILES_FOR_NODES;
     let Ok(process) = startup::begin(&loaded, reserved) else { return ExitCode::FAILURE };
-    if let Err(error) = system::check() {
-        return fail(format_args!("{error}"));
-    }
+    let Ok(server) = startup::server_state(&loaded.config, workers) else {
+        return ExitCode::FAILURE;
+    };
     let config = &mut loaded.config;
     config.clients.maxclients = process.maxclients;
     if layout.is_crowded {
         config.threading.io_spin_us = 0;
     }
     startup::announce_running("proxy", config, &layout);
-    let server = Arc::new(ringfort_server::Shared::new(workers, random::hex()));
     let Ok((listeners, listening)) = startup::open_listeners(config, &server.certificates) else {
         return ExitCode::FAILURE;
     };
@@ -112,13 +110,13 @@ fn start(
     first: Option<(Listeners, Option<Groups>)>,
     looked: mpsc::Sender<()>,
 ) -> Start {
-    Box::new(move |mut ring, mailbox| {
+    Box::new(move |mut sockets, mailbox| {
         let is_first = first.is_some();
         let (listeners, groups) = first.unwrap_or_default();
-        listeners.accept_in(&mut ring);
+        listeners.accept_in(&mut sockets);
         let config = shared.config.current();
         let workers = server.workers.len();
-        let server = Server::new(workers, server, super::settings(&config), ring, mailbox);
+        let server = Server::new(workers, server, super::settings(&config), sockets, mailbox);
         let mut proxy = Proxy {
             server,
             config,

@@ -21,7 +21,7 @@ impl Proxy {
     }
 
     fn close_clients(&mut self) {
-        self.server.ring.unlisten_all();
+        self.server.sockets.unlisten_all();
         let clients = self.server.connections().filter(|(_, it)| it.purpose.is_client());
         let clients: Vec<u32> = clients.map(|(index, _)| index).collect();
         clients.into_iter().for_each(|index| self.close_connection(index));

@@ -40,9 +40,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     let reserved = startup::FILES_RESERVED + FILES_FOR_OTHERS;
     let Ok(process) = startup::begin(&loaded, reserved) else { return ExitCode::FAILURE };
     log::set_role(log::Role::Sentinel);
-    if let Err(error) = ringfort_net::system::check() {
-        return fail(format_args!("{error}"));
-    }
+    let Ok(shared) = startup::server_state(&loaded.config, 1) else { return ExitCode::FAILURE };
     let config = &mut loaded.config;
     config.clients.maxclients = process.maxclients;
     // A sentinel is mostly idle and not latency-sensitive, so it does not spin.
@@ -50,7 +48,6 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     let layout =
         WorkerLayout { workers: 1, pinned: PinnedCpus::default(), is_crowded: false, remark: None };
     startup::announce_running("sentinel", config, &layout);
-    let shared = Arc::new(Shared::new(1, random::hex()));
     let Ok((listeners, listening)) = startup::open_listeners(config, &shared.certificates) else {
         return ExitCode::FAILURE;
     };
@@ -116,9 +113,9 @@ fn start(
     listeners: Listeners,
     signals: Signals,
 ) -> Start {
-    Box::new(move |mut ring, mailbox| {
-        listeners.accept_in(&mut ring);
-        let server = Server::new(1, shared, config.server_settings(), ring, mailbox);
+    Box::new(move |mut sockets, mailbox| {
+        listeners.accept_in(&mut sockets);
+        let server = Server::new(1, shared, config.server_settings(), sockets, mailbox);
         let sentinel = Sentinel {
             server,
             machine,

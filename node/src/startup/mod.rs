@@ -20,15 +20,17 @@ pub mod temporary_files;
 use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use daemon::ParentPipe;
 use pid_file::PidFile;
 use ringfort_net::listen::is_stale_socket;
+use ringfort_net::{Backend, RingError};
 use ringfort_server::log::{self, Level};
-use ringfort_server::os_error_text;
+use ringfort_server::{Shared, os_error_text};
 use supervision::Supervisor;
 
-use crate::config::{Config, LoadedConfig, LogLevel};
+use crate::config::{Config, IoBackend, LoadedConfig, LogLevel};
 
 pub use banner::{
     Listening, announce_initialized, announce_running, failed_listening, version_line, warnings,
@@ -102,6 +104,18 @@ pub fn begin(loaded: &LoadedConfig, reserved_files: u64) -> Result<Process, io::
         pid_file,
         unix_socket,
     })
+}
+
+/// Creates the state that a role's `threads` event loop threads share, and selects their driver.
+/// An error is already logged; the caller should exit with status 1.
+pub fn server_state(config: &Config, threads: usize) -> Result<Arc<Shared>, RingError> {
+    let backend = match config.threading.io_backend {
+        IoBackend::Auto => Backend::Auto,
+        IoBackend::IoUring => Backend::IoUring,
+        IoBackend::Epoll => Backend::Epoll,
+    };
+    let shared = Shared::new(threads, backend, crate::random::hex());
+    shared.map(Arc::new).inspect_err(|error| crate::warning!("{error}"))
 }
 
 /// Applies `loglevel`, `logfile` and `crash-log-enabled`.

@@ -4,8 +4,9 @@
 //! The tests drive a built binary over real sockets, and use its crates only to create
 //! certificates. The binary is this package's `ringfort`, or the one named by the environment
 //! variable `RINGFORT_BIN`. With `RINGFORT_BIN=/usr/bin/redis-server` the same tests run against
-//! Redis, which verifies their expectations. Helpers never sleep to wait for an event: they wait
-//! for a log line, a reply or a process exit, each with a deadline.
+//! Redis, which verifies their expectations. `RINGFORT_IO_BACKEND=epoll` selects the other driver.
+//! Helpers never sleep to wait for an event: they wait for a log line, a reply or a process exit,
+//! each with a deadline.
 
 pub mod append_only;
 pub mod barrier;

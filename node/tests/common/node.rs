@@ -35,6 +35,12 @@ pub fn testing_redis() -> bool {
     ringfort_binary().file_name() == Some(OsStr::new("redis-server"))
 }
 
+/// Returns the `io-backend` that the environment variable `RINGFORT_IO_BACKEND` selects for the
+/// servers under test, or `None` to use the default.
+pub fn io_backend() -> Option<String> {
+    std::env::var("RINGFORT_IO_BACKEND").ok()
+}
+
 /// Polls `check` until it returns `Some`. Panics with `what` after the deadline.
 pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
@@ -143,7 +149,7 @@ impl Start {
     /// Adds the command-line option `name` with one `value` to the server's arguments.
     /// Ringfort-only options are dropped when starting Redis.
     pub fn option(mut self, name: &str, value: &str) -> Start {
-        let ours = ["--shards", "--io-spin-us", "--pipeline-order"].contains(&name);
+        let ours = ["--shards", "--io-backend", "--io-spin-us", "--pipeline-order"].contains(&name);
         if !(ours && self.kind == ServerProgram::Redis) {
             self.options.extend([name.to_owned(), value.to_owned()]);
         }
@@ -313,6 +319,9 @@ impl Start {
         command.arg(port.to_string()).arg("--dir").arg(directory);
         if self.configuration.is_none() {
             command.args(["--save", ""]);
+        }
+        if let Some(backend) = io_backend().filter(|_| self.kind == ServerProgram::Ringfort) {
+            command.args(["--io-backend", &backend]);
         }
         command.args(["--enable-debug-command", "yes"]).args(&self.options);
         command

@@ -48,6 +48,7 @@ const scenes = {
     }));
     const page = await open(ports[0]);
     await shows(page, '#about', 'primary');
+    await shows(page, '#about', process.env.RINGFORT_IO_BACKEND ?? 'io_uring');
     await shows(page, '#figures div', /^commands per second[1-9]/);
     await shows(page, '#cores tr', /^0[1-9]\d* %/);
     await shows(page, '#cores tr', /^1[1-9]\d* %/);

@@ -77,7 +77,8 @@ fn buffers_are_freed_after_load() {
 #[test]
 fn shared_buffers_are_client_memory_and_a_purge_frees_them() {
     for workers in [1, 4] {
-        let node = start(workers);
+        // With epoll, the receive buffer never grows.
+        let node = Start::ringfort(workers).option("--io-backend", "io_uring").node();
         let mut client = node.connect();
         assert_eq!(client.run("DEBUG PAUSE-CRON 1"), Reply::ok());
         let clients_memory = |client: &mut Client| -> usize {

@@ -1,5 +1,6 @@
 //! Startup, shutdown, logging and system limits.
 
+mod io_backend;
 mod log_lines;
 mod startup_and_shutdown;
 mod system_limits;

@@ -306,7 +306,7 @@ fn valkey_directives_are_accepted() {
     assert!(warning.contains("dual-channel-replication-enabled"), "{log}");
 }
 
-/// Regression: if a worker's io_uring fails, the whole process must exit instead of running without
+/// Regression: if a worker's driver fails, the whole process must exit instead of running without
 /// that worker.
 #[test]
 fn node_exits_when_a_worker_fails() {

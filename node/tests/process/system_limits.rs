@@ -10,8 +10,10 @@ use crate::common::{Start, eventually};
 
 /// Configures a node with a locked-memory limit of `bytes`, which it shares with the user's other
 /// processes.
-fn with_locked_memory(workers: usize, bytes: u64) -> Start {
-    Start::ringfort(workers).through(&locking(bytes).split(' ').collect::<Vec<_>>())
+fn with_locked_memory(workers: usize, bytes: u64, backend: &str) -> Start {
+    Start::ringfort(workers)
+        .option("--io-backend", backend)
+        .through(&locking(bytes).split(' ').collect::<Vec<_>>())
 }
 
 /// Returns a command prefix that runs a program with a locked-memory limit of `bytes`.
@@ -27,7 +29,7 @@ fn locking(bytes: u64) -> String {
 /// limit. Registered buffers count once per ring, and in units of huge pages if they lie in one.
 #[test]
 fn several_nodes_of_sixteen_workers_start_with_the_default_memlock_limit() {
-    let nodes = [(); 3].map(|()| with_locked_memory(16, 8 << 20).node());
+    let nodes = [(); 3].map(|()| with_locked_memory(16, 8 << 20, "io_uring").node());
     for node in &nodes {
         assert_eq!(node.connect().run("SET key value").text(), "OK");
     }
@@ -35,15 +37,31 @@ fn several_nodes_of_sixteen_workers_start_with_the_default_memlock_limit() {
     assert_eq!(nodes[2].connect().run("SAVE").text(), "OK");
 }
 
-/// Regression: a node that lacks the locked memory for its io_uring rings must fail before it
-/// reports that it is ready, and log the limit once.
+/// Regression: with `io-backend io_uring`, a node that lacks the locked memory for its rings must
+/// fail before it reports that it is ready, and log the limit once.
 #[test]
 fn a_node_without_memory_for_its_rings_does_not_start_and_says_why() {
-    let start = with_locked_memory(16, 1 << 20);
+    let start = with_locked_memory(16, 1 << 20, "io_uring");
     let (status, log) = with_preloaded(start, "process/no_ring_memory.c").refused();
     assert!(!status.success());
     assert!(log.contains("1024 KiB") && log.contains("ulimit -l"), "{log}");
     assert_eq!(log.matches("io_uring").count(), 1, "the error is logged once:\n{log}");
+}
+
+#[test]
+fn a_node_without_memory_for_its_rings_falls_back_to_epoll() {
+    let start = with_locked_memory(16, 1 << 20, "auto");
+    let node = with_preloaded(start, "process/no_ring_memory.c").node();
+    assert_eq!(node.info("multiplexing_api"), "epoll");
+    assert_eq!(node.log().matches("ulimit -l").count(), 1, "{}", node.log());
+}
+
+/// glommio refuses this limit on every kernel. Whether the workers' rings fit depends on the kernel.
+#[test]
+fn a_node_with_64_kib_of_locked_memory_starts_and_saves() {
+    let node = with_locked_memory(4, 64 << 10, "auto").node();
+    assert_eq!(node.connect().run("SAVE").text(), "OK");
+    assert_eq!(node.log().matches("ulimit -l").count(), 1, "{}", node.log());
 }
 
 /// Regression: two nodes must not both pin their workers to the machine's first CPUs.

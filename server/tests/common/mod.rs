@@ -107,14 +107,15 @@ where
 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    let shared = Arc::new(Shared::new(workers, "f".repeat(40)));
+    let shared =
+        Arc::new(Shared::new(workers, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
     let mut once = Some((OwnedFd::from(listener), first));
     let starts = (0..workers).map(|_| {
         let (shared, settings, once) = (Arc::clone(&shared), settings.clone(), once.take());
-        let start: Start = Box::new(move |mut ring, mailbox| {
+        let start: Start = Box::new(move |mut sockets, mailbox| {
             let (listener, first) = once.unzip();
-            listener.into_iter().for_each(|socket| ring.listen(0, socket));
-            let server = Server::new(workers, shared, settings, ring, mailbox);
+            listener.into_iter().for_each(|socket| sockets.listen(0, socket));
+            let server = Server::new(workers, shared, settings, sockets, mailbox);
             let worker = Rc::new(RefCell::new(Tiny { server }));
             if let Some(first) = first {
                 let task = first(Rc::clone(&worker));

@@ -174,6 +174,14 @@ choices! {
         PanicOnReplicas = "panic-on-replicas",
     }
 
+    /// The values of `io-backend`: how workers do their network I/O.
+    pub enum IoBackend {
+        /// io_uring if the system permits it, and otherwise epoll.
+        Auto = "auto",
+        IoUring = "io_uring",
+        Epoll = "epoll",
+    }
+
     /// The values of the deprecated `pipeline-order` directive, which has no effect.
     pub enum PipelineOrder {
         Strict = "strict",

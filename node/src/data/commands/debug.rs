@@ -148,13 +148,13 @@ async fn halt_slot_moves(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, E
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// `DEBUG LOSE-RING worker`: makes that worker's next io_uring call fail.
+/// `DEBUG LOSE-RING worker`: makes that worker's io_uring or epoll driver fail.
 async fn lose_ring(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let workers = client.worker.borrow().server.workers;
     let worker =
         usize::try_from(number::integer(&words[2])?).ok().filter(|worker| *worker < workers);
     let worker = worker.ok_or(Error::new("ERR No such worker"))?;
-    on_worker(&client.worker, worker, |worker| worker.server.ring.lose()).await;
+    on_worker(&client.worker, worker, |worker| worker.server.sockets.simulate_failure()).await;
     Ok(client.reply(|reply| reply.ok()))
 }
 

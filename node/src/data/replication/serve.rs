@@ -503,7 +503,7 @@ impl Worker {
             .counters
             .output_bytes
             .fetch_add(replica.sending_bytes as u64, Relaxed);
-        self.server.ring.send_pieces(connection.slot, pieces);
+        self.server.sockets.send_pieces(connection.slot, pieces);
     }
 
     fn end_payload_if_sent(&mut self, connection: &mut Connection) {

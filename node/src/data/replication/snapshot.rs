@@ -9,7 +9,7 @@
 //! 3. **Produce.** In each event loop iteration, after sending its replies, every worker serializes
 //!    a chunk of one database.
 //! 4. **Gather.** The streamer adds the RDB framing to the chunks ([`gather`]) and passes them to
-//!    the *sinks*: the workers of the replicas, which send them from their own rings, and at most
+//!    the *sinks*: the workers of the replicas, which send them on their own sockets, and at most
 //!    one file. Chunks are passed by reference, so only the kernel copies them.
 //!
 //! **Backpressure.** The workers may have [`CREDIT_BYTES`] in flight. A worker regains credit when

@@ -108,6 +108,11 @@ impl<'t> InfoConverter<'t> {
             "The Ringfort version.",
             &[("version", self.field("ringfort_version"))],
         );
+        describe(
+            "ringfort_io_backend_info",
+            "The I/O driver in use: io_uring or epoll.",
+            &[("backend", self.field("multiplexing_api"))],
+        );
         if self.field("role") == "slave" {
             let [host, port] = self.primary();
             let labels = [host, port, ("read_only", self.field("slave_read_only"))];

@@ -132,7 +132,8 @@ const panels = {
 
 function showHeadline(info) {
   const role = info.ringfort_role ?? { master: 'primary', slave: 'replica' }[info.role] ?? info.redis_mode;
-  const facts = [location.host, role, `version ${info.ringfort_version}`, `up ${duration(Math.max(1, info.uptime_in_seconds) * 1e6)}`];
+  const facts = [location.host, role, `version ${info.ringfort_version}`, info.multiplexing_api,
+    `up ${duration(Math.max(1, info.uptime_in_seconds) * 1e6)}`];
   document.title = `${location.host} · Ringfort`;
   byId('about').textContent = facts.join(' · ');
   const reads = sum([info.keyspace_hits, info.keyspace_misses]);

@@ -156,7 +156,7 @@ impl Summary {
             workers: vec![WorkerSummary {
                 stats: worker.stats,
                 server: worker.server.stats,
-                enters: worker.server.ring.enters(),
+                enters: worker.server.sockets.stats().polls,
                 memory_bytes: thread_bytes() as i64,
                 error_replies: commands.error_replies,
                 commands_ns: commands.commands.iter().map(|command| command.ns).sum(),

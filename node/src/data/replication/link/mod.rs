@@ -636,7 +636,7 @@ impl Worker {
         }
         if !link.closing {
             link.closing = true;
-            self.server.ring.close(connection.slot);
+            self.server.sockets.close(connection.slot);
             connection.input.clear();
             connection.parser.restart();
         }

@@ -261,7 +261,7 @@ impl Worker {
         if !link.is_ahead() && connection.receiving_paused {
             connection.receiving_paused = false;
             let slot = connection.slot;
-            self.server.ring.resume(slot);
+            self.server.sockets.resume(slot);
         }
     }
 }

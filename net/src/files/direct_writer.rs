@@ -1,4 +1,4 @@
-//! Writes a new file sequentially.
+//! Writes a new file sequentially through glommio, with direct I/O if possible.
 //!
 //! glommio's stream writers are not used: in 0.9 they treat a short write as complete, so a disk
 //! that fills up during the last buffer leaves a damaged file without an error.
@@ -22,14 +22,13 @@ use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 /// The size of a write buffer, which is a multiple of every sector size. mimalloc aligns
 /// allocations of this size to a page, as direct I/O requires. With another allocator, the writer
 /// falls back to buffered I/O.
-const BUFFER_BYTES: usize = 256 << 10;
+pub(super) const BUFFER_BYTES: usize = 256 << 10;
 
 /// The maximum number of file writes in flight while the next buffer is filled.
-const WRITES_MAX: usize = 4;
+pub(super) const WRITES_MAX: usize = 4;
 
-/// A sequential file writer. It must be used on the executor of
-/// [`FileExecutor`](super::FileExecutor).
-pub struct Writer {
+/// A sequential file writer. It must be used on a glommio executor.
+pub(super) struct DirectWriter {
     file: Rc<BufferedFile>,
     buffer: Vec<u8>,
     /// The file offset at which `buffer` will be written.
@@ -37,17 +36,17 @@ pub struct Writer {
     writes: VecDeque<Task<io::Result<()>>>,
 }
 
-impl Writer {
+impl DirectWriter {
     /// Creates the file, or truncates an existing one.
-    pub async fn create(path: &Path) -> io::Result<Writer> {
+    pub(super) async fn create(path: &Path) -> io::Result<DirectWriter> {
         let file = BufferedFile::create(path).await.map_err(os_error)?;
         // A file system without direct I/O rejects the flag, and the file stays buffered.
         let _ = set_direct(&file, true);
         let buffer = Vec::with_capacity(BUFFER_BYTES);
-        Ok(Writer { file: Rc::new(file), buffer, offset: 0, writes: VecDeque::new() })
+        Ok(DirectWriter { file: Rc::new(file), buffer, offset: 0, writes: VecDeque::new() })
     }
 
-    pub async fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+    pub(super) async fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let taken;
             (taken, bytes) = bytes.split_at(bytes.len().min(BUFFER_BYTES - self.buffer.len()));
@@ -61,7 +60,7 @@ impl Writer {
     }
 
     /// Writes the remaining bytes, syncs the file to disk and closes it.
-    pub async fn close(mut self) -> io::Result<()> {
+    pub(super) async fn close(mut self) -> io::Result<()> {
         self.wait_for_all_but(0).await?;
         let file = Rc::into_inner(self.file).expect("no write is in flight");
         if !self.buffer.is_empty() {
@@ -121,54 +120,16 @@ fn os_error(error: GlommioError<()>) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
-
     use super::*;
-    use crate::files::FileExecutor;
-
-    /// Runs `job` on a file I/O executor with a temporary path that includes `name`, and returns
-    /// the content that it wrote there. The path is next to the test binary, because `/tmp` is
-    /// often a tmpfs, which accepts any alignment.
-    fn written_by<F: Future<Output = io::Result<()>> + 'static>(
-        name: &str,
-        job: impl FnOnce(Box<Path>) -> F + Send + 'static,
-    ) -> Vec<u8> {
-        let name = format!("writer-{name}-{}", std::process::id());
-        let path = std::env::current_exe().unwrap().with_file_name(name);
-        let (done, result) = mpsc::channel();
-        let for_job = path.as_path().into();
-        let files = FileExecutor::start("test-files").unwrap();
-        files.run(move || async move { done.send(job(for_job).await).unwrap() });
-        let (result, content) = (result.recv().unwrap(), std::fs::read(&path));
-        std::fs::remove_file(path).unwrap();
-        result.unwrap();
-        content.unwrap()
-    }
-
-    fn pattern(length: usize) -> Vec<u8> {
-        (0..length).map(|at| (at % 251) as u8).collect()
-    }
-
-    #[test]
-    fn a_file_of_any_length_is_written_exactly() {
-        for length in [0, 1, 512, BUFFER_BYTES, (WRITES_MAX + 3) * BUFFER_BYTES + 513] {
-            let content = written_by("length", move |path| async move {
-                let mut writer = Writer::create(&path).await?;
-                for piece in pattern(length).chunks(100_000) {
-                    writer.write_all(piece).await?;
-                }
-                writer.close().await
-            });
-            assert!(content == pattern(length), "{length} bytes");
-        }
-    }
+    use crate::Backend;
+    use crate::files::tests::written_by;
 
     /// Regression: a direct write that the disk rejects as misaligned is repeated as a buffered
     /// one.
     #[test]
     fn a_misaligned_write_falls_back_to_buffered_io() {
-        let content = written_by("misaligned", |path| async move {
-            let writer = Writer::create(&path).await?;
+        let content = written_by(Backend::IoUring, "misaligned", |_, path| async move {
+            let writer = DirectWriter::create(&path).await?;
             write(&writer.file, b"odd", 1).await?;
             writer.close().await
         });

@@ -1,4 +1,4 @@
-//! Limits the receive buffers and frees those that are not needed.
+//! Frees the receive buffers that are not needed.
 //!
 //! A buffer that is in the ring belongs to the kernel, and io_uring has no operation that removes
 //! one. The kernel gives a buffer up only by reading into it. So for each surplus buffer the ring
@@ -12,8 +12,8 @@ use io_uring::types::Fd;
 use io_uring::{cqueue, opcode, squeue};
 use rustix::event::{EventfdFlags, eventfd};
 
-use super::{Operation, Ring};
-use crate::buffers::GROUP;
+use super::buffers::GROUP;
+use super::{Operation, Uring};
 
 /// Creates an eventfd that is always readable: a semaphore at the largest possible count, from
 /// which each read takes 1.
@@ -23,38 +23,18 @@ pub(super) fn always_readable() -> io::Result<OwnedFd> {
     Ok(semaphore)
 }
 
-impl Ring {
-    /// Returns the total size of the receive buffers, in bytes.
-    pub fn receive_buffer_bytes(&self) -> usize {
-        self.buffers().allocated_bytes()
-    }
-
-    /// Stops the receive buffers from growing beyond `bytes`. A few buffers always exist. The next
-    /// [`Ring::trim_receive_buffers`] frees an excess.
-    pub fn limit_receive_buffers(&mut self, bytes: usize) {
-        self.buffers().set_limit(bytes);
-    }
-
-    /// Resets the recorded peak demand for receive buffers, so that the next
-    /// [`Ring::trim_receive_buffers`] ignores the load before this call.
-    pub fn forget_receive_demand(&mut self) {
-        self.buffers().take_surplus();
-    }
-
-    /// Frees, in the next [`Ring::iterate`], the receive buffers that were not needed since the
-    /// last call. Call it every few seconds.
-    pub fn trim_receive_buffers(&mut self) {
-        self.completions.shrink_to_fit();
-        self.ready.shrink_to_fit();
-        for _ in 0..self.buffers().take_surplus() {
+impl Uring {
+    /// Queues the reads that take `count` receive buffers away from the kernel.
+    pub(super) fn free_buffers(&mut self, count: usize) {
+        for _ in 0..count {
             let source = Fd(self.always_readable.as_raw_fd());
             let entry = opcode::Read::new(source, std::ptr::null_mut(), size_of::<u64>() as u32)
                 .buf_group(GROUP)
                 .build()
                 .flags(squeue::Flags::BUFFER_SELECT)
-                .user_data(Operation::Trim.user_data(0, 0));
+                .user_data(Operation::Trim.user_data(0));
             self.in_flight += 1;
-            // SAFETY: the eventfd and the buffers live as long as the ring, and `Ring::drop` waits
+            // SAFETY: the eventfd and the buffers live as long as the ring, and `Uring::drop` waits
             // for every operation that `in_flight` counts.
             unsafe { self.push(entry) };
         }
@@ -66,7 +46,7 @@ impl Ring {
     pub(super) fn complete_trim(&mut self, completion: &cqueue::Entry) {
         self.in_flight -= 1;
         if let Some(id) = cqueue::buffer_select(completion.flags()) {
-            self.buffers().retire(id);
+            self.buffers.retire(id);
         }
     }
 }

@@ -8,7 +8,10 @@ use std::fmt;
 use std::io;
 
 use crate::locked_memory;
-use crate::system::{KERNEL_MIN, kernel_version};
+use crate::system::kernel_version;
+
+/// The oldest kernel version that has all the io_uring features that the driver needs.
+pub(super) const KERNEL_MIN: (u32, u32) = (6, 1);
 
 /// Error message text that explains how to allow io_uring in a container with the shipped seccomp
 /// profile.
@@ -20,7 +23,7 @@ const PROFILE: &str = "Ringfort ships a seccomp profile that allows io_uring_set
 /// The reason why an io_uring could not be created.
 #[derive(Debug)]
 pub enum RingError {
-    /// The kernel is older than [`KERNEL_MIN`], the first version with the required io_uring
+    /// The kernel is older than Linux 6.1, the first version with the required io_uring
     /// features. Holds its release string.
     KernelTooOld(String),
     /// The kernel lacks a required io_uring feature, whatever version it reports.
@@ -77,7 +80,10 @@ impl fmt::Display for RingError {
         let (major, minor) = KERNEL_MIN;
         match self {
             RingError::KernelTooOld(release) => {
-                write!(f, "this kernel is Linux {release}; {major}.{minor} or newer is required")
+                write!(
+                    f,
+                    "this kernel is Linux {release}; {major}.{minor} or newer is required for io_uring"
+                )
             }
             RingError::Lacking(error) => write!(
                 f,

@@ -52,9 +52,19 @@ impl RingFile {
         RingFile { file, flags }
     }
 
-    /// Makes every later `io_uring_enter` fail, for tests. See [`super::Ring::lose`].
-    pub(super) fn lose(&mut self) {
+    /// Makes every later `io_uring_enter` fail, for tests.
+    pub(super) fn simulate_failure(&mut self) {
         self.file = -1;
+    }
+
+    /// Undoes the registration of `uring`, which would otherwise keep it and its locked memory
+    /// until the thread exits.
+    pub(super) fn unregister(&self, uring: &IoUring) {
+        const UNREGISTER_RING_FDS: libc::c_uint = 21;
+        if self.flags.contains(EnterFlags::REGISTERED_RING) {
+            let update = RegisterUpdate { offset: self.file as u32, reserved: 0, data: 0 };
+            let _ = update_registration(uring.as_raw_fd(), UNREGISTER_RING_FDS, update);
+        }
     }
 
     /// Calls `io_uring_enter`: submits the first `to_submit` queued entries, lets the kernel post
@@ -64,7 +74,7 @@ impl RingFile {
             Wait::No => 0u32,
             Wait::One => 1,
         };
-        // SAFETY: no argument structure is passed. The contract of `Ring::push` keeps everything
+        // SAFETY: no argument structure is passed. The contract of `Uring::push` keeps everything
         // that the queued entries refer to valid.
         let result = unsafe {
             libc::syscall(
@@ -86,11 +96,19 @@ impl RingFile {
 
 fn register(fd: RawFd) -> io::Result<u32> {
     const REGISTER_RING_FDS: libc::c_uint = 20;
-    let mut update = RegisterUpdate { offset: u32::MAX, reserved: 0, data: fd as u64 };
-    // SAFETY: `update` is one structure of the kind this registration takes, and outlives the call.
-    let result = unsafe {
-        libc::syscall(libc::SYS_io_uring_register, fd, REGISTER_RING_FDS, &raw mut update, 1u32)
-    };
+    let update = RegisterUpdate { offset: u32::MAX, reserved: 0, data: fd as u64 };
+    update_registration(fd, REGISTER_RING_FDS, update)
+}
+
+/// Registers or unregisters a ring's descriptor with this thread, and returns its index.
+fn update_registration(
+    fd: RawFd,
+    operation: libc::c_uint,
+    mut update: RegisterUpdate,
+) -> io::Result<u32> {
+    // SAFETY: `update` is one structure of the kind both operations take, and outlives the call.
+    let result =
+        unsafe { libc::syscall(libc::SYS_io_uring_register, fd, operation, &raw mut update, 1u32) };
     match result {
         1 => Ok(update.offset),
         _ => Err(io::Error::last_os_error()),

@@ -1,12 +1,11 @@
-//! Sleeps in the ring until a completion arrives, a [`Waker`] is called, or a deadline passes.
+//! The operations that end a sleep in the ring: a read for the [`Waker`], and a timeout.
 
-use std::io;
+use std::os::fd::AsRawFd;
 
 use io_uring::types::{Fd, TimeoutFlags, Timespec};
 use io_uring::{opcode, squeue};
 
-use super::file::Wait;
-use super::{Operation, Ring};
+use super::{Operation, Uring};
 use crate::park::Waker;
 
 /// The io_uring read that is always in flight on a worker's eventfd, so that another thread can
@@ -19,7 +18,7 @@ pub(super) struct WakeRead {
     pub(super) armed: bool,
 }
 
-/// The io_uring timeout that ends a worker's sleep in [`Ring::wait`].
+/// The io_uring timeout that ends a worker's sleep.
 pub(super) struct WaitTimer {
     /// The monotonic deadline of a worker's sleep. The kernel reads it during this thread's
     /// `io_uring_enter`, when a timeout operation is submitted.
@@ -35,44 +34,12 @@ impl WaitTimer {
     }
 }
 
-impl Ring {
-    /// Registers `waker` with this ring, so that [`Waker::wake`] ends [`Ring::wait`]. Call it only
-    /// once.
-    pub fn set_waker(&mut self, waker: &Waker) {
-        assert!(self.wake.is_none(), "a ring has one waker");
-        self.wake = Some(WakeRead { waker: waker.clone(), counter: Box::new(0), armed: false });
-        self.arm_wake();
-    }
-
-    /// Blocks until there is a completion, [`Waker::wake`] is called, or
-    /// [`clock::monotonic_us`](crate::clock::monotonic_us) reaches `until_us`. Completions are
-    /// reaped as by [`Ring::iterate`]. May return spuriously.
-    ///
-    /// `has_work` is called after wakers can see that this thread sleeps, so no wake-up is lost. If
-    /// it returns `true`, this method does not block.
-    pub fn wait(&mut self, until_us: u64, has_work: impl FnOnce() -> bool) -> io::Result<()> {
-        let all_armed = self.prepare_receives();
-        let waker = self.wake.as_ref().map(|wake| wake.waker.clone());
-        if let Some(waker) = &waker {
-            waker.parked().prepare();
-        }
-        let waited = if all_armed && self.events_in_hand() == 0 && !has_work() {
-            self.limit_wait(until_us);
-            self.enter(Wait::One)
-        } else {
-            self.enter(Wait::No)
-        };
-        if let Some(waker) = &waker {
-            waker.parked().finish();
-        }
-        waited
-    }
-
+impl Uring {
     /// Arms an io_uring timeout that ends the worker's sleep no later than `until_us` on the
     /// monotonic clock. An earlier timeout is kept, and ends the sleep early. On a virtual machine,
     /// reprogramming the timer for each wait costs more than the wait itself (7 of 33 microseconds
     /// per request).
-    fn limit_wait(&mut self, until_us: u64) {
+    pub(super) fn limit_wait(&mut self, until_us: u64) {
         let armed_us = self.limit.armed_us;
         if armed_us.is_some_and(|armed_us| armed_us <= until_us) {
             return;
@@ -80,7 +47,7 @@ impl Ring {
         *self.limit.time =
             Timespec::new().sec(until_us / 1_000_000).nsec((until_us % 1_000_000) as u32 * 1000);
         self.limit.armed_us = Some(until_us);
-        let limit = Operation::Limit.user_data(0, 0);
+        let limit = Operation::Limit.user_data(0);
         let time = &raw const *self.limit.time;
         let entry = if armed_us.is_some() {
             // If the timer has just fired, the update fails, and the timer's completion ends the
@@ -89,7 +56,7 @@ impl Ring {
                 .flags(TimeoutFlags::ABS)
                 .build()
                 .flags(squeue::Flags::SKIP_SUCCESS)
-                .user_data(Operation::Cancel.user_data(0, 0))
+                .user_data(Operation::Cancel.user_data(0))
         } else {
             self.in_flight += 1;
             opcode::Timeout::new(time).flags(TimeoutFlags::ABS).build().user_data(limit)
@@ -105,15 +72,15 @@ impl Ring {
         };
         wake.armed = true;
         let entry = opcode::Read::new(
-            Fd(wake.waker.eventfd()),
+            Fd(wake.waker.eventfd().as_raw_fd()),
             (&raw mut *wake.counter).cast(),
             size_of::<u64>() as u32,
         )
         .build()
-        .user_data(Operation::Wake.user_data(0, 0));
+        .user_data(Operation::Wake.user_data(0));
         self.in_flight += 1;
         // SAFETY: the counter is boxed and not otherwise accessed. It and the waker's eventfd are
-        // freed only after the read's completion is reaped, which `Ring::drop` waits for.
+        // freed only after the read's completion is reaped, which `Uring::drop` waits for.
         unsafe { self.push(entry) };
     }
 }

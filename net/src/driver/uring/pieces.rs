@@ -10,13 +10,9 @@
 
 use std::ptr;
 
-use bytes::Bytes;
 use io_uring::cqueue;
 
-use super::send::SEND_BYTES_MAX;
-
-/// The maximum number of iovecs that sendmsg(2) accepts (`UIO_MAXIOV`).
-const VECTORS_MAX: usize = 1024;
+use crate::driver::{Payload, Unsent};
 
 /// Set in a zero-copy notification if the kernel copied the data after all
 /// (`IORING_NOTIF_USAGE_ZC_COPIED`).
@@ -24,11 +20,7 @@ const NOTIFICATION_COPIED: u32 = 1 << 31;
 
 /// The memory and progress of one vectored send.
 pub(super) struct PieceSend {
-    pieces: Vec<Bytes>,
-    /// The index of the first buffer of a vectored send that has not been sent completely.
-    next: usize,
-    /// The number of bytes already sent from the vectored send's current buffer (index `next`).
-    next_sent_bytes: usize,
+    unsent: Unsent,
     message: libc::msghdr,
     vectors: Vec<libc::iovec>,
     operation: PieceOperation,
@@ -67,24 +59,16 @@ impl PieceSend {
             msg_flags: 0,
         };
         PieceSend {
-            pieces: Vec::new(),
-            next: 0,
-            next_sent_bytes: 0,
+            unsent: Unsent::new(Payload::Pieces(Vec::new())),
             message,
             vectors: Vec::new(),
             operation: PieceOperation::default(),
         }
     }
 
-    pub(super) fn start(&mut self, pieces: Vec<Bytes>) {
-        self.pieces = pieces;
-        self.next = 0;
-        self.next_sent_bytes = 0;
-    }
-
-    /// Drops the data buffers of a vectored send, but keeps its iovec array for reuse.
-    pub(super) fn clear(&mut self) {
-        self.start(Vec::new());
+    /// Replaces the payload and returns the previous one. The iovec array is kept for reuse.
+    pub(super) fn replace(&mut self, payload: Payload) -> Payload {
+        std::mem::replace(&mut self.unsent, Unsent::new(payload)).into_payload()
     }
 
     /// Builds the `msghdr` for the next sendmsg from as many unsent buffers as fit. Returns it, and
@@ -96,18 +80,10 @@ impl PieceSend {
     pub(super) fn prepare(&mut self, zero_copy_bytes_min: usize) -> (*const libc::msghdr, bool) {
         self.vectors.clear();
         let mut bytes = 0;
-        let mut from = self.next_sent_bytes;
-        for piece in &self.pieces[self.next..] {
-            let rest = &piece[std::mem::take(&mut from)..];
-            if self.vectors.len() == VECTORS_MAX || bytes == SEND_BYTES_MAX {
-                break;
-            }
-            if rest.is_empty() {
-                continue;
-            }
-            let taken = rest.len().min(SEND_BYTES_MAX - bytes);
-            self.vectors.push(libc::iovec { iov_base: rest.as_ptr() as *mut _, iov_len: taken });
-            bytes += taken;
+        for slice in self.unsent.next_message() {
+            let iov_base = slice.as_ptr().cast_mut().cast();
+            self.vectors.push(libc::iovec { iov_base, iov_len: slice.len() });
+            bytes += slice.len();
         }
         self.message.msg_iov = self.vectors.as_mut_ptr();
         self.message.msg_iovlen = self.vectors.len();
@@ -151,19 +127,9 @@ impl PieceSend {
     }
 
     /// Marks the next `bytes` bytes as sent. Returns `true` if nothing is left to send.
-    pub(super) fn advance(&mut self, mut bytes: usize) -> bool {
-        while let Some(piece) = self.pieces.get(self.next) {
-            let rest = piece.len() - self.next_sent_bytes;
-            if bytes < rest {
-                self.next_sent_bytes += bytes;
-                return false;
-            }
-            bytes -= rest;
-            self.next += 1;
-            self.next_sent_bytes = 0;
-        }
-        debug_assert_eq!(bytes, 0, "more bytes were sent than were queued");
-        true
+    pub(super) fn advance(&mut self, bytes: usize) -> bool {
+        self.unsent.advance(bytes);
+        self.unsent.is_done()
     }
 }
 
@@ -174,73 +140,11 @@ mod tests {
     const MORE: u32 = 1 << 1;
     const NOTIFICATION: u32 = 1 << 3;
 
-    /// Sends pieces of these lengths to a simulated kernel that accepts `taken_max` bytes per
-    /// operation. Returns the iovec lengths of each operation.
-    fn check(lengths: &[usize], taken_max: usize) -> Vec<Vec<usize>> {
-        let mut byte = 0u8;
-        let pieces: Vec<Bytes> = lengths
-            .iter()
-            .map(|&length| {
-                (0..length)
-                    .map(|_| {
-                        byte = byte.wrapping_add(1);
-                        byte
-                    })
-                    .collect()
-            })
-            .collect();
-        let expected = pieces.concat();
-        let mut send = PieceSend::new();
-        send.start(pieces);
-        let mut sent = Vec::new();
-        let mut operations = Vec::new();
-        loop {
-            send.prepare(usize::MAX);
-            let mut room = taken_max;
-            for vector in &send.vectors {
-                // SAFETY: `prepare` built the iovec from a piece, and the pieces have not changed
-                // since.
-                let bytes = unsafe {
-                    std::slice::from_raw_parts(vector.iov_base.cast::<u8>(), vector.iov_len)
-                };
-                let taken = bytes.len().min(room);
-                sent.extend_from_slice(&bytes[..taken]);
-                room -= taken;
-            }
-            operations.push(send.vectors.iter().map(|vector| vector.iov_len).collect());
-            if send.advance(taken_max - room) {
-                assert_eq!(sent, expected);
-                return operations;
-            }
-        }
-    }
-
-    #[test]
-    fn partial_send_resumes_at_the_right_byte() {
-        assert_eq!(check(&[3, 4], 100), [vec![3, 4]]);
-        assert_eq!(check(&[3, 4], 3), [vec![3, 4], vec![4], vec![1]]);
-        assert_eq!(check(&[3, 4], 2), [vec![3, 4], vec![1, 4], vec![3], vec![1]]);
-        assert_eq!(check(&[3], 1).len(), 3);
-    }
-
-    #[test]
-    fn empty_pieces_take_no_vector() {
-        assert_eq!(check(&[], 1), [Vec::<usize>::new()]);
-        assert_eq!(check(&[0, 0], 1), [Vec::<usize>::new()]);
-        assert_eq!(check(&[0, 2, 0, 1, 0], 2), [vec![2, 1], vec![1]]);
-    }
-
-    #[test]
-    fn excess_iovecs_go_into_the_next_operation() {
-        let operations = check(&[1; VECTORS_MAX * 2 + 1], usize::MAX >> 1);
-        assert_eq!(operations.iter().map(Vec::len).collect::<Vec<_>>(), [1024, 1024, 1]);
-    }
-
     #[test]
     fn zero_copy_depends_on_the_average_piece_length() {
         let zero_copy = |lengths: &[usize], min| {
             let mut send = PieceSend::new();
-            send.start(lengths.iter().map(|&length| vec![0; length].into()).collect());
+            send.replace(Payload::Pieces(lengths.iter().map(|&it| vec![0; it].into()).collect()));
             send.prepare(min).1
         };
         assert!(zero_copy(&[10, 30], 20));
@@ -254,7 +158,7 @@ mod tests {
     fn outcome_waits_for_the_last_completion() {
         let operation = |min| {
             let mut send = PieceSend::new();
-            send.start(vec![Bytes::from_static(b"piece")]);
+            send.replace(Payload::Pieces(vec!["piece".into()]));
             send.prepare(min);
             send
         };

@@ -1,4 +1,4 @@
-//! Tests vectored sends with real loopback sockets. The tests wait for events and never sleep.
+//! Vectored sends. Only io_uring has zero copy; epoll ignores the option.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -10,11 +10,10 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use ringfort_net::listen::{listen_tcp, local_address};
-use ringfort_net::{ConnectionSlot, Event, Ring, RingOptions, Token};
+use ringfort_net::{Backend, ConnectionSlot, DriverOptions, Event, Sockets, Token};
 
-const COPYING: RingOptions =
-    RingOptions { entries: 64, buffers: 16, buffer_bytes: 512, zero_copy_bytes_min: 0 };
-const ZERO_COPY: RingOptions = RingOptions { zero_copy_bytes_min: 4096, ..COPYING };
+const COPYING: DriverOptions = crate::SMALL;
+const ZERO_COPY: DriverOptions = DriverOptions { zero_copy_bytes_min: 4096, ..COPYING };
 
 /// A buffer that decrements a shared count of live buffers when it is dropped.
 struct Counted {
@@ -92,7 +91,7 @@ fn read_pattern(mut stream: impl Read + Send + 'static, portion: usize) -> JoinH
 }
 
 struct Sender {
-    ring: Ring,
+    sockets: Sockets,
     slot: ConnectionSlot,
     source: Source,
 }
@@ -101,42 +100,42 @@ const TOKEN: Token = Token(3);
 
 impl Sender {
     /// Creates a sender and its peer, connected over TCP.
-    fn connected(options: RingOptions) -> (Sender, TcpStream) {
-        let mut ring = Ring::new(options).unwrap();
+    fn connected(backend: Backend, options: DriverOptions) -> (Sender, TcpStream) {
+        let mut sockets = crate::open(backend, options);
         let listener = listen_tcp("127.0.0.1", 0, 16).unwrap();
         let address = local_address(listener.as_raw_fd());
-        ring.listen(0, listener);
+        sockets.listen(0, listener);
         let peer = TcpStream::connect(address).unwrap();
         let socket = loop {
-            ring.iterate_waiting().unwrap();
-            if let Some(Event::Accepted { socket, .. }) = ring.next_event() {
+            sockets.iterate_waiting().unwrap();
+            if let Some(Event::Accepted { socket, .. }) = sockets.next_event() {
                 break socket;
             }
         };
-        let slot = ring.attach(TOKEN, socket.into());
-        (Sender { ring, slot, source: Source::default() }, peer)
+        let slot = sockets.attach(TOKEN, socket.into());
+        (Sender { sockets, slot, source: Source::default() }, peer)
     }
 
-    fn pair(options: RingOptions) -> (Sender, UnixStream) {
-        let mut ring = Ring::new(options).unwrap();
+    fn pair(backend: Backend, options: DriverOptions) -> (Sender, UnixStream) {
+        let mut sockets = crate::open(backend, options);
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let slot = ring.attach(TOKEN, ours.into());
-        (Sender { ring, slot, source: Source::default() }, theirs)
+        let slot = sockets.attach(TOKEN, ours.into());
+        (Sender { sockets, slot, source: Source::default() }, theirs)
     }
 
     fn next_event(&mut self) -> Event {
         loop {
-            if let Some(event) = self.ring.next_event() {
+            if let Some(event) = self.sockets.next_event() {
                 return event;
             }
-            self.ring.iterate_waiting().unwrap();
+            self.sockets.iterate_waiting().unwrap();
         }
     }
 
     fn start(&mut self, lengths: impl IntoIterator<Item = usize>) {
         let pieces = self.source.pieces(lengths);
-        self.ring.send_pieces(self.slot, pieces);
-        assert!(self.ring.is_sending(self.slot));
+        self.sockets.send_pieces(self.slot, pieces);
+        assert!(self.sockets.is_sending(self.slot));
     }
 
     fn finish(&mut self) {
@@ -144,7 +143,7 @@ impl Sender {
             Event::PiecesSent { token: TOKEN, result: Ok(()) } => {}
             other => panic!("{other:?}"),
         }
-        assert!(!self.ring.is_sending(self.slot));
+        assert!(!self.sockets.is_sending(self.slot));
         assert_eq!(self.source.alive(), 0, "pieces outlive their event");
     }
 
@@ -154,37 +153,35 @@ impl Sender {
     }
 
     fn close(&mut self) {
-        self.ring.close(self.slot);
+        self.sockets.close(self.slot);
     }
 
     fn close_and_wait(&mut self) {
         self.close();
-        while self.ring.attached() > 0 {
-            self.ring.iterate_waiting().unwrap();
-            if let Some(event) = self.ring.next_event() {
+        while self.sockets.attached() > 0 {
+            self.sockets.iterate_waiting().unwrap();
+            if let Some(event) = self.sockets.next_event() {
                 panic!("{event:?} after closing");
             }
         }
     }
 }
 
-#[test]
-fn sends_more_pieces_than_one_operation_takes() {
-    let (mut sender, peer) = Sender::connected(COPYING);
+fn sends_more_pieces_than_one_operation_takes(backend: Backend) {
+    let (mut sender, peer) = Sender::connected(backend, COPYING);
     let reader = read_pattern(peer, 1 << 16);
     sender.send((0..5000).map(|number| number % 7));
     sender.send((0..1024).map(|_| 1));
     sender.send((0..1025).map(|_| 1));
     sender.close_and_wait();
     assert_eq!(reader.join().unwrap(), sender.source.made_bytes);
-    assert_eq!(sender.ring.copied_bytes(), sender.source.made_bytes as u64);
-    assert_eq!(sender.ring.zero_copied_bytes(), 0);
+    assert_eq!(sender.sockets.stats().copied_bytes, sender.source.made_bytes as u64);
+    assert_eq!(sender.sockets.stats().zero_copied_bytes, 0);
 }
 
-#[test]
-fn sends_large_pieces_to_a_slow_reader() {
+fn sends_large_pieces_to_a_slow_reader(backend: Backend) {
     for options in [COPYING, ZERO_COPY] {
-        let (mut sender, peer) = Sender::connected(options);
+        let (mut sender, peer) = Sender::connected(backend, options);
         // Read in small portions, so that the socket is full most of the time.
         let reader = read_pattern(peer, 1000);
         sender.send([3_000_000, 1, 0, 70_000, 2_000_000]);
@@ -194,15 +191,14 @@ fn sends_large_pieces_to_a_slow_reader() {
     }
 }
 
-#[test]
-fn order_is_kept_between_buffers_and_pieces() {
-    let (mut sender, peer) = Sender::connected(COPYING);
+fn order_is_kept_between_buffers_and_pieces(backend: Backend) {
+    let (mut sender, peer) = Sender::connected(backend, COPYING);
     let reader = read_pattern(peer, 1 << 16);
     for round in 0..200 {
         sender.send([round, 100_000 / (round + 1), 3]);
         let buffer = sender.source.bytes(round * 50);
-        sender.ring.send(sender.slot, buffer);
-        assert!(sender.ring.is_sending(sender.slot));
+        sender.sockets.send(sender.slot, buffer);
+        assert!(sender.sockets.is_sending(sender.slot));
         match sender.next_event() {
             Event::Sent { result: Ok(()), .. } => {}
             other => panic!("{other:?}"),
@@ -212,10 +208,9 @@ fn order_is_kept_between_buffers_and_pieces() {
     assert_eq!(reader.join().unwrap(), sender.source.made_bytes);
 }
 
-#[test]
-fn empty_send_completes() {
+fn empty_send_completes(backend: Backend) {
     for options in [COPYING, ZERO_COPY] {
-        let (mut sender, peer) = Sender::connected(options);
+        let (mut sender, peer) = Sender::connected(backend, options);
         sender.send([]);
         sender.send([0, 0]);
         sender.send([5]);
@@ -225,33 +220,30 @@ fn empty_send_completes() {
     }
 }
 
-#[test]
-#[should_panic(expected = "one send per connection")]
-fn second_send_of_the_other_kind_is_refused() {
-    let (mut sender, _peer) = Sender::pair(COPYING);
+fn second_send_of_the_other_kind_is_refused(backend: Backend) {
+    let (mut sender, _peer) = Sender::pair(backend, COPYING);
     sender.start([10]);
-    sender.ring.send(sender.slot, Vec::new());
+    sender.sockets.send(sender.slot, Vec::new());
 }
 
-#[test]
-fn closing_aborts_the_send_and_frees_the_pieces() {
-    let (mut sender, _peer) = Sender::connected(COPYING);
+fn closing_aborts_the_send_and_frees_the_pieces(backend: Backend) {
+    let (mut sender, _peer) = Sender::connected(backend, COPYING);
     sender.start((0..2000).map(|_| 10_000));
-    sender.ring.iterate().unwrap();
-    assert!(sender.ring.next_event().is_none(), "the peer does not read");
+    sender.sockets.iterate().unwrap();
+    assert!(sender.sockets.next_event().is_none(), "the peer does not read");
     sender.close_and_wait();
     assert_eq!(sender.source.alive(), 0);
 
-    // Also close before the send is submitted, and then by dropping the ring.
-    let (mut sender, _peer) = Sender::connected(COPYING);
+    // Also close before the send is submitted, and then by dropping the driver.
+    let (mut sender, _peer) = Sender::connected(backend, COPYING);
     sender.start([1 << 20; 10]);
     sender.close_and_wait();
     assert_eq!(sender.source.alive(), 0);
-    let (mut sender, _peer) = Sender::connected(ZERO_COPY);
+    let (mut sender, _peer) = Sender::connected(backend, ZERO_COPY);
     sender.start([1 << 20; 10]);
-    sender.ring.iterate().unwrap();
+    sender.sockets.iterate().unwrap();
     let source = sender.source;
-    drop(sender.ring);
+    drop(sender.sockets);
     assert_eq!(source.alive(), 0);
 }
 
@@ -259,17 +251,18 @@ fn closing_aborts_the_send_and_frees_the_pieces() {
 /// instead of waiting while they stay pinned.
 #[test]
 fn closing_frees_unacknowledged_zero_copy_pieces() {
-    let (mut sender, peer) = Sender::connected(ZERO_COPY);
+    let backend = Backend::IoUring;
+    let (mut sender, peer) = Sender::connected(backend, ZERO_COPY);
     // All data fits in the send buffer, but not in the peer's receive window.
     socket2::SockRef::from(&peer).set_recv_buffer_size(4096).unwrap();
-    let fd = sender.ring.fd_of(sender.slot).unwrap();
+    let fd = sender.sockets.fd_of(sender.slot).unwrap();
     // SAFETY: the descriptor stays open until the connection is closed at the end of this test.
     let socket = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
     socket2::SockRef::from(&socket).set_send_buffer_size(8 << 20).unwrap();
     sender.start([100_000; 2]);
     for _ in 0..3 {
-        sender.ring.iterate().unwrap();
-        assert!(sender.ring.next_event().is_none(), "the notification is still to come");
+        sender.sockets.iterate().unwrap();
+        assert!(sender.sockets.next_event().is_none(), "the notification is still to come");
     }
     sender.close_and_wait();
     assert_eq!(sender.source.alive(), 0);
@@ -279,38 +272,39 @@ fn closing_frees_unacknowledged_zero_copy_pieces() {
 /// Loopback always copies and reports that. The connection then stops requesting zero copy.
 #[test]
 fn zero_copy_is_disabled_when_the_kernel_copies_anyway() {
-    let (mut sender, peer) = Sender::connected(ZERO_COPY);
+    let backend = Backend::IoUring;
+    let (mut sender, peer) = Sender::connected(backend, ZERO_COPY);
     let reader = read_pattern(peer, 1 << 16);
     sender.send([4096, 4096]);
-    let tried = sender.ring.zero_copied_bytes() + sender.ring.copied_bytes();
+    let tried = sender.sockets.stats().zero_copied_bytes + sender.sockets.stats().copied_bytes;
     assert_eq!(tried, 8192);
-    assert_eq!(sender.ring.zero_copied_bytes(), 0, "loopback copies");
+    assert_eq!(sender.sockets.stats().zero_copied_bytes, 0, "loopback copies");
     for _ in 0..50 {
         sender.send([10_000; 30]);
     }
     sender.close_and_wait();
     assert_eq!(reader.join().unwrap(), sender.source.made_bytes);
-    assert_eq!(sender.ring.copied_bytes(), sender.source.made_bytes as u64);
+    assert_eq!(sender.sockets.stats().copied_bytes, sender.source.made_bytes as u64);
 }
 
 /// A send falls back to copying if the socket refuses zero copy, as Unix sockets do.
 #[test]
 fn refused_zero_copy_falls_back() {
-    let (mut sender, peer) = Sender::pair(ZERO_COPY);
+    let backend = Backend::IoUring;
+    let (mut sender, peer) = Sender::pair(backend, ZERO_COPY);
     let reader = read_pattern(peer, 1 << 16);
     for _ in 0..3 {
         sender.send([100_000; 5]);
     }
     sender.close_and_wait();
     assert_eq!(reader.join().unwrap(), 1_500_000);
-    assert_eq!(sender.ring.copied_bytes(), 1_500_000);
+    assert_eq!(sender.sockets.stats().copied_bytes, 1_500_000);
 }
 
-#[test]
-fn broken_connection_ends_the_send_with_an_error() {
-    let (mut sender, peer) = Sender::connected(COPYING);
+fn broken_connection_ends_the_send_with_an_error(backend: Backend) {
+    let (mut sender, peer) = Sender::connected(backend, COPYING);
     sender.start([1 << 20; 30]);
-    sender.ring.iterate().unwrap();
+    sender.sockets.iterate().unwrap();
     socket2::SockRef::from(&peer).set_linger(Some(std::time::Duration::ZERO)).unwrap();
     drop(peer);
     loop {
@@ -324,5 +318,16 @@ fn broken_connection_ends_the_send_with_an_error() {
         }
     }
     assert_eq!(sender.source.alive(), 0);
-    assert!(!sender.ring.is_sending(sender.slot));
+    assert!(!sender.sockets.is_sending(sender.slot));
+}
+
+on_both_drivers! {
+    sends_more_pieces_than_one_operation_takes,
+    sends_large_pieces_to_a_slow_reader,
+    order_is_kept_between_buffers_and_pieces,
+    empty_send_completes,
+    #[should_panic(expected = "one send per connection")]
+    second_send_of_the_other_kind_is_refused,
+    closing_aborts_the_send_and_frees_the_pieces,
+    broken_connection_ends_the_send_with_an_error,
 }

@@ -1,11 +1,10 @@
 //! The provided-buffer ring: receive buffers that belong to the worker, not to a connection.
 //!
 //! The kernel takes a buffer from the ring when bytes arrive and names it in the completion. The
-//! event loop reads it and returns it, so an idle connection holds no receive memory. A
-//! [`ReceiveBuffer`] derefs to the received bytes and returns the buffer when it is dropped.
+//! event loop gets it as a [`ReceiveBuffer`], and returns it by dropping that.
 //!
 //! The kernel cycles through all buffers in the ring, so each one is resident. The ring therefore
-//! starts with a few, doubles them when the kernel runs out, and frees those that recent event loop
+//! starts with a few, adds more when the kernel runs out, and frees those that recent event loop
 //! iterations did not need.
 //!
 //! One thread owns all of it. Returned buffers become visible to the kernel at
@@ -17,7 +16,6 @@
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::ops::{Deref, Range};
 use std::ptr::NonNull;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -25,14 +23,17 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use io_uring::Submitter;
 use io_uring::types::BufRingEntry;
 
+use crate::driver::Trim;
+use crate::driver::receive_buffer::{Lender, ReceiveBuffer};
+
 /// The io_uring buffer group ID of the receive buffers. Each ring has only one group.
-pub(crate) const GROUP: u16 = 0;
+pub(super) const GROUP: u16 = 0;
 
 /// The number of receive buffers that an io_uring starts with and never frees.
 const BUFFERS_MIN: usize = 4;
 
 /// An io_uring provided-buffer ring, and the receive buffers that it offers to the kernel.
-pub(crate) struct BufferRing {
+pub(super) struct BufferRing {
     entries: NonNull<BufRingEntry>,
     entries_layout: Layout,
     /// The number of entries in the io_uring buffer ring, and so the maximum number of receive
@@ -53,8 +54,9 @@ pub(crate) struct BufferRing {
     held: Cell<usize>,
     /// The io_uring buffer ring does not grow beyond this many receive buffers.
     limit: Cell<usize>,
-    /// Whether a receive has found no free buffer since buffers were last handed to the kernel.
-    ran_out: Cell<bool>,
+    /// The number of receives that found no free buffer since buffers were last handed to the
+    /// kernel.
+    starved: Cell<usize>,
     /// The number of receive buffers in use during this cycle: those still held when buffers were
     /// last handed to the kernel, plus those filled since.
     demand: Cell<usize>,
@@ -75,7 +77,7 @@ impl BufferRing {
     /// Creates an io_uring provided-buffer ring and registers it with the kernel. It starts with a
     /// few receive buffers of `buffer_bytes` each, and may grow to `capacity` (a power of two, at
     /// most 32,768).
-    pub(crate) fn register(
+    pub(super) fn register(
         submitter: &Submitter<'_>,
         capacity: u16,
         buffer_bytes: u32,
@@ -98,14 +100,14 @@ impl BufferRing {
             unused_ids: RefCell::default(),
             held: Cell::new(0),
             limit: Cell::new(capacity.into()),
-            ran_out: Cell::new(false),
+            starved: Cell::new(0),
             demand: Cell::new(0),
             peak_demand: Cell::new(0),
         };
         ring.grow_to(BUFFERS_MIN);
         ring.publish();
         // SAFETY: the entries are page-aligned, `capacity` long, and live as long as `BufferRing`,
-        // which `Ring::drop` frees only when no operation is in flight and the io_uring is closed.
+        // which `Uring::drop` frees only when no operation is in flight and the io_uring is closed.
         unsafe {
             submitter.register_buf_ring_with_flags(
                 ring.entries.as_ptr() as u64,
@@ -119,9 +121,11 @@ impl BufferRing {
 
     /// Hands the receive buffers that were returned since the last call back to the kernel, and
     /// allocates more if the kernel ran out.
-    pub(crate) fn publish(&self) {
-        if self.ran_out.take() {
-            self.grow_to(2 * self.allocated());
+    pub(super) fn publish(&self) {
+        let starved = self.starved.take();
+        if starved > 0 {
+            // Grow for all waiting connections at once, so that their commands run in one batch.
+            self.grow_to((self.allocated() + starved).next_power_of_two());
         }
         self.record_demand();
         // SAFETY: the tail lives in the first entry of our allocation, is 2-byte aligned, and apart
@@ -132,37 +136,39 @@ impl BufferRing {
 
     /// Returns the number of receive buffers that are offered to the kernel or in an unhandled
     /// completion.
-    pub(crate) fn available(&self) -> usize {
+    pub(super) fn available(&self) -> usize {
         self.allocated() - self.held.get()
     }
 
-    pub(crate) fn allocated_bytes(&self) -> usize {
+    pub(super) fn allocated_bytes(&self) -> usize {
         self.allocated() * self.buffer_bytes as usize
     }
 
     /// Records that a receive found no free buffer (ENOBUFS), so that the buffer pool grows in the
     /// next event loop iteration.
-    pub(crate) fn note_exhaustion(&self) {
-        self.ran_out.set(true);
+    pub(super) fn note_exhaustion(&self) {
+        self.starved.set(self.starved.get() + 1);
     }
 
     /// Whether the kernel has run out of receive buffers since they were last handed to it, and the
     /// limit allows no more.
-    pub(crate) fn is_exhausted_at_limit(&self) -> bool {
-        self.ran_out.get() && self.allocated() >= self.limit.get()
+    pub(super) fn is_exhausted_at_limit(&self) -> bool {
+        self.starved.get() > 0 && self.allocated() >= self.limit.get()
     }
 
     /// Limits the total size of the receive buffers to `bytes`, but always allows the minimum
     /// number of buffers.
-    pub(crate) fn set_limit(&self, bytes: usize) {
+    pub(super) fn set_limit(&self, bytes: usize) {
         self.limit.set((bytes / self.buffer_bytes as usize).max(BUFFERS_MIN).min(self.capacity));
     }
 
-    /// Returns how many receive buffers can be freed, because they exceed the limit or were not
-    /// needed since the last call. Resets the recorded peak demand, but frees nothing.
-    pub(crate) fn take_surplus(&self) -> usize {
+    /// Returns how many receive buffers can be freed, because they exceed the limit or `trim` does
+    /// not keep them. Resets the recorded peak demand, but frees nothing.
+    pub(super) fn take_surplus(&self, trim: Trim) -> usize {
         self.record_demand();
-        let needed = self.peak_demand.take().next_power_of_two().max(BUFFERS_MIN);
+        let peak = self.peak_demand.take();
+        let demand = if trim == Trim::ToMinimum { self.held.get() } else { peak };
+        let needed = demand.next_power_of_two().max(BUFFERS_MIN);
         self.allocated().saturating_sub(needed.min(self.limit.get()))
     }
 
@@ -170,7 +176,7 @@ impl BufferRing {
     /// completion.
     ///
     /// Panics if the kernel reports a buffer or length that it was never given.
-    pub(crate) fn take(self: &Rc<Self>, id: u16, bytes: usize) -> ReceiveBuffer {
+    pub(super) fn take(self: &Rc<Self>, id: u16, bytes: usize) -> ReceiveBuffer {
         assert!(bytes <= self.buffer_bytes as usize);
         let mut memory = self.withdraw(id);
         // SAFETY: the capacity is at least `buffer_bytes`, and the kernel has initialized the first
@@ -178,12 +184,12 @@ impl BufferRing {
         unsafe { memory.set_len(bytes) };
         self.held.set(self.held.get() + 1);
         self.demand.set(self.demand.get() + 1);
-        ReceiveBuffer { memory, range: 0..bytes, origin: Some((Rc::clone(self), id)) }
+        ReceiveBuffer::lent(memory, Rc::<Self>::clone(self), id)
     }
 
     /// Frees receive buffer `id`, which the kernel returned in a completion. Offers it again
     /// instead if only the minimum number of buffers is left.
-    pub(crate) fn retire(&self, id: u16) {
+    pub(super) fn retire(&self, id: u16) {
         let memory = self.withdraw(id);
         if self.allocated() > BUFFERS_MIN {
             self.unused_ids.borrow_mut().push(id);
@@ -238,60 +244,16 @@ impl BufferRing {
 
 impl Drop for BufferRing {
     fn drop(&mut self) {
-        // SAFETY: allocated in `register` with this layout. `Ring::drop` releases its reference
+        // SAFETY: allocated in `register` with this layout. `Uring::drop` releases its reference
         // only when the kernel has no operation left that could use the entries or the buffers.
         unsafe { dealloc(self.entries.as_ptr().cast(), self.entries_layout) };
     }
 }
 
-/// Received bytes in a buffer of the worker's ring. Drop it within the event loop iteration: the
-/// kernel receives nothing while all buffers are held.
-pub struct ReceiveBuffer {
-    memory: Vec<u8>,
-    range: Range<usize>,
-    /// The io_uring buffer ring that this buffer returns to, and its ID there. `None` for a TLS
-    /// record that was reassembled from parts.
-    origin: Option<(Rc<BufferRing>, u16)>,
-}
-
-impl ReceiveBuffer {
-    pub(crate) fn owning(memory: Vec<u8>) -> ReceiveBuffer {
-        ReceiveBuffer { range: 0..memory.len(), memory, origin: None }
-    }
-
-    /// Restricts the received bytes that this buffer exposes to `part`, a range relative to those
-    /// it exposes now. Nothing is copied.
-    pub(crate) fn narrowed(mut self, part: Range<usize>) -> ReceiveBuffer {
-        let start = self.range.start;
-        self.range = start + part.start..start + part.end;
-        self
-    }
-
-    pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
-        &mut self.memory[self.range.clone()]
-    }
-}
-
-impl Deref for ReceiveBuffer {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.memory[self.range.clone()]
-    }
-}
-
-impl Drop for ReceiveBuffer {
-    fn drop(&mut self) {
-        if let Some((ring, id)) = &self.origin {
-            ring.offer(*id, std::mem::take(&mut self.memory));
-            ring.held.set(ring.held.get() - 1);
-        }
-    }
-}
-
-impl std::fmt::Debug for ReceiveBuffer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ReceiveBuffer({} bytes)", self.len())
+impl Lender for BufferRing {
+    fn take_back(&self, id: u16, memory: Vec<u8>) {
+        self.offer(id, memory);
+        self.held.set(self.held.get() - 1);
     }
 }
 
