@@ -1,5 +1,5 @@
 # Build from the repository root: docker build -f containers/Dockerfile -t ringfort .
-# The image needs a seccomp profile that allows io_uring, such as seccomp.json in this directory.
+# Under a default seccomp profile the node uses epoll. seccomp.json in this directory allows io_uring.
 
 # The slim image lacks git, which a dependency's build script needs.
 FROM rust:1-bookworm AS build

@@ -9,9 +9,9 @@ x-ringfort: &ringfort
   image: ringfort
   pull_policy: never
   security_opt:
-    # Docker's default profile blocks io_uring.
-    - seccomp=./seccomp.json
     - no-new-privileges
+    # Optional: allows io_uring, which is faster than the epoll that Docker's default profile leaves.
+    # - seccomp=./seccomp.json
   cap_drop: [ALL]
   read_only: true
   restart: unless-stopped

@@ -1,6 +1,4 @@
 # A cluster of three primaries with one replica each; see docs/containers.md. Before applying it:
-#  - Copy seccomp.json to /var/lib/kubelet/seccomp/ringfort.json on every host. The default
-#    profiles block io_uring.
 #  - Create the secret `ringfort` with an alphanumeric `password`.
 #  - Set `image` below to your build of the Dockerfile.
 
@@ -25,8 +23,6 @@ spec:
   replicas: 6
   # A replica is not ready without its primary, which may have a higher ordinal.
   podManagementPolicy: Parallel
-  # A restarted primary reports ready before it learns that it was replaced.
-  minReadySeconds: 15
   selector:
     matchLabels: {app: ringfort}
   template:
@@ -41,7 +37,8 @@ spec:
         runAsUser: 6379
         runAsGroup: 6379
         fsGroup: 6379
-        seccompProfile: {type: Localhost, localhostProfile: ringfort.json}
+        # This profile blocks io_uring, so the nodes use epoll. See docs/containers.md to allow it.
+        seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -79,16 +76,23 @@ spec:
           ports:
             - {name: clients, containerPort: 6379}
             - {name: bus, containerPort: 16379}
-          # A rolling update continues once this pod has loaded its data and, if it is a replica,
-          # has synced with its primary.
+          # A rolling update continues once this pod has loaded its data, has synced if it is a
+          # replica, and sees a working cluster or has not joined one. A restarted primary sees a
+          # working cluster only after a majority has confirmed that it was not replaced.
           readinessProbe:
             periodSeconds: 2
             timeoutSeconds: 2
+            # Lets the other nodes learn about this one. Before Kubernetes 1.34, `minReadySeconds`
+            # has no effect with the Parallel policy.
+            successThreshold: 3
             exec:
               command:
                 - sh
                 - -c
-                - redis-cli ping | grep -q PONG && redis-cli info replication | grep -Eq '^(role:master|master_link_status:up)'
+                - >-
+                  redis-cli ping | grep -q PONG &&
+                  redis-cli cluster info | grep -Eq '^cluster_(state:ok|slots_assigned:0)' &&
+                  redis-cli info replication | grep -Eq '^(role:master|master_link_status:up)'
           # The CPU limit determines the number of workers. The memory limit leaves room above
           # `maxmemory` for a full sync.
           resources:

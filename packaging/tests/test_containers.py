@@ -7,6 +7,7 @@ either: the StatefulSet's pods are started from its text.
 import json
 import os
 import subprocess
+import time
 import unittest
 
 import yaml
@@ -64,12 +65,15 @@ class Containers(unittest.TestCase):
         for name in podman("ps", "--all", "--format={{.Names}}").split():
             print(f"--- {name}", podman("logs", "--tail=30", name), sep="\n")
 
-    def test_without_the_profile_the_node_says_where_it_is(self):
-        for profile, errno in [("podman", 38), ("docker", 1)]:
-            rule = {"names": ["io_uring_setup"], "action": "SCMP_ACT_ERRNO", "errnoRet": errno}
-            (HOME / profile).write_text(json.dumps({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]}))
-            said = podman("run", f"--security-opt=seccomp={HOME / profile}", "ringfort", check=False)
-            self.assertRegex(said, "containers/seccomp.json .* /usr/share/doc/ringfort .* --security-opt seccomp=FILE")
+    def test_the_node_uses_epoll_by_default_and_io_uring_with_the_profile(self):
+        for backend, options in [("epoll", []), ("io_uring", [PROFILE])]:
+            podman("run", "--detach", f"--name={backend}", *options, "ringfort")
+            eventually(f"it runs on {backend}", lambda: f"multiplexing_api:{backend}" in cli(backend, "info", "server"))
+        self.assertRegex(podman("logs", "epoll"), "Using epoll .* containers/seccomp.json .* --security-opt seccomp=FILE")
+
+    def test_a_node_that_demands_io_uring_says_where_the_profile_is(self):
+        said = podman("run", "ringfort", "--io-backend", "io_uring", check=False)
+        self.assertRegex(said, "containers/seccomp.json .* /usr/share/doc/ringfort .* --security-opt seccomp=FILE")
 
     def test_the_commands_of_the_manual_give_a_node_whose_data_outlasts_it(self):
         lines = [line for line in commands_of("docs/containers.md", "One node") if not line.startswith("docker build")]
@@ -91,7 +95,7 @@ class Containers(unittest.TestCase):
             mkdir replica; touch node.conf
             ringfort node.conf --daemonize yes --shards 2 --appendonly yes --unixsocket socket --tls-port 6378 --tls-auth-clients no \\
               --tls-cert-file /crt --tls-key-file /key
-            ringfort --daemonize yes --port 6380 --dir replica --replicaof localhost 6379
+            ringfort --daemonize yes --port 6380 --io-backend epoll --dir replica --replicaof localhost 6379
             printf '%s\\n' 'set a 1' 'wait 1 60000' 'waitaof 1 0 0' 'config rewrite' 'eval "return 7" 0' | redis-cli --tls --insecure -p 6378
             curl -sf localhost:6379/metrics | grep -w ^redis_up; curl -sf -H 'X-Ringfort: 1' 'localhost:6379/profile?seconds=1' > stacks
             redis-cli -p 6380 save; redis-cli -s socket save; redis-check-rdb dump.rdb > report""")
@@ -143,12 +147,21 @@ class Containers(unittest.TestCase):
                 variables.append(f"--env={variable['name']}={sources[source.get('fieldPath') or source['key']]}")
             name = f"{pod}.{stateful_set['serviceName']}"
             podman("run", "--detach", f"--name={pod}", "--network=pods", f"--network-alias={name}", f"--network-alias={name}.default.svc",
-                   PROFILE, "--read-only", "--read-only-tmpfs=false", "--cap-drop=all", f"--volume={pod}:/data", *variables,
+                   "--security-opt=no-new-privileges", "--read-only", "--read-only-tmpfs=false", "--cap-drop=all", f"--volume={pod}:/data", *variables,
                    f"--entrypoint={json.dumps(container['command'])}", container["image"])
 
         def is_ready(pod):
             probe = container["readinessProbe"]["exec"]["command"]
             return podman("exec", pod, "sh", "-c", '"$@" && echo ready', "-", *probe, check=False) == "ready"
+
+        def passes_its_probe(pod):
+            """Probes as the kubelet does: several successes in a row, a period apart."""
+            probe = container["readinessProbe"]
+            for _ in range(probe["successThreshold"] - 1):
+                if not is_ready(pod):
+                    return False
+                time.sleep(probe["periodSeconds"])
+            return is_ready(pod)
 
         def is_whole():
             roles = sorted(cli(pod, "role").split()[0] for pod in pods)
@@ -158,6 +171,7 @@ class Containers(unittest.TestCase):
             replies = podman("exec", pods[0], "sh", "-c", f"seq -f '{command}' 100 | redis-cli -c | grep -v Redirected")
             return replies.split()
 
+        self.assertEqual(stateful_set["template"]["spec"]["securityContext"]["seccompProfile"], {"type": "RuntimeDefault"})
         podman("network", "create", "pods")
         for pod in pods:
             start(pod)
@@ -172,11 +186,18 @@ class Containers(unittest.TestCase):
             self.assertEqual(podman("inspect", "--format={{.State.ExitCode}}", pod), "0")
             podman("rm", pod)
             start(pod)
-            eventually(f"{pod} is back", is_whole)
+            eventually(f"{pod} is ready", lambda: passes_its_probe(pod))
+            self.assertTrue(is_whole(), f"{pod} was ready before the next pod could be stopped safely")
         self.assertEqual(for_each_key("incr key:%g"), ["2"] * 100)
 
+        primary = next(pod for pod in pods if cli(pod, "role").startswith("master"))
         podman("rm", "--force", "--time=0", *pods)
+        # A primary that has not heard from the others may have been replaced, so it is not ready.
+        start(primary)
+        eventually("it has loaded its data", lambda: cli(primary, "ping") == "PONG")
+        self.assertEqual((cli(primary, "role").split()[0], is_ready(primary)), ("master", False))
         for pod in reversed(pods):
-            start(pod)
+            if pod != primary:
+                start(pod)
         eventually("all have found each other", is_whole)
         self.assertEqual(for_each_key("incr key:%g"), ["3"] * 100)
