@@ -81,8 +81,10 @@ fn replica_beyond_the_backlog_gets_a_full_sync() {
     }
 }
 
+/// A stalled replica's output limit counts as at least the backlog size, so it is dropped for its
+/// silence, and can resume.
 #[test]
-fn replica_dropped_at_its_output_limit_resumes() {
+fn stalled_replica_within_the_backlog_times_out_and_resumes() {
     for (primary, replica) in PAIRS {
         let primary = primary.start().option("--repl-backlog-size", "64mb").words(&[
             "--client-output-buffer-limit",
@@ -92,13 +94,16 @@ fn replica_dropped_at_its_output_limit_resumes() {
             "1",
         ]);
         let (mut primary, replica) = linked(primary, replica.start());
+        primary.connect().run("SET online now");
+        wait_until_caught_up(&primary, &replica);
         let stopped = Stopped::stop(&replica);
         write_bytes(&primary, 30_000_000);
+        config_set(&primary, "repl-timeout", "2");
         eventually("the slow replica is disconnected", || {
-            // The limit is checked when more data is queued for the replica.
             primary.connect().run("SET again please");
             (primary.info("connected_slaves") == "0").then_some(())
         });
+        config_set(&primary, "repl-timeout", "60");
         drop(stopped);
         wait_for_partial(&primary, 1);
         assert_same_data(&[&primary, &replica]);
