@@ -66,6 +66,9 @@ impl Reconfigure for Worker {
         client: &Client<Worker>,
         change: &config::ConfigChange,
     ) -> Result<(), SetError> {
+        if change.touches("maxmemory") {
+            client.worker.borrow().note_low_memory(change.config.memory.maxmemory.bytes());
+        }
         let persistence = &change.config.persistence;
         if !(change.touches("appendonly") && persistence.appendonly) {
             return Ok(());
@@ -94,7 +97,6 @@ impl Reconfigure for Worker {
         let has_changed = |name| change.iter().any(|directive| directive.name == name);
         if has_changed("maxmemory") {
             maxmemory_warnings::warn_about_setting(&worker.borrow());
-            worker.borrow().note_low_memory();
         }
         if has_changed("appendonly") {
             append_only::reconfigure(worker, client.inside, turn).await;
@@ -103,11 +105,11 @@ impl Reconfigure for Worker {
 }
 
 impl Worker {
-    /// Logs a warning if a new `maxmemory` is below the current usage. The workers start evicting
-    /// on their own.
-    fn note_low_memory(&self) {
-        let (limit, used) = (self.settings.maxmemory, self.memory_bytes());
-        if limit > 0 && self.is_over_memory() {
+    /// Logs a warning if a new `maxmemory` is below the current usage. Call it before the workers
+    /// get the limit, because they start evicting at once.
+    fn note_low_memory(&self, limit: u64) {
+        if limit > 0 && self.counted_memory_bytes() > limit {
+            let used = self.memory_bytes();
             crate::warning!(
                 "The new maxmemory ({limit}) is less than the current usage ({used}): keys will be \
                  evicted or writes refused, according to maxmemory-policy."
