@@ -462,12 +462,14 @@ impl Database {
             let stripes = &mut self.stripes;
             let fullest = self.captured.iter_mut().max_by_key(fullest)?;
             // The parts of one entry must be contiguous.
-            let next = if stripes.try_lock(fullest.stripe) {
+            let next = if stripes.try_lock_unless_reserved(fullest.stripe) {
                 Some(fullest)
             } else if fullest.is_open {
                 None
             } else {
-                self.captured.iter_mut().find(|captured| stripes.try_lock(captured.stripe))
+                self.captured
+                    .iter_mut()
+                    .find(|captured| stripes.try_lock_unless_reserved(captured.stripe))
             };
             let Some(next) = next else { return Some(SnapshotPart::default()) };
             let (data, _) = stripes.get_or_create(next.stripe);

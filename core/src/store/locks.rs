@@ -8,6 +8,8 @@
 //! know that spinning is useless, and can ask to be woken when the stripes are unlocked
 //! ([`LockSet::want`]).
 //!
+//! Requests that fail to lock wait in a [`lock_queue`](super::lock_queue), which makes locking fair.
+//!
 //! A [`LockSet`] is the set of stripes that one worker has currently locked. Every access to keys
 //! checks it.
 //!
@@ -22,6 +24,7 @@ use std::hint::spin_loop;
 use std::sync::Arc;
 
 use super::prefetch::prefetch_to_write;
+use super::reservations::{Priority, Reservations};
 use crate::slot::STRIPES;
 use crate::store::number_set::{NumberCells, NumberSet};
 use lock::StripeLock;
@@ -37,11 +40,15 @@ mod sync {
 mod model;
 
 /// A node's stripe locks, one per stripe.
-pub struct StripeLocks(Box<[StripeLock]>);
+pub struct StripeLocks {
+    stripes: Box<[StripeLock]>,
+    reservations: Arc<Reservations>,
+}
 
 impl StripeLocks {
     pub fn new() -> StripeLocks {
-        StripeLocks((0..STRIPES).map(|_| StripeLock::new()).collect())
+        let stripes = (0..STRIPES).map(|_| StripeLock::new()).collect();
+        StripeLocks { stripes, reservations: Arc::default() }
     }
 }
 
@@ -56,6 +63,7 @@ pub struct LockSet {
     /// The node's stripe locks, or `None` if this is the only worker. It then has access to all
     /// stripes except those that its suspended tasks keep locked (have parked).
     locks: Option<Arc<StripeLocks>>,
+    reservations: Arc<Reservations>,
     has: NumberCells,
     /// Whether the worker is using stripes that an async task keeps locked (has parked). They stay
     /// locked afterwards. See [`LockSet::enter`].
@@ -80,6 +88,7 @@ impl LockSet {
     pub fn of_all() -> LockSet {
         LockSet {
             locks: None,
+            reservations: Arc::default(),
             has: NumberCells::new(NumberSet::all(STRIPES)),
             is_inside: Cell::new(false),
         }
@@ -88,7 +97,12 @@ impl LockSet {
     /// Creates the lock set for one of several workers, with none of the node's stripe `locks` held
     /// yet.
     pub fn new(locks: Arc<StripeLocks>) -> LockSet {
-        LockSet { locks: Some(locks), has: NumberCells::default(), is_inside: Cell::new(false) }
+        LockSet {
+            reservations: Arc::clone(&locks.reservations),
+            locks: Some(locks),
+            has: NumberCells::default(),
+            is_inside: Cell::new(false),
+        }
     }
 
     #[inline]
@@ -96,11 +110,23 @@ impl LockSet {
         self.has.contains(stripe)
     }
 
-    /// Whether locking can be skipped: this is the only worker, and no suspended task keeps a
-    /// stripe locked.
+    /// Whether locking can be skipped: this is the only worker, and no stripe is locked by a
+    /// suspended task or reserved.
     #[inline]
     pub fn has_everything(&self) -> bool {
-        self.locks.is_none() && self.has.get() == NumberSet::FULL
+        self.locks.is_none() && self.has.get() == NumberSet::FULL && self.reservations.is_empty()
+    }
+
+    #[inline]
+    pub fn reservations(&self) -> &Arc<Reservations> {
+        &self.reservations
+    }
+
+    /// Whether a request with `priority` may keep `stripes`, which it has just locked, because none
+    /// is reserved for an earlier request.
+    #[inline]
+    pub fn is_turn_of(&self, stripes: &NumberSet, priority: Priority) -> bool {
+        self.reservations.is_empty() || self.reservations.ahead_of(stripes, priority).is_empty()
     }
 
     pub fn has_all(&self, stripes: &NumberSet) -> bool {
@@ -114,7 +140,7 @@ impl LockSet {
         if self.has(stripe) {
             return true;
         }
-        let is_taken = self.locks.as_ref().is_some_and(|locks| locks.0[stripe].try_lock());
+        let is_taken = self.locks.as_ref().is_some_and(|locks| locks.stripes[stripe].try_lock());
         if is_taken {
             self.has.insert(stripe);
         }
@@ -124,7 +150,8 @@ impl LockSet {
     /// Whether an async task keeps the stripe locked across suspensions (has parked it), so that
     /// spinning on its lock is useless.
     pub fn is_parked(&self, stripe: usize) -> bool {
-        !self.has(stripe) && self.locks.as_ref().is_none_or(|locks| locks.0[stripe].is_parked())
+        !self.has(stripe)
+            && self.locks.as_ref().is_none_or(|locks| locks.stripes[stripe].is_parked())
     }
 
     /// Tries to lock a stripe, spinning briefly if another worker holds it. Returns whether this
@@ -136,7 +163,7 @@ impl LockSet {
         }
         // With a single worker, a stripe is unavailable only if a task has parked it.
         let Some(locks) = &self.locks else { return false };
-        if !locks.0[stripe].try_lock() && !LockSet::look_again(locks, stripe) {
+        if !locks.stripes[stripe].try_lock() && !LockSet::look_again(locks, stripe) {
             return false;
         }
         self.has.insert(stripe);
@@ -148,10 +175,10 @@ impl LockSet {
         let counter = || {
             (0..SPINS_MAX).any(|_| {
                 spin_loop();
-                locks.0[stripe].try_lock()
+                locks.stripes[stripe].try_lock()
             })
         };
-        if locks.0[stripe].is_parked() {
+        if locks.stripes[stripe].is_parked() {
             return false;
         }
         if counter() {
@@ -181,7 +208,7 @@ impl LockSet {
     /// which case the caller should retry soon.
     pub fn want(&self, stripes: &NumberSet) -> bool {
         match &self.locks {
-            Some(locks) => stripes.iter().any(|stripe| locks.0[stripe].want()),
+            Some(locks) => stripes.iter().any(|stripe| locks.stripes[stripe].want()),
             None => !self.has_all(stripes),
         }
     }
@@ -194,7 +221,7 @@ impl LockSet {
         if let Some(locks) = &self.locks
             && !self.is_inside.get()
         {
-            self.has.drain(|stripe| locks.0[stripe].unlock());
+            self.has.drain(|stripe| locks.stripes[stripe].unlock());
         }
     }
 
@@ -203,7 +230,7 @@ impl LockSet {
     pub(crate) fn park(&self, stripes: &NumberSet) {
         debug_assert!(self.has_all(stripes) && !self.is_inside.get());
         if let Some(locks) = &self.locks {
-            stripes.iter().for_each(|stripe| locks.0[stripe].park());
+            stripes.iter().for_each(|stripe| locks.stripes[stripe].park());
         }
         self.has.set(self.has.get().without(stripes));
     }
@@ -221,7 +248,7 @@ impl LockSet {
         // Unlock the stripes that were locked since `enter`.
         let taken = self.has.get().without(&before.has).without(&before.entered);
         if let Some(locks) = &self.locks {
-            taken.iter().for_each(|stripe| locks.0[stripe].unlock());
+            taken.iter().for_each(|stripe| locks.stripes[stripe].unlock());
         }
         self.has.set(before.has);
         self.is_inside.set(before.was_inside);
@@ -234,14 +261,14 @@ impl LockSet {
             self.has.set(self.has.get().union(*stripes));
             return true;
         };
-        stripes.iter().fold(false, |is_wanted, stripe| locks.0[stripe].free() | is_wanted)
+        stripes.iter().fold(false, |is_wanted, stripe| locks.stripes[stripe].free() | is_wanted)
     }
 
     /// Prefetches the lock word of a stripe that will be locked soon.
     #[inline]
     pub(super) fn prefetch(&self, stripe: usize) {
         if let Some(locks) = &self.locks {
-            prefetch_to_write(&locks.0[stripe]);
+            prefetch_to_write(&locks.stripes[stripe]);
         }
     }
 }

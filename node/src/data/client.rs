@@ -12,7 +12,7 @@ use ringfort_server::Flow;
 use ringfort_server::tasks::sleep_ms;
 
 use super::execute::Context;
-use super::locks::{StripeGuard, lock_free};
+use super::locks::{StripeGuard, lock_unless_busy};
 use super::worker::{Connection, Worker};
 
 /// A handle to the client whose command runs as an async task, with the writes that the task has
@@ -55,7 +55,7 @@ impl Client {
     pub async fn enter(&self, stripes: NumberSet) -> Result<StripeGuard, Error> {
         match self.inside {
             true => Ok(StripeGuard::of_transaction(stripes)),
-            false => lock_free(&self.worker, stripes, self.caller).await,
+            false => lock_unless_busy(&self.worker, stripes, self.caller).await,
         }
     }
 

@@ -149,13 +149,13 @@ impl Worker {
         gone.is_some_and(|gone| !gone.is_empty() && gone.contains(slot_of(key)))
     }
 
-    /// Counts the keys of a database in this worker's stripes, excluding those in slots that belong
-    /// to other nodes.
+    /// Counts the keys of a database, excluding those in slots that belong to other nodes. All
+    /// stripes must be locked.
     pub fn count_keys(&self, database: usize) -> usize {
         let keys = &self.keyspace.databases[database];
+        let stored: usize = keys.stripe_lens(false).map(|(_, len)| len).sum();
         let gone = self.cluster.iter().flat_map(|cluster| cluster.gone.iter());
-        let gone = gone.filter(|slot| self.keyspace.own.has(slot.stripe()));
-        keys.len() - gone.map(|slot| keys.slot_len(slot)).sum::<usize>()
+        stored - gone.map(|slot| keys.slot_len(slot)).sum::<usize>()
     }
 
     /// Returns the non-empty slots in the stripes that this worker owns.

@@ -8,7 +8,8 @@
 //! 3. **Serve.** A command that changes a key with waiters records that key. After the command, and
 //!    before unlocking, its worker runs the commands of the waiters that can be served, in FIFO
 //!    order ([`Worker::serve_waiters`]). Each is propagated in its non-blocking form, such as LPOP
-//!    for BLPOP. The reply is sent to the home worker.
+//!    for BLPOP. The reply is sent to the home worker. If a waiter needs another stripe that is
+//!    locked, its stripes stay reserved until it is served, so that no later command takes its data.
 //! 4. **End.** The wait ends without data on a timeout, CLIENT UNBLOCK, a change of role or
 //!    permissions, the loss of the slot, or a disconnect.
 //!
@@ -264,10 +265,12 @@ impl Worker {
 
     #[cold]
     fn serve_touched(&mut self) {
-        let mut left = Vec::new();
+        let (mut left, mut needed) = (Vec::new(), NumberSet::default());
         while self.keyspace.has_touched() {
             for (database, name) in self.keyspace.take_touched() {
-                if !self.serve_key(database, &name) {
+                if let Err(stripes) = self.serve_key(database, &name) {
+                    self.retry_when_free(&stripes);
+                    needed = needed.union(stripes);
                     left.push((database, name));
                 }
             }
@@ -275,25 +278,25 @@ impl Worker {
         for (database, name) in left {
             self.keyspace.note_touched(database, &name);
         }
+        self.reserve_for_blocked_clients(needed);
     }
 
-    /// Serves the clients blocked on one key. Returns false if this must be retried because another
-    /// worker holds a required lock, such as that of BLMOVE's destination.
-    fn serve_key(&mut self, database: usize, name: &[u8]) -> bool {
+    /// Serves the clients blocked on one key, in order. If a lock is unavailable, such as that of
+    /// BLMOVE's destination, stops and returns the stripes that the next client needs.
+    fn serve_key(&mut self, database: usize, name: &[u8]) -> Result<(), NumberSet> {
         let stripe = slot_of(name).stripe();
         if !self.keyspace.lock_set().try_lock(stripe) {
-            self.stripe_waits.look_again(&self.keyspace, &NumberSet::of(stripe));
-            return false;
+            return Err(NumberSet::of(stripe));
         }
-        self.keyspace.followers.waiters_of(database, name).into_iter().all(|waiter| {
+        self.keyspace.followers.waiters_of(database, name).into_iter().try_for_each(|waiter| {
             let blocked = lock(&self.shared.key_waits.blocked).get(&waiter).cloned();
-            blocked.is_none_or(|blocked| self.serve(&blocked, name))
+            blocked.map_or(Ok(()), |blocked| self.serve(&blocked, name))
         })
     }
 
-    /// Serves a blocked client if key `name` has data for it and no other worker was first. Returns
-    /// false if another worker holds a lock that its command needs.
-    fn serve(&mut self, blocked: &Arc<Blocked>, name: &[u8]) -> bool {
+    /// Serves a blocked client if key `name` has data for it and no other worker was first. Fails
+    /// with the stripes of its command if one of them is unavailable.
+    fn serve(&mut self, blocked: &Arc<Blocked>, name: &[u8]) -> Result<(), NumberSet> {
         let context = Context { now: self.server.now.wall_ms, ..blocked.context };
         let command = blocked.command.get();
         let key: Key = self.keyspace.hasher.key(name);
@@ -301,19 +304,18 @@ impl Worker {
         // An expired key cannot serve the client. Do not delete it, since no command has accessed
         // it.
         if keys.presence(&key) == Presence::Expired || !command.is_ready(&mut keys, &key) {
-            return true;
+            return Ok(());
         }
         if self.check_slots(std::iter::once(command), context.caller).is_err() {
             // The home worker is about to redirect the client.
-            return true;
+            return Ok(());
         }
         let stripes = self.stripes_of(&command);
         if !stripes.iter().all(|stripe| self.keyspace.lock_set().try_lock(stripe)) {
-            self.stripe_waits.look_again(&self.keyspace, &stripes);
-            return false;
+            return Err(stripes);
         }
         if !blocked.claim() {
-            return true;
+            return Ok(());
         }
         self.remove_waiter(blocked);
         if let Some(inbox) = &blocked.inbox {
@@ -328,7 +330,7 @@ impl Worker {
             wait.timeout_reply.write(&mut Reply::new(&mut reply, context.protocol));
         }
         self.answer_waiter(blocked, reply);
-        true
+        Ok(())
     }
 
     fn answer_waiter(&mut self, blocked: &Blocked, reply: Vec<u8>) {

@@ -2,18 +2,21 @@
 //!
 //! A command locks the stripes of its keys, runs, and unlocks them ([`Worker::lock`],
 //! [`Worker::end_unit`]). If a lock is not available after a short spin, the connection waits and
-//! the worker serves the next one. A task holds a [`StripeGuard`] guard: its stripes stay locked
-//! across awaits, and it can lend each stripe to its owner worker. Locking all stripes stops all
-//! key access on the node.
+//! the worker serves the next one; see [`LockQueue`]. A task holds a [`StripeGuard`]: its stripes
+//! stay locked across awaits, and it can lend each stripe to its owner worker. Locking all stripes
+//! stops all key access on the node.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
+use futures_channel::oneshot;
 use ringfort_core::command_table::Command;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::slot::{STRIPES, slot_of};
+use ringfort_core::store::Priority;
+use ringfort_core::store::lock_queue::LockQueue;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::pause::Pause;
 use ringfort_server::tasks::{on_all_workers, on_worker, sleep_ms, task_at};
@@ -22,37 +25,43 @@ use ringfort_server::{Flow, Role, Wait, WorkerId};
 use crate::data::worker::{Worker, WorkerHandle};
 
 /// The connections and tasks of one worker that wait for stripe locks.
-#[derive(Default)]
 pub struct StripeWaits {
-    connections: Vec<u32>,
-    tasks: Vec<WaitingTask>,
-    /// A connection or task waits for a stripe lock that is held only briefly, so the worker
-    /// retries in every event loop iteration.
-    is_short: bool,
+    queue: LockQueue<Request>,
+    /// The priority of the request that is being retried. New requests have the last.
+    priority: Priority,
+    /// The stripes of guards that were dropped without being released, and are yet to be unlocked.
+    abandoned: Rc<Cell<Option<NumberSet>>>,
 }
 
-struct WaitingTask {
-    /// The ID of the one-shot wait that is completed to make the task retry its stripe locks.
-    call: u64,
-    stripes: NumberSet,
-    /// Whether this task, which waits for stripe locks, fails with BUSY if a long-running script
-    /// holds them.
-    is_refusable: bool,
+enum Request {
+    /// The index of a connection whose next command needs the stripes.
+    Connection(u32),
+    Task {
+        grant: oneshot::Sender<Result<StripeGuard, Error>>,
+        /// Whether the task fails with BUSY if a long-running script holds one of the stripes.
+        is_refusable: bool,
+    },
 }
 
-/// The error, such as BUSY, sent to a waiting task because a long-running script holds the locks it
-/// needs; see [`Worker::refuse_waiting`].
-struct LockRefused(Error);
+impl Request {
+    fn is_of_connection(&self, index: u32) -> bool {
+        matches!(self, Request::Connection(own) if *own == index)
+    }
+}
+
+impl Default for StripeWaits {
+    fn default() -> Self {
+        StripeWaits {
+            queue: LockQueue::default(),
+            priority: Priority::LAST,
+            abandoned: Rc::default(),
+        }
+    }
+}
 
 impl StripeWaits {
-    /// Schedules another attempt to lock `stripes`. A task that holds them signals when it unlocks;
-    /// other locks are polled in every iteration.
-    pub fn look_again(&mut self, keyspace: &Keyspace, stripes: &NumberSet) {
-        self.is_short |= !keyspace.lock_set().want(stripes);
-    }
-
     pub fn has_work(&self) -> bool {
-        self.is_short
+        self.queue.is_due() || self.abandoned.get().is_some()
     }
 }
 
@@ -71,31 +80,72 @@ impl Worker {
     }
 
     /// Releases the stripes that this worker holds, then tries to lock all of `stripes` until
-    /// [`Worker::end_unit`]. Returns false, with none locked, if any is unavailable.
+    /// [`Worker::end_unit`]. Returns false, with none locked, if any is locked or reserved.
     #[inline]
     pub fn lock(&mut self, stripes: &NumberSet) -> bool {
         // Never wait for a lock while holding another one: that could deadlock.
         self.unlock_all();
-        self.keyspace.lock_set().try_lock_all(stripes)
+        let locks = self.keyspace.lock_set();
+        let is_locked =
+            locks.try_lock_all(stripes) && locks.is_turn_of(stripes, self.stripe_waits.priority);
+        if !is_locked {
+            self.unlock_all();
+        }
+        is_locked
     }
 
-    /// Tries to lock a single stripe until [`Worker::end_unit`]. Returns false if it is
-    /// unavailable.
+    /// Tries to lock a single stripe until [`Worker::end_unit`]. Returns false if it is locked
+    /// or reserved.
     #[inline]
     pub fn lock_one(&mut self, stripe: usize) -> bool {
         if self.commands_together > 0 && !self.keyspace.lock_set().try_lock_once(stripe) {
             self.unlock_all();
         }
-        self.keyspace.lock_set().try_lock(stripe)
+        let locks = self.keyspace.lock_set();
+        let is_locked = locks.try_lock(stripe)
+            && locks.reservations().allow(stripe, self.stripe_waits.priority);
+        if !is_locked {
+            self.unlock_all();
+        }
+        is_locked
     }
 
     /// Suspends a connection until the stripes that its next command needs may be free.
     #[cold]
     pub fn wait_for_stripes(&mut self, index: u32, stripes: &NumberSet) -> Flow {
         self.stats.lock_waits += 1;
-        self.stripe_waits.look_again(&self.keyspace, stripes);
-        self.stripe_waits.connections.push(index);
+        self.enqueue(Request::Connection(index), *stripes);
         Flow::Wait(Wait::Stripes)
+    }
+
+    /// Removes a closing connection from the lock queue, so that its reservation ends and a new
+    /// connection with the same index does not inherit its place.
+    pub fn stop_waiting_for_stripes(&mut self, index: u32) {
+        if self.stripe_waits.queue.cancel(|request| request.is_of_connection(index)) {
+            self.post_all(Worker::wake_lock_queue);
+        }
+    }
+
+    fn enqueue(&mut self, request: Request, stripes: NumberSet) {
+        let now_us = self.server.now.mono_us;
+        self.stripe_waits.queue.push(request, stripes, self.keyspace.lock_set(), now_us);
+    }
+
+    /// Keeps other commands away from `stripes` until the ready blocked clients that need them have
+    /// been served. An empty set ends that.
+    pub fn reserve_for_blocked_clients(&mut self, stripes: NumberSet) {
+        // A busy script may never end, and must not stop the commands on other stripes.
+        let is_hopeless = !stripes.is_empty() && self.busy_error_for(&stripes).is_some();
+        let reserved = if is_hopeless { NumberSet::default() } else { stripes };
+        let (queue, locks) = (&mut self.stripe_waits.queue, self.keyspace.lock_set());
+        if queue.reserve_for_blocked_clients(reserved, locks) {
+            self.post_all(Worker::wake_lock_queue);
+        }
+    }
+
+    /// Schedules another attempt to serve blocked clients, for when `stripes` may be free.
+    pub fn retry_when_free(&mut self, stripes: &NumberSet) {
+        self.stripe_waits.queue.wake_for(stripes, self.keyspace.lock_set());
     }
 
     /// Ends a command, transaction or other atomic unit: serves clients blocked on its keys,
@@ -135,15 +185,99 @@ impl Worker {
         }
     }
 
-    /// Wakes all connections and tasks that wait for stripe locks, so that they retry.
-    pub fn retry_locks(&mut self) {
-        self.stripe_waits.is_short = false;
-        for index in std::mem::take(&mut self.stripe_waits.connections) {
-            self.server.end_wait(index, Wait::Stripes);
+    /// Makes the waiting connections, tasks and blocked clients retry their locks in the next event
+    /// loop iteration.
+    pub fn wake_lock_queue(&mut self) {
+        self.stripe_waits.queue.wake();
+    }
+
+    /// Ends the current unit of background work like [`Worker::end_unit`], then retries the waiting
+    /// requests if that is due. Runs in every event loop iteration.
+    #[inline]
+    pub fn end_unit_and_retry_locks(&mut self) {
+        // Taken first, because a blocked client that cannot be served makes the queue due again.
+        let is_due = self.stripe_waits.queue.take_due();
+        self.end_unit();
+        if let Some(stripes) = self.stripe_waits.abandoned.take() {
+            self.free_stripes(&stripes);
         }
-        for task in std::mem::take(&mut self.stripe_waits.tasks) {
-            self.server.calls.finish(task.call, Box::new(()));
+        if is_due {
+            self.retry_locks();
         }
+    }
+
+    #[cold]
+    fn retry_locks(&mut self) {
+        let (mut round, waiting) = self.stripe_waits.queue.begin_round();
+        for (request, place) in waiting {
+            self.stripe_waits.priority = round.priority_of(&place);
+            let still_waiting = match request {
+                Request::Connection(index) => self.retry_connection(index),
+                Request::Task { grant, is_refusable } => {
+                    self.retry_task(grant, place.stripes(), is_refusable)
+                }
+            };
+            let locks = self.keyspace.lock_set();
+            match still_waiting {
+                None => round.leave(place),
+                Some(request) if self.busy_error_for(place.stripes()).is_some() => {
+                    round.keep_without_ticket(request, place, locks)
+                }
+                Some(request) => round.keep(request, place, locks, self.server.now.mono_us),
+            }
+        }
+        self.stripe_waits.priority = Priority::LAST;
+        if self.stripe_waits.queue.end_round(round) {
+            self.post_all(Worker::wake_lock_queue);
+        }
+    }
+
+    /// Runs a waiting connection's input. Returns its request if the same command still waits.
+    fn retry_connection(&mut self, index: u32) -> Option<Request> {
+        let connection = self.server.connection(index).filter(|it| it.wait == Wait::Stripes)?;
+        connection.wait = Wait::None;
+        let input_bytes = connection.input.len();
+        self.run_waiting_input(index);
+        // If it waits with less input, that is a later command, which belongs at the back.
+        self.server.connection(index).filter(|it| it.input.len() == input_bytes)?;
+        self.stripe_waits.queue.pop_if(|request| request.is_of_connection(index))
+    }
+
+    /// Tries to lock `stripes` for a waiting task. Returns its request if it still waits.
+    fn retry_task(
+        &mut self,
+        grant: oneshot::Sender<Result<StripeGuard, Error>>,
+        stripes: &NumberSet,
+        is_refusable: bool,
+    ) -> Option<Request> {
+        let Some(outcome) = self.lock_for_task(stripes, is_refusable) else {
+            return Some(Request::Task { grant, is_refusable });
+        };
+        // If the task has stopped waiting, dropping the guard unlocks the stripes.
+        let _ = grant.send(outcome);
+        None
+    }
+
+    /// Tries to lock `stripes` for a task. Returns `None` if the task must wait, and BUSY if it
+    /// `is_refusable` and a long-running script holds one of them.
+    fn lock_for_task(
+        &mut self,
+        stripes: &NumberSet,
+        is_refusable: bool,
+    ) -> Option<Result<StripeGuard, Error>> {
+        if !self.lock(stripes) {
+            return self.busy_error_for(stripes).filter(|_| is_refusable).map(Err);
+        }
+        // Log this worker's earlier writes to these stripes first.
+        self.publish_propagated();
+        self.server.refresh_wall_clock();
+        Some(Ok(self.hand_to_task(*stripes)))
+    }
+
+    /// Transfers the locks of `stripes`, which this worker holds, to a guard for a task.
+    pub fn hand_to_task(&mut self, stripes: NumberSet) -> StripeGuard {
+        self.keyspace.park(&stripes);
+        StripeGuard { stripes, abandoned: Some(Rc::clone(&self.stripe_waits.abandoned)) }
     }
 
     /// Runs `work` on stripes that a task has locked or lent, as part of a larger atomic unit.
@@ -168,28 +302,27 @@ impl Worker {
             self.keyspace.leave(&before);
         }
         if self.keyspace.free(stripes) {
-            self.post_all(Worker::retry_locks);
+            self.post_all(Worker::wake_lock_queue);
         }
-    }
-
-    /// Fails the client tasks that wait for `stripes` with `error`, because a long-running script
-    /// holds those locks.
-    pub fn refuse_waiting(&mut self, stripes: NumberSet, error: &Error) {
-        let is_refused = |task: &mut WaitingTask| task.is_refusable && task.stripes.meets(&stripes);
-        let refused: Vec<_> = self.stripe_waits.tasks.extract_if(.., is_refused).collect();
-        for task in refused {
-            self.server.calls.finish(task.call, Box::new(LockRefused(error.clone())));
-        }
-        self.retry_locks();
     }
 }
 
-/// A guard for stripes locked by a task. It must be released explicitly.
+/// A guard for stripes locked by a task. [`StripeGuard::release`] unlocks them at once. If the guard
+/// is dropped instead, the worker unlocks them in its next event loop iteration.
 #[must_use]
 pub struct StripeGuard {
-    pub stripes: NumberSet,
-    /// Whether this guard owns its stripe locks. False if they belong to the enclosing transaction.
-    is_own: bool,
+    stripes: NumberSet,
+    /// Where a dropped guard leaves its stripes, because the worker may be borrowed at that time.
+    /// `None` if the locks belong to the enclosing transaction, or have been released.
+    abandoned: Option<Rc<Cell<Option<NumberSet>>>>,
+}
+
+impl Drop for StripeGuard {
+    fn drop(&mut self) {
+        if let Some(abandoned) = &self.abandoned {
+            abandoned.set(Some(abandoned.get().unwrap_or_default().union(self.stripes)));
+        }
+    }
 }
 
 /// Locks the stripes, waiting as long as necessary.
@@ -207,7 +340,7 @@ pub async fn lock_all(worker: &WorkerHandle) -> StripeGuard {
 
 /// Locks `stripes` like [`lock`], but fails with BUSY if a long-running script holds one of the
 /// locks. Commands from this node's primary wait instead, or the replica would diverge.
-pub async fn lock_free(
+pub async fn lock_unless_busy(
     worker: &WorkerHandle,
     stripes: NumberSet,
     caller: Caller,
@@ -220,30 +353,16 @@ async fn lock_or_refuse(
     stripes: NumberSet,
     is_refusable: bool,
 ) -> Result<StripeGuard, Error> {
-    loop {
-        let answer = {
-            let mut worker = worker.borrow_mut();
-            if worker.lock(&stripes) {
-                // Log this worker's earlier writes to these stripes first.
-                worker.publish_propagated();
-                worker.keyspace.park(&stripes);
-                worker.server.refresh_wall_clock();
-                return Ok(StripeGuard { stripes, is_own: true });
-            }
-            // Waiters are refused only once, possibly before this task began to wait.
-            if is_refusable && let Some(error) = worker.busy_with(&stripes) {
-                return Err(error);
-            }
-            let (call, answer) = worker.server.calls.expect();
-            let worker = &mut *worker;
-            worker.stripe_waits.look_again(&worker.keyspace, &stripes);
-            worker.stripe_waits.tasks.push(WaitingTask { call, stripes, is_refusable });
-            answer
-        };
-        if let Ok(refused) = answer.await.downcast::<LockRefused>() {
-            return Err(refused.0);
+    let granted = {
+        let mut worker = worker.borrow_mut();
+        if let Some(outcome) = worker.lock_for_task(&stripes, is_refusable) {
+            return outcome;
         }
-    }
+        let (grant, granted) = oneshot::channel();
+        worker.enqueue(Request::Task { grant, is_refusable }, stripes);
+        granted
+    };
+    granted.await.expect("the worker keeps a request until it is answered")
 }
 
 /// Locks `stripes`, runs the write `work` and unlocks them, for writes that no pause check
@@ -288,13 +407,11 @@ pub async fn write_importing_slots<T: Send + 'static>(
 impl StripeGuard {
     /// Wraps stripes that the enclosing transaction has locked. Releasing this guard does nothing.
     pub fn of_transaction(stripes: NumberSet) -> StripeGuard {
-        StripeGuard { stripes, is_own: false }
+        StripeGuard { stripes, abandoned: None }
     }
 
-    /// Creates a guard that owns `stripes`, whose locks the worker has already transferred to the
-    /// task.
-    pub fn parked(stripes: NumberSet) -> StripeGuard {
-        StripeGuard { stripes, is_own: true }
+    pub fn stripes(&self) -> NumberSet {
+        self.stripes
     }
 
     /// Runs `work` on the task's worker with access to the locked stripes.
@@ -334,15 +451,15 @@ impl StripeGuard {
     /// that later writes follow it in the log. Does nothing if the stripes belong to an enclosing
     /// transaction.
     pub fn release_with(self, worker: &WorkerHandle, propagated: &mut PropagatedCommands) {
-        if self.is_own {
+        if self.abandoned.is_some() {
             worker.borrow_mut().publish_transaction(propagated);
             self.release(worker);
         }
     }
 
     /// Unlocks the stripes, unless they belong to an enclosing transaction.
-    pub fn release(self, worker: &WorkerHandle) {
-        if self.is_own {
+    pub fn release(mut self, worker: &WorkerHandle) {
+        if self.abandoned.take().is_some() {
             worker.borrow_mut().free_stripes(&self.stripes);
         }
     }

@@ -119,10 +119,7 @@ impl Role for Worker {
             self.publish_stamped_events(drained);
         }
         self.run_cron();
-        self.end_unit();
-        if self.stripe_waits.has_work() {
-            self.retry_locks();
-        }
+        self.end_unit_and_retry_locks();
         garbage::free_some(FREED_PER_ITERATION);
         if epoch::has_retired() {
             epoch::free_retired();
@@ -212,6 +209,9 @@ impl Role for Worker {
     }
 
     fn forget_connection(&mut self, index: u32, connection: &mut Connection) {
+        if connection.wait == ringfort_server::Wait::Stripes {
+            self.stop_waiting_for_stripes(index);
+        }
         self.forget_link(connection);
         self.forget_replica(index, connection);
     }

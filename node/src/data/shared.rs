@@ -8,7 +8,6 @@ use ringfort_core::store::Databases;
 use ringfort_net::files::FileExecutor;
 use ringfort_server::facts::Fact;
 
-use super::commands::MigrateGate;
 use super::key_wait::KeyWaits;
 use super::memory_use::PublishedUse;
 use super::replication::Replication;
@@ -63,7 +62,6 @@ pub struct Shared {
     /// The databases that all workers share. Empty with a single worker, which keeps its own.
     pub databases: Databases,
     pub key_waits: KeyWaits,
-    pub migrate_gate: MigrateGate,
 }
 
 impl Shared {
@@ -96,7 +94,6 @@ impl Shared {
             hash_seeds,
             databases: Databases::new(databases),
             key_waits: KeyWaits::default(),
-            migrate_gate: MigrateGate::default(),
         }
     }
 }

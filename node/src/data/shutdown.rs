@@ -16,7 +16,7 @@ use ringfort_server::tasks::{Answer, call_on, on_all_workers};
 
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
 use crate::data::client::Client;
-use crate::data::locks::{all_stripes, lock_free};
+use crate::data::locks::{all_stripes, lock_unless_busy};
 use crate::data::replication::{self, lock, next_ack};
 use crate::data::shared::Shared;
 use crate::data::worker::{Worker, WorkerHandle};
@@ -214,7 +214,7 @@ async fn hold_writes(worker: &WorkerHandle) {
     let pause =
         |worker: &mut Worker| pause::start(worker, PauseBy::Shutdown, u64::MAX, PauseMode::Write);
     on_all_workers(worker, pause).await;
-    if let Ok(locked) = lock_free(worker, all_stripes(), Caller::default()).await {
+    if let Ok(locked) = lock_unless_busy(worker, all_stripes(), Caller::default()).await {
         locked.release(worker);
     }
 }

@@ -29,13 +29,13 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
     }
 }
 
+/// DBSIZE locks all stripes so that it sees no partial transaction, but only to add up their
+/// counters. It awaits nothing meanwhile.
 async fn dbsize(client: &Client) -> Result<Vec<u8>, Error> {
-    let database = client.database;
     let locked = client.enter(all_stripes()).await?;
-    let sizes =
-        locked.on_all_workers(&client.worker, move |worker| worker.count_keys(database)).await;
+    let keys = locked.with(&client.worker, |worker| worker.count_keys(client.database));
     client.leave(locked);
-    Ok(client.reply(|reply| reply.int(sizes.iter().sum::<usize>() as i64)))
+    Ok(client.reply(|reply| reply.int(keys as i64)))
 }
 
 async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {

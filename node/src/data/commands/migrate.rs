@@ -5,8 +5,6 @@
 //! in transit, so a copy is sent once and never revoked. Other stripes stay available. CLIENT PAUSE
 //! and failovers wait for the locks, so the deletion cannot fall into a pause.
 
-use std::sync::{Arc, Mutex};
-
 use futures_util::future::join_all;
 use ringfort_core::command_table::Command;
 use ringfort_core::error::Error;
@@ -16,10 +14,7 @@ use ringfort_core::resp::Value;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::slot_of;
 use ringfort_core::text::number;
-use ringfort_net::clock::monotonic_us;
-use ringfort_server::lock;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
-use ringfort_server::tasks::sleep_ms;
 
 use crate::data::client::Client;
 use crate::data::locks::StripeGuard;
@@ -105,29 +100,12 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         order.timeout_ms = order.timeout_ms.min(TRANSACTION_TIMEOUT_MS_MAX);
     }
     let command = Command::of(args.args())?;
-    let shared = Arc::clone(&client.worker.borrow().shared);
-    // A transaction has its locks already, and other MIGRATEs wait for them.
-    while !client.inside && !shared.migrate_gate.try_enter(monotonic_us()) {
-        sleep_ms(&client.worker, 1).await;
-    }
-    let found = lock_and_migrate(&client, command, &order).await;
-    if !client.inside {
-        shared.migrate_gate.leave(monotonic_us());
-    }
-    let found = found?;
-    Ok(client.reply(|reply| if found { reply.ok() } else { reply.simple("NOKEY") }))
-}
-
-async fn lock_and_migrate(
-    client: &Client,
-    command: Command<'_>,
-    order: &MigrateRequest,
-) -> Result<bool, Error> {
     let stripes = order.keys.iter().map(|key| slot_of(key).stripe()).collect();
     let locks = client.enter_late(stripes).await?;
-    let found = migrate(client, &locks, command, order).await;
+    let found = migrate(&client, &locks, command, &order).await;
     client.leave(locks);
-    found
+    let found = found?;
+    Ok(client.reply(|reply| if found { reply.ok() } else { reply.simple("NOKEY") }))
 }
 
 /// Performs MIGRATE: sends the keys to the target with RESTORE and, without COPY, deletes those
@@ -207,42 +185,6 @@ impl<'a> KeyDump<'a> {
             words.push(b"REPLACE");
         }
         ask(&client.worker, &order.target, words, order.timeout_ms).await
-    }
-}
-
-/// A gate that delays new MIGRATE commands to leave short gaps in which none runs. Locks have no
-/// queue, so MIGRATEs that keep overlapping would starve every command that needs all stripes, such
-/// as a proxy's lease script.
-#[derive(Default)]
-pub struct MigrateGate(Mutex<GateState>);
-
-#[derive(Default)]
-struct GateState {
-    running: usize,
-    /// From this time, in microseconds, no MIGRATE starts until all running ones have ended and a
-    /// short gap has let other commands take the locks.
-    closes_us: u64,
-    last_end_us: u64,
-}
-
-impl MigrateGate {
-    const OPEN_US: u64 = 50_000;
-    const GAP_US: u64 = 2_000;
-
-    fn try_enter(&self, now_us: u64) -> bool {
-        let mut state = lock(&self.0);
-        if state.running == 0 && now_us >= state.last_end_us + Self::GAP_US {
-            state.closes_us = now_us + Self::OPEN_US;
-        }
-        let is_open = now_us < state.closes_us;
-        state.running += usize::from(is_open);
-        is_open
-    }
-
-    fn leave(&self, now_us: u64) {
-        let mut state = lock(&self.0);
-        state.running -= 1;
-        state.last_end_us = now_us;
     }
 }
 

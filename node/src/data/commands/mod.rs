@@ -26,7 +26,6 @@ use super::shutdown;
 use super::worker::{Connection, Worker};
 use crate::{acl, reconfigure};
 
-pub use migrate::MigrateGate;
 pub use pubsub::leave_channels;
 
 /// Checks, without a running node, whether a stored command would make an AOF load fail; see

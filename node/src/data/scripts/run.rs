@@ -93,8 +93,7 @@ pub fn start(
             })
         }
         SliceOutcome::Yielded => {
-            worker.keyspace.park(&stripes);
-            let (command, locked) = (OwnedCommand::from(*command), StripeGuard::parked(stripes));
+            let (command, locked) = (OwnedCommand::from(*command), worker.hand_to_task(stripes));
             worker.start_task(index, connection, move |client| async move {
                 match resume_as_task(&client, locked, run, &command.get()).await {
                     Some(reply) => reply,
@@ -167,7 +166,7 @@ pub async fn run_inside(
     out_of_memory: bool,
 ) -> Vec<u8> {
     let worker = &client.worker;
-    let (context, stripes) = (client.context(), locked.stripes);
+    let (context, stripes) = (client.context(), locked.stripes());
     let user = client.restricted_user();
     let request = Request { which, command: *command, context, user, stripes, out_of_memory };
     let begun = locked.with(worker, |worker| worker.begin_script(&request));

@@ -125,12 +125,15 @@ impl Worker {
             Handler::Keys(_) => self.stripes_of(command),
             _ => all_stripes(),
         };
-        self.busy_with(&needs)
+        self.busy_error_for(&needs)
     }
 
     /// Returns a BUSY error if a script that has exceeded `busy-reply-threshold` holds any of
     /// `needs`. An empty set matches every such script.
-    pub fn busy_with(&self, needs: &NumberSet) -> Option<Error> {
+    pub fn busy_error_for(&self, needs: &NumberSet) -> Option<Error> {
+        if !self.shared.replication.is_busy() {
+            return None;
+        }
         let all = lock(&self.shared.running);
         let mut busy = all.iter().filter(|running| running.is_busy.load(Relaxed));
         let has = |running: &&Arc<RunningScript>| needs.is_empty() || needs.meets(&running.stripes);
@@ -145,8 +148,7 @@ impl Worker {
             return;
         }
         self.shared.replication.set_busy(true);
-        let (stripes, error) = (running.stripes, running.busy());
-        self.post_all(move |worker| worker.refuse_waiting(stripes, &error));
+        self.post_all(Worker::wake_lock_queue);
         crate::warning!(
             "Slow script detected: still in execution after {elapsed_ms} milliseconds. You can try killing the script \
              using the {} command. Script name is: {}.",
