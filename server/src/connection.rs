@@ -33,6 +33,8 @@ pub enum Wait {
     /// The connection waits because of backpressure, such as a full mailbox of another worker or a
     /// lagging slot migration.
     Backlog,
+    /// The connection has used up its time for this event loop iteration.
+    NextIteration,
 }
 
 /// How a blocked client is unblocked early, by CLIENT UNBLOCK or by the node.

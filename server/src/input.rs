@@ -96,6 +96,7 @@ pub fn resumed<R: Role>(role: &mut R, index: u32) {
     let Some(mut connection) = role.server_mut().take_connection(index) else {
         return;
     };
+    role.server_mut().time_budget.restart_interval();
     run_kept_input(role, index, &mut connection);
     settle_input(role, index, connection);
 }
@@ -128,7 +129,9 @@ fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connectio
     let waiting_bytes = connection.input.len();
     let is_link = connection.purpose.is_link();
     // Links are exempt from the limit, or a replica's link would break at the same command forever.
-    let pending_bytes = waiting_bytes + connection.session.queued_bytes();
+    // Input that waits only for its turn is bounded by the pause below.
+    let unrun_bytes = if connection.wait == Wait::NextIteration { 0 } else { waiting_bytes };
+    let pending_bytes = unrun_bytes + connection.session.queued_bytes();
     if pending_bytes > role.server().settings.query_buffer_bytes_max && !is_link {
         crate::warning!(
             "Closing client that reached max query buffer length: id={} addr={}",
@@ -234,6 +237,10 @@ fn run_input<R: Role>(
                 role.link_ran(connection, used + batch.end(at));
             }
             let (wait, done) = match flow {
+                // A link is exempt, because a replica must keep up with its primary.
+                Flow::Next if role.server_mut().is_out_of_time(index) && !is_link => {
+                    (Wait::NextIteration, batch.end(at))
+                }
                 Flow::Next => continue,
                 Flow::Wait(wait) => (wait, if at == 0 { 0 } else { batch.end(at - 1) }),
                 Flow::Taken(wait) => (wait, batch.end(at)),

@@ -46,6 +46,7 @@ pub mod slow;
 mod stalled;
 pub mod subscribe;
 pub mod tasks;
+mod time_budget;
 pub mod tls;
 mod tracking;
 

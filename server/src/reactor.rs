@@ -8,12 +8,13 @@
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_net::{EndReason, Event, Spin};
+use ringfort_net::{EndReason, Event, Spin, Ticks};
 
 use crate::connection::Wait;
 use crate::message::Message;
 use crate::role::Role;
 use crate::tasks::{Handle, Tasks};
+use crate::time_budget::BUDGET_NS;
 use crate::{accept, input, maintenance, output, tracking};
 
 /// The maximum number of messages from other workers that are handled per event loop iteration, so
@@ -50,6 +51,7 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
         run_tasks(handle, &mut tasks);
         let role = &mut *handle.borrow_mut();
         output::flush(role)?;
+        role.server_mut().renew_time_budgets();
         let server = role.server();
         server.publish_memory();
         // Check the shared flag too: the stop message may be far back in the mailbox, and a failed
@@ -96,6 +98,7 @@ fn sleep_if_idle<R: Role>(role: &mut R, tasks: &Tasks, spin: &mut Spin) -> std::
 /// Polls the tasks and runs the input of resumed connections, repeating while that spawns new
 /// tasks.
 fn run_tasks<R: Role>(handle: &Handle<R>, tasks: &mut Tasks) {
+    let mut repeating_since = None;
     loop {
         let new = std::mem::take(&mut handle.borrow_mut().server_mut().new_tasks);
         new.into_iter().for_each(|task| tasks.push(task));
@@ -103,10 +106,14 @@ fn run_tasks<R: Role>(handle: &Handle<R>, tasks: &mut Tasks) {
             tasks.poll();
         }
         let role = &mut *handle.borrow_mut();
-        run_resumed(role);
+        // A pipeline of commands that run as tasks would otherwise run to its end here.
+        if repeating_since.is_none_or(|since| Ticks::now().since_ns(since) < BUDGET_NS) {
+            run_resumed(role);
+        }
         if role.server().new_tasks.is_empty() {
             return;
         }
+        repeating_since.get_or_insert_with(Ticks::now);
     }
 }
 
@@ -194,7 +201,8 @@ fn peer_ended<R: Role>(role: &mut R, index: u32, reason: EndReason) {
         return;
     };
     connection.ended = true;
-    if connection.wait == Wait::None {
+    // A connection that is about to be resumed still has commands to run, and is closed after them.
+    if connection.wait == Wait::None && !server.resume.contains(&index) {
         connection.close_after_reply = true;
         server.mark_dirty(index, &mut connection);
     }

@@ -29,6 +29,7 @@ use crate::shared::Shared;
 use crate::slow::{LatencyMonitor, SlowLog};
 use crate::stalled::StalledClients;
 use crate::tasks::{Calls, Handle, Task, Tasks};
+use crate::time_budget::TimeBudget;
 use crate::tls::{Handshakes, WarningLimiter};
 
 /// A worker's cached readings of the wall clock and the monotonic clock.
@@ -110,6 +111,7 @@ pub struct Server<R: Role> {
     /// The clock reading from which the current command's duration is measured: when its timing was
     /// started, or when the previous command ended.
     pub timed_until: Ticks,
+    pub(crate) time_budget: TimeBudget,
     pub(crate) activity: Activity,
     /// The worker that gets the next connection if several have equally few.
     pub(crate) next_worker: usize,
@@ -156,6 +158,7 @@ impl<R: Role> Server<R> {
             stats: ServerStats::default(),
             maintenance: Maintenance::default(),
             timed_until: Ticks::now(),
+            time_budget: TimeBudget::new(),
             activity: Activity::default(),
             next_worker: 0,
             stopped: false,
@@ -196,7 +199,9 @@ impl<R: Role> Server<R> {
     /// Updates the worker's cached wall-clock and monotonic times, and the time window for counting
     /// active connections. Called at the start of an event loop iteration.
     pub fn tick(&mut self) {
-        self.read_wall_clock(Ticks::now());
+        let now = Ticks::now();
+        self.read_wall_clock(now);
+        self.time_budget.start_interval(now, self.wall_clock_due);
         self.now.mono_us = ringfort_net::clock::monotonic_us();
         self.activity.tick(self.now.mono_us);
     }
@@ -243,6 +248,12 @@ impl<R: Role> Server<R> {
         self.stats.commands += 1;
         self.command_stats.ran(spec, ns, failed);
         ns
+    }
+
+    /// Whether connection `index`, whose command has just run, must wait for the next iteration.
+    #[inline]
+    pub(crate) fn is_out_of_time(&mut self, index: u32) -> bool {
+        self.time_budget.is_used_up(index, self.timed_until)
     }
 
     /// Completes the one-shot waits (calls) whose deadline has passed, waking their tasks.

@@ -3,6 +3,7 @@
 mod any_command;
 mod atomicity;
 mod command_time;
+mod fairness;
 mod hash_field_expiry;
 mod introspection;
 mod migrate;
