@@ -332,8 +332,9 @@ pub trait Role: Sized + 'static {
     /// if it was slow, in the slow log.
     #[inline]
     fn count_command(&mut self, command: &Command, client: u64, failed: bool) {
-        let ns = self.server_mut().count(command.spec, failed);
-        if ns >= self.server().settings.slow_ns {
+        let ns = self.server_mut().end_timing();
+        self.server_mut().count(command.spec, ns, failed);
+        if self.server().is_slow(ns) {
             crate::slow::note(self, command, client, ns);
         }
     }

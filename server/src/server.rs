@@ -82,6 +82,8 @@ pub struct Server<R: Role> {
     pub workers: usize,
     pub shared: Arc<Shared>,
     pub settings: Settings,
+    /// [`Settings::slow_ns_min`], cached because every command is compared with it.
+    slow_ns_min: u64,
     pub now: Now,
     /// When the cached wall-clock time, `now.wall_ms`, becomes too old for the next command.
     wall_clock_due: Ticks,
@@ -135,6 +137,7 @@ impl<R: Role> Server<R> {
         Server {
             id: mailbox.worker(),
             workers,
+            slow_ns_min: settings.slow_ns_min(),
             settings,
             now: Now::default(),
             wall_clock_due: Ticks::now(),
@@ -176,6 +179,7 @@ impl<R: Role> Server<R> {
         if self.settings.import_mode && !settings.import_mode {
             self.connections_mut().for_each(|it| it.session.caller.is_import_source = false);
         }
+        self.slow_ns_min = settings.slow_ns_min();
         self.settings = settings;
     }
 
@@ -236,18 +240,28 @@ impl<R: Role> Server<R> {
         self.refresh_wall_clock_at(self.timed_until);
     }
 
-    /// Records a command that has just run in the statistics, and returns its duration in
-    /// nanoseconds since `timed_until`. Advances that to now, so the next command needs no clock
-    /// reading to start.
+    /// Returns the duration of the command that has just run, in nanoseconds since `timed_until`.
+    /// Advances that to now, so the next command needs no clock reading to start.
     #[inline]
-    pub(crate) fn count(&mut self, spec: &'static Spec, failed: bool) -> u64 {
+    pub fn end_timing(&mut self) -> u64 {
         let now = Ticks::now();
         let ns = now.since_ns(self.timed_until);
         self.timed_until = now;
         self.refresh_wall_clock_at(now);
+        ns
+    }
+
+    /// Records a command that took `ns` nanoseconds in the statistics.
+    #[inline]
+    pub fn count(&mut self, spec: &'static Spec, ns: u64, failed: bool) {
         self.stats.commands += 1;
         self.command_stats.ran(spec, ns, failed);
-        ns
+    }
+
+    /// Whether a command that took `ns` nanoseconds belongs in the slow log or the latency monitor.
+    #[inline]
+    pub fn is_slow(&self, ns: u64) -> bool {
+        ns >= self.slow_ns_min
     }
 
     /// Whether connection `index`, whose command has just run, must wait for the next iteration.

@@ -70,6 +70,14 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns the lower of the thresholds of the slow log and the latency monitor, in nanoseconds.
+    pub(crate) fn slow_ns_min(&self) -> u64 {
+        match self.latency_ms {
+            0 => self.slow_ns,
+            ms => self.slow_ns.min(ms.saturating_mul(1_000_000)),
+        }
+    }
+
     /// Returns the limit on one worker's receive buffers, and also on its spare output buffers, or
     /// `None` without `maxmemory`. Both count against `maxmemory`, so a burst of traffic must not
     /// let them displace many keys.

@@ -91,7 +91,7 @@ impl Proxy {
             return Ok(());
         }
         let took_us = self.server.now.mono_us - waiting.began_us;
-        if took_us.saturating_mul(1000) >= self.server.settings.slow_ns
+        if self.server.is_slow(took_us.saturating_mul(1000))
             && waiting.alone != Exclusivity::Blocked
         {
             self.note_slow(upstream.answered_command(&waiting), &waiting, took_us);

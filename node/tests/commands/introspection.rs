@@ -408,3 +408,13 @@ fn a_transaction_and_its_commands_are_counted() {
         assert!(client.run("INFO errorstats").text().contains("errorstat_ERR:count=1"));
     }
 }
+
+/// Regression: the latency monitor has its own threshold, which may be below that of the slow log.
+#[test]
+fn latency_monitor_sees_commands_that_the_slow_log_ignores() {
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    client.run("CONFIG SET slowlog-log-slower-than -1 latency-monitor-threshold 1");
+    client.run("EVAL \"for _ = 1, 5e6 do end\" 0");
+    assert_eq!(client.run("LATENCY HISTORY command").members().len(), 1);
+}
