@@ -51,14 +51,14 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Sends a command called by a script to the MONITOR clients.
+    /// Returns the MONITOR line of a command called by a script, or `None` if there are no monitors.
     #[inline]
-    pub fn feed_monitors_of_script(&mut self, database: usize, command: &Command) {
-        if self.shared.monitors.load(Relaxed) > 0 {
+    pub fn monitor_line_of_script(&self, database: usize, command: &Command) -> Option<Vec<u8>> {
+        (self.shared.monitors.load(Relaxed) > 0).then(|| {
             let mut line = Vec::new();
             write_line(&mut line, database, "lua", command);
-            self.tell_monitors(&line);
-        }
+            line
+        })
     }
 
     #[cold]

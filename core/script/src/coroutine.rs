@@ -51,6 +51,14 @@ impl ScriptCoroutine {
         assert!(before.is_none(), "the previous coroutine has not finished");
     }
 
+    /// Whether a coroutine has been created and has not finished. Not meaningful from inside it.
+    pub fn is_pending(&self) -> bool {
+        let running = self.running.take();
+        let is_pending = running.is_some();
+        self.running.set(running);
+        is_pending
+    }
+
     /// Starts or resumes the script's coroutine, and lends it `host`, its interface to the server,
     /// while it runs. Returns `true` if it finished and `false` if it yielded.
     pub fn go_on(&self, host: &mut dyn Host) -> bool {

@@ -16,6 +16,7 @@ use crate::libraries;
 use crate::lua::{LuaState, LuaType, Reference, Results, Stack};
 use crate::reply;
 use crate::sandbox::Sandbox;
+use crate::state_analysis;
 
 /// The memory limit in bytes of a worker's Lua interpreter, which all its scripts share.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
@@ -33,6 +34,24 @@ pub struct Interpreter {
     /// The baseline for deciding when to collect garbage between scripts: the lowest memory use of
     /// the Lua state, in bytes, since the last such collection.
     kept_bytes: usize,
+}
+
+/// An interpreter that runs no script, and can therefore move to another thread.
+pub struct IdleInterpreter(Interpreter);
+
+// SAFETY: an interpreter's `Rc`s are cloned only into its own Lua state and into the coroutine of a
+// running script. `into_idle` checks that there is no such coroutine, so all clones move together.
+// Neither Lua nor this crate has thread-local state.
+unsafe impl Send for IdleInterpreter {}
+
+impl IdleInterpreter {
+    pub fn into_interpreter(self) -> Interpreter {
+        self.0
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.0.used_bytes()
+    }
 }
 
 /// The result of a script.
@@ -97,6 +116,18 @@ impl Interpreter {
         state.watch(HOOK_INSTRUCTIONS);
         let state = Rc::new(RefCell::new(state));
         Interpreter { state, inside, sandbox, error_handler, outcome: Rc::default(), kept_bytes: 0 }
+    }
+
+    /// Prepares the interpreter for moving to another thread. Panics if a script is suspended.
+    pub fn into_idle(self) -> IdleInterpreter {
+        assert!(!self.inside.stage.is_pending(), "a suspended script stays on its thread");
+        IdleInterpreter(self)
+    }
+
+    /// Returns whether a library's function may keep state between calls, in the library's local
+    /// variables. A `true` may be wrong, a `false` is not.
+    pub fn may_keep_state(&mut self, function: &Reference) -> bool {
+        state_analysis::may_keep_state(&mut self.state.borrow_mut().stack(), function)
     }
 
     /// Returns the bytes used by the interpreter. While a script is suspended, this is the value at

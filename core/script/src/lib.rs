@@ -17,6 +17,7 @@ mod lua;
 mod number;
 mod reply;
 mod sandbox;
+mod state_analysis;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -27,7 +28,7 @@ use ringfort_core::resp::args::Args;
 
 pub use api::RegisteredFunction;
 pub use flags::{FunctionFlags, Script, is_name, read_library, read_script};
-pub use interpreter::{Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
+pub use interpreter::{IdleInterpreter, Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
 pub use lua::Reference;
 
 /// The interface through which a running script calls into the node.

@@ -743,6 +743,44 @@ impl Stack<'_> {
         self.kind(at) == LuaType::Function && unsafe { ffi::lua_iscfunction(self.lua, at) == 0 }
     }
 
+    /// Returns an address that identifies the table or function at `at` while it is alive.
+    pub fn address(&self, at: c_int) -> usize {
+        // SAFETY: see above.
+        unsafe { ffi::lua_topointer(self.lua, at) }.addr()
+    }
+
+    /// Pushes upvalue `number`, counted from 1, of the function at `at`. Returns false, and pushes
+    /// nothing, if there is no such upvalue.
+    pub fn push_upvalue(&mut self, at: c_int, number: c_int) -> bool {
+        // SAFETY: see above; the call checks the value's type and the number.
+        !unsafe { ffi::lua_getupvalue(self.lua, at, number) }.is_null()
+    }
+
+    /// Returns the bytecode of the function at `at`, or `None` if it is not written in Lua.
+    pub fn bytecode(&mut self, at: c_int) -> Option<Vec<u8>> {
+        unsafe extern "C-unwind" fn append(
+            _: *mut lua_State,
+            part: *const c_void,
+            bytes: usize,
+            code: *mut c_void,
+        ) -> c_int {
+            if bytes > 0 {
+                // SAFETY: `code` is the vector below, and Lua passes `bytes` readable bytes.
+                unsafe {
+                    let part = std::slice::from_raw_parts(part.cast(), bytes);
+                    (*code.cast::<Vec<u8>>()).extend_from_slice(part);
+                }
+            }
+            0
+        }
+        let mut code = Vec::<u8>::new();
+        self.push_copy(at);
+        // SAFETY: see above; `append` uses the vector only during this call.
+        let status = unsafe { ffi::lua_dump(self.lua, append, (&raw mut code).cast(), 0) };
+        self.pop(1);
+        (status == 0).then_some(code)
+    }
+
     /// Replaces the function on top of the stack with a new coroutine that will run it.
     pub fn make_coroutine(&mut self) {
         // SAFETY: see above; the new thread is anchored on the stack and has space for one

@@ -191,7 +191,7 @@ fn refuse_change(_: &mut Stack) -> Results {
 
 /// If the Lua value at stack index `at` is one of the sandbox's read-only proxy tables, replaces it
 /// with the real table and returns `true`.
-fn unwrap_proxy(stack: &mut Stack, at: i32) -> bool {
+pub fn unwrap_proxy(stack: &mut Stack, at: i32) -> bool {
     if stack.kind(at) != LuaType::Table || !stack.get_metatable(at) {
         return false;
     }

@@ -360,3 +360,38 @@ fn libraries_register_functions() {
     );
     assert_eq!(runner.host.log, ["Notice hello 1"]);
 }
+
+#[test]
+fn functions_that_can_reach_mutable_locals_may_keep_state() {
+    let mut runner = Runner::new();
+    let mut keeps_state = |locals: &str, body: &str| {
+        let code = format!("{locals} redis.register_function('f', function() {body} end)");
+        let registered = runner.machine.load_library(code.as_bytes(), &mut runner.host).unwrap();
+        runner.machine.may_keep_state(&registered[0].function)
+    };
+    let stateless = [
+        ("", "local n = 0 local function add() n = n + 1 end add() return n"),
+        (
+            "local limit, name, on, none = 1.5, 'x', true",
+            "return {limit, name, on, none, 2.5, 'y'}",
+        ),
+        ("local log, api = redis.log, redis", "log(api.LOG_DEBUG, 'x')"),
+        ("local function down(n) return n > 0 and down(n - 1) end", "return down(3)"),
+        ("local sum = 0 for n = 1, 3 do sum = sum + n end", "return function() return sum end"),
+        ("local unused = {}", "return 1"),
+    ];
+    for (locals, body) in stateless {
+        assert!(!keeps_state(locals, body), "{locals} … {body}");
+    }
+    let stateful = [
+        ("local n = 0", "n = n + 1"),
+        ("local n = 0", "pcall(function() return function() n = 1 end end)"),
+        ("local n = 0 local function add() n = n + 1 end", "add()"),
+        ("local a, seen, z = 1, {}, 2", "return a, seen, z"),
+        ("local seen = {} local function get() return seen end", "get().x = 1"),
+        ("local word = ('a b'):gmatch('%a')", "return word()"),
+    ];
+    for (locals, body) in stateful {
+        assert!(keeps_state(locals, body), "{locals} … {body}");
+    }
+}

@@ -10,6 +10,7 @@ use ringfort_heap::Scope;
 use ringfort_server::Role;
 
 use crate::data::admission::Admitted;
+use crate::data::scripts::Effects;
 use crate::data::worker::{Connection, Worker};
 
 /// The client state and time that a command runs with.
@@ -64,11 +65,36 @@ impl Worker {
         }
     }
 
+    /// Runs a script's command like [`Worker::run_admitted`], but records it in `effects` instead of
+    /// the statistics.
+    pub fn run_for_script(
+        &mut self,
+        admitted: &Admitted,
+        out: &mut Vec<u8>,
+        effects: &mut Effects,
+    ) {
+        if let Some(wait) = self.attempt_recording(admitted, out, Some(effects)) {
+            wait.timeout_reply.write(&mut Reply::new(out, admitted.context.protocol));
+            effects.ran(self, &admitted.command, false);
+        }
+    }
+
     /// Runs a key command and appends its reply to `out`. Also updates the statistics and client
     /// tracking, and publishes its keyspace events. If it would block, returns what it waits for,
     /// without replying or counting the command.
     #[inline]
     pub fn attempt(&mut self, admitted: &Admitted, out: &mut Vec<u8>) -> Option<Wait> {
+        self.attempt_recording(admitted, out, None)
+    }
+
+    /// Always inlined, so that commands outside scripts do not test `effects`.
+    #[inline(always)]
+    fn attempt_recording(
+        &mut self,
+        admitted: &Admitted,
+        out: &mut Vec<u8>,
+        mut effects: Option<&mut Effects>,
+    ) -> Option<Wait> {
         let Admitted { command, handler, context, first, .. } = admitted;
         let keys = context.keys(&mut self.keyspace, *first);
         let mut cx = Cx::new(keys, Reply::new(out, context.protocol));
@@ -84,7 +110,10 @@ impl Worker {
         let failed = match cx.reply.last_error() {
             None => false,
             Some(text) => {
-                self.server.command_stats.error(text);
+                match &mut effects {
+                    Some(effects) => effects.error(text),
+                    None => self.server.command_stats.error(text),
+                }
                 // A script may expect the error, which also occurred on the primary.
                 if context.caller.is_primary && !context.caller.is_script {
                     let text = text.to_vec();
@@ -101,7 +130,10 @@ impl Worker {
         if is_cut {
             self.close_on_output_limit(*context);
         }
-        self.count_command(command, context.client, failed);
+        match effects {
+            Some(effects) => effects.ran(self, command, failed),
+            None => self.count_command(command, context.client, failed),
+        }
         if !self.keyspace.events.list.is_empty() {
             self.publish_key_events();
         }

@@ -60,8 +60,10 @@ struct Sample {
 /// A worker's private memory accounting state.
 #[derive(Debug, Default)]
 pub struct MemoryUse {
-    /// The memory of the worker's Lua states.
+    /// The memory of the worker's Lua interpreter.
     pub scripts_bytes: usize,
+    /// The net growth of the stateful libraries' interpreter while it ran on this worker.
+    pub stateful_libraries_bytes: isize,
     /// The baseline of the node's memory outside the dataset, sampled while no removed values were
     /// waiting to be sent or freed. While some are, only this much counts against `maxmemory`.
     /// `None` before the first sample.
@@ -117,7 +119,9 @@ impl Worker {
             state.transfers_until_ms.set(now_ms + LINGER_MS);
         }
         let dataset_bytes = thread_dataset_bytes();
-        let uncounted_bytes = InFlightBytes::thread_bytes() + state.scripts_bytes as isize;
+        let uncounted_bytes = InFlightBytes::thread_bytes()
+            + state.scripts_bytes as isize
+            + state.stateful_libraries_bytes;
         self.shared.workers[self.server.id].memory.store(Sample {
             dataset_bytes: dataset_bytes as i64,
             overhead_bytes: (ringfort_heap::thread_bytes() - dataset_bytes - uncounted_bytes)

@@ -37,6 +37,7 @@ pub struct Shared {
     pub config: Arc<Fact<Config>>,
     pub scripts: scripts::Cache,
     pub functions: Arc<Fact<scripts::Functions>>,
+    pub stateful_libraries: scripts::StatefulLibraries,
     /// The long-running scripts.
     pub running: Mutex<scripts::Running>,
     /// The peak of the node's allocated memory.
@@ -82,6 +83,7 @@ impl Shared {
             config: Arc::new(Fact::new(config)),
             scripts: scripts::Cache::default(),
             functions: Arc::new(Fact::new(scripts::Functions::default())),
+            stateful_libraries: scripts::StatefulLibraries::default(),
             running: Mutex::default(),
             replication: Arc::new(Replication::new(replid, workers)),
             peak_memory_bytes: AtomicI64::new(0),

@@ -5,3 +5,4 @@ mod eviction;
 mod in_clients;
 mod pause;
 mod replication;
+mod run_once;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use ringfort_core::acl::User;
+use ringfort_core::acl::{DenialReason, User};
 use ringfort_core::command_table::{
     Command, Flags, Handler, NodeCommand, OwnedCommand, ProcessRole, SessionCommand,
 };
@@ -15,9 +15,8 @@ use ringfort_core::resp::{Protocol, Reply};
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_net::Ticks;
 use ringfort_script::{FunctionFlags, Host, HostCallStatus, LogLevel, TickAction};
-use ringfort_server::Role;
-use ringfort_server::access::{self, Sender};
 
+use super::effects::Effects;
 use super::running::RunningScript;
 use super::undo::Undo;
 use crate::data::admission::Permit;
@@ -65,6 +64,7 @@ pub struct ScriptState {
     /// The script's propagated commands so far. They and its `events` are published when it ends.
     pub propagated: PropagatedCommands,
     pub events: Vec<KeyEvent>,
+    pub effects: Effects,
 }
 
 /// A command that a script cannot run synchronously, and hands to its task.
@@ -104,16 +104,15 @@ impl ScriptHost<'_> {
             return Err(Error::new("ERR This Redis command is not allowed from script"));
         }
         let (worker, progress) = (&mut *self.worker, &mut *self.progress);
-        if let Some(user) = &progress.user {
-            let Context { client, database, .. } = progress.context;
-            let allowed = worker.server.enforce(
-                Sender::Client(client),
-                user,
-                &command,
-                database,
-                access::Context::Script,
-            );
-            allowed.inspect_err(|_| progress.was_denied = true)?;
+        if let Some(user) = &progress.user
+            && let Err(denial) =
+                worker.server.check_permissions(user, &command, progress.context.database)
+        {
+            progress.effects.denied(&command, progress.context.database);
+            return Err(match denial.reason {
+                DenialReason::SortPattern => denial.error(user, &command),
+                _ => denial.error_in_script(user, &command),
+            });
         }
         let writes = spec.flags.contains(Flags::WRITE);
         if progress.reads_only && (writes || spec.flags.contains(Flags::MAY_REPLICATE)) {
@@ -143,6 +142,13 @@ impl ScriptHost<'_> {
         }
         self.progress.has_written |= writes;
         Ok((command, permit))
+    }
+
+    /// Publishes the script's effects early if they take too much memory.
+    fn limit_effects(&mut self) {
+        if self.progress.effects.is_full() {
+            self.worker.publish_effects(self.progress);
+        }
     }
 
     #[cold]
@@ -189,7 +195,8 @@ impl ScriptHost<'_> {
                 }
                 worker.server.start_timing();
                 let propagated = worker.keyspace.propagated.len();
-                worker.run_admitted(&permit.admit(*command, handler, context), reply);
+                let admitted = permit.admit(*command, handler, context);
+                worker.run_for_script(&admitted, reply, &mut progress.effects);
                 if !progress.is_replicated {
                     worker.keyspace.propagated.truncate(propagated);
                 }
@@ -203,7 +210,7 @@ impl ScriptHost<'_> {
                         reply.ok();
                     }
                     Err(error) => {
-                        worker.server.command_stats.error(error.0.as_bytes());
+                        progress.effects.error(error.0.as_bytes());
                         failed = true;
                         reply.error(&error);
                     }
@@ -226,22 +233,23 @@ impl ScriptHost<'_> {
             _ => return false,
         }
         worker.server.start_timing();
-        worker.count_command(command, context.client, failed);
+        progress.effects.ran(worker, command, failed);
         true
     }
 }
 
 impl Host for ScriptHost<'_> {
     fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> HostCallStatus {
+        self.limit_effects();
         let meant = self.worker.server.settings.resolve_rename(args);
         let found = meant.command(ProcessRole::OfData, *args);
         let (command, permit) = match self.admit(found) {
             Ok(admitted) => admitted,
             Err(error) => {
                 if let Some(Command { spec, .. }) = found {
-                    self.worker.server.command_stats.rejected(spec);
+                    self.progress.effects.rejected(spec);
                 }
-                self.worker.server.command_stats.error(error.0.as_bytes());
+                self.progress.effects.error(error.0.as_bytes());
                 Reply::new(reply, protocol).error(&error);
                 return HostCallStatus::Done;
             }
@@ -252,7 +260,10 @@ impl Host for ScriptHost<'_> {
         {
             return HostCallStatus::Never;
         }
-        self.worker.server.feed_monitors_of_script(self.progress.context.database, &command);
+        let database = self.progress.context.database;
+        if let Some(line) = self.worker.server.monitor_line_of_script(database, &command) {
+            self.progress.effects.monitor(line);
+        }
         if self.run(&command, permit, protocol, reply) {
             return HostCallStatus::Done;
         }
@@ -303,18 +314,7 @@ impl Host for ScriptHost<'_> {
     }
 
     fn log(&mut self, level: LogLevel, text: &str) {
-        log(level, text);
+        self.limit_effects();
+        self.progress.effects.log(level, text);
     }
-}
-
-/// Writes a script's `redis.log` message to the server log.
-pub fn log(level: LogLevel, text: &str) {
-    use ringfort_server::log::Level;
-    let level = match level {
-        LogLevel::Debug => Level::Debug,
-        LogLevel::Verbose => Level::Verbose,
-        LogLevel::Notice => Level::Notice,
-        LogLevel::Warning => Level::Warning,
-    };
-    ringfort_server::log::log(level, format_args!("{text}"));
 }

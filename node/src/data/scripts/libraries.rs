@@ -15,9 +15,8 @@ use crate::data::worker::Worker;
 pub struct Functions {
     /// The libraries, by name.
     pub libraries: RedBlackTreeMapSync<String, Arc<Library>>,
-    /// The declared flags, such as `no-writes`, of all library functions, by lowercase name
-    /// ([`FunctionInfo::key`]).
-    flags: RedBlackTreeMapSync<String, FunctionFlags>,
+    /// Each function's library and its index there, by lowercase name ([`FunctionInfo::key`]).
+    by_name: RedBlackTreeMapSync<String, (Arc<Library>, usize)>,
 }
 
 #[derive(Debug)]
@@ -25,6 +24,8 @@ pub struct Library {
     pub name: String,
     pub source: Box<[u8]>,
     pub functions: Vec<FunctionInfo>,
+    /// Whether its local variables may change between calls; see [`super::loaded`].
+    pub is_stateful: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -57,6 +58,7 @@ pub fn library_of(
     name: String,
     source: &[u8],
     functions: Vec<FunctionInfo>,
+    is_stateful: bool,
 ) -> Result<Library, String> {
     let mut names = HashSet::new();
     for function in &functions {
@@ -74,7 +76,7 @@ pub fn library_of(
     if functions.is_empty() {
         return Err("No functions registered".to_owned());
     }
-    Ok(Library { name, source: source.into(), functions })
+    Ok(Library { name, source: source.into(), functions, is_stateful })
 }
 
 impl Functions {
@@ -90,12 +92,16 @@ impl Functions {
         }
         for library in added {
             let mut functions = library.functions.iter();
-            if let Some(known) = functions.find(|function| all.flags.contains_key(&function.key()))
+            if let Some(known) =
+                functions.find(|function| all.by_name.contains_key(&function.key()))
             {
                 return Err(format!("Function {} already exists", known.name));
             }
-            library.functions.iter().for_each(|it| all.flags.insert_mut(it.key(), it.flags));
-            all.libraries.insert_mut(library.name.clone(), Arc::new(library));
+            let library = Arc::new(library);
+            for (index, function) in library.functions.iter().enumerate() {
+                all.by_name.insert_mut(function.key(), (Arc::clone(&library), index));
+            }
+            all.libraries.insert_mut(library.name.clone(), library);
         }
         Ok(all)
     }
@@ -104,13 +110,15 @@ impl Functions {
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.libraries.get(name) else { return false };
         for function in &library.functions {
-            self.flags.remove_mut(&function.key());
+            self.by_name.remove_mut(&function.key());
         }
         self.libraries.remove_mut(name)
     }
 
-    pub fn flags_of(&self, function: &[u8]) -> Option<FunctionFlags> {
-        self.flags.get(&String::from_utf8_lossy(function).to_ascii_lowercase()).copied()
+    /// Looks up a function by its name in any case, and returns it with its library.
+    pub fn find(&self, name: &[u8]) -> Option<(&FunctionInfo, &Library)> {
+        let key = String::from_utf8_lossy(name).to_ascii_lowercase();
+        self.by_name.get(&key).map(|(library, index)| (&library.functions[*index], &**library))
     }
 
     /// Fails if a library with this name exists and `policy` does not allow replacing it.
@@ -155,7 +163,7 @@ mod tests {
             description: None,
             flags: FunctionFlags::default(),
         };
-        library_of(name.to_owned(), b"", functions.iter().map(info).collect())
+        library_of(name.to_owned(), b"", functions.iter().map(info).collect(), false)
     }
 
     #[test]

@@ -4,23 +4,42 @@
 //! | --- | --- |
 //! | [`cache`], [`libraries`] | the scripts and function libraries, shared by all workers |
 //! | [`compiled`] | one worker's Lua interpreter and compiled code |
+//! | [`loaded`] | function libraries in an interpreter, and the one interpreter of the stateful ones |
 //! | [`run`] | where a script runs, and which stripes it locks |
 //! | [`time_slices`] | runs one script from start to end, in time slices |
 //! | [`host`] | the commands that a script calls |
 //! | [`undo`] | rolls back a script that has to restart |
+//! | [`effects`] | holds back its other side effects until it cannot restart |
 //! | [`running`] | long-running scripts: BUSY and SCRIPT KILL |
 
 mod cache;
 mod compiled;
+mod effects;
 mod host;
 mod libraries;
+mod loaded;
 mod run;
 mod running;
 mod time_slices;
 mod undo;
 
 pub use cache::{Cache, Source, digest, read_digest, write_digest};
-pub use compiled::{Scripts, check_library, check_script};
+pub use compiled::{Scripts, check_script};
+pub use effects::Effects;
 pub use libraries::{Functions, Library, LibraryPolicy};
+pub use loaded::{StatefulLibraries, check_library};
 pub use run::{run_inside, start};
 pub use running::{BUSY_EVAL, Running};
+
+/// Writes a script's `redis.log` message to the server log.
+fn log(level: ringfort_script::LogLevel, text: &str) {
+    use ringfort_script::LogLevel;
+    use ringfort_server::log::Level;
+    let level = match level {
+        LogLevel::Debug => Level::Debug,
+        LogLevel::Verbose => Level::Verbose,
+        LogLevel::Notice => Level::Notice,
+        LogLevel::Warning => Level::Warning,
+    };
+    ringfort_server::log::log(level, format_args!("{text}"));
+}

@@ -4,6 +4,7 @@
 //!    ([`start`]).
 //! 2. It may turn out to need more. When it calls a command that needs other stripes or other
 //!    workers, it is rolled back ([`undo`](super::undo)) and restarted with all stripes locked.
+//!    A function of a stateful library locks all stripes before it starts.
 //! 3. A script that runs for longer than a time slice becomes a task. It yields after each slice,
 //!    so that its worker can serve other connections, and keeps its locks until it ends.
 //! 4. That task also runs the commands that involve other workers or need the client's connection,
@@ -63,7 +64,8 @@ pub fn start(
     let user = connection.session.restricted_user();
     let request = Request { which, command: *command, context, user, stripes, out_of_memory };
     let mut run = match worker.begin_script(&request) {
-        Ok(run) => run,
+        Ok(Some(run)) => run,
+        Ok(None) => return restart(worker, index, connection, which, command, out_of_memory),
         Err(error) => {
             worker.end_unit();
             return worker.fail(connection, command, error);
@@ -86,11 +88,7 @@ pub fn start(
         SliceOutcome::NeedsAllStripes => {
             let progress = worker.finish_script(run);
             worker.publish_script(progress);
-            worker.end_unit();
-            let command = OwnedCommand::from(*command);
-            worker.start_task(index, connection, move |client| async move {
-                run_with_all(client, which, &command.get(), out_of_memory).await
-            })
+            restart(worker, index, connection, which, command, out_of_memory)
         }
         SliceOutcome::Yielded => {
             let (command, locked) = (OwnedCommand::from(*command), worker.hand_to_task(stripes));
@@ -102,6 +100,22 @@ pub fn start(
             })
         }
     }
+}
+
+/// Unlocks a script's stripes, and starts a task that runs it with all stripes locked.
+fn restart(
+    worker: &mut Worker,
+    index: u32,
+    connection: &mut Connection,
+    which: ScriptCommand,
+    command: &Command,
+    out_of_memory: bool,
+) -> Flow {
+    worker.end_unit();
+    let command = OwnedCommand::from(*command);
+    worker.start_task(index, connection, move |client| async move {
+        run_with_all(client, which, &command.get(), out_of_memory).await
+    })
 }
 
 /// Runs a script to completion after its first time slice, and returns its reply. Returns `None` if
@@ -171,7 +185,7 @@ pub async fn run_inside(
     let request = Request { which, command: *command, context, user, stripes, out_of_memory };
     let begun = locked.with(worker, |worker| worker.begin_script(&request));
     let mut run = match begun {
-        Ok(run) => run,
+        Ok(run) => run.expect("all stripes are locked"),
         Err(error) => {
             worker.borrow_mut().count_command(command, client.id, true);
             return client.error(error);

@@ -17,9 +17,13 @@ use ringfort_core::text::number;
 use ringfort_net::Ticks;
 use ringfort_script::{FunctionFlags, Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
 use ringfort_server::Role;
+use ringfort_server::facts::Version;
 
 use super::cache::{Digest, Source, digest, read_digest};
+use super::effects::Effects;
 use super::host::{ScriptHost, ScriptState};
+use super::libraries::Functions;
+use super::loaded::LoadedLibraries;
 use super::running::{KillState, RunningScript};
 use super::undo::Undo;
 use crate::data::execute::Context;
@@ -41,13 +45,22 @@ pub struct Request<'a> {
     pub out_of_memory: bool,
 }
 
-/// A running script. It owns the worker's Lua interpreter until it ends.
+/// A running script. It owns a Lua interpreter until it ends.
 pub struct ScriptRun {
     machine: Interpreter,
+    /// Set if the interpreter is that of the stateful libraries, and not the worker's.
+    borrowed: Option<Borrowed>,
     pub progress: ScriptState,
     name: ScriptName,
     started: Ticks,
     stripes: NumberSet,
+}
+
+/// What a worker borrows together with the interpreter of the stateful libraries.
+struct Borrowed {
+    libraries: LoadedLibraries,
+    /// The interpreter's size that the workers' memory accounting includes.
+    counted_bytes: usize,
 }
 
 /// How a time slice of a script ended.
@@ -60,6 +73,7 @@ pub enum SliceOutcome {
     Yielded,
 }
 
+const NO_FUNCTION: Error = Error::new("ERR Function not found");
 const NO_SCRIPT: Error = Error::new("NOSCRIPT No matching script. Please use EVAL.");
 
 /// Splits the arguments of EVAL or FCALL into the keys and the remaining arguments.
@@ -87,14 +101,14 @@ impl Worker {
         match which {
             ScriptCommand::Eval => ringfort_script::read_script(name).ok()?.flags,
             ScriptCommand::Evalsha => self.shared.scripts.get(&read_digest(name)?)?.flags,
-            ScriptCommand::Fcall => self.shared.functions.current().flags_of(name),
+            ScriptCommand::Fcall => Some(self.shared.functions.current().find(name)?.0.flags),
         }
     }
 
     /// Finds the requested script or function, compiles it if necessary, and returns it ready to
     /// run. Fails if it is missing or invalid, or if its flags, its keys or the node's state forbid
-    /// running it.
-    pub fn begin_script(&mut self, request: &Request) -> Result<ScriptRun, Error> {
+    /// running it. Returns `None` if it can run only with all stripes locked.
+    pub fn begin_script(&mut self, request: &Request) -> Result<Option<ScriptRun>, Error> {
         let Request { which, command, context, user, stripes, out_of_memory } = request;
         let args = &command.args;
         let started = Ticks::now();
@@ -110,20 +124,24 @@ impl Worker {
             ScriptCommand::Eval => Some(digest(&args[1])),
             ScriptCommand::Evalsha => Some(read_digest(&args[1]).ok_or(NO_SCRIPT)?),
         };
-        let (name, flags) = match found {
-            Some(digest) => {
+        let functions = found.is_none().then(|| self.shared.functions.current());
+        let mut is_stateful = false;
+        let (name, flags) = match (found, &functions) {
+            (Some(digest), _) => {
                 let text = (*which == ScriptCommand::Eval).then(|| &args[1]);
                 let source = self.known_script(digest, text)?;
                 (ScriptName::Script(digest), source.flags)
             }
-            None => {
-                let functions = self.shared.functions.current();
-                let name = String::from_utf8_lossy(&args[1]);
-                let found = self.scripts.function(&name, functions.number, &functions);
-                let (info, _) = found.ok_or(Error::new("ERR Function not found"))?;
+            (None, functions) => {
+                let functions = functions.as_ref().expect("FCALL has read the libraries");
+                let (info, library) = functions.find(&args[1]).ok_or(NO_FUNCTION)?;
+                is_stateful = library.is_stateful;
                 (ScriptName::Function(info.name.clone()), Some(info.flags))
             }
         };
+        if is_stateful && *stripes != all_stripes() {
+            return Ok(None);
+        }
         let (keys, rest) = split(*which, args)?;
         let slot = keys.get(0).map(slot_of);
         if self.cluster.is_some() {
@@ -141,14 +159,20 @@ impl Worker {
             protocol: context.protocol,
             reply_bytes_max: self.keyspace.settings.reply_bytes_max,
         };
-        let mut machine = self.scripts.take_machine();
-        let function = match &name {
-            ScriptName::Script(digest) => {
-                &self.scripts.script(digest).expect("the script was compiled above").1
+        let (machine, borrowed) = match (&name, functions) {
+            (ScriptName::Function(name), Some(all)) if is_stateful => {
+                self.begin_stateful_function(name, &all, call)?
             }
-            ScriptName::Function(name) => &self.scripts.function_here(name).expect("found above").1,
+            (ScriptName::Function(name), Some(all)) => {
+                (self.begin_function(name, &all, call)?, None)
+            }
+            _ => {
+                let mut machine = self.scripts.take_machine();
+                let compiled = found.and_then(|digest| self.scripts.script(&digest));
+                machine.begin(&compiled.expect("the script was compiled above").1, call);
+                (machine, None)
+            }
         };
-        machine.begin(function, call);
         let has = |flag| flags.is_some_and(|flags| flags.intersects(flag));
         let progress = ScriptState {
             context: *context,
@@ -168,10 +192,57 @@ impl Worker {
             running: None,
             propagated: PropagatedCommands::default(),
             events: Vec::new(),
+            effects: Effects::default(),
         };
         // This worker's earlier writes are not part of the script's transaction.
         self.publish_propagated();
-        Ok(ScriptRun { machine, progress, name, started, stripes: *stripes })
+        Ok(Some(ScriptRun { machine, borrowed, progress, name, started, stripes: *stripes }))
+    }
+
+    /// Prepares the call of a stateless function in this worker's interpreter, and takes that.
+    fn begin_function(
+        &mut self,
+        name: &str,
+        all: &Version<Functions>,
+        call: ScriptInvocation,
+    ) -> Result<Interpreter, Error> {
+        self.scripts.load_libraries(all.number, all);
+        // Loading can fail for lack of memory.
+        self.scripts.libraries().function(name).ok_or(NO_FUNCTION)?;
+        let mut machine = self.scripts.take_machine();
+        machine.begin(&self.scripts.libraries().function(name).expect("found above").1, call);
+        Ok(machine)
+    }
+
+    /// Borrows the interpreter of the stateful libraries, and prepares the call in it.
+    fn begin_stateful_function(
+        &mut self,
+        name: &str,
+        all: &Version<Functions>,
+        call: ScriptInvocation,
+    ) -> Result<(Interpreter, Option<Borrowed>), Error> {
+        let (mut machine, mut libraries, counted_bytes) = self.shared.stateful_libraries.take();
+        libraries.update(&mut machine, all.number, all, true);
+        let begun = libraries.function(name).map(|(_, function)| machine.begin(function, call));
+        let mut borrowed = Borrowed { libraries, counted_bytes };
+        if begun.is_none() {
+            self.count_interpreter(&machine, Some(&mut borrowed));
+            self.shared.stateful_libraries.give_back(machine, borrowed.libraries);
+            return Err(NO_FUNCTION);
+        }
+        Ok((machine, Some(borrowed)))
+    }
+
+    /// Updates the memory of Lua, which does not count against `maxmemory`, after `machine` has run.
+    fn count_interpreter(&mut self, machine: &Interpreter, borrowed: Option<&mut Borrowed>) {
+        let bytes = machine.used_bytes();
+        match borrowed {
+            None => self.memory_use.scripts_bytes = bytes,
+            Some(Borrowed { counted_bytes, .. }) => {
+                let before = std::mem::replace(counted_bytes, bytes);
+                self.memory_use.stateful_libraries_bytes += bytes as isize - before as isize;
+            }
+        }
     }
 
     /// Looks up the script with this digest and compiles it if necessary. `text` is the source from
@@ -242,13 +313,18 @@ impl Worker {
     /// Runs a script until it ends or yields. Rolls it back if it needs more locks.
     pub fn step(&mut self, run: &mut ScriptRun) -> SliceOutcome {
         run.progress.turn_began = Ticks::now();
-        let mut outcome = None;
+        let (mut outcome, counters) = (None, self.key_counters());
         let was_inside = std::mem::replace(&mut self.is_inside, true);
         let events = self.collect_key_events(|worker| {
             outcome = run.machine.go_on(&mut ScriptHost { worker, progress: &mut run.progress });
         });
-        self.memory_use.scripts_bytes = run.machine.used_bytes();
+        self.count_interpreter(&run.machine, run.borrowed.as_mut());
         let progress = &mut run.progress;
+        self.hold_key_counters(counters, &mut progress.effects);
+        let is_final = outcome.is_some() || progress.undo.is_none();
+        if is_final && !progress.needs_all_stripes {
+            self.publish_effects(progress);
+        }
         progress.events.extend(events);
         if !self.keyspace.propagated.is_empty() {
             progress.propagated.append_all(self.take_propagated());
@@ -286,10 +362,13 @@ impl Worker {
         self.refuse_waiters_of(&running, elapsed_ms);
     }
 
-    /// Ends a script and returns the interpreter to the worker. The result holds the writes and
+    /// Ends a script and gives its interpreter back. The result holds the writes and
     /// events that are yet to be published.
     pub fn finish_script(&mut self, run: ScriptRun) -> ScriptState {
-        self.scripts.give_back(run.machine);
+        match run.borrowed {
+            None => self.scripts.give_back(run.machine),
+            Some(it) => self.shared.stateful_libraries.give_back(run.machine, it.libraries),
+        }
         let mut progress = run.progress;
         self.end_running(progress.running.take());
         progress

@@ -250,7 +250,9 @@ impl Info<'_> {
         let excess = resident as i64 - used as i64;
         let active = used + ringfort_heap::usage().wasted_bytes() as u64;
         // Scripts and functions run in the same Lua states.
-        let machines = self.summary.scripts_bytes as u64;
+        let machines =
+            self.summary.scripts_bytes + self.worker.shared.stateful_libraries.memory_bytes();
+        let machines = machines as u64;
         let (scripts, functions) = (shared.scripts.figures(), shared.functions.current());
         fields!(text,
             "used_memory": used,
