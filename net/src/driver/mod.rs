@@ -68,7 +68,8 @@ pub struct DriverStats {
 /// An error number from the kernel.
 pub(crate) type Errno = i32;
 
-/// The result of a driver's operation.
+/// The result of a driver's operation. An explicit tag is cheaper to test than a niche.
+#[repr(u32)]
 pub(crate) enum Completion {
     /// A listener accepted a connection, or failed to and backs off.
     Accepted {

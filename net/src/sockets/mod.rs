@@ -23,7 +23,7 @@ use bytes::Bytes;
 use socket2::SockRef;
 
 use crate::driver::{
-    Completion, Driver, DriverOptions, DriverStats, Drivers, Errno, Payload, ReceiveBuffer, Trim,
+    Completion, Driver, DriverOptions, DriverStats, Drivers, Payload, ReceiveBuffer, Trim,
 };
 use crate::park::Waker;
 use crate::stream::{Stream, send_best_effort};
@@ -49,8 +49,9 @@ struct Connection {
     token: Token,
     /// Incremented when the connection is closed, which invalidates its slot.
     generation: u32,
-    is_open: bool,
-    /// Whether [`Event::Ended`] has been delivered or queued.
+    /// Whether the connection is open and does not use TLS.
+    is_plain: bool,
+    /// Whether the connection is closed, or [`Event::Ended`] has been delivered or queued.
     has_ended: bool,
     is_sending: bool,
     encrypted: Option<Box<Encrypted>>,
@@ -97,7 +98,7 @@ impl Sockets {
         let connection = Connection {
             token,
             generation,
-            is_open: true,
+            is_plain: encrypted.is_none(),
             has_ended: false,
             is_sending: false,
             encrypted,
@@ -134,7 +135,7 @@ impl Sockets {
         self.send_final_alert(slot);
         let Some(connection) = self.connection_mut(slot) else { return };
         connection.generation = connection.generation.wrapping_add(1);
-        connection.is_open = false;
+        (connection.is_plain, connection.has_ended) = (false, true);
         connection.encrypted = None;
         self.driver.close(slot.index);
     }
@@ -202,29 +203,32 @@ impl Sockets {
         self.send_payload(slot, Payload::Pieces(pieces));
     }
 
-    #[inline]
+    #[inline(always)]
     fn send_payload(&mut self, slot: ConnectionSlot, payload: Payload) {
         let Some(connection) = self.connection_mut(slot) else { return };
         assert!(!std::mem::replace(&mut connection.is_sending, true), "one send per connection");
-        match &mut connection.encrypted {
-            None => self.driver.send(slot.index, payload),
-            Some(encrypted) => {
-                let step = encrypted.begin_send(payload);
-                let failed = self.continue_encrypted_send(slot.index, step);
-                self.ready.extend(failed.map(|event| (slot, event)));
-            }
+        if connection.is_plain {
+            self.driver.send(slot.index, payload);
+        } else {
+            self.advance_encrypted_send(slot.index, |encrypted| encrypted.begin_send(payload));
         }
     }
 
-    /// Sends the next TLS records of connection `index`, or returns the event that ends its send.
-    fn continue_encrypted_send(&mut self, index: u32, step: NextStep) -> Option<Event> {
-        match step {
-            NextStep::Send(records) => {
-                self.driver.send(index, records);
-                None
-            }
+    /// Sends the TLS records that `step` returns for connection `index`, or queues the event that
+    /// ends its send. Does nothing if the connection is closed.
+    #[inline(never)]
+    fn advance_encrypted_send(
+        &mut self,
+        index: u32,
+        step: impl FnOnce(&mut Encrypted) -> NextStep,
+    ) {
+        let connection = &mut self.connections[index as usize];
+        let Some(encrypted) = &mut connection.encrypted else { return };
+        match step(encrypted) {
+            NextStep::Send(records) => self.driver.send(index, records),
             NextStep::Finish(plain, result) => {
-                Some(self.connections[index as usize].finish_send(plain, result))
+                let slot = ConnectionSlot { index, generation: connection.generation };
+                self.ready.push_back((slot, connection.finish_send(plain, result)));
             }
         }
     }
@@ -325,51 +329,69 @@ impl Sockets {
     }
 
     /// Returns the next event, or `None` once those of the last iteration have been processed.
-    #[inline]
+    ///
+    /// Receives and sends on plain connections are handled inline, so that the caller's `match`
+    /// takes their fields straight from the completion. That saves a request 200 instructions.
+    #[inline(always)]
     pub fn next_event(&mut self) -> Option<Event> {
         loop {
-            while let Some((slot, event)) = self.ready.pop_front() {
-                if self.connection(slot).is_some() {
-                    return Some(event);
+            if !self.ready.is_empty() {
+                match self.next_ready() {
+                    None => continue,
+                    event => return event,
                 }
             }
-            let event = match self.driver.next_completion()? {
-                Completion::Received { index, buffer } => self.received(index, buffer),
-                Completion::Sent { index, payload, result } => self.sent(index, payload, result),
+            match self.driver.next_completion()? {
+                Completion::Received { index, buffer } => {
+                    let connection = &self.connections[index as usize];
+                    if connection.is_plain {
+                        return Some(Event::Received { token: connection.token, buffer });
+                    }
+                    self.decrypt(index, buffer);
+                }
+                Completion::Sent { index, payload, result } => {
+                    let connection = &mut self.connections[index as usize];
+                    let result = result.map_err(io::Error::from_raw_os_error);
+                    if connection.is_plain {
+                        return Some(connection.finish_send(payload, result));
+                    }
+                    self.records_sent(index, payload, result);
+                }
                 Completion::Ended { index, result } => {
-                    let reason = result.map_or_else(EndReason::Errno, |()| EndReason::Eof);
-                    self.connections[index as usize].end(reason)
+                    self.end(index, result.map_or_else(EndReason::Errno, |()| EndReason::Eof));
                 }
-                Completion::Closed { index } => {
-                    self.free.push(index);
-                    None
-                }
+                Completion::Closed { index } => self.free.push(index),
                 Completion::Accepted { listener, result } => {
                     let listener = self.listeners.number(listener);
-                    Some(match result {
+                    return Some(match result {
                         Ok(socket) => Event::Accepted { listener, socket },
                         Err(errno) => Event::AcceptFailed { listener, errno },
-                    })
+                    });
                 }
-            };
-            if event.is_some() {
-                return event;
             }
         }
     }
 
-    #[inline]
-    fn received(&mut self, index: u32, buffer: ReceiveBuffer) -> Option<Event> {
-        let connection = &self.connections[index as usize];
-        if connection.encrypted.is_some() {
-            self.decrypt(index, buffer);
-            return None;
+    /// Takes the first queued event. Returns `None` if its connection has been closed.
+    #[inline(never)]
+    fn next_ready(&mut self) -> Option<Event> {
+        let (slot, event) = self.ready.pop_front()?;
+        self.connection(slot).map(|_| event)
+    }
+
+    /// Queues the `Ended` event of connection `index`, unless it is closed or has already had one.
+    #[inline(never)]
+    fn end(&mut self, index: u32, reason: EndReason) {
+        let connection = &mut self.connections[index as usize];
+        if !std::mem::replace(&mut connection.has_ended, true) {
+            let slot = ConnectionSlot { index, generation: connection.generation };
+            self.ready.push_back((slot, Event::Ended { token: connection.token, reason }));
         }
-        connection.is_open.then_some(Event::Received { token: connection.token, buffer })
     }
 
     /// Decrypts the TLS bytes that connection `index` has received, and queues the resulting
     /// events.
+    #[inline(never)]
     fn decrypt(&mut self, index: u32, buffer: ReceiveBuffer) {
         let connection = &mut self.connections[index as usize];
         let Some(encrypted) = &mut connection.encrypted else { return };
@@ -378,22 +400,17 @@ impl Sockets {
         let end = encrypted.decrypt(buffer, |buffer| {
             self.ready.push_back((slot, Event::Received { token, buffer }));
         });
-        self.ready.extend(end.and_then(|reason| connection.end(reason)).map(|event| (slot, event)));
+        if let Some(reason) = end {
+            self.end(index, reason);
+        }
     }
 
-    #[inline]
-    fn sent(&mut self, index: u32, payload: Payload, result: Result<(), Errno>) -> Option<Event> {
-        let connection = &mut self.connections[index as usize];
-        let result = result.map_err(io::Error::from_raw_os_error);
-        match &mut connection.encrypted {
-            None => connection.is_open.then(|| connection.finish_send(payload, result)),
-            Some(encrypted) => {
-                // Free these records first, so that the next ones can reuse their memory.
-                drop(payload);
-                let step = encrypted.continue_send(result);
-                self.continue_encrypted_send(index, step)
-            }
-        }
+    /// Continues the send of a TLS connection whose last batch of `records` has completed.
+    #[inline(never)]
+    fn records_sent(&mut self, index: u32, records: Payload, result: io::Result<()>) {
+        // Free these records first, so that the next ones can reuse their memory.
+        drop(records);
+        self.advance_encrypted_send(index, |encrypted| encrypted.continue_send(result));
     }
 
     // --- Memory and statistics ---
@@ -428,12 +445,6 @@ impl Sockets {
 }
 
 impl Connection {
-    /// Returns the `Ended` event, unless the connection is closed or has already had one.
-    fn end(&mut self, reason: EndReason) -> Option<Event> {
-        let is_first = self.is_open && !std::mem::replace(&mut self.has_ended, true);
-        is_first.then_some(Event::Ended { token: self.token, reason })
-    }
-
     #[inline]
     fn finish_send(&mut self, payload: Payload, result: io::Result<()>) -> Event {
         self.is_sending = false;

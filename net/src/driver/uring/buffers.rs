@@ -176,6 +176,7 @@ impl BufferRing {
     /// completion.
     ///
     /// Panics if the kernel reports a buffer or length that it was never given.
+    #[inline(always)]
     pub(super) fn take(self: &Rc<Self>, id: u16, bytes: usize) -> ReceiveBuffer {
         assert!(bytes <= self.buffer_bytes as usize);
         let mut memory = self.withdraw(id);

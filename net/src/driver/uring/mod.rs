@@ -208,6 +208,7 @@ impl Uring {
     ///
     /// The memory and files that the entry refers to must stay valid until its last completion is
     /// reaped.
+    #[inline(always)]
     unsafe fn push(&mut self, entry: squeue::Entry) {
         if self.backlog.is_empty() {
             // SAFETY: guaranteed by the caller.
@@ -276,7 +277,7 @@ impl Uring {
         }
     }
 
-    #[inline]
+    #[inline(never)]
     fn complete(&mut self, completion: &cqueue::Entry) -> Option<Completion> {
         let (operation, index) = Operation::split(completion.user_data());
         let more = cqueue::more(completion.flags());
@@ -431,8 +432,23 @@ impl Driver for Uring {
 
     fn next_completion(&mut self) -> Option<Completion> {
         while let Some(entry) = self.completions.pop_front() {
-            let completion = self.complete(&entry);
-            if completion.is_some() {
+            // The two common cases are built in the caller's memory, without being moved.
+            let (operation, index) = Operation::split(entry.user_data());
+            match operation {
+                Some(Operation::Receive) => {
+                    if let Some(buffer) = self.take_ordinary_receive(&entry, index) {
+                        return Some(Completion::Received { index, buffer });
+                    }
+                }
+                Some(Operation::Send) => {
+                    if let Some(buffer) = self.take_ordinary_send(entry.result(), index) {
+                        let payload = Payload::Buffer(buffer);
+                        return Some(Completion::Sent { index, payload, result: Ok(()) });
+                    }
+                }
+                _ => {}
+            }
+            if let completion @ Some(_) = self.complete(&entry) {
                 return completion;
             }
         }

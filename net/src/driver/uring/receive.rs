@@ -10,7 +10,7 @@ use io_uring::{cqueue, opcode};
 
 use super::buffers::GROUP;
 use super::{Connection, Operation, Uring};
-use crate::driver::Completion;
+use crate::driver::{Completion, ReceiveBuffer};
 
 /// The connections whose receive must be submitted again, least recently served first. The order
 /// keeps a connection that streams from starving the others when buffers are scarce.
@@ -96,7 +96,23 @@ impl Uring {
         self.rearm.is_empty()
     }
 
-    #[inline]
+    /// Handles a completion that brings bytes and leaves the receive running, and returns them.
+    /// Returns `None`, and changes nothing, for any other.
+    #[inline(always)]
+    pub(super) fn take_ordinary_receive(
+        &mut self,
+        completion: &cqueue::Entry,
+        index: u32,
+    ) -> Option<ReceiveBuffer> {
+        let connection = &mut self.connections[index as usize];
+        if completion.result() <= 0 || !cqueue::more(completion.flags()) || connection.closing {
+            return None;
+        }
+        let id = cqueue::buffer_select(completion.flags())?;
+        self.rearm.note_receive(connection);
+        Some(self.buffers.take(id, completion.result() as usize))
+    }
+
     pub(super) fn complete_receive(
         &mut self,
         completion: &cqueue::Entry,

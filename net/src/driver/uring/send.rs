@@ -76,52 +76,71 @@ impl PieceSending {
 impl Uring {
     #[inline]
     pub(super) fn start_send(&mut self, index: u32, payload: Payload) {
-        let send = match payload {
-            Payload::Buffer(buffer) => Send::Buffer(BufferSend { buffer, sent_bytes: 0 }),
-            pieces => Send::Pieces(self.piece_sending.start(pieces)),
-        };
         self.in_flight += 1;
-        self.arm_send(index, send);
+        match payload {
+            Payload::Buffer(buffer) => {
+                self.arm_buffer_send(index, BufferSend { buffer, sent_bytes: 0 })
+            }
+            pieces => {
+                let send = self.piece_sending.start(pieces);
+                self.arm_piece_send(index, send);
+            }
+        }
     }
 
-    #[inline]
-    fn arm_send(&mut self, index: u32, send: Send) {
+    #[inline(always)]
+    fn arm_buffer_send(&mut self, index: u32, send: BufferSend) {
         let connection = &mut self.connections[index as usize];
-        // Replacing a send would free memory that the kernel still reads.
-        assert!(connection.send.is_none(), "one send per connection");
+        let (socket, rest) = (Fd(connection.socket().as_raw_fd()), &send.buffer[send.sent_bytes..]);
+        let bytes = rest.len().min(SEND_BYTES_MAX) as u32;
+        // Without MSG_WAITALL, so that `sent_bytes` counts each part of a long buffer.
+        let entry =
+            opcode::Send::new(socket, rest.as_ptr(), bytes).flags(libc::MSG_NOSIGNAL).build();
+        connection.keep_in_flight(Send::Buffer(send));
+        // SAFETY: the buffer stays untouched in `connection.send` until the operation's completion
+        // is reaped, and its bytes do not move with it. The socket is closed only after that.
+        unsafe { self.push(entry.user_data(Operation::Send.user_data(index))) };
+    }
+
+    #[inline(never)]
+    fn arm_piece_send(&mut self, index: u32, send: Box<PieceSend>) {
+        const FLAGS: u32 = (libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32;
+        let connection = &mut self.connections[index as usize];
         let socket = Fd(connection.socket().as_raw_fd());
-        let entry = match connection.send.insert(send) {
-            Send::Buffer(send) => {
-                let rest = &send.buffer[send.sent_bytes..];
-                let bytes = rest.len().min(SEND_BYTES_MAX) as u32;
-                // Without MSG_WAITALL, so that `sent_bytes` counts each part of a long buffer.
-                opcode::Send::new(socket, rest.as_ptr(), bytes).flags(libc::MSG_NOSIGNAL).build()
-            }
-            Send::Pieces(send) => {
-                let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
-                let zero_copy_bytes_min = match connection.copies {
-                    true => usize::MAX,
-                    false => self.piece_sending.zero_copy_bytes_min,
-                };
-                match send.prepare(zero_copy_bytes_min) {
-                    (message, false) => {
-                        opcode::SendMsg::new(socket, message).flags(flags as u32).build()
-                    }
-                    (message, true) => opcode::SendMsgZc::new(socket, message)
-                        .ioprio(REPORT_USAGE)
-                        .flags(flags as u32)
-                        .build(),
-                }
+        let zero_copy_bytes_min = match connection.copies {
+            true => usize::MAX,
+            false => self.piece_sending.zero_copy_bytes_min,
+        };
+        let Send::Pieces(send) = connection.keep_in_flight(Send::Pieces(send)) else {
+            unreachable!("pieces were stored")
+        };
+        let entry = match send.prepare(zero_copy_bytes_min) {
+            (message, false) => opcode::SendMsg::new(socket, message).flags(FLAGS).build(),
+            (message, true) => {
+                opcode::SendMsgZc::new(socket, message).ioprio(REPORT_USAGE).flags(FLAGS).build()
             }
         };
-        // SAFETY: the buffer, or the boxed message with its iovecs and pieces, stays untouched in
-        // `connection.send` until the operation's last completion is reaped. (It is on the heap, so
-        // it does not move when the connection table grows.) The socket is closed only after the
+        // SAFETY: the boxed message with its iovecs and pieces stays untouched in `connection.send`
+        // until the operation's last completion is reaped. The socket is closed only after the
         // operation's result is reaped.
         unsafe { self.push(entry.user_data(Operation::Send.user_data(index))) };
     }
 
-    #[inline]
+    /// Handles a completion with `result` that finishes the send of a single buffer on an open
+    /// connection, and returns the buffer. Returns `None`, and changes nothing, for any other.
+    #[inline(always)]
+    pub(super) fn take_ordinary_send(&mut self, result: i32, index: u32) -> Option<Vec<u8>> {
+        let connection = &mut self.connections[index as usize];
+        let Some(Send::Buffer(send)) = &connection.send else { return None };
+        if result as isize != (send.buffer.len() - send.sent_bytes) as isize || connection.closing {
+            return None;
+        }
+        let Some(Send::Buffer(send)) = connection.send.take() else { unreachable!("seen above") };
+        connection.sent_bytes += result as u64;
+        self.in_flight -= 1;
+        Some(send.buffer)
+    }
+
     pub(super) fn complete_send(
         &mut self,
         completion: &cqueue::Entry,
@@ -142,7 +161,6 @@ impl Uring {
         }
     }
 
-    #[inline]
     fn complete_buffer_send(
         &mut self,
         result: i32,
@@ -160,7 +178,7 @@ impl Uring {
             errno => (false, Err(errno)),
         };
         if again && !connection.closing {
-            self.arm_send(index, Send::Buffer(send));
+            self.arm_buffer_send(index, send);
             return None;
         }
         self.finish_send(index, Payload::Buffer(send.buffer), sent)
@@ -197,14 +215,13 @@ impl Uring {
             errno => (false, Err(errno)),
         };
         if again && !connection.closing {
-            self.arm_send(index, Send::Pieces(send));
+            self.arm_piece_send(index, send);
             return None;
         }
         let pieces = self.piece_sending.finish(send);
         self.finish_send(index, pieces, sent)
     }
 
-    #[inline]
     fn finish_send(
         &mut self,
         index: u32,
@@ -220,6 +237,14 @@ impl Uring {
 }
 
 impl Connection {
+    /// Stores `send` for the duration of its operation.
+    #[inline(always)]
+    fn keep_in_flight(&mut self, send: Send) -> &mut Send {
+        // Replacing a send would free memory that the kernel still reads.
+        assert!(self.send.is_none(), "one send per connection");
+        self.send.get_or_insert(send)
+    }
+
     /// Sets `SO_LINGER` to 0 if a zero-copy send is in flight, so that closing the socket discards
     /// unacknowledged data. Otherwise a peer that never reads could keep the buffers pinned
     /// indefinitely.
