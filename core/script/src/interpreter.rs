@@ -124,10 +124,13 @@ impl Interpreter {
         IdleInterpreter(self)
     }
 
-    /// Returns whether a library's function may keep state between calls, in the library's local
+    /// Returns whether a library's functions may keep state between calls, in its local
     /// variables. A `true` may be wrong, a `false` is not.
-    pub fn may_keep_state(&mut self, function: &Reference) -> bool {
-        state_analysis::may_keep_state(&mut self.state.borrow_mut().stack(), function)
+    pub fn may_keep_state<'a>(
+        &mut self,
+        functions: impl IntoIterator<Item = &'a Reference>,
+    ) -> bool {
+        state_analysis::may_keep_state(&mut self.state.borrow_mut().stack(), functions)
     }
 
     /// Returns the bytes used by the interpreter. While a script is suspended, this is the value at

@@ -1,4 +1,4 @@
-//! Decides whether a library's function can keep state from one call to the next.
+//! Decides whether a library's functions can keep state from one call to the next.
 //!
 //! Globals are read-only, so such state must be in an upvalue: a local variable of the library. The
 //! analysis is conservative. A function counts as stateless only if every upvalue that it can reach
@@ -9,16 +9,35 @@ use std::collections::HashSet;
 use crate::lua::{LuaType, Reference, Stack};
 use crate::sandbox::unwrap_proxy;
 
-pub fn may_keep_state(stack: &mut Stack, function: &Reference) -> bool {
+/// The amount of bytecode that the analysis of one library reads. A library can create millions of
+/// closures from the same code, and counts as stateful if they exceed this.
+const BYTECODE_BYTES_MAX: usize = 16 << 20;
+
+pub fn may_keep_state<'a>(
+    stack: &mut Stack,
+    functions: impl IntoIterator<Item = &'a Reference>,
+) -> bool {
+    let mut analysis = Analysis { seen: HashSet::new(), bytecode_bytes: 0 };
+    functions.into_iter().any(|function| reaches_state(stack, function, &mut analysis))
+}
+
+struct Analysis {
+    /// The addresses of the functions that have been examined.
+    seen: HashSet<usize>,
+    bytecode_bytes: usize,
+}
+
+fn reaches_state(stack: &mut Stack, function: &Reference, analysis: &mut Analysis) -> bool {
     let top = stack.top();
     stack.push_referred(function);
     // The values above `top` are yet to be examined.
-    let mut seen = HashSet::new();
     let mut is_stateful = false;
     while stack.top() > top && !is_stateful {
         let at = stack.top();
         is_stateful = match stack.kind(at) {
-            LuaType::Function if seen.insert(stack.address(at)) => push_upvalues(stack, at),
+            LuaType::Function if analysis.seen.insert(stack.address(at)) => {
+                push_upvalues(stack, at, analysis)
+            }
             // The sandbox's own tables, such as `redis`, are read-only.
             LuaType::Table => !unwrap_proxy(stack, at),
             LuaType::Other => true,
@@ -32,16 +51,20 @@ pub fn may_keep_state(stack: &mut Stack, function: &Reference) -> bool {
 }
 
 /// Pushes the upvalues of the function at `at`. Returns true if the function may assign to one, or
-/// if they do not fit on the stack.
-fn push_upvalues(stack: &mut Stack, at: i32) -> bool {
+/// if it is too large to examine.
+fn push_upvalues(stack: &mut Stack, at: i32, analysis: &mut Analysis) -> bool {
     /// Lua's limit of 60 upvalues, and room for examining one.
     const SLOTS: i32 = 70;
     if stack.reserve(SLOTS).is_err() {
         return true;
     }
-    let count = (1..).take_while(|number| stack.push_upvalue(at, *number)).count();
+    if (1..).take_while(|number| stack.push_upvalue(at, *number)).count() == 0 {
+        return false;
+    }
     // A built-in closure, such as the iterator of `gmatch`, has no bytecode and changes its upvalues.
-    count > 0 && stack.bytecode(at).is_none_or(|code| assigns_upvalue(&code) != Some(false))
+    let Some(code) = stack.bytecode(at) else { return true };
+    analysis.bytecode_bytes += code.len();
+    analysis.bytecode_bytes > BYTECODE_BYTES_MAX || assigns_upvalue(&code) != Some(false)
 }
 
 /// Returns whether the output of `lua_dump` has a SETUPVAL instruction, or `None` if it is

@@ -367,7 +367,7 @@ fn functions_that_can_reach_mutable_locals_may_keep_state() {
     let mut keeps_state = |locals: &str, body: &str| {
         let code = format!("{locals} redis.register_function('f', function() {body} end)");
         let registered = runner.machine.load_library(code.as_bytes(), &mut runner.host).unwrap();
-        runner.machine.may_keep_state(&registered[0].function)
+        runner.machine.may_keep_state(registered.iter().map(|it| &it.function))
     };
     let stateless = [
         ("", "local n = 0 local function add() n = n + 1 end add() return n"),
@@ -389,6 +389,7 @@ fn functions_that_can_reach_mutable_locals_may_keep_state() {
         ("local n = 0 local function add() n = n + 1 end", "add()"),
         ("local a, seen, z = 1, {}, 2", "return a, seen, z"),
         ("local seen = {} local function get() return seen end", "get().x = 1"),
+        ("local f for _ = 1, 2e5 do local before = f f = function() return before end end", "f()"),
         ("local word = ('a b'):gmatch('%a')", "return word()"),
     ];
     for (locals, body) in stateful {

@@ -69,6 +69,9 @@ impl Worker {
         self.shared.peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
         self.sample_memory_use();
         self.defragment_if_due();
+        if self.server.id == 0 {
+            self.free_deleted_libraries();
+        }
         self.keyspace.databases.iter_mut().for_each(|database| database.measure());
         let counters = &self.shared.workers[self.server.id];
         counters.keys.store(self.keyspace.len() as u64, Relaxed);

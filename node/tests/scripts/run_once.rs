@@ -4,7 +4,8 @@
 use std::thread;
 
 use crate::common::node::info_field;
-use crate::common::{Client, Node, Reply, Start};
+use crate::common::replication::number;
+use crate::common::{Client, Node, Reply, Start, eventually};
 
 const COUNTER: &str = "#!lua name=counter
     local calls, seen = 0, {}
@@ -59,6 +60,13 @@ fn a_stateful_library_counts_the_calls_on_all_workers() {
         assert_eq!(client.run("FCALL next 0").integer(), 102, "another library changes nothing");
         load(&mut client, COUNTER);
         assert_eq!(client.run("FCALL next 0").integer(), 1, "replacing the library resets it");
+
+        let lua_bytes = || number(&node, "used_memory_vm_total");
+        let before = lua_bytes();
+        client.call(&["FCALL", "add", "0", &"x".repeat(4 << 20)]);
+        assert!(lua_bytes() > before + (3 << 20));
+        assert_eq!(client.run("FUNCTION DELETE counter"), Reply::ok());
+        eventually("its state is freed", || (lua_bytes() < before + (1 << 20)).then_some(()));
     }
 }
 
@@ -101,5 +109,17 @@ fn a_restarted_script_is_logged_monitored_and_counted_once() {
         let is_set = |entry: &&Reply| entry.members()[3].members()[0] == Reply::bulk("SET");
         assert_eq!(slow.members().iter().filter(is_set).count(), 1);
         assert_eq!(times_logged(&mut node, "script was here"), 1);
+    }
+}
+
+#[test]
+fn a_restarted_script_notifies_of_a_missing_key_once() {
+    let node = Start::ringfort(4).option("--notify-keyspace-events", "Em").node();
+    let (mut client, mut subscriber) = (node.connect(), node.connect());
+    subscriber.run("SUBSCRIBE __keyevent@0__:keymiss");
+    client.run("EVAL \"redis.call('GET', KEYS[1]) return redis.call('DBSIZE')\" 1 first");
+    client.run("GET second");
+    for key in ["first", "second"] {
+        assert_eq!(subscriber.read().members()[2], Reply::bulk(key));
     }
 }

@@ -115,6 +115,11 @@ impl Functions {
         self.libraries.remove_mut(name)
     }
 
+    /// Whether `library` itself is in the list, and not a replacement with the same name.
+    pub fn contains(&self, library: &Arc<Library>) -> bool {
+        self.libraries.get(&library.name).is_some_and(|own| Arc::ptr_eq(own, library))
+    }
+
     /// Looks up a function by its name in any case, and returns it with its library.
     pub fn find(&self, name: &[u8]) -> Option<(&FunctionInfo, &Library)> {
         let key = String::from_utf8_lossy(name).to_ascii_lowercase();

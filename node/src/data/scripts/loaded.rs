@@ -13,6 +13,7 @@ use ringfort_core::resp::args::Args;
 use ringfort_script::{
     Host, HostCallStatus, IdleInterpreter, Interpreter, LogLevel, Reference, TickAction,
 };
+use ringfort_server::facts::Fact;
 use ringfort_server::{REDIS_VERSION, lock};
 
 use super::libraries::{FunctionInfo, Functions, Library, library_of};
@@ -44,10 +45,8 @@ impl LoadedLibraries {
         if self.version.replace(version) == Some(version) {
             return;
         }
-        let stays = |library: &Arc<Library>| {
-            all.libraries.get(&library.name).is_some_and(|other| Arc::ptr_eq(library, other))
-        };
-        let (kept, gone): (Vec<_>, Vec<_>) = self.libraries.drain(..).partition(stays);
+        let (kept, gone): (Vec<_>, Vec<_>) =
+            self.libraries.drain(..).partition(|it| all.contains(it));
         for function in gone.iter().flat_map(|library| &library.functions) {
             if let Some((_, function)) = self.functions.remove(&function.key()) {
                 interpreter.forget(function);
@@ -92,6 +91,18 @@ impl StatefulLibraries {
         *lock(&self.0) = Some((interpreter.into_idle(), libraries));
     }
 
+    /// Frees the interpreter if it is not in use and `all` has none of its libraries. Returns the
+    /// bytes that it had.
+    pub fn free_if_unused(&self, all: &Fact<Functions>) -> usize {
+        let is_unused = |(_, loaded): &mut (IdleInterpreter, LoadedLibraries)| {
+            // Read under the mutex, or a library that was loaded just now would seem deleted.
+            let all = all.current();
+            !loaded.libraries.iter().any(|library| all.contains(library))
+        };
+        let unused = lock(&self.0).take_if(is_unused);
+        unused.map_or(0, |(idle, _)| idle.used_bytes())
+    }
+
     /// Returns the interpreter's memory, or 0 while it is in use.
     pub fn memory_bytes(&self) -> usize {
         lock(&self.0).as_ref().map_or(0, |(idle, _)| idle.used_bytes())
@@ -106,7 +117,7 @@ pub fn check_library(source: &[u8], is_new: bool) -> Result<Library, String> {
         if is_new { LibraryLoadHost::of_new() } else { LibraryLoadHost::without_timeout() };
     let mut interpreter = Interpreter::new(REDIS_VERSION);
     let functions = load(&mut interpreter, source, loading)?;
-    let is_stateful = functions.iter().any(|(_, function)| interpreter.may_keep_state(function));
+    let is_stateful = interpreter.may_keep_state(functions.iter().map(|(_, function)| function));
     library_of(name, source, functions.into_iter().map(|(info, _)| info).collect(), is_stateful)
 }
 

@@ -183,6 +183,8 @@ pub async fn run_inside(
     let (context, stripes) = (client.context(), locked.stripes());
     let user = client.restricted_user();
     let request = Request { which, command: *command, context, user, stripes, out_of_memory };
+    // The wait for the locks is not part of a refused script's duration.
+    worker.borrow_mut().server.start_timing();
     let begun = locked.with(worker, |worker| worker.begin_script(&request));
     let mut run = match begun {
         Ok(run) => run.expect("all stripes are locked"),

@@ -139,9 +139,6 @@ impl Worker {
                 (ScriptName::Function(info.name.clone()), Some(info.flags))
             }
         };
-        if is_stateful && *stripes != all_stripes() {
-            return Ok(None);
-        }
         let (keys, rest) = split(*which, args)?;
         let slot = keys.get(0).map(slot_of);
         if self.cluster.is_some() {
@@ -152,6 +149,9 @@ impl Worker {
             self.check_keys(std::iter::once(*command), context.database, caller)?;
         }
         let out_of_memory = self.admit_script(flags, reads_only, *context, *out_of_memory)?;
+        if is_stateful && *stripes != all_stripes() {
+            return Ok(None);
+        }
         let call = ScriptInvocation {
             name: name.clone(),
             keys,
@@ -231,6 +231,13 @@ impl Worker {
             return Err(NO_FUNCTION);
         }
         Ok((machine, Some(borrowed)))
+    }
+
+    /// Frees the interpreter of the stateful libraries once they have all been deleted. Called
+    /// periodically on one worker.
+    pub fn free_deleted_libraries(&mut self) {
+        let bytes = self.shared.stateful_libraries.free_if_unused(&self.shared.functions);
+        self.memory_use.stateful_libraries_bytes -= bytes as isize;
     }
 
     /// Updates the memory of Lua, which does not count against `maxmemory`, after `machine` has run.

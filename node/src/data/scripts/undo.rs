@@ -92,6 +92,9 @@ impl Worker {
             progress.propagated.truncate(propagated);
             progress.events.truncate(events);
         }
+        // The earlier events stay for the expiries that they report, which are not undone. The
+        // script's next attempt repeats its misses.
+        progress.events.retain(|event| event.name != "keymiss");
         for UndoEntry { database, key, entry } in undo.entries {
             let hashed = self.keyspace.hasher.key(&key);
             let keys = &mut self.keyspace.databases[database];
