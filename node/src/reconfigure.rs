@@ -74,7 +74,7 @@ pub async fn run<R: Reconfigure>(
 /// so each one sees the result of the previous one.
 pub async fn begin_change<R: Reconfigure>(client: &Client<R>) -> facts::Change<Config> {
     let fact = client.worker.borrow().config();
-    facts::begin(&client.worker, &fact).await
+    facts::begin(&fact).await
 }
 
 /// Publishes `config`. Returns once every worker has applied it and rechecked its connections

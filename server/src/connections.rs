@@ -215,7 +215,7 @@ pub(crate) fn close<R: Role>(role: &mut R, index: u32) {
         return;
     }
     if let Some(call) = connection.blocked_on {
-        role.server_mut().calls.finish(call, Box::new(()));
+        role.server_mut().calls.finish(call, ());
     }
     role.forget_connection(index, &mut connection);
     forget_session(role, &mut connection);

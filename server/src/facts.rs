@@ -5,9 +5,11 @@
 
 use std::sync::{Arc, Mutex};
 
+use tokio::sync::OwnedMutexGuard;
+
 use crate::role::Role;
 use crate::shared::lock;
-use crate::tasks::{AsyncMutex, AsyncMutexGuard, Handle, alone, on_all_workers};
+use crate::tasks::{AsyncMutex, Handle, on_all_workers};
 
 /// One version of a process-wide value. `number` counts the changes so far.
 #[derive(Debug)]
@@ -29,14 +31,14 @@ impl<T> std::ops::Deref for Version<T> {
 #[derive(Debug)]
 pub struct Fact<T> {
     current: Mutex<Arc<Version<T>>>,
-    changes: AsyncMutex,
+    changes: Arc<AsyncMutex>,
 }
 
 impl<T> Fact<T> {
     pub fn new(value: T) -> Self {
         Fact {
             current: Mutex::new(Arc::new(Version { number: 0, value })),
-            changes: AsyncMutex::default(),
+            changes: Arc::default(),
         }
     }
 
@@ -49,13 +51,13 @@ impl<T> Fact<T> {
 /// serialized, and each starts from the result of the previous one.
 pub struct Change<T> {
     fact: Arc<Fact<T>>,
-    _alone: AsyncMutexGuard<Fact<T>>,
+    _alone: OwnedMutexGuard<()>,
 }
 
 /// Starts a change to the process-wide value `fact`, after waiting for any other change to it on
 /// any worker. The returned guard excludes other changes.
-pub async fn begin<R: Role, T>(worker: &Handle<R>, fact: &Arc<Fact<T>>) -> Change<T> {
-    let _alone = alone(worker, Arc::clone(fact), |fact| &fact.changes).await;
+pub async fn begin<T>(fact: &Arc<Fact<T>>) -> Change<T> {
+    let _alone = Arc::clone(&fact.changes).lock_owned().await;
     Change { fact: Arc::clone(fact), _alone }
 }
 

@@ -11,18 +11,12 @@ use std::marker::PhantomData;
 
 use ringfort_net::Stream;
 
-pub type Answer = Box<dyn Any + Send>;
-
 /// A closure that runs on a worker, with that worker's role as its argument.
-pub type Job<T> = Box<dyn FnOnce(&mut dyn Any) -> T + Send>;
+pub type Job = Box<dyn FnOnce(&mut dyn Any) + Send>;
 
 pub enum Message {
-    /// A closure to run on the receiving worker, without a reply.
-    Post(Job<()>),
-    /// A request ID and a closure to run on the receiving worker. Its result is sent back as
-    /// [`Message::Result`].
-    Call(u64, Job<Answer>),
-    Result(u64, Answer),
+    /// A closure to run on the receiving worker.
+    Post(Job),
     /// A new client connection that is assigned to the receiving worker.
     Connection(Stream),
 }
@@ -30,13 +24,6 @@ pub enum Message {
 impl Message {
     pub fn post<R: 'static>(job: impl FnOnce(&mut R) + Send + 'static) -> Self {
         Message::Post(Box::new(move |role| job(expected(role))))
-    }
-
-    pub fn call<R: 'static, T: Send + 'static>(
-        number: u64,
-        job: impl FnOnce(&mut R) -> T + Send + 'static,
-    ) -> Self {
-        Message::Call(number, Box::new(move |role| Box::new(job(expected(role)))))
     }
 }
 

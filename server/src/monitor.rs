@@ -186,9 +186,8 @@ async fn settle<R: Role>(worker: &Handle<R>, workers: impl Iterator<Item = usize
                 worker.post(from, move |worker| {
                     send_lines_to(worker, to);
                     worker.post(to, move |worker| {
-                        worker.post(here, move |worker| {
-                            worker.server_mut().calls.finish(number, Box::new(()))
-                        });
+                        worker
+                            .post(here, move |worker| worker.server_mut().calls.finish(number, ()));
                     });
                 });
                 arrivals.push(answer);

@@ -183,7 +183,7 @@ pub struct Peer {
     fault: Option<OutgoingError>,
 }
 
-type Answered = Result<Value, OutgoingError>;
+pub(crate) type Answered = Result<Value, OutgoingError>;
 
 /// Sends a command to `target` and waits at most `timeout_ms` for its reply. An error reply from
 /// the target is returned as a normal value.
@@ -197,13 +197,13 @@ pub async fn ask<'a, R: Role>(
     let (number, answer, connects) = {
         let mut role = worker.borrow_mut();
         let server = role.server_mut();
-        let (number, answer) = server.calls.expect();
+        let (number, answer) = server.outgoing_calls.expect();
         let limit_us = ringfort_net::clock::monotonic_us() + timeout_ms * 1000;
-        server.calls.limit(number, limit_us);
+        server.outgoing_calls.limit(number, limit_us);
         match server.send_to_peer(target, bytes, number) {
             Ok(connects) => (number, answer, connects),
             Err(error) => {
-                server.calls.forget(number);
+                server.outgoing_calls.forget(number);
                 return Err(error);
             }
         }
@@ -212,10 +212,9 @@ pub async fn ask<'a, R: Role>(
         let (handle, target) = (worker.clone(), target.clone());
         worker.borrow_mut().server_mut().spawn(connect_target(handle, target, timeout_ms));
     }
-    match answer.await.downcast::<Answered>() {
-        Ok(answered) => *answered,
-        // The call timed out.
-        Err(_) => {
+    match answer.await {
+        Some(answered) => answered,
+        None => {
             let mut role = worker.borrow_mut();
             let (error, hung) = role.server_mut().handle_call_timeout(target, number);
             if let Some(index) = hung {
@@ -352,7 +351,7 @@ impl<R: Role> Server<R> {
         link.state = TargetState::Resting { until_ms, reason: reason.to_owned() };
         for (_, number) in std::mem::take(&mut link.unsent) {
             let error = OutgoingError::Unreachable(reason.to_owned());
-            self.calls.finish(number, Box::new(Answered::Err(error)));
+            self.outgoing_calls.finish(number, Err(error));
         }
     }
 
@@ -432,7 +431,7 @@ pub(crate) fn received<R: Role>(
                 }
             }
             Some((number, _)) => {
-                server.calls.finish(number, Box::new(Answered::Ok(value)));
+                server.outgoing_calls.finish(number, Ok(value));
                 if let Some(link) = server.outgoing.0.get_mut(&peer.target) {
                     link.backoff.succeeded();
                 }
@@ -479,14 +478,14 @@ pub(crate) fn closed<R: Role>(server: &mut Server<R>, connection: &mut Connectio
     let closed = || OutgoingError::Lost("the server closed the connection".to_owned());
     let fault = peer.fault.take().unwrap_or_else(closed);
     for (number, _) in peer.waiting.drain(..) {
-        server.calls.finish(number, Box::new(Answered::Err(fault.clone())));
+        server.outgoing_calls.finish(number, Err(fault.clone()));
     }
     for (_, number) in peer.held.drain(..) {
         let error = match &fault {
             OutgoingError::Refused(_) => fault.clone(),
             other => OutgoingError::Unreachable(other.to_string()),
         };
-        server.calls.finish(number, Box::new(Answered::Err(error)));
+        server.outgoing_calls.finish(number, Err(error));
     }
     if is_idle {
         // Servers close idle connections routinely, so do not back off.

@@ -15,7 +15,7 @@ use crate::message::Message;
 use crate::role::Role;
 use crate::tasks::{Handle, Tasks};
 use crate::time_budget::BUDGET_NS;
-use crate::{accept, input, maintenance, output, tracking};
+use crate::{accept, conditions, input, maintenance, output, tracking};
 
 /// The maximum number of messages from other workers that are handled per event loop iteration, so
 /// that sockets are not starved.
@@ -52,6 +52,7 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
         let role = &mut *handle.borrow_mut();
         output::flush(role)?;
         role.server_mut().renew_time_budgets();
+        conditions::check(role);
         let server = role.server();
         server.publish_memory();
         // Check the shared flag too: the stop message may be far back in the mailbox, and a failed
@@ -87,7 +88,11 @@ fn sleep_if_idle<R: Role>(role: &mut R, tasks: &Tasks, spin: &mut Spin) -> std::
         }
     }
     let server = role.server_mut();
-    let times = [server.calls.next_limit_us(), server.next_held_us()];
+    let times = [
+        server.calls.next_limit_us(),
+        server.outgoing_calls.next_limit_us(),
+        server.next_held_us(),
+    ];
     let until_us = times.into_iter().flatten().fold(server.maintenance.due_us(), u64::min);
     server.stats.sleeps += 1;
     role.sleep(until_us, tasks)?;
@@ -153,16 +158,11 @@ fn serve_sockets<R: Role>(role: &mut R) {
 /// emptied.
 fn serve_mailbox<R: Role>(role: &mut R) -> bool {
     for _ in 0..MESSAGES_PER_ITERATION {
-        let Some((from, message)) = role.server_mut().mailbox.receive_one() else {
+        let Some((_, message)) = role.server_mut().mailbox.receive_one() else {
             return true;
         };
         match message {
             Message::Post(job) => job(role),
-            Message::Call(number, job) => {
-                let result = job(role);
-                role.send(from, Message::Result(number, result));
-            }
-            Message::Result(number, result) => role.server_mut().calls.finish(number, result),
             Message::Connection(stream) => role.server_mut().admit_connection(stream),
         }
     }

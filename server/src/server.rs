@@ -14,13 +14,15 @@ use ringfort_net::{Mailbox, Sockets, Ticks};
 use crate::access::Denied;
 use crate::activity::Activity;
 use crate::buffer_pool::BufferPool;
+use crate::calls::Calls;
 use crate::command_stats::CommandStats;
+use crate::conditions::Conditions;
 use crate::connection::Wait;
 use crate::connections::Connections;
 use crate::maintenance::Maintenance;
 use crate::message::Message;
 use crate::monitor::Monitors;
-use crate::outgoing::Outgoing;
+use crate::outgoing::{Answered, Outgoing};
 use crate::output::Output;
 use crate::pause::Pause;
 use crate::role::Role;
@@ -28,7 +30,7 @@ use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::slow::{LatencyMonitor, SlowLog};
 use crate::stalled::StalledClients;
-use crate::tasks::{Calls, Handle, Task, Tasks};
+use crate::tasks::{Handle, Task, Tasks};
 use crate::time_budget::TimeBudget;
 use crate::tls::{Handshakes, WarningLimiter};
 
@@ -100,6 +102,9 @@ pub struct Server<R: Role> {
     /// next.
     pub resume: Vec<u32>,
     pub calls: Calls,
+    /// The calls that wait for replies on outgoing connections.
+    pub(crate) outgoing_calls: Calls<Answered>,
+    pub(crate) conditions: Conditions<R>,
     /// The async tasks that were spawned on this worker but not polled yet.
     pub new_tasks: Vec<Task>,
     pub(crate) handle: Weak<RefCell<R>>,
@@ -151,6 +156,8 @@ impl<R: Role> Server<R> {
             complaints: WarningLimiter::default(),
             resume: Vec::new(),
             calls: Calls::default(),
+            outgoing_calls: Calls::default(),
+            conditions: Conditions::default(),
             new_tasks: Vec::new(),
             handle: Weak::new(),
             pause: Pause::default(),
@@ -273,6 +280,7 @@ impl<R: Role> Server<R> {
     /// Completes the one-shot waits (calls) whose deadline has passed, waking their tasks.
     pub(crate) fn finish_due_calls(&mut self) {
         self.calls.finish_due(self.now.mono_us);
+        self.outgoing_calls.finish_due(self.now.mono_us);
     }
 
     /// Returns the bytes allocated by the process. Only this worker's share is exactly current.

@@ -5,9 +5,7 @@
 //! one. Calls to other workers ([`on_worker`], [`on_workers`]) are messages, whose futures complete
 //! when the result arrives.
 
-use std::any::Any;
 use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -16,6 +14,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::task::{Context, Poll, Wake, Waker};
 
+use futures_channel::oneshot;
 use futures_util::future::{join_all, poll_fn};
 use futures_util::stream::{FuturesUnordered, Stream};
 use ringfort_net::Ticks;
@@ -80,107 +79,6 @@ impl Tasks {
 
     pub fn is_empty(&self) -> bool {
         self.running.is_empty()
-    }
-}
-
-/// A worker's pending calls: numbered one-shot waits for another worker's result, an event or a
-/// deadline.
-#[derive(Default)]
-pub struct Calls {
-    next: u64,
-    waiting: HashMap<u64, Rc<RefCell<Call>>>,
-    /// The deadlines of pending one-shot waits (calls) in monotonic microseconds, each with its
-    /// call number.
-    limits: BTreeSet<(u64, u64)>,
-}
-
-#[derive(Default)]
-struct Call {
-    result: Option<Box<dyn Any + Send>>,
-    waker: Option<Waker>,
-    limit_us: Option<u64>,
-}
-
-/// A future for the result of a one-shot wait (a call), such as for a job on another worker; see
-/// [`on_worker`].
-pub struct Answer(Rc<RefCell<Call>>);
-
-impl Calls {
-    fn start(&mut self) -> (u64, Answer) {
-        self.next += 1;
-        let call = Rc::<RefCell<Call>>::default();
-        self.waiting.insert(self.next, Rc::clone(&call));
-        (self.next, Answer(call))
-    }
-
-    /// Completes the one-shot wait (call) `number` with `result` and wakes its task. Does nothing
-    /// if it is no longer pending.
-    pub fn finish(&mut self, number: u64, result: Box<dyn Any + Send>) {
-        if let Some(call) = self.take(number) {
-            let mut call = call.borrow_mut();
-            call.result = Some(result);
-            if let Some(waker) = call.waker.take() {
-                waker.wake();
-            }
-        }
-    }
-
-    /// Cancels the one-shot wait (call) `number`, because no task waits for it any more.
-    pub fn forget(&mut self, number: u64) {
-        self.take(number);
-    }
-
-    fn take(&mut self, number: u64) -> Option<Rc<RefCell<Call>>> {
-        let call = self.waiting.remove(&number)?;
-        if let Some(limit_us) = call.borrow().limit_us {
-            self.limits.remove(&(limit_us, number));
-        }
-        Some(call)
-    }
-
-    /// Sets a deadline in monotonic microseconds at which the one-shot wait (call) `number`
-    /// completes with `()`. Call this at most once per wait.
-    pub fn limit(&mut self, number: u64, limit_us: u64) {
-        if let Some(call) = self.waiting.get(&number) {
-            call.borrow_mut().limit_us = Some(limit_us);
-            self.limits.insert((limit_us, number));
-        }
-    }
-
-    /// Returns the earliest deadline of any pending one-shot wait (call), in monotonic
-    /// microseconds.
-    pub fn next_limit_us(&self) -> Option<u64> {
-        self.limits.first().map(|(limit_us, _)| *limit_us)
-    }
-
-    /// Completes the one-shot waits (calls) whose deadline has passed, waking their tasks.
-    pub fn finish_due(&mut self, now_us: u64) {
-        while let Some(&(limit_us, number)) = self.limits.first()
-            && limit_us <= now_us
-        {
-            self.finish(number, Box::new(()));
-        }
-    }
-
-    /// Creates a one-shot wait (a call). Returns its number, for [`Calls::finish`], and a future
-    /// for its result.
-    pub fn expect(&mut self) -> (u64, Answer) {
-        self.start()
-    }
-}
-
-impl Future for Answer {
-    type Output = Box<dyn Any + Send>;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut call = self.0.borrow_mut();
-        match call.result.take() {
-            Some(result) => Poll::Ready(result),
-            None => {
-                call.waker = Some(context.waker().clone());
-                Poll::Pending
-            }
-        }
     }
 }
 
@@ -259,33 +157,9 @@ pub async fn sleep_ms<R: Role>(worker: &Handle<R>, ms: u64) {
     answer.await;
 }
 
-/// An async mutex for tasks on any worker. It serializes changes that span several awaits.
-#[derive(Debug, Default)]
-pub struct AsyncMutex(AtomicBool);
-
-/// The guard of an [`AsyncMutex`], which releases it on drop.
-pub struct AsyncMutexGuard<S> {
-    owner: Arc<S>,
-    turn: fn(&S) -> &AsyncMutex,
-}
-
-/// Waits for and locks the async mutex that `turn` selects in `owner`.
-pub async fn alone<R: Role, S>(
-    worker: &Handle<R>,
-    owner: Arc<S>,
-    turn: fn(&S) -> &AsyncMutex,
-) -> AsyncMutexGuard<S> {
-    while turn(&owner).0.swap(true, Acquire) {
-        sleep_ms(worker, 1).await;
-    }
-    AsyncMutexGuard { owner, turn }
-}
-
-impl<S> Drop for AsyncMutexGuard<S> {
-    fn drop(&mut self) {
-        (self.turn)(&self.owner).0.store(false, Release);
-    }
-}
+/// An async mutex for tasks on any worker. It serializes changes that span several awaits, in the
+/// order in which they were requested.
+pub type AsyncMutex = tokio::sync::Mutex<()>;
 
 /// Runs blocking work, such as a file system call, on a separate thread. Fails if no thread can be
 /// spawned.
@@ -307,6 +181,48 @@ pub async fn blocking_io<R: Role, T: Send + 'static>(
     done.map_err(|error| crate::os_error_text(&error))
 }
 
+/// The sending end of a reply to a task, which may be on another worker.
+pub struct ReplyTo<T> {
+    worker: usize,
+    sender: oneshot::Sender<T>,
+}
+
+/// A future for the value given to [`ReplyTo::send`]. It never completes if that is not called, as
+/// happens when the workers stop.
+pub struct Reply<T>(oneshot::Receiver<T>);
+
+impl<T: Send + 'static> ReplyTo<T> {
+    /// Creates both ends of a reply to a task on `worker`.
+    pub fn new(worker: usize) -> (ReplyTo<T>, Reply<T>) {
+        let (sender, receiver) = oneshot::channel();
+        (ReplyTo { worker, sender }, Reply(receiver))
+    }
+
+    /// Sends the reply from the worker of `role`. It goes through the mailbox, so that it arrives
+    /// after that worker's earlier messages and its logged writes.
+    pub fn send<R: Role>(self, role: &mut R, value: T) {
+        let ReplyTo { worker, sender } = self;
+        // The task may have stopped waiting.
+        let deliver = move || drop(sender.send(value));
+        if worker == role.server().id {
+            deliver();
+        } else {
+            role.send(worker, Message::Post(Box::new(move |_| deliver())));
+        }
+    }
+}
+
+impl<T> Future for Reply<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        match Pin::new(&mut self.0).poll(context) {
+            Poll::Ready(Ok(value)) => Poll::Ready(value),
+            _ => Poll::Pending,
+        }
+    }
+}
+
 /// Runs `job` on worker `to` and returns its result. If that is this worker, it runs immediately.
 pub async fn on_worker<R: Role, T: Send + 'static>(
     worker: &Handle<R>,
@@ -325,13 +241,13 @@ pub async fn call_on<R: Role, P: Role, T: Send + 'static>(
     place: WorkerId<P>,
     job: impl FnOnce(&mut P) -> T + Send + 'static,
 ) -> T {
-    let answer = {
-        let mut worker = worker.borrow_mut();
-        let (number, answer) = worker.server_mut().calls.start();
-        worker.send(place.worker, Message::call(number, job));
-        answer
+    let (reply_to, answer) = ReplyTo::new(worker.borrow().server().id);
+    let run = move |role: &mut P| {
+        let result = job(role);
+        reply_to.send(role, result);
     };
-    *answer.await.downcast().expect("a call's result has the type of its job")
+    worker.borrow_mut().send(place.worker, Message::post(run));
+    answer.await
 }
 
 /// Runs a task on another worker, which may have a different role, and returns its result.
@@ -343,22 +259,17 @@ pub async fn task_at<R: Role, P: Role, T: Send + 'static, F>(
 where
     F: Future<Output = T> + 'static,
 {
-    let answer = {
-        let mut worker = worker.borrow_mut();
-        let here = worker.server().id;
-        let (number, answer) = worker.server_mut().calls.start();
-        let start = move |role: &mut P| {
-            let handle = role.server().handle();
-            let task = task(Rc::clone(&handle));
-            role.server_mut().spawn(async move {
-                let result = task.await;
-                handle.borrow_mut().send(here, Message::Result(number, Box::new(result)));
-            });
-        };
-        worker.send(place.worker, Message::post(start));
-        answer
+    let (reply_to, answer) = ReplyTo::new(worker.borrow().server().id);
+    let start = move |role: &mut P| {
+        let handle = role.server().handle();
+        let task = task(Rc::clone(&handle));
+        role.server_mut().spawn(async move {
+            let result = task.await;
+            reply_to.send(&mut *handle.borrow_mut(), result);
+        });
     };
-    *answer.await.downcast().expect("a call's result has the type of its task")
+    worker.borrow_mut().send(place.worker, Message::post(start));
+    answer.await
 }
 
 /// Runs `job` concurrently on each worker in `workers`, and returns the results in that order.
@@ -414,22 +325,5 @@ mod tests {
         }
         assert!(tasks.poll() && tasks.is_empty());
         assert!(!tasks.are_woken(), "there is nothing to poll");
-    }
-
-    #[test]
-    fn calls_time_out_in_deadline_order() {
-        let mut calls = Calls::default();
-        let numbers: Vec<u64> = (0..4).map(|_| calls.expect().0).collect();
-        for (number, limit_us) in numbers.iter().zip([30, 10, 20, 10]) {
-            calls.limit(*number, limit_us);
-        }
-        // This call completes before its deadline.
-        calls.finish(numbers[1], Box::new(()));
-        assert_eq!(calls.next_limit_us(), Some(10));
-        calls.finish_due(25);
-        assert_eq!(calls.waiting.keys().collect::<Vec<_>>(), [&numbers[0]]);
-        assert_eq!(calls.next_limit_us(), Some(30));
-        calls.forget(numbers[0]);
-        assert_eq!(calls.next_limit_us(), None);
     }
 }

@@ -186,7 +186,7 @@ impl<D: Data> Control<D> {
 
     pub(super) fn wake_settled_waiters(&mut self) {
         for number in std::mem::take(&mut self.settled_waiters) {
-            self.server.calls.finish(number, Box::new(()));
+            self.server.calls.finish(number, ());
         }
     }
 }

@@ -9,7 +9,7 @@ use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::resp::args::Args;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::Flow;
-use ringfort_server::tasks::sleep_ms;
+use ringfort_server::conditions::until;
 
 use super::execute::Context;
 use super::locks::{StripeGuard, lock_unless_busy};
@@ -91,8 +91,8 @@ impl Client {
     }
 
     pub async fn wait_for_write_pause(&self) {
-        while self.is_held() {
-            sleep_ms(&self.worker, 1).await;
+        if self.is_held() {
+            until(&self.worker, |worker| !worker.server.pause.holds_writes()).await;
         }
     }
 

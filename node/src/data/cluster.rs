@@ -21,8 +21,9 @@ use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
+use ringfort_server::conditions::until;
 use ringfort_server::pause::{self, Pause, PauseBy, PauseMode};
-use ringfort_server::tasks::{next_iteration, on_all_workers, sleep_ms};
+use ringfort_server::tasks::{next_iteration, on_all_workers};
 use ringfort_server::{Message, Role, WorkerId};
 
 use super::admission::Permit;
@@ -304,9 +305,8 @@ async fn execute_orders(worker: WorkerHandle) {
         match order {
             Order::Map(map) => {
                 let number = map.number;
-                while worker.borrow().removes_from(&map) {
-                    sleep_ms(&worker, 1).await;
-                }
+                let new = Arc::clone(&map);
+                until(&worker, move |worker| !worker.removes_from(&new)).await;
                 worker.borrow_mut().tell_replicas_of_arrived(&map);
                 // Install the keys of newly assigned slots before any worker serves them.
                 let arrived = worker.borrow_mut().stripes_arrived(&map);
@@ -405,10 +405,10 @@ fn remove_lost(worker: &WorkerHandle, slots: SlotSet) {
         on_all_workers(&worker, move |worker| worker.hide_slots(&hidden)).await;
         // Wait for the load to finish. Deletions are not logged during it, so the AOF would restore
         // the keys.
-        while worker.borrow().is_data_partial() && !worker.borrow().shared.replication.is_replica()
-        {
-            sleep_ms(&worker, 10).await;
-        }
+        until(&worker, |worker| {
+            !worker.is_data_partial() || worker.shared.replication.is_replica()
+        })
+        .await;
         drop_keys_while(&worker, &slots, |worker| !worker.shared.replication.is_replica()).await;
         worker.borrow_mut().announce_slots_left(&slots);
         on_all_workers(&worker, move |worker| worker.show_slots(&slots)).await;

@@ -19,11 +19,10 @@
 //! Commands never block in a transaction, a script or the replication stream; they reply as if they
 //! had timed out.
 
-use std::any::Any;
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::{Either, select};
@@ -39,8 +38,9 @@ use ringfort_core::store::Key;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::tracking::Inbox;
 use ringfort_server::access::{self, Sender};
-use ringfort_server::tasks::Answer;
-use ringfort_server::{Flow, Message, Role, Unblock, lock};
+use ringfort_server::calls::Answer;
+use ringfort_server::tasks::{Reply as Served, ReplyTo};
+use ringfort_server::{Flow, Role, Unblock, lock};
 
 use crate::data::admission::{Admitted, Permit};
 use crate::data::client::Client;
@@ -50,13 +50,9 @@ use crate::data::worker::{Connection, Worker};
 /// The state of a blocked client that all workers share.
 struct Blocked {
     waiter: Waiter,
-    /// Set once a worker has taken the exclusive right to end this blocked client's wait; see
-    /// [`Blocked::claim`].
-    locked: AtomicBool,
+    /// Where the client's reply goes. `None` once a worker has taken it; see [`Blocked::claim`].
+    reply_to: Mutex<Option<ReplyTo<Vec<u8>>>>,
     home: usize,
-    /// The ID of the one-shot wait on which the blocked client's task awaits its reply. The worker
-    /// that serves the client completes it.
-    served_call: u64,
     command: OwnedCommand,
     handler: KeysHandler,
     context: Context,
@@ -66,10 +62,10 @@ struct Blocked {
 
 impl Blocked {
     /// Takes the exclusive right to end this client's wait. Call this before popping anything for
-    /// the client or ending its wait. Returns false if another worker was first; the caller must
+    /// the client or ending its wait. Returns `None` if another worker was first; the caller must
     /// then change nothing.
-    fn claim(&self) -> bool {
-        self.locked.compare_exchange(false, true, AcqRel, Acquire).is_ok()
+    fn claim(&self) -> Option<ReplyTo<Vec<u8>>> {
+        lock(&self.reply_to).take()
     }
 
     /// Returns the keys that the client waits for. This excludes the destination of commands such
@@ -112,7 +108,7 @@ struct Parked {
     /// The ID of the one-shot wait that is completed when a blocked client is unblocked without
     /// data, such as on a timeout or CLIENT UNBLOCK.
     ended_call: u64,
-    served: Answer,
+    served: Served<Vec<u8>>,
     ended: Answer,
 }
 
@@ -167,10 +163,10 @@ async fn wait(client: Client, parked: Parked) -> Vec<u8> {
     client.close_if_ended();
     let reply = match select(&mut served, pin!(ended)).await {
         Either::Left((reply, _)) => reply,
-        Either::Right(_) if blocked.claim() => {
+        Either::Right(_) if blocked.claim().is_some() => {
             let reply = ended_reply(&client, &blocked);
             client.worker.borrow_mut().remove_waiter(&blocked);
-            Box::new(reply) as Box<dyn Any + Send>
+            reply
         }
         // Another worker is already serving the client, so wait for its reply.
         Either::Right(_) => served.await,
@@ -179,10 +175,8 @@ async fn wait(client: Client, parked: Parked) -> Vec<u8> {
         connection.blocked_on = None;
         connection.unblocked = None;
     });
-    let mut worker = client.worker.borrow_mut();
-    worker.server.calls.forget(ended_call);
-    worker.server.calls.forget(blocked.served_call);
-    *reply.downcast().expect("serving a blocked client produces a reply")
+    client.worker.borrow_mut().server.calls.forget(ended_call);
+    reply
 }
 
 /// Builds the reply for a client whose wait ended without data, and counts its command in the
@@ -223,14 +217,13 @@ impl Worker {
     ) -> Parked {
         let Admitted { command, handler, context, .. } = *admitted;
         let command = command.settled(&mut context.keys(&mut self.keyspace, None));
-        let (served_call, served) = self.server.calls.expect();
+        let (reply_to, served) = ReplyTo::new(self.server.id);
         let (ended_call, ended) = self.server.calls.expect();
         let waits = &self.shared.key_waits;
         let blocked = Arc::new(Blocked {
             waiter: Waiter(waits.next.fetch_add(1, Relaxed)),
-            locked: AtomicBool::new(false),
+            reply_to: Mutex::new(Some(reply_to)),
             home: self.server.id,
-            served_call,
             command,
             handler,
             context,
@@ -314,9 +307,7 @@ impl Worker {
         if !stripes.iter().all(|stripe| self.keyspace.lock_set().try_lock(stripe)) {
             return Err(stripes);
         }
-        if !blocked.claim() {
-            return Ok(());
-        }
+        let Some(reply_to) = blocked.claim() else { return Ok(()) };
         self.remove_waiter(blocked);
         if let Some(inbox) = &blocked.inbox {
             inbox.hold();
@@ -329,17 +320,8 @@ impl Worker {
         if let Some(wait) = wait {
             wait.timeout_reply.write(&mut Reply::new(&mut reply, context.protocol));
         }
-        self.answer_waiter(blocked, reply);
+        reply_to.send(self, reply);
         Ok(())
-    }
-
-    fn answer_waiter(&mut self, blocked: &Blocked, reply: Vec<u8>) {
-        let result = Box::new(reply);
-        if blocked.home == self.server.id {
-            self.server.calls.finish(blocked.served_call, result);
-        } else {
-            self.send(blocked.home, Message::Result(blocked.served_call, result));
-        }
     }
 
     /// Redirects blocked clients whose keys now belong to another node. Call this after the slot
@@ -382,11 +364,13 @@ impl Worker {
         waiting.retain(|blocked| blocked.home == home);
         for blocked in waiting {
             let refused = check(self, blocked.command.get(), blocked.context);
-            if let Some(error) = refused.err().filter(|_| blocked.claim()) {
+            if let Err(error) = refused
+                && let Some(reply_to) = blocked.claim()
+            {
                 self.remove_waiter(&blocked);
                 let mut reply = Vec::new();
                 Reply::new(&mut reply, blocked.context.protocol).error(&error);
-                self.answer_waiter(&blocked, reply);
+                reply_to.send(self, reply);
             }
         }
     }
@@ -402,7 +386,7 @@ impl Worker {
             }
         }
         for call in ended {
-            self.server.calls.finish(call, Box::new(()));
+            self.server.calls.finish(call, ());
         }
     }
 }

@@ -18,8 +18,9 @@ use ringfort_core::slot::{STRIPES, slot_of};
 use ringfort_core::store::Priority;
 use ringfort_core::store::lock_queue::LockQueue;
 use ringfort_core::store::number_set::NumberSet;
+use ringfort_server::conditions::until;
 use ringfort_server::pause::Pause;
-use ringfort_server::tasks::{on_all_workers, on_worker, sleep_ms, task_at};
+use ringfort_server::tasks::{on_all_workers, on_worker, task_at};
 use ringfort_server::{Flow, Role, Wait, WorkerId};
 
 use crate::data::worker::{Worker, WorkerHandle};
@@ -380,7 +381,7 @@ pub async fn write_with<T>(
             return locked.use_once(worker, work);
         }
         locked.release(worker);
-        sleep_ms(worker, 1).await;
+        until(worker, move |worker| !is_held(&worker.server.pause)).await;
     }
 }
 

@@ -11,8 +11,9 @@ use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::Role;
+use ringfort_server::calls::Answer;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::{Answer, call_on, on_all_workers};
+use ringfort_server::tasks::{call_on, on_all_workers};
 
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
 use crate::data::client::Client;
@@ -118,7 +119,7 @@ async fn shut_down(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     worker.shared.signals.clear();
     let ended = std::mem::take(&mut *lock(&worker.shared.shutdown));
     for (to, number) in ended.joined {
-        worker.post(to, move |worker| worker.server.calls.finish(number, Box::new(())));
+        worker.post(to, move |worker| worker.server.calls.finish(number, ()));
     }
     false
 }

@@ -118,7 +118,7 @@ impl Proxy {
         if let Some(client) = self.server.connection_of(index, generation)
             && let Some(call) = client.blocked_on.take()
         {
-            self.server.calls.finish(call, Box::new(()));
+            self.server.calls.finish(call, ());
         }
         let Some(own) = self.own_upstreams.clients.get_mut(&index) else { return };
         match waiting.alone {
@@ -254,7 +254,7 @@ impl Proxy {
         let Some(client) = self.waiting_client(waiting) else { return };
         let index = client.token.0 as u32;
         if let Some(call) = client.blocked_on.take() {
-            self.server.calls.finish(call, Box::new(()));
+            self.server.calls.finish(call, ());
         }
         let own = self.own_upstreams.clients.get(&index).copied();
         self.drop_own_upstream(index);

@@ -6,7 +6,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_server::Role;
-use ringfort_server::tasks::{on_all_workers, sleep_ms};
+use ringfort_server::conditions::until_or_deadline;
+use ringfort_server::tasks::{on_all_workers, tasks_on_all_workers};
 
 use super::upstream::Upstream;
 use super::{Handle, Proxy, groups};
@@ -34,16 +35,14 @@ impl Proxy {
 }
 
 async fn end(worker: Handle) {
-    /// How often a proxy that is shutting down checks whether all workers are idle.
-    const PAUSE_MS: u64 = 5;
     if worker.borrow().groups.is_some() {
         on_all_workers(&worker, Proxy::close_clients).await;
-        for _ in 0..PATIENCE_MS / PAUSE_MS {
-            if on_all_workers(&worker, |proxy| proxy.is_idle()).await.into_iter().all(|is| is) {
-                groups::leave(&worker).await;
-                break;
-            }
-            sleep_ms(&worker, PAUSE_MS).await;
+        let deadline_us = ringfort_net::clock::monotonic_us() + PATIENCE_MS * 1000;
+        let idle = async move |worker: Handle| {
+            until_or_deadline(&worker, deadline_us, |it| it.is_idle()).await
+        };
+        if !tasks_on_all_workers(&worker, idle).await.contains(&false) {
+            groups::leave(&worker).await;
         }
     }
     let mut worker = worker.borrow_mut();

@@ -142,7 +142,7 @@ impl Proxy {
         &mut self,
         kind: SubscriptionKind,
         name: &[u8],
-    ) -> Option<ringfort_server::tasks::Answer> {
+    ) -> Option<ringfort_server::calls::Answer> {
         let key: Name = (kind as u8, name.into());
         if !self.subscriptions.names.contains_key(&key) {
             let nodes = self.publishers_of(kind, name);
@@ -354,7 +354,7 @@ impl Proxy {
         source.missing.retain(|missing| *missing != node);
         if source.missing.is_empty() {
             let waiters = std::mem::take(&mut source.waiters);
-            waiters.into_iter().for_each(|call| self.server.calls.finish(call, Box::new(true)));
+            waiters.into_iter().for_each(|call| self.server.calls.finish(call, ()));
         }
     }
 
@@ -383,7 +383,7 @@ async fn join(client: &Client, kind: SubscriptionKind, args: &OwnedArgs) -> Resu
         names.iter().filter_map(|name| proxy.use_name(kind, name)).collect()
     };
     for answer in answers {
-        is_confirmed &= answer.await.downcast::<bool>().is_ok();
+        is_confirmed &= answer.await.is_some();
     }
     let joined = client.with_connection(|proxy, connection| {
         if !is_confirmed {

@@ -9,6 +9,7 @@ use ringfort_core::resp::Value;
 use ringfort_proxy::cluster_slots::{self, Address, SlotRange};
 use ringfort_proxy::ring::Ring;
 use ringfort_server::Role;
+use ringfort_server::conditions::until_or_deadline;
 use ringfort_server::facts::{self, Version};
 use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::tasks::sleep_ms;
@@ -55,7 +56,7 @@ impl Proxy {
         self.post(0, |proxy| {
             proxy.look.is_wanted = true;
             if let Some(call) = proxy.look.call.take() {
-                proxy.server.calls.finish(call, Box::new(()));
+                proxy.server.calls.finish(call, ());
             }
         });
     }
@@ -99,18 +100,14 @@ pub async fn watch(worker: Handle, began: impl FnOnce()) {
         let found = watcher.look(&worker, &shared.backends).await;
         let old = shared.view.current();
         if let Some(view) = found.filter(|view| *view != **old) {
-            let change = facts::begin(&worker, &shared.view).await;
+            let change = facts::begin(&shared.view).await;
             let put = |proxy: &mut Proxy, view: Arc<Version<TopologyView>>| proxy.place(&view);
             change.put(&worker, view, put).await;
         }
         if let Some(began) = began.take() {
             // Reachable groups report their slots within milliseconds.
-            for _ in 0..PATIENCE_MS / 10 {
-                if !worker.borrow().waits_for_groups() {
-                    break;
-                }
-                sleep_ms(&worker, 10).await;
-            }
+            let deadline_us = ringfort_net::clock::monotonic_us() + PATIENCE_MS * 1000;
+            until_or_deadline(&worker, deadline_us, |proxy| !proxy.waits_for_groups()).await;
             began();
         }
         sleep_ms(&worker, PAUSE_MS).await;

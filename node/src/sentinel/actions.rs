@@ -190,14 +190,9 @@ impl Sentinel {
     fn saved(&mut self, version: u64, has_failed: bool) {
         self.saving.is_under_way = false;
         self.saving.ended = version;
-        self.saving.has_failed = has_failed;
-        let calls = &mut self.server.calls;
-        self.saving.waiters.retain(|(awaited, call)| {
-            if *awaited <= version {
-                calls.finish(*call, Box::new(has_failed));
-            }
-            *awaited > version
-        });
+        if !has_failed {
+            self.saving.succeeded = version;
+        }
         if version == self.saving.wanted {
             let now_ms = self.now_ms();
             self.machine.saved(now_ms);

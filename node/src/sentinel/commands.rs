@@ -11,6 +11,7 @@ use ringfort_core::error::{CommandResult, Error};
 use ringfort_core::resp::Reply;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::store::number_set::NumberSet;
+use ringfort_server::conditions::until;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::{Client, Connection, Flow, Role, commands, reply_to, start_task};
 
@@ -64,18 +65,8 @@ async fn when_saved(
     reply: Vec<u8>,
     must_be: bool,
 ) -> Vec<u8> {
-    let answer = {
-        let mut sentinel = client.worker.borrow_mut();
-        let (number, answer) = sentinel.server.calls.expect();
-        if sentinel.saving.ended >= version {
-            let has_failed = sentinel.saving.has_failed;
-            sentinel.server.calls.finish(number, Box::new(has_failed));
-        } else {
-            sentinel.saving.waiters.push((version, number));
-        }
-        answer
-    };
-    let has_failed = *answer.await.downcast::<bool>().expect("the save result is a bool");
+    until(&client.worker, move |sentinel| sentinel.saving.ended >= version).await;
+    let has_failed = client.worker.borrow().saving.succeeded < version;
     if has_failed && must_be && reply == OK {
         return client.error(Error::new("ERR Failed to save config file. Check server logs."));
     }

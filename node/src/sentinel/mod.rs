@@ -41,10 +41,8 @@ struct ConfigWrites {
     /// latest whose write has finished, successfully or not.
     wanted: u64,
     ended: u64,
-    has_failed: bool,
-    /// The commands waiting for the sentinel's configuration file to be saved, as pairs of
-    /// configuration version and call ID.
-    waiters: Vec<(u64, u64)>,
+    /// The latest version that was written successfully.
+    succeeded: u64,
 }
 
 struct Sentinel {

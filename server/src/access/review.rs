@@ -99,6 +99,6 @@ fn end_wait_for_replicas<R: Role>(server: &mut Server<R>, connection: &mut Conne
         && let Some(call) = connection.blocked_on.take()
     {
         connection.unblocked = Some(Unblock::Error);
-        server.calls.finish(call, Box::new(()));
+        server.calls.finish(call, ());
     }
 }

@@ -255,7 +255,7 @@ async fn unblock<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>
         let Some(connection) = server.client(id as u64) else { return false };
         let Some(call) = connection.blocked_on.take() else { return false };
         connection.unblocked = Some(how);
-        server.calls.finish(call, Box::new(()));
+        server.calls.finish(call, ());
         true
     })
     .await;

@@ -24,7 +24,7 @@ use crate::connection::{Connection, Wait};
 use crate::dispatch::note_cross_protocol_request;
 use crate::role::Role;
 use crate::server::Server;
-use crate::tasks::{AsyncMutex, alone, blocking_io, next_iteration, on_all_workers};
+use crate::tasks::{AsyncMutex, blocking_io, next_iteration, on_all_workers};
 use crate::tls::WarningLimiter;
 use figures::MonitoringData;
 pub use permissions::HttpClient;
@@ -169,7 +169,7 @@ async fn answer<R: Role>(http_client: &HttpClient<R>, method: Method) -> Result<
         _ => Vec::new(),
     };
     let shared = Arc::clone(&client.worker.borrow().server().shared);
-    let _alone = alone(&client.worker, shared, |shared| &shared.requests.turn).await;
+    let _alone = shared.requests.turn.lock().await;
     http_client.check_again()?;
     let (media, parts) = match http_client.resource {
         Resource::Page => (MediaType::Page, page::PARTS.map(str::to_owned).into()),

@@ -9,7 +9,8 @@ use ringfort_core::slot::STRIPE_SLOTS;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::store::{Cursor, DetachedTables};
 use ringfort_core::text::number;
-use ringfort_server::tasks::{call_on, on_all_workers, sleep_ms};
+use ringfort_server::conditions::until;
+use ringfort_server::tasks::{call_on, on_all_workers, tasks_on_all_workers};
 
 use crate::data::client::Client;
 use crate::data::locks::{StripeGuard, all_stripes};
@@ -215,10 +216,10 @@ async fn flush(
     locked.on_all_workers(&client.worker, flush).await;
     note_change(client, &args);
     client.leave(locked);
-    let is_freed = |worker: &mut Worker| worker.cron.detached.is_empty();
-    while !lazy && !client.inside && on_all_workers(&client.worker, is_freed).await.contains(&false)
-    {
-        sleep_ms(&client.worker, 1).await;
+    if !lazy && !client.inside {
+        let freed =
+            async |worker| until(&worker, |it: &mut Worker| it.cron.detached.is_empty()).await;
+        tasks_on_all_workers(&client.worker, freed).await;
     }
     let saves = {
         let worker = client.worker.borrow();

@@ -9,16 +9,13 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::text::glob::{self, Case};
 use ringfort_server::Role;
+use ringfort_server::conditions::until_on;
 use ringfort_server::subscribe::{self, Change};
-use ringfort_server::tasks::{on_all_workers, on_worker, sleep_ms};
+use ringfort_server::tasks::{on_all_workers, on_worker};
 
 use crate::data::client::Client;
 use crate::data::pubsub::{by_home, home_of, homes_of, published_kind};
 use crate::data::worker::{Connection, Worker, WorkerHandle};
-
-/// How many milliseconds a PUBLISH waits before it retries, while messages between workers are
-/// backed up.
-const BACKLOG_WAIT_MS: u64 = 1;
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     use NodeCommand::*;
@@ -168,7 +165,7 @@ async fn tell_home(
                         }
                     }
                 }
-                worker.server.calls.finish(number, Box::new(()));
+                worker.server.calls.finish(number, ());
             });
         });
         answer
@@ -202,7 +199,7 @@ async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8
                 }
                 return client.reply(|reply| reply.int(receivers as i64));
             }
-            None => sleep_ms(&client.worker, BACKLOG_WAIT_MS).await,
+            None => until_on(&client.worker, home, |it| !it.is_publishing_backlogged()).await,
         }
     }
 }

@@ -173,12 +173,12 @@ async fn change(
     change: impl FnOnce(&Functions) -> Result<Functions, String>,
 ) -> Result<(), Error> {
     let fact = Arc::clone(&client.worker.borrow().shared.functions);
-    let mut change_of = facts::begin(&client.worker, &fact).await;
+    let mut change_of = facts::begin(&fact).await;
     while client.is_held() {
         // Writes were paused while this change waited for earlier ones.
         drop(change_of);
         client.wait_for_write_pause().await;
-        change_of = facts::begin(&client.worker, &fact).await;
+        change_of = facts::begin(&fact).await;
     }
     client.check_role(true)?;
     let changed = change(&change_of.current()).map_err(failure)?;

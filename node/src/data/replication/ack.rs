@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use ringfort_server::Role;
-use ringfort_server::tasks::Answer;
+use ringfort_server::calls::Answer;
 
 use super::{ReplicaStage, Replication, lock};
 use crate::data::worker::{Worker, WorkerHandle};
@@ -43,7 +43,7 @@ impl Worker {
     pub fn wake_ack_waiters(&mut self) {
         let calls = std::mem::take(&mut *lock(&self.shared.replication.acks.0));
         for (to, number) in calls {
-            self.post(to, move |worker| worker.server.calls.finish(number, Box::new(())));
+            self.post(to, move |worker| worker.server.calls.finish(number, ()));
         }
     }
 

@@ -8,7 +8,7 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_replication::failover::{Command, FailoverAction, FailoverStage, Replica};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::{alone, on_all_workers};
+use ringfort_server::tasks::on_all_workers;
 
 use super::{Replication, lock, next_ack};
 use crate::data::client::Client;
@@ -97,8 +97,7 @@ pub fn answered(worker: &mut Worker, granted: bool) {
 /// are serialized across workers, so that the end of a pause cannot overtake its start.
 async fn run_actions(worker: &WorkerHandle) {
     let replication = Arc::clone(&worker.borrow().shared.replication);
-    let _alone =
-        alone(worker, Arc::clone(&replication), |replication| &replication.failover_steps).await;
+    let _alone = replication.failover_steps.lock().await;
     loop {
         let action = lock(&replication.failover).poll_action();
         match action {

@@ -27,7 +27,8 @@ use ringfort_heap::Scope;
 use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::rdb::{Entry, RdbError, RdbItem, Reader};
-use ringfort_server::tasks::{Answer, blocking, next_iteration, on_all_workers};
+use ringfort_server::calls::Answer;
+use ringfort_server::tasks::{blocking, next_iteration, on_all_workers};
 use ringfort_server::{Role, facts, lock};
 
 use super::pace::Pace;
@@ -533,7 +534,7 @@ pub(super) async fn commit_with(
         (Arc::clone(&shared.functions), libraries)
     };
     let loaded = Functions::default().with(libraries, LibraryPolicy::Flush)?;
-    let change = facts::begin(worker, &functions).await;
+    let change = facts::begin(&functions).await;
     change.put(worker, loaded, |_: &mut Worker, _| {}).await;
     inside(&mut worker.borrow_mut());
     Ok(())

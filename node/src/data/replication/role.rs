@@ -10,8 +10,9 @@ use ringfort_core::command_table::{Flags, Spec};
 use ringfort_core::keyspace::flush;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::store::Database;
+use ringfort_server::conditions::until_on;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::{alone, on_all_workers, on_worker, sleep_ms};
+use ringfort_server::tasks::{on_all_workers, on_worker};
 use ringfort_server::{facts, log};
 
 use super::link::{self, Following};
@@ -144,11 +145,7 @@ async fn stop_following(worker: &WorkerHandle) {
     })
     .await;
     // Wait for a snapshot that is being installed, too.
-    while on_worker(worker, 0, |worker| worker.has_link() || worker.replication.finishing_sync)
-        .await
-    {
-        sleep_ms(worker, 1).await;
-    }
+    until_on(worker, 0, |worker| !worker.has_link() && !worker.replication.finishing_sync).await;
     // Reset this here, not whenever a link ends: the cluster may not have read it yet, and would
     // conclude that a replica that has just finished its first sync has no data.
     worker.borrow().shared.replication.in_step_ms.store(0, Relaxed);
@@ -156,7 +153,7 @@ async fn stop_following(worker: &WorkerHandle) {
 
 async fn remember_primary(worker: &WorkerHandle, primary: Option<(String, u16)>) {
     let fact = Arc::clone(&worker.borrow().shared.config);
-    let change = facts::begin(worker, &fact).await;
+    let change = facts::begin(&fact).await;
     let mut config = Config::clone(&change.current());
     config.replication.replicaof.0 =
         primary.map(|(host, port)| (crate::config::Text::from(host.as_bytes()), port));
@@ -174,8 +171,7 @@ async fn remember_primary(worker: &WorkerHandle, primary: Option<(String, u16)>)
 /// that data by a full sync.
 pub async fn become_primary(worker: &WorkerHandle) {
     let replication = Arc::clone(&worker.borrow().shared.replication);
-    let _alone =
-        alone(worker, Arc::clone(&replication), |replication| &replication.role_changes).await;
+    let _alone = replication.role_changes.lock().await;
     if !replication.is_replica() {
         return;
     }
@@ -236,8 +232,7 @@ pub async fn become_primary(worker: &WorkerHandle) {
 /// log so that it can request a partial resynchronization.
 pub async fn follow(worker: &WorkerHandle, host: String, port: u16, failover: bool) {
     let replication = Arc::clone(&worker.borrow().shared.replication);
-    let _alone =
-        alone(worker, Arc::clone(&replication), |replication| &replication.role_changes).await;
+    let _alone = replication.role_changes.lock().await;
     let was_replica = replication.is_replica();
     if was_replica {
         stop_following(worker).await;

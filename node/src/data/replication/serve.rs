@@ -566,7 +566,7 @@ impl Worker {
             });
         }
         if let Some(call) = taken {
-            self.server.calls.finish(call, Box::new(()));
+            self.server.calls.finish(call, ());
         }
         if result.is_err() {
             self.close_connection(index);
@@ -629,7 +629,7 @@ impl Worker {
     pub fn forget_replica(&mut self, index: u32, connection: &mut Connection) {
         let Some(replica) = connection.purpose.take_replica() else { return };
         if let Some(call) = replica.payload_taken {
-            self.server.calls.finish(call, Box::new(()));
+            self.server.calls.finish(call, ());
         }
         let Some(shared) = replica.shared else { return };
         // The reader may be the last reference to a large part of the log, so free it

@@ -39,7 +39,8 @@ use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
 use ringfort_server::Role;
-use ringfort_server::tasks::{blocking, on_all_workers, on_worker, sleep_ms};
+use ringfort_server::conditions::{self, until};
+use ringfort_server::tasks::{Reply, ReplyTo, blocking, next_iteration, on_all_workers, on_worker};
 
 use self::gather::{Chunk, ChunkMerger, SinkKind};
 use self::timeline::{SnapshotPurpose, Timeline};
@@ -424,7 +425,13 @@ fn abandon_if_unwanted(worker: &mut Worker) {
 pub async fn interrupt(worker: &WorkerHandle) {
     while !try_reserve(&worker.borrow()) {
         give_up(&mut worker.borrow_mut());
-        sleep_ms(worker, 1).await;
+        next_iteration().await;
+        // Another snapshot may begin as soon as this one has ended, and must be cancelled too.
+        until(worker, |worker| {
+            let report = lock(&worker.shared.replication.snapshot);
+            !report.busy || !report.is_unwanted
+        })
+        .await;
     }
 }
 
@@ -433,6 +440,7 @@ pub async fn interrupt(worker: &WorkerHandle) {
 pub fn release(worker: &WorkerHandle) {
     let mut worker = worker.borrow_mut();
     lock(&worker.shared.replication.snapshot).busy = false;
+    conditions::wake_all(&mut *worker);
     worker.configure_appender();
     worker.post(0, |worker| {
         worker.start_sync_if_due();
@@ -688,7 +696,7 @@ async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool
     stream(&worker, cut, sinks, mark).await;
     let mut is_taken = !lock(&replication.snapshot).is_unwanted;
     if let Some((answer, path)) = file {
-        let done: FileResult = *answer.await.downcast().expect("the file sink's result");
+        let done = answer.await;
         let opened = match done {
             Ok(_) => load::open(&worker, &path).await,
             Err(error) => Err(error),
@@ -711,8 +719,8 @@ async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool
 }
 
 /// Creates a file sink for a snapshot. Also returns a future for the result of writing the file.
-fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, ringfort_server::tasks::Answer) {
-    let (number, answer) = worker.server.calls.expect();
+fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, Reply<FileResult>) {
+    let (reply_to, answer) = ReplyTo::new(worker.server.id);
     let sink = FileSink::create(
         worker,
         path,
@@ -721,7 +729,7 @@ fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, ringfort_server::
             if done.is_err() {
                 worker.sink_sent(usize::MAX, |kind| matches!(kind, SinkKind::File(_)));
             }
-            worker.server.calls.finish(number, Box::new(done));
+            reply_to.send(worker, done);
         },
     );
     (sink, answer)

@@ -17,7 +17,8 @@ use ringfort_core::slot::Slot;
 use ringfort_core::store::DetachedTables;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
-use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, sleep_ms};
+use ringfort_server::conditions::until_on;
+use ringfort_server::tasks::{call_on, next_iteration, on_all_workers};
 
 use super::super::client::Client;
 use super::super::cluster::{drop_keys, parse_slot, stops_key_removal};
@@ -169,8 +170,9 @@ async fn begin(
         let mut arriving = worker.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
         arriving.all(|earlier| earlier.slots.without(&wanted) == earlier.slots)
     };
-    while on_all_workers(worker, is_tidy.clone()).await.contains(&false) {
-        sleep_ms(worker, 1).await;
+    let workers = worker.borrow().server.workers;
+    for to in 0..workers {
+        until_on(worker, to, is_tidy.clone()).await;
     }
     drop_keys(worker, &slots).await;
     worker.borrow_mut().tell_replicas_of_move(b"ESTABLISH", name, &slots);

@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::AofPosition;
+use ringfort_server::conditions::{until, until_or_deadline};
 use ringfort_server::facts::Change;
-use ringfort_server::tasks::{blocking_io, on_worker, sleep_ms};
+use ringfort_server::tasks::{blocking_io, on_worker};
 
 use super::super::{link, lock, snapshot};
 use super::rewrite::Rewrite;
@@ -87,8 +88,8 @@ pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Confi
     if let Some(closed) = closed {
         let _ = blocking_io(worker, move || closed.flush()).await;
     }
-    while under_way.is_some() && lock(&file.report).since_ms == under_way {
-        sleep_ms(worker, 1).await;
+    if under_way.is_some() {
+        until(worker, move |_| lock(&replication.append_only.report).since_ms != under_way).await;
     }
 }
 
@@ -120,16 +121,17 @@ pub async fn is_awaiting_base(worker: &WorkerHandle, is_forced: bool) -> bool {
         report.failures_in_a_row
     };
     worker.borrow_mut().rewrite_if_due();
-    let deadline_us = monotonic_us() + PATIENCE_US;
-    while lacks_base(&worker.borrow()) {
-        if lock(report).failures_in_a_row > failures {
-            crate::warning!("The initial AOF cannot be written, so no AOF has the current data.");
-            return false;
-        }
-        if (failures == 0 || is_forced) && monotonic_us() >= deadline_us {
-            return true;
-        }
-        sleep_ms(worker, 5).await;
+    let has_ended = move |worker: &mut Worker| {
+        !lacks_base(worker)
+            || lock(&worker.shared.replication.append_only.report).failures_in_a_row > failures
+    };
+    if failures > 0 && !is_forced {
+        until(worker, has_ended).await;
+    } else if !until_or_deadline(worker, monotonic_us() + PATIENCE_US, has_ended).await {
+        return true;
+    }
+    if lacks_base(&worker.borrow()) {
+        crate::warning!("The initial AOF cannot be written, so no AOF has the current data.");
     }
     false
 }
@@ -162,9 +164,7 @@ pub async fn wait_for_base(worker: &WorkerHandle) {
     if is_coming(&worker.borrow()) {
         crate::notice!("The promotion waits until the AOF has the current data");
     }
-    while is_coming(&worker.borrow()) {
-        sleep_ms(worker, 1).await;
-    }
+    until(worker, move |worker| !is_coming(worker)).await;
 }
 
 fn lacks_base(worker: &Worker) -> bool {

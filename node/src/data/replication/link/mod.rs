@@ -39,8 +39,10 @@ use ringfort_replication::handshake::{
     SyncRequest,
 };
 use ringfort_replication::identity::Replid;
+use ringfort_server::calls::Answer;
+use ringfort_server::conditions::{until, until_on};
 use ringfort_server::outgoing::{self, Backoff};
-use ringfort_server::tasks::{Answer, call_on, on_worker, sleep_ms};
+use ringfort_server::tasks::{call_on, on_worker, sleep_ms};
 use ringfort_server::{ConnectionKind, Role, Wait};
 
 use super::load::Loader;
@@ -252,9 +254,7 @@ fn is_drained(connection: &Connection) -> bool {
 /// established later.
 pub async fn hold(worker: &WorkerHandle) {
     on_worker(worker, 0, |worker| worker.replication.link_holds += 1).await;
-    while !on_worker(worker, 0, |worker| worker.link_is_drained()).await {
-        sleep_ms(worker, 1).await;
-    }
+    until_on(worker, 0, Worker::link_is_drained).await;
 }
 
 pub async fn release(worker: &WorkerHandle) {
@@ -267,9 +267,7 @@ pub async fn release(worker: &WorkerHandle) {
 pub async fn follow(worker: WorkerHandle, attempt: u64) {
     loop {
         // The previous link's snapshot must be installed before a new link receives anything.
-        while worker.borrow().replication.finishing_sync {
-            sleep_ms(&worker, 10).await;
-        }
+        until(&worker, |worker| !worker.replication.finishing_sync).await;
         refused::wait_for_new_replid(&worker, attempt).await;
         let Some(following) = current(&worker, attempt) else { return };
         let ended = connect_once(&worker, &following).await;
@@ -662,7 +660,7 @@ impl Worker {
         }
         crate::warning!("Connection with master lost.");
         set_state(&self.shared.replication, LinkState::Connect);
-        self.server.calls.finish(link.ended, Box::new(()));
+        self.server.calls.finish(link.ended, ());
     }
 
     pub fn end_hold(&mut self) {

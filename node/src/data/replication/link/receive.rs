@@ -22,7 +22,7 @@ use ringfort_replication::bulk::{BulkReader, PayloadProgress};
 use ringfort_replication::identity::Replid;
 use ringfort_server::Role;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::{Answer, blocking, on_all_workers, sleep_ms};
+use ringfort_server::tasks::{Reply, ReplyTo, blocking, on_all_workers, sleep_ms};
 
 use super::super::load::{self, Duplicates, LoadFailure, Loader, StreamPosition};
 use super::super::{Loading, role, snapshot, stored};
@@ -46,10 +46,7 @@ pub(super) enum Sink {
     /// installed, because a save may overwrite `dbfilename` at any time.
     File {
         sink: FileSink,
-        /// The ID of the one-shot wait that is completed with the result of writing a full sync's
-        /// RDB file.
-        call: u64,
-        done: Answer,
+        done: Reply<FileResult>,
         path: PathBuf,
     },
 }
@@ -96,14 +93,17 @@ impl Worker {
         let now_s = self.server.now.wall_ms / 1000;
         let sink = if by_file {
             let path = temporary_files::name_for_sync();
-            let (call, done) = self.server.calls.expect();
+            let ((reply_to, done), load) = (ReplyTo::new(self.server.id), load_guard.number);
             let sink = FileSink::create(
                 self,
                 path.clone(),
                 |worker, _| worker.resume_link_if_taken(),
-                move |worker, done| worker.file_ended(call, done),
+                move |worker, done| {
+                    worker.file_ended(load, &done);
+                    reply_to.send(worker, done);
+                },
             );
-            Sink::File { sink, call, done, path }
+            Sink::File { sink, done, path }
         } else {
             let mode = if is_empty { Loading::REFUSING } else { Loading::SERVING };
             replication.loading.begin(mode, 0, now_s);
@@ -209,7 +209,7 @@ impl Worker {
         if let Some(loader) = &mut self.replication.file_loader {
             loader.settled(number, bytes);
             if let Some(call) = loader.take_waited_for() {
-                self.server.calls.finish(call, Box::new(()));
+                self.server.calls.finish(call, ());
             }
             return;
         }
@@ -222,22 +222,19 @@ impl Worker {
         self.resume_link_if_taken();
     }
 
-    /// Completes the one-shot wait `call` with `done`, the result of writing a full sync's RDB
-    /// file. A write error closes the link immediately, without waiting for the rest of the
-    /// payload.
-    fn file_ended(&mut self, call: u64, done: FileResult) {
-        if let Err(error) = &done
+    /// Handles `done`, the result of writing the RDB file of full sync number `load`. A write error
+    /// closes the link immediately, without waiting for the rest of the payload.
+    fn file_ended(&mut self, load: u64, done: &FileResult) {
+        if let Err(error) = done
             && let Some(index) = self.replication.link_index
             && let Some(link) =
                 self.server.connection(index).and_then(|connection| connection.purpose.link())
             && let LinkPhase::Receive(receive) = &link.phase
-            && matches!(receive.sink, Sink::File { call: its_call, .. } if its_call == call)
+            && receive.load_guard.number == load
         {
-            let load = receive.load_guard.number;
             self.fail_sync(load, error);
             self.close_connection(index);
         }
-        self.server.calls.finish(call, Box::new(done));
     }
 
     /// Throttles or resumes the diskless load of a full sync according to `delay`, the value of
@@ -330,10 +327,9 @@ async fn put_in_place(
             snapshot::release(worker);
             Ok(result?)
         }
-        Sink::File { sink, done, path, .. } => {
+        Sink::File { sink, done, path } => {
             sink.finish();
-            let done: FileResult = *done.await.downcast().expect("the file sink's result");
-            done?;
+            done.await?;
             let result = load_received(worker, load_guard, &path, replid, offset).await;
             if result.is_err() {
                 let _ = blocking(worker, move || std::fs::remove_file(&path)).await;

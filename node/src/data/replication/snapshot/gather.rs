@@ -243,7 +243,7 @@ impl ChunkMerger {
         self.workers_left -= 1;
         if self.workers_left == 0 {
             self.end(worker);
-            worker.server.calls.finish(self.done, Box::new(()));
+            worker.server.calls.finish(self.done, ());
         }
     }
 

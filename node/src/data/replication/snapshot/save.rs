@@ -15,7 +15,6 @@ use super::{
     CHUNK_BYTES, FrozenDataset, HELD_BYTES_MIN, REFERENCE_BYTES_MIN, SnapshotOptions, WantedBy,
     cut, file_sink, give_up, interrupt, release, snapshot_frozen, stream, try_reserve,
 };
-use crate::data::file_sink::FileResult;
 use crate::data::worker::{Worker, WorkerHandle};
 
 /// Saves the dataset to the configured RDB file. Fails if a load or another snapshot is in
@@ -73,7 +72,7 @@ pub async fn save_locked(
     if let Some(still) = still {
         still.lend(worker, false).await;
     }
-    let done: FileResult = *answer.await.downcast().expect("the file sink's result");
+    let done = answer.await;
     let worker = worker.borrow();
     let replication = Arc::clone(&worker.shared.replication);
     let mut report = lock(&replication.snapshot);
@@ -128,7 +127,7 @@ pub async fn write_base(
     still.end(worker).await;
     let (sink, answer) = file_sink(&mut worker.borrow_mut(), path);
     stream(worker, cut, vec![SinkKind::File(Some(sink))], [0; 40]).await;
-    let done: FileResult = *answer.await.downcast().expect("the file sink's result");
+    let done = answer.await;
     lock(&worker.borrow().shared.replication.snapshot).since_snapshot_point().end(done.is_ok());
     begun.and(done.map(drop))
 }

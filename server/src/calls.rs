@@ -1,0 +1,134 @@
+//! Numbered one-shot waits with optional deadlines. A task awaits one, and other code on the same
+//! worker completes it by its number.
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+/// A worker's pending calls whose results have type `T`.
+pub struct Calls<T = ()> {
+    next: u64,
+    waiting: HashMap<u64, Rc<RefCell<Call<T>>>>,
+    /// The deadlines in monotonic microseconds, each with its call's number.
+    limits: BTreeSet<(u64, u64)>,
+}
+
+struct Call<T> {
+    outcome: Poll<Option<T>>,
+    waker: Option<Waker>,
+    limit_us: Option<u64>,
+}
+
+/// A future for the result of a call, which is `None` if its deadline has passed.
+pub struct Answer<T = ()>(Rc<RefCell<Call<T>>>);
+
+impl<T> Default for Calls<T> {
+    fn default() -> Self {
+        Calls { next: 0, waiting: HashMap::new(), limits: BTreeSet::new() }
+    }
+}
+
+impl<T> Calls<T> {
+    /// Creates a call. Returns its number, which is never 0, and a future for its result.
+    pub fn expect(&mut self) -> (u64, Answer<T>) {
+        self.next += 1;
+        let call = Call { outcome: Poll::Pending, waker: None, limit_us: None };
+        let call = Rc::new(RefCell::new(call));
+        self.waiting.insert(self.next, Rc::clone(&call));
+        (self.next, Answer(call))
+    }
+
+    /// Completes call `number` with `result` and wakes its task. Does nothing if it is no longer
+    /// pending.
+    pub fn finish(&mut self, number: u64, result: T) {
+        self.end(number, Some(result));
+    }
+
+    /// Cancels call `number`, because no task waits for it any more.
+    pub fn forget(&mut self, number: u64) {
+        self.take(number);
+    }
+
+    pub(crate) fn is_pending(&self, number: u64) -> bool {
+        self.waiting.contains_key(&number)
+    }
+
+    /// Sets the deadline of call `number`, in monotonic microseconds. Call this at most once per
+    /// call.
+    pub fn limit(&mut self, number: u64, limit_us: u64) {
+        if let Some(call) = self.waiting.get(&number) {
+            call.borrow_mut().limit_us = Some(limit_us);
+            self.limits.insert((limit_us, number));
+        }
+    }
+
+    /// Returns the earliest deadline of any pending call, in monotonic microseconds.
+    #[inline]
+    pub(crate) fn next_limit_us(&self) -> Option<u64> {
+        self.limits.first().map(|(limit_us, _)| *limit_us)
+    }
+
+    /// Ends the calls whose deadline has passed, and wakes their tasks.
+    #[inline]
+    pub(crate) fn finish_due(&mut self, now_us: u64) {
+        while let Some(&(limit_us, number)) = self.limits.first()
+            && limit_us <= now_us
+        {
+            self.end(number, None);
+        }
+    }
+
+    fn end(&mut self, number: u64, outcome: Option<T>) {
+        if let Some(call) = self.take(number) {
+            let mut call = call.borrow_mut();
+            call.outcome = Poll::Ready(outcome);
+            if let Some(waker) = call.waker.take() {
+                waker.wake();
+            }
+        }
+    }
+
+    fn take(&mut self, number: u64) -> Option<Rc<RefCell<Call<T>>>> {
+        let call = self.waiting.remove(&number)?;
+        if let Some(limit_us) = call.borrow().limit_us {
+            self.limits.remove(&(limit_us, number));
+        }
+        Some(call)
+    }
+}
+
+impl<T> Future for Answer<T> {
+    type Output = Option<T>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
+        let mut call = self.0.borrow_mut();
+        if call.outcome.is_pending() {
+            call.waker = Some(context.waker().clone());
+        }
+        std::mem::replace(&mut call.outcome, Poll::Pending)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_time_out_in_deadline_order() {
+        let mut calls = Calls::default();
+        let numbers: Vec<u64> = (0..4).map(|_| calls.expect().0).collect();
+        for (number, limit_us) in numbers.iter().zip([30, 10, 20, 10]) {
+            calls.limit(*number, limit_us);
+        }
+        // This call completes before its deadline.
+        calls.finish(numbers[1], ());
+        assert_eq!(calls.next_limit_us(), Some(10));
+        calls.finish_due(25);
+        assert_eq!(calls.waiting.keys().collect::<Vec<_>>(), [&numbers[0]]);
+        assert_eq!(calls.next_limit_us(), Some(30));
+        calls.forget(numbers[0]);
+        assert_eq!(calls.next_limit_us(), None);
+    }
+}
