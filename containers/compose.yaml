@@ -10,7 +10,7 @@ x-ringfort: &ringfort
   pull_policy: never
   security_opt:
     - no-new-privileges
-    # Optional: allows io_uring, which is faster than the epoll that Docker's default profile leaves.
+    # Optional: allows io_uring, which Docker's default profile blocks. It uses less CPU than epoll.
     # - seccomp=./seccomp.json
   cap_drop: [ALL]
   read_only: true
