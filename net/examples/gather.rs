@@ -1,8 +1,8 @@
 //! Measures the value size from which vectored sends are cheaper than copying.
 //!
 //! Sends uncached values, each preceded by a small header, over loopback to a thread that only
-//! reads. The values are either copied into successive 64 KiB buffers ([`Sockets::send`]), or sent as
-//! lists of header and value pairs ([`Sockets::send_pieces`]). For each value size, prints the
+//! reads. The values are either copied into successive 64 KiB buffers ([`Sockets::send`]), or sent
+//! as lists of header and value pairs ([`Sockets::send_pieces`]). For each value size, prints the
 //! throughput, the sending thread's CPU time per value (the median of interleaved runs), and the
 //! CPU time of vectored sends as a percentage of that of copying.
 //!

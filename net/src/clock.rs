@@ -21,8 +21,8 @@ pub fn wall_clock_us() -> i64 {
     }
 }
 
-/// Returns `CLOCK_MONOTONIC` in microseconds. It never goes backwards, and the drivers' timers use it
-/// too.
+/// Returns `CLOCK_MONOTONIC` in microseconds. It never goes backwards, and the drivers' timers use
+/// it too.
 pub fn monotonic_us() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is valid for writing. (This clock always exists.)

@@ -85,8 +85,8 @@ pub fn set_nodelay(fd: RawFd, on: bool) -> io::Result<()> {
     with_socket(fd, |socket| socket.set_nodelay(on))
 }
 
-/// Shuts down both directions of a socket, which wakes any blocked call or io_uring operation on it.
-/// Fails if the socket is not connected.
+/// Shuts down both directions of a socket, which wakes any blocked call or io_uring operation on
+/// it. Fails if the socket is not connected.
 pub fn shut_down(fd: RawFd) -> io::Result<()> {
     with_socket(fd, |socket| socket.shutdown(Shutdown::Both))
 }

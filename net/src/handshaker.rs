@@ -1,8 +1,8 @@
 //! A thread that runs the TLS handshakes of accepted connections, any number concurrently. A
 //! signature can take milliseconds, in which a worker could serve a thousand commands.
 //!
-//! The thread waits in its own epoll, because a socket cannot be taken back from a driver. It does not
-//! limit the duration or number of handshakes. The caller enforces those limits with
+//! The thread waits in its own epoll, because a socket cannot be taken back from a driver. It does
+//! not limit the duration or number of handshakes. The caller enforces those limits with
 //! [`Handshaker::give_up`].
 
 use std::collections::HashMap;

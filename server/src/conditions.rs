@@ -1,8 +1,8 @@
 //! Lets a task wait until a condition on its worker's state holds, without polling on a timer.
 //!
-//! A worker's own state changes only in its event loop iterations, so the loop checks the conditions
-//! at the end of each. Code that changes state which the workers share calls [`wake_all`] to cause
-//! such an iteration.
+//! A worker's own state changes only in its event loop iterations, so the loop checks the
+//! conditions at the end of each. Code that changes state which the workers share calls
+//! [`wake_all`] to cause such an iteration.
 
 use std::rc::Rc;
 
@@ -12,7 +12,8 @@ use crate::tasks::{Handle, task_at};
 
 type Condition<R> = Rc<dyn Fn(&mut R) -> bool>;
 
-/// The conditions that a worker's tasks wait for, each with the number of the call that it finishes.
+/// The conditions that a worker's tasks wait for, each with the number of the call that it
+/// finishes.
 pub(crate) struct Conditions<R>(Vec<(u64, Condition<R>)>);
 
 impl<R> Default for Conditions<R> {

@@ -51,7 +51,8 @@ impl<R: Role> Server<R> {
         }
     }
 
-    /// Returns the MONITOR line of a command called by a script, or `None` if there are no monitors.
+    /// Returns the MONITOR line of a command called by a script, or `None` if there are no
+    /// monitors.
     #[inline]
     pub fn monitor_line_of_script(&self, database: usize, command: &Command) -> Option<Vec<u8>> {
         (self.shared.monitors.load(Relaxed) > 0).then(|| {

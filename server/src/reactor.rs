@@ -2,8 +2,8 @@
 //!
 //! In each iteration, the driver starts the I/O that the previous iteration queued and collects the
 //! events. Received commands run, messages from other workers are handled, and tasks are polled.
-//! Then all output is sent together. An idle worker spins for a bounded time, and then sleeps in its
-//! driver until an event, a message or its next timer.
+//! Then all output is sent together. An idle worker spins for a bounded time, and then sleeps in
+//! its driver until an event, a message or its next timer.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,4 +1,5 @@
-//! The role-independent state of one worker: its sockets, its connections, their output and its tasks.
+//! The role-independent state of one worker: its sockets, its connections, their output and its
+//! tasks.
 //!
 //! It is a field of the worker's role, and owned by its thread. Operations that also need the role,
 //! such as running a command or closing a connection, are methods of [`Role`].

@@ -61,7 +61,8 @@ fn push_upvalues(stack: &mut Stack, at: i32, analysis: &mut Analysis) -> bool {
     if (1..).take_while(|number| stack.push_upvalue(at, *number)).count() == 0 {
         return false;
     }
-    // A built-in closure, such as the iterator of `gmatch`, has no bytecode and changes its upvalues.
+    // A built-in closure, such as the iterator of `gmatch`, has no bytecode and changes its
+    // upvalues.
     let Some(code) = stack.bytecode(at) else { return true };
     analysis.bytecode_bytes += code.len();
     analysis.bytecode_bytes > BYTECODE_BYTES_MAX || assigns_upvalue(&code) != Some(false)

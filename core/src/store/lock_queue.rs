@@ -120,9 +120,9 @@ impl<R> LockQueue<R> {
         round.has_released || !round.used_tickets.is_empty()
     }
 
-    /// Reserves `stripes` ahead of all requests, for blocked clients that are ready but could not be
-    /// served, instead of those reserved for them before. Call it before unlocking the stripes of
-    /// the ready keys. Returns whether the caller must wake all workers' queues.
+    /// Reserves `stripes` ahead of all requests, for blocked clients that are ready but could not
+    /// be served, instead of those reserved for them before. Call it before unlocking the stripes
+    /// of the ready keys. Returns whether the caller must wake all workers' queues.
     #[must_use]
     pub fn reserve_for_blocked_clients(&mut self, stripes: NumberSet, locks: &LockSet) -> bool {
         if stripes.is_empty() {

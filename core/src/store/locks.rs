@@ -8,7 +8,8 @@
 //! know that spinning is useless, and can ask to be woken when the stripes are unlocked
 //! ([`LockSet::want`]).
 //!
-//! Requests that fail to lock wait in a [`lock_queue`](super::lock_queue), which makes locking fair.
+//! Requests that fail to lock wait in a [`lock_queue`](super::lock_queue), which makes locking
+//! fair.
 //!
 //! A [`LockSet`] is the set of stripes that one worker has currently locked. Every access to keys
 //! checks it.

@@ -1,5 +1,6 @@
 //! The TLS state of a connection. Received records are decrypted before they become events, and
-//! output is encrypted before the driver gets it, so TLS and plain connections have the same events.
+//! output is encrypted before the driver gets it, so TLS and plain connections have the same
+//! events.
 //!
 //! A long send is encrypted and sent in batches, so that it neither stalls the event loop nor needs
 //! twice its memory.

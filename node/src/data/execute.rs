@@ -65,8 +65,8 @@ impl Worker {
         }
     }
 
-    /// Runs a script's command like [`Worker::run_admitted`], but records it in `effects` instead of
-    /// the statistics.
+    /// Runs a script's command like [`Worker::run_admitted`], but records it in `effects` instead
+    /// of the statistics.
     pub fn run_for_script(
         &mut self,
         admitted: &Admitted,

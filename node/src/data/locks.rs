@@ -308,8 +308,8 @@ impl Worker {
     }
 }
 
-/// A guard for stripes locked by a task. [`StripeGuard::release`] unlocks them at once. If the guard
-/// is dropped instead, the worker unlocks them in its next event loop iteration.
+/// A guard for stripes locked by a task. [`StripeGuard::release`] unlocks them at once. If the
+/// guard is dropped instead, the worker unlocks them in its next event loop iteration.
 #[must_use]
 pub struct StripeGuard {
     stripes: NumberSet,

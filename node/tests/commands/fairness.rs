@@ -118,8 +118,8 @@ fn a_pipeline_runs_to_its_end_if_the_client_half_closes_meanwhile() {
     assert_eq!(client.read_to_close(), b"");
 }
 
-/// Regression: a blocked client gets the element that was pushed for it, even if another of its keys
-/// is locked at that moment and a later command pops from the list.
+/// Regression: a blocked client gets the element that was pushed for it, even if another of its
+/// keys is locked at that moment and a later command pops from the list.
 #[test]
 fn a_blocked_client_keeps_its_turn_while_its_other_key_is_locked() {
     for workers in [1, 4] {

@@ -56,7 +56,8 @@ fn a_node_without_memory_for_its_rings_falls_back_to_epoll() {
     assert_eq!(node.log().matches("ulimit -l").count(), 1, "{}", node.log());
 }
 
-/// glommio refuses this limit on every kernel. Whether the workers' rings fit depends on the kernel.
+/// glommio refuses this limit on every kernel. Whether the workers' rings fit depends on the
+/// kernel.
 #[test]
 fn a_node_with_64_kib_of_locked_memory_starts_and_saves() {
     let node = with_locked_memory(4, 64 << 10, "auto").node();

@@ -1,5 +1,5 @@
-//! Simulates workers whose clients lock stripes in a loop. A worker runs a round only when its queue
-//! says so, so a lost wake-up shows as starvation.
+//! Simulates workers whose clients lock stripes in a loop. A worker runs a round only when its
+//! queue says so, so a lost wake-up shows as starvation.
 
 use std::sync::Arc;
 

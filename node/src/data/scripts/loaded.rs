@@ -76,8 +76,9 @@ impl LoadedLibraries {
 pub struct StatefulLibraries(Mutex<Option<(IdleInterpreter, LoadedLibraries)>>);
 
 impl StatefulLibraries {
-    /// Takes the interpreter and its libraries. The caller must keep all stripes locked until it has
-    /// given them back. Also returns the interpreter's size at that last return, or 0 if it is new.
+    /// Takes the interpreter and its libraries. The caller must keep all stripes locked until it
+    /// has given them back. Also returns the interpreter's size at that last return, or 0 if it is
+    /// new.
     pub fn take(&self) -> (Interpreter, LoadedLibraries, usize) {
         let Some((idle, libraries)) = lock(&self.0).take() else {
             return (Interpreter::new(REDIS_VERSION), LoadedLibraries::default(), 0);

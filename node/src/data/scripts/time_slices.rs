@@ -240,7 +240,8 @@ impl Worker {
         self.memory_use.stateful_libraries_bytes -= bytes as isize;
     }
 
-    /// Updates the memory of Lua, which does not count against `maxmemory`, after `machine` has run.
+    /// Updates the memory of Lua, which does not count against `maxmemory`, after `machine` has
+    /// run.
     fn count_interpreter(&mut self, machine: &Interpreter, borrowed: Option<&mut Borrowed>) {
         let bytes = machine.used_bytes();
         match borrowed {
