@@ -1,8 +1,10 @@
 //! A script's side effects apart from its writes: log lines, MONITOR lines, statistics, and entries
 //! of the slow log and ACL LOG.
 //!
-//! They are held back while the script may still be rolled back, so that a script that restarts is
-//! seen to run once.
+//! A script that restarts must be seen to run once. Its effects are held back until the end of a time
+//! slice, and dropped if it is rolled back first. Holding them longer would hide what a stuck script
+//! is doing. A script that restarts after several slices therefore skips as many effects of each kind
+//! as its first attempt has published.
 
 use ringfort_core::command_table::{Command, OwnedCommand, Spec};
 use ringfort_script::LogLevel;
@@ -12,9 +14,8 @@ use ringfort_server::slow;
 use super::host::ScriptState;
 use crate::data::worker::Worker;
 
-/// The memory for held effects, which is enough for about 100,000 commands. A script that exceeds
-/// it publishes them early, and repeats those if it restarts.
-const HELD_BYTES_MAX: usize = 4 << 20;
+/// The memory for held effects, beyond which they are published before the time slice ends.
+const HELD_BYTES_MAX: usize = 1 << 20;
 
 enum Effect {
     Log(LogLevel, Box<str>),
@@ -26,12 +27,37 @@ enum Effect {
     Denied { command: Box<OwnedCommand>, database: usize },
 }
 
-/// The effects of a script that have not been published yet.
+impl Effect {
+    /// Returns the index of this effect's kind in [`EffectCounts`].
+    fn kind(&self) -> usize {
+        match self {
+            Effect::Log(..) => 0,
+            Effect::Monitor(_) => 1,
+            Effect::Ran { .. } => 2,
+            Effect::Slow { .. } => 3,
+            Effect::Rejected(_) => 4,
+            Effect::Error(_) => 5,
+            Effect::Denied { .. } => 6,
+        }
+    }
+}
+
+/// The amount of each kind of effect.
+#[derive(Clone, Copy, Default)]
+pub struct EffectCounts {
+    kinds: [u64; 7],
+    keys: KeyCounters,
+}
+
+/// The effects of a running script.
 #[derive(Default)]
 pub struct Effects {
     held: Vec<Effect>,
     held_bytes: usize,
     counters: KeyCounters,
+    published: EffectCounts,
+    /// What an earlier attempt has published, less what this one has skipped so far.
+    skipped: EffectCounts,
 }
 
 /// The counters of the key space that a rollback must not leave changed.
@@ -42,6 +68,15 @@ impl Effects {
     fn push(&mut self, effect: Effect, owned_bytes: usize) {
         self.held.push(effect);
         self.held_bytes += size_of::<Effect>() + owned_bytes;
+    }
+
+    pub fn published(&self) -> EffectCounts {
+        self.published
+    }
+
+    /// Skips the effects that an earlier attempt of the script has `published`.
+    pub fn skip(&mut self, published: EffectCounts) {
+        self.skipped = published;
     }
 
     pub fn is_full(&self) -> bool {
@@ -82,6 +117,13 @@ impl Effects {
     }
 }
 
+/// Deducts as much of `amount` as possible from `skipped`, and returns the rest.
+fn unskipped(amount: u64, skipped: &mut u64) -> u64 {
+    let taken = amount.min(*skipped);
+    *skipped -= taken;
+    amount - taken
+}
+
 fn bytes_of(command: &Command) -> usize {
     command.args.iter().map(|arg| size_of::<usize>() + arg.len()).sum()
 }
@@ -107,10 +149,19 @@ impl Worker {
     /// Publishes the effects that a script has held back. Its stripes must still be locked, which
     /// orders its MONITOR lines.
     pub fn publish_effects(&mut self, script: &mut ScriptState) {
-        let Effects { held, counters, .. } = std::mem::take(&mut script.effects);
-        self.key_counters_mut().into_iter().zip(counters.0).for_each(|(sum, held)| *sum += held);
+        let Effects { held, held_bytes, counters, published, skipped } = &mut script.effects;
+        *held_bytes = 0;
+        for (at, sum) in self.key_counters_mut().into_iter().enumerate() {
+            let new = unskipped(std::mem::take(&mut counters.0[at]), &mut skipped.keys.0[at]);
+            *sum += new;
+            published.keys.0[at] += new;
+        }
         let client = script.context.client;
-        for effect in held {
+        for effect in held.drain(..) {
+            if unskipped(1, &mut skipped.kinds[effect.kind()]) == 0 {
+                continue;
+            }
+            published.kinds[effect.kind()] += 1;
             let server = &mut self.server;
             match effect {
                 Effect::Log(level, text) => super::log(level, &text),

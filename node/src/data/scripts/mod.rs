@@ -9,7 +9,7 @@
 //! | [`time_slices`] | runs one script from start to end, in time slices |
 //! | [`host`] | the commands that a script calls |
 //! | [`undo`] | rolls back a script that has to restart |
-//! | [`effects`] | holds back its other side effects until it cannot restart |
+//! | [`effects`] | keeps a restart from repeating its other side effects |
 //! | [`running`] | long-running scripts: BUSY and SCRIPT KILL |
 
 mod cache;

@@ -17,6 +17,7 @@ use ringfort_net::Ticks;
 use ringfort_server::tasks::next_iteration;
 use ringfort_server::{Flow, Role};
 
+use super::effects::EffectCounts;
 use super::host::{DeferredCommand, TURN_NS};
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
 use crate::data::client::Client;
@@ -65,7 +66,10 @@ pub fn start(
     let request = Request { which, command: *command, context, user, stripes, out_of_memory };
     let mut run = match worker.begin_script(&request) {
         Ok(Some(run)) => run,
-        Ok(None) => return restart(worker, index, connection, which, command, out_of_memory),
+        Ok(None) => {
+            let before = Restart::before_first_attempt(out_of_memory);
+            return restart(worker, index, connection, which, command, before);
+        }
         Err(error) => {
             worker.end_unit();
             return worker.fail(connection, command, error);
@@ -87,18 +91,37 @@ pub fn start(
         }
         SliceOutcome::NeedsAllStripes => {
             let progress = worker.finish_script(run);
+            let before = Restart { out_of_memory, published: progress.effects.published() };
             worker.publish_script(progress);
-            restart(worker, index, connection, which, command, out_of_memory)
+            restart(worker, index, connection, which, command, before)
         }
         SliceOutcome::Yielded => {
             let (command, locked) = (OwnedCommand::from(*command), worker.hand_to_task(stripes));
             worker.start_task(index, connection, move |client| async move {
                 match resume_as_task(&client, locked, run, &command.get()).await {
-                    Some(reply) => reply,
-                    None => run_with_all(client, which, &command.get(), out_of_memory).await,
+                    Ok(reply) => reply,
+                    Err(published) => {
+                        let before = Restart { out_of_memory, published };
+                        run_with_all(client, which, &command.get(), before).await
+                    }
                 }
             })
         }
+    }
+}
+
+/// What a script that runs with all stripes locked takes over from before.
+#[derive(Clone, Copy)]
+struct Restart {
+    /// Whether the node stayed over `maxmemory` after evicting for the script.
+    out_of_memory: bool,
+    /// The effects that its first attempt has published.
+    published: EffectCounts,
+}
+
+impl Restart {
+    fn before_first_attempt(out_of_memory: bool) -> Restart {
+        Restart { out_of_memory, published: EffectCounts::default() }
     }
 }
 
@@ -109,24 +132,25 @@ fn restart(
     connection: &mut Connection,
     which: ScriptCommand,
     command: &Command,
-    out_of_memory: bool,
+    before: Restart,
 ) -> Flow {
     worker.end_unit();
     let command = OwnedCommand::from(*command);
     worker.start_task(index, connection, move |client| async move {
-        run_with_all(client, which, &command.get(), out_of_memory).await
+        run_with_all(client, which, &command.get(), before).await
     })
 }
 
-/// Runs a script to completion after its first time slice, and returns its reply. Returns `None` if
-/// it was rolled back and must restart.
+/// Runs a script to completion after its first time slice, and returns its reply. If it was rolled
+/// back and must restart, returns the effects that it has published.
 async fn resume_as_task(
     client: &Client,
     locked: StripeGuard,
     mut run: ScriptRun,
     command: &Command<'_>,
-) -> Option<Vec<u8>> {
+) -> Result<Vec<u8>, EffectCounts> {
     let reply = go_on(client, &locked, &mut run, command).await;
+    let reply = reply.ok_or(run.progress.effects.published());
     let mut progress = client.worker.borrow_mut().finish_script(run);
     // The writes of commands that the task ran come first, in order.
     end_propagated(client, std::mem::take(&mut progress.propagated));
@@ -145,13 +169,12 @@ fn end_propagated(client: &Client, propagated: PropagatedCommands) {
     }
 }
 
-/// Locks all stripes, runs a script, and returns its reply. `out_of_memory` says whether the node
-/// stayed over `maxmemory` after evicting.
+/// Locks all stripes, runs a script, and returns its reply.
 async fn run_with_all(
     mut client: Client,
     which: ScriptCommand,
     command: &Command<'_>,
-    out_of_memory: bool,
+    before: Restart,
 ) -> Vec<u8> {
     client.worker.borrow_mut().stats.transactions += 1;
     // Writes may have been paused during the script's first attempt.
@@ -165,7 +188,7 @@ async fn run_with_all(
     client.now = now;
     client.renew_user();
     client.hold_invalidations();
-    let reply = run_inside(&client, &locked, which, command, out_of_memory).await;
+    let reply = run_locked(&client, &locked, which, command, before).await;
     client.leave(locked);
     reply
 }
@@ -178,6 +201,16 @@ pub async fn run_inside(
     which: ScriptCommand,
     command: &Command<'_>,
     out_of_memory: bool,
+) -> Vec<u8> {
+    run_locked(client, locked, which, command, Restart::before_first_attempt(out_of_memory)).await
+}
+
+async fn run_locked(
+    client: &Client,
+    locked: &StripeGuard,
+    which: ScriptCommand,
+    command: &Command<'_>,
+    Restart { out_of_memory, published }: Restart,
 ) -> Vec<u8> {
     let worker = &client.worker;
     let (context, stripes) = (client.context(), locked.stripes());
@@ -193,6 +226,7 @@ pub async fn run_inside(
             return client.error(error);
         }
     };
+    run.progress.effects.skip(published);
     let step = locked.with(worker, |worker| worker.step(&mut run));
     let reply = match step {
         SliceOutcome::Ended(outcome) => {

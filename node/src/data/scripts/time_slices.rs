@@ -329,8 +329,7 @@ impl Worker {
         self.count_interpreter(&run.machine, run.borrowed.as_mut());
         let progress = &mut run.progress;
         self.hold_key_counters(counters, &mut progress.effects);
-        let is_final = outcome.is_some() || progress.undo.is_none();
-        if is_final && !progress.needs_all_stripes {
+        if !progress.needs_all_stripes {
             self.publish_effects(progress);
         }
         progress.events.extend(events);
