@@ -13,7 +13,7 @@ use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::Role;
 use ringfort_server::calls::Answer;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::{call_on, on_all_workers};
+use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
 
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
 use crate::data::client::Client;
@@ -200,6 +200,8 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         hold_writes(worker).await;
         replication::append_only::end(worker).await;
     }
+    // Stop accepting first, so that a client that sees its connection close cannot connect again.
+    on_worker(worker, 0, |worker| worker.server.sockets.unlisten_all()).await;
     let mut worker = worker.borrow_mut();
     worker.shared.server.shutting_down.store(true, Relaxed);
     worker.post_all(|worker| {

@@ -85,6 +85,20 @@ fn explicit_epoll_makes_no_io_uring_call() {
     assert_eq!(io_uring_lines(&node), [""; 0]);
 }
 
+/// Regression: a client's connection, on any worker, closes only after the node has stopped
+/// listening.
+#[test]
+fn a_node_refuses_connections_once_shutdown_has_closed_one() {
+    for _ in 0..5 {
+        let mut node = Start::ringfort(4).option("--io-backend", "epoll").node();
+        let [_first, _second, mut client] = [(); 3].map(|()| node.connect());
+        client.send_command(&["SHUTDOWN", "NOSAVE"]);
+        assert_eq!(client.read_to_close(), b"");
+        assert!(node.try_connect().is_err());
+        assert!(node.wait().success());
+    }
+}
+
 fn on_old_kernel(start: Start) -> Start {
     sandboxed(start, "auto", NEWER_THAN_LINUX_4_18, ENOSYS)
 }
