@@ -6,9 +6,8 @@
 
 use std::rc::Rc;
 
-use crate::message::WorkerId;
 use crate::role::Role;
-use crate::tasks::{Handle, task_at};
+use crate::tasks::{Handle, task_on_worker};
 
 type Condition<R> = Rc<dyn Fn(&mut R) -> bool>;
 
@@ -44,11 +43,7 @@ pub async fn until_on<R: Role>(
     condition: impl Fn(&mut R) -> bool + Send + 'static,
 ) {
     let wait = async move |worker: Handle<R>| until(&worker, condition).await;
-    let is_here = worker.borrow().server().id == to;
-    match is_here {
-        true => wait(Rc::clone(worker)).await,
-        false => task_at(worker, WorkerId::new(to), wait).await,
-    }
+    task_on_worker(worker, to, wait).await;
 }
 
 /// Makes all workers check their conditions.

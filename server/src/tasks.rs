@@ -272,6 +272,20 @@ where
     answer.await
 }
 
+/// Runs `task` on worker `to` and returns its result. If that is this worker, it runs as part of
+/// the caller.
+pub async fn task_on_worker<R: Role, T: Send + 'static, F: Future<Output = T> + 'static>(
+    worker: &Handle<R>,
+    to: usize,
+    task: impl FnOnce(Handle<R>) -> F + Send + 'static,
+) -> T {
+    let is_here = worker.borrow().server().id == to;
+    match is_here {
+        true => task(Rc::clone(worker)).await,
+        false => task_at(worker, WorkerId::new(to), task).await,
+    }
+}
+
 /// Runs `job` concurrently on each worker in `workers`, and returns the results in that order.
 pub async fn on_workers<R: Role, T: Send + 'static>(
     worker: &Handle<R>,
@@ -297,12 +311,8 @@ pub async fn tasks_on_all_workers<R: Role, T: Send + 'static, F: Future<Output =
     worker: &Handle<R>,
     task: impl FnOnce(Handle<R>) -> F + Send + Copy + 'static,
 ) -> Vec<T> {
-    let (here, workers) = (worker.borrow().server().id, worker.borrow().server().workers);
-    let run = async |to| match to == here {
-        true => task(Rc::clone(worker)).await,
-        false => task_at(worker, WorkerId::new(to), task).await,
-    };
-    join_all((0..workers).map(run)).await
+    let workers = worker.borrow().server().workers;
+    join_all((0..workers).map(|to| task_on_worker(worker, to, task))).await
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ use ringfort_core::store::lock_queue::LockQueue;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::conditions::until;
 use ringfort_server::pause::Pause;
-use ringfort_server::tasks::{on_all_workers, on_worker, task_at};
-use ringfort_server::{Flow, Role, Wait, WorkerId};
+use ringfort_server::tasks::{on_all_workers, on_worker, task_on_worker};
+use ringfort_server::{Flow, Role, Wait};
 
 use crate::data::worker::{Worker, WorkerHandle};
 
@@ -398,11 +398,7 @@ pub async fn write_importing_slots<T: Send + 'static>(
         let first = worker.borrow().keyspace.own.at(0);
         write_with(&worker, NumberSet::of(first), is_held, job).await
     };
-    let is_here = worker.borrow().server.id == to;
-    match is_here {
-        true => run(Rc::clone(worker)).await,
-        false => task_at(worker, WorkerId::new(to), run).await,
-    }
+    task_on_worker(worker, to, run).await
 }
 
 impl StripeGuard {
