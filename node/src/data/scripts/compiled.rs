@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ringfort_core::error::Error;
-use ringfort_script::{Interpreter, Reference};
+use ringfort_script::{Interpreter, Reference, ScriptInvocation};
 use ringfort_server::REDIS_VERSION;
+use ringfort_server::facts::Version;
 
 use super::cache::{Digest, Source};
 use super::libraries::Functions;
@@ -102,16 +103,19 @@ impl Scripts {
         }
     }
 
-    /// Brings the interpreter's stateless libraries up to date with `all`, whose version is
-    /// `version`.
-    pub fn load_libraries(&mut self, version: u64, all: &Functions) {
-        let mut libraries = std::mem::take(&mut self.libraries);
-        libraries.update(self.machine(), version, all, false);
-        self.libraries = libraries;
-    }
-
-    pub fn libraries(&self) -> &LoadedLibraries {
-        &self.libraries
+    /// Prepares the call of a stateless function of `all`, and takes the interpreter for it. Returns
+    /// `None` if the function's library could not be loaded, for example for lack of memory.
+    pub fn begin_function(
+        &mut self,
+        name: &str,
+        all: &Version<Functions>,
+        call: ScriptInvocation,
+    ) -> Option<Interpreter> {
+        self.machine();
+        let machine = self.machine.as_mut().expect("created above");
+        self.libraries.update(machine, all.number, all, false);
+        machine.begin(&self.libraries.function(name)?.1, call);
+        Some(self.take_machine())
     }
 }
 

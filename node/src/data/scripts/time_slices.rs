@@ -56,7 +56,7 @@ pub struct ScriptRun {
     stripes: NumberSet,
 }
 
-/// What a worker borrows together with the interpreter of the stateful libraries.
+/// The stateful libraries and their memory accounting, while a worker has their interpreter.
 struct Borrowed {
     libraries: LoadedLibraries,
     /// The interpreter's size that the workers' memory accounting includes.
@@ -164,7 +164,7 @@ impl Worker {
                 self.begin_stateful_function(name, &all, call)?
             }
             (ScriptName::Function(name), Some(all)) => {
-                (self.begin_function(name, &all, call)?, None)
+                (self.scripts.begin_function(name, &all, call).ok_or(NO_FUNCTION)?, None)
             }
             _ => {
                 let mut machine = self.scripts.take_machine();
@@ -197,21 +197,6 @@ impl Worker {
         // This worker's earlier writes are not part of the script's transaction.
         self.publish_propagated();
         Ok(Some(ScriptRun { machine, borrowed, progress, name, started, stripes: *stripes }))
-    }
-
-    /// Prepares the call of a stateless function in this worker's interpreter, and takes that.
-    fn begin_function(
-        &mut self,
-        name: &str,
-        all: &Version<Functions>,
-        call: ScriptInvocation,
-    ) -> Result<Interpreter, Error> {
-        self.scripts.load_libraries(all.number, all);
-        // Loading can fail for lack of memory.
-        self.scripts.libraries().function(name).ok_or(NO_FUNCTION)?;
-        let mut machine = self.scripts.take_machine();
-        machine.begin(&self.scripts.libraries().function(name).expect("found above").1, call);
-        Ok(machine)
     }
 
     /// Borrows the interpreter of the stateful libraries, and prepares the call in it.
