@@ -396,7 +396,7 @@ fn constant_output_does_not_starve_input(backend: Backend) {
     assert_eq!(server.received_bytes, 5);
 }
 
-/// A hang-up that nobody wants to hear about must not keep the worker awake.
+/// A hang-up on a paused or ended connection must not keep the worker awake.
 fn paused_and_ended_connections_cause_no_work(backend: Backend) {
     let mut server = Echo::new(backend, SMALL);
     let (paused, peer) = server.pair();

@@ -110,7 +110,7 @@ pub fn start(
     }
 }
 
-/// What a script that runs with all stripes locked takes over from before.
+/// The state that a script keeps when it restarts with all stripes locked.
 #[derive(Clone, Copy)]
 struct Restart {
     /// Whether the node stayed over `maxmemory` after evicting for the script.
