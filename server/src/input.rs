@@ -118,6 +118,9 @@ fn run_kept_input<R: Role>(role: &mut R, index: u32, connection: &mut Connection
     if input.is_empty() {
         role.server_mut().buffers.reuse(input.into_buffer());
     } else {
+        if used > 0 && connection.wait == Wait::None {
+            input.shrink_to_incomplete_command(connection.parser.wanted());
+        }
         connection.input = input;
     }
 }
@@ -146,7 +149,10 @@ fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connectio
     }
     let waits = connection.wait != Wait::None || is_link && role.is_link_held(&connection);
     let can_go_on = connection.wait != Wait::Output;
-    let pause = waits && can_go_on && waiting_bytes > INPUT_PAUSE_BYTES
+    // A connection that is out of time already sends faster than the worker runs its commands. More
+    // input is better left in the kernel, where it does not count against `maxmemory`.
+    let bytes_max = if connection.wait == Wait::NextIteration { 0 } else { INPUT_PAUSE_BYTES };
+    let pause = waits && can_go_on && waiting_bytes > bytes_max
         || is_link && role.is_link_ahead(&connection);
     let server = role.server_mut();
     if pause != connection.receiving_paused {

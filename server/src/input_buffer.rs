@@ -6,6 +6,10 @@ use std::ops::Deref;
 /// announced length needs less.
 const RESERVE_BYTES_MAX: usize = 1 << 16;
 
+/// A buffer with up to this capacity is not worth shrinking. It holds a typical receive and the
+/// incomplete command before it.
+const UNSHRUNK_BYTES_MAX: usize = 16 << 10;
+
 #[derive(Default)]
 pub struct InputBuffer {
     bytes: Vec<u8>,
@@ -39,6 +43,18 @@ impl InputBuffer {
         if self.ran > self.bytes.len() / 2 {
             self.bytes.drain(..self.ran);
             self.ran = 0;
+        }
+    }
+
+    /// Frees the capacity that the commands which have just run needed, if only an incomplete one
+    /// is left. `wanted` is as for [`Self::keep`]. Otherwise each connection in a burst would hold
+    /// several times the size of a receive.
+    pub fn shrink_to_incomplete_command(&mut self, wanted: usize) {
+        let needed = wanted.max(self.len());
+        if self.capacity() > UNSHRUNK_BYTES_MAX.max(2 * needed) {
+            let mut bytes = Vec::with_capacity(needed);
+            bytes.extend_from_slice(self);
+            *self = InputBuffer::new(bytes);
         }
     }
 
@@ -84,6 +100,17 @@ mod tests {
             parser.parse(&input, &Limits::default(), 1, &mut batch).1.unwrap();
         }
         assert_eq!((input.len(), input.capacity()), (command.len(), command.len()));
+    }
+
+    #[test]
+    fn an_incomplete_command_keeps_only_the_capacity_that_it_needs() {
+        let mut input = InputBuffer::default();
+        input.keep(&[vec![b'x'; 40_000], b"rest".to_vec()].concat(), 0);
+        input.has_run(40_000);
+        input.shrink_to_incomplete_command(30_000);
+        assert_eq!(input.capacity(), 40_004);
+        input.shrink_to_incomplete_command(10_000);
+        assert_eq!((&*input, input.capacity()), (&b"rest"[..], 10_000));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use crate::common::client::frame;
 use crate::common::node::info_field;
+use crate::common::replication::Stopped;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 const KB: usize = 1 << 10;
@@ -24,11 +25,19 @@ fn overhead_bytes_max(workers: usize) -> usize {
 /// Sends `command` `depth` times on every connection before reading any reply, so that all
 /// connections are busy at once.
 fn run_on_all(clients: &mut [Client], command: &[&str], depth: usize) {
+    send_on_all(clients, command, depth);
+    read_on_all(clients, depth);
+}
+
+fn send_on_all(clients: &mut [Client], command: &[&str], depth: usize) {
     let pipeline = frame(command).repeat(depth);
-    for client in clients.iter_mut() {
+    for client in clients {
         client.send(&pipeline);
     }
-    for client in clients.iter_mut() {
+}
+
+fn read_on_all(clients: &mut [Client], depth: usize) {
+    for client in clients {
         for _ in 0..depth {
             let reply = client.read();
             assert!(!reply.is_error(), "{reply}");
@@ -122,6 +131,11 @@ fn a_small_cache_keeps_its_keys_under_load() {
         }
         let mut clients: Vec<_> = (0..50).map(|_| node.connect()).collect();
         run_on_all(&mut clients, &["SET", "key", &value], 16);
+        // The worst burst: the input of all clients is there before the node reads any of it.
+        let stopped = Stopped::stop(&node);
+        send_on_all(&mut clients, &["SET", "key", &value], 16);
+        drop(stopped);
+        read_on_all(&mut clients, 16);
         assert_eq!(node.info("evicted_keys"), "0", "{workers} workers");
         assert!(!node.log().contains("maxmemory"), "{}", node.log());
     }
