@@ -93,11 +93,11 @@ fn lookups(criterion: &mut Criterion) {
                 let batch: &[Vec<u8>; BATCH] = batches.next().unwrap().try_into().unwrap();
                 let batch = batch.each_ref().map(|key| {
                     let key = hasher.key(key);
-                    database.prefetch_table(&key);
+                    database.prefetch_table(&key, true);
                     key
                 });
-                batch.iter().for_each(|key| database.prefetch_bucket(key));
                 let (bytes, epoch_guard) = (database.prefetch_bytes(), database.epoch_guard());
+                batch.iter().for_each(|key| database.prefetch_bucket(key, &epoch_guard));
                 batch.iter().for_each(|key| database.prefetch_entry(key, bytes, &epoch_guard));
                 batch.iter().for_each(check);
             })
@@ -127,11 +127,11 @@ fn writes(criterion: &mut Criterion) {
                 let batch: &[Vec<u8>; BATCH] = batches.next().unwrap().try_into().unwrap();
                 let batch = batch.each_ref().map(|key| {
                     let key = hasher.key(key);
-                    database.prefetch_table(&key);
+                    database.prefetch_table(&key, true);
                     key
                 });
-                batch.iter().for_each(|key| database.prefetch_bucket(key));
                 let (bytes, epoch_guard) = (database.prefetch_bytes(), database.epoch_guard());
+                batch.iter().for_each(|key| database.prefetch_bucket(key, &epoch_guard));
                 batch.iter().for_each(|key| database.prefetch_entry(key, bytes, &epoch_guard));
                 for key in &batch {
                     length ^= 1;

@@ -10,6 +10,7 @@ use ringfort_core::command_table::{Command, Handler};
 use ringfort_core::commands::context::Cx;
 use ringfort_core::keyspace::digest;
 use ringfort_core::keyspace::flush;
+use ringfort_core::keyspace::guards::StripeGuard;
 use ringfort_core::keyspace::keys::{Caller, Keys};
 use ringfort_core::keyspace::snapshot;
 use ringfort_core::keyspace::view::{Keyspace, MaxmemoryPolicy};
@@ -74,9 +75,8 @@ impl Node {
     /// Runs `work` on each worker in turn, with all the stripes that it owns locked.
     fn on_all(&mut self, mut work: impl FnMut(&mut Keyspace)) {
         for keyspace in &mut self.keyspaces {
-            assert!(keyspace.lock_set().try_lock_all(&keyspace.own.iter().collect()));
-            work(keyspace);
-            keyspace.unlock_all();
+            let own = keyspace.own.iter().collect();
+            work(&mut StripeGuard::try_lock(keyspace, &own).unwrap());
         }
     }
 
@@ -118,17 +118,17 @@ impl Node {
         self.next += 1;
         let worker = self.next % self.keyspaces.len();
         let stripes = command.keys().map(|key| slot_of(key).stripe());
-        let keyspace = &mut self.keyspaces[worker];
-        assert!(keyspace.lock_set().try_lock_all(&stripes.collect()));
-        let keys = Keys { keyspace, database, now: self.now, caller, first: None };
+        let mut locked =
+            StripeGuard::try_lock(&mut self.keyspaces[worker], &stripes.collect()).unwrap();
+        let keys = Keys { keyspace: &mut locked, database, now: self.now, caller, first: None };
         let mut out = Vec::new();
         let mut cx = Cx::new(keys, Reply::new(&mut out, Protocol::Resp2));
         let _ = handler(&mut cx, args);
+        drop(locked);
         self.collect(worker);
     }
 
     fn collect(&mut self, worker: usize) {
-        self.keyspaces[worker].unlock_all();
         let propagated = self.keyspaces[worker].propagated.take();
         self.log.extend(propagated.iter().map(|(database, bytes)| (database, bytes.to_vec())));
     }
@@ -375,15 +375,17 @@ fn take_step(node: &mut Node, step: &Step, stream: &mut Option<Stream>) {
         Step::Expire { after_ms } => {
             node.now += after_ms;
             for worker in 0..workers {
-                while !active_expiry::step(&mut node.keyspaces[worker], node.now, 50).finished_pass
-                {
-                }
+                let mut locked = StripeGuard::new(&mut node.keyspaces[worker]);
+                while !active_expiry::step(&mut locked, node.now, 50).finished_pass {}
+                drop(locked);
                 node.collect(worker);
             }
         }
         Step::Evict { worker } => {
             let worker = worker % workers;
-            eviction::evict_some(&mut node.keyspaces[worker], node.now, 2, usize::MAX);
+            let mut locked = StripeGuard::new(&mut node.keyspaces[worker]);
+            eviction::evict_some(&mut locked, node.now, 2, usize::MAX);
+            drop(locked);
             node.collect(worker);
         }
         Step::Populate { database, first, count } => {
@@ -406,8 +408,8 @@ fn take_step(node: &mut Node, step: &Step, stream: &mut Option<Stream>) {
         Step::Snapshot { worker, entries } => {
             let Some(stream) = stream else { return };
             let worker = worker % workers;
-            let part = snapshot::step(&mut node.keyspaces[worker], *entries, &mut Vec::new());
-            node.keyspaces[worker].unlock_all();
+            let mut locked = StripeGuard::new(&mut node.keyspaces[worker]);
+            let part = snapshot::step(&mut locked, *entries, &mut Vec::new());
             if let Some(captured) = part {
                 stream.part(worker, captured);
             }
@@ -436,11 +438,10 @@ fn cut(node: &mut Node, reference_bytes_min: usize, part_bytes: usize, compress:
 
 fn finish(node: &mut Node, mut stream: Stream) -> Vec<u8> {
     for (number, keyspace) in node.keyspaces.iter_mut().enumerate() {
+        let keyspace = &mut *StripeGuard::new(keyspace);
         while let Some(captured) = snapshot::step(keyspace, 50, &mut Vec::new()) {
             stream.part(number, captured);
-            keyspace.unlock_all();
         }
-        keyspace.unlock_all();
         assert!(!snapshot::is_under_way(keyspace));
     }
     assert!(stream.open.is_none() && stream.waiting.is_empty());
@@ -468,12 +469,11 @@ fn load(bytes: &[u8], workers: usize, now: i64) -> Node {
                         OwnedEntry::collection(key, collection, expire_at, 0)
                     }
                 };
-                let keyspace = &mut node.keyspaces[0];
+                let mut keyspace = StripeGuard::new(&mut node.keyspaces[0]);
                 assert!(keyspace.lock_set().try_lock(slot_of(&entry.key).stripe()));
                 let target = &mut keyspace.databases[database];
                 let key = target.hasher().key(&entry.key);
                 assert!(target.insert(&key, new).is_none(), "duplicate key {:?}", entry.key);
-                keyspace.unlock_all();
             }
             _ => {}
         }
@@ -547,10 +547,10 @@ fn aborted_snapshot_does_not_affect_the_next_one() {
     take_step(&mut node, &some, &mut stream);
     node.keyspaces.iter_mut().for_each(snapshot::give_up);
     for keyspace in &mut node.keyspaces {
+        let keyspace = &mut *StripeGuard::new(keyspace);
         while let Some(rest) = snapshot::step(keyspace, 50, &mut Vec::new()) {
             assert!(rest.bytes.is_empty(), "an aborted snapshot returns no data");
         }
-        keyspace.unlock_all();
     }
     let at_snapshot_point = node.contents();
     let stream = cut(&mut node, 0, 1000, false);

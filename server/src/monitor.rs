@@ -46,16 +46,22 @@ impl<R: Role> Server<R> {
     /// Sends a command that is about to run to the MONITOR clients.
     #[inline]
     pub fn feed_monitors(&mut self, connection: &Connection<R>, command: &Command) {
-        if self.shared.monitors.load(Relaxed) > 0 {
+        if self.has_monitors() {
             self.monitor_command(connection, command);
         }
+    }
+
+    /// Whether any worker has a client in MONITOR mode.
+    #[inline]
+    pub fn has_monitors(&self) -> bool {
+        self.shared.monitors.load(Relaxed) > 0
     }
 
     /// Returns the MONITOR line of a command called by a script, or `None` if there are no
     /// monitors.
     #[inline]
     pub fn monitor_line_of_script(&self, database: usize, command: &Command) -> Option<Vec<u8>> {
-        (self.shared.monitors.load(Relaxed) > 0).then(|| {
+        self.has_monitors().then(|| {
             let mut line = Vec::new();
             write_line(&mut line, database, "lua", command);
             line
@@ -73,7 +79,7 @@ impl<R: Role> Server<R> {
     /// Returns the client's label in MONITOR lines, or `None` if there are no monitors.
     #[inline]
     pub fn monitor_label(&self, connection: &Connection<R>) -> Option<Box<str>> {
-        (self.shared.monitors.load(Relaxed) > 0).then(|| label(connection))
+        self.has_monitors().then(|| label(connection))
     }
 
     /// Queues formatted MONITOR lines for every worker that has MONITOR clients.

@@ -6,7 +6,7 @@
 //! freed by the thread that allocated it, which mimalloc does best. A block's address tells which
 //! heap frees it.
 
-use std::alloc::{GlobalAlloc, Layout};
+use std::alloc::{GlobalAlloc, Layout, System};
 use std::ffi::c_void;
 use std::ptr::{self, NonNull};
 
@@ -26,6 +26,7 @@ const DATA_BYTES_MAX: usize = REGION_BYTES / 4;
 
 /// The process's global allocator. It sends each allocation to the data heap (for keys and values)
 /// or to mimalloc, and counts the bytes. See the module documentation.
+#[cfg(not(feature = "sanitize"))]
 pub struct Allocator;
 
 /// Computes the bytes that mimalloc really uses for an allocation of `size` bytes, by rounding up
@@ -75,6 +76,10 @@ unsafe fn allocate_in(local: &Local, layout: Layout, is_data: bool) -> *mut u8 {
 /// The layout is not empty.
 #[inline]
 pub unsafe fn allocate(layout: Layout) -> *mut u8 {
+    if cfg!(feature = "sanitize") {
+        // SAFETY: the caller guarantees a non-empty layout.
+        return unsafe { System.alloc(layout) };
+    }
     // SAFETY: the caller guarantees a non-empty layout.
     LOCAL.with(|local| unsafe { allocate_in(local, layout, true) })
 }
@@ -87,6 +92,10 @@ pub unsafe fn allocate(layout: Layout) -> *mut u8 {
 /// `block` came from [`allocate`] or [`Allocator`] with this layout, and is not used again.
 #[inline]
 pub unsafe fn deallocate(block: *mut u8, layout: Layout) {
+    if cfg!(feature = "sanitize") {
+        // SAFETY: with this feature, every block comes from `allocate`, which uses `System`.
+        return unsafe { System.dealloc(block, layout) };
+    }
     // SAFETY: the caller guarantees a live block with this layout, and it returns to the heap that
     // allocated it.
     LOCAL.with(|local| unsafe {
@@ -102,6 +111,7 @@ pub unsafe fn deallocate(block: *mut u8, layout: Layout) {
 
 // SAFETY: each block belongs to one heap, which returns it aligned, large enough and exclusive.
 // The data heap's own indexes allocate small blocks in the general scope, so it is not re-entered.
+#[cfg(not(feature = "sanitize"))]
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

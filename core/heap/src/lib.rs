@@ -16,6 +16,8 @@
 //! Blocks have no header, because Rust passes the size to `dealloc`. The heap's own indexes are
 //! ordinary collections in mimalloc's memory.
 
+#![cfg_attr(feature = "sanitize", allow(dead_code, unused_imports))]
+
 mod cache;
 mod class;
 mod extents;
@@ -29,8 +31,12 @@ mod tests;
 use std::alloc::Layout;
 
 pub use class::{SMALL_BYTES_MAX, rounded_size};
-pub use global::{Allocator, allocate, collect_general, configure, deallocate};
-pub use local::{Scope, bytes_of_other_threads, flush_cache, register_worker, thread_bytes};
+#[cfg(not(feature = "sanitize"))]
+pub use global::Allocator;
+pub use global::{allocate, collect_general, configure, deallocate};
+pub use local::{
+    Scope, adjust_count, bytes_of_other_threads, flush_cache, register_worker, thread_bytes,
+};
 
 use class::{Class, allocated_bytes};
 

@@ -57,6 +57,13 @@ pub fn register_worker() {
     });
 }
 
+/// Adds `bytes` to the calling thread's count of allocated bytes. A caller that delays freeing a
+/// block subtracts its size at once, and adds it back when it frees the block.
+#[inline]
+pub fn adjust_count(bytes: isize) {
+    LOCAL.with(|local| local.count(bytes));
+}
+
 /// Empties the calling thread's allocator cache, returning its free blocks to the heap that all
 /// threads share.
 pub fn flush_cache() {

@@ -7,6 +7,7 @@ use super::spec::{
 use crate::commands::context::Cx;
 use crate::error::CommandResult;
 use crate::resp::args::Args;
+use crate::store::PointRead;
 
 impl Spec {
     /// Creates a command table row with this name and Redis arity. It has no handler, like a
@@ -23,7 +24,9 @@ impl Spec {
             only_key: 0,
             words_prove_match: false,
             waits_for: WaitsFor::Nothing,
-            children: (0, 0),
+            point_read: None,
+            subcommand_count: 0,
+            first_subcommand: 0,
             acl: Acl::empty(),
             other_database: OtherDatabase::Never,
             keys: &[],
@@ -70,6 +73,11 @@ impl Spec {
 
     pub const fn waits_for(mut self, waits_for: WaitsFor) -> Spec {
         self.waits_for = waits_for;
+        self
+    }
+
+    pub const fn point_read(mut self, part: PointRead) -> Spec {
+        self.point_read = Some(part);
         self
     }
 

@@ -7,6 +7,7 @@
 use crate::commands::context::Cx;
 use crate::error::CommandResult;
 use crate::resp::args::Args;
+use crate::store::PointRead;
 
 /// Describes a command, or a subcommand if `name` has the form `container|sub`.
 ///
@@ -34,9 +35,12 @@ pub struct Spec {
     /// bytes (`words`) alone, without a full comparison.
     pub(super) words_prove_match: bool,
     pub waits_for: WaitsFor,
-    /// The command ID of this command's first subcommand, and the number of its subcommands. See
-    /// [`Spec::subcommands`].
-    pub(super) children: (u16, u16),
+    /// Set if the command may run without locks. Its handler must only look up its keys, and take
+    /// time in proportion to their size and its arguments.
+    pub point_read: Option<PointRead>,
+    pub(super) subcommand_count: u16,
+    /// The command ID of this command's first subcommand. See [`Spec::subcommands`].
+    pub(super) first_subcommand: u16,
     pub acl: Acl,
     pub other_database: OtherDatabase,
     pub keys: &'static [KeySpec],
@@ -288,7 +292,7 @@ impl Spec {
 
     #[inline]
     pub fn is_container(&self) -> bool {
-        self.children.1 != 0
+        self.subcommand_count != 0
     }
 
     /// Returns whether the command is available in the given process role.
@@ -306,7 +310,7 @@ impl Spec {
     }
 
     pub fn subcommands(&self) -> &'static [Spec] {
-        let (first, count) = self.children;
+        let (first, count) = (self.first_subcommand, self.subcommand_count);
         &super::rows::ALL[first as usize..][..count as usize]
     }
 
@@ -572,4 +576,4 @@ flags! {
 }
 
 // The fields needed to run a command must fit in one cache line.
-const _: () = assert!(std::mem::offset_of!(Spec, acl) <= 64);
+const _: () = assert!(std::mem::offset_of!(Spec, first_subcommand) <= 64);

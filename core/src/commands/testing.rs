@@ -8,6 +8,7 @@ use crate::command_table::{Command, Handler};
 use crate::commands::context::Cx;
 use crate::error::Error;
 use crate::keyspace::digest;
+use crate::keyspace::guards::LockHolder;
 use crate::keyspace::keys::{Caller, Keys};
 use crate::keyspace::notify::EventClasses;
 use crate::keyspace::view::Keyspace;
@@ -43,6 +44,12 @@ impl Default for TestKeyspace {
     }
 }
 
+impl LockHolder for TestKeyspace {
+    fn keyspace(&mut self) -> &mut Keyspace {
+        &mut self.keyspace
+    }
+}
+
 impl TestKeyspace {
     /// Creates a test keyspace whose `notify-keyspace-events` setting is `letters`.
     pub fn with_events(letters: &str) -> Self {
@@ -58,6 +65,12 @@ impl TestKeyspace {
 
     pub fn run_words<W: AsRef<[u8]>>(&mut self, words: &[W]) -> String {
         let args = OwnedArgs::new(words.iter().map(AsRef::as_ref));
+        self.run_args(&args)
+    }
+
+    pub fn run_args(&mut self, args: &OwnedArgs) -> String {
+        let words: Vec<_> = args.args().iter().collect();
+        let words = &words;
         let mut out = Vec::new();
         let keys = Keys {
             keyspace: &mut self.keyspace,

@@ -3,6 +3,7 @@
 pub mod debug;
 pub mod digest;
 pub mod flush;
+pub mod guards;
 pub mod keys;
 pub mod notify;
 pub mod scan;

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use crate::clients::observers::KeyObservers;
 use crate::clients::waiters::WaitedKey;
 use crate::collections::Limits;
+use crate::keyspace::guards::AbandonedStripes;
 use crate::keyspace::notify::{self, KeyEvents};
 use crate::maintenance::defrag::DefragStats;
 use crate::maintenance::eviction::{CountedUses, Evictor};
 use crate::propagation::commands::PropagatedCommands;
 use crate::rdb::{DecodeContext, Format, dump};
 use crate::slot::Slot;
-use crate::store::number_set::NumberSet;
-use crate::store::{Cursor, Database, Databases, Hasher, LockSet, OwnedStripes, SavedLockSet};
+use crate::store::{Cursor, Database, Databases, Hasher, LockSet, OwnedStripes};
 use crate::tracking::{self, Tracking};
 
 /// The parts of the node's configuration and role that affect the key space.
@@ -191,6 +191,7 @@ pub struct Keyspace {
     /// The stripes (groups of hash slots) that this worker has locked. The databases share this
     /// handle, so the locks outlive everything that can reach the keys.
     lock_set: Rc<LockSet>,
+    pub(super) abandoned: Arc<AbandonedStripes>,
     /// The stripes that this worker owns.
     pub own: OwnedStripes,
     pub hasher: Hasher,
@@ -252,6 +253,7 @@ impl Keyspace {
         assert!(seed != 0, "the xorshift seed must not be zero");
         Keyspace {
             lock_set,
+            abandoned: Arc::default(),
             own,
             databases,
             hasher,
@@ -273,36 +275,6 @@ impl Keyspace {
     #[inline]
     pub fn lock_set(&self) -> &LockSet {
         &self.lock_set
-    }
-
-    /// Unlocks all stripes that this worker has locked. Does nothing while it is using the stripes
-    /// of an async task.
-    #[inline]
-    pub fn unlock_all(&mut self) {
-        self.lock_set.unlock();
-    }
-
-    /// Keeps these stripes locked on behalf of an async task while it is suspended. The task
-    /// accesses them with [`Keyspace::enter`] whenever it runs.
-    pub fn park(&mut self, stripes: &NumberSet) {
-        self.lock_set.park(stripes);
-    }
-
-    /// Gives this worker access to the stripes that an async task keeps locked (has parked), until
-    /// [`Keyspace::leave`] restores the returned state. The task runs either on this worker or on
-    /// one that is waiting for this worker.
-    pub fn enter(&mut self, stripes: &NumberSet) -> SavedLockSet {
-        self.lock_set.enter(stripes)
-    }
-
-    pub fn leave(&mut self, before: &SavedLockSet) {
-        self.lock_set.leave(before);
-    }
-
-    /// Unlocks stripes that an async task kept locked while suspended (had parked). Returns whether
-    /// a worker may be waiting for one.
-    pub fn free(&mut self, stripes: &NumberSet) -> bool {
-        self.lock_set.free(stripes)
     }
 
     /// Queues a modified key that has blocked clients, so that they are served after the command.

@@ -14,8 +14,9 @@ mod tests;
 
 use ringfort_heap::Scope;
 
+use crate::keyspace::guards::StripeGuard;
 use crate::keyspace::view::Keyspace;
-use crate::store::Cursor;
+use crate::store::{Cursor, epoch};
 pub use mover::{Defragment, Mover};
 
 /// The active defragmentation counters for INFO. A hit is an allocation or key that was moved; a
@@ -62,14 +63,15 @@ impl DefragPass {
     /// the stripes that it used. Call it inside [`Scope::compacting`]. Returns whether the pass has
     /// more to do.
     pub fn step(&mut self, keyspace: &mut Keyspace, work: usize) -> bool {
-        let mut mover = Mover::new(work);
+        let (keyspace, mut mover) = (&mut *StripeGuard::new(keyspace), Mover::new(work));
         while !mover.is_exhausted() && self.database < keyspace.databases.len() {
             match self.pending.pop() {
                 Some(key) => self.process_key(keyspace, key, &mut mover),
                 None => self.find_keys(keyspace, &mut mover),
             }
         }
-        keyspace.unlock_all();
+        // While the cache of free blocks is bypassed, so that the vacated ones reach their slabs.
+        epoch::collect();
         keyspace.stats.defrag.hits += mover.hits();
         keyspace.stats.defrag.misses += mover.misses();
         self.database < keyspace.databases.len()

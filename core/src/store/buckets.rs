@@ -24,8 +24,9 @@
 //! entries. Keys are rehashed only when growing past 16 and past 256 buckets, where more bits
 //! become significant.
 //!
-//! Words are atomic because other workers read them to prefetch entries ([`BucketAddress`]).
-//! Everything else happens on one thread at a time, so relaxed ordering is enough.
+//! Words are atomic because other workers read them without the lock ([`BucketAddress`]). The
+//! stripe's version tells those workers whether the words were consistent, so relaxed ordering is
+//! enough.
 
 use super::prefetch::prefetch;
 use std::ptr;
@@ -101,7 +102,7 @@ impl Bucket {
 
 /// The location of a word (entry pointer) in a hash table's buckets. It is valid until words are
 /// moved.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct WordLocation {
     bucket: u16,
     word: u16,
@@ -279,7 +280,7 @@ impl Buckets {
     }
 
     /// Reallocates a hash table's buckets if that reduces fragmentation. Other workers may be
-    /// prefetching from the old ones, so freeing those is deferred, as for any replaced buckets.
+    /// reading the old ones, so freeing those is deferred, as for any replaced buckets.
     pub(super) fn defragment(&mut self, mover: &mut Mover) {
         if mover.wants_value(&*self.buckets) {
             let copy = |bucket: &Bucket| {
@@ -380,14 +381,14 @@ impl Buckets {
 impl Drop for Buckets {
     fn drop(&mut self) {
         if !self.buckets.is_empty() {
-            epoch::retire(std::mem::take(&mut self.buckets));
+            let bytes = self.memory_bytes();
+            epoch::retire(std::mem::take(&mut self.buckets), bytes);
         }
     }
 }
 
-/// The memory address and length of a hash table's bucket array, used for prefetching without a
-/// lock.
-#[derive(Clone, Copy, Debug)]
+/// The memory address and length of a hash table's bucket array, for reading it without a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BucketAddress {
     first: *const Bucket,
     count: usize,
@@ -447,6 +448,38 @@ impl BucketAddress {
             if bits & MATCH == wanted && bits != 0 {
                 return Some(bits);
             }
+        }
+        None
+    }
+
+    /// Calls `visit` for each word whose tag matches the hash `position`, until it returns a
+    /// result. If the buckets are being changed, words may be missed or repeated.
+    ///
+    /// # Safety
+    /// As for [`Self::likely_word`].
+    #[inline(always)]
+    pub(super) unsafe fn find_map<T>(
+        self,
+        position: u32,
+        mut visit: impl FnMut(u64) -> Option<T>,
+    ) -> Option<T> {
+        let (mut index, home_match) = home_and_match(position, self.count);
+        for wanted in (home_match..).take(self.count.min(REACH)) {
+            // SAFETY: `index` is below the count. The rest is as in `likely_word`.
+            let bucket = unsafe { &*self.first.add(index) };
+            for word in &bucket.0 {
+                let bits = word.get();
+                if bits & MATCH == wanted
+                    && bits != 0
+                    && let Some(result) = visit(bits)
+                {
+                    return Some(result);
+                }
+            }
+            if !bucket.is_full() {
+                break;
+            }
+            index = if index + 1 == self.count { 0 } else { index + 1 };
         }
         None
     }

@@ -472,7 +472,7 @@ impl Database {
                     .find(|captured| stripes.try_lock_unless_reserved(captured.stripe))
             };
             let Some(next) = next else { return Some(SnapshotPart::default()) };
-            let (data, _) = stripes.get_or_create(next.stripe);
+            let data = stripes.get_for_snapshot(next.stripe).expect("a captured stripe exists");
             let part = data.capture_some(entries_max, freed);
             next.is_open = part.as_ref().is_some_and(|part| part.is_open);
             let (stripe, is_over) = (next.stripe, data.capture.is_none());

@@ -1,6 +1,7 @@
 //! One worker's handle to a database.
 //!
 //! - Access by key works on any stripe that the worker has locked ([`super::locks`]).
+//! - During a point read, lookups return copies instead ([`super::point_read`]).
 //! - Operations on the whole database (counts, snapshots, random keys) cover the stripes that the
 //!   worker owns. A single worker owns all stripes.
 
@@ -14,6 +15,7 @@ use super::entry::{EntryRef, OwnedEntry};
 use super::epoch::EpochGuard;
 use super::key::{Fingerprint, Hasher, Key};
 use super::locks::{LockSet, StripeLocks};
+use super::point_read::Copies;
 use super::segment::prefetch_entry;
 use super::stripe_access::{OwnedStripes, SharedDatabase, StripeAccess};
 use super::stripe_data::{StripeContext, StripeData};
@@ -21,7 +23,7 @@ use super::stripe_tables::ExpiryIndexes;
 use super::table::{TableLocation, part_with};
 use crate::clients::observers::KeyObservers;
 use crate::keyspace::view::below;
-use crate::slot::Slot;
+use crate::slot::{STRIPES, Slot};
 
 /// How a write changes the key's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,6 +117,8 @@ pub struct Database {
     pub(super) stripes: StripeAccess,
     /// The owned stripes whose snapshot is still in progress.
     pub(super) captured: Vec<CapturedStripe>,
+    /// The entries of the running point read. `None` until this worker's first one.
+    pub(super) copies: Option<Box<Copies>>,
     prefetch_bytes: usize,
 }
 
@@ -135,7 +139,13 @@ impl Database {
     }
 
     fn with(hasher: Hasher, stripes: StripeAccess) -> Database {
-        Database { hasher, stripes, captured: Vec::new(), prefetch_bytes: PREFETCH_BYTES }
+        Database {
+            hasher,
+            stripes,
+            captured: Vec::new(),
+            copies: None,
+            prefetch_bytes: PREFETCH_BYTES,
+        }
     }
 
     /// Returns the hasher for this database's keys.
@@ -175,6 +185,20 @@ impl Database {
     pub fn stripe_lens(&self, expiring_only: bool) -> impl Iterator<Item = (usize, usize)> {
         let with_len = move |stripe| (stripe, self.stripe_len(stripe, expiring_only));
         self.stripes.used().iter().map(with_len).filter(|(_, len)| *len > 0)
+    }
+
+    /// Returns the number of keys in all stripes at an instant when no atomic unit was changing any.
+    /// Returns `None` if there was no such instant during the call, or the database is not shared.
+    pub fn consistent_len(&self) -> Option<usize> {
+        let locks = self.stripes.lock_set();
+        let read = |stripe| {
+            let lock = locks.lock_of(stripe)?;
+            let version = lock.begin_read()?;
+            let is_settled = !locks.reservations().is_for_blocked_clients(stripe);
+            is_settled.then(|| (lock, version, self.stripe_len(stripe, false)))
+        };
+        let stripes: Vec<_> = (0..STRIPES).map(read).collect::<Option<_>>()?;
+        stripes.iter().map(|(lock, version, len)| lock.is_unchanged(*version).then_some(len)).sum()
     }
 
     /// Returns the bytes used by the entries of the owned stripes, including their values.
@@ -234,7 +258,10 @@ impl Database {
     /// modified.
     #[inline]
     pub fn find(&self, key: &Key<'_>) -> Option<(EntryLocation, EntryRef<'_>)> {
-        let (place, entry) = self.stripes.get(key.slot.stripe())?.find(key)?;
+        let (place, entry) = match self.stripes.lock_set().has(key.slot.stripe()) {
+            true => self.stripes.get(key.slot.stripe())?.find(key)?,
+            false => self.find_copy(key)?,
+        };
         Some((EntryLocation { slot: key.slot, place }, entry))
     }
 
@@ -251,6 +278,9 @@ impl Database {
     /// Returns the entry at a location from [`Self::find`].
     #[inline]
     pub fn entry(&self, found: EntryLocation) -> EntryRef<'_> {
+        if !self.stripes.lock_set().has(found.slot.stripe()) {
+            return self.copy_at(found.place);
+        }
         let data =
             self.stripes.get(found.slot.stripe()).expect("the stripe of a found entry exists");
         data.entry(found.slot, found.place)
@@ -647,24 +677,25 @@ impl Database {
     /// The first of three stages that prefetch a key lookup ([`Self::get`]): loads the header of
     /// the key's hash table into the CPU cache. Run each stage for all keys of a batch before the
     /// next, so that it finds the previous stage's data in the cache. No stage needs a lock.
+    /// `will_lock` is false for a point read.
     #[inline]
-    pub fn prefetch_table(&self, key: &Key<'_>) {
-        self.stripes.prefetch_table(key.slot);
+    pub fn prefetch_table(&self, key: &Key<'_>, will_lock: bool) {
+        self.stripes.prefetch_table(key.slot, will_lock);
     }
 
     /// The second of three stages that prefetch a key lookup: loads the key's hash bucket into the
     /// CPU cache.
     #[inline]
-    pub fn prefetch_bucket(&self, key: &Key<'_>) {
-        let (buckets, position) = self.stripes.whereabouts(key);
+    pub fn prefetch_bucket(&self, key: &Key<'_>, guard: &EpochGuard) {
+        let (buckets, position) = self.stripes.whereabouts(key, guard);
         buckets.prefetch(position);
     }
 
     /// The last of three stages that prefetch a key lookup: loads the first `bytes` bytes of the
-    /// key's entry into the CPU cache. `_guard` comes from [`Self::epoch_guard`].
+    /// key's entry into the CPU cache. `guard` comes from [`Self::epoch_guard`].
     #[inline]
-    pub fn prefetch_entry(&self, key: &Key<'_>, bytes: usize, _guard: &EpochGuard) {
-        let (buckets, position) = self.stripes.whereabouts(key);
+    pub fn prefetch_entry(&self, key: &Key<'_>, bytes: usize, guard: &EpochGuard) {
+        let (buckets, position) = self.stripes.whereabouts(key, guard);
         // SAFETY: the caller took the epoch guard before the buckets' address was read.
         unsafe { prefetch_entry(buckets, position, bytes) };
     }
@@ -677,8 +708,9 @@ impl Database {
     }
 
     /// Adjusts the number of bytes that lookups prefetch from an entry to the database's average
-    /// entry size. Call it periodically.
+    /// entry size, and frees the buffers of point reads. Call it periodically.
     pub fn measure(&mut self) {
+        self.copies = None;
         self.stripes.refresh();
         let add = |(bytes, len), sums: &StripeCounters| {
             (bytes + sums.entry_bytes.get(), len + sums.len.get())

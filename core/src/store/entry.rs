@@ -1,10 +1,14 @@
 //! Entries: a key with its value, expiry and access clock, in one allocation.
 //!
-//! Only this module dereferences entry pointers. [`super::layout`] describes the layout. An entry
-//! is modified only through `&mut`, except for its access clock and snapshot phase.
+//! Only this module and [`super::point_read`] dereference entry pointers. [`super::layout`]
+//! describes the layout. An entry is modified only through `&mut`, except for its access clock and
+//! snapshot phase. Those are in its first four bytes, which are atomic, because point reads update
+//! the clock without a lock.
 
+use super::epoch::retire_entry;
 use super::garbage;
 use super::key::same_bytes;
+use super::large_string::{self, Large};
 use super::layout::{
     ACCESS_MAX, EXPIRES_BIT, EntryShape, Footprint, HEADER_BYTES, HEADER_MASK, KEY_LENGTH_FOLLOWS,
     KEY_LENGTH_SHIFT, KIND_SHIFT, PHASE_BIT, StorageKind, VALUE_LENGTH_FOLLOWS, VALUE_LENGTH_SHIFT,
@@ -18,18 +22,13 @@ use crate::collections::{Buffer, Hash, List, Set, SortedSet, Stream};
 use crate::maintenance::defrag::Mover;
 use crate::text::number::parse_integer;
 use bytes::Bytes;
-use ringfort_heap::deallocate;
 use std::alloc::handle_alloc_error;
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
-
-type Large = Vec<u8>;
-
-/// The bytes that a string value stored outside its entry uses in addition to its contents: the
-/// `Arc`'s two reference counts, and the `Vec`'s pointer, length and capacity.
-const LARGE_OVERHEAD_BYTES: usize = 40;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The size of an entry's value field when the value is stored out of line.
 const POINTER_BYTES: usize = size_of::<*const ()>();
@@ -99,15 +98,23 @@ impl<'a> EntryRef<'a> {
         EntryRef { start, owner: PhantomData }
     }
 
+    /// Returns the first four bytes of the header.
     #[inline]
-    fn header(&self) -> u64 {
+    pub(super) fn shared_header(&self) -> &'a AtomicU32 {
         // SAFETY: every entry is aligned to 8 and at least 8 bytes long, all of them initialised by
-        // `allocate`.
-        unsafe { self.start.cast::<u64>().read() }
+        // `allocate`. No other reference covers these bytes.
+        unsafe { self.start.cast::<AtomicU32>().as_ref() }
     }
 
     #[inline]
-    fn shape(&self) -> EntryShape {
+    fn header(&self) -> u64 {
+        // SAFETY: as in `shared_header`.
+        let last = unsafe { self.start.add(4).read() };
+        u64::from(self.shared_header().load(Relaxed)) | u64::from(last) << 32
+    }
+
+    #[inline]
+    pub(super) fn shape(&self) -> EntryShape {
         let header = self.header();
         let mut key_bytes = (header >> KEY_LENGTH_SHIFT) as usize & KEY_LENGTH_FOLLOWS;
         let mut value_bytes = (header >> VALUE_LENGTH_SHIFT) as usize & VALUE_LENGTH_FOLLOWS;
@@ -270,9 +277,7 @@ impl<'a> EntryRef<'a> {
         let low = self.header() as u32;
         let changed = low & !ACCESS_MAX | access & ACCESS_MAX;
         if changed != low {
-            // SAFETY: the first four bytes of every entry are header. No reference covers them, so
-            // this is like writing a `Cell`; neither this type nor `OwnedEntry` is `Sync`.
-            unsafe { self.start.cast::<u32>().write(changed) }
+            self.shared_header().store(changed, Relaxed);
         }
     }
 
@@ -291,8 +296,7 @@ impl<'a> EntryRef<'a> {
         let bit = PHASE_BIT as u32;
         let changed = if phase { low | bit } else { low & !bit };
         if changed != low {
-            // SAFETY: as in `set_access`; the bit is in the first four bytes.
-            unsafe { self.start.cast::<u32>().write(changed) }
+            self.shared_header().store(changed, Relaxed);
         }
     }
 
@@ -340,7 +344,9 @@ impl<'a> EntryRef<'a> {
         let shape = self.shape();
         let outside_bytes = match shape.kind {
             // SAFETY: the entry holds a strong reference to the string, which keeps it alive.
-            StorageKind::Large => LARGE_OVERHEAD_BYTES + unsafe { (*self.large(shape)).capacity() },
+            StorageKind::Large => {
+                large_string::OVERHEAD_BYTES + unsafe { (*self.large(shape)).capacity() }
+            }
             kind if kind.is_boxed() => self.value().outside_bytes(),
             _ => 0,
         };
@@ -435,7 +441,6 @@ pub struct OwnedEntry {
 
 // SAFETY: the entry is the only owner of its allocation. A large string is an `Arc` of bytes, which
 // may be shared between threads, and a large collection is a box that is `Send` (checked below).
-// The type is not `Sync`, because the access clock is written through `&`.
 unsafe impl Send for OwnedEntry {}
 
 const _: fn() = || {
@@ -565,7 +570,7 @@ impl OwnedEntry {
     #[inline]
     pub(super) fn overwrite_same_shape(&mut self, value: &[u8], access: u32) -> bool {
         let entry = self.get();
-        let header = entry.header() & HEADER_MASK;
+        let header = entry.header();
         let key_bytes = (header >> KEY_LENGTH_SHIFT) as usize & KEY_LENGTH_FOLLOWS;
         let phase = header & PHASE_BIT != 0;
         let wanted = EntryShape {
@@ -684,7 +689,7 @@ impl OwnedEntry {
         match old.kind {
             StorageKind::Large => {
                 let mut large = self.take_large();
-                Arc::make_mut(&mut large).resize(bytes, 0);
+                large_string::resize(&mut large, bytes);
                 self.set_content(Content::Large(large), expire_at, access);
             }
             StorageKind::Integer => {
@@ -734,11 +739,11 @@ impl OwnedEntry {
             }
             StorageKind::Large => {
                 let mut large = self.take_large();
-                let bytes = Arc::make_mut(&mut large);
+                let bytes = large_string::bytes_mut(&mut large);
                 let (start, length) = (bytes.as_mut_ptr(), bytes.len());
                 let (expire_at, access) = (self.get().expire_at(), self.get().access());
                 self.set_content(Content::Large(large), expire_at, access);
-                // SAFETY: after `make_mut` the entry holds the only reference, so nothing else
+                // SAFETY: after `bytes_mut` the entry holds the only reference, so nothing else
                 // reads these bytes while the entry is borrowed mutably.
                 unsafe { std::slice::from_raw_parts_mut(start, length) }
             }
@@ -757,15 +762,13 @@ impl OwnedEntry {
             // value, and the original is freed without dropping it.
             unsafe {
                 start.copy_from_nonoverlapping(self.start, shape.layout().size());
-                deallocate(self.start.as_ptr(), shape.layout());
+                retire_entry(self.start, shape.layout());
             }
             self.start = start;
         }
         if shape.kind == StorageKind::Large {
             let mut large = self.take_large();
-            if let Some(bytes) = mover.arc(&mut large) {
-                mover.vec(bytes);
-            }
+            large_string::defragment(&mut large, mover);
             self.set_content(Content::Large(large), expire_at, access);
         } else if shape.kind.is_boxed() {
             let large = self.take_boxed().defragment(mover);
@@ -860,7 +863,7 @@ impl OwnedEntry {
     #[cold]
     fn drop_outside(&mut self) {
         if self.get().shape().kind == StorageKind::Large {
-            drop(self.take_large());
+            large_string::retire(self.take_large());
         } else {
             garbage::discard(self.take_boxed());
         }
@@ -890,7 +893,7 @@ impl OwnedEntry {
             self.start
                 .add(old.key_offset())
                 .copy_to_nonoverlapping(start.add(new.key_offset()), moved);
-            deallocate(self.start.as_ptr(), old.layout());
+            retire_entry(self.start, old.layout());
         }
         self.start = start;
     }
@@ -926,7 +929,7 @@ impl Drop for OwnedEntry {
             self.drop_outside();
         }
         // SAFETY: `self` owns the allocation, which was made with this layout.
-        unsafe { deallocate(self.start.as_ptr(), shape.layout()) }
+        unsafe { retire_entry(self.start, shape.layout()) }
     }
 }
 
@@ -1006,7 +1009,7 @@ impl Buffer for PackedMut<'_> {
             let tail = entry.start.add(old_offset + at + removed);
             tail.copy_to_nonoverlapping(start.add(new_offset + at + inserted), behind);
             write_front(start, new, expire_at, access);
-            deallocate(entry.start.as_ptr(), old.layout());
+            retire_entry(entry.start, old.layout());
         }
         entry.start = start;
     }
@@ -1045,7 +1048,7 @@ unsafe fn write_front(start: NonNull<u8>, shape: EntryShape, expire_at: Option<i
     let mut offset = HEADER_BYTES;
     // SAFETY: the caller guarantees room for all fields of the shape.
     unsafe {
-        start.cast::<u32>().write(header as u32);
+        start.cast::<AtomicU32>().as_ref().store(header as u32, Relaxed);
         start.add(4).write((header >> 32) as u8);
         if shape.key_bytes >= KEY_LENGTH_FOLLOWS {
             start.add(offset).cast::<u32>().write_unaligned(shape.key_bytes as u32);

@@ -28,7 +28,7 @@ const ACCESS_BITS: u32 = 21;
 pub const ACCESS_MAX: u32 = (1 << ACCESS_BITS) - 1;
 
 pub(super) const KIND_SHIFT: u32 = 21;
-const KIND_MASK: u64 = 15;
+pub(super) const KIND_MASK: u64 = 15;
 pub(super) const EXPIRES_BIT: u64 = 1 << 25;
 /// The bit in an entry's header that tells a running snapshot whether it has already serialized the
 /// entry. See [`super::capture`].
@@ -37,6 +37,7 @@ pub(super) const KEY_LENGTH_SHIFT: u32 = 27;
 pub(super) const KEY_LENGTH_FOLLOWS: usize = 63;
 pub(super) const VALUE_LENGTH_SHIFT: u32 = 33;
 pub(super) const VALUE_LENGTH_FOLLOWS: usize = 127;
+pub(super) const VALUE_LENGTH_BITS: u64 = (VALUE_LENGTH_FOLLOWS as u64) << VALUE_LENGTH_SHIFT;
 pub(super) const HEADER_BYTES: usize = 5;
 pub(super) const HEADER_MASK: u64 = (1 << 40) - 1;
 
@@ -232,6 +233,13 @@ impl Footprint {
     pub(super) fn expires(&self) -> bool {
         self.shape.expires
     }
+}
+
+/// Whether the length of the key or of the value follows this header.
+#[inline]
+pub(super) fn has_long_lengths(header: u64) -> bool {
+    (header >> KEY_LENGTH_SHIFT) as usize & KEY_LENGTH_FOLLOWS == KEY_LENGTH_FOLLOWS
+        || header & VALUE_LENGTH_BITS == VALUE_LENGTH_BITS
 }
 
 #[inline]

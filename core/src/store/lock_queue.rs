@@ -22,7 +22,7 @@ use crate::slot::STRIPES;
 /// sooner, and a reservation would only prolong them.
 const PATIENCE_US: u64 = 1000;
 
-/// What a waiting request needs, and its progress towards its turn.
+/// The stripes that a waiting request needs, and the state of its reservation.
 pub struct Place {
     stripes: NumberSet,
     since_us: u64,
@@ -189,7 +189,7 @@ impl<R> Round<R> {
     }
 
     /// Reports that a request has failed because of a holder that may never finish. It gives up its
-    /// ticket, so that it delays nobody.
+    /// ticket, so that other requests can pass it.
     pub fn keep_without_ticket(&mut self, request: R, mut place: Place, locks: &LockSet) {
         self.has_released |= place.ticket.take().is_some();
         place.held_by_tasks = NumberSet::default();

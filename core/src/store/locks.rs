@@ -12,27 +12,23 @@
 //! fair.
 //!
 //! A [`LockSet`] is the set of stripes that one worker has currently locked. Every access to keys
-//! checks it.
+//! checks it. Only the guards in [`crate::keyspace::guards`] release locks.
 //!
-//! Reads lock too. Lock-free reads, validated like a seqlock, would save an atomic exchange, but
-//! would read tables while they change. The upper bound of the gain (no lock and no validation) was
-//! measured on two CPUs. At pipeline depths 16 and 100, a GET of random keys took 1.05 and 1.12
-//! times the CPU, and a GET of one key shared by all clients 1.11 and 0.88 times. That is not worth
-//! the complexity.
+//! Each lock has a version, with which point reads do without the lock ([`super::point_read`]).
 
 use std::cell::Cell;
 use std::hint::spin_loop;
 use std::sync::Arc;
 
-use super::prefetch::prefetch_to_write;
+use super::prefetch::{prefetch, prefetch_to_write};
 use super::reservations::{Priority, Reservations};
 use crate::slot::STRIPES;
 use crate::store::number_set::{NumberCells, NumberSet};
-use lock::StripeLock;
+pub(super) use lock::{StripeLock, Version};
 
 mod lock;
 mod sync {
-    pub(super) use std::sync::atomic::{AtomicU8, Ordering};
+    pub(super) use std::sync::atomic::{AtomicU8, AtomicU64, Ordering, fence};
 }
 
 // Includes `lock.rs` a second time, to build it with loom's atomics.
@@ -66,17 +62,16 @@ pub struct LockSet {
     locks: Option<Arc<StripeLocks>>,
     reservations: Arc<Reservations>,
     has: NumberCells,
-    /// Whether the worker is using stripes that an async task keeps locked (has parked). They stay
-    /// locked afterwards. See [`LockSet::enter`].
-    is_inside: Cell<bool>,
+    /// Whether this is the only worker and no stripe is parked. Cached, because every command asks.
+    is_unrestricted: Cell<bool>,
+    /// The number of this worker's nested guards. Only the outermost one unlocks.
+    guards: Cell<u32>,
 }
 
-/// A worker's locking state ([`LockSet`]), saved while it uses the stripes that an async task keeps
-/// locked. [`LockSet::enter`] returns it, and [`LockSet::leave`] restores it.
-pub struct SavedLockSet {
+/// The stripes that a worker held before [`LockSet::enter`], and those that the call added.
+pub(crate) struct SavedLockSet {
     has: NumberSet,
     entered: NumberSet,
-    was_inside: bool,
 }
 
 /// The number of attempts to take a busy stripe lock in one burst of spinning, which takes about a
@@ -91,7 +86,8 @@ impl LockSet {
             locks: None,
             reservations: Arc::default(),
             has: NumberCells::new(NumberSet::all(STRIPES)),
-            is_inside: Cell::new(false),
+            is_unrestricted: Cell::new(true),
+            guards: Cell::new(0),
         }
     }
 
@@ -102,7 +98,8 @@ impl LockSet {
             reservations: Arc::clone(&locks.reservations),
             locks: Some(locks),
             has: NumberCells::default(),
-            is_inside: Cell::new(false),
+            is_unrestricted: Cell::new(false),
+            guards: Cell::new(0),
         }
     }
 
@@ -115,7 +112,44 @@ impl LockSet {
     /// suspended task or reserved.
     #[inline]
     pub fn has_everything(&self) -> bool {
-        self.locks.is_none() && self.has.get() == NumberSet::FULL && self.reservations.is_empty()
+        self.is_unrestricted.get() && self.reservations.is_empty()
+    }
+
+    fn set_held(&self, stripes: NumberSet) {
+        self.has.set(stripes);
+        self.is_unrestricted.set(self.locks.is_none() && stripes == NumberSet::FULL);
+    }
+
+    pub(crate) fn held(&self) -> NumberSet {
+        self.has.get()
+    }
+
+    /// Returns a stripe's lock, for its version, or `None` if this is the only worker.
+    #[inline]
+    pub(super) fn lock_of(&self, stripe: usize) -> Option<&StripeLock> {
+        self.locks.as_ref().map(|locks| &locks.stripes[stripe])
+    }
+
+    #[inline]
+    pub(crate) fn open_guard(&self) {
+        self.guards.set(self.guards.get() + 1);
+    }
+
+    #[inline]
+    pub(crate) fn close_guard(&self) {
+        self.guards.set(self.guards.get() - 1);
+    }
+
+    #[inline]
+    pub(crate) fn has_one_guard(&self) -> bool {
+        self.guards.get() == 1
+    }
+
+    /// Records a lock that this worker has just taken.
+    #[inline]
+    fn add(&self, stripe: usize) {
+        debug_assert!(self.guards.get() > 0, "stripe {stripe} is locked outside a guard");
+        self.has.insert(stripe);
     }
 
     #[inline]
@@ -143,7 +177,7 @@ impl LockSet {
         }
         let is_taken = self.locks.as_ref().is_some_and(|locks| locks.stripes[stripe].try_lock());
         if is_taken {
-            self.has.insert(stripe);
+            self.add(stripe);
         }
         is_taken
     }
@@ -156,7 +190,7 @@ impl LockSet {
     }
 
     /// Tries to lock a stripe, spinning briefly if another worker holds it. Returns whether this
-    /// worker now holds the lock.
+    /// worker now holds the lock. It belongs to the worker's current guard.
     #[inline]
     pub fn try_lock(&self, stripe: usize) -> bool {
         if self.has(stripe) {
@@ -167,7 +201,7 @@ impl LockSet {
         if !locks.stripes[stripe].try_lock() && !LockSet::look_again(locks, stripe) {
             return false;
         }
-        self.has.insert(stripe);
+        self.add(stripe);
         true
     }
 
@@ -190,18 +224,13 @@ impl LockSet {
         counter()
     }
 
-    /// Locks all of these stripes or none, and returns whether it succeeded. The worker must hold
-    /// no other locks. To avoid deadlocks, it locks in ascending order and gives up after spinning
-    /// briefly.
+    /// Tries to lock these stripes in ascending order, and returns whether it got them all. If not,
+    /// the caller must drop its guard before it waits, or workers could deadlock.
     pub fn try_lock_all(&self, stripes: &NumberSet) -> bool {
-        if self.locks.is_none() {
-            return self.has_all(stripes);
+        match self.locks {
+            None => self.has_all(stripes),
+            Some(_) => stripes.iter().all(|stripe| self.try_lock(stripe)),
         }
-        let has_all = stripes.iter().all(|stripe| self.try_lock(stripe));
-        if !has_all {
-            self.unlock();
-        }
-        has_all
     }
 
     /// Registers this worker as waiting, if a suspended task keeps one of these stripes locked
@@ -214,14 +243,11 @@ impl LockSet {
         }
     }
 
-    /// Unlocks all stripes that this worker has locked, unless it is using the stripes of an async
-    /// task (between [`LockSet::enter`] and [`LockSet::leave`]). The caller must not keep
-    /// references into them.
+    /// Unlocks all stripes that this worker has locked. The caller must have no references into
+    /// them.
     #[inline]
     pub(crate) fn unlock(&self) {
-        if let Some(locks) = &self.locks
-            && !self.is_inside.get()
-        {
+        if let Some(locks) = &self.locks {
             self.has.drain(|stripe| locks.stripes[stripe].unlock());
         }
     }
@@ -229,11 +255,11 @@ impl LockSet {
     /// Hands stripes that this worker has locked over to an async task (parks them). They stay
     /// locked while the task is suspended, and even this worker cannot use them outside that task.
     pub(crate) fn park(&self, stripes: &NumberSet) {
-        debug_assert!(self.has_all(stripes) && !self.is_inside.get());
+        assert!(self.has_all(stripes) && self.has_one_guard(), "only a holder parks stripes");
         if let Some(locks) = &self.locks {
             stripes.iter().for_each(|stripe| locks.stripes[stripe].park());
         }
-        self.has.set(self.has.get().without(stripes));
+        self.set_held(self.has.get().without(stripes));
     }
 
     /// Gives this worker access to the stripes that an async task keeps locked (has parked), until
@@ -241,8 +267,9 @@ impl LockSet {
     /// has lent the stripes to this worker.
     pub(crate) fn enter(&self, stripes: &NumberSet) -> SavedLockSet {
         let has = self.has.get();
-        self.has.set(has.union(*stripes));
-        SavedLockSet { has, entered: *stripes, was_inside: self.is_inside.replace(true) }
+        self.set_held(has.union(*stripes));
+        self.open_guard();
+        SavedLockSet { has, entered: *stripes }
     }
 
     pub(crate) fn leave(&self, before: &SavedLockSet) {
@@ -251,101 +278,34 @@ impl LockSet {
         if let Some(locks) = &self.locks {
             taken.iter().for_each(|stripe| locks.stripes[stripe].unlock());
         }
-        self.has.set(before.has);
-        self.is_inside.set(before.was_inside);
+        self.set_held(before.has);
+        self.close_guard();
     }
 
     /// Unlocks stripes that an async task kept locked while suspended (had parked). Returns whether
     /// a worker may be waiting for one.
     pub(crate) fn free(&self, stripes: &NumberSet) -> bool {
         let Some(locks) = &self.locks else {
-            self.has.set(self.has.get().union(*stripes));
+            self.set_held(self.has.get().union(*stripes));
             return true;
         };
         stripes.iter().fold(false, |is_wanted, stripe| locks.stripes[stripe].free() | is_wanted)
     }
 
-    /// Prefetches the lock word of a stripe that will be locked soon.
+    /// Prefetches the lock of a stripe that will be used soon. A point read leaves the cache line
+    /// shared with the other workers.
     #[inline]
-    pub(super) fn prefetch(&self, stripe: usize) {
-        if let Some(locks) = &self.locks {
-            prefetch_to_write(&locks.stripes[stripe]);
+    pub(super) fn prefetch(&self, stripe: usize, will_lock: bool) {
+        match self.lock_of(stripe) {
+            Some(lock) if will_lock => prefetch_to_write(lock),
+            Some(lock) => prefetch(lock),
+            None => {}
         }
     }
 }
 
 impl Drop for LockSet {
     fn drop(&mut self) {
-        self.is_inside.set(false);
         self.unlock();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn set(stripes: impl IntoIterator<Item = usize>) -> NumberSet {
-        stripes.into_iter().collect()
-    }
-
-    fn two() -> (LockSet, LockSet) {
-        let locks = Arc::new(StripeLocks::new());
-        (LockSet::new(locks.clone()), LockSet::new(locks))
-    }
-
-    #[test]
-    fn stripe_lock_is_exclusive() {
-        let (one, other) = two();
-        assert!(one.try_lock(3) && one.try_lock(200) && one.try_lock(3));
-        assert!(!other.try_lock(3) && other.try_lock(4));
-        assert!(one.has(3) && !one.has(4) && other.has(4));
-        one.unlock();
-        assert!(!one.has(3) && other.try_lock(3) && other.try_lock(200));
-    }
-
-    #[test]
-    fn multiple_stripes_are_locked_all_or_none() {
-        let (one, other) = two();
-        assert!(one.try_lock(5));
-        assert!(!other.try_lock_all(&set([4, 5, 6])));
-        assert!(one.try_lock(4) && one.try_lock(6));
-        one.unlock();
-        assert!(other.try_lock_all(&set([4, 5, 6])) && other.has_all(&set([4, 6])));
-    }
-
-    #[test]
-    fn parked_stripes_stay_locked_between_uses() {
-        let ((one, other), alone) = (two(), LockSet::of_all());
-        let stripes = set([1, 2]);
-        for lock_set in [&one, &alone] {
-            assert!(lock_set.try_lock_all(&stripes));
-            lock_set.park(&stripes);
-            assert!(!lock_set.try_lock(1) && lock_set.want(&stripes));
-            assert!(lock_set.try_lock(3));
-            let before = lock_set.enter(&stripes);
-            assert!(lock_set.has_all(&stripes) && lock_set.try_lock(4));
-            lock_set.unlock();
-            assert!(lock_set.has_all(&stripes));
-            lock_set.leave(&before);
-            assert!(lock_set.has(3) && !lock_set.has(1));
-            lock_set.free(&stripes);
-            lock_set.unlock();
-            assert!(!lock_set.want(&stripes) && lock_set.try_lock(4));
-            lock_set.unlock();
-        }
-        assert!(other.try_lock_all(&set([1, 2, 3, 4])));
-    }
-
-    #[test]
-    fn freeing_parked_stripes_reports_waiters() {
-        let (one, other) = two();
-        let stripes = set([1, 2]);
-        for is_wanted in [true, false] {
-            assert!(one.try_lock_all(&stripes) && !other.want(&stripes));
-            one.park(&stripes);
-            assert!(!is_wanted || other.want(&set([2, 3])) && other.want(&set([2])));
-            assert_eq!(one.free(&stripes), is_wanted);
-        }
     }
 }

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! A worker accesses a stripe only while it holds the stripe's lock ([`locks`]). The structures
-//! inside a stripe therefore need no further locks and almost no atomics.
+//! inside a stripe therefore need no further locks and almost no atomics. The exception is a point
+//! read, which copies a few entries without the lock ([`point_read`]).
 //!
 //! Not in this module: a clock (expiry times are compared with a `now` that is passed in), command
 //! semantics, and eviction policy. An expired entry stays visible here until it is removed.
@@ -29,10 +30,12 @@ mod expiry_queue;
 mod expiry_tests;
 pub mod garbage;
 mod key;
+mod large_string;
 mod layout;
 pub mod lock_queue;
 mod locks;
 pub mod number_set;
+mod point_read;
 mod prefetch;
 mod reservations;
 mod scan;
@@ -41,6 +44,7 @@ mod stripe_access;
 mod stripe_data;
 mod stripe_tables;
 mod table;
+mod table_address;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -57,9 +61,12 @@ pub(crate) use key::LOOKED_UP;
 pub(crate) use key::same_bytes;
 pub use key::{Fingerprint, Hasher, Key};
 pub use layout::ACCESS_MAX;
-pub use locks::{LockSet, SavedLockSet, StripeLocks};
+pub(crate) use locks::SavedLockSet;
+pub use locks::{LockSet, StripeLocks};
+pub use point_read::{POINT_READ_BYTES_MAX, PointRead, PointReadLimits};
 pub(crate) use prefetch::{prefetch, prefetch_to_write};
 pub use reservations::Priority;
+pub(crate) use reservations::Reservations;
 pub use scan::Cursor;
 pub use stripe_access::OwnedStripes;
 pub use value::{Collection, Encoding, LargeValue, Packing, StringValue, Type, Value};

@@ -62,6 +62,13 @@ impl Reservations {
         self.is_empty() || self.first[stripe].load(Relaxed) >= priority.0
     }
 
+    /// Whether `stripe` is reserved for serving blocked clients. Its keys may then hold data that
+    /// belongs to those clients, which no read may see.
+    #[inline]
+    pub(super) fn is_for_blocked_clients(&self, stripe: usize) -> bool {
+        !self.allow(stripe, Priority((TicketKind::Request as u64) << 62))
+    }
+
     /// Returns those of `stripes` that are reserved ahead of a request with `priority`.
     #[cold]
     pub fn ahead_of(&self, stripes: &NumberSet, priority: Priority) -> NumberSet {

@@ -1,7 +1,7 @@
 //! One worker's access to the stripes of a database, which requires holding their locks.
 //!
-//! Without the lock, a worker can only read a stripe's counters and the address of a table's
-//! buckets, which it uses to prefetch entries ([`StripeAccess::whereabouts`]).
+//! Without the lock, a worker can only read a stripe's counters and the addresses of its tables,
+//! which it uses for point reads and to prefetch ([`StripeAccess::published_buckets`]).
 //!
 //! Memory is allocated on first use: 6 KB for a database's [`StripeDirectory`], and 128 bytes for
 //! each stripe that has had a key. Other workers read both without a lock, so neither is freed.
@@ -11,13 +11,14 @@ use std::ops::Range;
 use std::ptr;
 use std::rc::Rc;
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use once_cell::race::OnceBox;
 
 use super::buckets::BucketAddress;
 use super::counters::StripeCounters;
+use super::epoch::{self, EpochGuard};
 use super::key::Key;
 use super::locks::LockSet;
 use super::prefetch::prefetch;
@@ -25,6 +26,7 @@ use super::reservations::Priority;
 use super::stripe_data::StripeData;
 use super::stripe_tables::StripeTables;
 use super::table::SlotTable;
+use super::table_address::TableAddress;
 use crate::slot::{STRIPE_SLOTS, STRIPES, Slot};
 use crate::store::number_set::NumberSet;
 
@@ -39,18 +41,19 @@ struct StripeDirectory {
     stripes: [OnceBox<StripeCell>; STRIPES],
     /// A bitmap of the database's stripes that are allocated, because they have had a key.
     used: [AtomicU64; STRIPES / 64],
-    /// The addresses of each stripe's hash tables, published for prefetching without a lock: 0 if
+    /// The addresses of each stripe's hash tables, published for reads without a lock: 0 if
     /// the stripe is empty, the address of its tables if it has one per slot, or else the flag
-    /// [`COMPACT`] and the [`BucketAddress`] of its single table.
+    /// [`COMPACT`] and the [`TableAddress`] of its single table.
     tables: [AtomicU64; STRIPES],
-    /// The address ([`BucketAddress`]) of each slot's hash buckets, published for prefetching
-    /// without a lock. It is 0 unless the slot's stripe has a hash table per slot.
+    /// The [`TableAddress`] of each slot. It is 0 unless the slot's stripe has a table per slot.
     buckets: [OnceBox<[AtomicU64; STRIPE_SLOTS]>; STRIPES],
 }
 
 /// The flag in a stripe's published address (`StripeDirectory::tables`) that marks the stripe as
 /// compact: it has one hash table for all its slots. No user-space address has this bit set.
 const COMPACT: u64 = 1 << 63;
+
+const NO_BUCKETS: (BucketAddress, u32) = (BucketAddress::NO_BUCKETS, 0);
 
 /// An empty array of stripes that stands in for a database that never had a key, so that lookups
 /// need no branch for that case.
@@ -64,6 +67,26 @@ impl StripeDirectory {
             tables: [const { AtomicU64::new(0) }; STRIPES],
             buckets: [const { OnceBox::new() }; STRIPES],
         })
+    }
+
+    /// Returns the buckets that would hold a key, and the key's position in them.
+    ///
+    /// # Safety
+    /// The caller holds an epoch guard, and has seen since taking it that the key's stripe was not
+    /// being changed.
+    #[inline(always)]
+    unsafe fn buckets_of(&self, key: &Key<'_>) -> (BucketAddress, u32) {
+        let stripe = key.slot.stripe();
+        let (word, position) = match self.tables[stripe].load(Acquire) {
+            word if word & COMPACT != 0 => (word & !COMPACT, key.compact_position()),
+            _ => {
+                let slots = self.buckets[stripe].get();
+                (slots.map_or(0, |it| it[key.slot.place_in_stripe()].load(Acquire)), key.position())
+            }
+        };
+        // SAFETY: addresses are current whenever the stripe is not being changed, so this one was
+        // current after the caller took its guard.
+        unsafe { TableAddress(word).buckets(position) }
     }
 }
 
@@ -131,10 +154,8 @@ pub(super) struct StripeAccess {
 impl StripeAccess {
     /// Creates the stripes of a database that is not shared with other workers.
     pub(super) fn alone(lock_set: Rc<LockSet>) -> StripeAccess {
-        StripeAccess {
-            is_shared: false,
-            ..StripeAccess::new(Arc::default(), lock_set, OwnedStripes::ALL)
-        }
+        let (all, directory, own) = (Arc::default(), Arc::clone(&NO_STRIPES), OwnedStripes::ALL);
+        StripeAccess { all, directory, lock_set, own, is_shared: false, phase: false }
     }
 
     /// Creates a worker's handle to the stripes of the shared database `all`. `own` is the stripes
@@ -144,8 +165,14 @@ impl StripeAccess {
         lock_set: Rc<LockSet>,
         own: OwnedStripes,
     ) -> StripeAccess {
+        epoch::enable();
         let directory = Arc::clone(&NO_STRIPES);
         StripeAccess { all, directory, lock_set, own, is_shared: true, phase: false }
+    }
+
+    #[inline]
+    pub(super) fn lock_set(&self) -> &LockSet {
+        &self.lock_set
     }
 
     /// Picks up the database's array of stripes if another worker has allocated it. Until then
@@ -180,9 +207,26 @@ impl StripeAccess {
         Some(unsafe { &*self.cell(stripe)?.data.get() })
     }
 
+    /// Checks that the worker has locked the stripe, and keeps point reads out until it unlocks.
+    #[inline]
+    fn begin_change(&self, stripe: usize) {
+        assert!(self.lock_set.has(stripe), "stripe {stripe} is accessed without its lock");
+        if let Some(lock) = self.lock_set.lock_of(stripe) {
+            lock.begin_change();
+        }
+    }
+
+    /// Like [`Self::get_mut`], but lets point reads continue. For a snapshot's scan, which changes
+    /// only its own state and the entries' phase bits.
+    pub(super) fn get_for_snapshot(&mut self, stripe: usize) -> Option<&mut StripeData> {
+        assert!(self.lock_set.has(stripe), "stripe {stripe} is accessed without its lock");
+        // SAFETY: as in `get`. Point reads reach the tables' memory, but not `StripeData` itself.
+        Some(unsafe { &mut *self.cell(stripe)?.data.get() })
+    }
+
     #[inline]
     pub(super) fn get_mut(&mut self, stripe: usize) -> Option<(&mut StripeData, &StripeCounters)> {
-        assert!(self.lock_set.has(stripe), "stripe {stripe} is accessed without its lock");
+        self.begin_change(stripe);
         let cell = self.cell(stripe)?;
         // SAFETY: as in `get`.
         Some((unsafe { &mut *cell.data.get() }, &cell.sums))
@@ -190,7 +234,7 @@ impl StripeAccess {
 
     #[inline]
     pub(super) fn get_or_create(&mut self, stripe: usize) -> (&mut StripeData, &StripeCounters) {
-        assert!(self.lock_set.has(stripe), "stripe {stripe} is accessed without its lock");
+        self.begin_change(stripe);
         // A pointer, as the borrow checker would extend the first borrow over both arms.
         let cell: *const StripeCell = match self.directory.stripes[stripe].get() {
             Some(cell) => cell,
@@ -226,8 +270,8 @@ impl StripeAccess {
         self.used().iter().filter(move |stripe| own.has(*stripe))
     }
 
-    /// Publishes the current address of a slot's buckets, so that other workers can prefetch from
-    /// them. Call it whenever the buckets may have moved.
+    /// Publishes the current address of a slot's buckets, so that other workers can read them.
+    /// Call it whenever the buckets may have moved, before the stripe is unlocked.
     #[inline]
     pub(super) fn tell(&self, slot: Slot) {
         if self.is_shared {
@@ -237,7 +281,7 @@ impl StripeAccess {
     }
 
     /// Publishes the current addresses of the hash buckets of all slots of a stripe, so that other
-    /// workers can prefetch from them. See [`Self::tell`].
+    /// workers can read them. See [`Self::tell`].
     pub(super) fn publish_stripe_buckets(&self, stripe: usize) {
         if self.is_shared {
             self.publish_buckets(stripe, 0..STRIPE_SLOTS);
@@ -254,13 +298,13 @@ impl StripeAccess {
         let tell = |place: &AtomicU64, now: u64| {
             let has_changed = place.load(Relaxed) != now;
             if has_changed {
-                place.store(now, Relaxed);
+                place.store(now, Release);
             }
             has_changed
         };
         let tables = match &*stripe.tables {
             [] => 0,
-            [table] => COMPACT | table.single_bucket_address().to_word(),
+            [table] => COMPACT | table.address().0,
             tables => tables.as_ptr().addr() as u64,
         };
         let has_moved = tell(&directory.tables[number], tables);
@@ -272,7 +316,7 @@ impl StripeAccess {
             let buckets =
                 buckets.get_or_init(|| Box::new([const { AtomicU64::new(0) }; STRIPE_SLOTS]));
             for place in places {
-                tell(&buckets[place], stripe.tables[place].single_bucket_address().to_word());
+                tell(&buckets[place], stripe.tables[place].address().0);
             }
         } else if has_moved {
             for place in buckets.get().into_iter().flatten() {
@@ -293,7 +337,7 @@ impl StripeAccess {
     /// Prefetches the header of a slot's hash table into the CPU cache and, with several workers,
     /// its stripe's lock and its published bucket address. Does not need the stripe's lock.
     #[inline(always)]
-    pub(super) fn prefetch_table(&self, slot: Slot) {
+    pub(super) fn prefetch_table(&self, slot: Slot, will_lock: bool) {
         let (stripe, place) = (slot.stripe(), slot.place_in_stripe());
         if !self.is_shared {
             if let Some(table) = self.unshared_tables(stripe).and_then(|stripe| stripe.table(slot))
@@ -302,9 +346,12 @@ impl StripeAccess {
             }
             return;
         }
-        self.lock_set.prefetch(stripe);
+        self.lock_set.prefetch(stripe, will_lock);
         let Some(buckets) = self.directory.buckets[stripe].get() else { return };
         prefetch(&buckets[place]);
+        if !will_lock {
+            return;
+        }
         // This is not an address if the stripe has become compact again, which is harmless for a
         // prefetch.
         let tables = self.directory.tables[stripe].load(Relaxed) as usize;
@@ -314,23 +361,26 @@ impl StripeAccess {
     /// Returns the address of the hash buckets that would hold a key, and the key's hash position
     /// in them, for prefetching. Does not need the stripe's lock.
     #[inline]
-    pub(super) fn whereabouts(&self, key: &Key<'_>) -> (BucketAddress, u32) {
-        const NO_BUCKETS: (BucketAddress, u32) = (BucketAddress::NO_BUCKETS, 0);
+    pub(super) fn whereabouts(&self, key: &Key<'_>, _guard: &EpochGuard) -> (BucketAddress, u32) {
         let stripe = key.slot.stripe();
-        if !self.is_shared {
+        let Some(lock) = self.lock_set.lock_of(stripe) else {
             let found = self.unshared_tables(stripe).and_then(|stripe| stripe.locate(key));
             return found.map_or(NO_BUCKETS, |(table, position)| table.whereabouts(position));
-        }
-        if let Some(buckets) = self.directory.buckets[stripe].get()
-            && let word @ 1.. = buckets[key.slot.place_in_stripe()].load(Relaxed)
-        {
-            return (BucketAddress::from_word(word), key.position());
-        }
-        let word = self.directory.tables[stripe].load(Relaxed);
-        if word & COMPACT == 0 {
-            return NO_BUCKETS;
-        }
-        (BucketAddress::from_word(word & !COMPACT), key.compact_position())
+        };
+        // SAFETY: the guard is held, and the stripe is not being changed.
+        lock.begin_read().map_or(NO_BUCKETS, |_| unsafe { self.directory.buckets_of(key) })
+    }
+
+    /// Returns the buckets of a shared database that would hold a key, and the key's position in
+    /// them. The result is right only if the stripe's version has not changed.
+    ///
+    /// # Safety
+    /// The caller holds an epoch guard, and has seen since taking it that the key's stripe was not
+    /// being changed.
+    #[inline(always)]
+    pub(super) unsafe fn published_buckets(&self, key: &Key<'_>) -> (BucketAddress, u32) {
+        // SAFETY: guaranteed by the caller.
+        self.all.0.get().map_or(NO_BUCKETS, |directory| unsafe { directory.buckets_of(key) })
     }
 
     /// Returns a stripe's key and byte counters, or `None` if it never had a key. Does not need the

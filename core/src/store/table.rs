@@ -4,13 +4,16 @@
 //! tag, however, can put millions of keys into a slot. A directory then maps the leading bits of a
 //! position to the segment for that range. A full segment is split in two, and two nearly empty
 //! neighbours are merged. No resize therefore moves more than a few thousand entries, however large
-//! the slot is. (Doubling the directory copies four bytes per segment.)
+//! the slot is. (Doubling the directory copies twelve bytes per segment.)
+
+use std::ops::Range;
 
 use super::buckets::{BucketAddress, ENTRIES_MAX, WordLocation};
 use super::entry::{EntryRef, OwnedEntry};
 use super::expiry_queue::ExpiryStep;
 use super::key::Positions;
 use super::segment::Segment;
+use super::table_address::{SegmentAddresses, TableAddress};
 use crate::keyspace::view::{below, next_random};
 use crate::maintenance::defrag::Mover;
 
@@ -48,12 +51,25 @@ pub(super) struct TableLocation {
     place: WordLocation,
 }
 
+impl TableLocation {
+    /// Returns the location that stands for a point read's copy number `index`.
+    pub(super) fn of_copy(index: usize) -> TableLocation {
+        TableLocation { segment: index as u32, place: WordLocation::default() }
+    }
+
+    pub(super) fn copy_index(self) -> usize {
+        self.segment as usize
+    }
+}
+
 struct SegmentDirectory {
     /// The directory of an extendible hash table: maps the leading `depth` bits of a key's hash
     /// position to the index of its segment in `parts`. Has `2^depth` elements.
     index: Vec<u32>,
     depth: u32,
     parts: Vec<SegmentRange>,
+    /// `index` in the form that other workers read.
+    addresses: SegmentAddresses,
     len: usize,
     expiring: usize,
     bucket_bytes: usize,
@@ -355,7 +371,7 @@ impl SlotTable {
             TableForm::Single(segment) => segment.defragment_buckets(mover),
             TableForm::Split(directory) => {
                 let (number, _) = directory.part(position);
-                directory.parts[number as usize].segment.defragment_buckets(mover);
+                directory.change(number, |part| part.segment.defragment_buckets(mover));
             }
         }
     }
@@ -425,13 +441,12 @@ impl SlotTable {
         }
     }
 
-    /// Returns the address of the hash table's bucket array, for prefetching, if the table has a
-    /// single segment. Otherwise returns `BucketAddress::NO_BUCKETS`.
+    /// Returns the address to publish for other workers.
     #[inline]
-    pub(super) fn single_bucket_address(&self) -> BucketAddress {
+    pub(super) fn address(&self) -> TableAddress {
         match &self.0 {
-            TableForm::Single(segment) => segment.whereabouts(),
-            TableForm::Split(_) => BucketAddress::NO_BUCKETS,
+            TableForm::Single(segment) => TableAddress::of_segment(segment.whereabouts()),
+            TableForm::Split(directory) => directory.addresses.address(),
         }
     }
 
@@ -454,6 +469,11 @@ impl SlotTable {
                         directory.index.iter().filter(|&&other| other == number as u32).count();
                     assert_eq!(places, 1 << (directory.depth - part.depth));
                     assert_eq!(directory.part(part.global(0)).0, number as u32);
+                    for position in [part.global(0), part.end().unwrap_or(0).wrapping_sub(1)] {
+                        // SAFETY: the table is borrowed, so nothing is freed.
+                        let published = unsafe { self.address().buckets(position) };
+                        assert_eq!(published, self.whereabouts(position));
+                    }
                 }
                 assert_eq!(directory.index.len(), 1 << directory.depth);
                 assert_eq!(directory.len, self.segments().map(Segment::len).sum());
@@ -504,6 +524,10 @@ impl SegmentRange {
         u32::try_from((u64::from(self.prefix) + 1) << (u32::BITS - self.depth)).ok()
     }
 
+    fn address(&self) -> (BucketAddress, u32) {
+        (self.segment.whereabouts(), self.depth)
+    }
+
     fn grow(&mut self, positions: Positions<'_>) -> bool {
         let depth = self.depth;
         self.segment.grow(|entry| positions.of(entry.key()) << depth)
@@ -531,6 +555,7 @@ impl SegmentDirectory {
         SegmentDirectory {
             index: vec![0],
             depth: 0,
+            addresses: SegmentAddresses::new([(segment.whereabouts(), 0)].into_iter()),
             len: segment.len(),
             expiring: segment.expiring(),
             bucket_bytes: segment.memory_bytes(),
@@ -542,6 +567,7 @@ impl SegmentDirectory {
         size_of::<SegmentDirectory>()
             + self.index.capacity() * size_of::<u32>()
             + self.parts.capacity() * size_of::<SegmentRange>()
+            + self.addresses.memory_bytes()
             + self.bucket_bytes
     }
 
@@ -559,9 +585,31 @@ impl SegmentDirectory {
         self.len -= part.segment.len();
         self.expiring -= part.segment.expiring();
         self.bucket_bytes -= part.segment.memory_bytes();
+        let buckets = part.segment.whereabouts();
         let result = f(part);
+        if part.segment.whereabouts() != buckets {
+            self.publish(number);
+        }
         self.count(number);
         result
+    }
+
+    /// Returns the elements of the directory that point to segment `number`.
+    fn elements_of(&self, number: u32) -> Range<usize> {
+        let SegmentRange { prefix, depth, .. } = self.parts[number as usize];
+        let width = 1 << (self.depth - depth);
+        prefix as usize * width..(prefix as usize + 1) * width
+    }
+
+    /// Updates `addresses` after segment `number` or the size of the directory has changed.
+    #[cold]
+    fn publish(&mut self, number: u32) {
+        let address = |number: &u32| self.parts[*number as usize].address();
+        if self.addresses.len() == self.index.len() {
+            self.addresses.set(self.elements_of(number), address(&number));
+        } else {
+            self.addresses = SegmentAddresses::new(self.index.iter().map(address));
+        }
     }
 
     #[inline]
@@ -605,6 +653,7 @@ impl SegmentDirectory {
         let (upper, lower): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_upper);
         self.parts[number as usize] = SegmentRange::of(lower, prefix << 1, depth + 1, positions);
         self.count(number);
+        self.publish(number);
         let new = self.parts.len() as u32;
         self.parts.push(SegmentRange::of(upper, prefix << 1 | 1, depth + 1, positions));
         self.count(new);
@@ -614,10 +663,9 @@ impl SegmentDirectory {
     /// Points all directory elements of an extendible hash table that fall in the range of segment
     /// `number` to that segment.
     fn point_to(&mut self, number: u32) {
-        let SegmentRange { prefix, depth, .. } = self.parts[number as usize];
-        let width = 1 << (self.depth - depth);
-        let first = prefix as usize * width;
-        self.index[first..first + width].fill(number);
+        let elements = self.elements_of(number);
+        self.index[elements].fill(number);
+        self.publish(number);
     }
 
     /// Shrinks segment `number` of a hash table, or merges it with its buddy, the segment that it
@@ -679,6 +727,7 @@ impl SegmentDirectory {
             self.point_to(other);
         }
         self.narrow();
+        self.publish(merged);
         Some(merged)
     }
 

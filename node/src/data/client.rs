@@ -5,6 +5,7 @@ use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
 
 use ringfort_core::error::Error;
+use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::resp::args::Args;
 use ringfort_core::store::number_set::NumberSet;
@@ -12,7 +13,7 @@ use ringfort_server::Flow;
 use ringfort_server::conditions::until;
 
 use super::execute::Context;
-use super::locks::{StripeGuard, lock_unless_busy};
+use super::locks::{TaskGuard, lock_unless_busy};
 use super::worker::{Connection, Worker};
 
 /// A handle to the client whose command runs as an async task, with the writes that the task has
@@ -23,6 +24,8 @@ pub struct Client {
     /// The commands to propagate, in order. They are logged atomically before the stripes are
     /// unlocked.
     pub propagated: Rc<RefCell<PropagatedCommands>>,
+    /// The locks of the enclosing transaction or script, if there is one.
+    enclosing: Option<Loan>,
 }
 
 impl Deref for Client {
@@ -50,18 +53,27 @@ impl Client {
         }
     }
 
+    /// Makes the client's next commands part of the transaction or script that holds `locked`.
+    pub fn run_inside(&mut self, locked: &TaskGuard) {
+        (self.client.inside, self.enclosing) = (true, Some(locked.loan()));
+    }
+
+    pub fn run_outside(&mut self) {
+        (self.client.inside, self.enclosing) = (false, None);
+    }
+
     /// Locks `stripes`, unless the enclosing transaction already holds them. Fails with BUSY if a
     /// long-running script holds any of them.
-    pub async fn enter(&self, stripes: NumberSet) -> Result<StripeGuard, Error> {
-        match self.inside {
-            true => Ok(StripeGuard::of_transaction(stripes)),
-            false => lock_unless_busy(&self.worker, stripes, self.caller).await,
+    pub async fn enter(&self, stripes: NumberSet) -> Result<TaskGuard, Error> {
+        match &self.enclosing {
+            Some(enclosing) => Ok(TaskGuard::of_transaction(enclosing, stripes)),
+            None => lock_unless_busy(&self.worker, stripes, self.caller).await,
         }
     }
 
     /// Locks `stripes` like [`Client::enter`], for a write that was admitted earlier. If writes
     /// have been paused since, it first waits for the pause to end.
-    pub async fn enter_late(&self, stripes: NumberSet) -> Result<StripeGuard, Error> {
+    pub async fn enter_late(&self, stripes: NumberSet) -> Result<TaskGuard, Error> {
         self.enter_late_if(stripes, |_| true).await
     }
 
@@ -72,7 +84,7 @@ impl Client {
         &self,
         stripes: NumberSet,
         may_write: impl Fn(&Worker) -> bool,
-    ) -> Result<StripeGuard, Error> {
+    ) -> Result<TaskGuard, Error> {
         loop {
             let locked = self.enter(stripes).await?;
             if !self.is_held() || !may_write(&self.worker.borrow()) {
@@ -114,7 +126,7 @@ impl Client {
 
     /// Appends the command's writes to the replication log, then unlocks the stripes that
     /// [`Client::enter`] locked. Does nothing if an enclosing transaction holds them.
-    pub fn leave(&self, locked: StripeGuard) {
+    pub fn leave(&self, locked: TaskGuard) {
         locked.release_with(&self.worker, &mut self.propagated.borrow_mut());
     }
 
@@ -141,7 +153,7 @@ impl Worker {
         T: Future<Output = Vec<u8>> + 'static,
     {
         ringfort_server::start_task(self, index, connection, |client| {
-            task(Client { client, propagated: Rc::default() })
+            task(Client { client, propagated: Rc::default(), enclosing: None })
         })
     }
 }

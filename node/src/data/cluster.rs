@@ -159,6 +159,13 @@ impl Worker {
         stored - gone.map(|slot| keys.slot_len(slot)).sum::<usize>()
     }
 
+    /// Like [`Worker::count_keys`], but without locks. Returns `None` if an atomic unit is changing
+    /// keys, or some are in slots that belong to other nodes.
+    pub fn count_keys_unlocked(&self, database: usize) -> Option<usize> {
+        let has_gone_slots = self.cluster.as_ref().is_some_and(|cluster| !cluster.gone.is_empty());
+        self.keyspace.databases[database].consistent_len().filter(|_| !has_gone_slots)
+    }
+
     /// Returns the non-empty slots in the stripes that this worker owns.
     fn slots_with_keys(&mut self) -> Vec<Slot> {
         let own = self.keyspace.own;

@@ -88,12 +88,8 @@ impl Worker {
         }
         let from = ringfort_net::clock::monotonic_us();
         loop {
-            let step = active_expiry::step(
-                &mut self.keyspace,
-                self.server.now.wall_ms,
-                EXPIRY_STEP_ENTRIES,
-            );
-            self.end_unit();
+            let now = self.server.now.wall_ms;
+            let step = active_expiry::step(&mut self.guard().keyspace, now, EXPIRY_STEP_ENTRIES);
             self.keyspace.stats.active_expired_keys += step.expired as u64;
             if step.finished_pass {
                 break;

@@ -128,8 +128,6 @@ impl Worker {
     /// Runs the defragmentation `pass` for one time slice. Returns the milliseconds to sleep to
     /// stay within its CPU share, or `None` if the pass has ended.
     fn defragment_slice(&mut self, pass: &mut DefragPass) -> Option<u64> {
-        // A step unlocks all stripes, so earlier writes must be in the log.
-        self.end_unit();
         let slice_us = u64::from(self.config.valkey.active_defrag_cycle_us);
         let started_us = monotonic_us();
         let has_more = self.may_defragment()

@@ -25,7 +25,7 @@ use ringfort_server::{Flow, Role, monitor};
 
 use crate::data::admission::Permit;
 use crate::data::client::Client;
-use crate::data::locks::{StripeGuard, all_stripes, lock_all};
+use crate::data::locks::{TaskGuard, all_stripes, lock_all};
 use crate::data::worker::{Connection, Worker};
 use crate::data::{commands, execute, scripts};
 
@@ -77,26 +77,25 @@ pub fn exec(
             stripes = stripes.union(worker.stripes_of(&queued));
         }
     }
-    if !worker.lock(&stripes) {
+    let Some(mut locked) = worker.lock(&stripes) else {
         connection.session.transaction = Some(transaction);
         return worker.wait_for_stripes(index, &stripes);
-    }
+    };
     connection.invalidate_before_reply();
     let (database, caller) = (connection.session.database, connection.session.caller);
-    let permit = match worker.admit_all(commands_of(&transaction), database, caller) {
+    let permit = match locked.admit_all(commands_of(&transaction), database, caller) {
         Ok(permit) => permit,
         Err(error) => {
-            worker.unwatch(connection);
-            worker.end_unit();
-            return worker.reject(connection, spec, error);
+            locked.unwatch(connection);
+            return locked.reject(connection, spec, error);
         }
     };
-    worker.server.start_timing();
-    let started = worker.server.timed_until;
+    locked.server.start_timing();
+    let started = locked.server.timed_until;
     connection.wrote = true;
     connection.acknowledges_writes |= writes(&transaction.queued);
-    worker.run_whole(|worker| run(worker, index, connection, transaction.queued, permit, &watched));
-    worker.end_unit();
+    locked.run_whole(|worker| run(worker, index, connection, transaction.queued, permit, &watched));
+    drop(locked);
     worker.server.timed_until = started;
     worker.count_command(command, connection.id, false);
     worker.server.feed_monitors(connection, command);
@@ -262,13 +261,13 @@ impl MonitorFeed {
 async fn run_task(
     mut client: Client,
     queue: Vec<OwnedCommand>,
-    mut locked: StripeGuard,
+    mut locked: TaskGuard,
     watched: NumberSet,
     mut feed: MonitorFeed,
     out_of_memory: bool,
 ) -> Vec<u8> {
     let worker = client.worker.clone();
-    client.inside = true;
+    client.run_inside(&locked);
     client.propagated = Default::default();
     // Other commands ran while the transaction waited, and its time must not be earlier than
     // theirs.
@@ -322,10 +321,10 @@ async fn run_task(
                 // and after the change. As in Redis, later writes still run even if the node is now
                 // a replica.
                 locked.release_with(&worker, &mut client.propagated.borrow_mut());
-                client.inside = false;
+                client.run_outside();
                 let answer = run_for_node(&client, which, command).await;
-                client.inside = true;
                 locked = lock_all(&worker).await;
+                client.run_inside(&locked);
                 // The slots may belong to another node by now.
                 permit = None;
                 client.now = worker.borrow().server.now.wall_ms;
@@ -405,7 +404,7 @@ fn database_after(client: &Client, which: SessionCommand, args: &OwnedArgs) -> u
 /// encoded reply. Without the transaction's `permit`, the cluster checks are repeated first.
 fn run_on_keys(
     client: &Client,
-    locked: &StripeGuard,
+    locked: &TaskGuard,
     command: Command,
     handler: KeysHandler,
     permit: Option<Permit>,

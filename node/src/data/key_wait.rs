@@ -122,21 +122,17 @@ pub fn start(
     handler: KeysHandler,
 ) -> Flow {
     let stripes = worker.stripes_of(command);
-    if !worker.lock(&stripes) {
+    let Some(mut worker) = worker.lock(&stripes) else {
         return worker.wait_for_stripes(index, &stripes);
-    }
+    };
     connection.invalidate_before_reply();
     let context = worker.context_of(connection);
     let admitted = match worker.admit(*command, handler, context, None) {
         Ok(admitted) => admitted,
-        Err(error) => {
-            worker.end_unit();
-            return worker.reject(connection, command.spec, error);
-        }
+        Err(error) => return worker.reject(connection, command.spec, error),
     };
     worker.server.feed_monitors(connection, command);
     let Some(wait_for) = worker.attempt(&admitted, connection.reply_buffer()) else {
-        worker.end_unit();
         return Flow::Next;
     };
     let parked = worker.park_client(&admitted, wait_for, connection.inbox().cloned());
@@ -145,7 +141,6 @@ pub fn start(
     // XREADGROUP may have created its consumer.
     let events = std::mem::take(&mut worker.keyspace.events.list);
     worker.publish_events(events);
-    worker.end_unit();
     connection.blocked_on = Some(parked.ended_call);
     worker.start_task(index, connection, move |client| wait(client, parked))
 }

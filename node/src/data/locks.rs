@@ -1,18 +1,16 @@
 //! Stripe locking, for single commands and for tasks that span several event loop iterations.
 //!
-//! A command locks the stripes of its keys, runs, and unlocks them ([`Worker::lock`],
-//! [`Worker::end_unit`]). If a lock is not available after a short spin, the connection waits and
-//! the worker serves the next one; see [`LockQueue`]. A task holds a [`StripeGuard`]: its stripes
-//! stay locked across awaits, and it can lend each stripe to its owner worker. Locking all stripes
-//! stops all key access on the node.
-
-use std::cell::Cell;
-use std::rc::Rc;
+//! A command locks the stripes of its keys and runs under their guard ([`Worker::lock`]). If a lock
+//! is not available after a short spin, the connection waits and the worker serves the next one; see
+//! [`LockQueue`]. A task holds a [`TaskGuard`]: its stripes stay locked across awaits, and it can
+//! lend each stripe to its owner worker. Parking all stripes stops all key access on the node.
 
 use futures_channel::oneshot;
 use ringfort_core::command_table::Command;
 use ringfort_core::error::Error;
+use ringfort_core::keyspace::guards::{Loan, LockHolder, ParkedStripes, StripeGuard};
 use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::slot::{STRIPES, slot_of};
 use ringfort_core::store::Priority;
@@ -25,20 +23,57 @@ use ringfort_server::{Flow, Role, Wait};
 
 use crate::data::worker::{Worker, WorkerHandle};
 
+/// A worker that holds the locks of one atomic unit. Dropping it serves the clients blocked on the
+/// unit's keys, logs its writes, and then unlocks.
+pub type Locked<'a> = StripeGuard<'a, Worker>;
+
+impl LockHolder for Worker {
+    #[inline]
+    fn keyspace(&mut self) -> &mut Keyspace {
+        &mut self.keyspace
+    }
+
+    #[inline]
+    fn before_unlock(&mut self) {
+        /// A single worker logs all writes of an iteration together, unless they exceed this size,
+        /// because the buffer keeps its capacity.
+        const UNLOGGED_BYTES_MAX: usize = 64 << 10;
+        self.serve_waiters();
+        self.stripe_waits.commands_together = 0;
+        if self.server.workers > 1 || self.keyspace.propagated.bytes_len() > UNLOGGED_BYTES_MAX {
+            self.publish_propagated();
+        }
+    }
+}
+
+/// Ends a pipelined command, like dropping its guard. A few consecutive writes are logged together,
+/// which halves the cost; their stripes stay locked until then, or [`Worker::unlock_kept`].
+#[inline(always)]
+pub fn end_command(mut worker: Locked) {
+    const COMMANDS_TOGETHER: u32 = 8;
+    if !worker.keyspace.propagated.is_empty()
+        && worker.stripe_waits.commands_together < COMMANDS_TOGETHER
+    {
+        worker.serve_waiters();
+        worker.stripe_waits.commands_together += 1;
+        worker.keep();
+    }
+}
+
 /// The connections and tasks of one worker that wait for stripe locks.
 pub struct StripeWaits {
     queue: LockQueue<Request>,
     /// The priority of the request that is being retried. New requests have the last.
     priority: Priority,
-    /// The stripes of guards that were dropped without being released, and are yet to be unlocked.
-    abandoned: Rc<Cell<Option<NumberSet>>>,
+    /// The number of pipelined commands whose stripes are still locked; see [`end_command`].
+    commands_together: u32,
 }
 
 enum Request {
     /// The index of a connection whose next command needs the stripes.
     Connection(u32),
     Task {
-        grant: oneshot::Sender<Result<StripeGuard, Error>>,
+        grant: oneshot::Sender<Result<TaskGuard, Error>>,
         /// Whether the task fails with BUSY if a long-running script holds one of the stripes.
         is_refusable: bool,
     },
@@ -52,17 +87,7 @@ impl Request {
 
 impl Default for StripeWaits {
     fn default() -> Self {
-        StripeWaits {
-            queue: LockQueue::default(),
-            priority: Priority::LAST,
-            abandoned: Rc::default(),
-        }
-    }
-}
-
-impl StripeWaits {
-    pub fn has_work(&self) -> bool {
-        self.queue.is_due() || self.abandoned.get().is_some()
+        StripeWaits { queue: LockQueue::default(), priority: Priority::LAST, commands_together: 0 }
     }
 }
 
@@ -80,35 +105,54 @@ impl Worker {
         command.keys().map(|key| slot_of(key).stripe()).collect()
     }
 
-    /// Releases the stripes that this worker holds, then tries to lock all of `stripes` until
-    /// [`Worker::end_unit`]. Returns false, with none locked, if any is locked or reserved.
+    /// Returns a guard without stripes, for background work that locks them as it goes.
     #[inline]
-    pub fn lock(&mut self, stripes: &NumberSet) -> bool {
-        // Never wait for a lock while holding another one: that could deadlock.
-        self.unlock_all();
-        let locks = self.keyspace.lock_set();
-        let is_locked =
-            locks.try_lock_all(stripes) && locks.is_turn_of(stripes, self.stripe_waits.priority);
-        if !is_locked {
-            self.unlock_all();
-        }
-        is_locked
+    pub fn guard(&mut self) -> Locked<'_> {
+        StripeGuard::new(self)
     }
 
-    /// Tries to lock a single stripe until [`Worker::end_unit`]. Returns false if it is locked
-    /// or reserved.
+    /// Tries to lock all of `stripes`. Returns `None` if any is locked or reserved.
     #[inline]
-    pub fn lock_one(&mut self, stripe: usize) -> bool {
-        if self.commands_together > 0 && !self.keyspace.lock_set().try_lock_once(stripe) {
-            self.unlock_all();
+    pub fn lock(&mut self, stripes: &NumberSet) -> Option<Locked<'_>> {
+        // Never wait for a lock while holding another one: that could deadlock.
+        self.unlock_kept();
+        let priority = self.stripe_waits.priority;
+        StripeGuard::try_lock(self, stripes)
+            .filter(|worker| worker.keyspace.lock_set().is_turn_of(stripes, priority))
+    }
+
+    /// Tries to lock a single stripe. Returns `None` if it is locked or reserved.
+    #[inline]
+    pub fn lock_one(&mut self, stripe: usize) -> Option<Locked<'_>> {
+        if self.has_kept_locks() {
+            let worker = self.guard();
+            if worker.keyspace.lock_set().try_lock_once(stripe) {
+                worker.keep();
+            }
         }
-        let locks = self.keyspace.lock_set();
+        let worker = self.guard();
+        let locks = worker.keyspace.lock_set();
         let is_locked = locks.try_lock(stripe)
-            && locks.reservations().allow(stripe, self.stripe_waits.priority);
-        if !is_locked {
-            self.unlock_all();
+            && locks.reservations().allow(stripe, worker.stripe_waits.priority);
+        is_locked.then_some(worker)
+    }
+
+    #[inline]
+    fn has_kept_locks(&self) -> bool {
+        self.stripe_waits.commands_together > 0
+    }
+
+    /// Logs the pipelined writes that [`end_command`] has held back, and unlocks their stripes.
+    #[inline]
+    pub fn unlock_kept(&mut self) {
+        if self.has_kept_locks() {
+            drop(self.guard());
         }
-        is_locked
+    }
+
+    /// Whether [`Worker::retry_locks_if_due`] has something to do.
+    pub fn has_locks_to_retry(&self) -> bool {
+        self.stripe_waits.queue.is_due() || self.keyspace.has_abandoned()
     }
 
     /// Suspends a connection until the stripes that its next command needs may be free.
@@ -149,58 +193,24 @@ impl Worker {
         self.stripe_waits.queue.wake_for(stripes, self.keyspace.lock_set());
     }
 
-    /// Ends a command, transaction or other atomic unit: serves clients blocked on its keys,
-    /// appends its writes to the replication log, then unlocks its stripes.
-    #[inline]
-    pub fn end_unit(&mut self) {
-        self.serve_waiters();
-        self.unlock_all();
-    }
-
-    /// Ends a pipelined command like [`Worker::end_unit`]: serves blocked clients, logs its writes
-    /// and unlocks its stripes. A few consecutive writes are logged together, which halves the
-    /// cost; their stripes stay locked until then.
-    #[inline]
-    pub fn end_command(&mut self) {
-        const COMMANDS_TOGETHER: u32 = 8;
-        self.serve_waiters();
-        if !self.keyspace.propagated.is_empty() && self.commands_together < COMMANDS_TOGETHER {
-            self.commands_together += 1;
-            return;
-        }
-        self.unlock_all();
-    }
-
-    #[inline]
-    pub fn unlock_all(&mut self) {
-        /// With a single worker, buffered writes are appended to the replication log before the
-        /// iteration ends once they exceed this size, because the buffer keeps its capacity.
-        const UNLOGGED_BYTES_MAX: usize = 64 << 10;
-        self.commands_together = 0;
-        // A single worker logs all writes of an iteration together.
-        if self.server.workers > 1 {
-            self.publish_propagated();
-            self.keyspace.unlock_all();
-        } else if self.keyspace.propagated.bytes_len() > UNLOGGED_BYTES_MAX {
-            self.publish_propagated();
-        }
-    }
-
     /// Makes the waiting connections, tasks and blocked clients retry their locks in the next event
     /// loop iteration.
     pub fn wake_lock_queue(&mut self) {
         self.stripe_waits.queue.wake();
     }
 
-    /// Ends the current unit of background work like [`Worker::end_unit`], then retries the waiting
-    /// requests if that is due. Runs in every event loop iteration.
+    /// Serves the blocked clients that could not be served earlier, unlocks abandoned stripes, and
+    /// retries the waiting requests if that is due. Runs in every event loop iteration.
     #[inline]
-    pub fn end_unit_and_retry_locks(&mut self) {
+    pub fn retry_locks_if_due(&mut self) {
         // Taken first, because a blocked client that cannot be served makes the queue due again.
         let is_due = self.stripe_waits.queue.take_due();
-        self.end_unit();
-        if let Some(stripes) = self.stripe_waits.abandoned.take() {
-            self.free_stripes(&stripes);
+        if self.keyspace.has_touched() {
+            drop(self.guard());
+        }
+        if self.keyspace.has_abandoned() {
+            let parked = self.keyspace.take_abandoned();
+            self.unlock_parked(parked);
         }
         if is_due {
             self.retry_locks();
@@ -247,7 +257,7 @@ impl Worker {
     /// Tries to lock `stripes` for a waiting task. Returns its request if it still waits.
     fn retry_task(
         &mut self,
-        grant: oneshot::Sender<Result<StripeGuard, Error>>,
+        grant: oneshot::Sender<Result<TaskGuard, Error>>,
         stripes: &NumberSet,
         is_refusable: bool,
     ) -> Option<Request> {
@@ -265,69 +275,60 @@ impl Worker {
         &mut self,
         stripes: &NumberSet,
         is_refusable: bool,
-    ) -> Option<Result<StripeGuard, Error>> {
-        if !self.lock(stripes) {
+    ) -> Option<Result<TaskGuard, Error>> {
+        let Some(mut worker) = self.lock(stripes) else {
             return self.busy_error_for(stripes).filter(|_| is_refusable).map(Err);
-        }
+        };
         // Log this worker's earlier writes to these stripes first.
-        self.publish_propagated();
-        self.server.refresh_wall_clock();
-        Some(Ok(self.hand_to_task(*stripes)))
+        worker.publish_propagated();
+        worker.server.refresh_wall_clock();
+        Some(Ok(TaskGuard::park(worker, *stripes)))
     }
 
-    /// Transfers the locks of `stripes`, which this worker holds, to a guard for a task.
-    pub fn hand_to_task(&mut self, stripes: NumberSet) -> StripeGuard {
-        self.keyspace.park(&stripes);
-        StripeGuard { stripes, abandoned: Some(Rc::clone(&self.stripe_waits.abandoned)) }
+    /// Runs `work` on the stripes of `loan`, as part of a task's atomic unit. Blocked clients are
+    /// not served until the unit ends. `work` must take any propagated commands that are to be
+    /// logged with the unit.
+    fn inside<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Worker) -> T) -> T {
+        loan.with(self, |worker| {
+            let was_inside = std::mem::replace(&mut worker.is_inside, true);
+            let result = work(worker);
+            worker.is_inside = was_inside;
+            worker.publish_propagated();
+            result
+        })
     }
 
-    /// Runs `work` on stripes that a task has locked or lent, as part of a larger atomic unit.
-    /// Blocked clients are not served until the unit ends. `work` must take any propagated commands
-    /// that are to be logged with the unit.
-    pub fn inside<T>(&mut self, stripes: &NumberSet, work: impl FnOnce(&mut Worker) -> T) -> T {
-        let before = self.keyspace.enter(stripes);
-        let was_inside = std::mem::replace(&mut self.is_inside, true);
-        let result = work(self);
-        self.is_inside = was_inside;
-        self.publish_propagated();
-        self.keyspace.leave(&before);
-        result
+    /// Runs `work` on the stripes of `loan` that this worker owns.
+    pub fn with_lent<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Worker) -> T) -> T {
+        let own = self.keyspace.own;
+        self.inside(&loan.filter(|stripe| own.has(stripe)), work)
     }
 
     /// Unlocks a task's stripes after serving the clients blocked on their keys.
-    fn free_stripes(&mut self, stripes: &NumberSet) {
+    fn unlock_parked(&mut self, parked: ParkedStripes) {
         if self.keyspace.has_touched() {
-            let before = self.keyspace.enter(stripes);
-            self.serve_waiters();
-            self.publish_propagated();
-            self.keyspace.leave(&before);
+            parked.loan().with(self, |worker| {
+                worker.serve_waiters();
+                worker.publish_propagated();
+            });
         }
-        if self.keyspace.free(stripes) {
+        if parked.unlock(&mut self.keyspace) {
             self.post_all(Worker::wake_lock_queue);
         }
     }
 }
 
-/// A guard for stripes locked by a task. [`StripeGuard::release`] unlocks them at once. If the
-/// guard is dropped instead, the worker unlocks them in its next event loop iteration.
+/// A guard for stripes locked by a task. [`TaskGuard::release`] unlocks them at once. If the guard
+/// is dropped instead, the worker unlocks them in its next event loop iteration.
 #[must_use]
-pub struct StripeGuard {
-    stripes: NumberSet,
-    /// Where a dropped guard leaves its stripes, because the worker may be borrowed at that time.
-    /// `None` if the locks belong to the enclosing transaction, or have been released.
-    abandoned: Option<Rc<Cell<Option<NumberSet>>>>,
-}
-
-impl Drop for StripeGuard {
-    fn drop(&mut self) {
-        if let Some(abandoned) = &self.abandoned {
-            abandoned.set(Some(abandoned.get().unwrap_or_default().union(self.stripes)));
-        }
-    }
+pub struct TaskGuard {
+    loan: Loan,
+    /// `None` if the locks belong to the enclosing transaction or script.
+    parked: Option<ParkedStripes>,
 }
 
 /// Locks the stripes, waiting as long as necessary.
-pub async fn lock(worker: &WorkerHandle, stripes: NumberSet) -> StripeGuard {
+pub async fn lock(worker: &WorkerHandle, stripes: NumberSet) -> TaskGuard {
     match lock_or_refuse(worker, stripes, false).await {
         Ok(locked) => locked,
         Err(_) => unreachable!("a lock request that is not refusable cannot fail"),
@@ -335,7 +336,7 @@ pub async fn lock(worker: &WorkerHandle, stripes: NumberSet) -> StripeGuard {
 }
 
 /// Locks all stripes, waiting as long as necessary.
-pub async fn lock_all(worker: &WorkerHandle) -> StripeGuard {
+pub async fn lock_all(worker: &WorkerHandle) -> TaskGuard {
     lock(worker, all_stripes()).await
 }
 
@@ -345,7 +346,7 @@ pub async fn lock_unless_busy(
     worker: &WorkerHandle,
     stripes: NumberSet,
     caller: Caller,
-) -> Result<StripeGuard, Error> {
+) -> Result<TaskGuard, Error> {
     lock_or_refuse(worker, stripes, !caller.is_primary).await
 }
 
@@ -353,7 +354,7 @@ async fn lock_or_refuse(
     worker: &WorkerHandle,
     stripes: NumberSet,
     is_refusable: bool,
-) -> Result<StripeGuard, Error> {
+) -> Result<TaskGuard, Error> {
     let granted = {
         let mut worker = worker.borrow_mut();
         if let Some(outcome) = worker.lock_for_task(&stripes, is_refusable) {
@@ -401,19 +402,29 @@ pub async fn write_importing_slots<T: Send + 'static>(
     task_on_worker(worker, to, run).await
 }
 
-impl StripeGuard {
-    /// Wraps stripes that the enclosing transaction has locked. Releasing this guard does nothing.
-    pub fn of_transaction(stripes: NumberSet) -> StripeGuard {
-        StripeGuard { stripes, abandoned: None }
+impl TaskGuard {
+    /// Hands `stripes`, which `worker` holds, over to a task.
+    pub fn park(worker: Locked, stripes: NumberSet) -> TaskGuard {
+        let parked = worker.park(stripes);
+        TaskGuard { loan: parked.loan(), parked: Some(parked) }
+    }
+
+    /// Borrows `stripes` from the enclosing transaction or script. Releasing the guard does nothing.
+    pub fn of_transaction(enclosing: &Loan, stripes: NumberSet) -> TaskGuard {
+        TaskGuard { loan: enclosing.filter(|stripe| stripes.contains(stripe)), parked: None }
     }
 
     pub fn stripes(&self) -> NumberSet {
-        self.stripes
+        self.loan.stripes()
+    }
+
+    pub fn loan(&self) -> Loan {
+        self.loan.clone()
     }
 
     /// Runs `work` on the task's worker with access to the locked stripes.
     pub fn with<T>(&self, worker: &WorkerHandle, work: impl FnOnce(&mut Worker) -> T) -> T {
-        worker.borrow_mut().inside(&self.stripes, work)
+        worker.borrow_mut().inside(&self.loan, work)
     }
 
     /// Runs `work` with access to the locked stripes, then unlocks them.
@@ -430,8 +441,8 @@ impl StripeGuard {
         to: usize,
         job: impl FnOnce(&mut Worker) -> T + Send + 'static,
     ) -> T {
-        let stripes = self.stripes;
-        on_worker(worker, to, move |worker| worker.with_lent(&stripes, job)).await
+        let loan = self.loan();
+        on_worker(worker, to, move |worker| worker.with_lent(&loan, job)).await
     }
 
     /// Runs `job` on every worker, lending each the locked stripes that it owns.
@@ -440,33 +451,24 @@ impl StripeGuard {
         worker: &WorkerHandle,
         job: impl Fn(&mut Worker) -> T + Send + Clone + 'static,
     ) -> Vec<T> {
-        let stripes = self.stripes;
-        on_all_workers(worker, move |worker| worker.with_lent(&stripes, &job)).await
+        let loan = self.loan();
+        on_all_workers(worker, move |worker| worker.with_lent(&loan, &job)).await
     }
 
     /// Appends `propagated` to the replication log as one transaction, then unlocks the stripes, so
     /// that later writes follow it in the log. Does nothing if the stripes belong to an enclosing
     /// transaction.
     pub fn release_with(self, worker: &WorkerHandle, propagated: &mut PropagatedCommands) {
-        if self.abandoned.is_some() {
+        if self.parked.is_some() {
             worker.borrow_mut().publish_transaction(propagated);
             self.release(worker);
         }
     }
 
     /// Unlocks the stripes, unless they belong to an enclosing transaction.
-    pub fn release(mut self, worker: &WorkerHandle) {
-        if self.abandoned.take().is_some() {
-            worker.borrow_mut().free_stripes(&self.stripes);
+    pub fn release(self, worker: &WorkerHandle) {
+        if let Some(parked) = self.parked {
+            worker.borrow_mut().unlock_parked(parked);
         }
-    }
-}
-
-impl Worker {
-    /// Runs `work` on the stripes in `stripes` that this worker owns. The task that holds their
-    /// locks must wait for it to finish.
-    pub fn with_lent<T>(&mut self, stripes: &NumberSet, work: impl FnOnce(&mut Worker) -> T) -> T {
-        let own = self.keyspace.own.iter().filter(|stripe| stripes.contains(*stripe)).collect();
-        self.inside(&own, work)
     }
 }

@@ -77,8 +77,8 @@ impl Worker {
     /// Evicts keys to get under `maxmemory`. Fails with OOM if the node is over the limit and
     /// nothing can be evicted.
     ///
-    /// Call this before locking stripes. Eviction unlocks every stripe that the worker holds, and
-    /// logs its deletions at once, ahead of the writes of an unfinished transaction.
+    /// Call this before locking stripes. Under a guard, eviction could remove the command's own
+    /// keys, and would keep every stripe that it samples locked.
     pub fn make_room(&mut self) -> Result<(), Error> {
         debug_assert!(!self.is_inside, "eviction in the middle of a transaction");
         if !self.is_over_memory() || self.leaves_memory_to_primary() {
@@ -124,11 +124,12 @@ impl Worker {
             // Aim for half the excess, because a key may free more than its entry, such as its
             // tracking state.
             let (now, bytes) = (self.server.now.wall_ms, excess.div_ceil(2) as usize);
-            let done = eviction::evict_some(&mut self.keyspace, now, EVICTIONS_PER_STEP, bytes);
+            let mut worker = self.guard();
+            let done = eviction::evict_some(&mut worker.keyspace, now, EVICTIONS_PER_STEP, bytes);
             if is_replica && done.is_some() {
-                self.note_replica_eviction();
+                worker.note_replica_eviction();
             }
-            self.end_unit();
+            drop(worker);
             // Events hold copies of the evicted keys, which would count in the next step.
             if !self.keyspace.events.list.is_empty() {
                 self.publish_key_events();

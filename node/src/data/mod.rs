@@ -20,6 +20,7 @@ mod locks;
 mod maxmemory;
 mod maxmemory_warnings;
 mod memory_use;
+mod point_read;
 mod prepare;
 mod pubsub;
 mod replication;

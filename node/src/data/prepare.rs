@@ -2,15 +2,40 @@
 //! first key, and prefetches that key's memory.
 
 use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{self, Flags, Handler};
+use ringfort_core::command_table::{self, Command, Flags, Handler, Spec};
 use ringfort_core::resp::Batch;
 use ringfort_core::resp::args::Args;
+use ringfort_core::slot::Slot;
 use ringfort_core::store::epoch::EpochGuard;
 use ringfort_core::store::{Database, Key};
 use ringfort_core::tracking::TrackingMode;
 
-use super::route::Prepared;
 use super::worker::Worker;
+
+/// The results of looking up and hashing a command ahead of running it.
+#[derive(Clone, Copy, Default)]
+pub struct Prepared {
+    /// The command's entry in the command table. `None` if it is unknown or has the wrong number of
+    /// arguments.
+    pub spec: Option<&'static Spec>,
+    /// The argument index of the first key, or 0 if there is none. `slot` and `hash` belong to that
+    /// key.
+    pub first_key: u8,
+    pub slot: Slot,
+    pub hash: u64,
+}
+
+impl Prepared {
+    #[inline]
+    pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        Key { bytes, slot: self.slot, hash: self.hash }
+    }
+
+    #[inline]
+    pub fn first_key_of<'k>(&self, command: &Command<'k>) -> Option<Key<'k>> {
+        (self.first_key > 0).then(|| self.key(command.args.at(self.first_key.into())))
+    }
+}
 
 impl Worker {
     /// Looks up a command in the command table and computes the slot and hash of its first key, if
@@ -71,11 +96,7 @@ impl Worker {
                 each(&one);
                 prepared.push(one);
             }
-            prefetch(at, bytes, &epoch_guard, |at| {
-                let one = prepared.get(at)?;
-                // A prefetch needs only the slot and hash, not the key's bytes.
-                (one.first_key > 0).then(|| (database, one.key(b"")))
-            });
+            prefetch(database, prepared, at, bytes, &epoch_guard);
         }
     }
 
@@ -113,22 +134,25 @@ const APART: usize = 8;
 const PREFETCH_WINDOW: usize = 2 * APART;
 
 /// Advances the prefetch window by one command: requests the table of command `at`, the bucket of
-/// an earlier command, and `bytes` of the entry of a still earlier one. `key` returns a command's
-/// database and key, if it has one.
+/// an earlier command, and `bytes` of the entry of a still earlier one.
 #[inline]
-fn prefetch<'k>(
+fn prefetch(
+    database: &Database,
+    prepared: &[Prepared],
     at: usize,
     bytes: usize,
     epoch_guard: &EpochGuard,
-    key: impl Fn(usize) -> Option<(&'k Database, Key<'k>)>,
 ) {
-    if let Some((database, key)) = key(at) {
-        database.prefetch_table(&key);
+    // A prefetch needs only the slot and hash, not the key's bytes.
+    let with_key = |at: usize| prepared.get(at).filter(|one| one.first_key > 0);
+    if let Some(one) = with_key(at) {
+        let will_lock = one.spec.is_some_and(|spec| spec.point_read.is_none());
+        database.prefetch_table(&one.key(b""), will_lock);
     }
-    if let Some((database, key)) = at.checked_sub(APART).and_then(&key) {
-        database.prefetch_bucket(&key);
+    if let Some(one) = at.checked_sub(APART).and_then(with_key) {
+        database.prefetch_bucket(&one.key(b""), epoch_guard);
     }
-    if let Some((database, key)) = at.checked_sub(PREFETCH_WINDOW).and_then(&key) {
-        database.prefetch_entry(&key, bytes, epoch_guard);
+    if let Some(one) = at.checked_sub(PREFETCH_WINDOW).and_then(with_key) {
+        database.prefetch_entry(&one.key(b""), bytes, epoch_guard);
     }
 }

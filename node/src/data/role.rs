@@ -15,8 +15,8 @@ use ringfort_server::http::{Description, HttpClient};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Flow, Role, Server, deal};
 
+use super::prepare::Prepared;
 use super::replication::{PrimaryLink, ReplicaSession, take_link_output};
-use super::route::Prepared;
 use super::start::OWN_PORT;
 use super::worker::{Connection, Worker};
 
@@ -108,7 +108,7 @@ impl Role for Worker {
 
     #[inline]
     fn input_ran(&mut self) {
-        self.unlock_all();
+        self.unlock_kept();
     }
 
     fn work(&mut self, drained: bool) {
@@ -119,18 +119,17 @@ impl Role for Worker {
             self.publish_stamped_events(drained);
         }
         self.run_cron();
-        self.end_unit_and_retry_locks();
+        self.retry_locks_if_due();
         garbage::free_some(FREED_PER_ITERATION);
-        if epoch::has_retired() {
-            epoch::free_retired();
-        }
     }
 
     fn run_periodic_work(&mut self) {
         self.run_periodic_cron();
+        epoch::collect();
     }
 
     fn trim_buffers(&mut self) {
+        epoch::collect();
         self.keyspace.propagated.shrink_to_fit();
         self.keyspace.events.list.shrink_to_fit();
         self.pubsub.trim_buffers();
@@ -142,7 +141,6 @@ impl Role for Worker {
     }
 
     fn before_flush(&mut self) {
-        self.unlock_all();
         self.publish_propagated();
         self.notify_log_readers();
         self.list_readers();
@@ -178,7 +176,7 @@ impl Role for Worker {
 
     fn has_work(&self) -> bool {
         self.cron.has_work()
-            || self.stripe_waits.has_work()
+            || self.has_locks_to_retry()
             || garbage::pending() > 0
             || self.pubsub.has_events()
             || self.replication.snapshot.has_work()

@@ -3,35 +3,15 @@
 
 use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::command_table::spec::KeysHandler;
-use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand};
 use ringfort_core::error::Error;
-use ringfort_core::slot::Slot;
-use ringfort_core::store::Key;
-use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::{Flow, Role, Wait};
 
+use super::locks::{Locked, end_command};
+use super::point_read::Attempt;
+use super::prepare::Prepared;
 use super::worker::{Connection, Worker};
 use super::{commands as node_commands, exec, key_wait, scripts};
-
-/// The results of looking up and hashing a command ahead of running it.
-#[derive(Clone, Copy, Default)]
-pub struct Prepared {
-    /// The command's entry in the command table. `None` if it is unknown or has the wrong number of
-    /// arguments.
-    pub spec: Option<&'static Spec>,
-    /// The argument index of the first key, or 0 if there is none. `slot` and `hash` belong to that
-    /// key.
-    pub first_key: u8,
-    pub slot: Slot,
-    pub hash: u64,
-}
-
-impl Prepared {
-    #[inline]
-    pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        Key { bytes, slot: self.slot, hash: self.hash }
-    }
-}
 
 impl Worker {
     #[inline]
@@ -53,7 +33,7 @@ impl Worker {
         }
         // Log and unlock first, so that this command's messages are ordered after the preceding
         // commands.
-        self.unlock_all();
+        self.unlock_kept();
         connection.invalidate_before_reply();
         match spec.handler {
             Handler::Keys(_) => unreachable!("key commands were routed above"),
@@ -119,42 +99,54 @@ impl Worker {
             // This never fails for a primary.
             let _ = self.make_room_for(caller);
         }
-        if let Err(stripes) = self.lock_keys(command, prepared) {
-            return self.wait_for_stripes(index, &stripes);
-        }
+        let mut worker = if self.keyspace.lock_set().has_everything() {
+            self.guard()
+        } else if self.run_unlocked(connection, command, prepared, Attempt::BeforeLocking) {
+            return Flow::Next;
+        } else {
+            let Some(worker) = self.lock_keys(command, prepared) else {
+                return self.run_unlocked_or_wait(index, connection, command, prepared);
+            };
+            worker
+        };
         connection.invalidate_before_reply();
-        let context = self.context_of(connection);
-        let first = (prepared.first_key > 0)
-            .then(|| prepared.key(command.args.at(prepared.first_key.into())));
-        match self.admit(*command, handler, context, first) {
+        let context = worker.context_of(connection);
+        match worker.admit(*command, handler, context, prepared.first_key_of(command)) {
             Ok(admitted) => {
-                self.server.feed_monitors(connection, command);
-                self.run_admitted(&admitted, connection.reply_buffer());
-                self.end_command();
+                worker.server.feed_monitors(connection, command);
+                worker.run_admitted(&admitted, connection.reply_buffer());
+                end_command(worker);
                 Flow::Next
             }
             Err(error) => {
-                self.end_command();
+                end_command(worker);
                 self.reject(connection, spec, error)
             }
         }
     }
 
-    /// Tries to lock the stripes of a command's keys. On failure, returns the stripes to wait for.
+    /// Tries to lock the stripes of a command's keys.
     #[inline]
-    fn lock_keys(&mut self, command: &Command, prepared: &Prepared) -> Result<(), NumberSet> {
-        if self.keyspace.lock_set().has_everything() {
-            return Ok(());
+    fn lock_keys(&mut self, command: &Command, prepared: &Prepared) -> Option<Locked<'_>> {
+        match command.spec.only_key() {
+            Some(_) => self.lock_one(prepared.slot.stripe()),
+            None => self.lock(&self.stripes_of(command)),
         }
-        if command.spec.only_key().is_some() {
-            let stripe = prepared.slot.stripe();
-            return match self.lock_one(stripe) {
-                true => Ok(()),
-                false => Err(NumberSet::of(stripe)),
-            };
+    }
+
+    /// Handles a command whose locks are not available.
+    #[cold]
+    fn run_unlocked_or_wait(
+        &mut self,
+        index: u32,
+        connection: &mut Connection,
+        command: &Command,
+        prepared: &Prepared,
+    ) -> Flow {
+        match self.run_unlocked(connection, command, prepared, Attempt::InsteadOfWaiting) {
+            true => Flow::Next,
+            false => self.wait_for_stripes(index, &self.stripes_of(command)),
         }
-        let stripes = self.stripes_of(command);
-        if self.lock(&stripes) { Ok(()) } else { Err(stripes) }
     }
 
     /// Resumes the clients whose PUBLISH waits under backpressure, once the mailboxes of all

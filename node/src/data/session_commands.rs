@@ -118,16 +118,15 @@ impl Worker {
         }
         self.check_slots(std::iter::once(*command), connection.session.caller)?;
         let stripes = self.stripes_of(command);
-        if !self.lock(&stripes) {
+        let Some(mut worker) = self.lock(&stripes) else {
             return Ok(self.wait_for_stripes(index, &stripes));
-        }
+        };
         let (database, watcher) = (connection.session.database, Watcher(connection.id));
         for bytes in command.args.from(1).iter() {
             if connection.session.watched.insert(database, bytes) {
-                self.watch_key(watcher, database, bytes);
+                worker.watch_key(watcher, database, bytes);
             }
         }
-        self.end_unit();
         reply_to(connection).ok();
         Ok(Flow::Next)
     }

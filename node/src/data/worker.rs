@@ -48,12 +48,9 @@ pub struct Worker {
 
     pub keyspace: Keyspace,
     /// Set while the running code is part of an unfinished atomic unit, such as a transaction or
-    /// script; see [`Worker::inside`].
+    /// script.
     pub is_inside: bool,
     pub stripe_waits: StripeWaits,
-    /// The number of pipelined commands whose stripes are still locked; see
-    /// [`Worker::end_command`].
-    pub commands_together: u32,
     /// The indexes of the connections whose PUBLISH waits because the mailbox of some worker is
     /// full.
     pub backlogged: Vec<u32>,
@@ -95,7 +92,6 @@ impl Worker {
             keyspace,
             is_inside: false,
             stripe_waits: StripeWaits::default(),
-            commands_together: 0,
             backlogged: Vec::new(),
             pubsub: PubSub::default(),
             cron: CronState::default(),

@@ -4,6 +4,7 @@ use crate::command_table::build::*;
 use crate::command_table::keys::flags_of_bitfield;
 use crate::command_table::spec::{Argument, KeySpec, Spec};
 use crate::commands::{bitfield, bitop, bits};
+use crate::store::PointRead;
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("setbit", 4)
@@ -15,6 +16,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("2.2.0", "O(1)", "Sets or clears one bit of a string and returns its old value."),
     Spec::new("getbit", 3)
         .run(bits::getbit)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("bitmap")
         .keys(&[KeySpec::at(1, "RO access")])

@@ -6,6 +6,7 @@ use crate::command_table::spec::{
     Split,
 };
 use crate::commands::{dump, expire, keys, object, sort};
+use crate::store::PointRead;
 
 const SORT_BY: Argument =
     pattern("by-pattern").display("pattern").key_spec(1).token("BY").optional();
@@ -62,6 +63,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     Spec::new("exists", -2)
         .run(keys::exists)
+        .point_read(PointRead::Key)
         .split(Split::Sum)
         .flags("readonly fast")
         .acl("keyspace")
@@ -85,6 +87,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     Spec::new("type", 2)
         .run(keys::key_type)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO")])
@@ -124,6 +127,7 @@ pub const COMMANDS: &[Spec] = &[
         .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
     Spec::new("ttl", 2)
         .run(expire::ttl)
+        .point_read(PointRead::Key)
         .flags("readonly fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -133,6 +137,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["nondeterministic_output"]),
     Spec::new("pttl", 2)
         .run(expire::pttl)
+        .point_read(PointRead::Key)
         .flags("readonly fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -142,6 +147,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["nondeterministic_output"]),
     Spec::new("expiretime", 2)
         .run(expire::expiretime)
+        .point_read(PointRead::Key)
         .flags("readonly fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -149,6 +155,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("7.0.0", "O(1)", "Returns the Unix time in seconds at which a key expires."),
     Spec::new("pexpiretime", 2)
         .run(expire::pexpiretime)
+        .point_read(PointRead::Key)
         .flags("readonly fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO access")])

@@ -3,6 +3,7 @@
 use crate::command_table::build::*;
 use crate::command_table::spec::{Argument, KeySpec, Spec};
 use crate::commands::hashes::{counters, expiry, get_and_set, random, read, scan, write};
+use crate::store::PointRead;
 
 const FIELD: Argument = string("field");
 const PAIRS: Argument = block("field_value", &[FIELD, string("value")]).multiple();
@@ -45,6 +46,7 @@ pub const COMMANDS: &[Spec] = &[
         .deprecated("4.0.0", "`HSET` with multiple field-value pairs"),
     Spec::new("hget", 3)
         .run(read::hget)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -52,6 +54,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("2.0.0", "O(1)", "Reads a field of a hash."),
     Spec::new("hmget", -3)
         .run(read::hmget)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -59,6 +62,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("2.0.0", O_FIELDS, "Reads several fields of a hash."),
     Spec::new("hgetall", 2)
         .run(read::hgetall)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -71,6 +75,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"]),
     Spec::new("hkeys", 2)
         .run(read::hkeys)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -79,6 +84,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"]),
     Spec::new("hvals", 2)
         .run(read::hvals)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -87,6 +93,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"]),
     Spec::new("hlen", 2)
         .run(read::hlen)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO")])
@@ -94,6 +101,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("2.0.0", "O(1)", "Counts the fields of a hash."),
     Spec::new("hstrlen", 3)
         .run(read::hstrlen)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO")])
@@ -101,6 +109,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("3.2.0", "O(1)", "Returns the length of a field's value in bytes."),
     Spec::new("hexists", 3)
         .run(read::hexists)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RO")])

@@ -3,6 +3,7 @@
 use crate::command_table::build::*;
 use crate::command_table::spec::{Argument, KeySpec, Spec, WaitsFor};
 use crate::commands::lists;
+use crate::store::PointRead;
 
 const POPPED: &str = "RW access delete";
 
@@ -88,6 +89,7 @@ pub const COMMANDS: &[Spec] = &[
         .history(&[("6.2.0", "`count`.")]),
     Spec::new("llen", 2)
         .run(lists::llen)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("list")
         .keys(&[KeySpec::at(1, "RO")])
@@ -95,6 +97,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("1.0.0", "O(1)", "Counts the elements of a list."),
     Spec::new("lindex", 3)
         .run(lists::lindex)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("list")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -106,6 +109,7 @@ pub const COMMANDS: &[Spec] = &[
         ),
     Spec::new("lrange", 4)
         .run(lists::lrange)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("list")
         .keys(&[KeySpec::at(1, "RO access")])

@@ -103,7 +103,8 @@ const fn assemble() -> [Spec; COUNT] {
         while index < list.len() {
             let children = list[index].declared_subcommands;
             all[id] = finish(list[index], id, group);
-            all[id].children = (next_child as u16, children.len() as u16);
+            (all[id].first_subcommand, all[id].subcommand_count) =
+                (next_child as u16, children.len() as u16);
             let mut child = 0;
             while child < children.len() {
                 all[next_child] = finish(children[child], next_child, group);

@@ -3,6 +3,7 @@
 use crate::command_table::build::*;
 use crate::command_table::spec::{Argument, KeySpec, Spec};
 use crate::commands::{set_algebra, sets};
+use crate::store::PointRead;
 
 const KEYS: Argument = KEY.multiple();
 const SOURCES: Argument = key("key").key_spec(1).multiple();
@@ -39,6 +40,7 @@ pub const COMMANDS: &[Spec] = &[
         .history(&[("2.4.0", "Accepts multiple members.")]),
     Spec::new("scard", 2)
         .run(sets::scard)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("set")
         .keys(&[KeySpec::at(1, "RO")])
@@ -46,6 +48,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("1.0.0", "O(1)", "Counts the members of a set."),
     Spec::new("sismember", 3)
         .run(sets::sismember)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("set")
         .keys(&[KeySpec::at(1, "RO")])
@@ -53,6 +56,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("1.0.0", "O(1)", "Checks whether a set contains a member."),
     Spec::new("smismember", -3)
         .run(sets::smismember)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("set")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -64,6 +68,7 @@ pub const COMMANDS: &[Spec] = &[
         ),
     Spec::new("smembers", 2)
         .run(sets::smembers)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("set")
         .keys(&[KeySpec::at(1, "RO access")])

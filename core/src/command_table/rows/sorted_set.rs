@@ -3,6 +3,7 @@
 use crate::command_table::build::*;
 use crate::command_table::spec::{KeySpec, Spec, WaitsFor};
 use crate::commands::sorted_sets::{combine, pop, range, read, write};
+use crate::store::PointRead;
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("zadd", -4)
@@ -235,6 +236,7 @@ pub const COMMANDS: &[Spec] = &[
         ),
     Spec::new("zrange", -4)
         .run(range::zrange)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -279,6 +281,7 @@ pub const COMMANDS: &[Spec] = &[
         ),
     Spec::new("zrangebyscore", -4)
         .run(range::zrangebyscore)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -298,6 +301,7 @@ pub const COMMANDS: &[Spec] = &[
         .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument"),
     Spec::new("zrevrangebyscore", -4)
         .run(range::zrevrangebyscore)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -317,6 +321,7 @@ pub const COMMANDS: &[Spec] = &[
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments"),
     Spec::new("zrangebylex", -4)
         .run(range::zrangebylex)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -334,6 +339,7 @@ pub const COMMANDS: &[Spec] = &[
         .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument"),
     Spec::new("zrevrangebylex", -4)
         .run(range::zrevrangebylex)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -351,6 +357,7 @@ pub const COMMANDS: &[Spec] = &[
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments"),
     Spec::new("zcount", 4)
         .run(read::zcount)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -362,6 +369,7 @@ pub const COMMANDS: &[Spec] = &[
         ),
     Spec::new("zlexcount", 4)
         .run(read::zlexcount)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -373,6 +381,7 @@ pub const COMMANDS: &[Spec] = &[
         ),
     Spec::new("zrevrange", -4)
         .run(range::zrevrange)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -390,6 +399,7 @@ pub const COMMANDS: &[Spec] = &[
         .deprecated("6.2.0", "`ZRANGE` with the `REV` argument"),
     Spec::new("zcard", 2)
         .run(read::zcard)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO")])
@@ -397,6 +407,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("1.2.0", "O(1)", "Counts the members of a sorted set."),
     Spec::new("zscore", 3)
         .run(read::zscore)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -404,6 +415,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("1.2.0", "O(1)", "Returns the score of a member."),
     Spec::new("zmscore", -3)
         .run(read::zmscore)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -415,6 +427,7 @@ pub const COMMANDS: &[Spec] = &[
         ),
     Spec::new("zrank", -3)
         .run(read::zrank)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -427,6 +440,7 @@ pub const COMMANDS: &[Spec] = &[
         .history(&[("7.2.0", "`WITHSCORE`.")]),
     Spec::new("zrevrank", -3)
         .run(read::zrevrank)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])

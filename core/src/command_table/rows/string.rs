@@ -4,6 +4,7 @@ use crate::command_table::build::*;
 use crate::command_table::keys::flags_of_set;
 use crate::command_table::spec::{KeySpec, Spec, Split};
 use crate::commands::{counters, lcs, string_ranges, strings};
+use crate::store::PointRead;
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("set", -3)
@@ -53,6 +54,7 @@ pub const COMMANDS: &[Spec] = &[
         ]),
     Spec::new("get", 2)
         .run(strings::get)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("string")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -97,6 +99,7 @@ pub const COMMANDS: &[Spec] = &[
         .deprecated("6.2.0", "`SET` with the `!GET` argument"),
     Spec::new("getrange", 4)
         .run(string_ranges::getrange)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("string")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -104,6 +107,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("2.4.0", "O(N), where N is the length of the reply", "Reads part of a string."),
     Spec::new("substr", 4)
         .run(string_ranges::getrange)
+        .point_read(PointRead::Value)
         .flags("readonly")
         .acl("string")
         .keys(&[KeySpec::at(1, "RO access")])
@@ -134,6 +138,7 @@ pub const COMMANDS: &[Spec] = &[
         ),
     Spec::new("strlen", 2)
         .run(strings::strlen)
+        .point_read(PointRead::Value)
         .flags("readonly fast")
         .acl("string")
         .keys(&[KeySpec::at(1, "RO")])
@@ -229,6 +234,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("9.0.0", "O(1)", "Removes a key if its value equals the given string."),
     Spec::new("mget", -2)
         .run(strings::mget)
+        .point_read(PointRead::Value)
         .split(Split::Elements)
         .flags("readonly fast")
         .acl("string")

@@ -113,7 +113,7 @@ impl Mover {
 
     /// Whether the caller should move an `Arc`'s allocation, which has two counts in front of the
     /// value, to defragment memory. See [`Self::wants`].
-    fn wants_arc<T: ?Sized>(&mut self, arc: &Arc<T>) -> bool {
+    pub(crate) fn wants_arc<T: ?Sized>(&mut self, arc: &Arc<T>) -> bool {
         let layout = Layout::new::<[usize; 2]>().extend(Layout::for_value(&**arc));
         let (layout, offset) = layout.expect("the Arc was allocated with this layout");
         self.wants(Arc::as_ptr(arc).addr() - offset, layout.pad_to_align())
@@ -129,9 +129,14 @@ impl Mover {
         value
     }
 
-    pub(crate) fn vec<T>(&mut self, items: &mut Vec<T>) {
+    /// Whether the caller should move a `Vec`'s buffer to defragment memory. See [`Self::wants`].
+    pub(crate) fn wants_buffer<T>(&mut self, items: &Vec<T>) -> bool {
         let layout = Layout::array::<T>(items.capacity()).expect("the Vec has this capacity");
-        if self.wants(items.as_ptr().addr(), layout) {
+        self.wants(items.as_ptr().addr(), layout)
+    }
+
+    pub(crate) fn vec<T>(&mut self, items: &mut Vec<T>) {
+        if self.wants_buffer(items) {
             let mut moved = Vec::with_capacity(items.capacity());
             moved.append(items);
             *items = moved;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use super::sampler::Sampler;
 use super::{evict_some, first_access, has_victims};
+use crate::keyspace::guards::StripeGuard;
 use crate::keyspace::keys::{Caller, Keys};
 use crate::keyspace::view::{Keyspace, MaxmemoryPolicy, below, next_random};
 use crate::slot::slot_of;
@@ -22,9 +23,8 @@ fn keyspace(policy: MaxmemoryPolicy) -> Keyspace {
 
 fn set(keyspace: &mut Keyspace, database: usize, key: &str, expiry: Expiry, access: u32) {
     let key = keyspace.hasher.key(key.as_bytes());
-    assert!(keyspace.lock_set().try_lock(key.slot.stripe()));
+    let mut keyspace = StripeGuard::try_lock(keyspace, &NumberSet::of(key.slot.stripe())).unwrap();
     keyspace.databases[database].set_string(&key, b"v", expiry, access);
-    keyspace.unlock_all();
 }
 
 /// The groups of test keys for eviction sampling: database, key prefix, number of keys, and `n` if
@@ -142,10 +142,11 @@ fn hot_keys(keyspace: &Keyspace) -> usize {
 #[test]
 fn busy_stripe_does_not_cause_eviction_of_hot_keys() {
     let ([mut writer, mut evictor], cold) = workers_with_a_cold_tag();
-    assert!(writer.lock_set().try_lock(cold));
+    let writer = StripeGuard::try_lock(&mut writer, &NumberSet::of(cold)).unwrap();
+    let mut evictor = StripeGuard::new(&mut evictor);
     (0..100).for_each(|_| assert_eq!(evict_some(&mut evictor, 100_000, 1, 1), None));
     assert!(has_victims(&evictor));
-    writer.unlock_all();
+    drop(writer);
     assert_eq!(evict_some(&mut evictor, 100_000, 3_000, usize::MAX).unwrap().keys, 3_000);
     assert_eq!(hot_keys(&evictor), 200);
 }
@@ -153,10 +154,10 @@ fn busy_stripe_does_not_cause_eviction_of_hot_keys() {
 #[test]
 fn eviction_continues_while_the_largest_stripe_is_parked() {
     let ([mut writer, mut evictor], cold) = workers_with_a_cold_tag();
-    assert!(evict_some(&mut evictor, 100_000, 1, 1).is_some());
-    evictor.unlock_all();
-    assert!(writer.lock_set().try_lock(cold));
-    writer.park(&NumberSet::of(cold));
+    assert!(evict_some(&mut StripeGuard::new(&mut evictor), 100_000, 1, 1).is_some());
+    let cold = NumberSet::of(cold);
+    let _parked = StripeGuard::try_lock(&mut writer, &cold).unwrap().park(cold);
+    let mut evictor = StripeGuard::new(&mut evictor);
     assert_eq!(evict_some(&mut evictor, 100_000, 50, usize::MAX).unwrap().keys, 50);
     assert_eq!(hot_keys(&evictor), 150);
 }

@@ -48,13 +48,16 @@ impl Node {
     fn try_lock(&mut self, number: usize, priority: Priority) -> bool {
         let (client, state) = &mut self.clients[number];
         let locks = &self.workers[client.worker].0;
-        if !locks.try_lock_all(&client.stripes) || !locks.is_turn_of(&client.stripes, priority) {
-            locks.unlock();
-            return false;
+        locks.open_guard();
+        let is_locked =
+            locks.try_lock_all(&client.stripes) && locks.is_turn_of(&client.stripes, priority);
+        if is_locked {
+            locks.park(&client.stripes);
+            *state = State::Holding { until: self.step + client.hold_steps };
         }
-        locks.park(&client.stripes);
-        *state = State::Holding { until: self.step + client.hold_steps };
-        true
+        locks.unlock();
+        locks.close_guard();
+        is_locked
     }
 
     fn wake_all(&mut self) {

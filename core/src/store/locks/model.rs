@@ -1,15 +1,20 @@
 //! Model-checks the stripe lock with loom: all interleavings of workers that lock a stripe, park it
-//! for a task, and wait for it.
+//! for a task, wait for it, and read it without the lock.
 
 mod sync {
-    pub(super) use loom::sync::atomic::{AtomicU8, Ordering};
+    pub(super) use loom::sync::atomic::{AtomicU8, AtomicU64, Ordering, fence};
 }
+#[path = "../epoch/counter.rs"]
+mod counter;
 #[path = "lock.rs"]
 mod lock;
 
+use counter::EpochCounter;
 use lock::StripeLock;
 use loom::cell::UnsafeCell;
 use loom::sync::Arc;
+use loom::sync::atomic::Ordering::{Relaxed, SeqCst};
+use loom::sync::atomic::{AtomicUsize, fence};
 use loom::thread;
 
 /// A stand-in for a stripe in the loom model: a stripe lock and a counter that it protects. Loom
@@ -82,5 +87,76 @@ fn waiter_on_parked_stripe_is_always_reported() {
         let waits = thread::spawn(move || theirs.lock.want());
         let is_told = stripe.lock.free();
         assert_eq!(waits.join().unwrap(), is_told);
+    });
+}
+
+/// A transaction changes one value in each of two stripes, while MGET reads both. Whichever the
+/// order of the unlocks, a validated read sees all of the transaction or none of it.
+#[test]
+fn validated_read_of_two_stripes_is_atomic() {
+    loom::model(|| {
+        let stripes = Arc::new([(); 2].map(|()| (StripeLock::new(), AtomicUsize::new(0))));
+        let theirs = Arc::clone(&stripes);
+        let writer = thread::spawn(move || {
+            assert!(theirs.iter().all(|(lock, _)| lock.try_lock()));
+            for (lock, value) in theirs.iter() {
+                lock.begin_change();
+                value.store(1, Relaxed);
+            }
+            theirs.iter().for_each(|(lock, _)| lock.unlock());
+        });
+        let read = |(lock, value): &(StripeLock, AtomicUsize)| {
+            lock.begin_read().map(|version| (version, value.load(Relaxed)))
+        };
+        if let [Some(first), Some(second)] = stripes.each_ref().map(read)
+            && stripes[0].0.is_unchanged(first.0)
+            && stripes[1].0.is_unchanged(second.0)
+        {
+            assert_eq!(first.1, second.1);
+        }
+        writer.join().unwrap();
+    });
+}
+
+#[test]
+fn holder_that_changes_nothing_does_not_disturb_reads() {
+    loom::model(|| {
+        let stripe = Stripe::new();
+        let theirs = Arc::clone(&stripe);
+        let holder = thread::spawn(move || {
+            assert!(theirs.lock.try_lock());
+            theirs.lock.unlock();
+        });
+        assert!(stripe.lock.begin_read().is_some_and(|version| stripe.lock.is_unchanged(version)));
+        holder.join().unwrap();
+    });
+}
+
+/// The writer frees an entry while its bucket still points to it, as a resize does. A reader that
+/// has found the stripe unchanged under an epoch guard never uses the freed entry.
+#[test]
+fn entry_is_not_freed_while_being_read() {
+    loom::model(|| {
+        let shared = Arc::new((Stripe::new(), EpochCounter::new(), AtomicUsize::new(0)));
+        let theirs = Arc::clone(&shared);
+        let reader = thread::spawn(move || {
+            let (stripe, counter, bucket) = &*theirs;
+            counter.begin();
+            if stripe.lock.begin_read().is_some() && bucket.load(Relaxed) == 0 {
+                stripe.changes.with(|_| ());
+            }
+            counter.end();
+        });
+        let (stripe, counter, bucket) = &*shared;
+        assert!(stripe.lock.try_lock());
+        stripe.lock.begin_change();
+        fence(SeqCst);
+        if counter.under_way().is_none_or(|epoch| counter.has_ended(epoch)) {
+            // This write stands in for freeing the entry.
+            stripe.change();
+        }
+        bucket.store(1, Relaxed);
+        stripe.lock.unlock();
+        reader.join().unwrap();
     });
 }

@@ -27,7 +27,7 @@ use super::worker::{Connection, Worker};
 pub use restrictions::restriction;
 
 /// A key command that has passed the checks before execution, such as those for cluster
-/// redirection. The stripes of its keys are locked.
+/// redirection. The stripes of its keys are locked, unless it is a point read.
 pub struct Admitted<'a> {
     pub command: Command<'a>,
     pub handler: KeysHandler,
@@ -55,6 +55,9 @@ pub struct Permit(());
 impl Permit {
     /// Lets commands that the node issues itself skip the checks before execution (admission).
     pub const OF_NODE: Permit = Permit(());
+
+    /// Admits a point read, which runs only if its slot is not being migrated.
+    pub const OF_POINT_READ: Permit = Permit(());
 
     #[inline]
     pub fn admit<'a>(

@@ -67,10 +67,8 @@ impl Worker {
             return Ok(());
         }
         // If another worker holds the stripe's lock, the check is left to EXEC.
-        self.lock(&self.stripes_of(command));
-        let result = self.check_open_slot(std::iter::once(*command), 0, caller);
-        self.unlock_all();
-        result
+        let worker = self.lock(&self.stripes_of(command));
+        worker.map_or(Ok(()), |it| it.check_open_slot(std::iter::once(*command), 0, caller))
     }
 
     /// Fails with a cluster error or redirection unless this node can serve the keys of `commands`:

@@ -13,7 +13,7 @@ use ringfort_server::conditions::until;
 use ringfort_server::tasks::{call_on, on_all_workers, tasks_on_all_workers};
 
 use crate::data::client::Client;
-use crate::data::locks::{StripeGuard, all_stripes};
+use crate::data::locks::{TaskGuard, all_stripes};
 use crate::data::replication;
 use crate::data::worker::Worker;
 
@@ -30,9 +30,12 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
     }
 }
 
-/// DBSIZE locks all stripes so that it sees no partial transaction, but only to add up their
-/// counters. It awaits nothing meanwhile.
+/// DBSIZE must see no partial transaction. If keys are changing, it therefore locks all stripes, but
+/// only to add up their counters.
 async fn dbsize(client: &Client) -> Result<Vec<u8>, Error> {
+    if let Some(keys) = client.worker.borrow().count_keys_unlocked(client.database) {
+        return Ok(client.reply(|reply| reply.int(keys as i64)));
+    }
     let locked = client.enter(all_stripes()).await?;
     let keys = locked.with(&client.worker, |worker| worker.count_keys(client.database));
     client.leave(locked);
@@ -128,7 +131,7 @@ async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
 
 /// Returns a random key of the client's database, or `None` if it is empty. Expired keys that it
 /// finds are deleted. All stripes must be locked.
-async fn draw_key(client: &Client, locked: &StripeGuard) -> Option<Vec<u8>> {
+async fn draw_key(client: &Client, locked: &TaskGuard) -> Option<Vec<u8>> {
     let (database, now) = (client.database, client.now);
     let sizes =
         on_all_workers(&client.worker, move |worker| scan::size_part(&worker.keyspace, database))

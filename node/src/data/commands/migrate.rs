@@ -17,7 +17,7 @@ use ringfort_core::text::number;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 
 use crate::data::client::Client;
-use crate::data::locks::StripeGuard;
+use crate::data::locks::TaskGuard;
 use crate::data::worker::Worker;
 
 /// The number of keys that MIGRATE sends per batch. This limits the memory for their serialized
@@ -113,7 +113,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 /// here; the remaining keys are still sent, and then the first error is returned.
 async fn migrate(
     client: &Client,
-    locks: &StripeGuard,
+    locks: &TaskGuard,
     command: Command<'_>,
     order: &MigrateRequest,
 ) -> Result<bool, Error> {

@@ -34,7 +34,7 @@ use ringfort_server::{Role, facts, lock};
 use super::pace::Pace;
 use super::{Loading, Replication};
 use crate::data::file_source::FileSource;
-use crate::data::locks::{StripeGuard, lock_all};
+use crate::data::locks::{TaskGuard, lock_all};
 use crate::data::scripts::{Functions, LibraryPolicy, check_library};
 use crate::data::worker::{Worker, WorkerHandle};
 
@@ -502,7 +502,7 @@ pub async fn commit(
 /// all stripes.
 pub(super) async fn commit_with(
     worker: &WorkerHandle,
-    locked: &StripeGuard,
+    locked: &TaskGuard,
     load_guard: &LoadGuard,
     duplicates: Duplicates,
     inside: impl FnOnce(&mut Worker),

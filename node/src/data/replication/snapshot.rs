@@ -31,6 +31,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::rdb::Format;
@@ -48,7 +49,7 @@ use super::pace::Pace;
 use super::serve::{WaitingReplica, full_resync_line};
 use super::{Replication, link, load, lock};
 use crate::data::file_sink::{FileResult, FileSink};
-use crate::data::locks::{StripeGuard, all_stripes, lock_all};
+use crate::data::locks::{TaskGuard, lock_all};
 use crate::data::worker::{Worker, WorkerHandle};
 use crate::startup::temporary_files;
 
@@ -136,7 +137,7 @@ pub struct WorkerSnapshot {
     gather: Option<ChunkMerger>,
     /// A task has locked all stripes, and lets this worker read the ones it owns for the running
     /// snapshot.
-    is_lent: bool,
+    loan: Option<Loan>,
     /// The worker has passed the snapshot point, but has not yet been set up to serialize its keys.
     is_starting: bool,
 }
@@ -201,7 +202,7 @@ impl WorkerSnapshot {
 /// A guard that freezes the dataset until [`FrozenDataset::end`]: the link to the primary is held,
 /// and all stripes are locked.
 pub struct FrozenDataset {
-    locked: StripeGuard,
+    locked: TaskGuard,
     /// When locking all stripes to freeze the dataset began, in monotonic microseconds.
     since_us: u64,
 }
@@ -214,13 +215,14 @@ impl FrozenDataset {
         FrozenDataset { locked, since_us }
     }
 
-    pub fn locked(&self) -> &StripeGuard {
+    pub fn locked(&self) -> &TaskGuard {
         &self.locked
     }
 
     /// Allows or stops the workers' use of their locked stripes for the running snapshot.
     async fn lend(&self, worker: &WorkerHandle, is_lent: bool) {
-        on_all_workers(worker, move |worker| worker.replication.snapshot.is_lent = is_lent).await;
+        let loan = is_lent.then(|| self.locked.loan());
+        on_all_workers(worker, move |worker| worker.replication.snapshot.loan = loan.clone()).await;
     }
 
     pub async fn end(self, worker: &WorkerHandle) {
@@ -512,12 +514,11 @@ impl Worker {
             let mut step = |worker: &mut Worker| {
                 snapshot::step(&mut worker.keyspace, CHUNK_ENTRIES, &mut freed)
             };
-            match self.replication.snapshot.is_lent {
-                true => self.with_lent(&all_stripes(), step),
-                false => step(self),
+            match self.replication.snapshot.loan.clone() {
+                Some(loan) => self.with_lent(&loan, step),
+                None => step(&mut self.guard()),
             }
         });
-        self.end_unit();
         self.cron.detached.extend(freed);
         match captured {
             Some(captured) => self.bring(captured),

@@ -22,7 +22,7 @@ use super::host::{DeferredCommand, TURN_NS};
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
 use crate::data::client::Client;
 use crate::data::exec::{run_for_node, run_session_command};
-use crate::data::locks::{StripeGuard, all_stripes};
+use crate::data::locks::{Locked, TaskGuard, all_stripes};
 use crate::data::worker::{Connection, Worker};
 
 impl Worker {
@@ -54,49 +54,47 @@ pub fn start(
     }
     let out_of_memory = worker.make_room_for(connection.session.caller).is_err();
     let stripes = worker.stripes_of_script(command);
-    if !worker.lock(&stripes) {
+    let Some(mut locked) = worker.lock(&stripes) else {
         return worker.wait_for_stripes(index, &stripes);
-    }
+    };
     connection.invalidate_before_reply();
     // The script may become a task.
     connection.hold_invalidations();
-    worker.server.feed_monitors(connection, command);
-    let context = worker.context_of(connection);
+    locked.server.feed_monitors(connection, command);
+    let context = locked.context_of(connection);
     let user = connection.session.restricted_user();
     let request = Request { which, command: *command, context, user, stripes, out_of_memory };
-    let mut run = match worker.begin_script(&request) {
+    let mut run = match locked.begin_script(&request) {
         Ok(Some(run)) => run,
         Ok(None) => {
             let before = Restart::before_first_attempt(out_of_memory);
-            return restart(worker, index, connection, which, command, before);
+            return restart(locked, index, connection, which, command, before);
         }
-        Err(error) => {
-            worker.end_unit();
-            return worker.fail(connection, command, error);
-        }
+        Err(error) => return locked.fail(connection, command, error),
     };
-    let step = worker.step(&mut run);
+    let step = locked.step(&mut run);
     if run.progress.was_denied {
-        worker.server.complete_acl_log_entries(connection);
+        locked.server.complete_acl_log_entries(connection);
     }
     match step {
         SliceOutcome::Ended(outcome) => {
-            worker.count_script(&run, command, &outcome);
-            let progress = worker.finish_script(run);
+            locked.count_script(&run, command, &outcome);
+            let progress = locked.finish_script(run);
             connection.acknowledges_writes |= !progress.propagated.is_empty();
-            worker.publish_script(progress);
-            worker.end_unit();
+            locked.publish_script(progress);
+            drop(locked);
             connection.reply_buffer().extend_from_slice(&outcome.reply);
             Flow::Next
         }
         SliceOutcome::NeedsAllStripes => {
-            let progress = worker.finish_script(run);
+            let progress = locked.finish_script(run);
             let before = Restart { out_of_memory, published: progress.effects.published() };
-            worker.publish_script(progress);
-            restart(worker, index, connection, which, command, before)
+            locked.publish_script(progress);
+            restart(locked, index, connection, which, command, before)
         }
         SliceOutcome::Yielded => {
-            let (command, locked) = (OwnedCommand::from(*command), worker.hand_to_task(stripes));
+            let (command, locked) =
+                (OwnedCommand::from(*command), TaskGuard::park(locked, stripes));
             worker.start_task(index, connection, move |client| async move {
                 match resume_as_task(&client, locked, run, &command.get()).await {
                     Ok(reply) => reply,
@@ -127,14 +125,13 @@ impl Restart {
 
 /// Unlocks a script's stripes, and starts a task that runs it with all stripes locked.
 fn restart(
-    worker: &mut Worker,
+    mut worker: Locked,
     index: u32,
     connection: &mut Connection,
     which: ScriptCommand,
     command: &Command,
     before: Restart,
 ) -> Flow {
-    worker.end_unit();
     let command = OwnedCommand::from(*command);
     worker.start_task(index, connection, move |client| async move {
         run_with_all(client, which, &command.get(), before).await
@@ -145,7 +142,7 @@ fn restart(
 /// back and must restart, returns the effects that it has published.
 async fn resume_as_task(
     client: &Client,
-    locked: StripeGuard,
+    locked: TaskGuard,
     mut run: ScriptRun,
     command: &Command<'_>,
 ) -> Result<Vec<u8>, EffectCounts> {
@@ -197,7 +194,7 @@ async fn run_with_all(
 /// reply. `out_of_memory` says whether the node stayed over `maxmemory` after evicting.
 pub async fn run_inside(
     client: &Client,
-    locked: &StripeGuard,
+    locked: &TaskGuard,
     which: ScriptCommand,
     command: &Command<'_>,
     out_of_memory: bool,
@@ -207,7 +204,7 @@ pub async fn run_inside(
 
 async fn run_locked(
     client: &Client,
-    locked: &StripeGuard,
+    locked: &TaskGuard,
     which: ScriptCommand,
     command: &Command<'_>,
     Restart { out_of_memory, published }: Restart,
@@ -248,7 +245,7 @@ async fn run_locked(
 /// back and must restart.
 async fn go_on(
     client: &Client,
-    locked: &StripeGuard,
+    locked: &TaskGuard,
     run: &mut ScriptRun,
     command: &Command<'_>,
 ) -> Option<Vec<u8>> {
@@ -259,7 +256,7 @@ async fn go_on(
         let mut is_time_up = asked.is_none();
         if let Some(asked) = asked {
             client.add_all_propagated(run.progress.propagated.take());
-            run.progress.answer = answer(client, run, asked).await;
+            run.progress.answer = answer(client, locked, run, asked).await;
             // The reply may be immediate, so a script that calls only such commands would otherwise
             // never yield.
             is_time_up = Ticks::now().since_ns(iteration_began) > TURN_NS;
@@ -283,11 +280,16 @@ async fn go_on(
 
 /// Runs a command for a suspended script and returns the reply. Such a command involves other
 /// workers or needs the client's connection.
-async fn answer(client: &Client, run: &ScriptRun, asked: DeferredCommand) -> Vec<u8> {
+async fn answer(
+    client: &Client,
+    locked: &TaskGuard,
+    run: &ScriptRun,
+    asked: DeferredCommand,
+) -> Vec<u8> {
     let DeferredCommand { command, protocol } = asked;
     let context = run.progress.context;
     let mut client = client.clone();
-    client.inside = true;
+    client.run_inside(locked);
     client.caller.is_script = true;
     (client.database, client.protocol, client.now) = (context.database, protocol, context.now);
     if !run.progress.is_replicated {

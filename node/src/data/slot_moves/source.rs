@@ -312,13 +312,15 @@ impl Worker {
         if mark.is_none() {
             *mark = departure.mark();
         }
-        let next = departure.next(&self.keyspace, ENTRIES_PER_ITERATION);
+        let worker = self.guard();
+        let next = departure.next(&worker.keyspace, ENTRIES_PER_ITERATION);
         let is_close = next == ExportStep::Nothing
             || !holds_writes
                 && mark.as_ref().is_some_and(|mark| departure.has_passed(mark))
-                && !self.is_export_behind(&departure);
+                && !worker.is_export_behind(&departure);
+        // Before the guard, which reports writes to the departure.
         drop(departure);
-        self.end_unit();
+        drop(worker);
         export.check()?;
         Ok((next, is_close))
     }

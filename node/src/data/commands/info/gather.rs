@@ -142,7 +142,9 @@ impl Summary {
         let databases = worker.borrow().keyspace.databases.len();
         for number in 0..databases {
             steps.next().await;
-            let worker = worker.borrow();
+            // Sampling for the average TTL locks a few stripes.
+            let mut worker = worker.borrow_mut();
+            let worker = worker.guard();
             summary.add_database(&worker.keyspace.databases[number], worker.server.now.wall_ms);
         }
         steps.each_connection(&worker, |connection| summary.add_connection(connection)).await;

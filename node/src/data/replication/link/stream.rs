@@ -31,7 +31,7 @@ use ringfort_server::{Flow, Wait};
 
 use super::PrimaryLink;
 use crate::data::cluster::{drop_keys, parse_slot};
-use crate::data::route::Prepared;
+use crate::data::prepare::Prepared;
 use crate::data::worker::{Connection, Worker};
 
 /// Commands of newer Redis versions that are skipped, because they set metadata that this node does
