@@ -156,6 +156,19 @@ fn a_point_read_passes_a_reader_but_not_a_writer_or_a_task() {
     assert_eq!(run_unlocked(&mut reader, &get), None);
 }
 
+/// Regression: a client that gets an invalidation from an unfinished transaction must not read the
+/// old value of a key that the transaction writes later.
+#[test]
+fn an_invalidation_keeps_point_reads_out_of_all_locked_stripes() {
+    let [mut reader, mut writer] = workers(2).try_into().ok().unwrap();
+    let _cache = crate::tracking::tests::Cache::new(&writer.keyspace.tracking);
+    let stripes = [b"a", b"b"].iter().map(|key| slot_of(*key).stripe()).collect();
+    let mut locked = StripeGuard::try_lock(&mut writer, &stripes).unwrap();
+    assert!(run_unlocked(&mut reader, &args_of("GET b")).is_some());
+    locked.run("SET a 1");
+    assert_eq!(run_unlocked(&mut reader, &args_of("GET b")), None);
+}
+
 #[test]
 fn expired_keys_and_large_values_need_the_lock() {
     let mut worker = workers(2).remove(0);

@@ -524,6 +524,7 @@ impl<'a> Keys<'a> {
     #[inline]
     pub fn invalidate(&mut self, key: &Key) {
         if self.keyspace.tracking.is_on() {
+            self.keyspace.lock_set().exclude_point_reads();
             self.keyspace.tracking.invalidate(self.database, key, self.caller.tracker);
         }
     }

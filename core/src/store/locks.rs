@@ -64,6 +64,8 @@ pub struct LockSet {
     has: NumberCells,
     /// Whether this is the only worker and no stripe is parked. Cached, because every command asks.
     is_unrestricted: Cell<bool>,
+    /// Whether [`LockSet::exclude_point_reads`] has covered all held stripes.
+    has_excluded_reads: Cell<bool>,
     /// The number of this worker's nested guards. Only the outermost one unlocks.
     guards: Cell<u32>,
 }
@@ -87,6 +89,7 @@ impl LockSet {
             reservations: Arc::default(),
             has: NumberCells::new(NumberSet::all(STRIPES)),
             is_unrestricted: Cell::new(true),
+            has_excluded_reads: Cell::new(false),
             guards: Cell::new(0),
         }
     }
@@ -99,6 +102,7 @@ impl LockSet {
             locks: Some(locks),
             has: NumberCells::default(),
             is_unrestricted: Cell::new(false),
+            has_excluded_reads: Cell::new(false),
             guards: Cell::new(0),
         }
     }
@@ -117,6 +121,7 @@ impl LockSet {
 
     fn set_held(&self, stripes: NumberSet) {
         self.has.set(stripes);
+        self.has_excluded_reads.set(false);
         self.is_unrestricted.set(self.locks.is_none() && stripes == NumberSet::FULL);
     }
 
@@ -150,6 +155,18 @@ impl LockSet {
     fn add(&self, stripe: usize) {
         debug_assert!(self.guards.get() > 0, "stripe {stripe} is locked outside a guard");
         self.has.insert(stripe);
+        self.has_excluded_reads.set(false);
+    }
+
+    /// Keeps point reads out of all held stripes, changed or not, until they are unlocked. Call it
+    /// before an unfinished atomic unit tells a client anything, or that client could still read
+    /// the keys that the unit has yet to write.
+    pub fn exclude_point_reads(&self) {
+        if let Some(locks) = &self.locks
+            && !self.has_excluded_reads.replace(true)
+        {
+            self.has.get().iter().for_each(|stripe| locks.stripes[stripe].begin_change());
+        }
     }
 
     #[inline]

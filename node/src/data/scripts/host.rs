@@ -224,6 +224,7 @@ impl ScriptHost<'_> {
                     && progress.undo.is_none()
                     && home_of(&args[1], worker.server.workers) == worker.server.id =>
             {
+                worker.keyspace.lock_set().exclude_point_reads();
                 let receivers = worker.publish(published_kind(which), &args[1], &args[2]);
                 if progress.is_replicated {
                     worker.keyspace.propagated.verbatim(context.database, args);
