@@ -47,6 +47,11 @@ pub fn run<R: Send + 'static>(
     work: impl FnOnce() -> R + Send + 'static,
 ) -> io::Result<Pending<R>> {
     let (pending, work) = awaited(waker, work);
+    #[cfg(feature = "simulation")]
+    if crate::simulation::now_us().is_some() {
+        work();
+        return Ok(pending);
+    }
     spawn(name, work)?;
     Ok(pending)
 }

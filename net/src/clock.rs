@@ -15,6 +15,10 @@ pub fn wall_clock_ms() -> i64 {
 
 /// Microseconds since the Unix epoch.
 pub fn wall_clock_us() -> i64 {
+    #[cfg(feature = "simulation")]
+    if let Some(now_us) = crate::simulation::read_clock_us() {
+        return crate::simulation::wall_clock_us(now_us);
+    }
     match SystemTime::now().duration_since(UNIX_EPOCH) {
         Ok(since) => since.as_micros() as i64,
         Err(before) => -(before.duration().as_micros() as i64),
@@ -24,6 +28,10 @@ pub fn wall_clock_us() -> i64 {
 /// Returns `CLOCK_MONOTONIC` in microseconds. It never goes backwards, and the drivers' timers use
 /// it too.
 pub fn monotonic_us() -> u64 {
+    #[cfg(feature = "simulation")]
+    if let Some(now_us) = crate::simulation::read_clock_us() {
+        return now_us;
+    }
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is valid for writing. (This clock always exists.)
     unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut time) };
@@ -39,6 +47,10 @@ impl Ticks {
     /// Reads the tick counter, a cheap monotonic clock (about 10 ns per call).
     #[inline]
     pub fn now() -> Ticks {
+        #[cfg(feature = "simulation")]
+        if let Some(now_us) = crate::simulation::read_clock_us() {
+            return Ticks(now_us * 1000);
+        }
         // Choose the source with one relaxed load, because this runs for every command.
         Ticks(if COUNTER.load(Ordering::Relaxed) { counter() } else { Self::read() })
     }
@@ -83,8 +95,14 @@ struct Scale {
     ns_per_tick_32: u64,
 }
 
+const NANOSECONDS: Scale = Scale { counter: false, ns_per_tick_32: 1 << 32 };
+
 #[inline]
 fn scale() -> &'static Scale {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::now_us().is_some() {
+        return &NANOSECONDS;
+    }
     static SCALE: OnceLock<Scale> = OnceLock::new();
     SCALE.get_or_init(|| {
         if has_constant_counter() {
@@ -100,7 +118,7 @@ fn scale() -> &'static Scale {
                 };
             }
         }
-        Scale { counter: false, ns_per_tick_32: 1 << 32 }
+        NANOSECONDS
     })
 }
 

@@ -81,6 +81,13 @@ impl FileExecutor {
         Ok(FileExecutor { jobs })
     }
 
+    /// Creates an executor without a thread. Its jobs run when the caller polls the future.
+    #[cfg(feature = "simulation")]
+    pub fn simulated() -> (FileExecutor, impl Future<Output = ()>) {
+        let (jobs, taken) = unbounded();
+        (FileExecutor { jobs }, run_jobs(taken, FileSystem { has_glommio: false }))
+    }
+
     fn start_glommio(name: &str) -> Result<FileExecutor, String> {
         if let Some(limit) = locked_memory::limit().filter(|limit| *limit < LOCKED_BYTES_MIN) {
             return Err(format!(

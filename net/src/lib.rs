@@ -20,6 +20,8 @@ pub mod listen;
 pub mod locked_memory;
 pub mod mailbox;
 pub mod park;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 mod sockets;
 pub mod spin;
 mod stream;

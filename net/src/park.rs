@@ -18,6 +18,9 @@ use protocol::Parked;
 struct Shared {
     parked: Parked,
     eventfd: OwnedFd,
+    /// Stands in for the eventfd in a simulation, where a worker sleeps outside its driver.
+    #[cfg(feature = "simulation")]
+    was_called: sync::AtomicBool,
 }
 
 /// Wakes one worker. Cheap to clone and to call: it makes a system call only if the worker is
@@ -37,11 +40,18 @@ impl Waker {
         }
         // SAFETY: the descriptor was just created and has no other owner.
         let eventfd = unsafe { OwnedFd::from_raw_fd(fd) };
-        Ok(Waker(Arc::new(Shared { parked: Parked::new(), eventfd })))
+        Ok(Waker(Arc::new(Shared {
+            parked: Parked::new(),
+            eventfd,
+            #[cfg(feature = "simulation")]
+            was_called: false.into(),
+        })))
     }
 
     /// Wakes the worker if it is asleep or about to sleep. Call this after publishing the work.
     pub fn wake(&self) {
+        #[cfg(feature = "simulation")]
+        self.0.was_called.store(true, sync::Ordering::Relaxed);
         if self.0.parked.take_wake() {
             let one = 1u64.to_ne_bytes();
             // The write fails only if the counter is full, which takes 2^64 wake-ups.
@@ -61,6 +71,17 @@ impl Waker {
     /// Returns the eventfd that the worker's driver watches in order to be woken.
     pub(crate) fn eventfd(&self) -> BorrowedFd<'_> {
         self.0.eventfd.as_fd()
+    }
+}
+
+#[cfg(feature = "simulation")]
+impl Waker {
+    pub(crate) fn was_called(&self) -> bool {
+        self.0.was_called.load(sync::Ordering::Relaxed)
+    }
+
+    pub(crate) fn forget_calls(&self) {
+        self.0.was_called.store(false, sync::Ordering::Relaxed);
     }
 }
 

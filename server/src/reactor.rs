@@ -5,6 +5,7 @@
 //! Then all output is sent together. An idle worker spins for a bounded time, and then sleeps in
 //! its driver until an event, a message or its next timer.
 
+use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -23,19 +24,38 @@ const MESSAGES_PER_ITERATION: usize = 256;
 
 /// Runs the worker's event loop until the process shuts down. Fails if its driver breaks.
 pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
-    let (waker, mut spin_us) = {
-        let mut role = handle.borrow_mut();
-        let server = role.server_mut();
-        server.handle = Rc::downgrade(handle);
-        let waker = server.mailbox.waker().clone();
-        server.sockets.set_waker(&waker)?;
-        (waker, server.settings.spin_us)
-    };
-    let mut tasks = Tasks::new(waker);
-    let mut spin = Spin::new(spin_us);
-    loop {
+    let mut event_loop = EventLoop::new(Rc::clone(handle))?;
+    while event_loop.iterate()?.is_continue() {}
+    Ok(())
+}
+
+/// One worker's event loop, with its tasks.
+pub struct EventLoop<R: Role> {
+    handle: Handle<R>,
+    tasks: Tasks,
+    spin: Spin,
+    spin_us: u64,
+}
+
+impl<R: Role> EventLoop<R> {
+    pub fn new(handle: Handle<R>) -> std::io::Result<EventLoop<R>> {
+        let (waker, spin_us) = {
+            let mut role = handle.borrow_mut();
+            let server = role.server_mut();
+            server.handle = Rc::downgrade(&handle);
+            let waker = server.mailbox.waker().clone();
+            server.sockets.set_waker(&waker)?;
+            (waker, server.settings.spin_us)
+        };
+        Ok(EventLoop { handle, tasks: Tasks::new(waker), spin: Spin::new(spin_us), spin_us })
+    }
+
+    /// Runs one iteration, and then sleeps if there is no more work. Breaks at shutdown, and fails
+    /// if the driver does.
+    #[inline(always)]
+    pub fn iterate(&mut self) -> std::io::Result<ControlFlow<()>> {
         {
-            let role = &mut *handle.borrow_mut();
+            let role = &mut *self.handle.borrow_mut();
             let server = role.server_mut();
             server.tick();
             server.stats.iterations += 1;
@@ -48,8 +68,8 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
             role.server_mut().finish_due_calls();
             role.work(drained);
         }
-        run_tasks(handle, &mut tasks);
-        let role = &mut *handle.borrow_mut();
+        run_tasks(&self.handle, &mut self.tasks);
+        let role = &mut *self.handle.borrow_mut();
         output::flush(role)?;
         role.server_mut().renew_time_budgets();
         conditions::check(role);
@@ -59,13 +79,13 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
         // worker sends none.
         if server.stopped || server.shared.shutting_down.load(Relaxed) {
             server.shared.release_kept();
-            return Ok(());
+            return Ok(ControlFlow::Break(()));
         }
-        if spin_us != server.settings.spin_us {
-            spin_us = server.settings.spin_us;
-            spin = Spin::new(spin_us);
+        if self.spin_us != server.settings.spin_us {
+            self.spin_us = server.settings.spin_us;
+            self.spin = Spin::new(self.spin_us);
         }
-        sleep_if_idle(role, &tasks, &mut spin)?;
+        sleep_if_idle(role, &self.tasks, &mut self.spin).map(ControlFlow::Continue)
     }
 }
 

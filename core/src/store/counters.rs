@@ -62,6 +62,11 @@ pub fn thread_dataset_bytes() -> isize {
     DATASET_BYTES.get()
 }
 
+/// Replaces [`thread_dataset_bytes`], for a simulation in which workers take turns on one thread.
+pub fn swap_thread_dataset_bytes(bytes: isize) -> isize {
+    DATASET_BYTES.replace(bytes)
+}
+
 /// A per-stripe byte count ([`StripeCounter`]) whose changes also count towards the size of the
 /// dataset ([`thread_dataset_bytes`]).
 #[derive(Debug, Default)]

@@ -50,7 +50,7 @@ mod tests;
 mod value;
 
 pub use capture::{CaptureOptions, SnapshotPart};
-pub use counters::thread_dataset_bytes;
+pub use counters::{swap_thread_dataset_bytes, thread_dataset_bytes};
 pub use database::{Database, Databases, EntryLocation, Expiry, OldAccess, PreviousKeyState};
 pub use detached::DetachedTables;
 pub use entry::{EntryRef, OwnedEntry, PackedMut, ValueMut};

@@ -23,6 +23,11 @@ impl InFlightBytes {
         BYTES.get()
     }
 
+    /// Replaces [`Self::thread_bytes`], for a simulation in which workers take turns on one thread.
+    pub fn swap_thread_bytes(bytes: isize) -> isize {
+        BYTES.replace(bytes)
+    }
+
     pub fn bytes(&self) -> usize {
         self.0
     }

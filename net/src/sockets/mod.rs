@@ -74,14 +74,18 @@ impl Sockets {
     /// Creates the current thread's driver. Blocks until all threads that `drivers` was selected
     /// for have called this, because they must agree on the kind.
     pub fn open(drivers: &Drivers, options: DriverOptions) -> io::Result<Sockets> {
-        Ok(Sockets {
-            driver: drivers.create(options)?,
+        drivers.create(options).map(Sockets::with_driver)
+    }
+
+    pub(crate) fn with_driver(driver: Box<dyn Driver>) -> Sockets {
+        Sockets {
+            driver,
             connections: Vec::new(),
             free: Vec::new(),
             listeners: Listeners::default(),
             ready: VecDeque::new(),
             waker: None,
-        })
+        }
     }
 
     // --- Connections ---

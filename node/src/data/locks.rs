@@ -38,6 +38,8 @@ impl LockHolder for Worker {
         /// A single worker logs all writes of an iteration together, unless they exceed this size,
         /// because the buffer keeps its capacity.
         const UNLOGGED_BYTES_MAX: usize = 64 << 10;
+        #[cfg(test)]
+        ringfort_net::simulation::preempt();
         self.serve_waiters();
         self.stripe_waits.commands_together = 0;
         if self.server.workers > 1 || self.keyspace.propagated.bytes_len() > UNLOGGED_BYTES_MAX {

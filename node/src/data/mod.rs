@@ -31,6 +31,8 @@ mod session_commands;
 mod settings;
 mod shared;
 mod shutdown;
+#[cfg(test)]
+mod simulation;
 mod slot_moves;
 mod start;
 mod tracking;

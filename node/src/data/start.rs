@@ -8,9 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
 use ringfort_net::files::FileExecutor;
+use ringfort_net::{Mailbox, Sockets};
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::{CannotListen, Listen, Listeners};
-use ringfort_server::{Role, Server, Settings, WorkerId, listeners, reactor};
+use ringfort_server::{Message, Role, Server, Settings, WorkerId, listeners, reactor};
 
 use super::cluster::{Control, NodeData, WorkerCluster, report_slots_with_keys};
 use super::maxmemory_warnings;
@@ -81,15 +82,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         process.signals.clone(),
         files,
     ));
-    if let Some((host, port)) = &loaded.config.replication.replicaof.0 {
-        shared.replication.begin_as_replica(host.to_string(), *port);
-    }
-    if loaded.config.persistence.appendonly {
-        // Do this before any worker runs, or a rewrite or a client of a worker's own port would see
-        // an empty node.
-        shared.replication.loading.begin(Loading::REFUSING, 0, shared.server.started_ms / 1000);
-        shared.replication.update_loading();
-    }
+    restrict_until_loaded(&shared);
     let (loading, loaded_all) = mpsc::channel();
     let mut listeners = Some(listeners);
     let map = member.as_ref().map(cluster::Member::map);
@@ -150,18 +143,43 @@ fn start(
         let is_first = listeners.is_some();
         listeners.unwrap_or_default().accept_in(&mut sockets);
         own_port.into_iter().for_each(|socket| sockets.listen(OWN_PORT, socket));
-        let config = shared.config.current();
-        let (workers, settings) = (shared.workers.len(), config.server_settings());
-        let server = Server::new(workers, Arc::clone(&shared.server), settings, sockets, mailbox);
-        let mut worker = Worker::new(server, shared, config);
-        worker.cluster = map.map(|map| WorkerCluster::new(WorkerId::new(workers), map));
-        let worker = Rc::new(RefCell::new(worker));
-        if is_first {
-            let begun = begin(Rc::clone(&worker), loaded);
-            worker.borrow_mut().server.spawn(begun);
-        }
-        reactor::run(&worker)
+        reactor::run(&create_worker(shared, sockets, mailbox, map, is_first.then_some(loaded)))
     })
+}
+
+/// Sets the node's role and loading state. Call it before any worker runs, or a rewrite or a client
+/// of a worker's own port would see an empty node.
+pub(super) fn restrict_until_loaded(shared: &Shared) {
+    let config = shared.config.current();
+    if let Some((host, port)) = &config.replication.replicaof.0 {
+        shared.replication.begin_as_replica(host.to_string(), *port);
+    }
+    if config.persistence.appendonly {
+        shared.replication.loading.begin(Loading::REFUSING, 0, shared.server.started_ms / 1000);
+        shared.replication.update_loading();
+    }
+}
+
+/// Creates a worker on the current thread. With `loaded`, it loads the saved data and sends the
+/// result there.
+pub(super) fn create_worker(
+    shared: Arc<Shared>,
+    sockets: Sockets,
+    mailbox: Mailbox<Message>,
+    map: Option<Arc<SlotMap>>,
+    loaded: Option<mpsc::Sender<Result<(), String>>>,
+) -> WorkerHandle {
+    let config = shared.config.current();
+    let (workers, settings) = (shared.workers.len(), config.server_settings());
+    let server = Server::new(workers, Arc::clone(&shared.server), settings, sockets, mailbox);
+    let mut worker = Worker::new(server, shared, config);
+    worker.cluster = map.map(|map| WorkerCluster::new(WorkerId::new(workers), map));
+    let worker = Rc::new(RefCell::new(worker));
+    if let Some(loaded) = loaded {
+        let begun = begin(Rc::clone(&worker), loaded);
+        worker.borrow_mut().server.spawn(begun);
+    }
+    worker
 }
 
 fn start_control(shared: Arc<Shared>, member: cluster::Member) -> Start {

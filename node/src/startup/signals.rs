@@ -36,6 +36,7 @@ type Waker = Box<dyn Fn(ShutdownSignal) + Send>;
 
 /// A handle for receiving shutdown signals. Clones share the same state.
 #[derive(Clone)]
+#[cfg_attr(test, derive(Default))]
 pub struct Signals {
     shared: Arc<Shared>,
 }

@@ -281,6 +281,9 @@ impl Host for ScriptHost<'_> {
     }
 
     fn tick(&mut self) -> TickAction {
+        // In a simulation, a short loop is enough for a script to outlast its time slice.
+        #[cfg(test)]
+        ringfort_net::simulation::advance_us(TURN_NS / 2000);
         let progress = &self.progress;
         if progress.needs_all_stripes {
             return TickAction::End("Script is restarting with all stripes locked".to_owned());

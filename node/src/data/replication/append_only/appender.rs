@@ -175,6 +175,11 @@ impl Appender {
             failure: Mutex::default(),
             tell,
         });
+        // A simulation does the threads' work itself.
+        #[cfg(test)]
+        if ringfort_net::simulation::now_us().is_some() {
+            return Ok(appender);
+        }
         let start = |helper: &HelperThread, name, run: fn(&Appender)| {
             let own = Arc::clone(&appender);
             let thread = blocking::spawn(name, move || run(&own));
@@ -411,7 +416,7 @@ impl Appender {
     }
 
     /// Writes the replication log to the AOF, up to its current end, and fsyncs it.
-    pub(super) fn flush(&self) -> io::Result<()> {
+    pub fn flush(&self) -> io::Result<()> {
         self.write_all().and(self.sync())
     }
 

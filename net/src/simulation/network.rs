@@ -1,0 +1,257 @@
+//! In-memory connections between a test's clients and the workers' simulated drivers.
+//!
+//! The test decides when bytes move, and how many. There is no kernel buffer: a send completes when
+//! the client has read all of it.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::io::{self, Read};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixDatagram;
+use std::rc::Rc;
+
+use crate::driver::{Completion, Driver, DriverStats, Payload, ReceiveBuffer, Trim, Unsent};
+use crate::park::Waker;
+use crate::sockets::Sockets;
+
+/// The most bytes that a connection receives per poll.
+const RECEIVE_BYTES_MAX: usize = 32 << 10;
+
+/// Identifies a client's connection.
+#[derive(Clone, Copy, Debug)]
+pub struct PipeId(usize);
+
+#[derive(Default)]
+struct Pipe {
+    /// The placeholder socket by which a driver recognises the connection, until it is attached.
+    unattached: Option<RawFd>,
+    /// The worker and the connection's index in its driver. `None` again once it is closed there.
+    holder: Option<(usize, u32)>,
+    input: VecDeque<u8>,
+    output: Option<Unsent>,
+    sent_bytes: u64,
+    is_paused: bool,
+    is_closed_by_client: bool,
+    has_ended: bool,
+}
+
+impl Pipe {
+    fn is_readable(&self) -> bool {
+        !self.is_paused && !self.has_ended && (!self.input.is_empty() || self.is_closed_by_client)
+    }
+
+    fn has_finished_send(&self) -> bool {
+        self.output.as_ref().is_some_and(|output| output.is_done() || self.is_closed_by_client)
+    }
+}
+
+#[derive(Default)]
+struct WorkerState {
+    waker: Option<Waker>,
+    asleep_until_us: u64,
+}
+
+#[derive(Default)]
+struct State {
+    pipes: Vec<Pipe>,
+    workers: Vec<WorkerState>,
+    /// New connections, which worker 0 accepts.
+    backlog: VecDeque<OwnedFd>,
+}
+
+impl State {
+    fn has_events(&self, worker: usize) -> bool {
+        let is_ready = |pipe: &Pipe| {
+            pipe.holder.is_some_and(|(holder, _)| holder == worker)
+                && (pipe.is_readable() || pipe.has_finished_send())
+        };
+        worker == 0 && !self.backlog.is_empty() || self.pipes.iter().any(is_ready)
+    }
+}
+
+/// The test's side of the network. Clones share it.
+#[derive(Clone, Default)]
+pub struct Network(Rc<RefCell<State>>);
+
+fn placeholder_socket() -> OwnedFd {
+    UnixDatagram::unbound().expect("a file descriptor is available").into()
+}
+
+impl Network {
+    /// Creates the sockets of the next worker. Those of the first accept connections, with the
+    /// listener number `listener`.
+    pub fn add_worker(&self, listener: usize) -> Sockets {
+        let worker = self.0.borrow().workers.len();
+        self.0.borrow_mut().workers.push(WorkerState::default());
+        let (network, completions) = (self.clone(), VecDeque::new());
+        let driver = SimulatedDriver { network, worker, attached: Vec::new(), completions };
+        let mut sockets = Sockets::with_driver(Box::new(driver));
+        if worker == 0 {
+            sockets.listen(listener, placeholder_socket());
+        }
+        sockets
+    }
+
+    /// Returns the time until which a worker sleeps, or 0 if it has an event or has been woken.
+    pub fn asleep_until_us(&self, worker: usize) -> u64 {
+        let state = self.0.borrow();
+        let WorkerState { waker, asleep_until_us } = &state.workers[worker];
+        let is_woken = waker.as_ref().is_some_and(Waker::was_called) || state.has_events(worker);
+        if is_woken { 0 } else { *asleep_until_us }
+    }
+
+    pub fn connect(&self) -> PipeId {
+        let (socket, state) = (placeholder_socket(), &mut *self.0.borrow_mut());
+        state.pipes.push(Pipe { unattached: Some(socket.as_raw_fd()), ..Pipe::default() });
+        state.backlog.push_back(socket);
+        PipeId(state.pipes.len() - 1)
+    }
+
+    pub fn write(&self, pipe: PipeId, bytes: &[u8]) {
+        self.0.borrow_mut().pipes[pipe.0].input.extend(bytes);
+    }
+
+    /// Appends up to `bytes_max` bytes of the connection's output to `to`, and returns their number.
+    pub fn read(&self, pipe: PipeId, bytes_max: usize, to: &mut Vec<u8>) -> usize {
+        let pipe = &mut self.0.borrow_mut().pipes[pipe.0];
+        let Some(output) = &mut pipe.output else { return 0 };
+        let before = to.len();
+        output.slices(bytes_max).for_each(|slice| to.extend_from_slice(slice));
+        let bytes = to.len() - before;
+        output.advance(bytes);
+        pipe.sent_bytes += bytes as u64;
+        bytes
+    }
+
+    pub fn close(&self, pipe: PipeId) {
+        self.0.borrow_mut().pipes[pipe.0].is_closed_by_client = true;
+    }
+}
+
+struct SimulatedDriver {
+    network: Network,
+    worker: usize,
+    /// The pipe and the socket of each connection, by index.
+    attached: Vec<Option<(usize, OwnedFd)>>,
+    completions: VecDeque<Completion>,
+}
+
+impl SimulatedDriver {
+    fn attachment(&self, index: u32) -> &(usize, OwnedFd) {
+        self.attached[index as usize].as_ref().expect("the connection is attached")
+    }
+
+    fn with_pipe<T>(&self, index: u32, work: impl FnOnce(&mut Pipe) -> T) -> T {
+        work(&mut self.network.0.borrow_mut().pipes[self.attachment(index).0])
+    }
+}
+
+impl Driver for SimulatedDriver {
+    fn attach(&mut self, index: u32, socket: OwnedFd, _allows_zero_copy: bool) {
+        let pipes = &mut self.network.0.borrow_mut().pipes;
+        let number = pipes.iter().position(|pipe| pipe.unattached == Some(socket.as_raw_fd()));
+        let number = number.expect("a simulated node opens no connections of its own");
+        (pipes[number].unattached, pipes[number].holder) = (None, Some((self.worker, index)));
+        if index as usize == self.attached.len() {
+            self.attached.push(None);
+        }
+        self.attached[index as usize] = Some((number, socket));
+    }
+
+    fn socket(&self, index: u32) -> BorrowedFd<'_> {
+        self.attachment(index).1.as_fd()
+    }
+
+    fn set_receiving(&mut self, index: u32, is_wanted: bool) {
+        self.with_pipe(index, |pipe| pipe.is_paused = !is_wanted);
+    }
+
+    fn send(&mut self, index: u32, payload: Payload) {
+        self.with_pipe(index, |pipe| pipe.output.insert(Unsent::new(payload)).advance(0));
+    }
+
+    fn sent_bytes(&self, index: u32) -> u64 {
+        self.with_pipe(index, |pipe| pipe.sent_bytes)
+    }
+
+    fn close(&mut self, index: u32) {
+        self.with_pipe(index, |pipe| (pipe.holder, pipe.output) = (None, None));
+        self.attached[index as usize] = None;
+        self.completions.push_back(Completion::Closed { index });
+    }
+
+    fn listen(&mut self, _listener: u32, _socket: OwnedFd) {}
+
+    fn unlisten(&mut self, _listener: u32) {}
+
+    fn set_waker(&mut self, waker: &Waker) -> io::Result<()> {
+        self.network.0.borrow_mut().workers[self.worker].waker = Some(waker.clone());
+        Ok(())
+    }
+
+    fn poll(&mut self) -> io::Result<()> {
+        let state = &mut *self.network.0.borrow_mut();
+        state.workers[self.worker].asleep_until_us = 0;
+        if self.worker == 0 {
+            let accepted = |socket| Completion::Accepted { listener: 0, result: Ok(socket) };
+            self.completions.extend(state.backlog.drain(..).map(accepted));
+        }
+        for (index, attached) in (0..).zip(&self.attached) {
+            let Some((number, _)) = attached else { continue };
+            let pipe = &mut state.pipes[*number];
+            if pipe.has_finished_send()
+                && let Some(output) = pipe.output.take()
+            {
+                let result = if output.is_done() { Ok(()) } else { Err(libc::EPIPE) };
+                let payload = output.into_payload();
+                self.completions.push_back(Completion::Sent { index, payload, result });
+            }
+            if pipe.is_readable() {
+                let mut bytes = vec![0; pipe.input.len().min(RECEIVE_BYTES_MAX)];
+                pipe.input.read_exact(&mut bytes)?;
+                pipe.has_ended = bytes.is_empty();
+                self.completions.push_back(match pipe.has_ended {
+                    true => Completion::Ended { index, result: Ok(()) },
+                    false => Completion::Received { index, buffer: ReceiveBuffer::owning(bytes) },
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns at once. The test then leaves the worker alone until it would have woken.
+    fn wait(&mut self, until_us: u64) -> io::Result<()> {
+        let worker = &mut self.network.0.borrow_mut().workers[self.worker];
+        worker.asleep_until_us = until_us;
+        worker.waker.iter().for_each(Waker::forget_calls);
+        Ok(())
+    }
+
+    fn has_work(&mut self) -> bool {
+        !self.completions.is_empty()
+    }
+
+    fn find_work(&mut self) -> bool {
+        self.has_work() || self.network.0.borrow().has_events(self.worker)
+    }
+
+    fn next_completion(&mut self) -> Option<Completion> {
+        self.completions.pop_front()
+    }
+
+    fn receive_buffer_bytes(&self) -> usize {
+        0
+    }
+
+    fn limit_receive_buffers(&mut self, _bytes: usize) {}
+
+    fn trim_receive_buffers(&mut self, _trim: Trim) {}
+
+    fn stats(&self) -> DriverStats {
+        DriverStats::default()
+    }
+
+    fn simulate_failure(&mut self) {
+        panic!("the simulated driver has no failures");
+    }
+}

@@ -1,0 +1,104 @@
+//! RESP as the simulated clients see it, independent of the node's own parser.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+/// A command's name and arguments.
+pub type Words = Vec<Bytes>;
+
+pub fn words(line: &str) -> Words {
+    line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+}
+
+pub fn number(word: &[u8]) -> i64 {
+    std::str::from_utf8(word).ok().and_then(|text| text.parse().ok()).expect("a number")
+}
+
+pub fn encode(command: &[Bytes], to: &mut Vec<u8>) {
+    to.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
+    for word in command {
+        to.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+        to.extend_from_slice(word);
+        to.extend_from_slice(b"\r\n");
+    }
+}
+
+/// A reply. RESP2 and RESP3 have the same form here, and so do simple and bulk strings.
+#[derive(Clone, PartialEq)]
+pub enum Frame {
+    Null,
+    Integer(i64),
+    Text(Bytes),
+    Error(String),
+    Array(Vec<Frame>),
+    Push(Vec<Frame>),
+}
+
+impl Frame {
+    pub const OK: Frame = Frame::Text(Bytes::from_static(b"OK"));
+
+    /// Removes a frame from the front of `input`. Returns `None` if it is incomplete.
+    pub fn parse(input: &mut &[u8]) -> Option<Frame> {
+        let end = input.windows(2).position(|pair| pair == b"\r\n")?;
+        let (kind, line, mut rest) = (input[0], &input[1..end], &input[end + 2..]);
+        let frame = match kind {
+            b'_' => Frame::Null,
+            b'$' | b'*' if line == b"-1" => Frame::Null,
+            b':' => Frame::Integer(number(line)),
+            b'+' => Frame::Text(Bytes::copy_from_slice(line)),
+            b'-' => Frame::Error(String::from_utf8_lossy(line).into_owned()),
+            b'$' => {
+                let (text, after) = rest.split_at_checked(number(line) as usize)?;
+                rest = after.get(2..)?;
+                Frame::Text(Bytes::copy_from_slice(text))
+            }
+            b'*' | b'>' | b'%' => {
+                let count = number(line) * if kind == b'%' { 2 } else { 1 };
+                let items = (0..count).map(|_| Frame::parse(&mut rest)).collect::<Option<_>>()?;
+                if kind == b'>' { Frame::Push(items) } else { Frame::Array(items) }
+            }
+            _ => panic!("invalid RESP: {}", input[..end].escape_ascii()),
+        };
+        *input = rest;
+        Some(frame)
+    }
+
+    pub fn is_error_with(&self, word: &str) -> bool {
+        matches!(self, Frame::Error(text) if text.contains(word))
+    }
+
+    pub fn into_words(self) -> Words {
+        let Frame::Array(items) = self else { panic!("{self:?} is not an array") };
+        let word = |item| match item {
+            Frame::Text(word) => word,
+            other => panic!("{other:?} is not a string"),
+        };
+        items.into_iter().map(word).collect()
+    }
+}
+
+/// Returns the start of a word, for messages.
+pub fn shown(word: &[u8]) -> String {
+    const BYTES_MAX: usize = 24;
+    match word.get(..BYTES_MAX) {
+        Some(start) => format!("{}…({})", start.escape_ascii(), word.len()),
+        None => word.escape_ascii().to_string(),
+    }
+}
+
+pub fn shown_command(command: &[Bytes]) -> String {
+    command.iter().map(|word| shown(word)).collect::<Vec<_>>().join(" ")
+}
+
+impl fmt::Debug for Frame {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Frame::Null => f.write_str("null"),
+            Frame::Integer(number) => number.fmt(f),
+            Frame::Text(text) => write!(f, "'{}'", shown(text)),
+            Frame::Error(text) => write!(f, "-{text}"),
+            Frame::Array(items) | Frame::Push(items) => items.fmt(f),
+        }
+    }
+}

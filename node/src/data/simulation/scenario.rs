@@ -1,0 +1,507 @@
+//! One simulated run: picks its features, drives the clients and the node, and checks the result.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use ringfort_net::simulation;
+
+use super::client::{Client, Moment, Record};
+use super::history::{Evictable, History};
+use super::model::DATABASES;
+use super::node::{Node, now_us};
+use super::random::Random;
+use super::replica::Replica;
+use super::resp::{Frame, shown};
+use super::stored;
+use super::workload::{FILLER_BYTES, Features, Operation, Workload};
+
+/// The databases of the ordinary clients, of the client that fills the cache, and of the clients
+/// that disconnect without waiting for their replies.
+const MAIN: usize = 0;
+const FILLED: usize = 1;
+const UNCHECKED: usize = 2;
+
+/// The room for keys under `maxmemory`.
+const CACHE_BYTES: u64 = 2 << 20;
+
+/// How far the memory may exceed `maxmemory` between two iterations: the writes and the input that
+/// the clients can have under way.
+const EXCESS_BYTES_MAX: u64 = 512 << 10;
+
+const RUN_US_MAX: u64 = 120_000_000;
+
+const POLICIES: [&str; 8] = [
+    "noeviction",
+    "allkeys-lru",
+    "allkeys-lfu",
+    "allkeys-random",
+    "volatile-lru",
+    "volatile-lfu",
+    "volatile-random",
+    "volatile-ttl",
+];
+
+/// The ways in which a run takes a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Snapshot {
+    None,
+    /// A full sync to a replica that reads nothing for a while.
+    StalledReplica,
+    Command(&'static str),
+}
+
+/// The combination of features that a seed has picked.
+#[derive(Debug)]
+struct Scenario {
+    workers: usize,
+    clients: usize,
+    features: Features,
+    /// The `maxmemory-policy`, or `None` without a limit.
+    policy: Option<&'static str>,
+    /// The `appendfsync` policy, or `None` without an AOF.
+    appendfsync: Option<&'static str>,
+    snapshot: Snapshot,
+    /// The number of clients that run slow scripts until all others have finished.
+    greedy_clients: usize,
+    has_tracking: bool,
+    has_acl_changes: bool,
+    has_disconnects: bool,
+}
+
+impl Scenario {
+    fn pick(random: &mut Random) -> Scenario {
+        let appendfsync = random.pick(&[None, None, Some("always"), Some("everysec")]);
+        let rewrite = if appendfsync.is_some() { "BGREWRITEAOF" } else { "BGSAVE" };
+        let saves = ["SAVE", "BGSAVE", rewrite].map(Snapshot::Command);
+        let others = [Snapshot::None, Snapshot::StalledReplica, Snapshot::StalledReplica];
+        Scenario {
+            workers: random.pick(&[1, 2, 2, 3, 4, 4, 5, 6, 7, 8]),
+            clients: random.within(2..=6),
+            features: Features {
+                expiry: random.percent(60),
+                scripts: random.percent(60),
+                transactions: random.percent(60),
+                blocking: random.percent(50),
+                flushes: random.percent(30),
+            },
+            policy: random.percent(40).then(|| random.pick(&POLICIES)),
+            appendfsync,
+            snapshot: random.pick(&[saves, others].concat()),
+            greedy_clients: if random.percent(10) { random.within(2..=6) } else { 0 },
+            has_tracking: random.percent(40),
+            has_acl_changes: random.percent(30),
+            has_disconnects: random.percent(40),
+        }
+    }
+
+    fn configuration(&self, directory: &Path) -> String {
+        let appendonly = if self.appendfsync.is_some() { "yes" } else { "no" };
+        let lines = [
+            &format!("dir {}", directory.display()),
+            &format!("databases {DATABASES}"),
+            &format!("appendonly {appendonly}"),
+            &format!("appendfsync {}", self.appendfsync.unwrap_or("no")),
+            &format!("maxmemory-policy {}", self.policy.unwrap_or("noeviction")),
+            "save \"\"",
+            "io-spin-us 0",
+            "repl-diskless-sync yes",
+            "repl-diskless-sync-delay 0",
+            "repl-backlog-size 64kb",
+            "repl-timeout 1000",
+            "rdb-key-save-delay 500",
+            "hash-max-listpack-entries 3",
+            "list-max-listpack-size 4",
+            // Both grow with use, which would take the room meant for keys.
+            "latency-tracking no",
+            "slowlog-log-slower-than -1",
+            "user limited on nopass ~* +@all",
+        ];
+        lines.join("\n")
+    }
+
+    fn evictable(&self) -> Evictable {
+        match self.policy {
+            None | Some("noeviction") => Evictable::None,
+            Some(policy) if policy.starts_with("volatile") => Evictable::Volatile,
+            Some(_) => Evictable::All,
+        }
+    }
+}
+
+/// Runs a scenario without a memory limit, so that the process has used most features once.
+pub fn warm_up() {
+    on_own_thread(0, |directory| {
+        let mut random = Random::new(0);
+        let features = Features {
+            expiry: true,
+            scripts: true,
+            transactions: true,
+            blocking: true,
+            flushes: true,
+        };
+        let scenario = Scenario {
+            workers: 2,
+            features,
+            policy: None,
+            appendfsync: Some("always"),
+            snapshot: Snapshot::Command("BGSAVE"),
+            ..Scenario::pick(&mut random)
+        };
+        Run::new(scenario, random, directory, false).finish()
+    })
+    .expect("the warm-up passes");
+}
+
+/// Runs and checks one seed. Returns a hash of the times and log offsets of its replies, or
+/// `None` if it fails.
+pub fn run(seed: u64, is_traced: bool) -> Option<u64> {
+    on_own_thread(seed, move |directory| {
+        let mut random = Random::new(seed);
+        let scenario = Scenario::pick(&mut random);
+        println!("seed {seed}: {scenario:?}");
+        Run::new(scenario, random, directory, is_traced).finish()
+    })
+}
+
+/// Runs `work` in a simulation, with new thread-local state and an empty current directory.
+/// Returns `None` if it panics.
+fn on_own_thread(seed: u64, work: impl FnOnce(PathBuf) -> u64 + Send + 'static) -> Option<u64> {
+    // A memory file system makes the syncs free.
+    let shared_memory = Some(PathBuf::from("/dev/shm")).filter(|it| it.is_dir());
+    let directory = shared_memory.unwrap_or_else(std::env::temp_dir);
+    let directory = directory.join(format!("ringfort-simulation-{:010}", std::process::id()));
+    std::fs::create_dir_all(&directory).unwrap();
+    std::env::set_current_dir(&directory).unwrap();
+    ringfort_server::log::set_level(None);
+    let own = directory.clone();
+    let thread = std::thread::Builder::new().name(format!("seed {seed:08}")).stack_size(64 << 20);
+    let run = move || {
+        simulation::begin();
+        work(own)
+    };
+    let outcome = thread.spawn(run).unwrap().join();
+    std::fs::remove_dir_all(directory).unwrap();
+    outcome.ok()
+}
+
+struct Run {
+    scenario: Scenario,
+    random: Random,
+    directory: PathBuf,
+    is_traced: bool,
+    node: Rc<Node>,
+    administrator: Client,
+    /// The clients whose operations are checked. The first is the user `limited`.
+    clients: Vec<Client>,
+    /// The clients with slow scripts, each with its workload.
+    greedy: Vec<(Client, Workload)>,
+    /// A client that disconnects at a random time.
+    impatient: Option<Client>,
+    /// The replica that receives the whole log, and the one that syncs during the run.
+    first_replica: Replica,
+    stalled_replica: Option<(Replica, u64)>,
+    moments: Vec<Moment>,
+    maxmemory: Option<u64>,
+    was_full: bool,
+}
+
+impl Run {
+    fn new(scenario: Scenario, mut random: Random, directory: PathBuf, is_traced: bool) -> Run {
+        let node =
+            Node::start(scenario.workers, &scenario.configuration(&directory), random.fork());
+        while !node.has_loaded() {
+            node.step(true);
+            assert!(now_us() < RUN_US_MAX, "the node does not start");
+        }
+        Run {
+            administrator: Client::connect(&node, MAIN, random.fork()),
+            first_replica: Replica::connect(&node),
+            node,
+            scenario,
+            random,
+            directory,
+            is_traced,
+            clients: Vec::new(),
+            greedy: Vec::new(),
+            impatient: None,
+            stalled_replica: None,
+            moments: Vec::new(),
+            maxmemory: None,
+            was_full: false,
+        }
+    }
+
+    fn finish(mut self) -> u64 {
+        self.run_until("the first sync", |run| run.first_replica.snapshot().is_some());
+        if self.scenario.policy.is_some() {
+            let maxmemory = self.node.counted_bytes() + CACHE_BYTES;
+            self.administer(&format!("CONFIG SET maxmemory {maxmemory}"));
+            self.maxmemory = Some(maxmemory);
+        }
+        self.add_clients();
+        let halfway = self.clients.iter().map(Client::planned_len).sum::<usize>() / 2;
+        let left = |run: &Run| run.clients.iter().map(Client::planned_len).sum::<usize>();
+        self.run_until("the first half", |run| left(run) <= halfway);
+        let snapshot_after = self.node.log_end();
+        self.begin_snapshot();
+        self.run_until("the second half", |run| run.clients.iter().all(Client::is_done));
+        self.settle();
+        self.check(snapshot_after)
+    }
+
+    fn workload(&mut self) -> Workload {
+        let number = self.clients.len() + self.greedy.len();
+        Workload::new(number, self.scenario.features, self.random.fork())
+    }
+
+    fn add_clients(&mut self) {
+        for number in 0..self.scenario.clients {
+            let mut client = Client::connect(&self.node, MAIN, self.random.fork());
+            match number {
+                0 => client.plan([Operation::administration("AUTH limited any")]),
+                1 if self.scenario.has_tracking => client.start_caching(),
+                _ => {}
+            }
+            let mut workload = self.workload();
+            (0..self.random.within(10..=50)).for_each(|_| client.plan(workload.next()));
+            self.clients.push(client);
+        }
+        if self.scenario.policy.is_some() {
+            let fitting = CACHE_BYTES as usize / FILLER_BYTES;
+            let mut client = Client::connect(&self.node, FILLED, self.random.fork());
+            let mut workload = self.workload();
+            client.plan((0..fitting * 3).map(|_| workload.filler(fitting * 4)));
+            self.clients.push(client);
+        }
+        for _ in 0..self.scenario.greedy_clients {
+            let (client, workload) =
+                (Client::connect(&self.node, MAIN, self.random.fork()), self.workload());
+            self.greedy.push((client, workload));
+        }
+    }
+
+    fn begin_snapshot(&mut self) {
+        match self.scenario.snapshot {
+            Snapshot::None => {}
+            Snapshot::Command(line) => self.administrator.plan([Operation::administration(line)]),
+            Snapshot::StalledReplica => {
+                let until_us = now_us() + self.random.pick(&[0, 100_000, 1_000_000]);
+                self.stalled_replica = Some((Replica::connect(&self.node), until_us));
+            }
+        }
+    }
+
+    /// Runs a command as the administrator, and returns its reply.
+    fn administer(&mut self, line: &str) -> Frame {
+        self.administrator.plan([Operation::administration(line)]);
+        self.run_until(line, |run| run.administrator.is_done());
+        self.administrator.finished.last().expect("it has finished").replies[0].clone()
+    }
+
+    fn run_until(&mut self, goal: &str, is_reached: impl Fn(&Run) -> bool) {
+        while !is_reached(self) {
+            assert!(now_us() < RUN_US_MAX, "{goal} does not finish");
+            self.step();
+        }
+    }
+
+    fn step(&mut self) {
+        if self.clients.iter().any(|client| !client.is_done()) {
+            self.disturb();
+        }
+        let greedy = self.greedy.iter_mut().map(|(client, _)| client);
+        let others = self.impatient.iter_mut().chain([&mut self.administrator]);
+        let mut has_moved = self.first_replica.step(&self.node);
+        for client in self.clients.iter_mut().chain(greedy).chain(others) {
+            has_moved |= client.step(&self.node);
+        }
+        if let Some((replica, until_us)) = &mut self.stalled_replica {
+            has_moved |= now_us() >= *until_us && replica.step(&self.node);
+        }
+        self.node.step(!has_moved);
+        self.moments.push(Moment::now(&self.node));
+        self.check_memory();
+    }
+
+    /// Starts the activities that accompany the clients' operations.
+    fn disturb(&mut self) {
+        for (client, workload) in self.greedy.iter_mut().filter(|it| it.0.planned_len() == 0) {
+            client.plan([workload.slow_script()]);
+        }
+        if self.scenario.has_acl_changes && self.administrator.is_done() && self.random.percent(3) {
+            let rule = self.random.pick(&["-@write", "+@write"]);
+            self.administrator
+                .plan([Operation::administration(&format!("ACL SETUSER limited {rule}"))]);
+        }
+        if self.scenario.has_disconnects && self.random.percent(5) {
+            match self.impatient.take() {
+                Some(client) => client.disconnect(&self.node),
+                None => {
+                    let mut client = Client::connect(&self.node, UNCHECKED, self.random.fork());
+                    let mut workload = self.workload();
+                    (0..4).for_each(|_| client.plan(workload.next()));
+                    self.impatient = Some(client);
+                }
+            }
+        }
+    }
+
+    fn check_memory(&mut self) {
+        let Some(maxmemory) = self.maxmemory else { return };
+        let (counted, dataset) = (self.node.counted_bytes(), self.node.dataset_bytes());
+        assert!(counted <= maxmemory + EXCESS_BYTES_MAX, "{counted} bytes are over {maxmemory}");
+        assert!(dataset <= CACHE_BYTES + EXCESS_BYTES_MAX, "the keys take {dataset} bytes");
+        self.was_full |= dataset >= CACHE_BYTES / 2;
+        assert!(
+            !self.was_full || dataset >= CACHE_BYTES / 4,
+            "the cache is down to {dataset} bytes"
+        );
+    }
+
+    /// Waits until all commands, snapshots and invalidations are finished, and no key changes.
+    fn settle(&mut self) {
+        self.impatient.take().into_iter().for_each(|client| client.disconnect(&self.node));
+        self.run_until("the slow scripts", |run| run.greedy.iter().all(|it| it.0.is_done()));
+        let is_synced = |it: &(Replica, u64)| it.0.snapshot().is_some();
+        self.run_until("the second sync", |run| run.stalled_replica.iter().all(is_synced));
+        let is_saving = |info: Frame| {
+            let Frame::Text(text) = info else { panic!("INFO replies {info:?}") };
+            let text = String::from_utf8_lossy(&text);
+            text.contains("in_progress:1") || text.contains("scheduled:1")
+        };
+        while is_saving(self.administer("INFO persistence")) {
+            self.pause_us(50_000);
+        }
+        self.maxmemory = None;
+        self.administer("CONFIG SET maxmemory 0");
+        // Long enough for active expiry to remove the keys with short lives.
+        loop {
+            let log_end = self.node.log_end();
+            self.pause_us(300_000);
+            if self.node.log_end() == log_end {
+                break;
+            }
+        }
+        let end = self.node.log_end();
+        self.run_until("the stream", |run| run.replicas().all(|it| it.stream_until(end).is_some()));
+    }
+
+    fn pause_us(&mut self, us: u64) {
+        let until_us = now_us() + us;
+        self.run_until("a pause", |_| now_us() >= until_us);
+    }
+
+    fn replicas(&self) -> impl Iterator<Item = &Replica> {
+        self.stalled_replica.iter().map(|it| &it.0).chain([&self.first_replica])
+    }
+
+    fn checked_clients(&self) -> impl Iterator<Item = &Client> {
+        self.clients.iter().chain(self.greedy.iter().map(|it| &it.0)).chain([&self.administrator])
+    }
+
+    /// Checks the finished run, whose snapshot began after the log offset `snapshot_after`.
+    fn check(&self, snapshot_after: u64) -> u64 {
+        let end = self.node.log_end();
+        let (start, _) = self.first_replica.snapshot().expect("it has synced");
+        let stream = self.first_replica.stream_until(end).expect("it has the whole log");
+        let mut history = History::new(stream, start);
+        if self.is_traced {
+            history.print();
+        }
+        let fingerprint = self.fingerprint();
+        history.check_removals(&self.moments, self.scenario.evictable());
+        for (number, client) in self.checked_clients().enumerate() {
+            history.check_client(client.database, &client.finished, |record, error| {
+                error.is_error_with("OOM") && self.may_run_out_of_memory()
+                    || is_denial(error)
+                        && number == 0
+                        && self.write_permission(record) != Some(true)
+            });
+        }
+        self.check_denials();
+        self.check_copies(&history, snapshot_after);
+        history.check_claims(&[MAIN, FILLED]);
+        assert!(self.was_full || self.scenario.policy.is_none(), "the cache was never full");
+        fingerprint
+    }
+
+    /// Compares every copy of the data with the model.
+    fn check_copies(&self, history: &History, snapshot_after: u64) {
+        let end = self.node.log_end();
+        let last = history.state_at(end);
+        let data = self.node.data().expect("no stripe stays locked");
+        assert_eq!(data.differences(last), [""; 0], "the log differs from the data");
+        for replica in self.replicas() {
+            let (offset, rdb) = replica.snapshot().expect("it has synced");
+            let differences = stored::read_rdb(rdb).differences(history.state_at(offset));
+            assert_eq!(differences, [""; 0], "the snapshot at {offset} differs from the log");
+            let (stream, all) = (replica.stream_until(end), self.first_replica.stream_until(end));
+            assert!(all.unwrap().ends_with(stream.unwrap()), "the replicas' streams differ");
+        }
+        if let Snapshot::Command("SAVE" | "BGSAVE") = self.scenario.snapshot {
+            let saved = stored::read_rdb(&std::fs::read(self.directory.join("dump.rdb")).unwrap());
+            assert!(history.has_state_after(snapshot_after, &saved), "the RDB fits no state");
+        }
+        if self.scenario.appendfsync.is_some() {
+            let differences =
+                stored::read_aof(&self.directory.join("appendonlydir")).differences(last);
+            assert_eq!(differences, [""; 0], "the AOF differs from the data");
+        }
+        for (key, cached) in self.clients.iter().flat_map(|client| client.cache.iter().flatten()) {
+            assert_eq!(*cached, last.database(MAIN).get(key), "{} is stale", shown(key));
+        }
+    }
+
+    fn may_run_out_of_memory(&self) -> bool {
+        self.scenario.policy.is_some() && self.scenario.evictable() != Evictable::All
+    }
+
+    /// Returns whether the user `limited` had the permission to write during an operation, or `None`
+    /// if that was being changed.
+    fn write_permission(&self, record: &Record) -> Option<bool> {
+        let mut is_allowed = true;
+        for change in &self.administrator.finished {
+            let Operation::Administration(command) = &change.operation else { continue };
+            if command[0] != "ACL" || change.sent.time_us > record.answered.time_us {
+                continue;
+            }
+            if change.answered.time_us >= record.sent.time_us {
+                return None;
+            }
+            is_allowed = command[3] == "+@write";
+        }
+        Some(is_allowed)
+    }
+
+    fn check_denials(&self) {
+        for record in &self.clients[0].finished {
+            if let Operation::Command(command) = &record.operation
+                && ["SET", "RPUSH", "BLPOP", "FLUSHDB"].iter().any(|name| command[0] == name)
+                && self.write_permission(record) == Some(false)
+            {
+                assert!(is_denial(&record.replies[0]), "{} is not denied", record.operation);
+            }
+        }
+    }
+
+    /// Hashes the timing of the clients' records, and prints them if the run is traced.
+    fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for (number, client) in self.clients.iter().enumerate() {
+            for Record { operation, sent, answered, replies, .. } in &client.finished {
+                (sent.time_us, answered.time_us, answered.log_end).hash(&mut hasher);
+                if self.is_traced {
+                    println!(
+                        "client {number}: {operation} -> {replies:?}, {sent:?} to {answered:?}"
+                    );
+                }
+            }
+        }
+        hasher.finish()
+    }
+}
+
+fn is_denial(reply: &Frame) -> bool {
+    reply.is_error_with("NOPERM") || reply.is_error_with("ACL failure")
+}
