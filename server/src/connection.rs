@@ -1,10 +1,7 @@
 //! One connection: its session, its unprocessed input and its output.
 //!
 //! A connection is a state machine in its worker's event loop, not a task. Replies are sent in
-//! command order. While a command runs remotely, later replies wait in `owed`.
-
-use std::cell::RefCell;
-use std::collections::VecDeque;
+//! command order.
 
 use ringfort_core::clients::session::{ReplyMode, Session};
 use ringfort_core::resp::Parser;
@@ -12,7 +9,7 @@ use ringfort_net::{ConnectionSlot, Token};
 
 use crate::input_buffer::InputBuffer;
 use crate::outgoing::Peer;
-use crate::role::Role;
+use crate::peer_handler::{PeerHandler, PendingReplies};
 use crate::tracking::Invalidations;
 
 /// The reason why a connection's input is not being processed.
@@ -47,19 +44,8 @@ pub enum Unblock {
     RoleChanged,
 }
 
-/// An entry in a connection's ordered queue of pending replies.
-#[derive(Debug)]
-pub enum QueuedReply {
-    /// A placeholder for the reply to a command forwarded to another node. `silent` means that the
-    /// reply is discarded (CLIENT REPLY).
-    Waiting {
-        silent: bool,
-    },
-    Ready(Vec<u8>),
-}
-
 /// The kind of a connection, with the state specific to that kind.
-pub enum ConnectionKind<R: Role> {
+pub enum ConnectionKind<R: PeerHandler> {
     /// A client, whose commands are run and answered.
     Client,
     /// A client that has announced itself as a replica (REPLCONF). Its commands are still run and
@@ -75,12 +61,7 @@ pub enum ConnectionKind<R: Role> {
     Peer(Box<Peer>),
 }
 
-impl<R: Role> ConnectionKind<R> {
-    #[inline]
-    pub fn is_link(&self) -> bool {
-        matches!(self, ConnectionKind::Link(_))
-    }
-
+impl<R: PeerHandler> ConnectionKind<R> {
     #[inline]
     pub fn is_replica(&self) -> bool {
         matches!(self, ConnectionKind::Replica(_))
@@ -172,45 +153,7 @@ impl<R: Role> ConnectionKind<R> {
     }
 }
 
-thread_local! {
-    /// A per-thread pool of empty buffers for replies that are queued behind a command forwarded to
-    /// another node ([`QueuedReply::Ready`]). Nearly every forwarded command needs one.
-    static SPARE_REPLIES: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
-}
-
-/// The range of capacities, in bytes, of the buffers for queued replies that are kept for reuse.
-/// With `SPARE_REPLIES_MAX`, a worker keeps at most 1 MiB.
-const SPARE_REPLY_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
-const SPARE_REPLIES_MAX: usize = 1024;
-
-fn spare_reply() -> Vec<u8> {
-    let spare = SPARE_REPLIES.with_borrow_mut(Vec::pop);
-    spare.unwrap_or_else(|| Vec::with_capacity(*SPARE_REPLY_BYTES.start()))
-}
-
-fn reuse_reply(mut reply: Vec<u8>) {
-    if SPARE_REPLY_BYTES.contains(&reply.capacity()) {
-        SPARE_REPLIES.with_borrow_mut(|spare| {
-            if spare.len() < SPARE_REPLIES_MAX {
-                reply.clear();
-                spare.push(reply);
-            }
-        });
-    }
-}
-
-/// A short delay of a connection's output, to send it together with pending replies from other
-/// nodes.
-#[derive(Clone, Copy, Debug)]
-pub struct OutputDelay {
-    /// The sequence number after that of the last forwarded command whose reply the delayed output
-    /// waits for.
-    end: u64,
-    /// When the delayed output is sent at the latest, in monotonic microseconds.
-    pub until_us: u64,
-}
-
-pub struct Connection<R: Role> {
+pub struct Connection<R: PeerHandler> {
     /// The client ID.
     pub id: u64,
     /// Identifies the connection on its worker. Later connections never get the same token.
@@ -222,24 +165,11 @@ pub struct Connection<R: Role> {
     pub input: InputBuffer,
     /// The connection's output buffer: the bytes for its next send.
     pub output: Vec<u8>,
-    /// Replies queued, in command order, behind a command that was forwarded to another node.
-    pub owed: VecDeque<QueuedReply>,
+    pub pending_replies: R::PendingReplies,
     /// Pushes held back until a reply is written, so that a subscription is confirmed before its
     /// first message.
     pub held_pushes: Option<Vec<u8>>,
     pub(crate) invalidations: Option<Invalidations>,
-    /// The total bytes of the finished replies queued behind a forwarded command (`owed`),
-    /// excluding the last entry, which may still grow.
-    pub owed_bytes: usize,
-    /// The size of the last reply to a command forwarded to another node, as an estimate for the
-    /// next ones.
-    pub last_remote_reply_bytes: usize,
-    /// The sequence number of the first entry in the queue of pending replies, `owed`.
-    pub owed_first: u64,
-    /// The number of this connection's commands that were forwarded to other nodes and await a
-    /// reply.
-    pub remote: u32,
-    pub held: Option<OutputDelay>,
     pub wait: Wait,
     /// The number of bytes in the send in flight, or 0 if there is none.
     pub sending_bytes: usize,
@@ -289,7 +219,7 @@ pub struct Connection<R: Role> {
     pub output_bytes: u64,
 }
 
-impl<R: Role> Connection<R> {
+impl<R: PeerHandler> Connection<R> {
     #[expect(clippy::too_many_arguments, reason = "there is one caller, which names each argument")]
     pub fn new(
         id: u64,
@@ -309,14 +239,9 @@ impl<R: Role> Connection<R> {
             parser: Parser::default(),
             input: InputBuffer::default(),
             output: Vec::new(),
-            owed: VecDeque::new(),
+            pending_replies: Default::default(),
             held_pushes: None,
             invalidations: None,
-            owed_bytes: 0,
-            last_remote_reply_bytes: 0,
-            owed_first: 0,
-            remote: 0,
-            held: None,
             wait: Wait::None,
             sending_bytes: 0,
             is_sending: false,
@@ -383,19 +308,15 @@ impl<R: Role> Connection<R> {
             || self.peer.starts_with('/')
     }
 
-    /// Ends the connection's wait if it waits for replies from other nodes and all have arrived, or
-    /// for its output to drain and that has been sent. Returns whether it did.
-    pub fn may_resume(&mut self) -> bool {
-        let over = match self.wait {
-            Wait::Remote => self.remote == 0,
-            // If a send is in flight, its completion resumes the connection.
-            Wait::Output => !self.is_sending && self.waiting_output_bytes() == 0,
-            _ => false,
-        };
-        if over {
-            self.wait = Wait::None;
-        }
-        over
+    /// Whether newly received commands can run at once, without being buffered.
+    #[inline]
+    pub fn is_ready_for_input(&self) -> bool {
+        self.wait == Wait::None && self.input.is_empty() && !self.close_after_reply
+    }
+
+    /// Appends received bytes to the input that has yet to run.
+    pub fn keep_input(&mut self, data: &[u8]) {
+        self.input.keep(data, self.parser.wanted());
     }
 
     /// Returns whether the reply to the command that has just finished should be sent, and ends a
@@ -413,12 +334,8 @@ impl<R: Role> Connection<R> {
 
     /// Returns the memory held by output that the client has not yet received, in bytes.
     pub fn output_memory_bytes(&self) -> usize {
-        let owed = self.owed.iter().map(|owed| match owed {
-            QueuedReply::Waiting { .. } => 0,
-            QueuedReply::Ready(bytes) => bytes.capacity(),
-        });
         let held = self.held_pushes.as_ref().map_or(0, Vec::capacity);
-        self.output.capacity() + self.sending_bytes + held + owed.sum::<usize>()
+        self.output.capacity() + self.sending_bytes + held + self.pending_replies.memory_bytes()
     }
 
     /// Returns the total memory held by the connection, in bytes.
@@ -431,16 +348,7 @@ impl<R: Role> Connection<R> {
     /// output, or a queue entry behind any pending replies from other nodes.
     #[inline]
     pub fn reply_buffer(&mut self) -> &mut Vec<u8> {
-        if self.owed.is_empty() {
-            return &mut self.output;
-        }
-        if !matches!(self.owed.back(), Some(QueuedReply::Ready(_))) {
-            self.owed.push_back(QueuedReply::Ready(spare_reply()));
-        }
-        match self.owed.back_mut() {
-            Some(QueuedReply::Ready(bytes)) => bytes,
-            _ => unreachable!("just pushed"),
-        }
+        self.pending_replies.buffer().unwrap_or(&mut self.output)
     }
 
     /// Returns the buffer for an out-of-band push, such as a pub/sub message: the reply buffer, or
@@ -468,145 +376,10 @@ impl<R: Role> Connection<R> {
         }
     }
 
-    /// Reserves a position for the reply of a command forwarded to another node, because replies
-    /// from several nodes may arrive in any order. With `silent`, the reply is discarded (CLIENT
-    /// REPLY). Returns its sequence number.
-    pub fn owe(&mut self, silent: bool) -> u64 {
-        if let Some(QueuedReply::Ready(last)) = self.owed.back() {
-            self.owed_bytes += last.len();
-        }
-        self.owed.push_back(QueuedReply::Waiting { silent });
-        self.owed_first + self.owed.len() as u64 - 1
-    }
-
-    /// Returns whether the reply to the forwarded command with number `sequence` is still
-    /// outstanding.
-    #[inline]
-    pub fn awaits(&self, sequence: u64) -> bool {
-        let index = sequence.checked_sub(self.owed_first);
-        let owed = index.and_then(|index| self.owed.get(index as usize));
-        matches!(owed, Some(QueuedReply::Waiting { .. }))
-    }
-
-    /// Stores the reply from another node to the forwarded command with number `sequence`, and
-    /// moves all replies that are now in order to the output.
-    pub fn settle(&mut self, sequence: u64, reply: &[u8]) {
-        self.last_remote_reply_bytes = reply.len();
-        let index = (sequence - self.owed_first) as usize;
-        let silent = matches!(self.owed[index], QueuedReply::Waiting { silent: true });
-        let reply = if silent { &[] } else { reply };
-        if index > 0 {
-            if index + 1 < self.owed.len() {
-                self.owed_bytes += reply.len();
-            }
-            let mut kept = spare_reply();
-            kept.extend_from_slice(reply);
-            self.owed[index] = QueuedReply::Ready(kept);
-            return;
-        }
-        self.owed.pop_front();
-        self.owed_first += 1;
-        self.output.extend_from_slice(reply);
-        while let Some(QueuedReply::Ready(bytes)) = self.owed.front_mut() {
-            let bytes = std::mem::take(bytes);
-            self.output.extend_from_slice(&bytes);
-            if self.owed.len() > 1 {
-                self.owed_bytes -= bytes.len();
-            }
-            self.owed.pop_front();
-            self.owed_first += 1;
-            reuse_reply(bytes);
-        }
-    }
-
-    /// Returns whether the output should be delayed briefly for outstanding replies from other
-    /// nodes, and starts or clears that delay. The replies to a pipeline then go out in one send,
-    /// instead of one per answering node.
-    pub fn holds_output(&mut self, now_us: u64) -> bool {
-        /// The longest that output is delayed for outstanding replies from other nodes: a few round
-        /// trips to a node on the same machine.
-        const HELD_US_MAX: u64 = 500;
-        /// Output of this many bytes is sent without waiting for outstanding replies from other
-        /// nodes, because batching more gains nothing.
-        const HELD_BYTES_MAX: usize = 16 << 10;
-        let end = self.owed_first + self.owed.len() as u64;
-        // The rest of the pipeline is still waiting to run, so the client is not reading these
-        // replies yet.
-        let stalls = self.wait == Wait::Remote;
-        let held = self.held.get_or_insert(OutputDelay { end, until_us: now_us + HELD_US_MAX });
-        let holds = self.remote > 0
-            && (stalls || self.owed_first < held.end)
-            && now_us < held.until_us
-            && self.output.len() < HELD_BYTES_MAX;
-        if !holds {
-            self.held = None;
-        }
-        holds
-    }
-
     /// Returns the bytes of output and queued replies that wait to be sent, excluding any send in
     /// flight.
     #[inline]
     pub fn waiting_output_bytes(&self) -> usize {
-        let last = match self.owed.back() {
-            Some(QueuedReply::Ready(last)) => last.len(),
-            _ => 0,
-        };
-        self.output.len() + self.owed_bytes + last
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::role::tests::Bare;
-
-    /// Replies to forwarded commands are output in command order, whatever order they arrive in. A
-    /// silenced one is dropped, and queued ones count as waiting output.
-    #[test]
-    fn replies_are_sent_in_order_and_counted() {
-        let mut connection = Connection::<Bare>::for_test();
-        connection.reply_buffer().extend_from_slice(b"a");
-        let first = connection.owe(false);
-        connection.reply_buffer().extend_from_slice(b"c");
-        connection.reply_buffer().extend_from_slice(b"d");
-        let second = connection.owe(false);
-        let silent = connection.owe(true);
-        connection.reply_buffer().extend_from_slice(b"g");
-        assert_eq!((&connection.output[..], connection.waiting_output_bytes()), (&b"a"[..], 4));
-        connection.settle(silent, b"never");
-        connection.settle(second, b"ef");
-        assert_eq!((&connection.output[..], connection.waiting_output_bytes()), (&b"a"[..], 6));
-        connection.settle(first, b"b");
-        assert_eq!(connection.output, b"abcdefg");
-        assert_eq!((connection.owed.len(), connection.owed_bytes), (0, 0));
-        connection.reply_buffer().extend_from_slice(b"h");
-        assert_eq!(connection.output, b"abcdefgh");
-    }
-
-    #[test]
-    fn output_is_delayed_briefly_for_outstanding_replies() {
-        let mut connection = Connection::<Bare>::for_test();
-        assert!(!connection.holds_output(0), "no reply is outstanding");
-        let owe = |connection: &mut Connection<Bare>| {
-            connection.remote += 1;
-            connection.owe(false)
-        };
-        let first = owe(&mut connection);
-        assert!(connection.holds_output(0));
-        let second = owe(&mut connection);
-        connection.settle(first, b"a");
-        connection.remote -= 1;
-        assert!(
-            !connection.holds_output(1),
-            "the second reply was not outstanding when the delay began"
-        );
-        assert!(connection.holds_output(2) && connection.holds_output(400));
-        assert!(!connection.holds_output(1000), "the delay has expired");
-        // The rest of a pipeline waits for the second reply.
-        connection.wait = Wait::Remote;
-        assert!(connection.holds_output(2000));
-        connection.settle(second, &[b'b'; 20_000]);
-        assert!(!connection.holds_output(2001), "there is enough output for a send");
+        self.output.len() + self.pending_replies.bytes()
     }
 }

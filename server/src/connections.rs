@@ -11,6 +11,7 @@ use crate::outgoing;
 use crate::push::Push;
 use crate::role::Role;
 use crate::server::Server;
+use crate::service::ServiceEvent;
 use crate::tracking;
 
 pub(crate) struct Connections<R: Role> {
@@ -217,7 +218,7 @@ pub(crate) fn close<R: Role>(role: &mut R, index: u32) {
     if let Some(call) = connection.blocked_on {
         role.server_mut().calls.finish(call, ());
     }
-    role.forget_connection(index, &mut connection);
+    role.handle(ServiceEvent::ConnectionClosed(index, &mut connection));
     forget_session(role, &mut connection);
     tracking::closed(role, &connection);
     let server = role.server_mut();
@@ -239,7 +240,7 @@ pub(crate) fn forget_session<R: Role>(role: &mut R, connection: &mut Connection<
         let index = connection.token.0 as u32;
         role.server_mut().deliver_deferred_pushes(index, connection);
     }
-    role.forget_session(connection);
+    role.handle(ServiceEvent::SessionEnded(connection));
     tracking::end(role, connection);
     if connection.session.monitor {
         role.server_mut().end_monitor(connection);

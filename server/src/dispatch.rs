@@ -17,6 +17,7 @@ use ringfort_core::resp::args::Args;
 use crate::access;
 use crate::connection::{Connection, Wait};
 use crate::role::Role;
+use crate::{PendingReplies, ServiceEvent};
 
 /// How a connection's input continues after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,14 +161,16 @@ fn dispatch_checked<R: Role>(
     }
     // The client does not want this reply, so it is written and then truncated. A reply that
     // arrives later, from another worker or a task, finds its position marked as silent. Get the
-    // buffer first, because that may add an entry to `owed`.
+    // buffer first, because that may add a pending reply.
     let written = connection.reply_buffer().len();
-    let owed = connection.owed.len();
+    let pending = connection.pending_replies.count();
     if connection.session.reply_mode == ReplyMode::Skip {
         connection.session.reply_mode = ReplyMode::Skipping;
     }
     let flow = route(role, index, connection, command, prepared);
-    if connection.owed.len() == owed && connection.session.reply_mode != ReplyMode::On {
+    if connection.pending_replies.count() == pending
+        && connection.session.reply_mode != ReplyMode::On
+    {
         connection.reply_buffer().truncate(written);
     }
     let is_done = matches!(flow, Flow::Next | Flow::Taken(Wait::Remote));
@@ -177,26 +180,22 @@ fn dispatch_checked<R: Role>(
     flow
 }
 
-/// Rejects a command that is unknown or has the wrong number of arguments, which also fails an open
-/// transaction. On an internal link it reports the error to the role instead. A command that looks
-/// like HTTP closes the connection.
+/// Returns the error for a command that the role has not found: it is unknown, belongs to another
+/// role, or has the wrong number of arguments.
+pub fn lookup_error<R: Role>(args: &Args) -> Error {
+    let found = command_table::resolve_for(R::AUDIENCE, args);
+    found.err().unwrap_or_else(|| command_table::lookup::unknown_command(args))
+}
+
+/// Rejects a client's command with its [`lookup_error`], which also fails an open transaction. A
+/// command that looks like HTTP closes the connection.
 #[cold]
 pub(crate) fn answer_unknown<R: Role>(
     role: &mut R,
-    index: u32,
     connection: &mut Connection<R>,
     args: &Args,
 ) -> Flow {
-    let error = match command_table::resolve_for(R::AUDIENCE, args) {
-        Err(error) => error,
-        // The command belongs to another role.
-        Ok(_) => command_table::lookup::unknown_command(args),
-    };
-    if connection.purpose.is_link() {
-        let line = String::from_utf8_lossy(args.at(0)).into_owned();
-        role.on_link_error(index, connection, &format!("it sent '{line}': {}", error.0));
-        return Flow::Wait(Wait::None);
-    }
+    let error = lookup_error::<R>(args);
     if args.is(0, "post") || args.is(0, "host:") {
         note_cross_protocol_request();
         return Flow::Close;
@@ -215,9 +214,15 @@ pub(crate) fn answer_unknown<R: Role>(
     answer_error(role, connection, error)
 }
 
+/// Discards the connection's transaction without running it.
+pub fn discard_transaction<R: Role>(role: &mut R, connection: &mut Connection<R>) {
+    connection.session.transaction = None;
+    role.handle(ServiceEvent::TransactionDiscarded(connection));
+}
+
 /// Discards the transaction of an EXEC that cannot run, and replies with EXECABORT.
 pub fn abort_exec<R: Role>(role: &mut R, connection: &mut Connection<R>, error: &Error) -> Flow {
-    role.discard(connection);
+    discard_transaction(role, connection);
     connection.session.set_opted(false);
     let reason = error.0.strip_prefix("ERR ").unwrap_or(&error.0);
     let text = format!("EXECABORT Transaction discarded because of: {reason}");
@@ -244,7 +249,7 @@ pub(crate) fn answer_error_of<R: Role>(
     error: Error,
 ) -> Flow {
     if connection.session.caller.is_primary {
-        role.failed_for_primary(spec, error.0.as_bytes());
+        role.handle(ServiceEvent::PrimaryCommandFailed { spec, error: error.0.as_bytes() });
     }
     answer_error(role, connection, error)
 }

@@ -2,18 +2,20 @@
 //! prepare each batch, and dispatches its commands.
 
 use ringfort_core::command_table::Command;
-use ringfort_core::error::Error;
 use ringfort_core::resp::Limits;
 use ringfort_tls::looks_like_tls;
 
-use crate::connection::{Connection, Wait};
-use crate::dispatch::{Flow, dispatch, reply_to};
+use crate::command_source::{CommandSource, FromClient};
+use crate::connection::{Connection, ConnectionKind, Wait};
+use crate::dispatch::{Flow, dispatch};
 use crate::eviction;
 use crate::http;
 use crate::input_buffer::InputBuffer;
 use crate::outgoing;
 use crate::renamed;
 use crate::role::Role;
+use crate::server::Server;
+use crate::service::{PreparedCommand, ServiceEvent};
 use crate::tls;
 
 /// The number of commands parsed and prepared together, enough to overlap as many cache misses as a
@@ -27,10 +29,10 @@ pub const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// Receiving stops for a waiting connection with more than this many bytes of input. It continues
 /// if the connection waits for its client to read, because many clients write a whole pipeline
 /// before reading the first reply.
-const INPUT_PAUSE_BYTES: usize = 1 << 16;
+pub const INPUT_PAUSE_BYTES: usize = 1 << 16;
 
 /// Handles bytes received on connection `index`: runs the complete commands and buffers the rest.
-pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
+pub(crate) fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
     let server = role.server_mut();
     let Some(mut connection) = server.take_connection(index) else {
         return;
@@ -52,32 +54,17 @@ pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
         }
         return;
     }
-    if connection.purpose.is_link() {
-        role.on_link_input(&mut connection, data.len());
+    if let ConnectionKind::Link(_) = connection.purpose {
+        if !connection.close_after_reply {
+            role.link_received(index, &mut connection, data);
+        }
+        return settle_link(role, index, connection);
     }
-    role.server_mut().watch_sending_client(&mut connection);
-    if connection.wait == Wait::None && connection.input.is_empty() && !connection.close_after_reply
-    {
-        let data = if connection.purpose.is_link() {
-            let commands = role.link_received(index, &mut connection, data);
-            &data[data.len() - commands..]
-        } else {
-            data
-        };
-        let used = run_input(role, index, &mut connection, data);
-        if connection.purpose.is_link() {
-            role.link_begun(&mut connection, &data[..used]);
-        }
-        if used < data.len() {
-            // Take the buffer from the pool, because it is returned there once its commands have
-            // run.
-            if connection.input.capacity() == 0 {
-                connection.input = InputBuffer::new(role.server_mut().buffers.take());
-            }
-            connection.input.keep(&data[used..], connection.parser.wanted());
-        }
+    server.watch_sending_client(&mut connection);
+    if connection.is_ready_for_input() {
+        run_received::<R, FromClient>(role, index, &mut connection, data);
     } else {
-        connection.input.keep(data, connection.parser.wanted());
+        connection.keep_input(data);
         if eviction::may_exceed_client_limit(role.server(), &connection, connection.input.len()) {
             role.server_mut().put_connection(index, connection);
             eviction::evict_clients(role);
@@ -86,22 +73,51 @@ pub fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
             };
             connection = spared;
         }
-        run_kept_input(role, index, &mut connection);
+        run_kept::<R, FromClient>(role, index, &mut connection);
     }
-    settle_input(role, index, connection);
+    settle_client(role, index, connection);
 }
 
 /// Runs a connection's buffered input after its wait has ended.
-pub fn resumed<R: Role>(role: &mut R, index: u32) {
+pub(crate) fn resumed<R: Role>(role: &mut R, index: u32) {
     let Some(mut connection) = role.server_mut().take_connection(index) else {
         return;
     };
     role.server_mut().time_budget.restart_interval();
-    run_kept_input(role, index, &mut connection);
-    settle_input(role, index, connection);
+    if let ConnectionKind::Link(_) = connection.purpose {
+        role.link_resumed(index, &mut connection);
+        return settle_link(role, index, connection);
+    }
+    run_kept::<R, FromClient>(role, index, &mut connection);
+    settle_client(role, index, connection);
 }
 
-fn run_kept_input<R: Role>(role: &mut R, index: u32, connection: &mut Connection<R>) {
+/// Runs the commands in `data` without copying them, and buffers those that cannot run yet. The
+/// connection must be [ready for input](Connection::is_ready_for_input).
+#[inline]
+pub fn run_received<R: Role, S: CommandSource<R>>(
+    role: &mut R,
+    index: u32,
+    connection: &mut Connection<R>,
+    data: &[u8],
+) {
+    let used = run_input::<R, S>(role, index, connection, data);
+    S::on_consumed(role, connection, &data[..used]);
+    if used < data.len() {
+        // Take the buffer from the pool, because it is returned there once its commands have run.
+        if connection.input.capacity() == 0 {
+            connection.input = InputBuffer::new(role.server_mut().buffers.take());
+        }
+        connection.keep_input(&data[used..]);
+    }
+}
+
+/// Runs the connection's buffered commands, unless it is waiting.
+pub fn run_kept<R: Role, S: CommandSource<R>>(
+    role: &mut R,
+    index: u32,
+    connection: &mut Connection<R>,
+) {
     if connection.close_after_reply {
         // After QUIT or a protocol error, further input is ignored.
         connection.input.clear();
@@ -110,10 +126,8 @@ fn run_kept_input<R: Role>(role: &mut R, index: u32, connection: &mut Connection
         return;
     }
     let mut input = std::mem::take(&mut connection.input);
-    let used = run_input(role, index, connection, &input);
-    if connection.purpose.is_link() {
-        role.link_begun(connection, &input[..used]);
-    }
+    let used = run_input::<R, S>(role, index, connection, &input);
+    S::on_consumed(role, connection, &input[..used]);
     input.has_run(used);
     if input.is_empty() {
         role.server_mut().buffers.reuse(input.into_buffer());
@@ -125,17 +139,24 @@ fn run_kept_input<R: Role>(role: &mut R, index: u32, connection: &mut Connection
     }
 }
 
-/// Finishes processing a connection's input: closes it if it exceeds the query buffer limit, pauses
-/// or resumes receiving, schedules its output, and returns it to the connection table. May evict
-/// clients for `maxmemory-clients`.
-fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connection<R>>) {
+/// Finishes processing a link's input, and returns it to the connection table. The query buffer
+/// limit does not apply, or a replica's link would break at the same command forever.
+fn settle_link<R: Role>(role: &mut R, index: u32, mut connection: Box<Connection<R>>) {
+    let pauses = role.is_link_ahead(&connection);
+    let server = role.server_mut();
+    settle_receiving(server, &mut connection, pauses);
+    server.mark_dirty(index, &mut connection);
+    finish_input(role, index, connection);
+}
+
+/// Finishes processing a client's input: closes it if it exceeds the query buffer limit, pauses or
+/// resumes receiving, schedules its output, and returns it to the connection table.
+fn settle_client<R: Role>(role: &mut R, index: u32, mut connection: Box<Connection<R>>) {
     let waiting_bytes = connection.input.len();
-    let is_link = connection.purpose.is_link();
-    // Links are exempt from the limit, or a replica's link would break at the same command forever.
     // Input that waits only for its turn is bounded by the pause below.
     let unrun_bytes = if connection.wait == Wait::NextIteration { 0 } else { waiting_bytes };
     let pending_bytes = unrun_bytes + connection.session.queued_bytes();
-    if pending_bytes > role.server().settings.query_buffer_bytes_max && !is_link {
+    if pending_bytes > role.server().settings.query_buffer_bytes_max {
         crate::warning!(
             "Closing client that reached max query buffer length: id={} addr={}",
             connection.id,
@@ -147,17 +168,24 @@ fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connectio
         role.close_connection(index);
         return;
     }
-    let waits = connection.wait != Wait::None || is_link && role.is_link_held(&connection);
-    let can_go_on = connection.wait != Wait::Output;
     // A connection that is out of time already sends faster than the worker runs its commands. More
     // input is better left in the kernel, where it does not count against `maxmemory`.
     let bytes_max = if connection.wait == Wait::NextIteration { 0 } else { INPUT_PAUSE_BYTES };
-    let pause = waits && can_go_on && waiting_bytes > bytes_max
-        || is_link && role.is_link_ahead(&connection);
+    let pauses = !matches!(connection.wait, Wait::None | Wait::Output) && waiting_bytes > bytes_max;
     let server = role.server_mut();
-    if pause != connection.receiving_paused {
-        connection.receiving_paused = pause;
-        if pause {
+    settle_receiving(server, &mut connection, pauses);
+    if !connection.output.is_empty() || connection.close_after_reply {
+        server.mark_dirty(index, &mut connection);
+    }
+    finish_input(role, index, connection);
+}
+
+/// Pauses or resumes receiving, and has the connection closed if all of its input has run.
+#[inline]
+fn settle_receiving<R: Role>(server: &mut Server<R>, connection: &mut Connection<R>, pauses: bool) {
+    if pauses != connection.receiving_paused {
+        connection.receiving_paused = pauses;
+        if pauses {
             server.sockets.pause(connection.slot);
         } else {
             server.sockets.resume(connection.slot);
@@ -166,10 +194,12 @@ fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connectio
     if connection.ended && connection.wait == Wait::None {
         connection.close_after_reply = true;
     }
-    let has_output = !connection.output.is_empty() || connection.close_after_reply || is_link;
-    if has_output {
-        server.mark_dirty(index, &mut connection);
-    }
+}
+
+/// Returns a connection to the table. May evict clients for `maxmemory-clients`.
+#[inline(always)]
+fn finish_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connection<R>>) {
+    let server = role.server_mut();
     let is_over_client_limit = eviction::count_output(server, &mut connection);
     server.put_connection(index, connection);
     if is_over_client_limit {
@@ -180,14 +210,13 @@ fn settle_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connectio
 /// Parses and runs the commands at the front of `buffer`, until it is used up or the connection
 /// must wait or close. A new connection's HTTP request is served instead. Returns the number of
 /// bytes consumed.
-fn run_input<R: Role>(
+fn run_input<R: Role, S: CommandSource<R>>(
     role: &mut R,
     index: u32,
     connection: &mut Connection<R>,
     buffer: &[u8],
 ) -> usize {
-    let is_link = connection.purpose.is_link();
-    if buffer.is_empty() || is_link && role.is_link_held(connection) {
+    if buffer.is_empty() || S::is_held(role, connection) {
         return 0;
     }
     if connection.commands == 0
@@ -205,7 +234,7 @@ fn run_input<R: Role>(
     'batches: loop {
         let authenticated = connection.session.authenticated;
         let mut limits = Limits { authenticated, ..role.server().settings.limits };
-        if is_link {
+        if S::IS_TRUSTED {
             limits.bulk_bytes_max = usize::MAX;
         }
         batch.clear();
@@ -216,8 +245,7 @@ fn run_input<R: Role>(
         let (span, parsed) = connection.parser.parse(rest, &limits, max, &mut batch);
         prepared.clear();
         role.prepare(&connection.session, &batch, rest, &mut prepared);
-        // A primary's stream and an AOF may use either the original or the new name.
-        if let Some(renames) = role.server().settings.renames.as_ref().filter(|_| !is_link) {
+        if let Some(renames) = role.server().settings.renames.as_ref().filter(|_| !S::IS_TRUSTED) {
             renamed::hide::<R>(renames, &mut prepared);
         }
         role.server_mut().start_timing();
@@ -225,26 +253,21 @@ fn run_input<R: Role>(
             // Rebuild the arguments for each use, because copying a value that was just written is
             // slower.
             let args = || batch.args(at, rest);
-            let refused = if is_link {
-                role.link_refuses(index, connection, &args(), prepared)
-            } else {
-                None
-            };
-            let flow = if let Some(flow) = refused {
+            let flow = if let Some(flow) = S::intercept(role, index, connection, &args(), prepared)
+            {
                 flow
-            } else if role.server_mut().must_pause_for_output(connection) && !is_link {
+            } else if !S::IS_TRUSTED && role.server_mut().must_pause_for_output(connection) {
                 Flow::Wait(Wait::Output)
-            } else if let Some(spec) = R::spec_of(prepared) {
+            } else if let Some(spec) = prepared.spec() {
                 dispatch(role, index, connection, &Command { spec, args: args() }, prepared)
             } else {
-                renamed::dispatch_unknown(role, index, connection, &args())
+                renamed::dispatch_unknown::<R, S>(role, index, connection, &args())
             };
-            if is_link && matches!(flow, Flow::Next | Flow::Taken(_)) {
-                role.link_ran(connection, used + batch.end(at));
+            if S::IS_TRUSTED && matches!(flow, Flow::Next | Flow::Taken(_)) {
+                S::on_command(role, connection, used + batch.end(at));
             }
             let (wait, done) = match flow {
-                // A link is exempt, because a replica must keep up with its primary.
-                Flow::Next if role.server_mut().is_out_of_time(index) && !is_link => {
+                Flow::Next if !S::IS_TRUSTED && role.server_mut().is_out_of_time(index) => {
                     (Wait::NextIteration, batch.end(at))
                 }
                 Flow::Next => continue,
@@ -263,21 +286,17 @@ fn run_input<R: Role>(
         used += span;
         if let Err(error) = parsed {
             role.server_mut().stats.protocol_errors += 1;
-            if is_link {
-                role.on_link_error(index, connection, &error.text());
-                connection.parser.restart();
-                break;
+            match S::on_protocol_error(role, index, connection, error.text()) {
+                true => used = buffer.len(),
+                false => connection.parser.restart(),
             }
-            reply_to(connection).error(&Error::text(error.text()));
-            connection.close_after_reply = true;
-            used = buffer.len();
             break;
         }
         if batch.is_empty() || used == buffer.len() {
             break;
         }
     }
-    role.input_ran();
+    role.handle(ServiceEvent::InputRan);
     let server = role.server_mut();
     server.batch = batch;
     server.prepared = prepared;

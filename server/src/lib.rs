@@ -1,9 +1,9 @@
-//! Client handling that all roles share: a worker's event loop, connections, reply ordering,
+//! Client handling that all roles share: a worker's event loop, connections,
 //! limits, messages between workers, tasks, outgoing connections, CLIENT, ACL enforcement, MONITOR,
 //! the slow log, statistics and HTTP.
 //!
 //! A role ([`Role`]) is a struct that has a [`Server`] as a field. The event loop
-//! ([`reactor::run`]) serves any role, and calls it to run commands and background work.
+//! ([`reactor::run`]) serves any role, through the traits [`Service`] and [`PeerHandler`].
 //!
 //! This crate deliberately knows nothing about keys, replication, clusters or configuration
 //! directives.
@@ -14,6 +14,7 @@ mod activity;
 mod buffer_pool;
 pub mod calls;
 mod client;
+mod command_source;
 pub mod command_stats;
 pub mod commands;
 pub mod conditions;
@@ -24,7 +25,7 @@ mod eviction;
 pub mod facts;
 pub mod http;
 pub mod info;
-mod input;
+pub mod input;
 mod input_buffer;
 pub mod launch;
 pub mod listeners;
@@ -36,12 +37,14 @@ pub mod monitor;
 pub mod outgoing;
 mod output;
 pub mod pause;
+mod peer_handler;
 pub mod process;
 mod push;
 pub mod reactor;
 mod renamed;
 mod role;
 mod server;
+mod service;
 mod settings;
 mod shared;
 pub mod slow;
@@ -54,14 +57,17 @@ mod tracking;
 
 pub use accept::deal;
 pub use client::{Client, start_task};
-pub use connection::{Connection, ConnectionKind, OutputDelay, QueuedReply, Unblock, Wait};
-pub use dispatch::{Flow, abort_exec, reply_to};
+pub use command_source::CommandSource;
+pub use connection::{Connection, ConnectionKind, Unblock, Wait};
+pub use dispatch::{Flow, abort_exec, discard_transaction, lookup_error, reply_to};
 pub use input::OUTPUT_PAUSE_BYTES;
 pub use message::{BACKLOG_MESSAGES_MAX, Message, WorkerId};
 pub use output::{OUTPUT_UNLIMITED_BYTES, close_on_output_limit};
+pub use peer_handler::{PeerHandler, PendingReplies};
 pub use push::Push;
 pub use role::Role;
 pub use server::{Now, Server, ServerStats};
+pub use service::{PreparedCommand, Service, ServiceEvent};
 pub use settings::{OutputLimit, Settings};
 pub use shared::{Shared, WorkerCounters, lock};
 pub use tasks::Handle;

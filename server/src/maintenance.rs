@@ -12,6 +12,7 @@ use crate::process;
 use crate::role::Role;
 use crate::server::Server;
 use crate::tracking;
+use crate::{PendingReplies, ServiceEvent};
 
 #[derive(Debug, Default)]
 pub struct Maintenance {
@@ -82,7 +83,7 @@ pub(crate) fn note_stand_still<R: Role>(role: &mut R) {
     let server = role.server();
     let (now_us, due_us) = (server.now.mono_us, server.maintenance.due_us);
     if now_us > due_us + NOTABLE_US && due_us > 0 {
-        role.on_freeze((now_us - due_us) / 1000);
+        role.handle(ServiceEvent::Frozen { ms: (now_us - due_us) / 1000 });
     }
 }
 
@@ -102,7 +103,7 @@ pub(crate) fn run_if_due<R: Role>(role: &mut R) {
     if role.server().maintenance.is_paused {
         return;
     }
-    role.run_periodic_work();
+    role.handle(ServiceEvent::PeriodicWork);
     close_idle_clients(role);
     tracking::sweep(role);
     outgoing::close_unused(role);
@@ -146,7 +147,8 @@ impl<R: Role> Server<R> {
         let listens = session.subscriptions + session.shard_subscriptions > 0
             || session.monitor
             || !connection.purpose.is_client();
-        let waits = !matches!(connection.wait, Wait::None | Wait::Output) || connection.remote > 0;
+        let waits = !matches!(connection.wait, Wait::None | Wait::Output)
+            || connection.pending_replies.count() > 0;
         let (slot, is_sending) = (connection.slot, connection.is_sending);
         let waits_for_disk = is_sending && !self.sockets.is_sending(slot);
         if listens || waits || waits_for_disk {
@@ -189,7 +191,7 @@ pub(crate) fn trim_buffers<R: Role>(role: &mut R, trim: Trim) {
     // These grow to the largest command that the worker has parsed.
     server.batch = Default::default();
     server.prepared = Vec::new();
-    role.trim_buffers();
+    role.handle(ServiceEvent::TrimBuffers);
 }
 
 /// Closes clients that have been idle for longer than `timeout`, checking a bounded number per

@@ -1,12 +1,10 @@
 //! The end of an event loop iteration: sends pending output, enforces output limits, and closes
 //! finished connections.
 
-use std::collections::VecDeque;
-
 use ringfort_net::Token;
 
 use crate::buffer_pool::BufferPool;
-use crate::connection::{Connection, Wait};
+use crate::connection::{Connection, ConnectionKind, Wait};
 use crate::eviction;
 use crate::input::OUTPUT_PAUSE_BYTES;
 use crate::monitor;
@@ -14,21 +12,19 @@ use crate::role::Role;
 use crate::server::Server;
 use crate::settings::OutputLimit;
 use crate::tracking;
+use crate::{PendingReplies, ServiceEvent};
 
 /// The bytes of a client's output that do not count against `client-output-buffer-limit`, like the
 /// static reply buffer of a Redis client. The limits are meant for slow readers, not for a single
 /// reply.
 pub const OUTPUT_UNLIMITED_BYTES: usize = 16 << 10;
 
-/// One worker's lists of connections whose output needs attention: ready to send, delayed, over the
+/// One worker's lists of connections whose output needs attention: ready to send, over the
 /// soft limit or truncated.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     /// Connections with output to send.
     dirty: Vec<u32>,
-    /// The deadlines (monotonic microseconds) and indexes of the connections whose output is
-    /// delayed, ordered by deadline.
-    held: VecDeque<(u64, u32)>,
     /// The indexes of the connections over their soft output limit. They are rechecked
     /// periodically, because the limit's time may run out while they are otherwise idle.
     over_soft_limit: Vec<u32>,
@@ -37,23 +33,21 @@ pub(crate) struct Output {
     truncated_clients: Vec<u64>,
 }
 
-/// Ends an event loop iteration: runs the role's flush hooks, delivers invalidations and MONITOR
+/// Ends an event loop iteration: notifies the role, delivers invalidations and MONITOR
 /// lines, and starts a send on each scheduled connection that has none in flight. Closes
 /// connections that are finished or over their output limit.
-pub fn flush<R: Role>(role: &mut R) -> std::io::Result<()> {
+pub fn flush<R: Role>(role: &mut R) {
     close_truncated_clients(role);
     role.server_mut().name_slow_entries();
-    role.before_leaving();
-    role.before_flush();
+    role.handle(ServiceEvent::Sending);
+    role.handle(ServiceEvent::BeforeFlush);
     if tracking::has_work(role) {
         tracking::end_iteration(role);
     }
     if role.server().monitors.has_lines() {
         monitor::send_lines(role);
     }
-    let server = role.server_mut();
-    server.release_held();
-    let mut dirty = std::mem::take(&mut server.output.dirty);
+    let mut dirty = std::mem::take(&mut role.server_mut().output.dirty);
     role.order_output(&mut dirty);
     for index in dirty.drain(..) {
         flush_connection(role, index);
@@ -63,7 +57,7 @@ pub fn flush<R: Role>(role: &mut R) -> std::io::Result<()> {
     std::mem::swap(&mut server.output.dirty, &mut dirty);
     server.output.dirty.append(&mut dirty);
     server.mailbox.flush();
-    role.after_flush()
+    role.handle(ServiceEvent::AfterFlush);
 }
 
 fn flush_connection<R: Role>(role: &mut R, index: u32) {
@@ -71,22 +65,22 @@ fn flush_connection<R: Role>(role: &mut R, index: u32) {
         return;
     };
     connection.is_dirty = false;
-    let is_stream = connection.purpose.is_link() || connection.purpose.is_replica();
-    if is_stream && !role.flush_stream(&mut connection) {
+    let is_peer =
+        matches!(connection.purpose, ConnectionKind::Link(_) | ConnectionKind::Replica(_));
+    if is_peer && !role.flush_peer(&mut connection) {
         role.server_mut().put_connection(index, connection);
         role.close_connection(index);
         return;
     }
-    let server = role.server_mut();
     if !connection.is_sending
         && !connection.output.is_empty()
-        && !server.holds_output(index, &mut connection)
+        && !role.delays_output(index, &mut connection)
     {
         begin_send(role, &mut connection);
     }
     let done = connection.close_after_reply
         && !connection.is_sending
-        && connection.owed.is_empty()
+        && connection.pending_replies.count() == 0
         && connection.wait != Wait::Task;
     let was_over_soft = connection.over_soft_limit_since_ms.is_some();
     let over = is_over_output_limit(role, &mut connection);
@@ -118,7 +112,7 @@ fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     if connection.acknowledges_writes {
         // Replies that are still outstanding may acknowledge further writes.
         connection.acknowledges_writes =
-            connection.wait == Wait::Task || !connection.owed.is_empty();
+            connection.wait == Wait::Task || connection.pending_replies.count() > 0;
         match role.keep_output(connection, output) {
             Some(now) => output = now,
             None => return,
@@ -246,30 +240,7 @@ impl<R: Role> Server<R> {
         }
     }
 
-    fn holds_output(&mut self, index: u32, connection: &mut Connection<R>) -> bool {
-        if self.workers == 1 {
-            return false;
-        }
-        let was_held = connection.held.is_some();
-        let holds = connection.holds_output(self.now.mono_us);
-        if let Some(held) = connection.held.filter(|_| !was_held) {
-            self.output.held.push_back((held.until_us, index));
-        }
-        holds
-    }
-
-    /// Schedules the output flush of the connections whose brief wait for replies from other nodes
-    /// has expired.
-    fn release_held(&mut self) {
-        while let Some(&(until_us, index)) = self.output.held.front()
-            && until_us <= self.now.mono_us
-        {
-            self.output.held.pop_front();
-            self.list_dirty(index);
-        }
-    }
-
-    /// Sends output that [`Role::keep_output`] held back, if its connection is still open.
+    /// Sends output that [`Service::keep_output`](crate::Service::keep_output) held back, if its connection is still open.
     pub fn send_kept(&mut self, token: Token, output: Vec<u8>) {
         let connection = self.index_of(token).and_then(|index| self.connection(index));
         let Some(connection) = connection else { return self.buffers.reuse(output) };
@@ -278,19 +249,6 @@ impl<R: Role> Server<R> {
         let slot = connection.slot;
         self.stats.output_bytes += output.len() as u64;
         self.sockets.send(slot, output);
-    }
-
-    /// Returns the earliest time, in monotonic microseconds, at which output that waits for replies
-    /// from other nodes must be sent. `None` if no output is delayed.
-    pub(crate) fn next_held_us(&mut self) -> Option<u64> {
-        while let Some(&(until_us, index)) = self.output.held.front() {
-            let held = self.connection(index).and_then(|connection| connection.held);
-            if held.is_some_and(|held| held.until_us == until_us) {
-                return Some(until_us);
-            }
-            self.output.held.pop_front();
-        }
-        None
     }
 
     /// Schedules the connections that are over their soft output limit for the flush, which closes

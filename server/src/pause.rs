@@ -5,6 +5,7 @@ use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, Session
 
 use crate::connection::{Connection, Wait};
 use crate::role::Role;
+use crate::service::ServiceEvent;
 
 /// Which commands a pause delays, ordered from least to most strict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -122,7 +123,7 @@ impl Pause {
 pub fn start<R: Role>(role: &mut R, by: PauseBy, until_ms: u64, mode: PauseMode) {
     let now_ms = ringfort_net::clock::monotonic_us() / 1000;
     role.server_mut().pause.start(by, until_ms, mode, now_ms);
-    role.paused(true);
+    role.handle(ServiceEvent::PauseChanged { is_active: true });
 }
 
 /// Ends this worker's pause of client commands with the cause `by`, and resumes the waiting
@@ -153,7 +154,7 @@ fn ended<R: Role>(role: &mut R) {
         server.end_wait(index, Wait::Paused);
     }
     let is_active = server.pause.is_active;
-    role.paused(is_active);
+    role.handle(ServiceEvent::PauseChanged { is_active });
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use ringfort_net::{EndReason, Event, Spin, Ticks};
 use crate::connection::Wait;
 use crate::message::Message;
 use crate::role::Role;
+use crate::service::ServiceEvent;
 use crate::tasks::{Handle, Tasks};
 use crate::time_budget::BUDGET_NS;
 use crate::{accept, conditions, input, maintenance, output, tracking};
@@ -63,14 +64,14 @@ impl<R: Role> EventLoop<R> {
             maintenance::note_stand_still(role);
             serve_sockets(role);
             output::close_truncated_clients(role);
-            let drained = serve_mailbox(role);
+            let is_mailbox_empty = serve_mailbox(role);
             maintenance::run_if_due(role);
             role.server_mut().finish_due_calls();
-            role.work(drained);
+            role.handle(ServiceEvent::Work { is_mailbox_empty });
         }
         run_tasks(&self.handle, &mut self.tasks);
         let role = &mut *self.handle.borrow_mut();
-        output::flush(role)?;
+        output::flush(role);
         role.server_mut().renew_time_budgets();
         conditions::check(role);
         let server = role.server();
@@ -108,11 +109,7 @@ fn sleep_if_idle<R: Role>(role: &mut R, tasks: &Tasks, spin: &mut Spin) -> std::
         }
     }
     let server = role.server_mut();
-    let times = [
-        server.calls.next_limit_us(),
-        server.outgoing_calls.next_limit_us(),
-        server.next_held_us(),
-    ];
+    let times = [server.calls.next_limit_us(), server.outgoing_calls.next_limit_us()];
     let until_us = times.into_iter().flatten().fold(server.maintenance.due_us(), u64::min);
     server.stats.sleeps += 1;
     role.sleep(until_us, tasks)?;

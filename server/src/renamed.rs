@@ -5,42 +5,43 @@ use ringfort_core::command_table::{Command, RenameOutcome, Renames, lookup};
 use ringfort_core::resp::args::Args;
 use ringfort_core::resp::{Batch, Limits, Parser};
 
+use crate::command_source::CommandSource;
 use crate::connection::Connection;
-use crate::dispatch::{Flow, answer_error, answer_unknown, dispatch};
+use crate::dispatch::{Flow, answer_error, dispatch};
 use crate::outgoing::encoded;
 use crate::role::Role;
+use crate::service::PreparedCommand;
 
 /// Marks the commands in a batch as unknown if their original names have been renamed or disabled.
 pub(crate) fn hide<R: Role>(renames: &Renames, prepared: &mut [R::Prepared]) {
-    let hidden =
-        prepared.iter_mut().filter(|it| R::spec_of(it).is_some_and(|spec| renames.hides(spec)));
+    let hidden = prepared.iter_mut().filter(|it| it.spec().is_some_and(|spec| renames.hides(spec)));
     hidden.for_each(|it| *it = R::Prepared::default());
 }
 
 /// Handles a command that the role did not find: runs it if it is a renamed command, and rejects it
 /// otherwise.
 #[cold]
-pub(crate) fn dispatch_unknown<R: Role>(
+pub(crate) fn dispatch_unknown<R: Role, S: CommandSource<R>>(
     role: &mut R,
     index: u32,
     connection: &mut Connection<R>,
     args: &Args,
 ) -> Flow {
     match role.server().settings.resolve_rename(args) {
-        RenameOutcome::Other(meant) => dispatch_as(role, index, connection, &meant.args()),
-        RenameOutcome::Nothing if !connection.purpose.is_link() => {
+        RenameOutcome::Other(meant) => dispatch_as::<R, S>(role, index, connection, &meant.args()),
+        RenameOutcome::Nothing if !S::IS_TRUSTED => {
             connection.session.fail_transaction();
             answer_error(role, connection, lookup::unknown_command(args))
         }
         RenameOutcome::Nothing | RenameOutcome::Itself => {
-            answer_unknown(role, index, connection, args)
+            S::on_unknown(role, index, connection, args)
         }
     }
 }
 
 /// Looks up, checks and runs `args`, a renamed command under its original name, as if the
 /// connection had sent it.
-fn dispatch_as<R: Role>(
+fn dispatch_as<R: Role, S: CommandSource<R>>(
     role: &mut R,
     index: u32,
     connection: &mut Connection<R>,
@@ -54,13 +55,11 @@ fn dispatch_as<R: Role>(
         .expect("the arguments were just encoded as valid RESP");
     role.prepare(&connection.session, &batch, &frame, &mut prepared);
     let (args, prepared) = (batch.args(0, &frame), &prepared[0]);
-    if connection.purpose.is_link()
-        && let Some(flow) = role.link_refuses(index, connection, &args, prepared)
-    {
+    if let Some(flow) = S::intercept(role, index, connection, &args, prepared) {
         return flow;
     }
-    match R::spec_of(prepared) {
+    match prepared.spec() {
         Some(spec) => dispatch(role, index, connection, &Command { spec, args }, prepared),
-        None => answer_unknown(role, index, connection, &args),
+        None => S::on_unknown(role, index, connection, &args),
     }
 }

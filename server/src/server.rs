@@ -299,7 +299,7 @@ impl<R: Role> Server<R> {
     }
 
     /// Sleeps until an event arrives or until `until_us` on the monotonic clock; see
-    /// [`Role::sleep`]. Does not sleep if `is_woken` returns true. That is checked after the worker
+    /// [`Service::sleep`](crate::Service::sleep). Does not sleep if `is_woken` returns true. That is checked after the worker
     /// has announced that it will sleep, so that no wake-up is lost.
     pub fn sleep(
         &mut self,

@@ -15,7 +15,9 @@ use ringfort_core::command_table::{Command, Spec};
 use ringfort_core::resp::{Batch, ReplyLimits, ReplyParser, Value};
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::tasks::{call_on, sleep_ms};
-use ringfort_server::{Connection, Flow, Role, Server, Settings, Shared, WorkerId, reactor};
+use ringfort_server::{
+    Connection, Flow, PeerHandler, Server, Service, Settings, Shared, WorkerId, reactor,
+};
 
 use common::Tiny;
 
@@ -95,10 +97,8 @@ struct Counter {
     count: u32,
 }
 
-impl Role for Counter {
-    type Prepared = ();
-    type Replica = ();
-    type Link = ();
+impl Service for Counter {
+    type Prepared = Option<&'static Spec>;
 
     fn server(&self) -> &Server<Self> {
         &self.server
@@ -108,15 +108,17 @@ impl Role for Counter {
         &mut self.server
     }
 
-    fn prepare(&self, _: &Session, _: &Batch, _: &[u8], _: &mut Vec<()>) {}
+    fn prepare(&self, _: &Session, _: &Batch, _: &[u8], _: &mut Vec<Self::Prepared>) {}
 
-    fn spec_of(_: &()) -> Option<&'static Spec> {
-        None
-    }
-
-    fn route(&mut self, _: u32, _: &mut Connection<Self>, _: &Command, _: &()) -> Flow {
+    fn route(&mut self, _: u32, _: &mut Connection<Self>, _: &Command, _: &Self::Prepared) -> Flow {
         unreachable!("this role has no clients")
     }
+}
+
+impl PeerHandler for Counter {
+    type Replica = ();
+    type Link = ();
+    type PendingReplies = ();
 }
 
 #[test]

@@ -32,7 +32,7 @@ use ringfort_core::command_table::{Command, Spec};
 use ringfort_core::resp::Batch;
 use ringfort_net::Stream;
 use ringfort_server::tasks::Tasks;
-use ringfort_server::{Connection, Flow, Role, Server, Settings};
+use ringfort_server::{Connection, Flow, PeerHandler, Server, Service, ServiceEvent, Settings};
 use ringfort_tls::PeerKind;
 
 use crate::config::Config;
@@ -237,10 +237,8 @@ impl<D: Data> Control<D> {
     }
 }
 
-impl<D: Data> Role for Control<D> {
-    type Prepared = ();
-    type Replica = ();
-    type Link = BusLink;
+impl<D: Data> Service for Control<D> {
+    type Prepared = Option<&'static Spec>;
 
     fn server(&self) -> &Server<Self> {
         &self.server
@@ -250,24 +248,35 @@ impl<D: Data> Role for Control<D> {
         &mut self.server
     }
 
-    fn prepare(&self, _: &Session, _: &Batch, _: &[u8], _: &mut Vec<()>) {}
+    fn prepare(&self, _: &Session, _: &Batch, _: &[u8], _: &mut Vec<Self::Prepared>) {}
 
-    fn spec_of(_: &()) -> Option<&'static Spec> {
-        None
-    }
-
-    fn route(&mut self, _: u32, _: &mut Connection<Self>, _: &Command, _: &()) -> Flow {
+    fn route(&mut self, _: u32, _: &mut Connection<Self>, _: &Command, _: &Self::Prepared) -> Flow {
         unreachable!("the control worker has no clients")
-    }
-
-    fn work(&mut self, _drained: bool) {
-        self.advance();
     }
 
     fn sleep(&mut self, until_us: u64, tasks: &Tasks) -> io::Result<()> {
         let next_us = self.machine.next_timeout_ms().saturating_mul(1000);
         self.server.sleep(until_us.min(next_us), tasks, || false)
     }
+
+    #[inline(always)]
+    fn handle(&mut self, event: ServiceEvent<Self>) {
+        match event {
+            ServiceEvent::Work { .. } => self.advance(),
+            ServiceEvent::ConnectionClosed(_, connection) => {
+                if let Some(link) = connection.purpose.link() {
+                    self.link_ended(link.id());
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl<D: Data> PeerHandler for Control<D> {
+    type Replica = ();
+    type Link = BusLink;
+    type PendingReplies = ();
 
     fn tls_callers(&self, _listener: usize) -> Option<PeerKind> {
         self.machine.config().tls_bus.then_some(PeerKind::Nodes)
@@ -277,24 +286,12 @@ impl<D: Data> Role for Control<D> {
         self.accept_link(socket);
     }
 
-    fn link_received(
-        &mut self,
-        index: u32,
-        connection: &mut Connection<Self>,
-        data: &[u8],
-    ) -> usize {
+    fn link_received(&mut self, index: u32, connection: &mut Connection<Self>, data: &[u8]) {
         self.receive(index, connection, data);
-        0
     }
 
-    fn flush_stream(&mut self, connection: &mut Connection<Self>) -> bool {
+    fn flush_peer(&mut self, connection: &mut Connection<Self>) -> bool {
         bus::send_published(connection);
         true
-    }
-
-    fn forget_connection(&mut self, _index: u32, connection: &mut Connection<Self>) {
-        if let Some(link) = connection.purpose.link() {
-            self.link_ended(link.id());
-        }
     }
 }

@@ -24,7 +24,7 @@ use ringfort_core::text::number;
 use ringfort_server::conditions::until;
 use ringfort_server::pause::{self, Pause, PauseBy, PauseMode};
 use ringfort_server::tasks::{next_iteration, on_all_workers};
-use ringfort_server::{Message, Role, WorkerId};
+use ringfort_server::{Message, Role, Service, WorkerId};
 
 use super::admission::Permit;
 use super::commands::leave_channels;

@@ -67,6 +67,7 @@ impl Worker {
         self.evict_if_over_memory();
         self.run_replication_cron();
         self.shared.peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
+        ringfort_core::store::epoch::collect();
         self.sample_memory_use();
         self.defragment_if_due();
         if self.server.id == 0 {

@@ -21,7 +21,7 @@ use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
 use ringfort_net::Ticks;
 use ringfort_server::access::{Context, Sender};
-use ringfort_server::{Flow, Role, monitor};
+use ringfort_server::{Flow, Role, Service, monitor};
 
 use crate::data::admission::Permit;
 use crate::data::client::Client;

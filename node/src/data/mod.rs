@@ -1,7 +1,7 @@
 //! The data role: the key space, its commands, transactions, blocked clients, pub/sub and
 //! replication.
 //!
-//! [`worker::Worker`] is one worker of this role. The event loop passes a command through [`role`]
+//! [`worker::Worker`] is one worker of this role. The event loop passes a command through [`service`]
 //! to [`route`], which locks the stripes of its keys ([`locks`]), checks it ([`admission`]) and
 //! runs it ([`execute`]). Sockets and everything else that all roles share are in the server crate.
 
@@ -20,13 +20,14 @@ mod locks;
 mod maxmemory;
 mod maxmemory_warnings;
 mod memory_use;
+mod peers;
 mod point_read;
 mod prepare;
 mod pubsub;
 mod replication;
-mod role;
 mod route;
 mod scripts;
+mod service;
 mod session_commands;
 mod settings;
 mod shared;

@@ -9,6 +9,7 @@ use ringfort_core::slot::Slot;
 use ringfort_core::store::epoch::EpochGuard;
 use ringfort_core::store::{Database, Key};
 use ringfort_core::tracking::TrackingMode;
+use ringfort_server::PreparedCommand;
 
 use super::worker::Worker;
 
@@ -23,6 +24,13 @@ pub struct Prepared {
     pub first_key: u8,
     pub slot: Slot,
     pub hash: u64,
+}
+
+impl PreparedCommand for Prepared {
+    #[inline]
+    fn spec(&self) -> Option<&'static Spec> {
+        self.spec
+    }
 }
 
 impl Prepared {

@@ -6,6 +6,7 @@ use ringfort_proxy::gather::Gather;
 use ringfort_server::slow;
 
 use super::Proxy;
+use super::reply_order::end_wait_if_over;
 use super::retry::RetryTarget;
 use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream};
 
@@ -112,10 +113,13 @@ impl Proxy {
             Origin::Client { index, generation, sequence } => {
                 let client = self.server.connection_of(index, generation);
                 // CLIENT UNBLOCK may already have answered the client.
-                let Some(client) = client.filter(|client| client.awaits(sequence)) else { return };
-                client.remote -= 1;
-                client.settle(sequence, reply);
-                let (goes_on, is_done) = (client.may_resume(), client.remote == 0);
+                let Some(client) = client.filter(|client| client.pending_replies.awaits(sequence))
+                else {
+                    return;
+                };
+                client.pending_replies.settle(sequence, reply, &mut client.output);
+                let (goes_on, is_done) =
+                    (end_wait_if_over(client), client.pending_replies.outstanding() == 0);
                 if is_done && !self.held.is_empty() {
                     self.held.remove(&index);
                 }

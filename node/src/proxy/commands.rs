@@ -41,7 +41,7 @@ impl Proxy {
             Watch => return self.watch(index, connection, command),
             // Later commands may use a different connection to the same node, and could overtake
             // earlier ones.
-            Select | Hello | Reset if connection.remote > 0 => {
+            Select | Hello | Reset if connection.pending_replies.outstanding() > 0 => {
                 return Flow::Wait(ringfort_server::Wait::Remote);
             }
             _ => {}
@@ -119,7 +119,7 @@ impl Proxy {
             return self.publish(index, connection, command);
         }
         // Wait for earlier commands, whose effects this one may read or change.
-        if connection.remote > 0 {
+        if connection.pending_replies.outstanding() > 0 {
             return Flow::Wait(ringfort_server::Wait::Remote);
         }
         self.server.feed_monitors(connection, command);

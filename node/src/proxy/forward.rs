@@ -150,14 +150,16 @@ impl Proxy {
     /// many are in flight, their replies may be too large, or one may be retried.
     #[inline]
     pub(super) fn must_wait(&self, index: u32, connection: &Connection, command: &Command) -> bool {
-        let large_max = match connection.last_remote_reply_bytes {
+        let large_max = match connection.pending_replies.last_reply_bytes() {
             0 => REMOTE_LARGE_FIRST_MAX,
             _ => REMOTE_LARGE_MAX,
         };
-        connection.remote > 0
-            && (connection.remote >= REMOTE_MAX
-                || connection.remote >= large_max && !has_short_reply(command)
-                || connection.remote as usize * connection.last_remote_reply_bytes
+        connection.pending_replies.outstanding() > 0
+            && (connection.pending_replies.outstanding() >= REMOTE_MAX
+                || connection.pending_replies.outstanding() >= large_max
+                    && !has_short_reply(command)
+                || connection.pending_replies.outstanding() as usize
+                    * connection.pending_replies.last_reply_bytes()
                     > OUTPUT_PAUSE_BYTES
                 || !self.held.is_empty() && self.held.contains(&index))
     }
@@ -166,13 +168,14 @@ impl Proxy {
     /// forwards, and returns the record that matches the reply to it.
     #[inline]
     pub(super) fn owe(&mut self, index: u32, connection: &mut Connection) -> PendingCommand {
-        connection.remote += 1;
         self.stats.forwarded += 1;
         PendingCommand {
             origin: Origin::Client {
                 index,
                 generation: self.server.generation(index),
-                sequence: connection.owe(connection.session.reply_mode != ReplyMode::On),
+                sequence: connection
+                    .pending_replies
+                    .reserve(connection.session.reply_mode != ReplyMode::On),
             },
             bytes: 0,
             before: 0,

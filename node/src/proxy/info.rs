@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::{Handle, Steps, tasks_on_all_workers};
-use ringfort_server::{RINGFORT_VERSION, Role, ServerStats, fields};
+use ringfort_server::{RINGFORT_VERSION, ServerStats, Service, fields};
 
 use super::{Client, Connection, Proxy, Stats, scatter_gather};
 

@@ -16,6 +16,7 @@ mod forward;
 mod groups;
 mod info;
 mod own_upstreams;
+mod reply_order;
 mod retry;
 mod routing;
 mod scatter_gather;
@@ -39,12 +40,13 @@ use ringfort_core::resp::Batch;
 use ringfort_server::facts::{Fact, Version};
 use ringfort_server::http::{Description, HttpClient};
 use ringfort_server::tasks::Tasks;
-use ringfort_server::{Flow, Role, Server};
+use ringfort_server::{Flow, PeerHandler, Server, Service, ServiceEvent};
 
 use crate::config::Config;
 use crate::reconfigure::Reconfigure;
 use crate::startup::Signals;
 use backends::Backends;
+use reply_order::{DelayedOutput, ReplyOrder};
 use routing::{RoutingTable, TopologyView};
 use upstream::Upstream;
 
@@ -68,6 +70,7 @@ struct Shared {
 
 struct Proxy {
     server: Server<Proxy>,
+    delayed: DelayedOutput,
     shared: Arc<Shared>,
     config: Arc<Version<Config>>,
     places: RoutingTable,
@@ -110,12 +113,43 @@ struct Stats {
     failed: u64,
 }
 
-impl Role for Proxy {
+impl Proxy {
+    fn work(&mut self) {
+        self.close_faulty();
+        if self.shared.connection_name.is_some() {
+            self.tick_groups();
+        }
+        for lost in std::mem::take(&mut self.lost) {
+            self.lose(lost.kind, lost.command, lost.waiting, false, &lost.reason);
+        }
+        if !self.again.is_empty() {
+            self.send_due_retries();
+        }
+    }
+
+    fn run_periodic_work(&mut self) {
+        if self.server.id == 0 && self.shared.signals.take().is_some() {
+            self.stop();
+        }
+        self.time_out_silent_nodes();
+        self.check_blocked();
+        self.close_unused_upstreams();
+    }
+
+    fn forget_connection(&mut self, index: u32, connection: &mut Connection) {
+        match connection.purpose.link() {
+            Some(upstreams::Link::Upstream(number)) => self.upstream_ended(*number, None),
+            Some(upstreams::Link::Publisher(publisher)) => {
+                let node = publisher.node;
+                self.publisher_ended(node);
+            }
+            None => self.forget_client(index),
+        }
+    }
+}
+
+impl Service for Proxy {
     type Prepared = Option<&'static Spec>;
-    type Replica = ();
-    /// The purpose of the proxy's connection to a backend node: forwarded commands, or Pub/Sub
-    /// messages.
-    type Link = upstreams::Link;
 
     const AUDIENCE: ProcessRole = ProcessRole::OfProxy;
 
@@ -146,11 +180,6 @@ impl Role for Proxy {
     }
 
     #[inline]
-    fn spec_of(prepared: &Option<&'static Spec>) -> Option<&'static Spec> {
-        *prepared
-    }
-
-    #[inline]
     fn route(
         &mut self,
         index: u32,
@@ -165,41 +194,8 @@ impl Role for Proxy {
         self.queue_command(connection, command)
     }
 
-    fn discard(&mut self, connection: &mut Connection) {
-        connection.session.transaction = None;
-        self.end_watching(connection);
-    }
-
     async fn describe(http_client: &HttpClient<Self>) -> Description {
         Description { info: info::for_http_client(&http_client.client).await, cluster_nodes: None }
-    }
-
-    fn work(&mut self, _drained: bool) {
-        self.close_faulty();
-        if self.shared.connection_name.is_some() {
-            self.tick_groups();
-        }
-        for lost in std::mem::take(&mut self.lost) {
-            self.lose(lost.kind, lost.command, lost.waiting, false, &lost.reason);
-        }
-        if !self.again.is_empty() {
-            self.send_due_retries();
-        }
-    }
-
-    fn run_periodic_work(&mut self) {
-        if self.server.id == 0 && self.shared.signals.take().is_some() {
-            self.stop();
-        }
-        self.time_out_silent_nodes();
-        self.check_blocked();
-        self.close_unused_upstreams();
-    }
-
-    fn before_flush(&mut self) {
-        if !self.listed.is_empty() {
-            self.flush_upstreams();
-        }
     }
 
     #[inline]
@@ -211,40 +207,54 @@ impl Role for Proxy {
         let again_us = self.again.iter().map(|again| again.due_us).min().unwrap_or(u64::MAX);
         let groups_ms = self.groups.as_ref().map_or(u64::MAX, groups::Groups::next_timeout_ms);
         let until_us = until_us.min(again_us).min(groups_ms.saturating_mul(1000));
-        self.server.sleep(until_us, tasks, || false)
-    }
-
-    fn link_received(&mut self, _: u32, connection: &mut Connection, data: &[u8]) -> usize {
-        match connection.purpose.link() {
-            Some(upstreams::Link::Upstream(number)) => self.upstream_received(*number, data),
-            Some(upstreams::Link::Publisher(_)) => self.publisher_received(connection, data),
-            None => {}
-        }
-        0
-    }
-
-    fn forget_connection(&mut self, index: u32, connection: &mut Connection) {
-        match connection.purpose.link() {
-            Some(upstreams::Link::Upstream(number)) => self.upstream_ended(*number, None),
-            Some(upstreams::Link::Publisher(publisher)) => {
-                let node = publisher.node;
-                self.publisher_ended(node);
-            }
-            None => self.forget_client(index),
-        }
+        let delayed_us = self.delayed.next_due_us(&mut self.server).unwrap_or(u64::MAX);
+        self.server.sleep(until_us.min(delayed_us), tasks, || false)
     }
 
     fn subscribers(&self) -> Option<&Subscribers> {
         Some(&self.subscriptions.listeners)
     }
 
-    fn end_forbidden_waits(&mut self) {
-        self.unblock_forbidden();
+    #[inline(always)]
+    fn handle(&mut self, event: ServiceEvent<Self>) {
+        match event {
+            ServiceEvent::PeriodicWork => self.run_periodic_work(),
+            ServiceEvent::Work { .. } => self.work(),
+            ServiceEvent::BeforeFlush => {
+                if !self.listed.is_empty() {
+                    self.flush_upstreams();
+                }
+                self.delayed.release_due(&mut self.server);
+            }
+            ServiceEvent::UsersChanged => self.unblock_forbidden(),
+            ServiceEvent::TransactionDiscarded(connection) => self.end_watching(connection),
+            ServiceEvent::ConnectionClosed(index, it) => self.forget_connection(index, it),
+            ServiceEvent::SessionEnded(connection) => {
+                self.end_watching(connection);
+                self.end_subscriptions(connection);
+            }
+            _ => {}
+        }
+    }
+}
+
+impl PeerHandler for Proxy {
+    type Replica = ();
+    /// The purpose of the proxy's connection to a backend node: forwarded commands, or Pub/Sub
+    /// messages.
+    type Link = upstreams::Link;
+    type PendingReplies = ReplyOrder;
+
+    fn link_received(&mut self, _: u32, connection: &mut Connection, data: &[u8]) {
+        match connection.purpose.link() {
+            Some(upstreams::Link::Upstream(number)) => self.upstream_received(*number, data),
+            Some(upstreams::Link::Publisher(_)) => self.publisher_received(connection, data),
+            None => {}
+        }
     }
 
-    fn forget_session(&mut self, connection: &mut Connection) {
-        self.end_watching(connection);
-        self.end_subscriptions(connection);
+    fn delays_output(&mut self, index: u32, connection: &mut Connection) -> bool {
+        self.server.workers > 1 && self.delayed.delays(index, connection, self.server.now.mono_us)
     }
 }
 

@@ -160,7 +160,7 @@ impl Proxy {
         command: &Command,
         place: KeyPartition,
     ) -> Flow {
-        if connection.remote > 0 {
+        if connection.pending_replies.outstanding() > 0 {
             return Flow::Wait(Wait::Remote);
         }
         self.server.feed_monitors(connection, command);
@@ -201,7 +201,9 @@ impl Proxy {
     /// Returns the client that sent a command, if it is still waiting for the reply.
     fn waiting_client(&mut self, waiting: &PendingCommand) -> Option<&mut Connection> {
         let Origin::Client { index, generation, sequence } = waiting.origin else { return None };
-        self.server.connection_of(index, generation).filter(|client| client.awaits(sequence))
+        self.server
+            .connection_of(index, generation)
+            .filter(|client| client.pending_replies.awaits(sequence))
     }
 
     /// Ends the tracking of the blocking command with this call ID, after its reply or CLIENT

@@ -302,7 +302,7 @@ impl Proxy {
         match origin {
             Origin::Client { index, generation, sequence } => {
                 let client = self.server.connection_of(index, generation);
-                !client.is_some_and(|client| client.awaits(sequence))
+                !client.is_some_and(|client| client.pending_replies.awaits(sequence))
             }
             Origin::Part { .. } | Origin::Mover(_) | Origin::Nobody => false,
         }
@@ -319,7 +319,8 @@ impl Proxy {
     /// is forwarded. Called when keys may have moved, so that retries are not overtaken.
     pub(super) fn hold_all(&mut self) {
         let connections = self.server.connections();
-        let busy = connections.filter(|(_, connection)| connection.remote > 0);
+        let busy =
+            connections.filter(|(_, connection)| connection.pending_replies.outstanding() > 0);
         self.held.extend(busy.map(|(index, _)| index));
     }
 }

@@ -118,6 +118,7 @@ fn start(
         let workers = server.workers.len();
         let server = Server::new(workers, server, super::settings(&config), sockets, mailbox);
         let mut proxy = Proxy {
+            delayed: Default::default(),
             server,
             config,
             places: RoutingTable::Unknown,

@@ -94,7 +94,8 @@ impl Proxy {
             return self.fail(connection, command, Error::EXEC_WITHOUT_MULTI);
         }
         let watching = self.watching_upstream(index);
-        if self.must_wait(index, connection, command) || watching.is_some() && connection.remote > 0
+        if self.must_wait(index, connection, command)
+            || watching.is_some() && connection.pending_replies.outstanding() > 0
         {
             return Flow::Wait(Wait::Remote);
         }
@@ -180,7 +181,7 @@ impl Proxy {
             return self.fail(connection, command, Error::WATCH_INSIDE_MULTI);
         }
         // Keep WATCH in order at the node with the client's commands on shared upstreams.
-        if connection.remote > 0 {
+        if connection.pending_replies.outstanding() > 0 {
             return Flow::Wait(Wait::Remote);
         }
         let place = match self.spread(command) {

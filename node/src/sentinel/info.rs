@@ -4,7 +4,7 @@ use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_server::http::HttpClient;
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::Steps;
-use ringfort_server::{RINGFORT_VERSION, Role, fields};
+use ringfort_server::{RINGFORT_VERSION, Service, fields};
 
 use super::Sentinel;
 

@@ -24,7 +24,7 @@ use ringfort_core::tracking::Tracking;
 use ringfort_server::facts::{Fact, Version};
 use ringfort_server::http::{Description, HttpClient};
 use ringfort_server::tasks::Tasks;
-use ringfort_server::{Connection, Flow, Role, Server};
+use ringfort_server::{Connection, Flow, PeerHandler, Server, Service, ServiceEvent};
 
 use crate::config::Config;
 use crate::reconfigure::Reconfigure;
@@ -102,10 +102,8 @@ impl Reconfigure for Sentinel {
     }
 }
 
-impl Role for Sentinel {
+impl Service for Sentinel {
     type Prepared = Option<&'static Spec>;
-    type Replica = ();
-    type Link = ReplyStream;
 
     const AUDIENCE: ProcessRole = ProcessRole::OfSentinel;
 
@@ -129,10 +127,6 @@ impl Role for Sentinel {
         prepared.extend((0..batch.len()).map(resolve));
     }
 
-    fn spec_of(prepared: &Option<&'static Spec>) -> Option<&'static Spec> {
-        *prepared
-    }
-
     fn route(
         &mut self,
         index: u32,
@@ -151,35 +145,9 @@ impl Role for Sentinel {
         Description { info: info::for_http_client(http_client).await, cluster_nodes: None }
     }
 
-    fn work(&mut self, _drained: bool) {
-        self.advance();
-    }
-
-    fn run_periodic_work(&mut self) {
-        if self.signals.take().is_some() {
-            self.stop();
-        }
-    }
-
     fn sleep(&mut self, until_us: u64, tasks: &Tasks) -> io::Result<()> {
         let next_us = self.machine.next_timeout_ms().saturating_mul(1000);
         self.server.sleep(until_us.min(next_us), tasks, || false)
-    }
-
-    fn link_received(
-        &mut self,
-        index: u32,
-        connection: &mut Connection<Self>,
-        data: &[u8],
-    ) -> usize {
-        self.receive(index, connection, data);
-        0
-    }
-
-    fn forget_connection(&mut self, _index: u32, connection: &mut Connection<Self>) {
-        if let Some(way) = connection.purpose.link() {
-            self.connection_ended(way.id());
-        }
     }
 
     fn subscribers(&self) -> Option<&Subscribers> {
@@ -190,9 +158,32 @@ impl Role for Sentinel {
         Some(&mut self.tracking)
     }
 
-    fn forget_session(&mut self, connection: &mut Connection<Self>) {
-        let session = &mut connection.session;
-        (session.subscriptions, session.patterns, session.subscription_bytes) = (0, 0, 0);
-        self.subscribers.forget(connection.subscriber());
+    #[inline(always)]
+    fn handle(&mut self, event: ServiceEvent<Self>) {
+        match event {
+            ServiceEvent::Work { .. } => self.advance(),
+            ServiceEvent::PeriodicWork if self.signals.take().is_some() => self.stop(),
+            ServiceEvent::ConnectionClosed(_, connection) => {
+                if let Some(link) = connection.purpose.link() {
+                    self.connection_ended(link.id());
+                }
+            }
+            ServiceEvent::SessionEnded(connection) => {
+                let session = &mut connection.session;
+                (session.subscriptions, session.patterns, session.subscription_bytes) = (0, 0, 0);
+                self.subscribers.forget(connection.subscriber());
+            }
+            _ => {}
+        }
+    }
+}
+
+impl PeerHandler for Sentinel {
+    type Replica = ();
+    type Link = ReplyStream;
+    type PendingReplies = ();
+
+    fn link_received(&mut self, index: u32, connection: &mut Connection<Self>, data: &[u8]) {
+        self.receive(index, connection, data);
     }
 }

@@ -13,6 +13,7 @@ use crate::connection::{Connection, Unblock};
 use crate::connections::kill;
 use crate::role::Role;
 use crate::server::Server;
+use crate::service::ServiceEvent;
 use crate::subscribe::{Change, word};
 use crate::tracking;
 
@@ -42,7 +43,7 @@ pub fn review<R: Role>(role: &mut R, by: u64) {
         role.server_mut().put_connection(index, connection);
     }
     if has_changed {
-        role.end_forbidden_waits();
+        role.handle(ServiceEvent::UsersChanged);
     }
     closing.into_iter().for_each(|index| kill(role, index, by));
 }

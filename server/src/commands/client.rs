@@ -11,6 +11,7 @@ use ringfort_core::tracking::{self, TrackingMode};
 
 use crate::connection::{Connection, ConnectionKind};
 use crate::dispatch::reply_to;
+use crate::peer_handler::PendingReplies;
 use crate::role::Role;
 use crate::server::Server;
 
@@ -185,7 +186,9 @@ impl<R: Role> Server<R> {
             buffer_bytes,
             buffer_bytes,
             connection.output.len().min(REPLY_BUFFER_BYTES),
-            connection.owed.len() + usize::from(connection.is_sending) + usize::from(is_beyond),
+            connection.pending_replies.count()
+                + usize::from(connection.is_sending)
+                + usize::from(is_beyond),
             waiting_bytes,
             total_bytes,
             events(connection),

@@ -306,12 +306,19 @@ mod tests {
         check("maxage x", "ERR maxage is not an integer or out of range");
     }
 
+    /// A role without peers, for a connection that needs only the type.
+    enum Bare {}
+
+    impl PeerHandler for Bare {
+        type Link = ();
+        type Replica = ();
+        type PendingReplies = ();
+    }
+
     #[test]
     fn maxage_spares_younger_clients() {
-        let (filter, connection) = (
-            parse("CLIENT KILL maxage 2").unwrap(),
-            Connection::<crate::role::tests::Bare>::for_test(),
-        );
+        let filter = parse("CLIENT KILL maxage 2").unwrap();
+        let connection = Connection::<Bare>::for_test();
         assert_eq!([1999, 2000].map(|now_ms| filter.takes(&connection, 9, now_ms)), [false, true]);
     }
 }

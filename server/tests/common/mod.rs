@@ -13,17 +13,16 @@ use ringfort_core::resp::Batch;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::launch::{Running, Start, launch};
 use ringfort_server::{
-    Client, Connection, Flow, Handle, Role, Server, Settings, Shared, commands, reactor, start_task,
+    Client, Connection, Flow, Handle, PeerHandler, Role, Server, Service, Settings, Shared,
+    commands, reactor, start_task,
 };
 
 pub struct Tiny {
     pub server: Server<Tiny>,
 }
 
-impl Role for Tiny {
+impl Service for Tiny {
     type Prepared = Option<&'static Spec>;
-    type Replica = ();
-    type Link = ();
 
     fn server(&self) -> &Server<Self> {
         &self.server
@@ -53,10 +52,6 @@ impl Role for Tiny {
         );
     }
 
-    fn spec_of(prepared: &Option<&'static Spec>) -> Option<&'static Spec> {
-        *prepared
-    }
-
     fn route(
         &mut self,
         index: u32,
@@ -81,6 +76,12 @@ impl Role for Tiny {
             }
         }
     }
+}
+
+impl PeerHandler for Tiny {
+    type Replica = ();
+    type Link = ();
+    type PendingReplies = ();
 }
 
 async fn answer(client: Client<Tiny>, which: NodeCommand, args: OwnedArgs) -> Vec<u8> {

@@ -19,7 +19,7 @@ use ringfort_core::command_table::{
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::store::Key;
-use ringfort_server::{Flow, Role, abort_exec};
+use ringfort_server::{Flow, Role, abort_exec, discard_transaction};
 
 use super::execute::Context;
 use super::worker::{Connection, Worker};
@@ -166,7 +166,7 @@ impl Worker {
             return Some(abort_exec(self, connection, &error));
         }
         if is_exec {
-            self.discard(connection);
+            discard_transaction(self, connection);
         }
         Some(self.reject(connection, spec, elsewhere.unwrap_or(error)))
     }

@@ -69,7 +69,7 @@ impl Worker {
         connection: &mut Connection,
         args: &Args,
     ) -> Result<(), Error> {
-        if connection.purpose.is_link() {
+        if connection.purpose.link().is_some() {
             // GETACK from the primary requests this node's offset.
             if args.is(1, "getack") {
                 self.acknowledge(connection);
@@ -116,7 +116,7 @@ impl Worker {
         if connection.purpose.is_replica() {
             return Ok(Flow::Next);
         }
-        if connection.purpose.is_link() {
+        if connection.purpose.link().is_some() {
             return Ok(Flow::Next);
         }
         let session = &connection.session;

@@ -15,7 +15,7 @@ use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_net::Ticks;
 use ringfort_server::tasks::next_iteration;
-use ringfort_server::{Flow, Role};
+use ringfort_server::{Flow, Role, Service};
 
 use super::effects::EffectCounts;
 use super::host::{DeferredCommand, TURN_NS};

@@ -9,7 +9,7 @@ use ringfort_core::command_table::{Command, Handler, OwnedCommand, SessionComman
 use ringfort_core::propagation::migration::SlotExporter;
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_server::tasks::sleep_ms;
-use ringfort_server::{Flow, Role, Wait, lock};
+use ringfort_server::{Flow, Service, Wait, lock};
 
 use super::super::worker::{Connection, Worker};
 

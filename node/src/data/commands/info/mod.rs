@@ -16,7 +16,7 @@ use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::http::{Description, HttpClient};
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::{Steps, call_on};
-use ringfort_server::{RINGFORT_VERSION, Role, fields, process};
+use ringfort_server::{RINGFORT_VERSION, Service, fields, process};
 
 use crate::config::{Config, Percentiles};
 use crate::data::client::Client;
