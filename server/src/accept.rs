@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::clients::session::Session;
 use ringfort_net::{Stream, listen};
 
-use crate::connection::{Connection, ConnectionKind};
+use crate::connection::{Connection, ConnectionId, ConnectionKind};
 use crate::message::Message;
 use crate::role::Role;
 use crate::server::Server;
@@ -81,7 +81,7 @@ impl<R: Role> Server<R> {
         stream: Stream,
         session: Session,
         purpose: ConnectionKind<R>,
-    ) -> (u32, Box<Connection<R>>) {
+    ) -> (ConnectionId, Box<Connection<R>>) {
         self.shared.clients.fetch_add(1, Relaxed);
         self.shared.workers[self.id].connections.fetch_add(1, Relaxed);
         self.attach(stream, session, purpose)
@@ -94,7 +94,7 @@ impl<R: Role> Server<R> {
         stream: Stream,
         session: Session,
         purpose: ConnectionKind<R>,
-    ) -> (u32, Box<Connection<R>>) {
+    ) -> (ConnectionId, Box<Connection<R>>) {
         let file = stream.as_raw_fd();
         if let Err(error) = listen::configure_connection(file, self.settings.tcp_keepalive_s) {
             crate::verbose!("Could not set socket options: {error}");

@@ -10,7 +10,7 @@ use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::resp::{Protocol, Reply};
 
-use crate::connection::{Connection, Wait};
+use crate::connection::{Connection, ConnectionId, Wait};
 use crate::dispatch::Flow;
 use crate::eviction;
 use crate::role::Role;
@@ -21,7 +21,7 @@ use crate::tasks::Handle;
 pub struct Client<R: Role> {
     /// The worker that owns the connection.
     pub worker: Handle<R>,
-    pub index: u32,
+    pub index: ConnectionId,
     pub generation: u32,
     /// The client ID.
     pub id: u64,
@@ -101,7 +101,7 @@ impl<R: Role> Client<R> {
 /// the reply.
 pub fn start_task<R: Role, F, T>(
     role: &mut R,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection<R>,
     task: F,
 ) -> Flow
@@ -133,7 +133,7 @@ where
 }
 
 /// Delivers a task's reply to its waiting connection, and resumes that connection's input.
-fn finish<R: Role>(role: &mut R, index: u32, generation: u32, reply: &[u8]) {
+fn finish<R: Role>(role: &mut R, index: ConnectionId, generation: u32, reply: &[u8]) {
     let server = role.server_mut();
     let Some(connection) = server.connection_of(index, generation) else {
         return;

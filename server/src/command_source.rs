@@ -3,7 +3,7 @@
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::Args;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, ConnectionId};
 use crate::dispatch::{Flow, answer_unknown, reply_to};
 use crate::role::Role;
 
@@ -24,7 +24,7 @@ pub trait CommandSource<R: Role> {
     #[inline]
     fn intercept(
         _role: &mut R,
-        _index: u32,
+        _index: ConnectionId,
         _connection: &mut Connection<R>,
         _args: &Args,
         _prepared: &R::Prepared,
@@ -41,12 +41,17 @@ pub trait CommandSource<R: Role> {
     fn on_consumed(_role: &mut R, _connection: &mut Connection<R>, _bytes: &[u8]) {}
 
     /// Handles a command that is unknown or has the wrong number of arguments.
-    fn on_unknown(role: &mut R, index: u32, connection: &mut Connection<R>, args: &Args) -> Flow;
+    fn on_unknown(
+        role: &mut R,
+        index: ConnectionId,
+        connection: &mut Connection<R>,
+        args: &Args,
+    ) -> Flow;
 
     /// Handles invalid RESP. Returns whether the rest of the input counts as consumed.
     fn on_protocol_error(
         role: &mut R,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection<R>,
         text: String,
     ) -> bool;
@@ -58,11 +63,21 @@ pub(crate) struct FromClient;
 impl<R: Role> CommandSource<R> for FromClient {
     const IS_TRUSTED: bool = false;
 
-    fn on_unknown(role: &mut R, _: u32, connection: &mut Connection<R>, args: &Args) -> Flow {
+    fn on_unknown(
+        role: &mut R,
+        _: ConnectionId,
+        connection: &mut Connection<R>,
+        args: &Args,
+    ) -> Flow {
         answer_unknown(role, connection, args)
     }
 
-    fn on_protocol_error(_: &mut R, _: u32, connection: &mut Connection<R>, text: String) -> bool {
+    fn on_protocol_error(
+        _: &mut R,
+        _: ConnectionId,
+        connection: &mut Connection<R>,
+        text: String,
+    ) -> bool {
         reply_to(connection).error(&Error::text(text));
         connection.close_after_reply = true;
         true

@@ -12,6 +12,18 @@ use crate::outgoing::Peer;
 use crate::peer_handler::{PeerHandler, PendingReplies};
 use crate::tracking::Invalidations;
 
+/// Identifies a connection among the open ones of its worker. A later connection may get the same
+/// ID, so anything that can outlive the connection keeps its generation or [`Token`] too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ConnectionId(pub(crate) u32);
+
+impl ConnectionId {
+    /// Returns a small number, for spreading connections over some resource.
+    pub fn number(self) -> usize {
+        self.0 as usize
+    }
+}
+
 /// The reason why a connection's input is not being processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
@@ -286,8 +298,8 @@ impl<R: PeerHandler> Connection<R> {
     }
 
     /// Returns the connection's index in the worker's connection table.
-    pub fn index(&self) -> u32 {
-        self.token.0 as u32
+    pub fn index(&self) -> ConnectionId {
+        ConnectionId(self.token.0 as u32)
     }
 
     /// Returns whether the client counts as blocked: it is paused, in a blocking command, or

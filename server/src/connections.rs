@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::resp::Protocol;
 use ringfort_net::Token;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, ConnectionId};
 use crate::outgoing;
 use crate::push::Push;
 use crate::role::Role;
@@ -16,9 +16,9 @@ use crate::tracking;
 
 pub(crate) struct Connections<R: Role> {
     places: Vec<Entry<R>>,
-    free: Vec<u32>,
+    free: Vec<ConnectionId>,
     /// Maps client IDs to connection indexes.
-    clients: HashMap<u64, u32>,
+    clients: HashMap<u64, ConnectionId>,
     /// Push messages for the connection whose commands are running. It is out of the worker's
     /// connection table, so they wait until it can take them between two commands.
     late: Vec<DeferredPush>,
@@ -30,7 +30,7 @@ struct Entry<R: Role> {
 }
 
 struct DeferredPush {
-    connection: u32,
+    connection: ConnectionId,
     resp2: Vec<u8>,
     resp3: Vec<u8>,
 }
@@ -52,41 +52,45 @@ const GENERATION_MASK: u32 = 0x00ff_ffff;
 
 impl<R: Role> Server<R> {
     /// Reserves a free index for a connection, and returns it with the connection's token.
-    pub fn reserve_connection(&mut self) -> (u32, Token) {
+    pub fn reserve_connection(&mut self) -> (ConnectionId, Token) {
         let Connections { places, free, .. } = &mut self.connections;
         let index = free.pop().unwrap_or_else(|| {
             places.push(Entry { generation: 0, connection: None });
-            places.len() as u32 - 1
+            ConnectionId(places.len() as u32 - 1)
         });
-        let generation = places[index as usize].generation;
-        (index, Token(u64::from(generation) << 32 | u64::from(index)))
+        let generation = places[index.0 as usize].generation;
+        (index, Token(u64::from(generation) << 32 | u64::from(index.0)))
     }
 
-    pub fn insert_connection(&mut self, index: u32, connection: Box<Connection<R>>) {
+    pub fn insert_connection(&mut self, index: ConnectionId, connection: Box<Connection<R>>) {
         self.connections.clients.insert(connection.id, index);
-        self.connections.places[index as usize].connection = Some(connection);
+        self.connections.places[index.0 as usize].connection = Some(connection);
     }
 
     /// Returns the index of the connection that `token` identifies, unless it has been closed.
     #[inline]
-    pub fn index_of(&self, token: Token) -> Option<u32> {
-        let (index, generation) = (token.0 as u32, (token.0 >> 32) as u32);
-        (self.connections.places.get(index as usize)?.generation == generation).then_some(index)
+    pub fn index_of(&self, token: Token) -> Option<ConnectionId> {
+        let (index, generation) = (ConnectionId(token.0 as u32), (token.0 >> 32) as u32);
+        (self.connections.places.get(index.0 as usize)?.generation == generation).then_some(index)
     }
 
-    pub fn generation(&self, index: u32) -> u32 {
-        self.connections.places[index as usize].generation
+    pub fn generation(&self, index: ConnectionId) -> u32 {
+        self.connections.places[index.0 as usize].generation
     }
 
     #[inline]
-    pub fn connection(&mut self, index: u32) -> Option<&mut Connection<R>> {
-        self.connections.places.get_mut(index as usize)?.connection.as_deref_mut()
+    pub fn connection(&mut self, index: ConnectionId) -> Option<&mut Connection<R>> {
+        self.connections.places.get_mut(index.0 as usize)?.connection.as_deref_mut()
     }
 
     /// Returns the connection at `index`, unless it has been closed since `generation` was read.
     #[inline]
-    pub fn connection_of(&mut self, index: u32, generation: u32) -> Option<&mut Connection<R>> {
-        let place = self.connections.places.get_mut(index as usize)?;
+    pub fn connection_of(
+        &mut self,
+        index: ConnectionId,
+        generation: u32,
+    ) -> Option<&mut Connection<R>> {
+        let place = self.connections.places.get_mut(index.0 as usize)?;
         if place.generation != generation {
             return None;
         }
@@ -103,36 +107,38 @@ impl<R: Role> Server<R> {
     /// Returns a shared reference to the connection with client ID `id`. Returns `None` also while
     /// it is taken out of the table.
     pub(crate) fn client_in_place(&self, id: u64) -> Option<&Connection<R>> {
-        self.connections.places[self.client_index(id)? as usize].connection.as_deref()
+        self.connections.places[self.client_index(id)?.0 as usize].connection.as_deref()
     }
 
-    pub fn client_index(&self, id: u64) -> Option<u32> {
+    pub fn client_index(&self, id: u64) -> Option<ConnectionId> {
         self.connections.clients.get(&id).copied()
     }
 
     /// Takes the connection out of the table, so that it and the worker can be borrowed mutably
     /// together. Return it with [`Server::put_connection`].
     #[inline]
-    pub fn take_connection(&mut self, index: u32) -> Option<Box<Connection<R>>> {
-        self.connections.places.get_mut(index as usize)?.connection.take()
+    pub fn take_connection(&mut self, index: ConnectionId) -> Option<Box<Connection<R>>> {
+        self.connections.places.get_mut(index.0 as usize)?.connection.take()
     }
 
     #[inline]
-    pub fn put_connection(&mut self, index: u32, mut connection: Box<Connection<R>>) {
+    pub fn put_connection(&mut self, index: ConnectionId, mut connection: Box<Connection<R>>) {
         if self.has_deferred_pushes() {
             self.deliver_deferred_pushes(index, &mut connection);
         }
-        self.connections.places[index as usize].connection = Some(connection);
+        self.connections.places[index.0 as usize].connection = Some(connection);
     }
 
     /// Returns the size of the connection table, including free entries.
-    pub fn connection_places(&self) -> u32 {
+    pub(crate) fn connection_places(&self) -> u32 {
         self.connections.places.len() as u32
     }
 
-    pub fn connections(&self) -> impl Iterator<Item = (u32, &Connection<R>)> {
+    pub fn connections(&self) -> impl Iterator<Item = (ConnectionId, &Connection<R>)> {
         let places = self.connections.places.iter().enumerate();
-        places.filter_map(|(index, place)| Some((index as u32, place.connection.as_deref()?)))
+        places.filter_map(|(index, place)| {
+            Some((ConnectionId(index as u32), place.connection.as_deref()?))
+        })
     }
 
     pub fn connections_mut(&mut self) -> impl Iterator<Item = &mut Connection<R>> {
@@ -171,7 +177,7 @@ impl<R: Role> Server<R> {
     /// Appends to the connection's output the pub/sub messages that were deferred while it was out
     /// of the connection table.
     #[cold]
-    pub fn deliver_deferred_pushes(&mut self, index: u32, connection: &mut Connection<R>) {
+    pub fn deliver_deferred_pushes(&mut self, index: ConnectionId, connection: &mut Connection<R>) {
         let protocol = connection.session.protocol;
         let mut taken = false;
         self.connections.late.retain(|late| {
@@ -192,7 +198,7 @@ impl<R: Role> Server<R> {
 /// Closes connection `index` on behalf of client `by`, as for CLIENT KILL. The socket is shut down
 /// at once, so `by` can rely on that when it gets its reply. A client that kills itself is closed
 /// after its reply.
-pub(crate) fn kill<R: Role>(role: &mut R, index: u32, by: u64) {
+pub(crate) fn kill<R: Role>(role: &mut R, index: ConnectionId, by: u64) {
     let Some(connection) = role.server_mut().connection(index) else { return };
     if connection.id == by {
         // A client that kills itself gets its reply first.
@@ -206,7 +212,7 @@ pub(crate) fn kill<R: Role>(role: &mut R, index: u32, by: u64) {
 
 /// Closes connection `index` immediately and releases its session's state; see
 /// [`Role::close_connection`].
-pub(crate) fn close<R: Role>(role: &mut R, index: u32) {
+pub(crate) fn close<R: Role>(role: &mut R, index: ConnectionId) {
     role.server_mut().name_slow_entries();
     let Some(mut connection) = role.server_mut().take_connection(index) else {
         return;
@@ -226,7 +232,7 @@ pub(crate) fn close<R: Role>(role: &mut R, index: u32) {
     server.sockets.close(connection.slot);
     let Connections { places, free, clients, .. } = &mut server.connections;
     clients.remove(&connection.id);
-    let place = &mut places[index as usize];
+    let place = &mut places[index.0 as usize];
     place.generation = place.generation.wrapping_add(1) & GENERATION_MASK;
     free.push(index);
     server.shared.clients.fetch_sub(1, Relaxed);
@@ -237,7 +243,7 @@ pub(crate) fn close<R: Role>(role: &mut R, index: u32) {
 /// MONITOR.
 pub(crate) fn forget_session<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     if role.server().has_deferred_pushes() {
-        let index = connection.token.0 as u32;
+        let index = connection.index();
         role.server_mut().deliver_deferred_pushes(index, connection);
     }
     role.handle(ServiceEvent::SessionEnded(connection));

@@ -15,7 +15,7 @@ use ringfort_core::resp::Reply;
 use ringfort_core::resp::args::Args;
 
 use crate::access;
-use crate::connection::{Connection, Wait};
+use crate::connection::{Connection, ConnectionId, Wait};
 use crate::role::Role;
 use crate::{PendingReplies, ServiceEvent};
 
@@ -53,7 +53,7 @@ fn is_for_subscribers(spec: &Spec) -> bool {
 #[inline(always)]
 pub(crate) fn dispatch<R: Role>(
     role: &mut R,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection<R>,
     command: &Command,
     prepared: &R::Prepared,
@@ -97,7 +97,7 @@ fn end_caching_exception(session: &mut Session, command: &str) {
 #[inline]
 fn route<R: Role>(
     role: &mut R,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection<R>,
     command: &Command,
     prepared: &R::Prepared,
@@ -113,7 +113,7 @@ fn route<R: Role>(
 #[cold]
 fn dispatch_checked<R: Role>(
     role: &mut R,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection<R>,
     command: &Command,
     prepared: &R::Prepared,

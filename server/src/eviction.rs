@@ -9,7 +9,7 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-use crate::connection::Connection;
+use crate::connection::{Connection, ConnectionId};
 use crate::role::Role;
 use crate::server::Server;
 use crate::tasks::{Handle, on_all_workers, on_worker};
@@ -70,7 +70,7 @@ fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
 
 /// Measures the memory of this worker's clients and publishes the totals. Returns the size and
 /// index of each client that counts toward `maxmemory-clients`.
-fn measure_and_publish<R: Role>(server: &mut Server<R>) -> Vec<(usize, u32)> {
+fn measure_and_publish<R: Role>(server: &mut Server<R>) -> Vec<(usize, ConnectionId)> {
     let mut clients = Vec::new();
     if server.settings.client_bytes_max > 0 {
         // A client over its hard output limit is closed in this iteration anyway. Counting it would
@@ -91,7 +91,7 @@ fn measure_and_publish<R: Role>(server: &mut Server<R>) -> Vec<(usize, u32)> {
     clients
 }
 
-fn evict_client<R: Role>(role: &mut R, index: u32) {
+fn evict_client<R: Role>(role: &mut R, index: ConnectionId) {
     let server = role.server_mut();
     if let Some(connection) = server.connection(index) {
         crate::notice!("Evicting client id={} addr={}", connection.id, connection.peer);

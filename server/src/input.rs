@@ -6,7 +6,7 @@ use ringfort_core::resp::Limits;
 use ringfort_tls::looks_like_tls;
 
 use crate::command_source::{CommandSource, FromClient};
-use crate::connection::{Connection, ConnectionKind, Wait};
+use crate::connection::{Connection, ConnectionId, ConnectionKind, Wait};
 use crate::dispatch::{Flow, dispatch};
 use crate::eviction;
 use crate::http;
@@ -32,7 +32,7 @@ pub const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 pub const INPUT_PAUSE_BYTES: usize = 1 << 16;
 
 /// Handles bytes received on connection `index`: runs the complete commands and buffers the rest.
-pub(crate) fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
+pub(crate) fn received<R: Role>(role: &mut R, index: ConnectionId, data: &[u8]) {
     let server = role.server_mut();
     let Some(mut connection) = server.take_connection(index) else {
         return;
@@ -79,7 +79,7 @@ pub(crate) fn received<R: Role>(role: &mut R, index: u32, data: &[u8]) {
 }
 
 /// Runs a connection's buffered input after its wait has ended.
-pub(crate) fn resumed<R: Role>(role: &mut R, index: u32) {
+pub(crate) fn resumed<R: Role>(role: &mut R, index: ConnectionId) {
     let Some(mut connection) = role.server_mut().take_connection(index) else {
         return;
     };
@@ -97,7 +97,7 @@ pub(crate) fn resumed<R: Role>(role: &mut R, index: u32) {
 #[inline]
 pub fn run_received<R: Role, S: CommandSource<R>>(
     role: &mut R,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection<R>,
     data: &[u8],
 ) {
@@ -115,7 +115,7 @@ pub fn run_received<R: Role, S: CommandSource<R>>(
 /// Runs the connection's buffered commands, unless it is waiting.
 pub fn run_kept<R: Role, S: CommandSource<R>>(
     role: &mut R,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection<R>,
 ) {
     if connection.close_after_reply {
@@ -141,7 +141,7 @@ pub fn run_kept<R: Role, S: CommandSource<R>>(
 
 /// Finishes processing a link's input, and returns it to the connection table. The query buffer
 /// limit does not apply, or a replica's link would break at the same command forever.
-fn settle_link<R: Role>(role: &mut R, index: u32, mut connection: Box<Connection<R>>) {
+fn settle_link<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box<Connection<R>>) {
     let pauses = role.is_link_ahead(&connection);
     let server = role.server_mut();
     settle_receiving(server, &mut connection, pauses);
@@ -151,7 +151,7 @@ fn settle_link<R: Role>(role: &mut R, index: u32, mut connection: Box<Connection
 
 /// Finishes processing a client's input: closes it if it exceeds the query buffer limit, pauses or
 /// resumes receiving, schedules its output, and returns it to the connection table.
-fn settle_client<R: Role>(role: &mut R, index: u32, mut connection: Box<Connection<R>>) {
+fn settle_client<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box<Connection<R>>) {
     let waiting_bytes = connection.input.len();
     // Input that waits only for its turn is bounded by the pause below.
     let unrun_bytes = if connection.wait == Wait::NextIteration { 0 } else { waiting_bytes };
@@ -198,7 +198,7 @@ fn settle_receiving<R: Role>(server: &mut Server<R>, connection: &mut Connection
 
 /// Returns a connection to the table. May evict clients for `maxmemory-clients`.
 #[inline(always)]
-fn finish_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connection<R>>) {
+fn finish_input<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box<Connection<R>>) {
     let server = role.server_mut();
     let is_over_client_limit = eviction::count_output(server, &mut connection);
     server.put_connection(index, connection);
@@ -212,7 +212,7 @@ fn finish_input<R: Role>(role: &mut R, index: u32, mut connection: Box<Connectio
 /// bytes consumed.
 fn run_input<R: Role, S: CommandSource<R>>(
     role: &mut R,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection<R>,
     buffer: &[u8],
 ) -> usize {

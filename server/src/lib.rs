@@ -58,7 +58,7 @@ mod tracking;
 pub use accept::deal;
 pub use client::{Client, start_task};
 pub use command_source::CommandSource;
-pub use connection::{Connection, ConnectionKind, Unblock, Wait};
+pub use connection::{Connection, ConnectionId, ConnectionKind, Unblock, Wait};
 pub use dispatch::{Flow, abort_exec, discard_transaction, lookup_error, reply_to};
 pub use input::OUTPUT_PAUSE_BYTES;
 pub use message::{BACKLOG_MESSAGES_MAX, Message, WorkerId};

@@ -3,7 +3,7 @@
 
 use ringfort_net::Trim;
 
-use crate::connection::Wait;
+use crate::connection::{ConnectionId, Wait};
 use crate::eviction;
 use crate::memory::HeapMaintenance;
 use crate::outgoing;
@@ -141,7 +141,7 @@ impl<R: Role> Server<R> {
 
     /// How long client `index` has neither sent nor received anything. Zero for a connection that
     /// `timeout` does not apply to, such as a subscriber or a client that waits for the server.
-    fn idle_ms(&mut self, index: u32) -> u64 {
+    fn idle_ms(&mut self, index: ConnectionId) -> u64 {
         let Some(connection) = self.connection(index) else { return 0 };
         let session = &connection.session;
         let listens = session.subscriptions + session.shard_subscriptions > 0
@@ -205,8 +205,8 @@ fn close_idle_clients<R: Role>(role: &mut R) {
     }
     for _ in 0..LOOKED_AT.min(places) {
         let server = role.server_mut();
-        let index = server.maintenance.next_client % places;
-        server.maintenance.next_client = index + 1;
+        let index = ConnectionId(server.maintenance.next_client % places);
+        server.maintenance.next_client = index.0 + 1;
         if server.idle_ms(index) > timeout_ms {
             role.close_connection(index);
         }

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::command_table::{Command, Flags, Handler};
 
-use crate::connection::Connection;
+use crate::connection::{Connection, ConnectionId};
 use crate::lock;
 use crate::message::BACKLOG_MESSAGES_MAX;
 use crate::role::Role;
@@ -25,7 +25,7 @@ const LINES_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug, Default)]
 pub struct Monitors {
     /// The indexes of this worker's connections in MONITOR mode.
-    connections: Vec<u32>,
+    connections: Vec<ConnectionId>,
     /// For each worker, whether it has yet to be notified of queued MONITOR lines.
     untold: Vec<bool>,
     has_lines: bool,
@@ -99,7 +99,7 @@ impl<R: Role> Server<R> {
     /// Ends MONITOR mode for a connection that is being closed or reset.
     pub(crate) fn end_monitor(&mut self, connection: &mut Connection<R>) {
         connection.session.monitor = false;
-        let place = connection.token.0 as u32;
+        let place = connection.index();
         self.monitors.connections.retain(|index| *index != place);
         self.shared.workers[self.id].monitors.fetch_sub(1, Relaxed);
         self.shared.monitors.fetch_sub(1, Relaxed);
@@ -156,7 +156,7 @@ pub(crate) fn begin<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     deliver_lines(role);
     connection.session.monitor = true;
     let server = role.server_mut();
-    server.monitors.connections.push(connection.token.0 as u32);
+    server.monitors.connections.push(connection.index());
     server.shared.workers[server.id].monitors.fetch_add(1, Relaxed);
     server.shared.monitors.fetch_add(1, Relaxed);
 }

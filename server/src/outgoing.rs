@@ -19,7 +19,7 @@ use ringfort_core::propagation::commands::write_command;
 use ringfort_core::resp::{Protocol, ReplyLimits, ReplyParser, Value};
 use ringfort_net::{Stream, connect};
 
-use crate::connection::{Connection, ConnectionKind};
+use crate::connection::{Connection, ConnectionId, ConnectionKind};
 use crate::role::Role;
 use crate::server::Server;
 use crate::tasks::{Handle, blocking};
@@ -155,7 +155,7 @@ enum TargetState {
     Closed,
     Connecting,
     Open {
-        index: u32,
+        index: ConnectionId,
         generation: u32,
     },
     /// Connecting to the other server has failed, and no new attempt is made before `until_ms` on
@@ -362,7 +362,7 @@ impl<R: Role> Server<R> {
         &mut self,
         target: &Target,
         number: u64,
-    ) -> (OutgoingError, Option<u32>) {
+    ) -> (OutgoingError, Option<ConnectionId>) {
         let Some(link) = self.outgoing.0.get_mut(target) else {
             return (OutgoingError::TimedOut, None);
         };
@@ -440,7 +440,7 @@ pub(crate) fn received<R: Role>(
     }
     let stays = peer.fault.is_none();
     if has_output {
-        server.mark_dirty(connection.token.0 as u32, connection);
+        server.mark_dirty(connection.index(), connection);
     }
     stays
 }
@@ -450,7 +450,7 @@ pub(crate) fn close_unused<R: Role>(role: &mut R) {
     let server = role.server_mut();
     let (now_ms, timeout_ms) = (server.now.mono_ms(), server.settings.outgoing_timeout_ms);
     let links = server.outgoing.0.values();
-    let open: Vec<u32> = links
+    let open: Vec<ConnectionId> = links
         .filter_map(|link| match link.state {
             TargetState::Open { index, .. } => Some(index),
             _ => None,

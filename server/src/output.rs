@@ -4,7 +4,7 @@
 use ringfort_net::Token;
 
 use crate::buffer_pool::BufferPool;
-use crate::connection::{Connection, ConnectionKind, Wait};
+use crate::connection::{Connection, ConnectionId, ConnectionKind, Wait};
 use crate::eviction;
 use crate::input::OUTPUT_PAUSE_BYTES;
 use crate::monitor;
@@ -24,10 +24,10 @@ pub const OUTPUT_UNLIMITED_BYTES: usize = 16 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     /// Connections with output to send.
-    dirty: Vec<u32>,
+    dirty: Vec<ConnectionId>,
     /// The indexes of the connections over their soft output limit. They are rechecked
     /// periodically, because the limit's time may run out while they are otherwise idle.
-    over_soft_limit: Vec<u32>,
+    over_soft_limit: Vec<ConnectionId>,
     /// The IDs of clients whose reply was truncated at the output limit; see
     /// [`close_on_output_limit`].
     truncated_clients: Vec<u64>,
@@ -60,7 +60,7 @@ pub fn flush<R: Role>(role: &mut R) {
     role.handle(ServiceEvent::AfterFlush);
 }
 
-fn flush_connection<R: Role>(role: &mut R, index: u32) {
+fn flush_connection<R: Role>(role: &mut R, index: ConnectionId) {
     let Some(mut connection) = role.server_mut().take_connection(index) else {
         return;
     };
@@ -214,7 +214,7 @@ impl<R: Role> Server<R> {
     /// Schedules a connection, which the caller has taken out of the connection table, for the
     /// output flush at the end of this event loop iteration.
     #[inline]
-    pub fn mark_dirty(&mut self, index: u32, connection: &mut Connection<R>) {
+    pub fn mark_dirty(&mut self, index: ConnectionId, connection: &mut Connection<R>) {
         if !connection.is_dirty {
             connection.is_dirty = true;
             self.output.dirty.push(index);
@@ -222,7 +222,7 @@ impl<R: Role> Server<R> {
     }
 
     /// Schedules connection `index` for the output flush at the end of this event loop iteration.
-    pub fn list_dirty(&mut self, index: u32) {
+    pub fn list_dirty(&mut self, index: ConnectionId) {
         if let Some(connection) = self.connection(index)
             && !connection.is_dirty
         {
@@ -233,7 +233,7 @@ impl<R: Role> Server<R> {
 
     /// Appends out-of-band bytes, such as MONITOR lines, to the output of connection `index`, and
     /// schedules its flush.
-    pub fn deliver(&mut self, index: u32, bytes: &[u8]) {
+    pub fn deliver(&mut self, index: ConnectionId, bytes: &[u8]) {
         if let Some(connection) = self.connection(index) {
             connection.reply_buffer().extend_from_slice(bytes);
             self.list_dirty(index);
@@ -268,7 +268,7 @@ impl<R: Role> Server<R> {
     }
 
     /// Counts and logs that a client is being closed for exceeding its output limit.
-    fn note_output_limit(&mut self, index: u32) {
+    fn note_output_limit(&mut self, index: ConnectionId) {
         self.stats.output_limit_disconnections += 1;
         if let Some(connection) = self.connection(index) {
             crate::warning!(

@@ -3,7 +3,7 @@
 
 use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand};
 
-use crate::connection::{Connection, Wait};
+use crate::connection::{Connection, ConnectionId, Wait};
 use crate::role::Role;
 use crate::service::ServiceEvent;
 
@@ -43,7 +43,7 @@ pub struct Pause {
     /// Whether client commands are paused for any cause. Cached, because every command checks it.
     is_active: bool,
     /// The connections that wait for a pause to end.
-    pub(crate) waiters: Vec<u32>,
+    pub(crate) waiters: Vec<ConnectionId>,
 }
 
 impl Pause {

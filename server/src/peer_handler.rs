@@ -5,7 +5,7 @@ use std::io;
 use ringfort_net::{Stream, Token};
 use ringfort_tls::PeerKind;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, ConnectionId};
 use crate::role::Role;
 
 /// A [`Role`]'s connections to other nodes: links, whose bytes it reads and writes itself, and
@@ -39,10 +39,16 @@ pub trait PeerHandler: Sized + 'static {
 
     /// Handles the bytes that a link has received. If they are commands, [`crate::input`] can run
     /// them.
-    fn link_received(&mut self, _index: u32, _connection: &mut Connection<Self>, _data: &[u8]) {}
+    fn link_received(
+        &mut self,
+        _index: ConnectionId,
+        _connection: &mut Connection<Self>,
+        _data: &[u8],
+    ) {
+    }
 
     /// Continues with a link's buffered input, after its wait has ended.
-    fn link_resumed(&mut self, _index: u32, _connection: &mut Connection<Self>) {}
+    fn link_resumed(&mut self, _index: ConnectionId, _connection: &mut Connection<Self>) {}
 
     /// Returns whether a link delivers data faster than the role consumes it, so that receiving
     /// must pause.
@@ -51,12 +57,12 @@ pub trait PeerHandler: Sized + 'static {
     }
 
     /// Lets the role reorder the indexes of the connections whose output is about to be sent.
-    fn order_output(&self, _dirty: &mut [u32]) {}
+    fn order_output(&self, _dirty: &mut [ConnectionId]) {}
 
     /// Returns whether a client's output should wait for more replies from other nodes. The role
     /// must then schedule the connection's output again.
     #[inline]
-    fn delays_output(&mut self, _index: u32, _connection: &mut Connection<Self>) -> bool {
+    fn delays_output(&mut self, _index: ConnectionId, _connection: &mut Connection<Self>) -> bool {
         false
     }
 
@@ -74,7 +80,7 @@ pub trait PeerHandler: Sized + 'static {
     }
 
     /// Returns whether the connection can be closed now. If not, the role must close it later.
-    fn may_close(&mut self, _index: u32, _connection: &mut Connection<Self>) -> bool {
+    fn may_close(&mut self, _index: ConnectionId, _connection: &mut Connection<Self>) -> bool {
         true
     }
 }

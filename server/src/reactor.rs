@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_net::{EndReason, Event, Spin, Ticks};
 
-use crate::connection::Wait;
+use crate::connection::{ConnectionId, Wait};
 use crate::message::Message;
 use crate::role::Role;
 use crate::service::ServiceEvent;
@@ -202,7 +202,7 @@ fn run_resumed<R: Role>(role: &mut R) {
 
 /// Handles the end of a peer's input. After a clean EOF its pending commands are still answered.
 /// After an error, or if the client is blocked, the connection is closed at once.
-fn peer_ended<R: Role>(role: &mut R, index: u32, reason: EndReason) {
+fn peer_ended<R: Role>(role: &mut R, index: ConnectionId, reason: EndReason) {
     let server = role.server_mut();
     if let EndReason::Tls(fault) = &reason
         && let Some(peer) = server.connection(index).map(|it| it.peer.clone())

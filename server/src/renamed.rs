@@ -6,7 +6,7 @@ use ringfort_core::resp::args::Args;
 use ringfort_core::resp::{Batch, Limits, Parser};
 
 use crate::command_source::CommandSource;
-use crate::connection::Connection;
+use crate::connection::{Connection, ConnectionId};
 use crate::dispatch::{Flow, answer_error, dispatch};
 use crate::outgoing::encoded;
 use crate::role::Role;
@@ -23,7 +23,7 @@ pub(crate) fn hide<R: Role>(renames: &Renames, prepared: &mut [R::Prepared]) {
 #[cold]
 pub(crate) fn dispatch_unknown<R: Role, S: CommandSource<R>>(
     role: &mut R,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection<R>,
     args: &Args,
 ) -> Flow {
@@ -43,7 +43,7 @@ pub(crate) fn dispatch_unknown<R: Role, S: CommandSource<R>>(
 /// connection had sent it.
 fn dispatch_as<R: Role, S: CommandSource<R>>(
     role: &mut R,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection<R>,
     args: &Args,
 ) -> Flow {

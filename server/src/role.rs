@@ -3,7 +3,7 @@
 use ringfort_core::command_table::{Command, Spec};
 use ringfort_core::error::Error;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, ConnectionId};
 use crate::dispatch::Flow;
 use crate::message::Message;
 use crate::service::{Service, ServiceEvent};
@@ -39,18 +39,18 @@ pub trait Role: Service {
     }
 
     /// Immediately runs the buffered input of a connection whose wait has ended.
-    fn run_waiting_input(&mut self, index: u32) {
+    fn run_waiting_input(&mut self, index: ConnectionId) {
         crate::input::resumed(self, index);
     }
 
     /// Processes `bytes` as if they had been received on connection `index`.
-    fn feed(&mut self, index: u32, bytes: &[u8]) {
+    fn feed(&mut self, index: ConnectionId, bytes: &[u8]) {
         crate::input::received(self, index, bytes);
     }
 
     /// Closes a connection immediately and releases its session's state, unless the role defers the
     /// close.
-    fn close_connection(&mut self, index: u32) {
+    fn close_connection(&mut self, index: ConnectionId) {
         crate::connections::close(self, index);
     }
 

@@ -18,7 +18,7 @@ use crate::buffer_pool::BufferPool;
 use crate::calls::Calls;
 use crate::command_stats::CommandStats;
 use crate::conditions::Conditions;
-use crate::connection::Wait;
+use crate::connection::{ConnectionId, Wait};
 use crate::connections::Connections;
 use crate::maintenance::Maintenance;
 use crate::message::Message;
@@ -101,7 +101,7 @@ pub struct Server<R: Role> {
     pub(crate) complaints: WarningLimiter,
     /// The indexes of the connections whose wait has ended, and whose buffered commands are to run
     /// next.
-    pub resume: Vec<u32>,
+    pub resume: Vec<ConnectionId>,
     pub calls: Calls,
     /// The calls that wait for replies on outgoing connections.
     pub(crate) outgoing_calls: Calls<Answered>,
@@ -274,7 +274,7 @@ impl<R: Role> Server<R> {
 
     /// Whether connection `index`, whose command has just run, must wait for the next iteration.
     #[inline]
-    pub(crate) fn is_out_of_time(&mut self, index: u32) -> bool {
+    pub(crate) fn is_out_of_time(&mut self, index: ConnectionId) -> bool {
         self.time_budget.is_used_up(index, self.timed_until)
     }
 
@@ -312,7 +312,7 @@ impl<R: Role> Server<R> {
     }
 
     /// Resumes connection `index` if it is still waiting for the reason `wait`.
-    pub fn end_wait(&mut self, index: u32, wait: Wait) {
+    pub fn end_wait(&mut self, index: ConnectionId, wait: Wait) {
         if let Some(connection) = self.connection(index)
             && connection.wait == wait
         {

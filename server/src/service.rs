@@ -9,7 +9,7 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::Batch;
 use ringfort_core::tracking::Tracking;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, ConnectionId};
 use crate::dispatch::Flow;
 use crate::http::{Description, HttpClient};
 use crate::peer_handler::PeerHandler;
@@ -59,7 +59,7 @@ pub enum ServiceEvent<'a, R: PeerHandler> {
     /// The connection's transaction has been discarded, which also ends its watches.
     TransactionDiscarded(&'a mut Connection<R>),
     /// A connection is closing. The end of its session follows.
-    ConnectionClosed(u32, &'a mut Connection<R>),
+    ConnectionClosed(ConnectionId, &'a mut Connection<R>),
     /// A session has ended, by a disconnect or RESET.
     SessionEnded(&'a mut Connection<R>),
 }
@@ -87,7 +87,7 @@ pub trait Service: PeerHandler {
     /// continues.
     fn route(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection<Self>,
         command: &Command,
         prepared: &Self::Prepared,

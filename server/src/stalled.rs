@@ -6,7 +6,7 @@
 //! `maxmemory-clients` if that is more. Only one client per worker gets this allowance at a time,
 //! and none if `maxmemory` is set, where it would cause evictions.
 
-use crate::connection::{Connection, Wait};
+use crate::connection::{Connection, ConnectionId, Wait};
 use crate::input::OUTPUT_PAUSE_BYTES;
 use crate::role::Role;
 use crate::server::Server;
@@ -20,11 +20,11 @@ const STALL_MS: u64 = 20;
 #[derive(Debug, Default)]
 pub(crate) struct StalledClients {
     /// The index of the connection that was last paused for having too much unsent output.
-    last_paused: Option<u32>,
+    last_paused: Option<ConnectionId>,
     watched: Option<WatchedSend>,
     /// The index and CLIENT ID of the one client on this worker that may exceed the usual amount of
     /// unsent output because it has stopped reading, if any.
-    favored: Option<(u32, u64)>,
+    favored: Option<(ConnectionId, u64)>,
 }
 
 /// The send in flight to a client that is paused for unsent output, and since when it has made no

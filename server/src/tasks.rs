@@ -19,7 +19,7 @@ use futures_util::future::{join_all, poll_fn};
 use futures_util::stream::{FuturesUnordered, Stream};
 use ringfort_net::Ticks;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, ConnectionId};
 use crate::message::{Message, WorkerId};
 use crate::role::Role;
 
@@ -138,7 +138,9 @@ impl Steps {
             if index % PER_STEP == 0 {
                 self.next().await;
             }
-            if let Some(connection) = worker.borrow_mut().server_mut().connection(index) {
+            if let Some(connection) =
+                worker.borrow_mut().server_mut().connection(ConnectionId(index))
+            {
                 look(connection);
             }
         }

@@ -7,7 +7,7 @@
 
 use ringfort_net::Ticks;
 
-use crate::connection::Wait;
+use crate::connection::{ConnectionId, Wait};
 use crate::role::Role;
 use crate::server::Server;
 
@@ -19,7 +19,7 @@ pub(crate) struct TimeBudget {
     sampled: Ticks,
     next_sample: Ticks,
     /// The index of each connection that was charged, and its nanoseconds.
-    used: Vec<(u32, u64)>,
+    used: Vec<(ConnectionId, u64)>,
 }
 
 impl TimeBudget {
@@ -43,13 +43,13 @@ impl TimeBudget {
     /// Whether connection `index`, whose command ended at `now`, has used up its budget. It must
     /// then wait with [`Wait::NextIteration`].
     #[inline]
-    pub(crate) fn is_used_up(&mut self, index: u32, now: Ticks) -> bool {
+    pub(crate) fn is_used_up(&mut self, index: ConnectionId, now: Ticks) -> bool {
         now >= self.next_sample && self.charge(index, now) >= BUDGET_NS
     }
 
     /// Charges the connection for the current interval, and returns its total in nanoseconds.
     #[cold]
-    fn charge(&mut self, index: u32, now: Ticks) -> u64 {
+    fn charge(&mut self, index: ConnectionId, now: Ticks) -> u64 {
         let ns = now.since_ns(self.sampled);
         self.start_interval(now, now.plus_ns(INTERVAL_NS));
         match self.used.iter_mut().find(|(charged, _)| *charged == index) {
@@ -87,7 +87,7 @@ mod tests {
         budget.start_interval(now, now.plus_ns(INTERVAL_NS));
         let over = order.iter().cycle().zip(1..).find(|(index, _)| {
             now = now.plus_ns(command_ns);
-            budget.is_used_up(**index, now)
+            budget.is_used_up(ConnectionId(**index), now)
         });
         over.map(|(index, commands)| (*index, commands)).unwrap()
     }

@@ -11,7 +11,7 @@ use std::sync::mpsc;
 use ringfort_core::resp::Value;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::tasks::sleep_ms;
-use ringfort_server::{Handle, Role, Settings};
+use ringfort_server::{Handle, Service, Settings};
 
 use common::Tiny;
 

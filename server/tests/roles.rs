@@ -16,7 +16,8 @@ use ringfort_core::resp::{Batch, ReplyLimits, ReplyParser, Value};
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::tasks::{call_on, sleep_ms};
 use ringfort_server::{
-    Connection, Flow, PeerHandler, Server, Service, Settings, Shared, WorkerId, reactor,
+    Connection, ConnectionId, Flow, PeerHandler, Server, Service, Settings, Shared, WorkerId,
+    reactor,
 };
 
 use common::Tiny;
@@ -110,7 +111,13 @@ impl Service for Counter {
 
     fn prepare(&self, _: &Session, _: &Batch, _: &[u8], _: &mut Vec<Self::Prepared>) {}
 
-    fn route(&mut self, _: u32, _: &mut Connection<Self>, _: &Command, _: &Self::Prepared) -> Flow {
+    fn route(
+        &mut self,
+        _: ConnectionId,
+        _: &mut Connection<Self>,
+        _: &Command,
+        _: &Self::Prepared,
+    ) -> Flow {
         unreachable!("this role has no clients")
     }
 }

@@ -14,7 +14,7 @@ use ringfort_cluster::view::Link;
 use ringfort_cluster::wire::{Frames, Received, encode};
 use ringfort_core::clients::session::Session;
 use ringfort_net::{Stream, listen};
-use ringfort_server::{Connection, ConnectionKind, Role, tls};
+use ringfort_server::{Connection, ConnectionId, ConnectionKind, Role, tls};
 use ringfort_tls::looks_like_tls;
 
 use super::{Control, Data};
@@ -140,7 +140,7 @@ impl<D: Data> Control<D> {
     /// been served. Closes the link on a protocol error, or if an unknown node sends too much.
     pub(super) fn receive(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection<Control<D>>,
         data: &[u8],
     ) {

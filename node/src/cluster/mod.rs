@@ -32,7 +32,9 @@ use ringfort_core::command_table::{Command, Spec};
 use ringfort_core::resp::Batch;
 use ringfort_net::Stream;
 use ringfort_server::tasks::Tasks;
-use ringfort_server::{Connection, Flow, PeerHandler, Server, Service, ServiceEvent, Settings};
+use ringfort_server::{
+    Connection, ConnectionId, Flow, PeerHandler, Server, Service, ServiceEvent, Settings,
+};
 use ringfort_tls::PeerKind;
 
 use crate::config::Config;
@@ -122,7 +124,7 @@ pub struct Control<D: Data> {
     /// Whether a delayed fsync of nodes.conf is scheduled.
     will_sync: bool,
     /// The connection index of each cluster bus link, or `None` while it is being opened.
-    links: BTreeMap<LinkId, Option<u32>>,
+    links: BTreeMap<LinkId, Option<ConnectionId>>,
     /// The attempts to open cluster bus connections to members (index 0) and to unknown senders of
     /// MEET (index 1).
     connecting: [Attempts; 2],
@@ -250,7 +252,13 @@ impl<D: Data> Service for Control<D> {
 
     fn prepare(&self, _: &Session, _: &Batch, _: &[u8], _: &mut Vec<Self::Prepared>) {}
 
-    fn route(&mut self, _: u32, _: &mut Connection<Self>, _: &Command, _: &Self::Prepared) -> Flow {
+    fn route(
+        &mut self,
+        _: ConnectionId,
+        _: &mut Connection<Self>,
+        _: &Command,
+        _: &Self::Prepared,
+    ) -> Flow {
         unreachable!("the control worker has no clients")
     }
 
@@ -286,7 +294,12 @@ impl<D: Data> PeerHandler for Control<D> {
         self.accept_link(socket);
     }
 
-    fn link_received(&mut self, index: u32, connection: &mut Connection<Self>, data: &[u8]) {
+    fn link_received(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<Self>,
+        data: &[u8],
+    ) {
         self.receive(index, connection, data);
     }
 

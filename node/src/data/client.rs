@@ -9,8 +9,8 @@ use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::resp::args::Args;
 use ringfort_core::store::number_set::NumberSet;
-use ringfort_server::Flow;
 use ringfort_server::conditions::until;
+use ringfort_server::{ConnectionId, Flow};
 
 use super::execute::Context;
 use super::locks::{TaskGuard, lock_unless_busy};
@@ -147,7 +147,12 @@ impl Client {
 impl Worker {
     /// Starts a task that replies to the connection's current command. Further input is processed
     /// after the reply.
-    pub fn start_task<F, T>(&mut self, index: u32, connection: &mut Connection, task: F) -> Flow
+    pub fn start_task<F, T>(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection,
+        task: F,
+    ) -> Flow
     where
         F: FnOnce(Client) -> T,
         T: Future<Output = Vec<u8>> + 'static,

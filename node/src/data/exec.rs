@@ -21,7 +21,7 @@ use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
 use ringfort_net::Ticks;
 use ringfort_server::access::{Context, Sender};
-use ringfort_server::{Flow, Role, Service, monitor};
+use ringfort_server::{ConnectionId, Flow, Role, Service, monitor};
 
 use crate::data::admission::Permit;
 use crate::data::client::Client;
@@ -32,7 +32,7 @@ use crate::data::{commands, execute, scripts};
 /// Handles EXEC: runs the connection's queued transaction.
 pub fn exec(
     worker: &mut Worker,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection,
     command: &Command,
 ) -> Flow {
@@ -120,7 +120,7 @@ fn watched_stripes(connection: &Connection) -> NumberSet {
 /// locked.
 fn run(
     worker: &mut Worker,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection,
     queue: Vec<OwnedCommand>,
     permit: Permit,
@@ -192,7 +192,7 @@ impl ReplyLimit {
 /// `out_of_memory` tells its scripts that the node is over `maxmemory`.
 fn start(
     worker: &mut Worker,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection,
     exec: &Command,
     transaction: Transaction,

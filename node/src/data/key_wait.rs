@@ -40,7 +40,7 @@ use ringfort_core::tracking::Inbox;
 use ringfort_server::access::{self, Sender};
 use ringfort_server::calls::Answer;
 use ringfort_server::tasks::{Reply as Served, ReplyTo};
-use ringfort_server::{Flow, Role, Unblock, lock};
+use ringfort_server::{ConnectionId, Flow, Role, Unblock, lock};
 
 use crate::data::admission::{Admitted, Permit};
 use crate::data::client::Client;
@@ -116,7 +116,7 @@ struct Parked {
 /// the client on its keys. If the stripes are locked, the connection waits and retries.
 pub fn start(
     worker: &mut Worker,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection,
     command: &Command,
     handler: KeysHandler,

@@ -19,7 +19,7 @@ use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::conditions::until;
 use ringfort_server::pause::Pause;
 use ringfort_server::tasks::{on_all_workers, on_worker, task_on_worker};
-use ringfort_server::{Flow, Role, Wait};
+use ringfort_server::{ConnectionId, Flow, Role, Wait};
 
 use crate::data::worker::{Worker, WorkerHandle};
 
@@ -73,7 +73,7 @@ pub struct StripeWaits {
 
 enum Request {
     /// The index of a connection whose next command needs the stripes.
-    Connection(u32),
+    Connection(ConnectionId),
     Task {
         grant: oneshot::Sender<Result<TaskGuard, Error>>,
         /// Whether the task fails with BUSY if a long-running script holds one of the stripes.
@@ -82,7 +82,7 @@ enum Request {
 }
 
 impl Request {
-    fn is_of_connection(&self, index: u32) -> bool {
+    fn is_of_connection(&self, index: ConnectionId) -> bool {
         matches!(self, Request::Connection(own) if *own == index)
     }
 }
@@ -159,7 +159,7 @@ impl Worker {
 
     /// Suspends a connection until the stripes that its next command needs may be free.
     #[cold]
-    pub fn wait_for_stripes(&mut self, index: u32, stripes: &NumberSet) -> Flow {
+    pub fn wait_for_stripes(&mut self, index: ConnectionId, stripes: &NumberSet) -> Flow {
         self.stats.lock_waits += 1;
         self.enqueue(Request::Connection(index), *stripes);
         Flow::Wait(Wait::Stripes)
@@ -167,7 +167,7 @@ impl Worker {
 
     /// Removes a closing connection from the lock queue, so that its reservation ends and a new
     /// connection with the same index does not inherit its place.
-    pub fn stop_waiting_for_stripes(&mut self, index: u32) {
+    pub fn stop_waiting_for_stripes(&mut self, index: ConnectionId) {
         if self.stripe_waits.queue.cancel(|request| request.is_of_connection(index)) {
             self.post_all(Worker::wake_lock_queue);
         }
@@ -246,7 +246,7 @@ impl Worker {
     }
 
     /// Runs a waiting connection's input. Returns its request if the same command still waits.
-    fn retry_connection(&mut self, index: u32) -> Option<Request> {
+    fn retry_connection(&mut self, index: ConnectionId) -> Option<Request> {
         let connection = self.server.connection(index).filter(|it| it.wait == Wait::Stripes)?;
         connection.wait = Wait::None;
         let input_bytes = connection.input.len();

@@ -5,7 +5,7 @@ use std::io;
 use ringfort_core::resp::args::Args;
 use ringfort_net::{Stream, Token};
 use ringfort_server::input::{self, INPUT_PAUSE_BYTES};
-use ringfort_server::{CommandSource, Flow, PeerHandler, Wait, deal, lookup_error};
+use ringfort_server::{CommandSource, ConnectionId, Flow, PeerHandler, Wait, deal, lookup_error};
 
 use super::prepare::Prepared;
 use super::replication::{PrimaryLink, ReplicaSession, take_link_output};
@@ -28,7 +28,7 @@ impl PeerHandler for Worker {
         }
     }
 
-    fn link_received(&mut self, index: u32, connection: &mut Connection, data: &[u8]) {
+    fn link_received(&mut self, index: ConnectionId, connection: &mut Connection, data: &[u8]) {
         self.note_link_input(connection, data.len());
         if connection.is_ready_for_input() {
             let command_bytes = self.receive_from_primary(index, connection, data);
@@ -40,7 +40,7 @@ impl PeerHandler for Worker {
         }
     }
 
-    fn link_resumed(&mut self, index: u32, connection: &mut Connection) {
+    fn link_resumed(&mut self, index: ConnectionId, connection: &mut Connection) {
         input::run_kept::<_, FromPrimary>(self, index, connection);
     }
 
@@ -52,7 +52,7 @@ impl PeerHandler for Worker {
 
     /// Moves replicas to the end of the connections to be flushed, because their sends are large
     /// and the kernel performs sends sequentially.
-    fn order_output(&self, dirty: &mut [u32]) {
+    fn order_output(&self, dirty: &mut [ConnectionId]) {
         let readers = &self.replication.readers;
         if !readers.is_empty() {
             dirty.sort_by_key(|index| readers.contains(index));
@@ -83,7 +83,7 @@ impl PeerHandler for Worker {
         log_bytes + self.snapshot_bytes_for(replica.stage(), log_bytes)
     }
 
-    fn may_close(&mut self, index: u32, connection: &mut Connection) -> bool {
+    fn may_close(&mut self, index: ConnectionId, connection: &mut Connection) -> bool {
         self.may_close_link(index, connection)
     }
 }
@@ -103,7 +103,7 @@ impl CommandSource<Worker> for FromPrimary {
     #[inline]
     fn intercept(
         worker: &mut Worker,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         args: &Args,
         prepared: &Prepared,
@@ -120,7 +120,12 @@ impl CommandSource<Worker> for FromPrimary {
         worker.note_begun(connection, bytes);
     }
 
-    fn on_unknown(worker: &mut Worker, index: u32, link: &mut Connection, args: &Args) -> Flow {
+    fn on_unknown(
+        worker: &mut Worker,
+        index: ConnectionId,
+        link: &mut Connection,
+        args: &Args,
+    ) -> Flow {
         let (name, error) = (String::from_utf8_lossy(args.at(0)), lookup_error::<Worker>(args));
         worker.break_link(index, link, &format!("it sent '{name}': {}", error.0));
         Flow::Wait(Wait::None)
@@ -128,7 +133,7 @@ impl CommandSource<Worker> for FromPrimary {
 
     fn on_protocol_error(
         worker: &mut Worker,
-        index: u32,
+        index: ConnectionId,
         link: &mut Connection,
         text: String,
     ) -> bool {

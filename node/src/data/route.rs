@@ -5,7 +5,7 @@ use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::command_table::spec::KeysHandler;
 use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand};
 use ringfort_core::error::Error;
-use ringfort_server::{Flow, Role, Wait};
+use ringfort_server::{ConnectionId, Flow, Role, Wait};
 
 use super::locks::{Locked, end_command};
 use super::point_read::Attempt;
@@ -17,7 +17,7 @@ impl Worker {
     #[inline]
     pub fn run_or_wait(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         prepared: &Prepared,
@@ -75,7 +75,7 @@ impl Worker {
     #[inline]
     fn route_keys(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         prepared: &Prepared,
@@ -138,7 +138,7 @@ impl Worker {
     #[cold]
     fn run_unlocked_or_wait(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         prepared: &Prepared,

@@ -11,7 +11,7 @@ use ringfort_core::tracking::Tracking;
 use ringfort_script::FunctionFlags;
 use ringfort_server::http::{Description, HttpClient};
 use ringfort_server::tasks::Tasks;
-use ringfort_server::{Flow, Server, Service, ServiceEvent, Wait};
+use ringfort_server::{ConnectionId, Flow, Server, Service, ServiceEvent, Wait};
 
 use super::prepare::Prepared;
 use super::worker::{Connection, Worker};
@@ -43,7 +43,7 @@ impl Service for Worker {
     #[inline]
     fn route(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         prepared: &Prepared,
@@ -178,7 +178,7 @@ impl Worker {
         self.publish_memory_use();
     }
 
-    fn forget_connection(&mut self, index: u32, connection: &mut Connection) {
+    fn forget_connection(&mut self, index: ConnectionId, connection: &mut Connection) {
         if connection.wait == Wait::Stripes {
             self.stop_waiting_for_stripes(index);
         }

@@ -8,7 +8,7 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::Reply;
 use ringfort_core::text::number;
 use ringfort_server::commands::run_session_command;
-use ringfort_server::{Flow, Role, reply_to};
+use ringfort_server::{ConnectionId, Flow, Role, reply_to};
 
 use crate::data::worker::{Connection, Worker};
 
@@ -17,7 +17,7 @@ impl Worker {
     /// writes any error as the reply, and records the command in the statistics.
     pub fn session_command_timed(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         which: SessionCommand,
         command: &Command,
@@ -44,7 +44,7 @@ impl Worker {
 
     fn session_command(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         which: SessionCommand,
         command: &Command,
@@ -109,7 +109,7 @@ impl Worker {
 
     fn watch(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
     ) -> Result<Flow, Error> {

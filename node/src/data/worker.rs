@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::store::{Hasher, OwnedStripes};
 use ringfort_server::facts::Version;
-use ringfort_server::{Server, tasks};
+use ringfort_server::{ConnectionId, Server, tasks};
 
 use super::cluster::WorkerCluster;
 use super::cron::CronState;
@@ -53,7 +53,7 @@ pub struct Worker {
     pub stripe_waits: StripeWaits,
     /// The indexes of the connections whose PUBLISH waits because the mailbox of some worker is
     /// full.
-    pub backlogged: Vec<u32>,
+    pub backlogged: Vec<ConnectionId>,
 
     pub pubsub: PubSub,
     pub cron: CronState,

@@ -5,7 +5,7 @@ use ringfort_core::command_table::{Command, Handler, NodeCommand, OwnedCommand, 
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::Args;
 use ringfort_core::text::number;
-use ringfort_server::{Flow, Role, commands, reply_to, start_task};
+use ringfort_server::{ConnectionId, Flow, Role, commands, reply_to, start_task};
 
 use super::{Client, Connection, Proxy, groups, info, scatter_gather};
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
@@ -15,7 +15,7 @@ impl Proxy {
     #[inline]
     pub(super) fn run(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
     ) -> Flow {
@@ -30,7 +30,7 @@ impl Proxy {
 
     fn session(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         which: SessionCommand,
         command: &Command,
@@ -108,7 +108,7 @@ impl Proxy {
 
     fn node_command(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         which: NodeCommand,
         command: &Command,

@@ -6,7 +6,7 @@ use ringfort_core::error::Error;
 use ringfort_core::propagation::commands::write_command;
 use ringfort_core::resp::args::Args;
 use ringfort_proxy::gather::take_apart;
-use ringfort_server::{Flow, OUTPUT_PAUSE_BYTES, Role, Wait};
+use ringfort_server::{ConnectionId, Flow, OUTPUT_PAUSE_BYTES, Role, Wait};
 
 use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable};
 use super::upstream::{Exclusivity, Origin, PendingCommand, UpstreamKind};
@@ -41,7 +41,7 @@ impl Proxy {
     #[inline]
     pub(super) fn forward(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
     ) -> Flow {
@@ -70,7 +70,7 @@ impl Proxy {
     #[inline]
     fn forward_to(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         place: KeyPartition,
@@ -90,7 +90,7 @@ impl Proxy {
     #[inline]
     fn forward_to_node(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         node: NodeNumber,
@@ -113,7 +113,7 @@ impl Proxy {
     /// channel, or rejects it if there is none.
     pub(super) fn publish(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
     ) -> Flow {
@@ -149,7 +149,12 @@ impl Proxy {
     /// Whether a proxy client's next command must wait for the replies to earlier ones, because too
     /// many are in flight, their replies may be too large, or one may be retried.
     #[inline]
-    pub(super) fn must_wait(&self, index: u32, connection: &Connection, command: &Command) -> bool {
+    pub(super) fn must_wait(
+        &self,
+        index: ConnectionId,
+        connection: &Connection,
+        command: &Command,
+    ) -> bool {
         let large_max = match connection.pending_replies.last_reply_bytes() {
             0 => REMOTE_LARGE_FIRST_MAX,
             _ => REMOTE_LARGE_MAX,
@@ -167,7 +172,11 @@ impl Proxy {
     /// Reserves the next position in the client's reply order for a command that the proxy
     /// forwards, and returns the record that matches the reply to it.
     #[inline]
-    pub(super) fn owe(&mut self, index: u32, connection: &mut Connection) -> PendingCommand {
+    pub(super) fn owe(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection,
+    ) -> PendingCommand {
         self.stats.forwarded += 1;
         PendingCommand {
             origin: Origin::Client {
@@ -190,7 +199,7 @@ impl Proxy {
     #[inline]
     pub(super) fn upstream_kind(
         &self,
-        index: u32,
+        index: ConnectionId,
         connection: &Connection,
         node: NodeNumber,
         is_read: bool,
@@ -202,7 +211,7 @@ impl Proxy {
             reads_copies: is_read && self.reads_copies(),
             number: match self.shared.backends.connections {
                 1 => 0,
-                several => (index as usize % several) as u8,
+                several => (index.number() % several) as u8,
             },
         }
     }
@@ -285,7 +294,7 @@ impl Proxy {
     /// indexes `apart`.
     fn forward_parts(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         apart: [usize; 2],

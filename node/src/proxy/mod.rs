@@ -40,7 +40,7 @@ use ringfort_core::resp::Batch;
 use ringfort_server::facts::{Fact, Version};
 use ringfort_server::http::{Description, HttpClient};
 use ringfort_server::tasks::Tasks;
-use ringfort_server::{Flow, PeerHandler, Server, Service, ServiceEvent};
+use ringfort_server::{ConnectionId, Flow, PeerHandler, Server, Service, ServiceEvent};
 
 use crate::config::Config;
 use crate::reconfigure::Reconfigure;
@@ -84,7 +84,7 @@ struct Proxy {
     listed: Vec<usize>,
     /// The connection index and generation of each of the proxy's backend connections that must be
     /// closed, because it failed or is no longer used.
-    faulty: Vec<(u32, u32)>,
+    faulty: Vec<(ConnectionId, u32)>,
     lost: Vec<upstreams::UnsentCommand>,
     /// The multi-key commands that the proxy has split across backends and that are waiting for
     /// replies.
@@ -93,7 +93,7 @@ struct Proxy {
     again: Vec<retry::PendingRetry>,
     /// The connection indexes of clients with a command that may be retried. Their next command
     /// waits until all earlier ones are answered, so that it cannot overtake them.
-    held: HashSet<u32>,
+    held: HashSet<ConnectionId>,
     own_upstreams: own_upstreams::OwnUpstreams,
     subscriptions: subscriptions::Subscriptions,
     look: topology::RefreshState,
@@ -136,7 +136,7 @@ impl Proxy {
         self.close_unused_upstreams();
     }
 
-    fn forget_connection(&mut self, index: u32, connection: &mut Connection) {
+    fn forget_connection(&mut self, index: ConnectionId, connection: &mut Connection) {
         match connection.purpose.link() {
             Some(upstreams::Link::Upstream(number)) => self.upstream_ended(*number, None),
             Some(upstreams::Link::Publisher(publisher)) => {
@@ -182,7 +182,7 @@ impl Service for Proxy {
     #[inline]
     fn route(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         _: &Option<&'static Spec>,
@@ -245,7 +245,7 @@ impl PeerHandler for Proxy {
     type Link = upstreams::Link;
     type PendingReplies = ReplyOrder;
 
-    fn link_received(&mut self, _: u32, connection: &mut Connection, data: &[u8]) {
+    fn link_received(&mut self, _: ConnectionId, connection: &mut Connection, data: &[u8]) {
         match connection.purpose.link() {
             Some(upstreams::Link::Upstream(number)) => self.upstream_received(*number, data),
             Some(upstreams::Link::Publisher(_)) => self.publisher_received(connection, data),
@@ -253,7 +253,7 @@ impl PeerHandler for Proxy {
         }
     }
 
-    fn delays_output(&mut self, index: u32, connection: &mut Connection) -> bool {
+    fn delays_output(&mut self, index: ConnectionId, connection: &mut Connection) -> bool {
         self.server.workers > 1 && self.delayed.delays(index, connection, self.server.now.mono_us)
     }
 }

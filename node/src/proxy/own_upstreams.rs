@@ -13,7 +13,7 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_server::access::{Context, Sender};
 use ringfort_server::outgoing::encoded;
-use ringfort_server::{Flow, Role, Unblock, Wait};
+use ringfort_server::{ConnectionId, Flow, Role, Unblock, Wait};
 
 use super::blocked::Blocked;
 use super::routing::KeyPartition;
@@ -28,7 +28,7 @@ const UNUSED_MS: u64 = 30_000;
 pub struct OwnUpstreams {
     /// The backend connection that each proxy client has to itself for blocking commands or WATCH,
     /// by the client's connection index.
-    clients: HashMap<u32, OwnUpstream>,
+    clients: HashMap<ConnectionId, OwnUpstream>,
     /// The pool of exclusive backend connections that no client uses: each one's number, and since
     /// when it has been unused, in milliseconds on the monotonic clock.
     spare: Vec<(usize, u64)>,
@@ -59,7 +59,7 @@ struct OwnUpstream {
 impl Proxy {
     /// Returns the number of a backend connection of this kind that the client has to itself,
     /// assigning one if necessary. Any WATCH on its previous one is lost.
-    pub(super) fn own_upstream(&mut self, client: u32, kind: UpstreamKind) -> usize {
+    pub(super) fn own_upstream(&mut self, client: ConnectionId, kind: UpstreamKind) -> usize {
         let old = self.own_upstreams.clients.get(&client).copied();
         if let Some(own) = old {
             if self.upstream(own.number).kind == kind {
@@ -97,7 +97,7 @@ impl Proxy {
     /// `None` is returned.
     pub(super) fn own_upstream_again(
         &mut self,
-        client: u32,
+        client: ConnectionId,
         kind: UpstreamKind,
         waiting: &PendingCommand,
     ) -> Option<usize> {
@@ -135,7 +135,7 @@ impl Proxy {
 
     /// Takes the exclusive backend connection away from the client with this connection index and
     /// puts it in the spare pool, sending UNWATCH if necessary.
-    fn release(&mut self, client: u32) {
+    fn release(&mut self, client: ConnectionId) {
         let Some(own) = self.own_upstreams.clients.remove(&client) else { return };
         if own.holds {
             self.submit(own.number, b"*1\r\n$7\r\nUNWATCH\r\n", self.discarded_reply());
@@ -155,7 +155,7 @@ impl Proxy {
     /// itself, once its earlier commands are answered. Registers the client as blocked.
     pub(super) fn forward_blocking(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         place: KeyPartition,
@@ -254,7 +254,7 @@ impl Proxy {
     /// exclusive backend connection, which loses any WATCH.
     fn end_wait(&mut self, waiting: &PendingCommand, reply: &[u8]) {
         let Some(client) = self.waiting_client(waiting) else { return };
-        let index = client.token.0 as u32;
+        let index = client.index();
         if let Some(call) = client.blocked_on.take() {
             self.server.calls.finish(call, ());
         }
@@ -276,7 +276,7 @@ impl Proxy {
 
     /// Closes the backend connection that a proxy client has to itself, if any, and discards its
     /// pending replies.
-    fn drop_own_upstream(&mut self, client: u32) {
+    fn drop_own_upstream(&mut self, client: ConnectionId) {
         if let Some(own) = self.own_upstreams.clients.remove(&client) {
             self.upstream(own.number).forget_waiting();
             self.close_upstream(own.number);
@@ -306,7 +306,7 @@ impl Proxy {
     /// they stay watched. The reply is discarded.
     pub(super) fn select_while_watching(&mut self, connection: &Connection) {
         let database = connection.session.database;
-        if let Some((number, ..)) = self.watching_upstream(connection.token.0 as u32) {
+        if let Some((number, ..)) = self.watching_upstream(connection.index()) {
             self.upstream(number).kind.database = database as u16;
             let select = encoded([&b"SELECT"[..], database.to_string().as_bytes()]);
             self.submit(number, &select, self.discarded_reply());
@@ -331,7 +331,7 @@ impl Proxy {
     /// Ends a proxy client's WATCH, if any, and returns its exclusive backend connection to the
     /// pool.
     pub(super) fn end_watching(&mut self, connection: &mut Connection) {
-        let client = connection.token.0 as u32;
+        let client = connection.index();
         if self.watching_upstream(client).is_some() {
             self.release(client);
         }
@@ -339,12 +339,15 @@ impl Proxy {
 
     /// If a proxy client is watching keys, returns the number of its exclusive backend connection,
     /// whether the WATCH is still intact, and the keys' slot or server.
-    pub(super) fn watching_upstream(&self, client: u32) -> Option<(usize, bool, KeyPartition)> {
+    pub(super) fn watching_upstream(
+        &self,
+        client: ConnectionId,
+    ) -> Option<(usize, bool, KeyPartition)> {
         let own = self.own_upstreams.clients.get(&client)?;
         Some((own.number, !own.is_broken, own.watched?))
     }
 
-    pub(super) fn begin_watching(&mut self, client: u32, place: KeyPartition) {
+    pub(super) fn begin_watching(&mut self, client: ConnectionId, place: KeyPartition) {
         if let Some(own) = self.own_upstreams.clients.get_mut(&client) {
             own.watched.get_or_insert(place);
         }
@@ -352,7 +355,7 @@ impl Proxy {
 
     /// Cleans up after a proxy client has disconnected: returns its exclusive backend connection to
     /// the pool if that is idle, and otherwise closes it.
-    pub(super) fn forget_client(&mut self, client: u32) {
+    pub(super) fn forget_client(&mut self, client: ConnectionId) {
         self.held.remove(&client);
         let Some(own) = self.own_upstreams.clients.get(&client).copied() else { return };
         if self.upstream(own.number).is_idle() {

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
-use ringfort_server::{PendingReplies, Server, Wait};
+use ringfort_server::{ConnectionId, PendingReplies, Server, Wait};
 
 use super::{Connection, Proxy};
 
@@ -175,11 +175,11 @@ pub fn end_wait_if_over(client: &mut Connection) -> bool {
 
 /// The deadlines and indexes of one worker's clients whose output is delayed, by deadline.
 #[derive(Default)]
-pub struct DelayedOutput(VecDeque<(u64, u32)>);
+pub struct DelayedOutput(VecDeque<(u64, ConnectionId)>);
 
 impl DelayedOutput {
     /// Returns whether the client's output should wait for outstanding replies.
-    pub fn delays(&mut self, index: u32, client: &mut Connection, now_us: u64) -> bool {
+    pub fn delays(&mut self, index: ConnectionId, client: &mut Connection, now_us: u64) -> bool {
         let replies = &mut client.pending_replies;
         let was_delayed = replies.delay.is_some();
         let delays = replies.delays(client.output.len(), client.wait == Wait::Remote, now_us);

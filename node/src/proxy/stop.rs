@@ -5,9 +5,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_server::Role;
 use ringfort_server::conditions::until_or_deadline;
 use ringfort_server::tasks::{on_all_workers, tasks_on_all_workers};
+use ringfort_server::{ConnectionId, Role};
 
 use super::upstream::Upstream;
 use super::{Handle, Proxy, groups};
@@ -24,7 +24,7 @@ impl Proxy {
     fn close_clients(&mut self) {
         self.server.sockets.unlisten_all();
         let clients = self.server.connections().filter(|(_, it)| it.purpose.is_client());
-        let clients: Vec<u32> = clients.map(|(index, _)| index).collect();
+        let clients: Vec<ConnectionId> = clients.map(|(index, _)| index).collect();
         clients.into_iter().for_each(|index| self.close_connection(index));
     }
 

@@ -13,7 +13,7 @@ use ringfort_net::{Stream, Token};
 use ringfort_server::outgoing::encoded;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::sleep_ms;
-use ringfort_server::{ConnectionKind, Flow, Push, start_task};
+use ringfort_server::{ConnectionId, ConnectionKind, Flow, Push, start_task};
 
 use super::routing::NodeNumber;
 use super::upstream::UpstreamKind;
@@ -53,7 +53,7 @@ struct NodeSubscription {
 
 enum PublisherState {
     Connecting,
-    Open { index: u32 },
+    Open { index: ConnectionId },
 }
 
 /// The state of a connection that receives a node's Pub/Sub messages.
@@ -86,7 +86,7 @@ impl Proxy {
     /// Subscribing continues as a task, which waits for the backend nodes to confirm.
     pub(super) fn change_subscriptions(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         which: NodeCommand,
         args: &Args,
@@ -293,8 +293,8 @@ impl Proxy {
     /// to subscribed clients, and records confirmations. Closes the connection on a protocol or
     /// setup error.
     pub(super) fn publisher_received(&mut self, connection: &mut Connection, mut data: &[u8]) {
-        let generation = self.server.generation(connection.token.0 as u32);
-        let faulty = (connection.token.0 as u32, generation);
+        let generation = self.server.generation(connection.index());
+        let faulty = (connection.index(), generation);
         let Some(Link::Publisher(publisher)) = connection.purpose.link_mut() else { return };
         loop {
             match publisher.parser.next(&mut data) {

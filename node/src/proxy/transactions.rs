@@ -13,7 +13,7 @@ use ringfort_core::propagation::commands::write_command;
 use ringfort_core::resp::args::Args;
 use ringfort_server::access::Context;
 use ringfort_server::outgoing::encoded;
-use ringfort_server::{Flow, Role, Wait};
+use ringfort_server::{ConnectionId, Flow, Role, Wait};
 
 use super::forward::KeySpread;
 use super::own_upstreams::null_array;
@@ -85,7 +85,7 @@ impl Proxy {
 
     pub(super) fn exec(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
     ) -> Flow {
@@ -172,7 +172,7 @@ impl Proxy {
     /// watching. Rejects it inside MULTI, or if the watched keys would span slots or servers.
     pub(super) fn watch(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
     ) -> Flow {

@@ -15,6 +15,7 @@ use ringfort_core::resp::{Protocol, ReplyError, ReplyFrame};
 use ringfort_core::text::number;
 
 use super::routing::NodeNumber;
+use ringfort_server::ConnectionId;
 
 /// The settings of a proxy's backend connection (upstream). Clients share one only if all of these
 /// match, because the protocol, the database and READONLY are per-connection state at the node.
@@ -35,7 +36,7 @@ pub struct UpstreamKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     Client {
-        index: u32,
+        index: ConnectionId,
         generation: u32,
         /// The position of this reply in the client's reply order.
         sequence: u64,
@@ -93,7 +94,7 @@ pub enum UpstreamState {
     Closed,
     Connecting,
     Open {
-        index: u32,
+        index: ConnectionId,
         generation: u32,
     },
     /// The node could not be reached. No new attempt is made before `until_ms` on the monotonic
@@ -136,7 +137,7 @@ pub struct Upstream {
     pub is_listed: bool,
     /// The connection indexes of the clients whose next command waits for this backend connection's
     /// backlog to shrink.
-    pub held_up: Vec<u32>,
+    pub held_up: Vec<ConnectionId>,
     /// Since when the node has been silent with replies pending, in milliseconds on the monotonic
     /// clock.
     pub quiet_since_ms: u64,

@@ -13,7 +13,9 @@ use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::conditions::until;
 use ringfort_server::subscribe::{self, Change};
-use ringfort_server::{Client, Connection, Flow, Role, commands, reply_to, start_task};
+use ringfort_server::{
+    Client, Connection, ConnectionId, Flow, Role, commands, reply_to, start_task,
+};
 
 use super::{Sentinel, actions, info};
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
@@ -76,7 +78,7 @@ async fn when_saved(
 impl Sentinel {
     pub(super) fn run(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection<Sentinel>,
         command: &Command,
     ) -> Flow {
@@ -114,7 +116,7 @@ impl Sentinel {
 
     fn sentinel(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection<Sentinel>,
         which: NodeCommand,
         args: &Args,
@@ -142,7 +144,7 @@ impl Sentinel {
 
     fn node_command(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection<Sentinel>,
         which: NodeCommand,
         args: &Args,

@@ -91,7 +91,7 @@ impl Sentinel {
     /// been served. Closes the connection on a protocol error.
     pub(super) fn receive(
         &mut self,
-        index: u32,
+        index: ringfort_server::ConnectionId,
         connection: &mut Connection<Sentinel>,
         mut data: &[u8],
     ) {

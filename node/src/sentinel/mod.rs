@@ -58,7 +58,7 @@ struct Sentinel {
     saving: ConfigWrites,
     /// The event loop's index of each outgoing connection, by the sentinel state machine's ID for
     /// it. `None` while it is being opened.
-    connections: BTreeMap<ConnectionId, Option<u32>>,
+    connections: BTreeMap<ConnectionId, Option<ringfort_server::ConnectionId>>,
     /// The replies that the sentinel has received from monitored processes in this event loop
     /// iteration, each with its connection.
     received: Vec<(ConnectionId, Value)>,
@@ -129,7 +129,7 @@ impl Service for Sentinel {
 
     fn route(
         &mut self,
-        index: u32,
+        index: ringfort_server::ConnectionId,
         connection: &mut Connection<Self>,
         command: &Command,
         _: &Option<&'static Spec>,
@@ -183,7 +183,12 @@ impl PeerHandler for Sentinel {
     type Link = ReplyStream;
     type PendingReplies = ();
 
-    fn link_received(&mut self, index: u32, connection: &mut Connection<Self>, data: &[u8]) {
+    fn link_received(
+        &mut self,
+        index: ringfort_server::ConnectionId,
+        connection: &mut Connection<Self>,
+        data: &[u8],
+    ) {
         self.receive(index, connection, data);
     }
 }

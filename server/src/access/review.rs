@@ -9,6 +9,7 @@ use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{Command, Handler, lookup};
 use ringfort_core::resp::args::OwnedArgs;
 
+use crate::connection::ConnectionId;
 use crate::connection::{Connection, Unblock};
 use crate::connections::kill;
 use crate::role::Role;
@@ -22,7 +23,7 @@ use crate::tracking;
 /// commands that are now forbidden. `by` is the ID of the client that made the change.
 pub fn review<R: Role>(role: &mut R, by: u64) {
     let (mut has_changed, mut closing) = (false, Vec::new());
-    for index in 0..role.server().connection_places() {
+    for index in (0..role.server().connection_places()).map(ConnectionId) {
         let Some(mut connection) = role.server_mut().take_connection(index) else { continue };
         let server = role.server_mut();
         if let Some(old) = connection.session.user()

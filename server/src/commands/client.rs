@@ -11,7 +11,7 @@ use ringfort_core::tracking::{self, TrackingMode};
 
 use crate::connection::{Connection, ConnectionKind};
 use crate::dispatch::reply_to;
-use crate::peer_handler::PendingReplies;
+use crate::peer_handler::{PeerHandler, PendingReplies};
 use crate::role::Role;
 use crate::server::Server;
 
@@ -52,7 +52,7 @@ impl ClientType {
         }
     }
 
-    pub fn of<R: Role>(connection: &Connection<R>) -> Self {
+    pub fn of<R: PeerHandler>(connection: &Connection<R>) -> Self {
         let session = &connection.session;
         match connection.purpose {
             ConnectionKind::Replica(_) => ClientType::Replica,

@@ -10,9 +10,10 @@ use ringfort_core::text::number;
 
 use super::client::ClientType;
 use crate::client::Client;
-use crate::connection::{Connection, Unblock};
+use crate::connection::{Connection, ConnectionId, Unblock};
 use crate::connections;
 use crate::pause::{self, PauseBy, PauseMode};
+use crate::peer_handler::PeerHandler;
 use crate::role::Role;
 use crate::tasks::on_all_workers;
 
@@ -37,7 +38,7 @@ pub async fn run<R: Role>(
 /// Returns whether CLIENT LIST and CLIENT KILL include the connection. They skip outgoing
 /// connections on which this process is the client, and internal links that the role hides, such as
 /// an AOF replay.
-fn is_listed<R: Role>(connection: &Connection<R>) -> bool {
+fn is_listed<R: PeerHandler>(connection: &Connection<R>) -> bool {
     let purpose = &connection.purpose;
     !purpose.is_peer() && purpose.link().is_none_or(R::is_listed)
 }
@@ -47,7 +48,7 @@ fn known_user(users: &Users, name: &[u8]) -> Result<Vec<u8>, Error> {
     users.named(name).map(|_| name.to_vec()).ok_or_else(unknown)
 }
 
-fn is_of_user<R: Role>(connection: &Connection<R>, name: &[u8]) -> bool {
+fn is_of_user<R: PeerHandler>(connection: &Connection<R>, name: &[u8]) -> bool {
     connection.session.user().is_some_and(|user| user.name() == name)
 }
 
@@ -77,7 +78,7 @@ impl ListFilter {
         }
     }
 
-    fn takes<R: Role>(&self, connection: &Connection<R>) -> bool {
+    fn takes<R: PeerHandler>(&self, connection: &Connection<R>) -> bool {
         match self {
             _ if !is_listed(connection) => false,
             ListFilter::All => true,
@@ -181,7 +182,7 @@ impl Filter {
         Ok(filter)
     }
 
-    fn takes<R: Role>(&self, connection: &Connection<R>, killer: u64, now_ms: u64) -> bool {
+    fn takes<R: PeerHandler>(&self, connection: &Connection<R>, killer: u64, now_ms: u64) -> bool {
         is_listed(connection)
             && self.id.is_none_or(|id| id == connection.id)
             && self.kind.is_none_or(|kind| kind == ClientType::of(connection))
@@ -202,7 +203,7 @@ async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
             .server()
             .connections()
             .filter(|(_, connection)| filter.takes(connection, killer, now_ms));
-        let found: Vec<u32> = found.map(|(index, _)| index).collect();
+        let found: Vec<ConnectionId> = found.map(|(index, _)| index).collect();
         found.iter().for_each(|index| connections::kill(worker, *index, killer));
         found.len()
     })

@@ -20,7 +20,7 @@ use ringfort_web::response::{MediaType, Refusal, Status, head, options};
 use ringfort_web::{origin, page};
 
 use crate::client::{Client, start_task};
-use crate::connection::{Connection, Wait};
+use crate::connection::{Connection, ConnectionId, Wait};
 use crate::dispatch::note_cross_protocol_request;
 use crate::role::Role;
 use crate::server::Server;
@@ -79,7 +79,7 @@ pub(crate) struct Requests {
 #[cold]
 pub(crate) fn take_request<R: Role>(
     role: &mut R,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection<R>,
     input: &[u8],
 ) -> Option<usize> {

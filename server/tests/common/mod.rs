@@ -13,8 +13,8 @@ use ringfort_core::resp::Batch;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::launch::{Running, Start, launch};
 use ringfort_server::{
-    Client, Connection, Flow, Handle, PeerHandler, Role, Server, Service, Settings, Shared,
-    commands, reactor, start_task,
+    Client, Connection, ConnectionId, Flow, Handle, PeerHandler, Role, Server, Service, Settings,
+    Shared, commands, reactor, start_task,
 };
 
 pub struct Tiny {
@@ -54,7 +54,7 @@ impl Service for Tiny {
 
     fn route(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection<Self>,
         command: &Command,
         _: &Option<&'static Spec>,

@@ -17,7 +17,7 @@ use ringfort_core::commands::dry_run::DryRun;
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::commands::run as run_on_clients;
-use ringfort_server::{Flow, Role};
+use ringfort_server::{ConnectionId, Flow, Role};
 
 use super::client::Client;
 use super::locks::all_stripes;
@@ -43,7 +43,7 @@ pub fn check_stored(command: &Command, dry_run: &mut DryRun) -> Result<(), Error
 /// Starts a task for a connection's node-wide command, such as INFO or FLUSHALL.
 pub fn start(
     worker: &mut Worker,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection,
     which: NodeCommand,
     command: &Command,

@@ -8,10 +8,10 @@ use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::text::glob::{self, Case};
-use ringfort_server::Role;
 use ringfort_server::conditions::until_on;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::{on_all_workers, on_worker};
+use ringfort_server::{ConnectionId, Role};
 
 use crate::data::client::Client;
 use crate::data::pubsub::{by_home, home_of, homes_of, published_kind};
@@ -87,8 +87,8 @@ async fn change(
 pub fn leave_channels(worker: &mut Worker, is_gone: impl Fn(&[u8]) -> bool) {
     const KIND: SubscriptionKind = SubscriptionKind::ShardChannel;
     let listening =
-        |(_, connection): &(u32, &Connection)| connection.session.shard_subscriptions > 0;
-    let indexes: Vec<u32> =
+        |(_, connection): &(ConnectionId, &Connection)| connection.session.shard_subscriptions > 0;
+    let indexes: Vec<ConnectionId> =
         worker.server.connections().filter(listening).map(|(index, _)| index).collect();
     for index in indexes {
         let Some(mut connection) = worker.server.take_connection(index) else { continue };

@@ -16,7 +16,7 @@ use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, Subscription
 use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::command_table::{Command, NodeCommand};
 use ringfort_core::resp::args::Args;
-use ringfort_server::{BACKLOG_MESSAGES_MAX, Flow, Role, Wait, reply_to, subscribe};
+use ringfort_server::{BACKLOG_MESSAGES_MAX, ConnectionId, Flow, Role, Wait, reply_to, subscribe};
 
 use crate::data::worker::{Connection, Worker};
 
@@ -96,7 +96,7 @@ impl Worker {
     /// channel's messages.
     pub fn publish_here(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         which: NodeCommand,
         command: &Command,

@@ -46,6 +46,7 @@ use ringfort_server::tasks::AsyncMutex;
 
 use crate::data::scripts::Library;
 use append_only::{AppendOnly, HeldReplies};
+use ringfort_server::ConnectionId;
 
 pub use ack::{AckWaiters, NextAck, next_ack};
 pub use failover::{command as failover, failover_word, writes_settled};
@@ -120,7 +121,7 @@ pub struct WorkerReplication {
     pub snapshot: WorkerSnapshot,
     /// The indexes of this worker's replica connections that receive the replication log.
     /// `log_end_seen` is the log's end when they were last served.
-    pub readers: Vec<u32>,
+    pub readers: Vec<ConnectionId>,
     pub log_end_seen: u64,
     /// The replication log's end offset after this worker last appended to it.
     pub log_written_to: u64,
@@ -143,7 +144,7 @@ pub struct WorkerReplication {
     /// worker 0.
     following: Option<Following>,
     next_attempt: u64,
-    link_index: Option<u32>,
+    link_index: Option<ConnectionId>,
     /// The number of active requests to suspend the link to the primary. While there are any, no
     /// new commands from it start.
     pub link_holds: u32,

@@ -29,7 +29,7 @@ use ringfort_replication::handshake::{ReplconfOption, parse_replconf};
 use ringfort_replication::identity::{PsyncDecision, PsyncRequest, Replid};
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
-use ringfort_server::{Flow, Role, reply_to};
+use ringfort_server::{ConnectionId, Flow, Role, reply_to};
 
 use super::session::{PAYLOAD_BYTES_MAX, ReplicaSession, ReplicaStage};
 use super::{Replica, lock};
@@ -40,7 +40,7 @@ use crate::data::worker::{Connection, Worker, WorkerHandle};
 #[derive(Clone, Debug)]
 pub struct WaitingReplica {
     pub worker: usize,
-    pub index: u32,
+    pub index: ConnectionId,
     pub generation: u32,
     pub replica: Arc<Replica>,
     /// The replica accepts a payload with an end mark instead of a length prefix.
@@ -65,7 +65,7 @@ impl Worker {
     /// records a GETACK from the primary.
     pub fn replconf(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         args: &Args,
     ) -> Result<(), Error> {
@@ -109,7 +109,7 @@ impl Worker {
     /// is promoted first.
     pub fn psync(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         args: &Args,
     ) -> Result<Flow, Error> {
@@ -282,7 +282,7 @@ impl Worker {
 
     /// Handles PSYNC ... FAILOVER from this node's primary: promotes this node, then serves the
     /// former primary as a replica.
-    fn take_over(&mut self, index: u32, connection: &mut Connection, args: &Args) -> Flow {
+    fn take_over(&mut self, index: ConnectionId, connection: &mut Connection, args: &Args) -> Flow {
         let replid = String::from_utf8_lossy(args.at(1)).escape_debug().to_string();
         crate::notice!("Failover request received for replid {replid}.");
         let own = OwnedArgs::new(args.iter().take(3));
@@ -301,7 +301,7 @@ impl Worker {
     }
 
     /// Registers connection `index` as a replica that receives the replication log.
-    fn add_reader(&mut self, index: u32) {
+    fn add_reader(&mut self, index: ConnectionId) {
         self.replication.readers.push(index);
         self.shared.replication.readers[self.server.id]
             .store(self.replication.readers.len(), Relaxed);
@@ -310,7 +310,13 @@ impl Worker {
     /// Handles a REPLCONF ACK from a replica: records its applied and fsynced offsets, starts the
     /// live stream after a diskless full sync, and wakes waiters such as WAIT. Closes the link if
     /// `offset` is past the end of the log.
-    fn acknowledged(&mut self, index: u32, connection: &mut Connection, offset: u64, synced: u64) {
+    fn acknowledged(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection,
+        offset: u64,
+        synced: u64,
+    ) {
         let Some(replica) = connection.purpose.replica_mut() else { return };
         let Some(shared) = &replica.shared else { return };
         let end = self.shared.replication.log.end();
@@ -582,7 +588,7 @@ impl Worker {
         let now_ms = self.server.now.mono_ms();
         let timeout_ms = u64::from(self.config.replication.repl_timeout_seconds) * 1000;
         let log_end = self.shared.replication.log.end();
-        let replicas: Vec<u32> = self
+        let replicas: Vec<ConnectionId> = self
             .server
             .connections()
             .filter(|(_, connection)| connection.purpose.is_replica())
@@ -626,7 +632,7 @@ impl Worker {
     }
 
     /// Unregisters a replica whose connection is closing.
-    pub fn forget_replica(&mut self, index: u32, connection: &mut Connection) {
+    pub fn forget_replica(&mut self, index: ConnectionId, connection: &mut Connection) {
         let Some(replica) = connection.purpose.take_replica() else { return };
         if let Some(call) = replica.payload_taken {
             self.server.calls.finish(call, ());
@@ -655,7 +661,7 @@ impl Worker {
 
     /// Disconnects all replicas on this worker.
     pub fn close_replicas(&mut self) {
-        let linked: Vec<u32> = self
+        let linked: Vec<ConnectionId> = self
             .server
             .connections()
             .filter(|(_, connection)| connection.purpose.is_replica())
@@ -670,7 +676,7 @@ impl Worker {
 /// closed.
 async fn feed_file(
     worker: &WorkerHandle,
-    index: u32,
+    index: ConnectionId,
     generation: u32,
     file: Arc<std::fs::File>,
     mut left: u64,

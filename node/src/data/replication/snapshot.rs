@@ -39,9 +39,9 @@ use ringfort_core::store::{DetachedTables, SnapshotPart};
 use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
-use ringfort_server::Role;
 use ringfort_server::conditions::{self, until};
 use ringfort_server::tasks::{Reply, ReplyTo, blocking, next_iteration, on_all_workers, on_worker};
+use ringfort_server::{ConnectionId, Role};
 
 use self::gather::{Chunk, ChunkMerger, SinkKind};
 use self::timeline::{SnapshotPurpose, Timeline};
@@ -573,7 +573,13 @@ impl Worker {
 
     /// Records that `bytes` more of the snapshot were sent to the replica whose connection is
     /// `index` and `generation` on `worker`. `usize::MAX` means that it has disconnected.
-    pub fn payload_sent(&mut self, worker: usize, index: u32, generation: u32, bytes: usize) {
+    pub fn payload_sent(
+        &mut self,
+        worker: usize,
+        index: ConnectionId,
+        generation: u32,
+        bytes: usize,
+    ) {
         self.sink_sent(bytes, |kind| {
             matches!(kind, SinkKind::Replica(waiting)
                 if (waiting.worker, waiting.index, waiting.generation) == (worker, index, generation))

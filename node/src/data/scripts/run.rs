@@ -15,7 +15,7 @@ use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_net::Ticks;
 use ringfort_server::tasks::next_iteration;
-use ringfort_server::{Flow, Role, Service};
+use ringfort_server::{ConnectionId, Flow, Role, Service};
 
 use super::effects::EffectCounts;
 use super::host::{DeferredCommand, TURN_NS};
@@ -44,7 +44,7 @@ impl Worker {
 /// It continues as a task if it outlasts one time slice or must restart with all stripes locked.
 pub fn start(
     worker: &mut Worker,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection,
     which: ScriptCommand,
     command: &Command,
@@ -126,7 +126,7 @@ impl Restart {
 /// Unlocks a script's stripes, and starts a task that runs it with all stripes locked.
 fn restart(
     mut worker: Locked,
-    index: u32,
+    index: ConnectionId,
     connection: &mut Connection,
     which: ScriptCommand,
     command: &Command,

@@ -43,6 +43,7 @@ use ringfort_core::slot::Slot;
 use ringfort_server::lock;
 
 use super::worker::Worker;
+use ringfort_server::ConnectionId;
 
 pub use export::Export;
 pub use source::give;
@@ -74,7 +75,7 @@ pub struct SlotMoves {
     pub halts: Halts,
     leaving: Vec<OutgoingMigration>,
     /// Connections whose next write is delayed until an outgoing slot migration catches up.
-    throttled: Vec<u32>,
+    throttled: Vec<ConnectionId>,
     arriving: Vec<target::IncomingMigration>,
     /// Worker 0 only: the slots of the outgoing migrations whose end has not been announced to the
     /// replicas, by migration name.

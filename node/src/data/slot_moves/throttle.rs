@@ -9,7 +9,7 @@ use ringfort_core::command_table::{Command, Handler, OwnedCommand, SessionComman
 use ringfort_core::propagation::migration::SlotExporter;
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_server::tasks::sleep_ms;
-use ringfort_server::{Flow, Service, Wait, lock};
+use ringfort_server::{ConnectionId, Flow, Service, Wait, lock};
 
 use super::super::worker::{Connection, Worker};
 
@@ -31,7 +31,7 @@ impl Worker {
     #[cold]
     pub fn throttle_for_export(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &Connection,
         command: &Command,
     ) -> Option<Flow> {

@@ -43,7 +43,7 @@ use ringfort_server::calls::Answer;
 use ringfort_server::conditions::{until, until_on};
 use ringfort_server::outgoing::{self, Backoff};
 use ringfort_server::tasks::{call_on, on_worker, sleep_ms};
-use ringfort_server::{ConnectionKind, Role, Wait};
+use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait};
 
 use super::load::Loader;
 use super::{Loading, Replication};
@@ -402,7 +402,7 @@ impl Worker {
     /// of `data` belong to the command stream.
     pub fn receive_from_primary(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         data: &[u8],
     ) -> usize {
@@ -437,7 +437,7 @@ impl Worker {
     /// of bytes consumed, or `None` on failure.
     fn advance_handshake(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         data: &[u8],
     ) -> Option<usize> {
@@ -498,7 +498,7 @@ impl Worker {
         Some(used)
     }
 
-    fn become_streaming(&mut self, index: u32, connection: &mut Connection) {
+    fn become_streaming(&mut self, index: ConnectionId, connection: &mut Connection) {
         let now_ms = self.server.now.mono_ms();
         let Some(link) = connection.purpose.link_mut() else { return };
         link.phase = LinkPhase::Stream;
@@ -604,7 +604,7 @@ impl Worker {
     /// Closes the link to the primary, and logs `reason`, because its stream cannot be applied. The
     /// data and the replication offset stay unchanged. If the link replays an AOF, stops the replay
     /// instead.
-    pub fn break_link(&mut self, index: u32, connection: &mut Connection, reason: &str) {
+    pub fn break_link(&mut self, index: ConnectionId, connection: &mut Connection, reason: &str) {
         if connection.purpose.link_mut().is_some_and(|link| link.refuse_file(reason)) {
             return;
         }
@@ -626,7 +626,7 @@ impl Worker {
 
     /// Returns whether a connection can be removed now. If it is the link to the primary and one of
     /// its commands is still running, closes only the socket and returns false.
-    pub fn may_close_link(&mut self, index: u32, connection: &mut Connection) -> bool {
+    pub fn may_close_link(&mut self, index: ConnectionId, connection: &mut Connection) -> bool {
         let drained = is_drained(connection);
         let Some(link) = connection.purpose.link_mut() else { return true };
         if drained {

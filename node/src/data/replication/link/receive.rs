@@ -20,9 +20,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_replication::bulk::{BulkReader, PayloadProgress};
 use ringfort_replication::identity::Replid;
-use ringfort_server::Role;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{Reply, ReplyTo, blocking, on_all_workers, sleep_ms};
+use ringfort_server::{ConnectionId, Role};
 
 use super::super::load::{self, Duplicates, LoadFailure, Loader, StreamPosition};
 use super::super::{Loading, role, snapshot, stored};
@@ -122,7 +122,7 @@ impl Worker {
     /// invalid.
     pub(super) fn receive_snapshot(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         data: &[u8],
     ) -> Option<usize> {
@@ -266,7 +266,7 @@ impl Worker {
 /// Installs the completely received RDB of a full sync as the dataset, then starts applying the
 /// primary's stream on the connection identified by `index` and `generation`. A failure closes that
 /// connection.
-async fn finish_sync(worker: WorkerHandle, index: u32, generation: u32, receive: Receive) {
+async fn finish_sync(worker: WorkerHandle, index: ConnectionId, generation: u32, receive: Receive) {
     let Receive { load_guard, mut sink, replid, offset, .. } = receive;
     // A small snapshot arrives in one read, but must still honour `key-load-delay`.
     while let Sink::Workers(loader) = &mut sink

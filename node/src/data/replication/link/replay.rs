@@ -9,14 +9,14 @@ use std::rc::Rc;
 
 use ringfort_core::clients::session::Session;
 use ringfort_server::tasks::next_iteration;
-use ringfort_server::{ConnectionKind, Role, Wait};
+use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait};
 
 use super::{LinkPhase, PrimaryLink};
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 pub struct Replay {
     worker: WorkerHandle,
-    index: u32,
+    index: ConnectionId,
     generation: u32,
     /// The unused end of the socket pair behind the connection that replays an AOF. It keeps that
     /// connection open.

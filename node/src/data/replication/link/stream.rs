@@ -27,7 +27,7 @@ use ringfort_core::command_table::{
 };
 use ringfort_core::resp::args::Args;
 use ringfort_core::slot::Slot;
-use ringfort_server::{Flow, Wait};
+use ringfort_server::{ConnectionId, Flow, Wait};
 
 use super::PrimaryLink;
 use crate::data::cluster::{drop_keys, parse_slot};
@@ -52,7 +52,7 @@ impl Worker {
     /// says how the input continues.
     pub fn refuse_streamed(
         &mut self,
-        index: u32,
+        index: ConnectionId,
         connection: &mut Connection,
         args: &Args,
         prepared: &Prepared,
