@@ -29,7 +29,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
 .PHONY: help run cluster build package test tools lint unit audit test-shipping loom sim sim-fleets \
-	sim-sentinels sim-large fuzz fuzz-parsers manual bench compare instructions flamegraph clean
+	sim-sentinels sim-large sim-node sanitize fuzz fuzz-parsers manual bench compare instructions flamegraph clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -92,6 +92,14 @@ sim-sentinels: ## the same for groups of sentinels
 
 sim-large: ## simulate 1,000 nodes that lose a third of their primaries (minutes, 6 GB); PRIMARIES=500
 	PRIMARIES=$(PRIMARIES) $(CARGO) test --release -p ringfort-cluster --lib a_thousand_nodes -- --ignored --nocapture --test-threads 1
+
+sim-node: ## run SEEDS simulations of a whole node, or trace one with SEED=…
+	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --lib every_seed_passes -- --nocapture
+
+# Sanitizers are not yet stable, but the stable toolchain has their runtimes.
+sanitize: ## race lock-free reads against a writer under AddressSanitizer
+	RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address ROUNDS=$${ROUNDS:-20} $(CARGO) test -p ringfort-core --test point_reads \
+		--features ringfort-heap/sanitize --target "$$(rustc --print host-tuple)" --target-dir "$(TARGET_DIRECTORY)/sanitize"
 
 fuzz: tools ## run the property tests with CASES cases and the comparisons with Redis with SEEDS seeds
 	PROPTEST_CASES=$(CASES) $(CARGO) test --workspace --lib

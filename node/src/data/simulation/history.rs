@@ -125,7 +125,7 @@ impl History {
     pub fn print(&self) {
         for Unit { end, database, commands } in &self.units {
             let commands: Vec<_> = commands.iter().map(|it| shown_command(it)).collect();
-            println!("log {end}, database {database}: {}", commands.join("; "));
+            eprintln!("log {end}, database {database}: {}", commands.join("; "));
         }
     }
 

@@ -23,55 +23,54 @@ mod scenario;
 mod stored;
 mod workload;
 
-use std::ops::Range;
 use std::process::Command;
 
 /// The number of tests that share the seeds.
 const PARTS: u64 = 4;
 
-/// The seeds of one child process, as `first..end`. Set only in that process.
-const CHILD_SEEDS: &str = "RINGFORT_SIMULATION_SEEDS";
+/// The seed of a child process. Set only in that process.
+const CHILD_SEED: &str = "RINGFORT_SIMULATION_SEED";
 
 fn number_in(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().filter(|it| !it.is_empty()).map(|it| it.parse().expect("a number"))
 }
 
-/// Checks that `passes` holds for `seeds`, in child processes, which repeat the test `name`. A node needs a process
-/// to itself: it uses the current directory, and counts the memory of all threads.
-fn in_own_process(name: &str, seeds: Range<u64>, passes: impl Fn(u64) -> bool) {
-    const SEEDS_PER_PROCESS: usize = 100;
-    if let Ok(text) = std::env::var(CHILD_SEEDS) {
-        let (first, end) = text.split_once("..").expect("a range");
-        // The first run initialises the process's statics, which would count as the node's memory.
-        scenario::warm_up();
-        let seeds = first.parse().unwrap()..end.parse().unwrap();
-        let failed: Vec<u64> = seeds.filter(|seed| !passes(*seed)).collect();
-        return assert!(
-            failed.is_empty(),
-            "seeds {failed:?} fail; `make sim-node SEED=…` traces one"
-        );
-    }
+/// Runs one seed in a child process, and returns its trace, as the error if it fails. A node needs
+/// a process to itself: it uses the current directory, and counts the memory of all threads.
+fn run_in_child(seed: u64, is_traced: bool) -> Result<String, String> {
     let module = module_path!().split_once("::").expect("a crate and a module").1;
-    for first in seeds.clone().step_by(SEEDS_PER_PROCESS) {
-        let end = seeds.end.min(first + SEEDS_PER_PROCESS as u64);
-        let mut child = Command::new(std::env::current_exe().unwrap());
-        child.args([&format!("{module}::{name}"), "--exact", "--nocapture"]);
-        let output = child.env(CHILD_SEEDS, format!("{first}..{end}")).output().unwrap();
-        let text = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap()).concat();
-        assert!(output.status.success() && text.contains("1 passed"), "{text}");
-        print!("{text}");
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    child.args([&format!("{module}::child_process"), "--exact", "--ignored", "--nocapture"]);
+    // Of a fixed length, so that tracing does not change the memory at startup.
+    child.env(CHILD_SEED, format!("{seed:020} {}", u8::from(is_traced)));
+    let output = child.output().unwrap();
+    let trace = String::from_utf8(output.stderr).unwrap();
+    match output.status.success() && trace.contains(scenario::PASSED) {
+        true => Ok(trace),
+        false => Err(trace),
     }
 }
 
+#[test]
+#[ignore = "the other tests of this module run it"]
+fn child_process() {
+    let text = std::env::var(CHILD_SEED).expect("the parent passes a seed");
+    let (seed, is_traced) = text.split_once(' ').expect("two words");
+    scenario::run(seed.parse().unwrap(), is_traced == "1");
+}
+
 fn run_part(part: u64) {
-    let seeds = match (number_in("SEED"), number_in("SEEDS").unwrap_or(320)) {
-        (Some(seed), _) => seed..seed + u64::from(part == 0),
-        (None, count) => count * part / PARTS..count * (part + 1) / PARTS,
+    let (traced, count) = (number_in("SEED"), number_in("SEEDS").unwrap_or(320));
+    let seeds = traced.map_or(0..count, |seed| seed..seed + 1).filter(|seed| seed % PARTS == part);
+    let fails = |seed: &u64| {
+        let outcome = run_in_child(*seed, traced.is_some());
+        if let (Ok(trace), Some(_)) | (Err(trace), _) = (&outcome, traced) {
+            println!("{trace}");
+        }
+        outcome.is_err()
     };
-    let is_traced = number_in("SEED").is_some();
-    in_own_process(&format!("every_seed_passes_{part}"), seeds, |seed| {
-        scenario::run(seed, is_traced).is_some()
-    });
+    let failed: Vec<_> = seeds.filter(fails).collect();
+    assert!(failed.is_empty(), "seeds {failed:?} fail; `make sim-node SEED=…` traces one");
 }
 
 #[test]
@@ -96,7 +95,10 @@ fn every_seed_passes_3() {
 
 #[test]
 fn a_seed_gives_the_same_run_each_time() {
-    in_own_process("a_seed_gives_the_same_run_each_time", 0..12, |seed| {
-        scenario::run(seed, false).is_some_and(|first| scenario::run(seed, false) == Some(first))
-    });
+    for seed in 0..12 {
+        assert!(
+            run_in_child(seed, true).unwrap() == run_in_child(seed, true).unwrap(),
+            "seed {seed}"
+        );
+    }
 }

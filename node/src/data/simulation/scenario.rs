@@ -1,6 +1,5 @@
 //! One simulated run: picks its features, drives the clients and the node, and checks the result.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -129,60 +128,40 @@ impl Scenario {
     }
 }
 
-/// Runs a scenario without a memory limit, so that the process has used most features once.
-pub fn warm_up() {
-    on_own_thread(0, |directory| {
-        let mut random = Random::new(0);
-        let features = Features {
-            expiry: true,
-            scripts: true,
-            transactions: true,
-            blocking: true,
-            flushes: true,
-        };
-        let scenario = Scenario {
-            workers: 2,
-            features,
-            policy: None,
-            appendfsync: Some("always"),
-            snapshot: Snapshot::Command("BGSAVE"),
-            ..Scenario::pick(&mut random)
-        };
-        Run::new(scenario, random, directory, false).finish()
-    })
-    .expect("the warm-up passes");
-}
+/// The last line of the trace of a seed that passes.
+pub const PASSED: &str = "all checks passed";
 
-/// Runs and checks one seed. Returns a hash of the times and log offsets of its replies, or
-/// `None` if it fails.
-pub fn run(seed: u64, is_traced: bool) -> Option<u64> {
-    on_own_thread(seed, move |directory| {
-        let mut random = Random::new(seed);
-        let scenario = Scenario::pick(&mut random);
-        println!("seed {seed}: {scenario:?}");
-        Run::new(scenario, random, directory, is_traced).finish()
-    })
-}
-
-/// Runs `work` in a simulation, with new thread-local state and an empty current directory.
-/// Returns `None` if it panics.
-fn on_own_thread(seed: u64, work: impl FnOnce(PathBuf) -> u64 + Send + 'static) -> Option<u64> {
-    // A memory file system makes the syncs free.
-    let shared_memory = Some(PathBuf::from("/dev/shm")).filter(|it| it.is_dir());
-    let directory = shared_memory.unwrap_or_else(std::env::temp_dir);
-    let directory = directory.join(format!("ringfort-simulation-{:010}", std::process::id()));
-    std::fs::create_dir_all(&directory).unwrap();
-    std::env::set_current_dir(&directory).unwrap();
+/// Runs and checks one seed on the current thread. Changes the process's current directory.
+pub fn run(seed: u64, is_traced: bool) {
+    let directory = Directory::enter();
     ringfort_server::log::set_level(None);
-    let own = directory.clone();
-    let thread = std::thread::Builder::new().name(format!("seed {seed:08}")).stack_size(64 << 20);
-    let run = move || {
-        simulation::begin();
-        work(own)
-    };
-    let outcome = thread.spawn(run).unwrap().join();
-    std::fs::remove_dir_all(directory).unwrap();
-    outcome.ok()
+    simulation::begin();
+    let mut random = Random::new(seed);
+    let scenario = Scenario::pick(&mut random);
+    eprintln!("seed {seed}: {scenario:?}");
+    Run::new(scenario, random, directory.0.clone(), is_traced).finish();
+    eprintln!("{PASSED}");
+}
+
+/// An empty current directory, which is removed on drop.
+struct Directory(PathBuf);
+
+impl Directory {
+    fn enter() -> Directory {
+        let name = format!("ringfort-simulation-{:010}", std::process::id());
+        // A memory file system makes the syncs free.
+        let mut paths =
+            [PathBuf::from("/dev/shm"), std::env::temp_dir()].into_iter().map(|it| it.join(&name));
+        let path = paths.find(|path| std::fs::create_dir(path).is_ok()).expect("a directory");
+        std::env::set_current_dir(&path).unwrap();
+        Directory(path)
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
 }
 
 struct Run {
@@ -232,7 +211,7 @@ impl Run {
         }
     }
 
-    fn finish(mut self) -> u64 {
+    fn finish(mut self) {
         self.run_until("the first sync", |run| run.first_replica.snapshot().is_some());
         if self.scenario.policy.is_some() {
             let maxmemory = self.node.counted_bytes() + CACHE_BYTES;
@@ -247,7 +226,7 @@ impl Run {
         self.begin_snapshot();
         self.run_until("the second half", |run| run.clients.iter().all(Client::is_done));
         self.settle();
-        self.check(snapshot_after)
+        self.check(snapshot_after);
     }
 
     fn workload(&mut self) -> Workload {
@@ -401,7 +380,7 @@ impl Run {
     }
 
     /// Checks the finished run, whose snapshot began after the log offset `snapshot_after`.
-    fn check(&self, snapshot_after: u64) -> u64 {
+    fn check(&self, snapshot_after: u64) {
         let end = self.node.log_end();
         let (start, _) = self.first_replica.snapshot().expect("it has synced");
         let stream = self.first_replica.stream_until(end).expect("it has the whole log");
@@ -409,7 +388,6 @@ impl Run {
         if self.is_traced {
             history.print();
         }
-        let fingerprint = self.fingerprint();
         history.check_removals(&self.moments, self.scenario.evictable());
         for (number, client) in self.checked_clients().enumerate() {
             history.check_client(client.database, &client.finished, |record, error| {
@@ -423,7 +401,6 @@ impl Run {
         self.check_copies(&history, snapshot_after);
         history.check_claims(&[MAIN, FILLED]);
         assert!(self.was_full || self.scenario.policy.is_none(), "the cache was never full");
-        fingerprint
     }
 
     /// Compares every copy of the data with the model.
@@ -484,21 +461,16 @@ impl Run {
             }
         }
     }
+}
 
-    /// Hashes the timing of the clients' records, and prints them if the run is traced.
-    fn fingerprint(&self) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        for (number, client) in self.clients.iter().enumerate() {
+/// Prints the clients' records of a traced run, also if it fails.
+impl Drop for Run {
+    fn drop(&mut self) {
+        for (number, client) in self.clients.iter().enumerate().filter(|_| self.is_traced) {
             for Record { operation, sent, answered, replies, .. } in &client.finished {
-                (sent.time_us, answered.time_us, answered.log_end).hash(&mut hasher);
-                if self.is_traced {
-                    println!(
-                        "client {number}: {operation} -> {replies:?}, {sent:?} to {answered:?}"
-                    );
-                }
+                eprintln!("client {number}: {operation} -> {replies:?}, {sent:?} to {answered:?}");
             }
         }
-        hasher.finish()
     }
 }
 
