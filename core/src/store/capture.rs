@@ -462,14 +462,14 @@ impl Database {
             let stripes = &mut self.stripes;
             let fullest = self.captured.iter_mut().max_by_key(fullest)?;
             // The parts of one entry must be contiguous.
-            let next = if stripes.try_lock_unless_reserved(fullest.stripe) {
+            let next = if stripes.lock_set().try_lock_in_background(fullest.stripe) {
                 Some(fullest)
             } else if fullest.is_open {
                 None
             } else {
                 self.captured
                     .iter_mut()
-                    .find(|captured| stripes.try_lock_unless_reserved(captured.stripe))
+                    .find(|captured| stripes.lock_set().try_lock_in_background(captured.stripe))
             };
             let Some(next) = next else { return Some(SnapshotPart::default()) };
             let data = stripes.get_for_snapshot(next.stripe).expect("a captured stripe exists");

@@ -558,7 +558,8 @@ impl Database {
     ) -> Option<&'a [u8]> {
         let stripes = &self.stripes;
         let may_have = |stripe: &usize| {
-            stripes.sums(*stripe).is_some_and(|sums| count(sums) > 0) && stripes.try_lock(*stripe)
+            stripes.sums(*stripe).is_some_and(|sums| count(sums) > 0)
+                && stripes.lock_set().try_lock_in_background(*stripe)
         };
         let mut candidates = stripes.own_used().filter(may_have);
         candidates.find_map(|stripe| due(stripes.get(stripe)?.stripe.due_keys.as_deref()?))

@@ -66,6 +66,8 @@ pub struct LockSet {
     is_unrestricted: Cell<bool>,
     /// Whether [`LockSet::exclude_point_reads`] has covered all held stripes.
     has_excluded_reads: Cell<bool>,
+    /// See [`LockSet::take_missed`].
+    missed: NumberCells,
     /// The number of this worker's nested guards. Only the outermost one unlocks.
     guards: Cell<u32>,
 }
@@ -90,6 +92,7 @@ impl LockSet {
             has: NumberCells::new(NumberSet::all(STRIPES)),
             is_unrestricted: Cell::new(true),
             has_excluded_reads: Cell::new(false),
+            missed: NumberCells::default(),
             guards: Cell::new(0),
         }
     }
@@ -103,6 +106,7 @@ impl LockSet {
             has: NumberCells::default(),
             is_unrestricted: Cell::new(false),
             has_excluded_reads: Cell::new(false),
+            missed: NumberCells::default(),
             guards: Cell::new(0),
         }
     }
@@ -220,6 +224,25 @@ impl LockSet {
         }
         self.add(stripe);
         true
+    }
+
+    /// Like [`Self::try_lock`], but leaves a reserved stripe alone. For background work that locks
+    /// stripes continuously, and would otherwise starve a request for all of them.
+    pub fn try_lock_in_background(&self, stripe: usize) -> bool {
+        let is_allowed = self.reservations.allow(stripe, Priority::LAST);
+        let is_locked = self.has(stripe) || is_allowed && self.try_lock(stripe);
+        if !is_locked && (!is_allowed || self.is_parked(stripe)) {
+            self.missed.insert(stripe);
+        }
+        is_locked
+    }
+
+    /// Returns the stripes that background work has found parked or reserved since the last call.
+    /// Tasks can pass those on to each other forever, so the work must queue for them.
+    pub fn take_missed(&self) -> NumberSet {
+        let missed = self.missed.get();
+        self.missed.set(NumberSet::default());
+        missed
     }
 
     #[cold]

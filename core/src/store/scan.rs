@@ -201,7 +201,7 @@ impl Database {
         for stripe in self.stripes.own_used().filter(|stripe| *stripe >= first) {
             let is_due = self.stripes.sums(stripe).is_some_and(|sums| sums.next_expiry() < now);
             // A stripe that another worker has locked waits for the next pass.
-            if !is_due || !self.stripes.try_lock_unless_reserved(stripe) {
+            if !is_due || !self.stripes.lock_set().try_lock_in_background(stripe) {
                 continue;
             }
             let (data, sums) = self.stripes.get_or_create(stripe);

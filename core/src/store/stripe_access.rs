@@ -22,7 +22,6 @@ use super::epoch::{self, EpochGuard};
 use super::key::Key;
 use super::locks::LockSet;
 use super::prefetch::prefetch;
-use super::reservations::Priority;
 use super::stripe_data::StripeData;
 use super::stripe_tables::StripeTables;
 use super::table::SlotTable;
@@ -401,14 +400,6 @@ impl StripeAccess {
     #[inline]
     pub(super) fn try_lock(&self, stripe: usize) -> bool {
         self.lock_set.try_lock(stripe)
-    }
-
-    /// Like [`Self::try_lock`], but leaves a reserved stripe alone. For background work that locks
-    /// stripes continuously, and would otherwise starve a request for all of them.
-    pub(super) fn try_lock_unless_reserved(&self, stripe: usize) -> bool {
-        let locks = &self.lock_set;
-        locks.has(stripe)
-            || locks.reservations().allow(stripe, Priority::LAST) && locks.try_lock(stripe)
     }
 
     /// Returns the tables of a stripe that the worker has locked, or `None` if the stripe is empty.

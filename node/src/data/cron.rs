@@ -2,8 +2,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::maintenance::active_expiry;
+use ringfort_core::store::epoch;
 
+use crate::data::background::BackgroundWork;
 use crate::data::worker::Worker;
 
 /// Background work that a worker has yet to finish: active expiry, eviction and freeing flushed
@@ -54,7 +57,7 @@ impl Worker {
             self.free_detached();
         }
         if self.cron.expiry_unfinished {
-            self.run_active_expiry();
+            self.run_active_expiry(None);
         }
         if self.cron.eviction_is_due {
             self.evict_if_over_memory();
@@ -63,11 +66,11 @@ impl Worker {
 
     /// Runs the timer-driven work: expiry, eviction, replication, defragmentation and statistics.
     pub fn run_periodic_cron(&mut self) {
-        self.run_active_expiry();
+        self.run_active_expiry(None);
         self.evict_if_over_memory();
         self.run_replication_cron();
         self.shared.peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
-        ringfort_core::store::epoch::collect();
+        epoch::collect();
         self.sample_memory_use();
         self.defragment_if_due();
         if self.server.id == 0 {
@@ -79,8 +82,8 @@ impl Worker {
         counters.changes.store(self.keyspace.stats.dirty, Relaxed);
     }
 
-    /// Removes expired keys for at most one time slice.
-    fn run_active_expiry(&mut self) {
+    /// Removes expired keys for at most one time slice, from the free stripes and those of `loan`.
+    fn run_active_expiry(&mut self, loan: Option<&Loan>) {
         self.cron.expiry_unfinished = false;
         // An AOF that is being loaded may still contain commands for keys that have since expired.
         let rests = self.server.pause.holds_writes() || self.is_data_partial();
@@ -90,7 +93,9 @@ impl Worker {
         let from = ringfort_net::clock::monotonic_us();
         loop {
             let now = self.server.now.wall_ms;
-            let step = active_expiry::step(&mut self.guard().keyspace, now, EXPIRY_STEP_ENTRIES);
+            let step = self.background_step(loan, |worker| {
+                active_expiry::step(&mut worker.keyspace, now, EXPIRY_STEP_ENTRIES)
+            });
             self.keyspace.stats.active_expired_keys += step.expired as u64;
             if step.finished_pass {
                 break;
@@ -104,6 +109,9 @@ impl Worker {
         let took_us = ringfort_net::clock::monotonic_us() - from;
         self.keyspace.stats.expire_cycle_cpu_us += took_us;
         self.server.note_latency("expire-cycle", took_us);
+        self.queue_for_missed_stripes(BackgroundWork::Expiry, |worker, loan| {
+            worker.run_active_expiry(Some(loan));
+        });
         if !self.keyspace.events.list.is_empty() {
             self.publish_key_events();
         }

@@ -290,7 +290,7 @@ impl Worker {
     /// Runs `work` on the stripes of `loan`, as part of a task's atomic unit. Blocked clients are
     /// not served until the unit ends. `work` must take any propagated commands that are to be
     /// logged with the unit.
-    fn inside<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Worker) -> T) -> T {
+    pub fn inside<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Worker) -> T) -> T {
         loan.with(self, |worker| {
             let was_inside = std::mem::replace(&mut worker.is_inside, true);
             let result = work(worker);
@@ -301,7 +301,7 @@ impl Worker {
     }
 
     /// Runs `work` on the stripes of `loan` that this worker owns.
-    pub fn with_lent<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Worker) -> T) -> T {
+    fn with_lent<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Worker) -> T) -> T {
         let own = self.keyspace.own;
         self.inside(&loan.filter(|stripe| own.has(stripe)), work)
     }

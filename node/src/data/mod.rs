@@ -6,6 +6,7 @@
 //! runs it ([`execute`]). Sockets and everything else that all roles share are in the server crate.
 
 mod admission;
+mod background;
 mod client;
 mod cluster;
 mod commands;

@@ -11,6 +11,7 @@ use ringfort_core::store::{Hasher, OwnedStripes};
 use ringfort_server::facts::Version;
 use ringfort_server::{ConnectionId, Server, tasks};
 
+use super::background::QueuedWork;
 use super::cluster::WorkerCluster;
 use super::cron::CronState;
 use super::defrag::DefragSchedule;
@@ -51,6 +52,7 @@ pub struct Worker {
     /// script.
     pub is_inside: bool,
     pub stripe_waits: StripeWaits,
+    pub queued_work: QueuedWork,
     /// The indexes of the connections whose PUBLISH waits because the mailbox of some worker is
     /// full.
     pub backlogged: Vec<ConnectionId>,
@@ -92,6 +94,7 @@ impl Worker {
             keyspace,
             is_inside: false,
             stripe_waits: StripeWaits::default(),
+            queued_work: QueuedWork::default(),
             backlogged: Vec::new(),
             pubsub: PubSub::default(),
             cron: CronState::default(),

@@ -10,6 +10,10 @@ use crate::common::{Node, Reply, Start, eventually};
 
 const LOAD_CLIENTS: usize = 8;
 
+/// Increments its key after more than a time slice.
+const SLOW_SCRIPT: &str = "local function now() local t = redis.call('TIME') return t[1] * 1e6 + t[2] end \
+    local stop = now() + 15000 while now() < stop do end return redis.call('INCR', KEYS[1])";
+
 /// Runs `probe` while several clients each keep sending the pipeline `load(client number)`.
 fn under_load(node: &Node, load: impl Fn(usize) -> Vec<Vec<String>>, probe: impl FnOnce() + Send) {
     let (started, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
@@ -43,11 +47,9 @@ fn line(words: &[&str]) -> Vec<String> {
 /// a time slice keep overlapping.
 #[test]
 fn overlapping_scripts_do_not_starve_requests_for_all_stripes() {
-    const SCRIPT: &str = "local function now() local t = redis.call('TIME') return t[1] * 1e6 + t[2] end \
-        local stop = now() + 15000 while now() < stop do end return redis.call('INCR', KEYS[1])";
     for workers in [1, 4] {
         let node = Start::ringfort(workers).option("--repl-diskless-sync-delay", "0").node();
-        let load = |number| vec![line(&["EVAL", SCRIPT, "1", &format!("key:{number}")]); 2];
+        let load = |number| vec![line(&["EVAL", SLOW_SCRIPT, "1", &format!("key:{number}")]); 2];
         let mut replica = None;
         under_load(&node, load, || {
             let mut client = node.connect();
@@ -58,6 +60,31 @@ fn overlapping_scripts_do_not_starve_requests_for_all_stripes() {
             }
             replica = Some(replica_of(&node, Server::Ours(2)));
         });
+        assert_same_data(&[&node, &replica.unwrap()]);
+    }
+}
+
+/// Regression: snapshots and active expiry reach a stripe that slow scripts pass on to each other,
+/// also in a full cache.
+#[test]
+fn background_work_reaches_a_stripe_that_is_never_free() {
+    for workers in [1, 4] {
+        let start = Start::ringfort(workers).option("--repl-diskless-sync-delay", "0");
+        let node = start.option("--maxmemory-policy", "volatile-lru").node();
+        let mut client = node.connect();
+        client.run("DEBUG POPULATE 1000 {hot}kept 100");
+        let fill = "for n = 1, 400 do redis.call('SET', n, string.rep('v', 10000), 'EX', 1000) end";
+        client.call(&["EVAL", fill, "0"]);
+        client.run(&format!("CONFIG SET maxmemory {}", number(&node, "used_memory") - 1_000_000));
+        let load = |_| vec![line(&["EVAL", SLOW_SCRIPT, "1", "{hot}counter"]); 2];
+        let mut replica = None;
+        under_load(&node, load, || {
+            assert_eq!(client.run("SET {hot}expiring value PX 1"), Reply::ok());
+            eventually("the key expires", || (number(&node, "expired_keys") == 1).then_some(()));
+            assert_eq!(client.run("SAVE"), Reply::ok());
+            replica = Some(replica_of(&node, Server::Ours(2)));
+        });
+        assert!(number(&node, "evicted_keys") > 0);
         assert_same_data(&[&node, &replica.unwrap()]);
     }
 }

@@ -7,5 +7,6 @@ mod fairness;
 mod hash_field_expiry;
 mod introspection;
 mod migrate;
+mod point_reads;
 mod scan_guarantees;
 mod server_commands;

@@ -240,7 +240,7 @@ impl SlotExporter {
         while let Some(&slot) = self.slots.get(self.at)
             && sent < entries_max
             && queued_bytes < SWEEP_BYTES_MAX
-            && keyspace.lock_set().try_lock(slot.stripe())
+            && keyspace.lock_set().try_lock_in_background(slot.stripe())
         {
             let (database, from) = (self.database, self.position);
             let next = keyspace.databases[database].scan_slot(

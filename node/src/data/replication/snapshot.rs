@@ -48,6 +48,7 @@ use self::timeline::{SnapshotPurpose, Timeline};
 use super::pace::Pace;
 use super::serve::{WaitingReplica, full_resync_line};
 use super::{Replication, link, load, lock};
+use crate::data::background::BackgroundWork;
 use crate::data::file_sink::{FileResult, FileSink};
 use crate::data::locks::{TaskGuard, lock_all};
 use crate::data::worker::{Worker, WorkerHandle};
@@ -222,7 +223,12 @@ impl FrozenDataset {
     /// Allows or stops the workers' use of their locked stripes for the running snapshot.
     async fn lend(&self, worker: &WorkerHandle, is_lent: bool) {
         let loan = is_lent.then(|| self.locked.loan());
-        on_all_workers(worker, move |worker| worker.replication.snapshot.loan = loan.clone()).await;
+        let lend = move |worker: &mut Worker| {
+            let own = worker.keyspace.own;
+            worker.replication.snapshot.loan =
+                loan.as_ref().map(|it| it.filter(|stripe| own.has(stripe)));
+        };
+        on_all_workers(worker, lend).await;
     }
 
     pub async fn end(self, worker: &WorkerHandle) {
@@ -507,17 +513,26 @@ impl Worker {
     /// [`WorkerSnapshot::has_work`] is true.
     #[cold]
     pub fn produce_chunk(&mut self) {
+        /// The chunks per turn in the lock queue. They take about a millisecond.
+        const CHUNKS_PER_TURN: usize = 64;
+        self.produce_chunk_with(self.replication.snapshot.loan.clone().as_ref());
+        self.queue_for_missed_stripes(BackgroundWork::Snapshot, |worker, loan| {
+            for _ in 0..CHUNKS_PER_TURN {
+                if worker.replication.snapshot.has_work() {
+                    worker.produce_chunk_with(Some(loan));
+                }
+            }
+        });
+    }
+
+    fn produce_chunk_with(&mut self, loan: Option<&Loan>) {
         let mut freed: Vec<DetachedTables> = Vec::new();
         let arriving = self.captured_arrival();
         let arriving = arriving.and_then(|it| snapshot::step(it, CHUNK_ENTRIES, &mut freed));
         let captured = arriving.or_else(|| {
-            let mut step = |worker: &mut Worker| {
+            self.background_step(loan, |worker| {
                 snapshot::step(&mut worker.keyspace, CHUNK_ENTRIES, &mut freed)
-            };
-            match self.replication.snapshot.loan.clone() {
-                Some(loan) => self.with_lent(&loan, step),
-                None => step(&mut self.guard()),
-            }
+            })
         });
         self.cron.detached.extend(freed);
         match captured {

@@ -24,6 +24,7 @@ use ringfort_server::{WorkerId, lock};
 use super::super::replication::{begin_log, writes_settled};
 use super::super::worker::{Worker, WorkerHandle};
 use super::{Export, HELD_BYTES_MIN, Halts, OutgoingMigration};
+use crate::data::background::BackgroundWork;
 
 /// The number of entries that a slot migration scans per event loop iteration, during which clients
 /// wait.
@@ -321,6 +322,13 @@ impl Worker {
         // Before the guard, which reports writes to the departure.
         drop(departure);
         drop(worker);
+        self.queue_for_missed_stripes(BackgroundWork::Export, move |worker, loan| {
+            let Some(export) = worker.export(name) else { return };
+            worker.background_step(Some(loan), |worker| {
+                let mut departure = lock(&export.departures[worker.server.id]);
+                departure.sweep(&worker.keyspace, ENTRIES_PER_ITERATION);
+            });
+        });
         export.check()?;
         Ok((next, is_close))
     }
