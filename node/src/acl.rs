@@ -28,7 +28,7 @@ pub async fn run<R: Reconfigure>(
 ) -> Option<Answer> {
     use NodeCommand::*;
     let args = &args.args();
-    let users = || client.worker.borrow().server().settings.users.clone();
+    let users = || client.worker.borrow().server().settings().users.clone();
     Some(match which {
         AclCat | AclGenpass | AclLog if args.len() > 3 => {
             Err(Error::subcommand_arity("ACL", args.at(1)))
@@ -151,7 +151,7 @@ fn password<R: Role>(client: &Client<R>, bits: Option<&[u8]>) -> Answer {
 
 fn log<R: Role>(client: &Client<R>, args: &Args) -> Answer {
     let worker = client.worker.borrow();
-    let mut log = lock(&worker.server().shared.refusals);
+    let mut log = lock(&worker.server().shared().refusals);
     if args.is(2, "reset") {
         log.reset();
         return Ok(client.reply(|reply| reply.ok()));
@@ -166,8 +166,8 @@ fn dry_run<R: Role>(client: &Client<R>, name: &[u8], given: Args) -> Answer {
     let not_found = |what, name| {
         Error::text(format!("ERR {what} '{}' not found", String::from_utf8_lossy(name)))
     };
-    let user = server.settings.users.named(name).ok_or_else(|| not_found("User", name))?;
-    let meant = server.settings.resolve_rename(&given);
+    let user = server.settings().users.named(name).ok_or_else(|| not_found("User", name))?;
+    let meant = server.settings().resolve_rename(&given);
     let command =
         meant.command(R::AUDIENCE, given).ok_or_else(|| not_found("Command", given.at(0)))?;
     if !command.spec.takes(given.len()) {

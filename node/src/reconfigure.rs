@@ -99,7 +99,7 @@ async fn reopen_listeners<R: Role>(
 ) -> Result<(), CannotListen> {
     let (plain, tls) = (config.network.listen(), config.listen_for_tls());
     on_worker(&client.worker, 0, move |worker| {
-        listeners::reopen_listeners(&mut worker.server_mut().sockets, &plain, &tls)
+        listeners::reopen_listeners(worker.server_mut().sockets_mut(), &plain, &tls)
     })
     .await
 }
@@ -156,14 +156,14 @@ async fn set<R: Reconfigure>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec
     }
     if let Some(context) = tls {
         let reload_s = change.config.tls.tls_auto_reload_interval_seconds;
-        client.worker.borrow().server().shared.certificates.put(context, reload_s);
+        client.worker.borrow().server().shared().certificates.put(context, reload_s);
     }
     // The limit on clients may be a percentage of `maxmemory`.
     let limits_clients = change.touches("maxmemory-clients") || change.touches("maxmemory");
     put_change(client, &begun, change.config).await;
     R::reconfigured(client, &change.changed, begun).await;
     if limits_clients {
-        client.enforce_client_limit().await;
+        ringfort_server::enforce_client_limit(&client.worker).await;
     }
     Ok(client.reply(|reply| reply.ok()))
 }

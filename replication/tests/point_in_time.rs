@@ -565,7 +565,8 @@ fn value_sent_by_reference_is_unaffected_by_later_writes() {
     node.run(0, &set.args(), Caller::default());
     let at_snapshot_point = node.contents();
     let mut stream = cut(&mut node, 100, 1, false);
-    let captured = snapshot::step(&mut node.keyspaces[0], 1, &mut Vec::new()).unwrap();
+    let captured =
+        snapshot::step(&mut StripeGuard::new(&mut node.keyspaces[0]), 1, &mut Vec::new()).unwrap();
     // The part still refers to the value's bytes when SETRANGE modifies the value.
     let append = OwnedArgs::new([b"SETRANGE".as_slice(), b"big", b"0", b"zzzz"]);
     node.run(0, &append.args(), Caller::default());

@@ -7,93 +7,65 @@
 //!
 //! This crate deliberately knows nothing about keys, replication, clusters or configuration
 //! directives.
+//!
+//! Each directory imports only from those above it:
+//!
+//! | directory | contains |
+//! | --- | --- |
+//! | `support` | the log, the clock, the task executor, messages, buffers |
+//! | `stats` | counters, the slow log, ACL LOG |
+//! | `connection` | one connection, and a worker's table of them |
+//! | `state` | settings, shared state, and the other parts of a [`Server`] |
+//! | `role` | [`Server`], [`Service`], [`Role`], tasks |
+//! | `features` | pauses, MONITOR, client tracking, client eviction, outgoing connections |
+//! | `access` | ACL enforcement |
+//! | `commands`, `http` | the commands and HTTP resources of all roles |
+//! | `event_loop` | accepting, parsing, dispatching, sending, maintenance |
 
-mod accept;
 pub mod access;
-mod activity;
-mod buffer_pool;
-pub mod calls;
-mod client;
-mod command_source;
-pub mod command_stats;
 pub mod commands;
-pub mod conditions;
 mod connection;
-mod connections;
-mod dispatch;
-mod eviction;
-pub mod facts;
+mod event_loop;
+mod features;
 pub mod http;
-pub mod info;
-pub mod input;
-mod input_buffer;
-pub mod launch;
-pub mod listeners;
-pub mod log;
-pub mod maintenance;
-pub mod memory;
-mod message;
-pub mod monitor;
-pub mod outgoing;
-mod output;
-pub mod pause;
-mod peer_handler;
-pub mod process;
-mod push;
-pub mod reactor;
-mod renamed;
 mod role;
-mod server;
-mod service;
-mod settings;
-mod shared;
-pub mod slow;
-mod stalled;
-pub mod subscribe;
-pub mod tasks;
-mod time_budget;
-pub mod tls;
-mod tracking;
+mod state;
+mod stats;
+mod support;
 
-pub use accept::deal;
-pub use client::{Client, start_task};
-pub use command_source::CommandSource;
-pub use connection::{Connection, ConnectionId, ConnectionKind, Unblock, Wait};
-pub use dispatch::{Flow, abort_exec, discard_transaction, lookup_error, reply_to};
-pub use input::OUTPUT_PAUSE_BYTES;
-pub use message::{BACKLOG_MESSAGES_MAX, Message, WorkerId};
-pub use output::{OUTPUT_UNLIMITED_BYTES, close_on_output_limit};
-pub use peer_handler::{PeerHandler, PendingReplies};
-pub use push::Push;
-pub use role::Role;
-pub use server::{Now, Server, ServerStats};
-pub use service::{PreparedCommand, Service, ServiceEvent};
-pub use settings::{OutputLimit, Settings};
-pub use shared::{Shared, WorkerCounters, lock};
-pub use tasks::Handle;
+pub use connection::id::ConnectionId;
+pub use connection::kind::ConnectionKind;
+pub use connection::peer_handler::{PeerHandler, PendingReplies};
+pub use connection::push::Push;
+pub use connection::state::{Connection, Unblock, Wait};
+pub use connection::table::Connections;
+pub use event_loop::command_source::CommandSource;
+pub use event_loop::output::close_on_output_limit;
+pub use event_loop::{input, launch, reactor};
+pub use features::eviction::enforce_client_limit;
+pub use features::{info, memory, monitor, outgoing, pause, subscribe};
+pub use role::client::{Client, start_task};
+pub use role::errors::{abort_exec, discard_transaction, lookup_error};
+pub use role::operations::Role;
+pub use role::server::Server;
+pub use role::service::{Flow, PreparedCommand, Service, ServiceEvent};
+pub use role::slow_commands::note_slow_command;
+pub use role::tasks::Handle;
+pub use role::{conditions, facts, tasks};
+pub use state::certificates::Certificates;
+pub use state::settings::{OUTPUT_UNLIMITED_BYTES, OutputLimit, Settings};
+pub use state::shared::{Shared, WorkerCounters};
+pub use state::stalled::OUTPUT_PAUSE_BYTES;
+pub use stats::command_stats;
+pub use stats::counters::{METERS, ServerStats};
+pub use support::clock::{Clock, Now};
+pub use support::message::{BACKLOG_MESSAGES_MAX, Message, WorkerId};
+pub use support::mutex::lock;
+pub use support::os_error::os_error_text;
+pub use support::{calls, listeners, log, process};
 
 /// The Redis version that is reported to clients and whose behaviour is implemented. redis-py
 /// refuses client-side caching below 7.4.
 pub const REDIS_VERSION: &str = "7.4.0";
 /// The version of Ringfort.
 pub const RINGFORT_VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// Returns the text of an operating system error, without the error number that Rust appends.
-pub fn os_error_text(error: &std::io::Error) -> String {
-    let text = error.to_string();
-    match text.rfind(" (os error ") {
-        Some(end) => text[..end].to_owned(),
-        None => text,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn os_error_text_omits_the_error_number() {
-        let error = std::io::Error::from_raw_os_error(libc::ENOENT);
-        assert_eq!(os_error_text(&error), "No such file or directory");
-    }
-}

@@ -32,7 +32,7 @@ fn on_a_worker_with<T: Future<Output = ()> + 'static>(
     let (done, through) = mpsc::channel();
     let (_, shared, running) = common::start(1, settings, move |worker: Handle<Tiny>| async move {
         test(worker.clone()).await;
-        worker.borrow_mut().server_mut().stopped = true;
+        worker.borrow_mut().server_mut().stop();
         done.send(()).unwrap();
     });
     let ended = through.recv();
@@ -241,7 +241,7 @@ fn idle_connection_is_closed() {
     on_a_worker_with(settings, |worker| async move {
         for _ in 0..2 {
             assert_eq!(ping_until_answered(&worker, &target).await, pong());
-            while worker.borrow().server().connections().next().is_some() {
+            while worker.borrow().server().connections().iter().next().is_some() {
                 sleep_ms(&worker, 1).await;
             }
         }

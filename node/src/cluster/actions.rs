@@ -123,7 +123,7 @@ impl<D: Data> Control<D> {
         let Some(synced) = self.writing.next.take() else { return };
         self.writing.is_under_way = true;
         let text = nodes_conf::write(self.machine.state());
-        let written = self.file.write(self.server.mailbox.waker(), text, synced);
+        let written = self.file.write(self.server.mailbox().waker(), text, synced);
         let control = self.server.handle();
         self.server.spawn(async move {
             if let Err(error) = written.await {

@@ -14,7 +14,7 @@ use ringfort_cluster::view::Link;
 use ringfort_cluster::wire::{Frames, Received, encode};
 use ringfort_core::clients::session::Session;
 use ringfort_net::{Stream, listen};
-use ringfort_server::{Connection, ConnectionId, ConnectionKind, Role, tls};
+use ringfort_server::{Connection, ConnectionId, ConnectionKind, Role, input};
 use ringfort_tls::looks_like_tls;
 
 use super::{Control, Data};
@@ -58,11 +58,10 @@ pub fn send_published<D: Data>(connection: &mut Connection<Control<D>>) {
     /// How many bytes of queued Pub/Sub messages are moved to a cluster bus link's output at a
     /// time. It is small because an urgent message may have to queue behind them.
     const BYTES_MAX: usize = 64 << 10;
-    if connection.is_sending || !connection.output.is_empty() {
+    if connection.is_sending() || !connection.output().is_empty() {
         return;
     }
-    let output = &mut connection.output;
-    let ConnectionKind::Link(link) = &mut connection.purpose else { return };
+    let (ConnectionKind::Link(link), output) = connection.kind_and_output() else { return };
     while output.len() < BYTES_MAX
         && let Some(message) = link.published.pop_front()
     {
@@ -144,9 +143,9 @@ impl<D: Data> Control<D> {
         connection: &mut Connection<Control<D>>,
         data: &[u8],
     ) {
-        let ConnectionKind::Link(link) = &mut connection.purpose else { return };
+        let is_first = connection.input_bytes() == data.len() as u64;
+        let ConnectionKind::Link(link) = connection.kind_mut() else { return };
         self.traffic.bytes_received += data.len() as u64;
-        let is_first = connection.input_bytes == data.len() as u64;
         link.frames.push(data);
         let fault = loop {
             match link.frames.take() {
@@ -162,14 +161,16 @@ impl<D: Data> Control<D> {
                 Ok(None) if link.frames.held_bytes() <= STRANGER_BYTES_MAX => return,
                 Ok(None) if self.is_member(link.frames.sender().or(link.node)) => return,
                 Ok(None) => break "an unknown node sent too much data".to_owned(),
-                Err(_) if is_first && looks_like_tls(data) => break tls::AT_PLAIN_PORT.to_owned(),
+                Err(_) if is_first && looks_like_tls(data) => {
+                    break input::TLS_AT_PLAIN_PORT.to_owned();
+                }
                 Err(error) => break error.to_string(),
             }
         };
         // Discard the buffered input.
         link.frames = Frames::new(MESSAGE_BYTES_MAX);
-        self.complain(&connection.peer, &fault);
-        connection.close_after_reply = true;
+        self.complain(connection.peer(), &fault);
+        connection.close_after_reply();
         self.server.mark_dirty(index, connection);
     }
 
@@ -193,12 +194,10 @@ impl<D: Data> Control<D> {
     pub(super) fn send_on(&mut self, id: LinkId, mut message: Message) {
         let Some(Some(index)) = self.links.get(&id).copied() else { return };
         let Some(connection) = self.server.connection(index) else { return };
-        let ConnectionKind::Link(link) = &mut connection.purpose else { return };
+        let (ConnectionKind::Link(link), output) = connection.kind_and_output() else { return };
         let node = link.node.and_then(|node| self.machine.state().node(&node));
-        if connection.output.len() > STRANGER_BYTES_MAX
-            && node.is_none_or(|node| node.is_in_handshake())
-        {
-            let peer = connection.peer.clone();
+        if output.len() > STRANGER_BYTES_MAX && node.is_none_or(|node| node.is_in_handshake()) {
+            let peer = connection.peer().to_owned();
             self.complain(&peer, "an unknown node is not reading its replies");
             return self.close_connection(index);
         }
@@ -213,7 +212,7 @@ impl<D: Data> Control<D> {
         let Some(bytes) = encode(&message, flags) else { return };
         self.traffic.bytes_sent += bytes.len() as u64;
         if !is_published(&message.body) {
-            connection.output.extend_from_slice(&bytes);
+            connection.output_mut().extend_from_slice(&bytes);
         } else if link.published_bytes + bytes.len() <= PUBLISHED_BYTES_MAX {
             self.traffic.published_bytes_sent += bytes.len() as u64;
             link.published_bytes += bytes.len();
@@ -229,12 +228,12 @@ impl<D: Data> Control<D> {
         let reports = links.into_iter().filter_map(|(id, node, is_inbound)| {
             let index = self.links.get(&id).copied()??;
             let connection = self.server.connection(index)?;
-            let published = connection.purpose.link().map_or(0, |link| link.published_bytes);
+            let published = connection.kind().link().map_or(0, |link| link.published_bytes);
             Some(Link {
                 node,
                 is_inbound,
-                created_unix_ms: started_ms + connection.created_ms,
-                waiting_bytes: (connection.output.len() + published) as u64,
+                created_unix_ms: started_ms + connection.created_ms(),
+                waiting_bytes: (connection.output().len() + published) as u64,
             })
         });
         let mut reports: Vec<Link> = reports.collect();

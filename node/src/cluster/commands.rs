@@ -47,8 +47,8 @@ pub async fn answer<D: Data>(
             if in_force >= ordered && is_written || is_late {
                 return Ok(bytes);
             }
-            let (number, answer) = control.server.calls.expect();
-            limit_us.into_iter().for_each(|at| control.server.calls.limit(number, at));
+            let (number, answer) = control.server.calls_mut().expect();
+            limit_us.into_iter().for_each(|at| control.server.calls_mut().limit(number, at));
             control.settled_waiters.push(number);
             answer
         };
@@ -186,7 +186,7 @@ impl<D: Data> Control<D> {
 
     pub(super) fn wake_settled_waiters(&mut self) {
         for number in std::mem::take(&mut self.settled_waiters) {
-            self.server.calls.finish(number, ());
+            self.server.calls_mut().finish(number, ());
         }
     }
 }

@@ -158,7 +158,7 @@ impl<D: Data> Control<D> {
     /// machine in `member` runs on the system's monotonic clock, from which it derives Unix time.
     pub fn new(mut server: Server<Control<D>>, data: D, member: Member) -> Control<D> {
         let Member { machine, file, endpoint, source_ip, listeners, bus_port } = member;
-        listeners.into_iter().for_each(|socket| server.sockets.listen(0, socket));
+        listeners.into_iter().for_each(|socket| server.sockets_mut().listen(0, socket));
         Control {
             server,
             data,
@@ -197,11 +197,11 @@ impl<D: Data> Control<D> {
         let was_told = std::mem::replace(&mut self.endpoint, endpoint(config));
         self.source_ip = source_ip(config);
         self.server.configure(Settings {
-            spin_us: self.server.settings.spin_us,
+            spin_us: self.server.settings().spin_us,
             ..config.server_settings()
         });
         let had_tls = self.machine.config().tls_bus;
-        self.machine.set_config(machine_config(config, self.server.workers, self.bus_port));
+        self.machine.set_config(machine_config(config, self.server.workers(), self.bus_port));
         if had_tls != config.tls.tls_cluster {
             self.end_all_links();
         }
@@ -213,7 +213,7 @@ impl<D: Data> Control<D> {
     }
 
     fn now_ms(&self) -> u64 {
-        self.server.now.mono_ms()
+        self.server.now().mono_ms()
     }
 
     /// Feeds received bus messages and timers to the cluster state machine, and carries out its
@@ -272,7 +272,7 @@ impl<D: Data> Service for Control<D> {
         match event {
             ServiceEvent::Work { .. } => self.advance(),
             ServiceEvent::ConnectionClosed(_, connection) => {
-                if let Some(link) = connection.purpose.link() {
+                if let Some(link) = connection.kind().link() {
                     self.link_ended(link.id());
                 }
             }
@@ -290,8 +290,9 @@ impl<D: Data> PeerHandler for Control<D> {
         self.machine.config().tls_bus.then_some(PeerKind::Nodes)
     }
 
-    fn accepted(&mut self, _listener: usize, socket: Stream) {
+    fn accepted(&mut self, _listener: usize, socket: Stream) -> Option<Stream> {
         self.accept_link(socket);
+        None
     }
 
     fn link_received(

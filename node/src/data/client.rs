@@ -99,12 +99,12 @@ impl Client {
     /// transaction, because a pause waits for running transactions.
     pub fn is_held(&self) -> bool {
         let is_free = self.inside || self.caller.is_primary;
-        !is_free && self.worker.borrow().server.pause.holds_writes()
+        !is_free && self.worker.borrow().server.pause().holds_writes()
     }
 
     pub async fn wait_for_write_pause(&self) {
         if self.is_held() {
-            until(&self.worker, |worker| !worker.server.pause.holds_writes()).await;
+            until(&self.worker, |worker| !worker.server.pause().holds_writes()).await;
         }
     }
 

@@ -83,7 +83,7 @@ impl Data for NodeData {
     fn deliver(control: &mut Control, channel: Vec<u8>, message: Vec<u8>, is_sharded: bool) {
         let kind =
             if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
-        let home = home_of(&channel, control.server().workers);
+        let home = home_of(&channel, control.server().workers());
         let publish = move |worker: &mut Worker| {
             worker.publish(kind, &channel, &message);
         };
@@ -192,7 +192,7 @@ impl Worker {
         let spec = command_table::lookup(b"del").expect("DEL is in the command table");
         let Handler::Keys(handler) = spec.handler else { unreachable!("DEL is a key command") };
         let caller = Caller { is_primary: true, ..Caller::default() };
-        let now = self.server.now.wall_ms;
+        let now = self.server.now().wall_ms;
         let context = Context { database, protocol: Protocol::Resp2, caller, client: 0, now };
         let command = Command { spec, args: args.args() };
         self.run_admitted(&Permit::OF_NODE.admit(command, handler, context), &mut Vec::new());
@@ -289,7 +289,7 @@ impl Worker {
     /// Forwards a changed configuration to the cluster's control thread. Does nothing except on
     /// worker 0.
     pub fn configure_cluster(&mut self) {
-        if self.server.id == 0 {
+        if self.server.id() == 0 {
             let config = Arc::clone(&self.config);
             self.tell_control(move |control| control.configure(&config));
         }
@@ -364,7 +364,7 @@ async fn execute_orders(worker: WorkerHandle) {
                 forget_data(&worker).await;
             }
             Order::CopySlots { name, slots, host, port } => {
-                let export = Export::new(worker.borrow().server.workers);
+                let export = Export::new(worker.borrow().server.workers());
                 on_all_workers(&worker, move |worker| {
                     worker.begin_export(name, Arc::clone(&export))
                 })

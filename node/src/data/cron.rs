@@ -48,7 +48,7 @@ impl Worker {
     /// tables. Runs in every event loop iteration.
     #[inline]
     pub fn run_cron(&mut self) {
-        if self.server.id == 0
+        if self.server.id() == 0
             && let Some(signal) = self.shared.signals.take()
         {
             self.signalled(signal);
@@ -73,11 +73,11 @@ impl Worker {
         epoch::collect();
         self.sample_memory_use();
         self.defragment_if_due();
-        if self.server.id == 0 {
+        if self.server.id() == 0 {
             self.free_deleted_libraries();
         }
         self.keyspace.databases.iter_mut().for_each(|database| database.measure());
-        let counters = &self.shared.workers[self.server.id];
+        let counters = &self.shared.workers[self.server.id()];
         counters.keys.store(self.keyspace.len() as u64, Relaxed);
         counters.changes.store(self.keyspace.stats.dirty, Relaxed);
     }
@@ -86,13 +86,13 @@ impl Worker {
     fn run_active_expiry(&mut self, loan: Option<&Loan>) {
         self.cron.expiry_unfinished = false;
         // An AOF that is being loaded may still contain commands for keys that have since expired.
-        let rests = self.server.pause.holds_writes() || self.is_data_partial();
+        let rests = self.server.pause().holds_writes() || self.is_data_partial();
         if !self.keyspace.settings.active_expire || rests {
             return;
         }
         let from = ringfort_net::clock::monotonic_us();
         loop {
-            let now = self.server.now.wall_ms;
+            let now = self.server.now().wall_ms;
             let step = self.background_step(loan, |worker| {
                 active_expiry::step(&mut worker.keyspace, now, EXPIRY_STEP_ENTRIES)
             });

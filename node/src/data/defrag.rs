@@ -114,7 +114,7 @@ impl Worker {
         }
         let heap = ringfort_heap::usage();
         if let Some(percent) = wanted_cpu_percent(&self.config, self.settings.maxmemory, heap)
-            && self.defrag.request(percent, heap.wasted_bytes(), self.server.now.mono_ms())
+            && self.defrag.request(percent, heap.wasted_bytes(), self.server.now().mono_ms())
         {
             let worker = self.server.handle();
             self.server.spawn(run_pass(worker));
@@ -153,7 +153,7 @@ async fn run_pass(worker: WorkerHandle) {
         sleep_ms(&worker, rest_ms).await;
     }
     let mut worker = worker.borrow_mut();
-    let now_ms = worker.server.now.mono_ms();
+    let now_ms = worker.server.now().mono_ms();
     worker.defrag.finish(now_ms);
 }
 

@@ -37,7 +37,7 @@ pub fn exec(
     command: &Command,
 ) -> Flow {
     let spec = command.spec;
-    let Some(transaction) = connection.session.transaction.take() else {
+    let Some(transaction) = connection.session_mut().transaction.take() else {
         worker.server.feed_monitors(connection, command);
         return worker.fail(connection, command, Error::EXEC_WITHOUT_MULTI);
     };
@@ -51,7 +51,7 @@ pub fn exec(
     let has_script =
         transaction.queued.iter().any(|it| matches!(it.spec.handler, Handler::Script(_)));
     let room = match wants_memory || has_script {
-        true => worker.make_room_for(connection.session.caller),
+        true => worker.make_room_for(connection.session().caller),
         false => Ok(()),
     };
     if wants_memory && let Err(error) = &room {
@@ -61,7 +61,8 @@ pub fn exec(
         return worker.reject(connection, spec, Error::text(text));
     }
     if worker.cluster.is_some()
-        && let Err(error) = worker.check_slots(commands_of(&transaction), connection.session.caller)
+        && let Err(error) =
+            worker.check_slots(commands_of(&transaction), connection.session().caller)
     {
         worker.unwatch(connection);
         return worker.reject(connection, spec, error);
@@ -78,11 +79,11 @@ pub fn exec(
         }
     }
     let Some(mut locked) = worker.lock(&stripes) else {
-        connection.session.transaction = Some(transaction);
+        connection.session_mut().transaction = Some(transaction);
         return worker.wait_for_stripes(index, &stripes);
     };
     connection.invalidate_before_reply();
-    let (database, caller) = (connection.session.database, connection.session.caller);
+    let (database, caller) = (connection.session().database, connection.session().caller);
     let permit = match locked.admit_all(commands_of(&transaction), database, caller) {
         Ok(permit) => permit,
         Err(error) => {
@@ -90,14 +91,13 @@ pub fn exec(
             return locked.reject(connection, spec, error);
         }
     };
-    locked.server.start_timing();
-    let started = locked.server.timed_until;
-    connection.wrote = true;
-    connection.acknowledges_writes |= writes(&transaction.queued);
+    locked.server.clock_mut().start_timing();
+    let started = locked.server.clock().timed_since();
+    connection.note_writes(true, writes(&transaction.queued));
     locked.run_whole(|worker| run(worker, index, connection, transaction.queued, permit, &watched));
     drop(locked);
-    worker.server.timed_until = started;
-    worker.count_command(command, connection.id, false);
+    worker.server.clock_mut().time_since(started);
+    worker.count_command(command, connection.id(), false);
     worker.server.feed_monitors(connection, command);
     Flow::Next
 }
@@ -112,7 +112,7 @@ fn writes(queue: &[OwnedCommand]) -> bool {
 
 /// Returns the stripes of the keys that a connection watches.
 fn watched_stripes(connection: &Connection) -> NumberSet {
-    connection.session.watched.keys().map(|key| slot_of(key).stripe()).collect()
+    connection.session().watched.keys().map(|key| slot_of(key).stripe()).collect()
 }
 
 /// Runs the commands of a transaction synchronously, or replies with null if a watched key has
@@ -126,20 +126,22 @@ fn run(
     permit: Permit,
     watched: &NumberSet,
 ) {
-    connection.session.watched.clear();
-    let protocol = connection.session.protocol;
-    let now = worker.server.now.wall_ms;
-    if !watched.is_empty() && !worker.end_watch(Watcher(connection.id), watched, now) {
+    connection.session_mut().watched.clear();
+    let protocol = connection.session().protocol;
+    let now = worker.server.now().wall_ms;
+    if !watched.is_empty() && !worker.end_watch(Watcher(connection.id()), watched, now) {
         Reply::new(connection.reply_buffer(), protocol).null_array();
         return;
     }
-    let mut limit =
-        ReplyLimit::new(worker.server.reply_bytes_max(connection), connection.reply_buffer());
+    let mut limit = ReplyLimit::new(
+        worker.server.settings().reply_bytes_max(connection),
+        connection.reply_buffer(),
+    );
     Reply::new(connection.reply_buffer(), protocol).array(queue.len());
     for command in &queue {
         let command = command.get();
         if let Err(error) = worker.server.enforce_permissions(connection, &command, Context::Exec) {
-            worker.server.command_stats.error(error.0.as_bytes());
+            worker.server.command_stats_mut().error(error.0.as_bytes());
             Reply::new(connection.reply_buffer(), protocol).error(&error);
             continue;
         }
@@ -199,9 +201,8 @@ fn start(
     out_of_memory: bool,
 ) -> Flow {
     let watched = watched_stripes(connection);
-    connection.wrote = true;
-    connection.acknowledges_writes |= writes(&transaction.queued);
-    connection.session.watched.clear();
+    connection.note_writes(true, writes(&transaction.queued));
+    connection.session_mut().watched.clear();
     // Messages that the transaction publishes to its own client follow its reply.
     connection.hold_pushes();
     let exec = OwnedCommand::from(*exec);
@@ -225,7 +226,7 @@ fn start(
             }
         };
         let mut worker = worker.borrow_mut();
-        worker.server.timed_until = started;
+        worker.server.clock_mut().time_since(started);
         worker.count_command(&exec.get(), id, false);
         reply
     })
@@ -252,7 +253,7 @@ impl MonitorFeed {
     async fn tell(mut self, client: &Client) {
         if let Some(label) = &self.label {
             monitor::write_line(&mut self.lines, client.database, label, &self.exec.get());
-            let workers = client.worker.borrow().server.workers;
+            let workers = client.worker.borrow().server.workers();
             monitor::feed_alone(&client.worker, 0..workers, &self.lines).await;
         }
     }
@@ -271,7 +272,7 @@ async fn run_task(
     client.propagated = Default::default();
     // Other commands ran while the transaction waited, and its time must not be earlier than
     // theirs.
-    client.now = worker.borrow().server.now.wall_ms;
+    client.now = worker.borrow().server.now().wall_ms;
     client.renew_user();
     client.hold_invalidations();
     let (watcher, now) = (Watcher(client.id), client.now);
@@ -293,7 +294,8 @@ async fn run_task(
         }
     };
     // A client that has disconnected needs no reply.
-    let bytes_max = client.with_connection(|worker, it| worker.server.reply_bytes_max(it));
+    let bytes_max =
+        client.with_connection(|worker, it| worker.server.settings().reply_bytes_max(it));
     let mut limit = ReplyLimit::new(bytes_max.unwrap_or(0), &[]);
     let mut reply = client.reply(|reply| reply.array(queue.len()));
     for command in queue {
@@ -327,7 +329,7 @@ async fn run_task(
                 client.run_inside(&locked);
                 // The slots may belong to another node by now.
                 permit = None;
-                client.now = worker.borrow().server.now.wall_ms;
+                client.now = worker.borrow().server.now().wall_ms;
                 answer
             }
             Handler::Node(which) => run_for_node(&client, which, command).await,
@@ -366,8 +368,8 @@ fn enforce_permissions(client: &Client, command: &Command) -> Result<(), Error> 
 /// rest of its transaction. CLIENT CACHING expires with the transaction.
 fn renew_tracking(client: &mut Client) {
     let of_session = client.with_connection(|_, connection| {
-        let caller = connection.session.caller;
-        connection.session.set_opted(false);
+        let caller = connection.session().caller;
+        connection.session_mut().set_opted(false);
         (caller.tracker, caller.caches)
     });
     (client.caller.tracker, client.caller.caches) = of_session.unwrap_or_default();
@@ -389,7 +391,7 @@ pub async fn run_for_node(client: &Client, which: NodeCommand, command: OwnedCom
 
 /// Returns the client's selected database after a session command such as SELECT.
 fn database_after(client: &Client, which: SessionCommand, args: &OwnedArgs) -> usize {
-    if let Some(database) = client.with_connection(|_, connection| connection.session.database) {
+    if let Some(database) = client.with_connection(|_, connection| connection.session().database) {
         return database;
     }
     // The client has disconnected, but the remaining commands must still use the database it
@@ -412,7 +414,7 @@ fn run_on_keys(
     let context = client.context();
     let mut reply = Vec::new();
     let propagated = locked.with(&client.worker, |worker| {
-        worker.server.start_timing();
+        worker.server.clock_mut().start_timing();
         let admitted = match permit {
             Some(permit) => Ok(permit.admit(command, handler, context)),
             None => worker.admit(command, handler, context, None),
@@ -432,10 +434,10 @@ fn run_on_keys(
 pub fn run_session_command(client: &Client, which: SessionCommand, command: &Command) -> Vec<u8> {
     client
         .with_connection(|worker, connection| {
-            let output = std::mem::take(&mut connection.output);
-            worker.server.start_timing();
+            let output = std::mem::take(connection.output_mut());
+            worker.server.clock_mut().start_timing();
             worker.session_command_timed(client.index, connection, which, command);
-            std::mem::replace(&mut connection.output, output)
+            std::mem::replace(connection.output_mut(), output)
         })
         .unwrap_or_default()
 }
@@ -478,7 +480,7 @@ impl Worker {
     /// Removes all of the connection's watched keys, as UNWATCH does.
     pub fn unwatch(&mut self, connection: &mut Connection) {
         let stripes = watched_stripes(connection);
-        connection.session.watched.clear();
-        self.keyspace.followers.unwatch(Watcher(connection.id), &stripes);
+        connection.session_mut().watched.clear();
+        self.keyspace.followers.unwatch(Watcher(connection.id()), &stripes);
     }
 }

@@ -46,11 +46,11 @@ impl Worker {
     #[inline]
     pub fn context_of(&self, connection: &Connection) -> Context {
         Context {
-            database: connection.session.database,
-            protocol: connection.session.protocol,
-            caller: connection.session.caller,
-            client: connection.id,
-            now: self.server.now.wall_ms,
+            database: connection.session().database,
+            protocol: connection.session().protocol,
+            caller: connection.session().caller,
+            client: connection.id(),
+            now: self.server.now().wall_ms,
         }
     }
 
@@ -112,7 +112,7 @@ impl Worker {
             Some(text) => {
                 match &mut effects {
                     Some(effects) => effects.error(text),
-                    None => self.server.command_stats.error(text),
+                    None => self.server.command_stats_mut().error(text),
                 }
                 // A script may expect the error, which also occurred on the primary.
                 if context.caller.is_primary && !context.caller.is_script {

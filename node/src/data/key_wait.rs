@@ -141,7 +141,7 @@ pub fn start(
     // XREADGROUP may have created its consumer.
     let events = std::mem::take(&mut worker.keyspace.events.list);
     worker.publish_events(events);
-    connection.blocked_on = Some(parked.ended_call);
+    connection.block_on(parked.ended_call);
     worker.start_task(index, connection, move |client| wait(client, parked))
 }
 
@@ -153,7 +153,7 @@ async fn wait(client: Client, parked: Parked) -> Vec<u8> {
         let left_ms = (deadline - ringfort_net::clock::wall_clock_ms()).max(0) as u64;
         let limit_us =
             ringfort_net::clock::monotonic_us().saturating_add(left_ms.saturating_mul(1000));
-        client.worker.borrow_mut().server.calls.limit(ended_call, limit_us);
+        client.worker.borrow_mut().server.calls_mut().limit(ended_call, limit_us);
     }
     client.close_if_ended();
     let reply = match select(&mut served, pin!(ended)).await {
@@ -167,10 +167,10 @@ async fn wait(client: Client, parked: Parked) -> Vec<u8> {
         Either::Right(_) => served.await,
     };
     client.with_connection(|_, connection| {
-        connection.blocked_on = None;
-        connection.unblocked = None;
+        connection.end_blocking();
+        connection.take_unblocked();
     });
-    client.worker.borrow_mut().server.calls.forget(ended_call);
+    client.worker.borrow_mut().server.calls_mut().forget(ended_call);
     reply
 }
 
@@ -178,18 +178,20 @@ async fn wait(client: Client, parked: Parked) -> Vec<u8> {
 /// statistics.
 fn ended_reply(client: &Client, blocked: &Blocked) -> Vec<u8> {
     let unblocked = client.with_connection(|_, connection| {
-        let unblocked = connection.unblocked.take();
+        let unblocked = connection.take_unblocked();
         // As in Redis, disconnect the client so that it looks for the new primary.
-        connection.close_after_reply |= unblocked == Some(Unblock::RoleChanged);
+        if unblocked == Some(Unblock::RoleChanged) {
+            connection.close_after_reply();
+        }
         unblocked
     });
     let unblocked = unblocked.flatten();
     {
         let mut worker = client.worker.borrow_mut();
-        worker.server.start_timing();
+        worker.server.clock_mut().start_timing();
         worker.count_command(&blocked.command.get(), client.id, false);
         if matches!(unblocked, Some(Unblock::Error | Unblock::RoleChanged)) {
-            worker.server.command_stats.rejected(blocked.command.spec);
+            worker.server.command_stats_mut().rejected(blocked.command.spec);
         }
     }
     match unblocked {
@@ -212,13 +214,13 @@ impl Worker {
     ) -> Parked {
         let Admitted { command, handler, context, .. } = *admitted;
         let command = command.settled(&mut context.keys(&mut self.keyspace, None));
-        let (reply_to, served) = ReplyTo::new(self.server.id);
-        let (ended_call, ended) = self.server.calls.expect();
+        let (reply_to, served) = ReplyTo::new(self.server.id());
+        let (ended_call, ended) = self.server.calls_mut().expect();
         let waits = &self.shared.key_waits;
         let blocked = Arc::new(Blocked {
             waiter: Waiter(waits.next.fetch_add(1, Relaxed)),
             reply_to: Mutex::new(Some(reply_to)),
-            home: self.server.id,
+            home: self.server.id(),
             command,
             handler,
             context,
@@ -285,7 +287,7 @@ impl Worker {
     /// Serves a blocked client if key `name` has data for it and no other worker was first. Fails
     /// with the stripes of its command if one of them is unavailable.
     fn serve(&mut self, blocked: &Arc<Blocked>, name: &[u8]) -> Result<(), NumberSet> {
-        let context = Context { now: self.server.now.wall_ms, ..blocked.context };
+        let context = Context { now: self.server.now().wall_ms, ..blocked.context };
         let command = blocked.command.get();
         let key: Key = self.keyspace.hasher.key(name);
         let mut keys = context.keys(&mut self.keyspace, None);
@@ -308,7 +310,7 @@ impl Worker {
             inbox.hold();
         }
         let mut reply = Vec::new();
-        self.server.start_timing();
+        self.server.clock_mut().start_timing();
         let admitted = blocked.permit.admit(command, blocked.handler, context);
         let wait = self.attempt(&admitted, &mut reply);
         debug_assert!(wait.is_none(), "{} blocked although its key was ready", command.spec.name);
@@ -332,8 +334,10 @@ impl Worker {
     /// after ACL users change.
     pub fn refuse_forbidden_waiters(&mut self) {
         self.refuse_waiters(|Worker { server, .. }, command, context| {
-            let user =
-                server.client(context.client).and_then(|it| it.session.restricted_user().cloned());
+            let user = server
+                .connections_mut()
+                .client(context.client)
+                .and_then(|it| it.session().restricted_user().cloned());
             let Some(user) = user else { return Ok(()) };
             let sender = Sender::Client(context.client);
             let allowed = server.enforce(
@@ -344,8 +348,8 @@ impl Worker {
                 access::Context::TopLevel,
             );
             allowed.inspect_err(|error| {
-                server.command_stats.rejected(command.spec);
-                server.command_stats.error(error.0.as_bytes());
+                server.command_stats_mut().rejected(command.spec);
+                server.command_stats_mut().error(error.0.as_bytes());
             })
         });
     }
@@ -355,7 +359,7 @@ impl Worker {
         &mut self,
         check: impl Fn(&mut Worker, Command, Context) -> Result<(), Error>,
     ) {
-        let (mut waiting, home) = (self.shared.key_waits.all(), self.server.id);
+        let (mut waiting, home) = (self.shared.key_waits.all(), self.server.id());
         waiting.retain(|blocked| blocked.home == home);
         for blocked in waiting {
             let refused = check(self, blocked.command.get(), blocked.context);
@@ -373,15 +377,10 @@ impl Worker {
     /// Unblocks this worker's blocked clients with an UNBLOCKED error, after which their
     /// connections close, as Redis does when it becomes a replica.
     pub fn unblock_key_waits(&mut self) {
-        let mut ended = Vec::new();
-        for connection in self.server.connections_mut() {
-            if let Some(call) = connection.blocked_on {
-                connection.unblocked = Some(Unblock::RoleChanged);
-                ended.push(call);
-            }
-        }
+        let connections = self.server.connections_mut().iter_mut();
+        let ended: Vec<_> = connections.filter_map(|it| it.unblock(Unblock::RoleChanged)).collect();
         for call in ended {
-            self.server.calls.finish(call, ());
+            self.server.calls_mut().finish(call, ());
         }
     }
 }

@@ -19,7 +19,7 @@ use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::conditions::until;
 use ringfort_server::pause::Pause;
 use ringfort_server::tasks::{on_all_workers, on_worker, task_on_worker};
-use ringfort_server::{ConnectionId, Flow, Role, Wait};
+use ringfort_server::{ConnectionId, Flow, Role, Wait, input};
 
 use crate::data::worker::{Worker, WorkerHandle};
 
@@ -42,7 +42,7 @@ impl LockHolder for Worker {
         ringfort_net::simulation::preempt();
         self.serve_waiters();
         self.stripe_waits.commands_together = 0;
-        if self.server.workers > 1 || self.keyspace.propagated.bytes_len() > UNLOGGED_BYTES_MAX {
+        if self.server.workers() > 1 || self.keyspace.propagated.bytes_len() > UNLOGGED_BYTES_MAX {
             self.publish_propagated();
         }
     }
@@ -174,7 +174,7 @@ impl Worker {
     }
 
     fn enqueue(&mut self, request: Request, stripes: NumberSet) {
-        let now_us = self.server.now.mono_us;
+        let now_us = self.server.now().mono_us;
         self.stripe_waits.queue.push(request, stripes, self.keyspace.lock_set(), now_us);
     }
 
@@ -236,7 +236,7 @@ impl Worker {
                 Some(request) if self.busy_error_for(place.stripes()).is_some() => {
                     round.keep_without_ticket(request, place, locks)
                 }
-                Some(request) => round.keep(request, place, locks, self.server.now.mono_us),
+                Some(request) => round.keep(request, place, locks, self.server.now().mono_us),
             }
         }
         self.stripe_waits.priority = Priority::LAST;
@@ -247,12 +247,12 @@ impl Worker {
 
     /// Runs a waiting connection's input. Returns its request if the same command still waits.
     fn retry_connection(&mut self, index: ConnectionId) -> Option<Request> {
-        let connection = self.server.connection(index).filter(|it| it.wait == Wait::Stripes)?;
-        connection.wait = Wait::None;
-        let input_bytes = connection.input.len();
-        self.run_waiting_input(index);
+        let connection = self.server.connection(index).filter(|it| it.wait() == Wait::Stripes)?;
+        connection.set_wait(Wait::None);
+        let input_bytes = connection.input().len();
+        input::resumed(self, index);
         // If it waits with less input, that is a later command, which belongs at the back.
-        self.server.connection(index).filter(|it| it.input.len() == input_bytes)?;
+        self.server.connection(index).filter(|it| it.input().len() == input_bytes)?;
         self.stripe_waits.queue.pop_if(|request| request.is_of_connection(index))
     }
 
@@ -283,7 +283,7 @@ impl Worker {
         };
         // Log this worker's earlier writes to these stripes first.
         worker.publish_propagated();
-        worker.server.refresh_wall_clock();
+        worker.server.clock_mut().refresh_wall_clock();
         Some(Ok(TaskGuard::park(worker, *stripes)))
     }
 
@@ -380,11 +380,11 @@ pub async fn write_with<T>(
 ) -> T {
     loop {
         let locked = lock(worker, stripes).await;
-        if !is_held(&worker.borrow().server.pause) {
+        if !is_held(worker.borrow().server.pause()) {
             return locked.use_once(worker, work);
         }
         locked.release(worker);
-        until(worker, move |worker| !is_held(&worker.server.pause)).await;
+        until(worker, move |worker| !is_held(worker.server.pause())).await;
     }
 }
 

@@ -36,7 +36,8 @@ impl Worker {
             self.cron.unevicted_bytes = None;
             return;
         }
-        let tolerated_bytes = if is_due { 0 } else { TRANSIENT_BYTES * self.server.workers as u64 };
+        let tolerated_bytes =
+            if is_due { 0 } else { TRANSIENT_BYTES * self.server.workers() as u64 };
         let may_evict = self.keyspace.settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
             && accounted.counted_bytes - self.settings.maxmemory > tolerated_bytes;
         // One worker at a time, or each would evict for the same excess. That worker continues
@@ -102,7 +103,7 @@ impl Worker {
             true => !self.may_evict_as_replica(),
             false => self.keyspace.settings.import_mode,
         };
-        if is_forbidden || self.server.pause.holds_writes() {
+        if is_forbidden || self.server.pause().holds_writes() {
             return false;
         }
         let (started_us, slice_us) = (monotonic_us(), self.settings.eviction_slice_us);
@@ -123,7 +124,7 @@ impl Worker {
             }
             // Aim for half the excess, because a key may free more than its entry, such as its
             // tracking state.
-            let (now, bytes) = (self.server.now.wall_ms, excess.div_ceil(2) as usize);
+            let (now, bytes) = (self.server.now().wall_ms, excess.div_ceil(2) as usize);
             let mut worker = self.guard();
             let done = eviction::evict_some(&mut worker.keyspace, now, EVICTIONS_PER_STEP, bytes);
             if is_replica && done.is_some() {
@@ -139,7 +140,7 @@ impl Worker {
             }
             steps += 1;
         };
-        self.server.refresh_wall_clock();
+        self.server.clock_mut().refresh_wall_clock();
         self.server.note_latency("eviction-cycle", monotonic_us() - started_us);
         may_write
     }

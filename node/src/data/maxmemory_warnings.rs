@@ -50,7 +50,7 @@ pub fn warn_about_setting(worker: &Worker) -> bool {
             "maxmemory is {maxmemory} bytes, which leaves little or no room for keys: under load \
              the node needs about {overhead} bytes for itself with {} worker(s){backlog}. Writes \
              may fail with OOM. Raise maxmemory or lower 'workers'",
-            worker.server.workers
+            worker.server.workers()
         );
     }
     is_too_small
@@ -59,10 +59,10 @@ pub fn warn_about_setting(worker: &Worker) -> bool {
 /// Estimates the bytes that count against `maxmemory` on a busy node without keys: startup memory,
 /// network buffers and a small margin.
 fn overhead_bytes(worker: &Worker) -> u64 {
-    let workers = worker.server.workers;
+    let workers = worker.server.workers();
     // Each worker has receive buffers and spare output buffers.
     let buffer_bytes =
-        worker.server.settings.buffer_limit_bytes(workers).unwrap_or(0) * 2 * workers;
+        worker.server.settings().buffer_limit_bytes(workers).unwrap_or(0) * 2 * workers;
     worker.shared.server.startup_bytes() + buffer_bytes as u64 + FIRST_KEYS_BYTES
 }
 

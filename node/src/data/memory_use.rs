@@ -114,7 +114,7 @@ impl Worker {
     /// iteration.
     #[inline]
     pub fn publish_memory_use(&self) {
-        let (state, now_ms) = (&self.memory_use, self.server.now.mono_ms());
+        let (state, now_ms) = (&self.memory_use, self.server.now().mono_ms());
         if self.replication.snapshot.is_running() || self.gives_slots() {
             state.transfers_until_ms.set(now_ms + LINGER_MS);
         }
@@ -122,7 +122,7 @@ impl Worker {
         let uncounted_bytes = InFlightBytes::thread_bytes()
             + state.scripts_bytes as isize
             + state.stateful_libraries_bytes;
-        self.shared.workers[self.server.id].memory.store(Sample {
+        self.shared.workers[self.server.id()].memory.store(Sample {
             dataset_bytes: dataset_bytes as i64,
             overhead_bytes: (ringfort_heap::thread_bytes() - dataset_bytes - uncounted_bytes)
                 as i64,
@@ -162,7 +162,7 @@ impl Worker {
             true => ringfort_core::keyspace::snapshot::handed_over_bytes(&self.keyspace),
             false => 0,
         };
-        self.shared.workers[self.server.id].handed_over_bytes.store(handed_over_bytes, Relaxed);
+        self.shared.workers[self.server.id()].handed_over_bytes.store(handed_over_bytes, Relaxed);
     }
 }
 

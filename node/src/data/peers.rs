@@ -5,7 +5,7 @@ use std::io;
 use ringfort_core::resp::args::Args;
 use ringfort_net::{Stream, Token};
 use ringfort_server::input::{self, INPUT_PAUSE_BYTES};
-use ringfort_server::{CommandSource, ConnectionId, Flow, PeerHandler, Wait, deal, lookup_error};
+use ringfort_server::{CommandSource, ConnectionId, Flow, PeerHandler, Wait, lookup_error};
 
 use super::prepare::Prepared;
 use super::replication::{PrimaryLink, ReplicaSession, take_link_output};
@@ -21,11 +21,12 @@ impl PeerHandler for Worker {
         !link.is_file()
     }
 
-    fn accepted(&mut self, listener: usize, socket: Stream) {
-        match listener {
-            OWN_PORT => self.server.keep_connection(socket),
-            _ => deal(self, socket),
+    fn accepted(&mut self, listener: usize, stream: Stream) -> Option<Stream> {
+        if listener != OWN_PORT {
+            return Some(stream);
         }
+        self.server.keep_connection(stream);
+        None
     }
 
     fn link_received(&mut self, index: ConnectionId, connection: &mut Connection, data: &[u8]) {
@@ -45,9 +46,9 @@ impl PeerHandler for Worker {
     }
 
     fn is_link_ahead(&self, connection: &Connection) -> bool {
-        let waits = connection.wait != Wait::None || FromPrimary::is_held(self, connection);
-        waits && connection.input.len() > INPUT_PAUSE_BYTES
-            || connection.purpose.link().is_some_and(|link| link.is_ahead())
+        let waits = connection.wait() != Wait::None || FromPrimary::is_held(self, connection);
+        waits && connection.input().len() > INPUT_PAUSE_BYTES
+            || connection.kind().link().is_some_and(|link| link.is_ahead())
     }
 
     /// Moves replicas to the end of the connections to be flushed, because their sends are large
@@ -60,7 +61,7 @@ impl PeerHandler for Worker {
     }
 
     fn flush_peer(&mut self, connection: &mut Connection) -> bool {
-        if connection.purpose.link().is_some() {
+        if connection.kind().link().is_some() {
             let stays = self.settle_link(connection);
             self.store_log();
             if stays {
@@ -78,7 +79,7 @@ impl PeerHandler for Worker {
 
     fn replica_bytes(&self, connection: &Connection) -> usize {
         let end = self.shared.replication.log.end();
-        let Some(replica) = connection.purpose.replica() else { return 0 };
+        let Some(replica) = connection.kind().replica() else { return 0 };
         let log_bytes = replica.limited_bytes(end) as usize;
         log_bytes + self.snapshot_bytes_for(replica.stage(), log_bytes)
     }
@@ -97,7 +98,7 @@ impl CommandSource<Worker> for FromPrimary {
 
     fn is_held(worker: &Worker, connection: &Connection) -> bool {
         let holds = worker.replication.link_holds > 0;
-        connection.purpose.link().is_some_and(|link| holds && !link.is_file() || link.is_held())
+        connection.kind().link().is_some_and(|link| holds && !link.is_file() || link.is_held())
     }
 
     #[inline]

@@ -90,7 +90,7 @@ impl Worker {
     /// the lock for its redirections.
     #[inline]
     fn needs_lock_to_read(&self, connection: &Connection, prepared: &Prepared) -> bool {
-        connection.session.caller.tracker.is_some()
+        connection.session().caller.tracker.is_some()
             || self.server.has_monitors()
             || self.keyspace.settings.notify.contains(EventClasses::KEY_MISS)
             || self.cluster.as_ref().is_some_and(|cluster| {

@@ -51,7 +51,7 @@ impl Worker {
                 {
                     return self.reject(connection, spec, error);
                 }
-                if !connection.session.caller.is_primary
+                if !connection.session().caller.is_primary
                     && let Err(error) = self.check_memory(spec)
                 {
                     return self.reject(connection, spec, error);
@@ -82,7 +82,7 @@ impl Worker {
         handler: KeysHandler,
     ) -> Flow {
         let spec = command.spec;
-        let caller = connection.session.caller;
+        let caller = connection.session().caller;
         if !self.serves_only_key(command, Some(prepared.slot))
             && let Err(error) = self.check_slots(std::iter::once(*command), caller)
         {
@@ -170,7 +170,7 @@ impl Worker {
             return self.reject(connection, spec, error);
         }
         // Queueing takes memory, whatever the command.
-        if let Err(error) = self.make_room_for(connection.session.caller) {
+        if let Err(error) = self.make_room_for(connection.session().caller) {
             return self.reject(connection, spec, error);
         }
         if spec.flags.contains(Flags::PROTECTED)
@@ -179,13 +179,14 @@ impl Worker {
             return self.reject(connection, spec, error);
         }
         if self.cluster.is_some()
-            && let Err(error) = self.check_queued(command, connection.session.caller)
+            && let Err(error) = self.check_queued(command, connection.session().caller)
         {
             return self.reject(connection, spec, error);
         }
-        let transaction = connection.session.transaction.as_mut().expect("checked by the caller");
+        let transaction =
+            connection.session_mut().transaction.as_mut().expect("checked by the caller");
         transaction.push((*command).into());
-        let silent = connection.session.reply_mode != ReplyMode::On;
+        let silent = connection.session().reply_mode != ReplyMode::On;
         if !silent {
             connection.reply_buffer().extend_from_slice(b"+QUEUED\r\n");
         }

@@ -9,7 +9,7 @@ use ringfort_core::resp::Batch;
 use ringfort_core::store::{epoch, garbage};
 use ringfort_core::tracking::Tracking;
 use ringfort_script::FunctionFlags;
-use ringfort_server::http::{Description, HttpClient};
+use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, Server, Service, ServiceEvent, Wait};
 
@@ -112,7 +112,7 @@ impl Service for Worker {
     fn sleep(&mut self, until_us: u64, tasks: &Tasks) -> io::Result<()> {
         let (shared, replication) = (&self.shared.replication, &self.replication);
         let (reads, seen) = (!replication.readers.is_empty(), replication.log_end_seen);
-        let (kept, id) = (&replication.kept, self.server.id);
+        let (kept, id) = (&replication.kept, self.server.id());
         let is_woken =
             || reads && shared.log.end() != seen || kept.has_news_or_waits(&shared.append_only, id);
         self.server.sleep(until_us, tasks, is_woken)
@@ -124,8 +124,8 @@ impl Service for Worker {
         (mode, Some(if is_replica { "replica" } else { "master" }))
     }
 
-    async fn describe(http_client: &HttpClient<Self>) -> Description {
-        super::commands::info::describe(http_client).await
+    async fn describe(observer: &impl Observer<Self>) -> Description {
+        super::commands::info::describe(observer).await
     }
 
     fn subscribers(&self) -> Option<&Subscribers> {
@@ -172,14 +172,14 @@ impl Worker {
         if self.replication.snapshot.has_work() {
             // Submit the replies now, so that they do not wait for the next snapshot chunk.
             // If the driver is broken, the next iteration reports that.
-            let _ = self.server.sockets.iterate();
+            let _ = self.server.sockets_mut().iterate();
             self.produce_chunk();
         }
         self.publish_memory_use();
     }
 
     fn forget_connection(&mut self, index: ConnectionId, connection: &mut Connection) {
-        if connection.wait == Wait::Stripes {
+        if connection.wait() == Wait::Stripes {
             self.stop_waiting_for_stripes(index);
         }
         self.forget_link(connection);
@@ -187,7 +187,7 @@ impl Worker {
     }
 
     fn forget_session(&mut self, connection: &mut Connection) {
-        if !connection.session.watched.is_empty() {
+        if !connection.session().watched.is_empty() {
             self.unwatch(connection);
         }
         self.forget_subscriptions(connection);

@@ -8,7 +8,7 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::Reply;
 use ringfort_core::text::number;
 use ringfort_server::commands::run_session_command;
-use ringfort_server::{ConnectionId, Flow, Role, reply_to};
+use ringfort_server::{ConnectionId, Flow, Role};
 
 use crate::data::worker::{Connection, Worker};
 
@@ -27,17 +27,17 @@ impl Worker {
         let flow = match result {
             Ok(flow) => flow,
             Err(error) => {
-                self.server.command_stats.error(error.0.as_bytes());
-                if connection.session.caller.is_primary {
+                self.server.command_stats_mut().error(error.0.as_bytes());
+                if connection.session().caller.is_primary {
                     self.note_primary_error(command.spec, error.0.as_bytes());
                 }
-                let protocol = connection.session.protocol;
+                let protocol = connection.session().protocol;
                 Reply::new(connection.reply_buffer(), protocol).error(&error);
                 Flow::Next
             }
         };
         if !matches!(flow, Flow::Wait(_)) {
-            self.count_command(command, connection.id, failed);
+            self.count_command(command, connection.id(), failed);
         }
         flow
     }
@@ -60,35 +60,35 @@ impl Worker {
             Psync | Sync => return self.psync(index, connection, args),
             Unwatch => {
                 self.unwatch(connection);
-                reply_to(connection).ok();
+                connection.reply().ok();
             }
             Multi => {
-                if connection.session.in_transaction() {
+                if connection.session().in_transaction() {
                     return Err(Error::NESTED_MULTI);
                 }
-                connection.session.transaction = Some(Transaction::default());
-                reply_to(connection).ok();
+                connection.session_mut().transaction = Some(Transaction::default());
+                connection.reply().ok();
             }
             Discard => {
-                if connection.session.transaction.take().is_none() {
+                if connection.session_mut().transaction.take().is_none() {
                     return Err(Error::DISCARD_WITHOUT_MULTI);
                 }
                 self.unwatch(connection);
-                reply_to(connection).ok();
+                connection.reply().ok();
             }
             Select => {
-                connection.session.database = self.database_named(&args[1])?;
-                reply_to(connection).ok();
+                connection.session_mut().database = self.database_named(&args[1])?;
+                connection.reply().ok();
             }
             Readonly | Readwrite | Asking => {
                 if self.cluster.is_none() {
                     return Err(Error::NO_CLUSTER);
                 }
                 match which {
-                    Asking => connection.session.caller.asking = true,
-                    _ => connection.session.caller.reads_copies = which == Readonly,
+                    Asking => connection.session_mut().caller.asking = true,
+                    _ => connection.session_mut().caller.reads_copies = which == Readonly,
                 }
-                reply_to(connection).ok();
+                connection.reply().ok();
             }
             _ => unreachable!("dispatched separately or handled by the server crate"),
         }
@@ -113,28 +113,28 @@ impl Worker {
         connection: &mut Connection,
         command: &Command,
     ) -> Result<Flow, Error> {
-        if connection.session.in_transaction() {
+        if connection.session().in_transaction() {
             return Err(Error::WATCH_INSIDE_MULTI);
         }
-        self.check_slots(std::iter::once(*command), connection.session.caller)?;
+        self.check_slots(std::iter::once(*command), connection.session().caller)?;
         let stripes = self.stripes_of(command);
         let Some(mut worker) = self.lock(&stripes) else {
             return Ok(self.wait_for_stripes(index, &stripes));
         };
-        let (database, watcher) = (connection.session.database, Watcher(connection.id));
+        let (database, watcher) = (connection.session().database, Watcher(connection.id()));
         for bytes in command.args.from(1).iter() {
-            if connection.session.watched.insert(database, bytes) {
+            if connection.session_mut().watched.insert(database, bytes) {
                 worker.watch_key(watcher, database, bytes);
             }
         }
-        reply_to(connection).ok();
+        connection.reply().ok();
         Ok(Flow::Next)
     }
 
     /// Registers a WATCH of the key `bytes` for `watcher`, noting whether the key has already
     /// expired. Its stripe must be locked.
     pub fn watch_key(&mut self, watcher: Watcher, database: usize, bytes: &[u8]) {
-        let (key, now) = (self.keyspace.hasher.key(bytes), self.server.now.wall_ms);
+        let (key, now) = (self.keyspace.hasher.key(bytes), self.server.now().wall_ms);
         let entry = self.keyspace.databases[database].get(&key);
         let is_expired = entry.and_then(|entry| entry.expire_at()).is_some_and(|at| now > at);
         self.keyspace.followers.watch(watcher, database, &key, is_expired);

@@ -52,7 +52,7 @@ impl Reconfigure for Worker {
     fn reset_statistics(&mut self) {
         Worker::reset_statistics(self);
         // These counters are process-wide, so only one worker resets them.
-        if self.server.id == 0 {
+        if self.server.id() == 0 {
             self.shared.replication.counters.reset();
             self.shared.scripts.reset_statistics();
         }

@@ -119,7 +119,7 @@ async fn shut_down(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     worker.shared.signals.clear();
     let ended = std::mem::take(&mut *lock(&worker.shared.shutdown));
     for (to, number) in ended.joined {
-        worker.post(to, move |worker| worker.server.calls.finish(number, ()));
+        worker.post(to, move |worker| worker.server.calls_mut().finish(number, ()));
     }
     false
 }
@@ -136,8 +136,8 @@ fn join(worker: &WorkerHandle, now: bool) -> Option<(bool, Answer)> {
         return None;
     }
     shutdown.now |= now;
-    let (number, answer) = worker.server.calls.expect();
-    shutdown.joined.push((worker.server.id, number));
+    let (number, answer) = worker.server.calls_mut().expect();
+    shutdown.joined.push((worker.server.id(), number));
     let was_aborted = shutdown.stage == ShutdownStage::Aborted;
     drop(shutdown);
     worker.wake_ack_waiters();
@@ -201,12 +201,12 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         replication::append_only::end(worker).await;
     }
     // Stop accepting first, so that a client that sees its connection close cannot connect again.
-    on_worker(worker, 0, |worker| worker.server.sockets.unlisten_all()).await;
+    on_worker(worker, 0, |worker| worker.server.sockets_mut().unlisten_all()).await;
     let mut worker = worker.borrow_mut();
     worker.shared.server.shutting_down.store(true, Relaxed);
     worker.post_all(|worker| {
-        worker.server.sockets.unlisten_all();
-        worker.server.stopped = true;
+        worker.server.sockets_mut().unlisten_all();
+        worker.server.stop();
     });
     true
 }
@@ -244,7 +244,7 @@ async fn wait_for_replicas(worker: &WorkerHandle) {
     let end = replication.log.end();
     // Do not append a GETACK if this node has become a replica meanwhile, or if a failover needs
     // this exact offset. Replicas also acknowledge unprompted, only later.
-    if !replication.is_replica() && !worker.borrow().server.pause.is_by(PauseBy::Failover) {
+    if !replication.is_replica() && !worker.borrow().server.pause().is_by(PauseBy::Failover) {
         worker.borrow_mut().request_last_acks();
     }
     let behind =

@@ -200,7 +200,7 @@ async fn begin(worker: WorkerHandle, loaded: mpsc::Sender<Result<(), String>>) {
     let result = replication::load_at_start(&worker).await;
     if result.is_err() {
         worker.borrow().shared.server.shutting_down.store(true, Relaxed);
-        worker.borrow_mut().post_all(|worker| worker.server.stopped = true);
+        worker.borrow_mut().post_all(|worker| worker.server.stop());
     } else {
         report_slots_with_keys(&worker).await;
         let primary = worker.borrow().config.replication.replicaof.0.clone();

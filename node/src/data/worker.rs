@@ -69,7 +69,7 @@ pub struct Worker {
 
 impl Worker {
     pub fn new(server: Server<Worker>, shared: Arc<Shared>, config: Arc<Version<Config>>) -> Self {
-        let (id, workers) = (server.id, server.workers);
+        let (id, workers) = (server.id(), server.workers());
         let hasher = Hasher::new(shared.hash_seeds);
         let seed = shared.hash_seeds[0] ^ (id as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let settings = Settings::from_config(&config);

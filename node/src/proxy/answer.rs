@@ -3,7 +3,7 @@
 use ringfort_core::command_table::Command;
 use ringfort_core::resp::{Batch, Limits, Parser};
 use ringfort_proxy::gather::Gather;
-use ringfort_server::slow;
+use ringfort_server::note_slow_command;
 
 use super::Proxy;
 use super::reply_order::end_wait_if_over;
@@ -86,12 +86,12 @@ impl Proxy {
         if waiting.is_unblocked_for_move && matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n") {
             let command = upstream.answered_command(&waiting).to_vec();
             upstream.forget_answered(&waiting);
-            let waiting = waiting.for_retry(self.server.now.mono_us);
+            let waiting = waiting.for_retry(self.server.now().mono_us);
             let reason = "ERR timed out waiting for the keys to move to their new group".to_owned();
             self.keep(0, upstream.kind, command, waiting, RetryTarget::Reroute, reason);
             return Ok(());
         }
-        let took_us = self.server.now.mono_us - waiting.began_us;
+        let took_us = self.server.now().mono_us - waiting.began_us;
         if self.server.is_slow(took_us.saturating_mul(1000))
             && waiting.alone != Exclusivity::Blocked
         {
@@ -113,19 +113,21 @@ impl Proxy {
             Origin::Client { index, generation, sequence } => {
                 let client = self.server.connection_of(index, generation);
                 // CLIENT UNBLOCK may already have answered the client.
-                let Some(client) = client.filter(|client| client.pending_replies.awaits(sequence))
+                let Some(client) =
+                    client.filter(|client| client.pending_replies().awaits(sequence))
                 else {
                     return;
                 };
-                client.pending_replies.settle(sequence, reply, &mut client.output);
+                let (pending, output) = client.pending_replies_and_output();
+                pending.settle(sequence, reply, output);
                 let (goes_on, is_done) =
-                    (end_wait_if_over(client), client.pending_replies.outstanding() == 0);
+                    (end_wait_if_over(client), client.pending_replies().outstanding() == 0);
                 if is_done && !self.held.is_empty() {
                     self.held.remove(&index);
                 }
                 self.server.list_dirty(index);
                 if goes_on {
-                    self.server.resume.push(index);
+                    self.server.connections_mut().resume(index);
                 }
             }
             Origin::Part { gather, part } => {
@@ -140,7 +142,7 @@ impl Proxy {
 
     pub(super) fn answer_error(&mut self, origin: Origin, text: &str) {
         self.stats.failed += 1;
-        self.server.command_stats.error(text.as_bytes());
+        self.server.command_stats_mut().error(text.as_bytes());
         self.answer(origin, format!("-{text}\r\n").as_bytes());
     }
 
@@ -150,7 +152,7 @@ impl Proxy {
     fn note_slow(&mut self, commands: &[u8], waiting: &PendingCommand, took_us: u64) {
         let Origin::Client { index, generation, .. } = waiting.origin else { return };
         let Some(client) = self.server.connection_of(index, generation) else { return };
-        let id = client.id;
-        each_command(commands, |command| slow::note(self, &command, id, took_us * 1000));
+        let id = client.id();
+        each_command(commands, |command| note_slow_command(self, &command, id, took_us * 1000));
     }
 }

@@ -52,7 +52,7 @@ impl Proxy {
     /// Resends each proxied blocking command whose keys have moved to another node, and fails those
     /// whose reply is overdue. Runs at most once per `CHECK_PERIOD_MS`.
     pub(super) fn check_blocked(&mut self) {
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         if now_ms < self.own_upstreams.checked_ms + CHECK_PERIOD_MS {
             return;
         }
@@ -83,7 +83,7 @@ impl Proxy {
             let command = command.to_vec();
             upstream.forget_waiting();
             upstream.fault = Some("no longer has the keys".to_owned());
-            let waiting = waiting.for_retry(self.server.now.mono_us);
+            let waiting = waiting.for_retry(self.server.now().mono_us);
             let reason = "ERR the node that took over the keys cannot be reached".to_owned();
             self.keep(0, kind, command, waiting, RetryTarget::Reroute, reason);
         } else if is_overdue && !is_displaced {
@@ -104,11 +104,11 @@ impl Proxy {
     /// command re-encoded with the remaining time, otherwise `None`.
     pub(super) fn resend_blocked(&mut self, origin: Origin) -> Option<Vec<u8>> {
         let Origin::Client { index, generation, .. } = origin else { return None };
-        let call = self.server.connection_of(index, generation)?.blocked_on?;
+        let call = self.server.connection_of(index, generation)?.blocked_on()?;
         let owner = self.owner_of(self.own_upstreams.blocked.get(&call)?);
         let blocked = self.own_upstreams.blocked.get_mut(&call)?;
         (blocked.owner, blocked.is_displaced) = (owner, false);
-        let remaining_ms = blocked.deadline_ms()?.saturating_sub(self.server.now.mono_ms());
+        let remaining_ms = blocked.deadline_ms()?.saturating_sub(self.server.now().mono_ms());
         blocking::with_timeout(&blocked.command.get(), remaining_ms)
     }
 }

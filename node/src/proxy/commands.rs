@@ -5,7 +5,7 @@ use ringfort_core::command_table::{Command, Handler, NodeCommand, OwnedCommand, 
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::Args;
 use ringfort_core::text::number;
-use ringfort_server::{ConnectionId, Flow, Role, commands, reply_to, start_task};
+use ringfort_server::{ConnectionId, Flow, Role, commands, start_task};
 
 use super::{Client, Connection, Proxy, groups, info, scatter_gather};
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
@@ -41,12 +41,12 @@ impl Proxy {
             Watch => return self.watch(index, connection, command),
             // Later commands may use a different connection to the same node, and could overtake
             // earlier ones.
-            Select | Hello | Reset if connection.pending_replies.outstanding() > 0 => {
+            Select | Hello | Reset if connection.pending_replies().outstanding() > 0 => {
                 return Flow::Wait(ringfort_server::Wait::Remote);
             }
             _ => {}
         }
-        self.server.start_timing();
+        self.server.clock_mut().start_timing();
         let result = match commands::run_session_command(self, connection, which, command) {
             Some(result) => result,
             None => self.own_session_command(connection, which, &command.args),
@@ -54,7 +54,7 @@ impl Proxy {
         match result {
             Ok(flow) => {
                 self.server.feed_monitors(connection, command);
-                self.count_command(command, connection.id, false);
+                self.count_command(command, connection.id(), false);
                 flow
             }
             Err(error) => self.fail(connection, command, error),
@@ -70,26 +70,26 @@ impl Proxy {
         use SessionCommand::*;
         match which {
             Multi => {
-                if connection.session.in_transaction() {
+                if connection.session().in_transaction() {
                     return Err(Error::NESTED_MULTI);
                 }
-                connection.session.transaction = Some(Transaction::default());
+                connection.session_mut().transaction = Some(Transaction::default());
             }
             Discard => {
-                if connection.session.transaction.take().is_none() {
+                if connection.session_mut().transaction.take().is_none() {
                     return Err(Error::DISCARD_WITHOUT_MULTI);
                 }
                 self.end_watching(connection);
             }
             Unwatch => self.end_watching(connection),
             Select => {
-                connection.session.database = self.database_named(&args[1])?;
+                connection.session_mut().database = self.database_named(&args[1])?;
                 self.select_while_watching(connection);
             }
             Readonly | Readwrite | Asking => return Err(Error::NO_CLUSTER),
             _ => return Err(not_offered("replication")),
         }
-        reply_to(connection).ok();
+        connection.reply().ok();
         Ok(Flow::Next)
     }
 
@@ -102,7 +102,7 @@ impl Proxy {
                 "ERR this proxy's backend is a cluster, which has only database 0",
             ));
         }
-        let databases = self.server.settings.databases;
+        let databases = self.server.settings().databases;
         database.filter(|database| *database < databases).ok_or(Error::DB_OUT_OF_RANGE)
     }
 
@@ -119,14 +119,14 @@ impl Proxy {
             return self.publish(index, connection, command);
         }
         // Wait for earlier commands, whose effects this one may read or change.
-        if connection.pending_replies.outstanding() > 0 {
+        if connection.pending_replies().outstanding() > 0 {
             return Flow::Wait(ringfort_server::Wait::Remote);
         }
         self.server.feed_monitors(connection, command);
-        self.server.start_timing();
+        self.server.clock_mut().start_timing();
         match which {
             Role => {
-                let mut reply = reply_to(connection);
+                let mut reply = connection.reply();
                 reply.array(3);
                 reply.text("master");
                 reply.int(0);
@@ -151,7 +151,7 @@ impl Proxy {
                 });
             }
         }
-        self.count_command(command, connection.id, false);
+        self.count_command(command, connection.id(), false);
         Flow::Next
     }
 }

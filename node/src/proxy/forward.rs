@@ -105,7 +105,7 @@ impl Proxy {
         self.server.feed_monitors(connection, command);
         let waiting = PendingCommand { is_read, ..self.owe(index, connection) };
         self.submit_args(upstream, &command.args, waiting);
-        self.count_command(command, connection.id, false);
+        self.count_command(command, connection.id(), false);
         Flow::Next
     }
 
@@ -143,7 +143,7 @@ impl Proxy {
 
     #[inline]
     pub(super) fn node_of(&self, place: KeyPartition, is_read: bool) -> Option<NodeNumber> {
-        self.places.node_of(place, is_read, self.server.now.mono_ms())
+        self.places.node_of(place, is_read, self.server.now().mono_ms())
     }
 
     /// Whether a proxy client's next command must wait for the replies to earlier ones, because too
@@ -155,16 +155,16 @@ impl Proxy {
         connection: &Connection,
         command: &Command,
     ) -> bool {
-        let large_max = match connection.pending_replies.last_reply_bytes() {
+        let large_max = match connection.pending_replies().last_reply_bytes() {
             0 => REMOTE_LARGE_FIRST_MAX,
             _ => REMOTE_LARGE_MAX,
         };
-        connection.pending_replies.outstanding() > 0
-            && (connection.pending_replies.outstanding() >= REMOTE_MAX
-                || connection.pending_replies.outstanding() >= large_max
+        connection.pending_replies().outstanding() > 0
+            && (connection.pending_replies().outstanding() >= REMOTE_MAX
+                || connection.pending_replies().outstanding() >= large_max
                     && !has_short_reply(command)
-                || connection.pending_replies.outstanding() as usize
-                    * connection.pending_replies.last_reply_bytes()
+                || connection.pending_replies().outstanding() as usize
+                    * connection.pending_replies().last_reply_bytes()
                     > OUTPUT_PAUSE_BYTES
                 || !self.held.is_empty() && self.held.contains(&index))
     }
@@ -182,16 +182,17 @@ impl Proxy {
             origin: Origin::Client {
                 index,
                 generation: self.server.generation(index),
-                sequence: connection
-                    .pending_replies
-                    .reserve(connection.session.reply_mode != ReplyMode::On),
+                sequence: {
+                    let is_silent = connection.session().reply_mode != ReplyMode::On;
+                    connection.pending_replies_mut().reserve(is_silent)
+                },
             },
             bytes: 0,
             before: 0,
             is_read: false,
             alone: Exclusivity::No,
             is_unblocked_for_move: false,
-            began_us: self.server.now.mono_us,
+            began_us: self.server.now().mono_us,
             sent_us: 0,
         }
     }
@@ -206,8 +207,8 @@ impl Proxy {
     ) -> UpstreamKind {
         UpstreamKind {
             node,
-            protocol: connection.session.protocol,
-            database: connection.session.database as u16,
+            protocol: connection.session().protocol,
+            database: connection.session().database as u16,
             reads_copies: is_read && self.reads_copies(),
             number: match self.shared.backends.connections {
                 1 => 0,
@@ -327,7 +328,7 @@ impl Proxy {
                 }
             }
         }
-        self.count_command(command, connection.id, false);
+        self.count_command(command, connection.id(), false);
         Flow::Next
     }
 

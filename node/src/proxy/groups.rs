@@ -138,7 +138,7 @@ impl Proxy {
         for (number, reply) in std::mem::take(&mut self.moves.answers) {
             self.go_on_with(number, &reply);
         }
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         if self.groups.as_ref().is_some_and(|groups| now_ms >= groups.next_timeout_ms()) {
             self.with_machine(Machine::tick);
         }
@@ -179,7 +179,7 @@ impl Proxy {
     /// backend group of even one slot.
     pub(super) fn waits_for_groups(&self) -> bool {
         let is_known = |map: &RouteMap| {
-            let now_ms = self.server.now.mono_ms();
+            let now_ms = self.server.now().mono_ms();
             Slot::all().any(|slot| !matches!(map.route(slot, now_ms), Route::Nowhere(_)))
         };
         let waits = !matches!(&self.places, RoutingTable::Groups(map, _) if is_known(map));
@@ -266,7 +266,7 @@ impl Proxy {
         if draining.upstreams.iter().any(is_under_way) {
             return;
         }
-        let (worker, serial) = (self.server.id, draining.serial);
+        let (worker, serial) = (self.server.id(), draining.serial);
         self.moves.draining = None;
         self.post(0, move |proxy| proxy.worker_drained(worker, serial));
     }
@@ -307,7 +307,7 @@ impl Proxy {
             return self.node_of(place, false).map_or(RouteDecision::Wait, RouteDecision::Send);
         };
         let Some(slot) = group_slot(place) else { return RouteDecision::Wait };
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let group = match map.route(slot, now_ms) {
             Route::To(group) => group,
             Route::Through { from, to } if moved == Some((from, to)) => to,
@@ -326,7 +326,7 @@ impl Proxy {
     /// reply. `None` if the backends are not groups.
     pub(super) fn why_no_group(&self, place: KeyPartition) -> Option<&'static str> {
         let RoutingTable::Groups(map, _) = &self.places else { return None };
-        match map.route(group_slot(place)?, self.server.now.mono_ms()) {
+        match map.route(group_slot(place)?, self.server.now().mono_ms()) {
             Route::Nowhere(reason) => Some(reason.text()),
             _ => Some("its group is not responding"),
         }
@@ -396,7 +396,7 @@ impl Proxy {
             is_read: false,
             alone: Exclusivity::No,
             is_unblocked_for_move: false,
-            began_us: self.server.now.mono_us,
+            began_us: self.server.now().mono_us,
             sent_us: 0,
         };
         let upstream = self.shared_upstream(kind);
@@ -438,7 +438,7 @@ impl Proxy {
                 again.to = RetryTarget::Source;
             } else {
                 (again.due_us, again.to) =
-                    (self.server.now.mono_us + PAUSE_US, RetryTarget::Reroute);
+                    (self.server.now().mono_us + PAUSE_US, RetryTarget::Reroute);
             }
         } else {
             again.to = match again.to {
@@ -464,7 +464,7 @@ impl Proxy {
                 });
             }
             Some(Mover::Command(again, ..) | Mover::SourceRead(SourceRead { again, .. })) => {
-                let due_us = self.server.now.mono_us + PAUSE_US;
+                let due_us = self.server.now().mono_us + PAUSE_US;
                 self.again.push(PendingRetry { due_us, to: RetryTarget::Reroute, reason, ..again });
             }
             None => {}
@@ -494,7 +494,7 @@ impl Proxy {
             // If the removal failed, the next attempt finds the key busy again.
             let pause_us = if removed == Some(Value::Integer(1)) { 0 } else { PAUSE_US };
             let mut proxy = handle.borrow_mut();
-            let due_us = proxy.server.now.mono_us + pause_us;
+            let due_us = proxy.server.now().mono_us + pause_us;
             proxy.again.push(PendingRetry { due_us, to: RetryTarget::Reroute, ..again });
         });
     }

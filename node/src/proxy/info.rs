@@ -45,8 +45,8 @@ impl WorkerInfo {
     async fn of(worker: Handle<Proxy>) -> WorkerInfo {
         let (mut count, mut blocked) = (0, 0);
         let look = |connection: &Connection| {
-            count += usize::from(connection.purpose.is_client());
-            blocked += usize::from(connection.blocked_on.is_some());
+            count += usize::from(connection.kind().is_client());
+            blocked += usize::from(connection.blocked_on().is_some());
         };
         Steps::begin().each_connection(&worker, look).await;
         let proxy = worker.borrow();
@@ -67,9 +67,9 @@ impl WorkerInfo {
             clients: count,
             blocked_clients: blocked,
             listening_clients: proxy.listening_clients(),
-            rate: proxy.server.maintenance.rates()[0],
-            server: proxy.server.stats,
-            error_replies: proxy.server.command_stats.error_replies,
+            rate: proxy.server.meter().rates()[0],
+            server: *proxy.server.stats(),
+            error_replies: proxy.server.command_stats().error_replies,
             stats: proxy.stats,
             nodes,
         }
@@ -93,7 +93,7 @@ pub async fn text(client: &Client, args: &OwnedArgs) -> String {
     let proxy = client.worker.borrow();
     info::sections(&SECTIONS, &args.args(), |section, text| match section {
         "server" => server(&proxy, text),
-        "tls" => proxy.server.shared.certificates.write_info(text),
+        "tls" => proxy.server.shared().certificates.write_info(text),
         "clients" => fields!(text,
             "connected_clients": sum(&parts, |part| part.clients as u64),
             "maxclients": proxy.config.clients.maxclients,
@@ -153,13 +153,13 @@ fn server(proxy: &Proxy, text: &mut String) {
     info::write_process(
         text,
         &ProcessInfo {
-            shared: &proxy.server.shared,
+            shared: proxy.server.shared(),
             mode: proxy.mode().0,
             supervised: config.process.supervisor(),
             port: config.port_or_other(false),
             hz: config.process.hz,
             file: config.file.as_deref(),
-            has_several_workers: proxy.server.workers > 1,
+            has_several_workers: proxy.server.workers() > 1,
         },
     );
     fields!(text, "ringfort_version": RINGFORT_VERSION, "ringfort_role": "proxy");

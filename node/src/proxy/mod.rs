@@ -38,7 +38,7 @@ use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{self, Command, Flags, ProcessRole, Spec};
 use ringfort_core::resp::Batch;
 use ringfort_server::facts::{Fact, Version};
-use ringfort_server::http::{Description, HttpClient};
+use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, PeerHandler, Server, Service, ServiceEvent};
 
@@ -128,7 +128,7 @@ impl Proxy {
     }
 
     fn run_periodic_work(&mut self) {
-        if self.server.id == 0 && self.shared.signals.take().is_some() {
+        if self.server.id() == 0 && self.shared.signals.take().is_some() {
             self.stop();
         }
         self.time_out_silent_nodes();
@@ -137,7 +137,7 @@ impl Proxy {
     }
 
     fn forget_connection(&mut self, index: ConnectionId, connection: &mut Connection) {
-        match connection.purpose.link() {
+        match connection.kind().link() {
             Some(upstreams::Link::Upstream(number)) => self.upstream_ended(*number, None),
             Some(upstreams::Link::Publisher(publisher)) => {
                 let node = publisher.node;
@@ -194,8 +194,8 @@ impl Service for Proxy {
         self.queue_command(connection, command)
     }
 
-    async fn describe(http_client: &HttpClient<Self>) -> Description {
-        Description { info: info::for_http_client(&http_client.client).await, cluster_nodes: None }
+    async fn describe(observer: &impl Observer<Self>) -> Description {
+        Description { info: info::for_http_client(observer.client()).await, cluster_nodes: None }
     }
 
     #[inline]
@@ -246,7 +246,7 @@ impl PeerHandler for Proxy {
     type PendingReplies = ReplyOrder;
 
     fn link_received(&mut self, _: ConnectionId, connection: &mut Connection, data: &[u8]) {
-        match connection.purpose.link() {
+        match connection.kind().link() {
             Some(upstreams::Link::Upstream(number)) => self.upstream_received(*number, data),
             Some(upstreams::Link::Publisher(_)) => self.publisher_received(connection, data),
             None => {}
@@ -254,7 +254,8 @@ impl PeerHandler for Proxy {
     }
 
     fn delays_output(&mut self, index: ConnectionId, connection: &mut Connection) -> bool {
-        self.server.workers > 1 && self.delayed.delays(index, connection, self.server.now.mono_us)
+        self.server.workers() > 1
+            && self.delayed.delays(index, connection, self.server.now().mono_us)
     }
 }
 

@@ -116,9 +116,9 @@ impl Proxy {
     pub(super) fn own_upstream_answered(&mut self, waiting: &PendingCommand, is_error: bool) {
         let Origin::Client { index, generation, .. } = waiting.origin else { return };
         if let Some(client) = self.server.connection_of(index, generation)
-            && let Some(call) = client.blocked_on.take()
+            && let Some(call) = client.end_blocking()
         {
-            self.server.calls.finish(call, ());
+            self.server.calls_mut().finish(call, ());
         }
         let Some(own) = self.own_upstreams.clients.get_mut(&index) else { return };
         match waiting.alone {
@@ -140,7 +140,7 @@ impl Proxy {
         if own.holds {
             self.submit(own.number, b"*1\r\n$7\r\nUNWATCH\r\n", self.discarded_reply());
         }
-        self.own_upstreams.spare.push((own.number, self.server.now.mono_ms()));
+        self.own_upstreams.spare.push((own.number, self.server.now().mono_ms()));
     }
 
     /// Marks any client's WATCH on the backend connection `number` as lost, because the connection
@@ -160,7 +160,7 @@ impl Proxy {
         command: &Command,
         place: KeyPartition,
     ) -> Flow {
-        if connection.pending_replies.outstanding() > 0 {
+        if connection.pending_replies().outstanding() > 0 {
             return Flow::Wait(Wait::Remote);
         }
         self.server.feed_monitors(connection, command);
@@ -178,10 +178,10 @@ impl Proxy {
                 self.no_node_error(place),
             );
         }
-        self.count_command(command, connection.id, false);
+        self.count_command(command, connection.id(), false);
 
-        let (call, ended) = self.server.calls.expect();
-        connection.blocked_on = Some(call);
+        let (call, ended) = self.server.calls_mut().expect();
+        connection.block_on(call);
         self.own_upstreams.blocked.insert(call, Blocked::new((*command).into(), waiting, node));
         let handle = self.server.handle();
         self.server.spawn(async move {
@@ -203,7 +203,7 @@ impl Proxy {
         let Origin::Client { index, generation, sequence } = waiting.origin else { return None };
         self.server
             .connection_of(index, generation)
-            .filter(|client| client.pending_replies.awaits(sequence))
+            .filter(|client| client.pending_replies().awaits(sequence))
     }
 
     /// Ends the tracking of the blocking command with this call ID, after its reply or CLIENT
@@ -215,8 +215,8 @@ impl Proxy {
         };
         let Origin::Client { index, generation, .. } = waiting.origin else { return };
         let Some(client) = self.server.connection_of(index, generation) else { return };
-        let null = null_of(command.spec, client.session.protocol);
-        match client.unblocked.take() {
+        let null = null_of(command.spec, client.session().protocol);
+        match client.take_unblocked() {
             Some(Unblock::Timeout) => self.end_wait(&waiting, null),
             Some(Unblock::Error | Unblock::RoleChanged) => {
                 self.fail_wait(&waiting, &Error::UNBLOCKED)
@@ -230,8 +230,8 @@ impl Proxy {
         let blocked = std::mem::take(&mut self.own_upstreams.blocked);
         for Blocked { command, waiting, .. } in blocked.values() {
             let Some(client) = self.waiting_client(waiting) else { continue };
-            let Some(user) = client.session.restricted_user().cloned() else { continue };
-            let (sender, database) = (Sender::Client(client.id), client.session.database);
+            let Some(user) = client.session().restricted_user().cloned() else { continue };
+            let (sender, database) = (Sender::Client(client.id()), client.session().database);
             if let Err(error) =
                 self.server.enforce(sender, &user, &command.get(), database, Context::TopLevel)
             {
@@ -255,8 +255,8 @@ impl Proxy {
     fn end_wait(&mut self, waiting: &PendingCommand, reply: &[u8]) {
         let Some(client) = self.waiting_client(waiting) else { return };
         let index = client.index();
-        if let Some(call) = client.blocked_on.take() {
-            self.server.calls.finish(call, ());
+        if let Some(call) = client.end_blocking() {
+            self.server.calls_mut().finish(call, ());
         }
         let own = self.own_upstreams.clients.get(&index).copied();
         self.drop_own_upstream(index);
@@ -305,7 +305,7 @@ impl Proxy {
     /// Sends a client's SELECT on its exclusive backend connection if it is watching keys, so that
     /// they stay watched. The reply is discarded.
     pub(super) fn select_while_watching(&mut self, connection: &Connection) {
-        let database = connection.session.database;
+        let database = connection.session().database;
         if let Some((number, ..)) = self.watching_upstream(connection.index()) {
             self.upstream(number).kind.database = database as u16;
             let select = encoded([&b"SELECT"[..], database.to_string().as_bytes()]);
@@ -323,7 +323,7 @@ impl Proxy {
             is_read: false,
             alone: Exclusivity::No,
             is_unblocked_for_move: false,
-            began_us: self.server.now.mono_us,
+            began_us: self.server.now().mono_us,
             sent_us: 0,
         }
     }
@@ -368,7 +368,7 @@ impl Proxy {
     /// Closes the pooled exclusive backend connections that have been unused for `UNUSED_MS`.
     /// Called periodically.
     pub(super) fn close_unused_upstreams(&mut self) {
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let is_old = |(_, since_ms): &(usize, u64)| now_ms >= since_ms + UNUSED_MS;
         while let Some(at) = self.own_upstreams.spare.iter().position(is_old) {
             let (number, _) = self.own_upstreams.spare.swap_remove(at);

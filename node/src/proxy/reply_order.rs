@@ -161,14 +161,14 @@ impl PendingReplies for ReplyOrder {
 /// Ends a client's wait if it waits for backends and all have answered, or for its output to drain
 /// and that has been sent. Returns whether it did.
 pub fn end_wait_if_over(client: &mut Connection) -> bool {
-    let is_over = match client.wait {
-        Wait::Remote => client.pending_replies.outstanding == 0,
+    let is_over = match client.wait() {
+        Wait::Remote => client.pending_replies().outstanding == 0,
         // If a send is in flight, its completion resumes the connection.
-        Wait::Output => !client.is_sending && client.waiting_output_bytes() == 0,
+        Wait::Output => !client.is_sending() && client.waiting_output_bytes() == 0,
         _ => false,
     };
     if is_over {
-        client.wait = Wait::None;
+        client.set_wait(Wait::None);
     }
     is_over
 }
@@ -180,9 +180,10 @@ pub struct DelayedOutput(VecDeque<(u64, ConnectionId)>);
 impl DelayedOutput {
     /// Returns whether the client's output should wait for outstanding replies.
     pub fn delays(&mut self, index: ConnectionId, client: &mut Connection, now_us: u64) -> bool {
-        let replies = &mut client.pending_replies;
+        let (output_bytes, is_waiting) = (client.output().len(), client.wait() == Wait::Remote);
+        let replies = client.pending_replies_mut();
         let was_delayed = replies.delay.is_some();
-        let delays = replies.delays(client.output.len(), client.wait == Wait::Remote, now_us);
+        let delays = replies.delays(output_bytes, is_waiting, now_us);
         if let Some(delay) = replies.delay.filter(|_| !was_delayed) {
             self.0.push_back((delay.until_us, index));
         }
@@ -192,7 +193,7 @@ impl DelayedOutput {
     /// Schedules the output of the clients whose delay has expired.
     pub fn release_due(&mut self, server: &mut Server<Proxy>) {
         while let Some(&(until_us, index)) = self.0.front()
-            && until_us <= server.now.mono_us
+            && until_us <= server.now().mono_us
         {
             self.0.pop_front();
             server.list_dirty(index);
@@ -202,7 +203,7 @@ impl DelayedOutput {
     /// Returns when the next delay expires, in monotonic microseconds.
     pub fn next_due_us(&mut self, server: &mut Server<Proxy>) -> Option<u64> {
         while let Some(&(until_us, index)) = self.0.front() {
-            let delay = server.connection(index).and_then(|client| client.pending_replies.delay);
+            let delay = server.connection(index).and_then(|client| client.pending_replies().delay);
             if delay.is_some_and(|delay| delay.until_us == until_us) {
                 return Some(until_us);
             }

@@ -125,7 +125,7 @@ impl Proxy {
             }
             _ => return false,
         };
-        let waiting = waiting.for_retry(self.server.now.mono_us);
+        let waiting = waiting.for_retry(self.server.now().mono_us);
         if self.is_over(&waiting) {
             // The client gets the node's error.
             return false;
@@ -136,7 +136,7 @@ impl Proxy {
     }
 
     fn is_over(&self, waiting: &PendingCommand) -> bool {
-        self.server.now.mono_us >= waiting.began_us + self.shared.backends.timeout_ms * 1000
+        self.server.now().mono_us >= waiting.began_us + self.shared.backends.timeout_ms * 1000
     }
 
     /// Queues a command for the proxy to resend to `to` after `wait_us` microseconds, and holds
@@ -152,7 +152,7 @@ impl Proxy {
         reason: String,
     ) {
         self.hold_client(waiting.origin);
-        let due_us = self.server.now.mono_us + wait_us;
+        let due_us = self.server.now().mono_us + wait_us;
         let kind = UpstreamKind { reads_copies: false, ..kind };
         self.again.push(PendingRetry { due_us, kind, command, waiting, to, reason });
     }
@@ -188,7 +188,7 @@ impl Proxy {
             Origin::Mover(number) => return self.mover_failed(number, reason),
             Origin::Client { .. } | Origin::Part { .. } => {}
         }
-        let waiting = waiting.for_retry(self.server.now.mono_us);
+        let waiting = waiting.for_retry(self.server.now().mono_us);
         let may_have_run = was_sent && !waiting.is_read;
         if may_have_run {
             let text = format!("{reason}; the command may or may not have run");
@@ -220,7 +220,7 @@ impl Proxy {
     /// Routes and resends the proxy's queued retries that are due, migrating their keys first if
     /// their slot is moving. Fails those that have timed out.
     pub(super) fn send_due_retries(&mut self) {
-        let now_us = self.server.now.mono_us;
+        let now_us = self.server.now().mono_us;
         let all = std::mem::take(&mut self.again).into_iter();
         let (due, later): (Vec<PendingRetry>, _) = all.partition(|again| again.due_us <= now_us);
         self.again = later;
@@ -258,7 +258,7 @@ impl Proxy {
 
     /// Queues a proxied command to be routed and sent again after a short delay.
     pub(super) fn retry_later(&mut self, again: PendingRetry) {
-        let due_us = self.server.now.mono_us + PAUSE_US;
+        let due_us = self.server.now().mono_us + PAUSE_US;
         self.again.push(PendingRetry { due_us, to: RetryTarget::Reroute, ..again });
     }
 
@@ -302,7 +302,7 @@ impl Proxy {
         match origin {
             Origin::Client { index, generation, sequence } => {
                 let client = self.server.connection_of(index, generation);
-                !client.is_some_and(|client| client.pending_replies.awaits(sequence))
+                !client.is_some_and(|client| client.pending_replies().awaits(sequence))
             }
             Origin::Part { .. } | Origin::Mover(_) | Origin::Nobody => false,
         }
@@ -318,9 +318,9 @@ impl Proxy {
     /// Makes every client that has a command in flight wait for its replies before its next command
     /// is forwarded. Called when keys may have moved, so that retries are not overtaken.
     pub(super) fn hold_all(&mut self) {
-        let connections = self.server.connections();
+        let connections = self.server.connections().iter();
         let busy =
-            connections.filter(|(_, connection)| connection.pending_replies.outstanding() > 0);
+            connections.filter(|(_, connection)| connection.pending_replies().outstanding() > 0);
         self.held.extend(busy.map(|(index, _)| index));
     }
 }

@@ -22,8 +22,8 @@ impl Proxy {
     }
 
     fn close_clients(&mut self) {
-        self.server.sockets.unlisten_all();
-        let clients = self.server.connections().filter(|(_, it)| it.purpose.is_client());
+        self.server.sockets_mut().unlisten_all();
+        let clients = self.server.connections().iter().filter(|(_, it)| it.kind().is_client());
         let clients: Vec<ConnectionId> = clients.map(|(index, _)| index).collect();
         clients.into_iter().for_each(|index| self.close_connection(index));
     }
@@ -46,6 +46,6 @@ async fn end(worker: Handle) {
         }
     }
     let mut worker = worker.borrow_mut();
-    worker.server.shared.shutting_down.store(true, Relaxed);
-    worker.post_all(|proxy| proxy.server.stopped = true);
+    worker.server.shared().shutting_down.store(true, Relaxed);
+    worker.post_all(|proxy| proxy.server.stop());
 }

@@ -160,8 +160,8 @@ impl Proxy {
         if source.missing.is_empty() && !source.nodes.is_empty() {
             return None;
         }
-        let (call, answer) = self.server.calls.expect();
-        self.server.calls.limit(call, ringfort_net::clock::monotonic_us() + timeout_us);
+        let (call, answer) = self.server.calls_mut().expect();
+        self.server.calls_mut().limit(call, ringfort_net::clock::monotonic_us() + timeout_us);
         source.waiters.push(call);
         Some(answer)
     }
@@ -187,7 +187,7 @@ impl Proxy {
             Some(PublisherState::Open { index }) => {
                 let index = *index;
                 if let Some(connection) = self.server.connection(index) {
-                    connection.output.extend(encoded([word, name]));
+                    connection.output_mut().extend(encoded([word, name]));
                     self.server.list_dirty(index);
                 }
             }
@@ -237,7 +237,7 @@ impl Proxy {
         let session = Session::own();
         let purpose = ConnectionKind::Link(Box::new(Link::Publisher(publisher)));
         let (index, mut connection) = self.server.attach_own(socket, session, purpose);
-        connection.output = output;
+        *connection.output_mut() = output;
         self.server.insert_connection(index, connection);
         self.server.list_dirty(index);
         self.subscriptions.publishers.insert(node, PublisherState::Open { index });
@@ -256,7 +256,7 @@ impl Proxy {
                 }
             }
         }
-        if is_wanted && !self.server.stopped {
+        if is_wanted && !self.server.is_stopped() {
             self.look_again();
             self.connect_publisher(node, PAUSE_MS);
         }
@@ -295,7 +295,7 @@ impl Proxy {
     pub(super) fn publisher_received(&mut self, connection: &mut Connection, mut data: &[u8]) {
         let generation = self.server.generation(connection.index());
         let faulty = (connection.index(), generation);
-        let Some(Link::Publisher(publisher)) = connection.purpose.link_mut() else { return };
+        let Some(Link::Publisher(publisher)) = connection.kind_mut().link_mut() else { return };
         loop {
             match publisher.parser.next(&mut data) {
                 Ok(Some(value)) if publisher.greetings > 0 => {
@@ -342,7 +342,7 @@ impl Proxy {
         };
         let (Some(mut push), Some(name)) = (push, parts.get(1)) else { return };
         for subscriber in self.subscriptions.listeners.receivers(kind, name, HOME) {
-            self.server.push(Token(subscriber.0), &mut push);
+            self.server.connections_mut().push(Token(subscriber.0), &mut push);
         }
     }
 
@@ -354,13 +354,13 @@ impl Proxy {
         source.missing.retain(|missing| *missing != node);
         if source.missing.is_empty() {
             let waiters = std::mem::take(&mut source.waiters);
-            waiters.into_iter().for_each(|call| self.server.calls.finish(call, ()));
+            waiters.into_iter().for_each(|call| self.server.calls_mut().finish(call, ()));
         }
     }
 
     /// Removes all subscriptions of a client whose session ends.
     pub(super) fn end_subscriptions(&mut self, connection: &mut Connection) {
-        let session = &mut connection.session;
+        let session = connection.session_mut();
         (session.subscriptions, session.shard_subscriptions) = (0, 0);
         (session.patterns, session.subscription_bytes) = (0, 0);
         for (kind, names) in self.subscriptions.listeners.forget(connection.subscriber()) {

@@ -48,7 +48,7 @@ impl Proxy {
     /// Asks worker 0 to refresh the topology, at most once per `PAUSE_MS`.
     #[cold]
     pub(super) fn look_again(&mut self) {
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         if now_ms < self.look.asked_ms + PAUSE_MS {
             return;
         }
@@ -56,7 +56,7 @@ impl Proxy {
         self.post(0, |proxy| {
             proxy.look.is_wanted = true;
             if let Some(call) = proxy.look.call.take() {
-                proxy.server.calls.finish(call, ());
+                proxy.server.calls_mut().finish(call, ());
             }
         });
     }
@@ -113,10 +113,10 @@ pub async fn watch(worker: Handle, began: impl FnOnce()) {
         sleep_ms(&worker, PAUSE_MS).await;
         let pause = {
             let mut proxy = worker.borrow_mut();
-            let (call, answer) = proxy.server.calls.expect();
+            let (call, answer) = proxy.server.calls_mut().expect();
             let pause_ms = if proxy.look.is_wanted { 0 } else { PERIOD_MS };
             let until_us = ringfort_net::clock::monotonic_us() + pause_ms * 1000;
-            proxy.server.calls.limit(call, until_us);
+            proxy.server.calls_mut().limit(call, until_us);
             proxy.look.call = Some(call);
             answer
         };

@@ -47,9 +47,10 @@ impl Proxy {
             let text = format!("ERR '{name}' cannot be part of a transaction through a proxy");
             return self.reject(connection, spec, Error::text(text));
         }
-        let transaction = connection.session.transaction.as_mut().expect("checked by the caller");
+        let transaction =
+            connection.session_mut().transaction.as_mut().expect("checked by the caller");
         transaction.push((*command).into());
-        if connection.session.reply_mode == ReplyMode::On {
+        if connection.session().reply_mode == ReplyMode::On {
             connection.reply_buffer().extend_from_slice(b"+QUEUED\r\n");
         }
         Flow::Next
@@ -90,16 +91,16 @@ impl Proxy {
         command: &Command,
     ) -> Flow {
         let spec = command.spec;
-        if connection.session.transaction.is_none() {
+        if connection.session().transaction.is_none() {
             return self.fail(connection, command, Error::EXEC_WITHOUT_MULTI);
         }
         let watching = self.watching_upstream(index);
         if self.must_wait(index, connection, command)
-            || watching.is_some() && connection.pending_replies.outstanding() > 0
+            || watching.is_some() && connection.pending_replies().outstanding() > 0
         {
             return Flow::Wait(Wait::Remote);
         }
-        let transaction = connection.session.transaction.take().expect("checked above");
+        let transaction = connection.session_mut().transaction.take().expect("checked above");
         if transaction.failed {
             self.end_watching(connection);
             return self.reject(connection, spec, Error::EXEC_ABORT);
@@ -128,7 +129,7 @@ impl Proxy {
                 if !holds || !is_there {
                     // The node that now has the keys was not watching them.
                     self.end_watching(connection);
-                    let null = null_array(connection.session.protocol);
+                    let null = null_array(connection.session().protocol);
                     connection.reply_buffer().extend_from_slice(null);
                     return Flow::Next;
                 }
@@ -159,7 +160,7 @@ impl Proxy {
             }
         }
         self.server.feed_monitors(connection, command);
-        self.count_command(command, connection.id, false);
+        self.count_command(command, connection.id(), false);
         Flow::Next
     }
 
@@ -177,11 +178,11 @@ impl Proxy {
         command: &Command,
     ) -> Flow {
         let Command { spec, args } = command;
-        if connection.session.in_transaction() {
+        if connection.session().in_transaction() {
             return self.fail(connection, command, Error::WATCH_INSIDE_MULTI);
         }
         // Keep WATCH in order at the node with the client's commands on shared upstreams.
-        if connection.pending_replies.outstanding() > 0 {
+        if connection.pending_replies().outstanding() > 0 {
             return Flow::Wait(Wait::Remote);
         }
         let place = match self.spread(command) {
@@ -205,7 +206,7 @@ impl Proxy {
         } else {
             self.retry_unroutable(kind, encoded(args.iter()), waiting, self.no_node_error(place));
         }
-        self.count_command(command, connection.id, false);
+        self.count_command(command, connection.id(), false);
         Flow::Taken(Wait::Remote)
     }
 }

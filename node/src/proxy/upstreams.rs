@@ -83,7 +83,7 @@ impl Proxy {
     /// is retried or fails instead.
     #[inline]
     pub(super) fn submit(&mut self, number: usize, command: &[u8], waiting: PendingCommand) {
-        let now_us = self.server.now.mono_us;
+        let now_us = self.server.now().mono_us;
         let is_grouped = self.shared.connection_name.is_some();
         let upstream = self.upstream(number);
         if let UpstreamState::Resting { until_ms, reason } = &upstream.state
@@ -143,12 +143,12 @@ impl Proxy {
                 UpstreamState::Open { .. } if upstream.greetings > 0 => {}
                 UpstreamState::Open { index, generation } => {
                     if let Some(connection) = self.server.connection(index) {
-                        if connection.ended {
+                        if connection.has_ended() {
                             // The connection has ended, so no reply would arrive.
                             self.faulty.push((index, generation));
                             continue;
                         }
-                        connection.output.extend_from_slice(upstream.take_unsent());
+                        connection.output_mut().extend_from_slice(upstream.take_unsent());
                         self.server.list_dirty(index);
                     }
                 }
@@ -203,10 +203,10 @@ impl Proxy {
         let session = Session::own();
         let purpose = ConnectionKind::Link(Box::new(Link::Upstream(number)));
         let (index, mut connection) = self.server.attach_own(socket, session, purpose);
-        connection.output = hello;
+        *connection.output_mut() = hello;
         self.server.insert_connection(index, connection);
         let generation = self.server.generation(index);
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let upstream = self.upstream(number);
         upstream.state = UpstreamState::Open { index, generation };
         (upstream.greetings, upstream.quiet_since_ms) = (greetings, now_ms);
@@ -255,7 +255,7 @@ impl Proxy {
             return;
         }
         let was_greeting = upstream.greetings > 0;
-        upstream.quiet_since_ms = self.server.now.mono_ms();
+        upstream.quiet_since_ms = self.server.now().mono_ms();
         let received = upstream.receive(data, |upstream, reply| self.replied(upstream, reply));
         let has_room = !upstream.held_up.is_empty() && upstream.has_room();
         let held_up = if has_room { std::mem::take(&mut upstream.held_up) } else { Vec::new() };
@@ -290,7 +290,7 @@ impl Proxy {
     /// `reason`. Its unanswered commands are retried or fail. Unless it was idle and healthy,
     /// reconnecting backs off and the topology is refreshed.
     pub(super) fn upstream_ended(&mut self, number: usize, reason: Option<String>) {
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let upstream = self.upstream(number);
         let kind = upstream.kind;
         let is_idle = upstream.is_idle();
@@ -326,7 +326,7 @@ impl Proxy {
     /// `backend timeout` with replies pending, unless a blocking command waits there. Called
     /// periodically.
     pub(super) fn time_out_silent_nodes(&mut self) {
-        let (now_ms, timeout_ms) = (self.server.now.mono_ms(), self.shared.backends.timeout_ms);
+        let (now_ms, timeout_ms) = (self.server.now().mono_ms(), self.shared.backends.timeout_ms);
         for upstream in self.upstreams.iter_mut().flatten() {
             let is_silent = !upstream.is_idle() && now_ms >= upstream.quiet_since_ms + timeout_ms;
             if let UpstreamState::Open { index, generation } = upstream.state

@@ -13,9 +13,7 @@ use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_server::conditions::until;
 use ringfort_server::subscribe::{self, Change};
-use ringfort_server::{
-    Client, Connection, ConnectionId, Flow, Role, commands, reply_to, start_task,
-};
+use ringfort_server::{Client, Connection, ConnectionId, Flow, Role, commands, start_task};
 
 use super::{Sentinel, actions, info};
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
@@ -82,7 +80,7 @@ impl Sentinel {
         connection: &mut Connection<Sentinel>,
         command: &Command,
     ) -> Flow {
-        self.server.start_timing();
+        self.server.clock_mut().start_timing();
         let result = match command.spec.handler {
             Handler::Session(which) => {
                 match commands::run_session_command(self, connection, which, command) {
@@ -99,7 +97,7 @@ impl Sentinel {
         };
         match result {
             Ok(flow) => {
-                self.count_command(command, connection.id, false);
+                self.count_command(command, connection.id(), false);
                 flow
             }
             Err(error) => self.fail(connection, command, error),
@@ -129,7 +127,7 @@ impl Sentinel {
         }
         let before = self.saving.wanted;
         let mut reply = Vec::new();
-        self.ask_machine(args, &mut Reply::new(&mut reply, connection.session.protocol))?;
+        self.ask_machine(args, &mut Reply::new(&mut reply, connection.session().protocol))?;
         let version = self.saving.wanted;
         if version == before {
             connection.reply_buffer().extend_from_slice(&reply);
@@ -153,11 +151,11 @@ impl Sentinel {
         match which {
             Info => {
                 let text = info::text(self, args);
-                reply_to(connection).verbatim("txt", &text);
+                connection.reply().verbatim("txt", &text);
             }
             Role => {
                 let names: Vec<&str> = self.machine.primaries().collect();
-                let mut reply = reply_to(connection);
+                let mut reply = connection.reply();
                 reply.array(2);
                 reply.text("sentinel");
                 reply.array(names.len());
@@ -175,7 +173,7 @@ impl Sentinel {
                 }
                 let now_ms = self.now_ms();
                 self.machine.handle_hello(now_ms, &args[2]);
-                reply_to(connection).int(1);
+                connection.reply().int(1);
             }
             Shutdown => {
                 ShutdownOn::asked(args)?.ok_or(NO_SHUTDOWN)?;
@@ -225,7 +223,7 @@ impl Sentinel {
 
     pub(super) fn stop(&mut self) {
         crate::warning!("User requested shutdown...");
-        self.server.shared.shutting_down.store(true, Relaxed);
-        self.server.stopped = true;
+        self.server.shared().shutting_down.store(true, Relaxed);
+        self.server.stop();
     }
 }

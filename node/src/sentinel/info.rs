@@ -1,7 +1,7 @@
 //! A sentinel's INFO reply.
 
 use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_server::http::HttpClient;
+use ringfort_server::http::Observer;
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::Steps;
 use ringfort_server::{RINGFORT_VERSION, Service, fields};
@@ -11,19 +11,19 @@ use super::Sentinel;
 const SECTIONS: [&str; 6] = ["server", "tls", "clients", "cpu", "stats", "sentinel"];
 
 pub fn text(sentinel: &Sentinel, args: &Args) -> String {
-    let clients = sentinel.server.connections().filter(|(_, it)| it.purpose.is_client());
+    let clients = sentinel.server.connections().iter().filter(|(_, it)| it.kind().is_client());
     // The calling client is out of the connection table while its command runs.
     sections(sentinel, args, clients.count() + 1)
 }
 
 /// Returns a sentinel's INFO text for an HTTP client, followed by per-primary metrics if its user
 /// may run SENTINEL MASTERS. See [`Role::describe`].
-pub async fn for_http_client(http_client: &HttpClient<Sentinel>) -> String {
-    let (worker, mut steps, mut clients) = (&http_client.client.worker, Steps::begin(), 0);
-    steps.each_connection(worker, |it| clients += usize::from(it.purpose.is_client())).await;
+pub async fn for_http_client(observer: &impl Observer<Sentinel>) -> String {
+    let (worker, mut steps, mut clients) = (&observer.client().worker, Steps::begin(), 0);
+    steps.each_connection(worker, |it| clients += usize::from(it.kind().is_client())).await;
     let mut text = sections(&worker.borrow(), &OwnedArgs::new([&b"INFO"[..]]).args(), clients);
     steps.next().await;
-    if http_client.may_run("SENTINEL MASTERS") {
+    if observer.may_run("SENTINEL MASTERS") {
         text += &worker.borrow().machine.watches();
     }
     text
@@ -32,7 +32,7 @@ pub async fn for_http_client(http_client: &HttpClient<Sentinel>) -> String {
 fn sections(sentinel: &Sentinel, args: &Args, connected: usize) -> String {
     info::sections(&SECTIONS, args, |section, text| match section {
         "server" => server(sentinel, text),
-        "tls" => sentinel.server.shared.certificates.write_info(text),
+        "tls" => sentinel.server.shared().certificates.write_info(text),
         "clients" => clients(sentinel, connected, text),
         "cpu" => info::write_cpu(text),
         "stats" => stats(sentinel, text),
@@ -45,7 +45,7 @@ fn server(sentinel: &Sentinel, text: &mut String) {
     info::write_process(
         text,
         &ProcessInfo {
-            shared: &sentinel.server.shared,
+            shared: sentinel.server.shared(),
             mode: sentinel.mode().0,
             supervised: config.process.supervisor(),
             port: config.port_or_other(false),
@@ -67,15 +67,15 @@ fn clients(sentinel: &Sentinel, connected: usize, text: &mut String) {
 }
 
 fn stats(sentinel: &Sentinel, text: &mut String) {
-    let stats = &sentinel.server.stats;
+    let stats = sentinel.server.stats();
     fields!(text,
         "total_connections_received": stats.connections_received,
         "total_commands_processed": stats.commands,
-        "instantaneous_ops_per_sec": sentinel.server.maintenance.rates()[0].round() as u64,
+        "instantaneous_ops_per_sec": sentinel.server.meter().rates()[0].round() as u64,
         "total_net_input_bytes": stats.input_bytes,
         "total_net_output_bytes": stats.output_bytes,
         "rejected_connections": stats.connections_rejected,
-        "total_error_replies": sentinel.server.command_stats.error_replies,
+        "total_error_replies": sentinel.server.command_stats().error_replies,
     );
     ringfort_server::info::write_denied(text, std::iter::once(stats));
 }

@@ -83,7 +83,7 @@ impl Sentinel {
         let Some(Some(index)) = self.connections.get(&id).copied() else { return };
         let Some(connection) = self.server.connection(index) else { return };
         let bytes = outgoing::encoded(command.iter().map(Vec::as_slice));
-        connection.output.extend_from_slice(&bytes);
+        connection.output_mut().extend_from_slice(&bytes);
         self.server.list_dirty(index);
     }
 
@@ -95,14 +95,14 @@ impl Sentinel {
         connection: &mut Connection<Sentinel>,
         mut data: &[u8],
     ) {
-        let ConnectionKind::Link(stream) = &mut connection.purpose else { return };
+        let ConnectionKind::Link(stream) = connection.kind_mut() else { return };
         loop {
             match stream.parser.next(&mut data) {
                 Ok(Some(reply)) => self.received.push((stream.id, reply)),
                 Ok(None) => return,
                 Err(error) => {
-                    crate::warning!("Closing the connection to {}: {error}", connection.peer);
-                    connection.close_after_reply = true;
+                    crate::warning!("Closing the connection to {}: {error}", connection.peer());
+                    connection.close_after_reply();
                     self.server.mark_dirty(index, connection);
                     return;
                 }

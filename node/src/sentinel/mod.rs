@@ -22,7 +22,7 @@ use ringfort_core::command_table::{self, Command, ProcessRole, Spec};
 use ringfort_core::resp::{Batch, Value};
 use ringfort_core::tracking::Tracking;
 use ringfort_server::facts::{Fact, Version};
-use ringfort_server::http::{Description, HttpClient};
+use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Connection, Flow, PeerHandler, Server, Service, ServiceEvent};
 
@@ -71,7 +71,7 @@ struct Sentinel {
 
 impl Sentinel {
     fn now_ms(&self) -> u64 {
-        self.server.now.mono_ms()
+        self.server.now().mono_ms()
     }
 
     /// Feeds received replies and timers to the sentinel state machine, and carries out its
@@ -141,8 +141,8 @@ impl Service for Sentinel {
         ("sentinel", None)
     }
 
-    async fn describe(http_client: &HttpClient<Self>) -> Description {
-        Description { info: info::for_http_client(http_client).await, cluster_nodes: None }
+    async fn describe(observer: &impl Observer<Self>) -> Description {
+        Description { info: info::for_http_client(observer).await, cluster_nodes: None }
     }
 
     fn sleep(&mut self, until_us: u64, tasks: &Tasks) -> io::Result<()> {
@@ -164,12 +164,12 @@ impl Service for Sentinel {
             ServiceEvent::Work { .. } => self.advance(),
             ServiceEvent::PeriodicWork if self.signals.take().is_some() => self.stop(),
             ServiceEvent::ConnectionClosed(_, connection) => {
-                if let Some(link) = connection.purpose.link() {
+                if let Some(link) = connection.kind().link() {
                     self.connection_ended(link.id());
                 }
             }
             ServiceEvent::SessionEnded(connection) => {
-                let session = &mut connection.session;
+                let session = connection.session_mut();
                 (session.subscriptions, session.patterns, session.subscription_bytes) = (0, 0, 0);
                 self.subscribers.forget(connection.subscriber());
             }

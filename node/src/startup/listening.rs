@@ -6,9 +6,9 @@ use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::SocketAddr as UnixAddress;
 
 use ringfort_net::listen;
+use ringfort_server::Certificates;
 use ringfort_server::listeners::{self, CannotListen, Listeners, PLAIN, TLS};
 use ringfort_server::os_error_text;
-use ringfort_server::tls::Certificates;
 use ringfort_tls::{Context, LoadError};
 use rustix::fs::{Access, access};
 

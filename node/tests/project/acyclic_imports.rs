@@ -1,6 +1,6 @@
-//! Imports between the directories of `node/src` must be acyclic, so that each can be understood
-//! and changed knowing only its dependencies. Imports between a directory and its ancestors are
-//! allowed in both directions.
+//! Imports between the directories of a crate must be acyclic, so that each can be understood and
+//! changed knowing only its dependencies. Imports between a directory and its ancestors are allowed
+//! in both directions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -89,11 +89,36 @@ fn imports(room: &ModulePath, path: &Path) -> Vec<ModulePath> {
     found
 }
 
-#[test]
-fn directory_imports_are_acyclic() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+fn sources_of(crate_directory: &str) -> Vec<(ModulePath, PathBuf)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(crate_directory);
     let mut files = Vec::new();
-    sources(&root, &Vec::new(), &mut files);
+    sources(&root.join("src"), &Vec::new(), &mut files);
+    files
+}
+
+#[test]
+fn directories_of_the_node_are_acyclic() {
+    assert_acyclic(sources_of("node"));
+}
+
+#[test]
+fn directories_of_the_server_are_acyclic() {
+    let files = sources_of("server");
+    let rooms: BTreeSet<&String> = files.iter().filter_map(|(room, _)| room.first()).collect();
+    // A file at the top, or an import through the crate's re-exports, could hide a cycle.
+    let macros = ["fields", "info", "log", "notice", "verbose", "warning"];
+    for (room, file) in &files {
+        assert!(!room.is_empty() || file.ends_with("lib.rs"), "{file:?} is in no directory");
+        for import in imports(room, file) {
+            let first = &import[0];
+            let is_of_root = macros.contains(&first.as_str()) || first.ends_with("_VERSION");
+            assert!(is_of_root || rooms.contains(first), "{file:?} imports {import:?}");
+        }
+    }
+    assert_acyclic(files);
+}
+
+fn assert_acyclic(files: Vec<(ModulePath, PathBuf)>) {
     let rooms: BTreeSet<ModulePath> = files.iter().map(|(room, _)| room.clone()).collect();
     // Maps each directory to the sibling directories that it imports, each with an example file.
     let mut below: BTreeMap<ModulePath, BTreeMap<ModulePath, PathBuf>> = BTreeMap::new();

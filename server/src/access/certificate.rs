@@ -4,33 +4,28 @@ use std::sync::Arc;
 
 use ringfort_tls::Certificate;
 
-use super::{Context, Denied, Refusal, Sender};
-use crate::connection::Connection;
-use crate::role::Role;
-use crate::server::Server;
-
-/// The field of a TLS client certificate that holds the ACL user name.
-#[derive(Clone, Copy, Debug)]
-pub enum UserField {
-    CommonName,
-    /// The user name is the first URI in the client's certificate that names an enabled user.
-    Uri,
-}
+use super::Sender;
+use crate::connection::state::Connection;
+use crate::role::operations::Role;
+use crate::role::server::Server;
+use crate::state::settings::UserField;
+use crate::stats::acl_log::{Context, Denied, Refusal};
 
 impl<R: Role> Server<R> {
     /// Authenticates a connection as the enabled ACL user named in its TLS certificate. If there is
     /// none, the connection keeps the default user and the failure goes to ACL LOG. Does nothing
     /// unless `tls-auth-clients-user` is set.
     pub(crate) fn log_in_by(&mut self, certificate: &Certificate, connection: &mut Connection<R>) {
-        let names = match self.settings.user_field {
+        let names = match self.settings().user_field {
             None => return,
             Some(UserField::CommonName) => Vec::from_iter(certificate.common_name()),
             Some(UserField::Uri) => certificate.uris(),
         };
-        let mut users = names.iter().filter_map(|name| self.settings.users.named(name.as_bytes()));
+        let mut users =
+            names.iter().filter_map(|name| self.settings().users.named(name.as_bytes()));
         if let Some(user) = users.find(|user| user.is_enabled()) {
-            connection.session.set_user(Arc::clone(user));
-            connection.session.authenticated = true;
+            connection.session_mut().set_user(Arc::clone(user));
+            connection.session_mut().authenticated = true;
         } else if let Some(name) = names.first() {
             let (denied, context) = (Denied::Certificate, Context::TopLevel);
             let refusal = Refusal { denied, context, object: b"", user: name.as_bytes() };

@@ -7,7 +7,7 @@
 //! [`Server::check_permissions`] for each.
 
 mod certificate;
-mod log;
+mod refusals;
 mod review;
 
 use std::sync::Arc;
@@ -18,16 +18,17 @@ use ringfort_core::error::{CommandResult, Error};
 use ringfort_core::resp::args::Args;
 use ringfort_core::text::number;
 
-use crate::connection::Connection;
-use crate::dispatch::{Flow, abort_exec};
-use crate::role::Role;
-use crate::server::Server;
-use crate::tracking;
+use crate::connection::state::Connection;
+use crate::features::tracking;
+use crate::role::errors::abort_exec;
+use crate::role::operations::Role;
+use crate::role::server::Server;
+use crate::role::service::Flow;
+use crate::stats::acl_log::{Denied, Refusal};
 
-pub use certificate::UserField;
-pub(crate) use log::Denied;
-use log::Refusal;
-pub use log::{Context, Log, Sender};
+pub use crate::state::settings::UserField;
+pub use crate::stats::acl_log::{Context, Log};
+pub use refusals::Sender;
 pub use review::review;
 pub(crate) use review::{may_listen, may_run};
 
@@ -47,7 +48,7 @@ impl<R: Role> Server<R> {
         let checks_scripts = R::AUDIENCE != ProcessRole::OfProxy;
         user.check(
             command,
-            CheckContext { database, databases: self.settings.databases, checks_scripts },
+            CheckContext { database, databases: self.settings().databases, checks_scripts },
         )
     }
 
@@ -59,8 +60,14 @@ impl<R: Role> Server<R> {
         command: &Command,
         context: Context,
     ) -> CommandResult {
-        let Some(user) = connection.session.restricted_user() else { return Ok(()) };
-        self.enforce(Sender::Here(connection), user, command, connection.session.database, context)
+        let Some(user) = connection.session().restricted_user() else { return Ok(()) };
+        self.enforce(
+            Sender::Here(connection),
+            user,
+            command,
+            connection.session().database,
+            context,
+        )
     }
 
     /// Checks whether `user` may run `command` in `database`. A denial is counted, logged for
@@ -103,10 +110,10 @@ impl<R: Role> Server<R> {
         name: &[u8],
         password: &[u8],
     ) -> Option<Arc<User>> {
-        let user = self.settings.users.authenticate(name, password).cloned();
+        let user = self.settings().users.authenticate(name, password).cloned();
         if user.is_none() {
             let context =
-                if connection.last_command == "exec" { Context::Exec } else { Context::TopLevel };
+                if connection.last_command() == "exec" { Context::Exec } else { Context::TopLevel };
             let refusal = Refusal { denied: Denied::Login, context, object: way, user: name };
             self.note_refusal(Sender::Here(connection), refusal);
         }
@@ -126,13 +133,15 @@ pub(crate) fn log_in<R: Role>(
         return Err(Error::new("WRONGPASS invalid username-password pair or user is disabled."));
     };
     // A primary's link stays unrestricted, even if its stream contains AUTH.
-    if connection.session.user().is_some() {
-        connection.session.set_user(user);
+    if connection.session().user().is_some() {
+        connection.session_mut().set_user(user);
     }
-    connection.session.authenticated = true;
+    connection.session_mut().authenticated = true;
     tracking::user_changed(role, connection);
     // Close the connection if it has subscriptions or streams that the new user may not have.
-    connection.close_after_reply |= review::has_forbidden_feed(role, connection);
+    if review::has_forbidden_feed(role, connection) {
+        connection.close_after_reply();
+    }
     Ok(())
 }
 
@@ -144,7 +153,7 @@ pub(crate) fn refuse<R: Role>(
     connection: &mut Connection<R>,
     command: &Command,
 ) -> Option<Flow> {
-    let (server, session) = (role.server_mut(), &connection.session);
+    let (server, session) = (role.server_mut(), connection.session());
     let (database, context) = match &session.transaction {
         Some(transaction) => (transaction.database.unwrap_or(session.database), Context::Queue),
         None => (session.database, Context::TopLevel),
@@ -154,13 +163,13 @@ pub(crate) fn refuse<R: Role>(
     match (allowed, command.spec.handler) {
         (Ok(()), Handler::Session(SessionCommand::Select)) => {
             let named = usize::try_from(number::parse_integer(&command.args[1])?).ok();
-            let named = named.filter(|named| *named < server.settings.databases)?;
-            connection.session.transaction.as_mut()?.database = Some(named);
+            let named = named.filter(|named| *named < server.settings().databases)?;
+            connection.session_mut().transaction.as_mut()?.database = Some(named);
             None
         }
         (Ok(()), _) => None,
         (Err(error), Handler::Session(SessionCommand::Exec)) => {
-            server.command_stats.rejected(command.spec);
+            server.command_stats_mut().rejected(command.spec);
             Some(abort_exec(role, connection, &error))
         }
         (Err(error), _) => Some(role.reject(connection, command.spec, error)),

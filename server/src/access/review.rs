@@ -3,38 +3,38 @@
 
 use std::sync::Arc;
 
-use ringfort_core::acl::{CheckContext, DefaultChannels, User};
+use ringfort_core::acl::CheckContext;
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{Command, Handler, lookup};
 use ringfort_core::resp::args::OwnedArgs;
 
-use crate::connection::ConnectionId;
-use crate::connection::{Connection, Unblock};
-use crate::connections::kill;
-use crate::role::Role;
-use crate::server::Server;
-use crate::service::ServiceEvent;
-use crate::subscribe::{Change, word};
-use crate::tracking;
+use crate::connection::id::ConnectionId;
+use crate::connection::state::{Connection, Unblock};
+use crate::features::subscribe::{Change, word};
+use crate::features::tracking;
+use crate::role::close::kill;
+use crate::role::operations::Role;
+use crate::role::server::Server;
+use crate::role::service::ServiceEvent;
 
 /// Updates this worker's connections to the current ACL definitions of their users. Closes those
 /// whose user was deleted or may no longer have their subscriptions or streams, and ends blocking
 /// commands that are now forbidden. `by` is the ID of the client that made the change.
 pub fn review<R: Role>(role: &mut R, by: u64) {
     let (mut has_changed, mut closing) = (false, Vec::new());
-    for index in (0..role.server().connection_places()).map(ConnectionId) {
+    for index in (0..role.server().connections().capacity()).map(ConnectionId) {
         let Some(mut connection) = role.server_mut().take_connection(index) else { continue };
         let server = role.server_mut();
-        if let Some(old) = connection.session.user()
-            && let new = server.current_user(old)
+        if let Some(old) = connection.session().user()
+            && let new = server.settings().current_user(old)
             && !Arc::ptr_eq(old, &new)
         {
             has_changed = true;
-            let is_gone = server.settings.users.named(new.name()).is_none();
+            let is_gone = server.settings().users.named(new.name()).is_none();
             // A new connection would not need to authenticate either.
-            connection.session.authenticated |= new.is_open();
-            connection.session.set_user(new);
+            connection.session_mut().authenticated |= new.is_open();
+            connection.session_mut().set_user(new);
             end_wait_for_replicas(server, &mut connection);
             tracking::user_changed(role, &connection);
             if is_gone || has_forbidden_feed(role, &connection) {
@@ -49,19 +49,10 @@ pub fn review<R: Role>(role: &mut R, by: u64) {
     closing.into_iter().for_each(|index| kill(role, index, by));
 }
 
-impl<R: Role> Server<R> {
-    /// Returns the current definition of `user`. A deleted user is returned without any
-    /// permissions.
-    pub fn current_user(&self, user: &User) -> Arc<User> {
-        let known = self.settings.users.named(user.name()).cloned();
-        known.unwrap_or_else(|| Arc::new(User::new(user.name(), DefaultChannels::None)))
-    }
-}
-
 /// Returns whether the connection has a subscription, MONITOR feed or replication stream that its
 /// user may not request. Closing is the only way to tell the client that it has ended.
 pub(super) fn has_forbidden_feed<R: Role>(role: &R, connection: &Connection<R>) -> bool {
-    let session = &connection.session;
+    let session = connection.session();
     if session.restricted_user().is_none() {
         return false;
     }
@@ -70,7 +61,7 @@ pub(super) fn has_forbidden_feed<R: Role>(role: &R, connection: &Connection<R>) 
         names.iter().flatten().any(|name| !may_listen(session, kind, name))
     };
     session.monitor && !may_run(session, "monitor")
-        || connection.purpose.is_replica() && !may_run(session, connection.synced_by)
+        || connection.kind().is_replica() && !may_run(session, connection.synced_by())
         || [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::ShardChannel]
             .into_iter()
             .any(hears_too_much)
@@ -93,14 +84,13 @@ pub(crate) fn may_run(session: &Session, name: &str) -> bool {
 /// Ends a WAIT or WAITAOF that is no longer permitted, as CLIENT UNBLOCK would. The role handles
 /// clients blocked on keys.
 fn end_wait_for_replicas<R: Role>(server: &mut Server<R>, connection: &mut Connection<R>) {
-    let name = connection.last_command;
+    let name = connection.last_command();
     let is_of_node =
         lookup(name.as_bytes()).is_some_and(|spec| matches!(spec.handler, Handler::Node(_)));
     if is_of_node
-        && !may_run(&connection.session, name)
-        && let Some(call) = connection.blocked_on.take()
+        && !may_run(connection.session(), name)
+        && let Some(call) = connection.unblock(Unblock::Error)
     {
-        connection.unblocked = Some(Unblock::Error);
-        server.calls.finish(call, ());
+        server.calls_mut().finish(call, ());
     }
 }

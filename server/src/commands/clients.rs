@@ -8,14 +8,16 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::text::number;
 
-use super::client::ClientType;
-use crate::client::Client;
-use crate::connection::{Connection, ConnectionId, Unblock};
-use crate::connections;
-use crate::pause::{self, PauseBy, PauseMode};
-use crate::peer_handler::PeerHandler;
-use crate::role::Role;
-use crate::tasks::on_all_workers;
+use crate::connection::description::ClientType;
+use crate::connection::id::ConnectionId;
+use crate::connection::peer_handler::PeerHandler;
+use crate::connection::state::{Connection, Unblock};
+use crate::features::pause;
+use crate::role::client::Client;
+use crate::role::close;
+use crate::role::operations::Role;
+use crate::role::tasks::on_all_workers;
+use crate::state::pauses::{PauseBy, PauseMode};
 
 pub async fn run<R: Role>(
     client: &Client<R>,
@@ -39,7 +41,7 @@ pub async fn run<R: Role>(
 /// connections on which this process is the client, and internal links that the role hides, such as
 /// an AOF replay.
 fn is_listed<R: PeerHandler>(connection: &Connection<R>) -> bool {
-    let purpose = &connection.purpose;
+    let purpose = connection.kind();
     !purpose.is_peer() && purpose.link().is_none_or(R::is_listed)
 }
 
@@ -49,7 +51,7 @@ fn known_user(users: &Users, name: &[u8]) -> Result<Vec<u8>, Error> {
 }
 
 fn is_of_user<R: PeerHandler>(connection: &Connection<R>, name: &[u8]) -> bool {
-    connection.session.user().is_some_and(|user| user.name() == name)
+    connection.session().user().is_some_and(|user| user.name() == name)
 }
 
 /// Which clients CLIENT LIST shows.
@@ -83,7 +85,7 @@ impl ListFilter {
             _ if !is_listed(connection) => false,
             ListFilter::All => true,
             ListFilter::Type(kind) => ClientType::of(connection) == *kind,
-            ListFilter::Ids(ids) => ids.contains(&connection.id),
+            ListFilter::Ids(ids) => ids.contains(&connection.id()),
             ListFilter::User(name) => is_of_user(connection, name),
         }
     }
@@ -91,16 +93,19 @@ impl ListFilter {
 
 async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let wanted =
-        Arc::new(ListFilter::parse(args, &client.worker.borrow().server().settings.users)?);
+        Arc::new(ListFilter::parse(args, &client.worker.borrow().server().settings().users)?);
     let (asking, argument_bytes) = (client.id, args.bytes());
     let on_workers = Arc::clone(&wanted);
     let parts = on_all_workers(&client.worker, move |worker| {
-        let shown =
-            worker.server().connections().filter(|(_, connection)| on_workers.takes(connection));
+        let shown = worker
+            .server()
+            .connections()
+            .iter()
+            .filter(|(_, connection)| on_workers.takes(connection));
         shown
             .map(|(_, connection)| {
-                let bytes = if connection.id == asking { argument_bytes } else { 0 };
-                (connection.id, worker.server().describe(connection, bytes))
+                let bytes = if connection.id() == asking { argument_bytes } else { 0 };
+                (connection.id(), connection.describe(worker.server().now(), bytes))
             })
             .collect::<Vec<_>>()
     })
@@ -184,27 +189,28 @@ impl Filter {
 
     fn takes<R: PeerHandler>(&self, connection: &Connection<R>, killer: u64, now_ms: u64) -> bool {
         is_listed(connection)
-            && self.id.is_none_or(|id| id == connection.id)
+            && self.id.is_none_or(|id| id == connection.id())
             && self.kind.is_none_or(|kind| kind == ClientType::of(connection))
-            && self.address.as_ref().is_none_or(|address| *address == connection.peer)
-            && self.local_address.as_ref().is_none_or(|address| *address == connection.local)
+            && self.address.as_ref().is_none_or(|address| *address == connection.peer())
+            && self.local_address.as_ref().is_none_or(|address| *address == connection.local())
             && self.user.as_ref().is_none_or(|name| is_of_user(connection, name))
-            && now_ms.saturating_sub(connection.created_ms) / 1000 >= self.age_s_min
-            && !(self.skip_me && connection.id == killer)
+            && now_ms.saturating_sub(connection.created_ms()) / 1000 >= self.age_s_min
+            && !(self.skip_me && connection.id() == killer)
     }
 }
 
 async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let filter = Arc::new(Filter::parse(args, &client.worker.borrow().server().settings.users)?);
+    let filter = Arc::new(Filter::parse(args, &client.worker.borrow().server().settings().users)?);
     let killer = client.id;
     let killed: usize = on_all_workers(&client.worker, move |worker| {
-        let now_ms = worker.server().now.mono_ms();
+        let now_ms = worker.server().now().mono_ms();
         let found = worker
             .server()
             .connections()
+            .iter()
             .filter(|(_, connection)| filter.takes(connection, killer, now_ms));
         let found: Vec<ConnectionId> = found.map(|(index, _)| index).collect();
-        found.iter().for_each(|index| connections::kill(worker, *index, killer));
+        found.iter().for_each(|index| close::kill(worker, *index, killer));
         found.len()
     })
     .await
@@ -253,10 +259,9 @@ async fn unblock<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>
     let id = number::integer(&args[2])?;
     let ended = on_all_workers(&client.worker, move |worker| {
         let server = worker.server_mut();
-        let Some(connection) = server.client(id as u64) else { return false };
-        let Some(call) = connection.blocked_on.take() else { return false };
-        connection.unblocked = Some(how);
-        server.calls.finish(call, ());
+        let Some(connection) = server.connections_mut().client(id as u64) else { return false };
+        let Some(call) = connection.unblock(how) else { return false };
+        server.calls_mut().finish(call, ());
         true
     })
     .await;

@@ -7,11 +7,11 @@ use ringfort_core::command_table::{self, NodeCommand, rows};
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 
-use crate::client::Client;
-use crate::command_stats::CommandStats;
-use crate::role::Role;
-use crate::slow::LatencyMonitor;
-use crate::tasks::on_all_workers;
+use crate::role::client::Client;
+use crate::role::operations::Role;
+use crate::role::tasks::on_all_workers;
+use crate::stats::command_stats::CommandStats;
+use crate::stats::slow::LatencyMonitor;
 
 pub async fn run<R: Role>(
     client: &Client<R>,
@@ -31,7 +31,8 @@ pub async fn run<R: Role>(
 
 async fn monitor<R: Role>(client: &Client<R>) -> LatencyMonitor {
     let monitors =
-        on_all_workers(&client.worker, |worker: &mut R| worker.server_mut().latency.clone()).await;
+        on_all_workers(&client.worker, |worker: &mut R| worker.server_mut().latency().clone())
+            .await;
     let mut whole = LatencyMonitor::default();
     monitors.iter().for_each(|monitor| whole.merge(monitor));
     whole
@@ -70,7 +71,7 @@ async fn reset<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     let names: Vec<String> =
         args.args().from(2).iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect();
     let gone = on_all_workers(&client.worker, move |worker: &mut R| {
-        let events = &mut worker.server_mut().latency.events;
+        let events = &mut worker.server_mut().latency_mut().events;
         let chosen: Vec<&'static str> = events
             .keys()
             .copied()
@@ -139,7 +140,7 @@ fn age(seconds: i64) -> String {
 async fn doctor<R: Role>(client: &Client<R>) -> Vec<u8> {
     let monitor = monitor(client).await;
     let mut text = String::new();
-    if client.worker.borrow().server().settings.latency_ms == 0 {
+    if client.worker.borrow().server().settings().latency_ms == 0 {
         text.push_str(
             "The latency monitor is disabled. Enable it with CONFIG SET latency-monitor-threshold <milliseconds>.\n",
         );
@@ -168,7 +169,7 @@ async fn doctor<R: Role>(client: &Client<R>) -> Vec<u8> {
 /// microseconds.
 async fn histogram<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     let parts =
-        on_all_workers(&client.worker, |worker: &mut R| worker.server().command_stats.clone())
+        on_all_workers(&client.worker, |worker: &mut R| worker.server().command_stats().clone())
             .await;
     let mut stats = CommandStats::new();
     parts.iter().for_each(|part| stats.merge(part));

@@ -11,11 +11,12 @@ use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 
-use crate::client::Client;
-use crate::role::Role;
-use crate::{access, monitor, tracking};
+use crate::access;
+use crate::features::{monitor, tracking};
+use crate::role::client::Client;
+use crate::role::operations::Role;
 
-pub use client::ClientType;
+pub use crate::connection::description::ClientType;
 pub use session::{run as run_session_command, write_time};
 
 /// Runs a command that concerns the clients of all workers: CLIENT LIST, KILL, PAUSE, UNPAUSE,
@@ -49,9 +50,11 @@ fn begin_monitor<R: Role>(client: &Client<R>) -> Result<Vec<u8>, Error> {
     }
     let begun = client.with_connection(|role, connection| {
         // The user's permissions may have changed since the command was admitted.
-        connection.close_after_reply |= !access::may_run(&connection.session, "monitor");
+        if !access::may_run(connection.session(), "monitor") {
+            connection.close_after_reply();
+        }
         // A repeated MONITOR gets no reply.
-        let begins = !connection.session.monitor && !connection.close_after_reply;
+        let begins = !connection.session().monitor && !connection.is_closing();
         if begins {
             monitor::begin(role, connection);
         }

@@ -10,10 +10,10 @@ use ringfort_core::text::number;
 
 use super::{client, lolwut};
 use crate::access::log_in;
-use crate::connection::Connection;
-use crate::connections::forget_session;
-use crate::dispatch::{Flow, reply_to};
-use crate::role::Role;
+use crate::connection::state::Connection;
+use crate::role::close::forget_session;
+use crate::role::operations::Role;
+use crate::role::service::Flow;
 
 /// Runs a session command that all roles share, such as PING or AUTH. Returns `None` for commands
 /// that the role must handle.
@@ -27,7 +27,7 @@ pub fn run<R: Role>(
     let args = &command.args;
     let result = match which {
         Quit => {
-            reply_to(connection).ok();
+            connection.reply().ok();
             return Some(Ok(Flow::Close));
         }
         Reset => {
@@ -38,16 +38,16 @@ pub fn run<R: Role>(
         Hello => hello(role, connection, args),
         Ping => ping(connection, args),
         Echo => {
-            reply_to(connection).bulk(&args[1]);
+            connection.reply().bulk(&args[1]);
             Ok(())
         }
         Time => {
-            write_time(&mut reply_to(connection));
+            write_time(&mut connection.reply());
             Ok(())
         }
         ClientId => {
-            let id = connection.id as i64;
-            reply_to(connection).int(id);
+            let id = connection.id() as i64;
+            connection.reply().int(id);
             Ok(())
         }
         ClientReply => set_reply_mode(connection, args),
@@ -58,13 +58,13 @@ pub fn run<R: Role>(
         | CommandList
         | CommandGetkeys
         | CommandGetkeysandflags => {
-            introspect::run(which, R::AUDIENCE, &mut reply_to(connection), args)
+            introspect::run(which, R::AUDIENCE, &mut connection.reply(), args)
         }
         Help => {
-            help::write_help(&mut reply_to(connection), command.spec);
+            help::write_help(&mut connection.reply(), command.spec);
             Ok(())
         }
-        Lolwut => lolwut::lolwut(&mut reply_to(connection), args),
+        Lolwut => lolwut::lolwut(&mut connection.reply(), args),
         ClientInfo | ClientGetname | ClientSetname | ClientSetinfo | ClientNoEvict
         | ClientNoTouch | ClientImportSource | ClientCaching | ClientGetredir
         | ClientTrackinginfo => client::run(role.server(), connection, which, args),
@@ -76,13 +76,13 @@ pub fn run<R: Role>(
 
 fn reset<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     forget_session(role, connection);
-    let new = Session::of_client(role.server().settings.users.default_user());
-    let old = std::mem::replace(&mut connection.session, new);
+    let new = Session::of_client(role.server().settings().users.default_user());
+    let old = std::mem::replace(connection.session_mut(), new);
     // RESET keeps the library name and version, and the TLS flag.
-    connection.session.caller.is_tls = old.caller.is_tls;
-    connection.session.library_name = old.library_name;
-    connection.session.library_version = old.library_version;
-    reply_to(connection).simple("RESET");
+    connection.session_mut().caller.is_tls = old.caller.is_tls;
+    connection.session_mut().library_name = old.library_name;
+    connection.session_mut().library_version = old.library_version;
+    connection.reply().simple("RESET");
 }
 
 fn set_reply_mode<R: Role>(connection: &mut Connection<R>, args: &Args) -> CommandResult {
@@ -91,7 +91,7 @@ fn set_reply_mode<R: Role>(connection: &mut Connection<R>, args: &Args) -> Comma
     } else if args.is(2, "off") {
         ReplyMode::Off
     } else if args.is(2, "skip") {
-        if connection.session.reply_mode == ReplyMode::Off {
+        if connection.session().reply_mode == ReplyMode::Off {
             ReplyMode::Off
         } else {
             ReplyMode::Skip
@@ -99,9 +99,9 @@ fn set_reply_mode<R: Role>(connection: &mut Connection<R>, args: &Args) -> Comma
     } else {
         return Err(Error::SYNTAX);
     };
-    connection.session.reply_mode = mode;
+    connection.session_mut().reply_mode = mode;
     if mode == ReplyMode::On {
-        reply_to(connection).ok();
+        connection.reply().ok();
     }
     Ok(())
 }
@@ -112,21 +112,21 @@ fn auth<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> C
         3 => (args.at(1), args.at(2)),
         _ => return Err(Error::SYNTAX),
     };
-    if args.len() == 2 && role.server().settings.users.default_user().takes_any_password() {
+    if args.len() == 2 && role.server().settings().users.default_user().takes_any_password() {
         return Err(Error::new(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure \
              your configuration is correct?",
         ));
     }
     log_in(role, connection, args, user, password)?;
-    reply_to(connection).ok();
+    connection.reply().ok();
     Ok(())
 }
 
 /// Handles `HELLO [version [AUTH user password] [SETNAME name]]`: authenticates, sets the client's
 /// name and protocol version, and replies with the server's details.
 fn hello<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> CommandResult {
-    let mut protocol = connection.session.protocol;
+    let mut protocol = connection.session().protocol;
     if let Some(version) = args.get(1) {
         let version = number::parse_integer(version)
             .ok_or(Error::new("ERR Protocol version is not an integer or out of range"))?;
@@ -155,7 +155,7 @@ fn hello<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> 
     if let Some((user, password)) = credentials {
         log_in(role, connection, args, user, password)?;
     }
-    if !connection.session.authenticated {
+    if !connection.session().authenticated {
         return Err(Error::new(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> \
              AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol \
@@ -163,12 +163,12 @@ fn hello<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> 
         ));
     }
     if let Some(name) = name {
-        connection.session.name = name;
+        connection.session_mut().name = name;
     }
-    connection.session.protocol = protocol;
-    let id = connection.id as i64;
+    connection.session_mut().protocol = protocol;
+    let id = connection.id() as i64;
     let (mode, part) = role.mode();
-    let mut reply = reply_to(connection);
+    let mut reply = connection.reply();
     reply.map(6 + usize::from(part.is_some()));
     reply.text("server");
     reply.text("redis");
@@ -193,8 +193,8 @@ fn ping<R: Role>(connection: &mut Connection<R>, args: &Args) -> CommandResult {
     if args.len() > 2 {
         return Err(Error::arity("ping"));
     }
-    let subscriber = connection.session.is_subscriber_only();
-    let mut reply = reply_to(connection);
+    let subscriber = connection.session().is_subscriber_only();
+    let mut reply = connection.reply();
     if subscriber {
         reply.array(2);
         reply.text("pong");

@@ -5,10 +5,10 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::text::number;
 
-use crate::client::Client;
-use crate::role::Role;
-use crate::slow::SlowEntry;
-use crate::tasks::on_all_workers;
+use crate::role::client::Client;
+use crate::role::operations::Role;
+use crate::role::tasks::on_all_workers;
+use crate::stats::slow::SlowEntry;
 
 /// The number of entries that SLOWLOG GET returns if the client gives no count.
 const COUNT_DEFAULT: usize = 10;
@@ -26,7 +26,7 @@ pub async fn run<R: Role>(
         }
         NodeCommand::SlowlogReset => {
             on_all_workers(&client.worker, |worker: &mut R| {
-                worker.server_mut().slow.entries.clear()
+                worker.server_mut().slow_log_mut().entries.clear()
             })
             .await;
             Ok(client.reply(|reply| reply.ok()))
@@ -67,10 +67,11 @@ async fn get<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec<u8>, E
 /// Returns the latest `slowlog-max-len` slow log entries of all workers, newest first, with their
 /// clients' addresses and names where known.
 async fn entries<R: Role>(client: &Client<R>) -> Vec<SlowEntry> {
-    let max = client.worker.borrow().server().settings.slowlog_max;
-    let logs =
-        on_all_workers(&client.worker, |worker: &mut R| worker.server_mut().slow.entries.clone())
-            .await;
+    let max = client.worker.borrow().server().settings().slowlog_max;
+    let logs = on_all_workers(&client.worker, |worker: &mut R| {
+        worker.server_mut().slow_log().entries.clone()
+    })
+    .await;
     let mut entries: Vec<SlowEntry> = logs.into_iter().flatten().collect();
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
     entries.truncate(max);
@@ -81,8 +82,8 @@ async fn entries<R: Role>(client: &Client<R>) -> Vec<SlowEntry> {
     if !unknown.is_empty() {
         let known = on_all_workers(&client.worker, move |worker: &mut R| {
             let addresses = unknown.iter().filter_map(|id| {
-                let connection = worker.server_mut().client(*id)?;
-                Some((*id, connection.peer.clone(), connection.session.name.clone()))
+                let connection = worker.server_mut().connections_mut().client(*id)?;
+                Some((*id, connection.peer().to_owned(), connection.session().name.clone()))
             });
             addresses.collect::<Vec<_>>()
         })

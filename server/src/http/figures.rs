@@ -6,12 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::command_table::{ProcessRole, rows};
 
-use super::{Description, HttpClient};
-use crate::command_stats::{CommandCounter, CommandStats};
-use crate::role::Role;
-use crate::server::{Server, ServerStats};
-use crate::slow::{LatencyMonitor, SlowEntry};
-use crate::tasks::{next_iteration, on_worker};
+use super::HttpClient;
+use crate::role::operations::Role;
+use crate::role::server::Server;
+use crate::role::service::{Description, Observer};
+use crate::role::tasks::on_worker;
+use crate::stats::command_stats::{CommandCounter, CommandStats};
+use crate::stats::counters::ServerStats;
+use crate::stats::slow::{LatencyMonitor, SlowEntry};
+use crate::support::executor::next_iteration;
 
 /// The number of slow log entries shown on the dashboard.
 const SLOW_ENTRIES: usize = 20;
@@ -43,7 +46,7 @@ pub struct WorkerLoad {
 }
 
 impl MonitoringData {
-    pub async fn gather<R: Role>(http_client: &HttpClient<R>) -> MonitoringData {
+    pub(super) async fn gather<R: Role>(http_client: &HttpClient<R>) -> MonitoringData {
         let mut figures = MonitoringData {
             description: R::describe(http_client).await,
             shows_histograms: http_client.may_run("LATENCY HISTOGRAM"),
@@ -72,25 +75,25 @@ impl MonitoringData {
     /// Adds the process-wide values to the data for metrics and the dashboard. Returns the number
     /// of workers.
     fn add_process<R: Role>(&mut self, server: &Server<R>) -> usize {
-        self.started_ms = server.shared.started_ms;
-        self.percentiles.clone_from(&server.settings.latency_percentiles);
+        self.started_ms = server.shared().started_ms;
+        self.percentiles.clone_from(&server.settings().latency_percentiles);
         self.databases =
-            if R::AUDIENCE == ProcessRole::OfData { server.settings.databases } else { 0 };
-        server.workers
+            if R::AUDIENCE == ProcessRole::OfData { server.settings().databases } else { 0 };
+        server.workers()
     }
 
     fn with_worker<R: Role>(mut self, server: &Server<R>, slow_entries: usize) -> MonitoringData {
-        let [commands, _, _, iterations, busy_us] = server.maintenance.rates();
+        let [commands, _, _, iterations, busy_us] = server.meter().rates();
         self.workers.push(WorkerLoad {
-            stats: server.stats,
-            connections: server.shared.workers[server.id].connections.load(Relaxed),
+            stats: *server.stats(),
+            connections: server.shared().workers[server.id()].connections.load(Relaxed),
             busy: (busy_us / 1e6).min(1.0),
             commands_per_second: commands,
             commands_per_iteration: commands / iterations.max(1.0),
         });
-        self.commands.merge(&server.command_stats);
-        self.latency.merge(&server.latency);
-        let (log, length_max) = (&server.slow.entries, server.settings.slowlog_max);
+        self.commands.merge(server.command_stats());
+        self.latency.merge(server.latency());
+        let (log, length_max) = (&server.slow_log().entries, server.settings().slowlog_max);
         self.slow_length = self.slow_length.map(|length| (length + log.len()).min(length_max));
         if let Some(slow) = &mut self.slow {
             slow.extend(log.iter().take(slow_entries).cloned());

@@ -5,8 +5,8 @@ use ringfort_web::metrics::MetricKind::{Counter, Gauge, Histogram, Summary};
 use ringfort_web::metrics::{Exposition, InfoConverter};
 
 use super::figures::{MonitoringData, WorkerLoad};
-use crate::command_stats::CommandCounter;
-use crate::tasks::Steps;
+use crate::role::tasks::Steps;
+use crate::stats::command_stats::CommandCounter;
 
 /// Renders the node's statistics in the Prometheus text format. The response body is the
 /// concatenation of the returned strings.

@@ -10,8 +10,9 @@ mod metrics;
 mod permissions;
 mod state;
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ringfort_profile::Thread;
@@ -19,59 +20,25 @@ use ringfort_web::request::{ConnectionPreface, Method, Request, Resource, openin
 use ringfort_web::response::{MediaType, Refusal, Status, head, options};
 use ringfort_web::{origin, page};
 
-use crate::client::{Client, start_task};
-use crate::connection::{Connection, ConnectionId, Wait};
-use crate::dispatch::note_cross_protocol_request;
-use crate::role::Role;
-use crate::server::Server;
-use crate::tasks::{AsyncMutex, blocking_io, next_iteration, on_all_workers};
-use crate::tls::WarningLimiter;
+use crate::connection::id::ConnectionId;
+use crate::connection::state::{Connection, Wait};
+use crate::role::client::{Client, start_task};
+use crate::role::operations::Role;
+use crate::role::server::Server;
+use crate::role::tasks::{blocking_io, on_all_workers};
+use crate::support::executor::next_iteration;
+use crate::support::mutex::lock;
 use figures::MonitoringData;
-pub use permissions::HttpClient;
+use permissions::HttpClient;
+
+pub use crate::role::service::{Description, Observer};
+pub use crate::state::settings::{Enabled, HttpSettings as Settings};
 
 /// The maximum number of HTTP requests in progress or queued. Further ones get a 503 response.
 const REQUESTS_MAX: usize = 32;
 /// The bytes of an HTTP response sent per event loop iteration, because the kernel copies them on
 /// the worker's CPU time.
 const ITERATION_BYTES: usize = 16 << 10;
-
-#[derive(Clone, Debug, Default)]
-pub struct Settings {
-    pub enabled: Enabled,
-    /// The host names accepted in the HTTP `Host` header; see [`origin::check`].
-    pub hosts: Vec<String>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Enabled {
-    /// HTTP metrics and the dashboard are served only while the default user needs no password.
-    #[default]
-    IfOpen,
-    Always,
-    Never,
-}
-
-/// The role-specific status for metrics and the dashboard.
-#[derive(Debug, Default)]
-pub struct Description {
-    /// The node's status in INFO format, without the per-command sections, for metrics and the
-    /// dashboard.
-    pub info: String,
-    /// The output of CLUSTER NODES, for the dashboard. `None` outside cluster mode, for metrics, or
-    /// if the user may not run it.
-    pub cluster_nodes: Option<String>,
-}
-
-/// The state of HTTP requests that all workers share.
-#[derive(Debug, Default)]
-pub(crate) struct Requests {
-    under_way: AtomicUsize,
-    /// Lets only one HTTP request at a time collect statistics, or the work of many would add up
-    /// within one event loop iteration.
-    turn: AsyncMutex,
-    /// Rate-limits the log warnings about forbidden HTTP requests.
-    forbidden: Mutex<WarningLimiter>,
-}
 
 /// Handles an HTTP request in the input of a connection that has run no command. Returns the number
 /// of bytes consumed, which is 0 while the headers are incomplete, or `None` if the input is not
@@ -83,11 +50,11 @@ pub(crate) fn take_request<R: Role>(
     connection: &mut Connection<R>,
     input: &[u8],
 ) -> Option<usize> {
-    if !connection.purpose.is_client() {
+    if !connection.kind().is_client() {
         return None;
     }
     let server = role.server_mut();
-    let is_on = server.settings.http.enabled != Enabled::Never;
+    let is_on = server.settings().http.enabled != Enabled::Never;
     match opening(input) {
         ConnectionPreface::NoHttp => return None,
         ConnectionPreface::Partial if is_on => return Some(0),
@@ -98,20 +65,20 @@ pub(crate) fn take_request<R: Role>(
             });
             match admitted {
                 Ok(_) if method == Method::Options => {
-                    connection.output.extend(options().as_bytes())
+                    connection.output_mut().extend(options().as_bytes())
                 }
                 Ok(resource) => {
                     let task = move |client| serve(HttpClient { client, resource }, method);
                     start_task(role, index, connection, task);
-                    connection.wait = Wait::Task;
+                    connection.set_wait(Wait::Task);
                 }
-                Err(refusal) => connection.output.extend(refusal.response(method).as_bytes()),
+                Err(refusal) => connection.output_mut().extend(refusal.response(method).as_bytes()),
             }
         }
         _ => note_cross_protocol_request(),
     }
-    connection.last_command = "http";
-    connection.close_after_reply = true;
+    connection.note_command("http");
+    connection.close_after_reply();
     Some(input.len())
 }
 
@@ -122,7 +89,7 @@ fn admit<R: Role>(
 ) -> Result<Resource, Refusal> {
     let resource = request.resource()?;
     // Check the origin before any password, so that another site cannot guess passwords.
-    origin::check(request, resource, &server.settings.http.hosts)?;
+    origin::check(request, resource, &server.settings().http.hosts)?;
     permissions::log_in(server, connection, request.credentials.as_ref(), resource)?;
     Ok(resource)
 }
@@ -141,8 +108,8 @@ fn log_if_forbidden<R: Role>(
     // The client chooses this text, so it is shortened and escaped.
     let host: String = request.host().unwrap_or_default().chars().take(260).collect();
     let reason = format!("(Host: {host:?}): {}", refusal.text());
-    let line = format!("HTTP request from {} refused with 403 {reason}", connection.peer);
-    if crate::lock(&server.shared.requests.forbidden).is_news(&reason, server.now.mono_ms()) {
+    let line = format!("HTTP request from {} refused with 403 {reason}", connection.peer());
+    if lock(&server.shared().requests.forbidden).is_news(&reason, server.now().mono_ms()) {
         crate::warning!("{line}");
     } else {
         crate::verbose!("{line}");
@@ -152,7 +119,7 @@ fn log_if_forbidden<R: Role>(
 /// Serves one HTTP request. Returns the bytes still to be sent, which are an error response or
 /// nothing.
 async fn serve<R: Role>(http_client: HttpClient<R>, method: Method) -> Vec<u8> {
-    let shared = Arc::clone(&http_client.client.worker.borrow().server().shared);
+    let shared = Arc::clone(http_client.client.worker.borrow().server().shared());
     let outcome = if shared.requests.under_way.fetch_add(1, Relaxed) < REQUESTS_MAX {
         answer(&http_client, method).await
     } else {
@@ -168,7 +135,7 @@ async fn answer<R: Role>(http_client: &HttpClient<R>, method: Method) -> Result<
         Resource::Profile { seconds } => profile(client, seconds).await?,
         _ => Vec::new(),
     };
-    let shared = Arc::clone(&client.worker.borrow().server().shared);
+    let shared = Arc::clone(client.worker.borrow().server().shared());
     let _alone = shared.requests.turn.lock().await;
     http_client.check_again()?;
     let (media, parts) = match http_client.resource {
@@ -186,7 +153,7 @@ async fn answer<R: Role>(http_client: &HttpClient<R>, method: Method) -> Result<
 }
 
 async fn profile<R: Role>(client: &Client<R>, seconds: u64) -> Result<Vec<String>, Refusal> {
-    let thread = |role: &mut R| (format!("worker {}", role.server().id), Thread::current());
+    let thread = |role: &mut R| (format!("worker {}", role.server().id()), Thread::current());
     let threads = on_all_workers(&client.worker, thread).await;
     let take = move || ringfort_profile::take(&threads, Duration::from_secs(seconds));
     let stacks = blocking_io(&client.worker, take).await;
@@ -206,8 +173,24 @@ async fn send<R: Role>(client: &Client<R>, method: Method, media: MediaType, par
         }
         iteration_bytes += part.len();
         client.with_connection(|role, connection| {
-            connection.output.extend(part.as_bytes());
+            connection.output_mut().extend(part.as_bytes());
             role.server_mut().mark_dirty(client.index, connection);
         });
+    }
+}
+
+/// Logs a possible cross-protocol attack, in which a browser is tricked into sending HTTP to this
+/// port. The caller closes the connection without replying or running the rest. Logs at most once a
+/// minute, so that it cannot fill the disk.
+#[cold]
+pub(crate) fn note_cross_protocol_request() {
+    static LOGGED_AT_S: AtomicI64 = AtomicI64::new(0);
+    let now_s = ringfort_net::clock::wall_clock_us() / 1_000_000;
+    if now_s - LOGGED_AT_S.load(Relaxed) >= 60 {
+        LOGGED_AT_S.store(now_s, Relaxed);
+        crate::warning!(
+            "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands. \
+             This is likely due to an attacker attempting to use Cross Protocol Scripting. Connection aborted."
+        );
     }
 }

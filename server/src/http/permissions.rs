@@ -8,37 +8,41 @@ use ringfort_core::resp::args::OwnedArgs;
 use ringfort_web::request::{Credentials, Resource};
 use ringfort_web::response::{Refusal, Status};
 
-use super::Enabled;
-use crate::access::Context;
-use crate::client::Client;
-use crate::connection::Connection;
-use crate::role::Role;
-use crate::server::Server;
+use crate::connection::state::Connection;
+use crate::role::client::Client;
+use crate::role::operations::Role;
+use crate::role::server::Server;
+use crate::role::service::Observer;
+use crate::state::settings::Enabled;
+use crate::stats::acl_log::Context;
 
 /// An HTTP client whose request is being answered.
-pub struct HttpClient<R: Role> {
+pub(super) struct HttpClient<R: Role> {
     pub client: Client<R>,
     pub(super) resource: Resource,
 }
 
-impl<R: Role> HttpClient<R> {
-    /// Returns whether the client's user may currently run `command`, given as space-separated
-    /// words. A renamed command counts as forbidden.
-    pub fn may_run(&self, command: &str) -> bool {
+impl<R: Role> Observer<R> for HttpClient<R> {
+    fn client(&self) -> &Client<R> {
+        &self.client
+    }
+
+    fn may_run(&self, command: &str) -> bool {
         let check = |role: &mut R, connection: &mut Connection<R>| {
             with_command(role.server_mut(), command, |server, command| {
-                let user = connection.session.restricted_user();
+                let user = connection.session().restricted_user();
                 user.is_none_or(|user| server.check_permissions(user, command, 0).is_ok())
             })
         };
         self.client.with_connection(check) == Some(true)
     }
 
-    /// Returns whether the request is for the dashboard's data, rather than for metrics.
-    pub fn is_page(&self) -> bool {
+    fn is_page(&self) -> bool {
         self.resource == Resource::State
     }
+}
 
+impl<R: Role> HttpClient<R> {
     /// Fails with 403 unless the HTTP client's user may still access the requested resource. Call
     /// this after a wait, during which its permissions may have changed.
     pub(super) fn check_again(&self) -> Result<(), Refusal> {
@@ -55,7 +59,7 @@ pub(super) fn log_in<R: Role>(
     credentials: Option<&Credentials>,
     resource: Resource,
 ) -> Result<(), Refusal> {
-    let settings = &server.settings;
+    let settings = server.settings();
     if settings.http.enabled == Enabled::IfOpen && !settings.users.default_user().is_open() {
         let text = "HTTP is off because a password is set. Set 'http-enabled yes' to let users log in here.";
         return Err(Refusal::new(Status::Forbidden, text));
@@ -63,10 +67,10 @@ pub(super) fn log_in<R: Role>(
     if let Some(Credentials { user, password }) = credentials {
         let name = if user.is_empty() { DEFAULT_NAME } else { user };
         let user = server.authenticate(connection, b"HTTP", name, password);
-        connection.session.authenticated = user.is_some();
-        user.into_iter().for_each(|user| connection.session.set_user(user));
+        connection.session_mut().authenticated = user.is_some();
+        user.into_iter().for_each(|user| connection.session_mut().set_user(user));
     }
-    if !connection.session.authenticated {
+    if !connection.session().authenticated {
         return Err(Refusal::new(Status::Unauthorized, "Log in with a user name and password."));
     }
     let command = command_behind(resource);
@@ -106,7 +110,7 @@ fn with_command<R: Role>(
     let words = OwnedArgs::new(command.split(' ').map(str::as_bytes));
     let args = words.args();
     resolve_for(R::AUDIENCE, &args).or_else(|_| resolve(&args)).is_ok_and(|spec| {
-        let is_hidden = server.settings.renames.as_ref().is_some_and(|it| it.hides(spec));
+        let is_hidden = server.settings().renames.as_ref().is_some_and(|it| it.hides(spec));
         !is_hidden && check(server, &Command { spec, args })
     })
 }

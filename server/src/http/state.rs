@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::figures::MonitoringData;
-use crate::tasks::Steps;
+use crate::role::tasks::Steps;
 
 /// Client names in the dashboard's slow log are truncated to this many characters.
 const NAME_LETTERS_MAX: usize = 128;

@@ -89,7 +89,7 @@ async fn answer(client: Client<Tiny>, which: NodeCommand, args: OwnedArgs) -> Ve
         Some(Ok(reply)) => reply,
         Some(Err(error)) => client.error(error),
         None => {
-            let run_id = client.worker.borrow().server.shared.run_id.clone();
+            let run_id = client.worker.borrow().server.shared().run_id.clone();
             client.reply(|reply| reply.verbatim("txt", format!("# Server\r\nrun_id:{run_id}\r\n")))
         }
     }

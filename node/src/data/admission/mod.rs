@@ -19,7 +19,7 @@ use ringfort_core::command_table::{
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::store::Key;
-use ringfort_server::{Flow, Role, abort_exec, discard_transaction};
+use ringfort_server::{Flow, Role, abort_exec, discard_transaction, pause};
 
 use super::execute::Context;
 use super::worker::{Connection, Worker};
@@ -142,13 +142,17 @@ impl Worker {
         command: &Command,
     ) -> Option<Flow> {
         let spec = command.spec;
-        if connection.purpose.is_replica() && !is_for_replicas(spec) {
-            crate::warning!("Replica {} sent '{}': closing the link.", connection.peer, spec.name);
+        if connection.kind().is_replica() && !is_for_replicas(spec) {
+            crate::warning!(
+                "Replica {} sent '{}': closing the link.",
+                connection.peer(),
+                spec.name
+            );
             return Some(Flow::Close);
         }
-        let caller = connection.session.caller;
+        let caller = connection.session().caller;
         let is_exec = matches!(spec.handler, Handler::Session(SessionCommand::Exec));
-        let queued = connection.session.transaction.iter().flat_map(|it| &it.queued);
+        let queued = connection.session().transaction.iter().flat_map(|it| &it.queued);
         let queued = queued.filter(|_| is_exec).map(OwnedCommand::get);
         let busy = self.busy_with_script(command).filter(|_| !caller.is_primary);
         let refused = || {
@@ -156,7 +160,7 @@ impl Worker {
             self.check_restrictions_of_scripts(queued.clone(), caller)
         };
         let error = busy.or_else(|| refused().err())?;
-        if error == Error::LOADING && self.server.pause.holds(self, command, connection) {
+        if error == Error::LOADING && pause::holds(self, command, connection) {
             // Let the command wait with the paused clients: the load may finish in a moment.
             return None;
         }

@@ -138,7 +138,7 @@ impl Worker {
         if caller.is_primary {
             return Ok(());
         }
-        let now = self.server.now.wall_ms;
+        let now = self.server.now().wall_ms;
         let mut first: Option<&[u8]> = None;
         let (mut here, mut missing, mut several) = (false, None, false);
         for command in commands {

@@ -47,8 +47,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     }
     if words.is(1, "pause-cron") && count == 3 {
         let on = &words[2] != b"0";
-        on_all_workers(&client.worker, move |worker| worker.server.maintenance.is_paused = on)
-            .await;
+        on_all_workers(&client.worker, move |worker| worker.server.pause_maintenance(on)).await;
         return ok();
     }
     if words.is(1, "replybuffer") && count == 4 && words.is(2, "resizing") {
@@ -150,11 +149,12 @@ async fn halt_slot_moves(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, E
 
 /// `DEBUG LOSE-RING worker`: makes that worker's io_uring or epoll driver fail.
 async fn lose_ring(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let workers = client.worker.borrow().server.workers;
+    let workers = client.worker.borrow().server.workers();
     let worker =
         usize::try_from(number::integer(&words[2])?).ok().filter(|worker| *worker < workers);
     let worker = worker.ok_or(Error::new("ERR No such worker"))?;
-    on_worker(&client.worker, worker, |worker| worker.server.sockets.simulate_failure()).await;
+    on_worker(&client.worker, worker, |worker| worker.server.sockets_mut().simulate_failure())
+        .await;
     Ok(client.reply(|reply| reply.ok()))
 }
 
@@ -164,9 +164,9 @@ async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let seconds = number::parse_double(&words[2]).unwrap_or(0.0);
     let duration =
         std::time::Duration::try_from_secs_f64(seconds.max(0.0)).map_err(|_| Error::NOT_A_FLOAT)?;
-    let home = client.worker.borrow().server.id;
+    let home = client.worker.borrow().server.id();
     // Message the other workers first, because a job for this worker runs immediately.
-    let workers = client.worker.borrow().server.workers;
+    let workers = client.worker.borrow().server.workers();
     let others = (0..workers).filter(|worker| *worker != home);
     let elsewhere = futures_util::future::join_all(others.map(|worker| {
         Box::pin(on_worker(&client.worker, worker, move |_: &mut Worker| {
@@ -175,7 +175,7 @@ async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     }));
     let here = async {
         // This is polled after the messages above were queued, so the flush sends them.
-        client.worker.borrow_mut().server.mailbox.flush();
+        client.worker.borrow_mut().server.mailbox_mut().flush();
         std::thread::sleep(duration);
     };
     futures_util::future::join(elsewhere, here).await;

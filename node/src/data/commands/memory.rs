@@ -39,8 +39,12 @@ pub async fn run(client: Client, which: NodeCommand) -> Result<Vec<u8>, Error> {
 
 async fn stats(client: &Client) -> Vec<u8> {
     let parts = on_all_workers(&client.worker, |worker: &mut Worker| {
-        let clients_bytes: usize =
-            worker.server.connections().map(|(_, connection)| connection.memory_bytes()).sum();
+        let clients_bytes: usize = worker
+            .server
+            .connections()
+            .iter()
+            .map(|(_, connection)| connection.memory_bytes())
+            .sum();
         (debug::memory_part(&worker.keyspace), clients_bytes + worker.server.shared_buffer_bytes())
     })
     .await;

@@ -161,7 +161,7 @@ struct KeyDump<'a> {
 
 impl<'a> KeyDump<'a> {
     fn read(worker: &Worker, database: usize, key: &'a [u8]) -> Option<Self> {
-        let now = worker.server.now.wall_ms;
+        let now = worker.server.now().wall_ms;
         let entry = worker.keyspace.databases[database].get(&worker.keyspace.hasher.key(key))?;
         let ttl_ms = match entry.expire_at() {
             None => 0,

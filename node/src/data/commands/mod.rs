@@ -49,7 +49,8 @@ pub fn start(
     command: &Command,
 ) -> Flow {
     if matches!(which, NodeCommand::Swapdb | NodeCommand::Replicaof | NodeCommand::Failover)
-        && let Err(error) = worker.check_slots(std::iter::once(*command), connection.session.caller)
+        && let Err(error) =
+            worker.check_slots(std::iter::once(*command), connection.session().caller)
     {
         return worker.reject(connection, command.spec, error);
     }
@@ -81,7 +82,7 @@ pub async fn run(client: Client, which: NodeCommand, command: OwnedCommand) -> V
         }
     };
     let mut worker = worker.borrow_mut();
-    worker.server.timed_until = started;
+    worker.server.clock_mut().time_since(started);
     worker.count_command(&command.get(), id, failed);
     reply
 }

@@ -56,12 +56,12 @@ async fn change(
     args: &OwnedArgs,
 ) -> Vec<u8> {
     let started = client.with_connection(|worker, connection| {
-        connection.held_pushes.get_or_insert_default();
+        connection.hold_future_pushes();
         let subscriber = connection.subscriber();
         let given = args.args().from(1).iter();
         let names = subscribe::names(&worker.pubsub.subscribers, subscriber, kind, given);
         let (confirmation, changed) = register(worker, connection, kind, change, &names);
-        (subscriber, confirmation, by_home(kind, changed, worker.server.workers))
+        (subscriber, confirmation, by_home(kind, changed, worker.server.workers()))
     });
     // The client may have disconnected.
     let Some((subscriber, confirmation, homes)) = started else {
@@ -86,10 +86,11 @@ async fn change(
 /// true, because this node no longer serves their slots.
 pub fn leave_channels(worker: &mut Worker, is_gone: impl Fn(&[u8]) -> bool) {
     const KIND: SubscriptionKind = SubscriptionKind::ShardChannel;
-    let listening =
-        |(_, connection): &(ConnectionId, &Connection)| connection.session.shard_subscriptions > 0;
+    let listening = |(_, connection): &(ConnectionId, &Connection)| {
+        connection.session().shard_subscriptions > 0
+    };
     let indexes: Vec<ConnectionId> =
-        worker.server.connections().filter(listening).map(|(index, _)| index).collect();
+        worker.server.connections().iter().filter(listening).map(|(index, _)| index).collect();
     for index in indexes {
         let Some(mut connection) = worker.server.take_connection(index) else { continue };
         let subscriber = connection.subscriber();
@@ -101,7 +102,7 @@ pub fn leave_channels(worker: &mut Worker, is_gone: impl Fn(&[u8]) -> bool) {
                 register(worker, &mut connection, KIND, Change::Leave, &gone);
             connection.push_buffer().extend_from_slice(&confirmation);
             worker.server.mark_dirty(index, &mut connection);
-            for (home, names) in by_home(KIND, changed, worker.server.workers) {
+            for (home, names) in by_home(KIND, changed, worker.server.workers()) {
                 let handle = worker.server.handle();
                 worker.server.spawn(async move {
                     tell_home(&handle, home, subscriber, KIND, Change::Leave, names).await;
@@ -121,11 +122,11 @@ fn register(
     change: Change,
     names: &[Box<[u8]>],
 ) -> (Vec<u8>, Vec<Box<[u8]>>) {
-    let (workers, before) = (worker.server.workers, connection.session.subscriptions);
+    let (workers, before) = (worker.server.workers(), connection.session().subscriptions);
     let homes = |name: &[u8]| homes_of(kind, name, workers);
     let subscribers = &mut worker.pubsub.subscribers;
     let registered = subscribe::register(subscribers, connection, kind, change, names, homes);
-    let now = connection.session.subscriptions;
+    let now = connection.session().subscriptions;
     worker.shared.subscriptions.fetch_add(now.wrapping_sub(before), Relaxed);
     registered
 }
@@ -142,8 +143,8 @@ async fn tell_home(
 ) {
     let answer = {
         let mut worker = worker.borrow_mut();
-        let (number, answer) = worker.server.calls.expect();
-        let from = worker.server.id;
+        let (number, answer) = worker.server.calls_mut().expect();
+        let from = worker.server.id();
         worker.post(home, move |worker| {
             for name in names.iter() {
                 match change {
@@ -155,7 +156,7 @@ async fn tell_home(
             // may be a publication from the home worker.
             worker.post(from, move |worker| {
                 let (workers, subscribers) =
-                    (worker.server.workers, &mut worker.pubsub.subscribers);
+                    (worker.server.workers(), &mut worker.pubsub.subscribers);
                 for name in names.iter() {
                     match change {
                         Change::Join => subscribers.hear(subscriber, kind, name, home),
@@ -165,7 +166,7 @@ async fn tell_home(
                         }
                     }
                 }
-                worker.server.calls.finish(number, ());
+                worker.server.calls_mut().finish(number, ());
             });
         });
         answer
@@ -177,7 +178,7 @@ async fn tell_home(
 /// messages. Returns the encoded number of receivers.
 async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8> {
     let kind = published_kind(which);
-    let home = home_of(args.args().at(1), client.worker.borrow().server.workers);
+    let home = home_of(args.args().at(1), client.worker.borrow().server.workers());
     let args = Arc::new(args.clone());
     loop {
         let (shared, inside) = (Arc::clone(&args), client.inside);

@@ -38,8 +38,9 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
     if client.worker.borrow().is_failing_over() {
         return Err(REPLICAOF_REFUSED);
     }
-    let describe =
-        |worker: &mut Worker, connection: &mut Connection| worker.server.describe(connection, 0);
+    let describe = |worker: &mut Worker, connection: &mut Connection| {
+        connection.describe(worker.server.now(), 0)
+    };
     let user = client.with_connection(describe).unwrap_or_default();
     if args.is(1, "no") && args.is(2, "one") {
         let was_replica = replication.is_replica();
@@ -49,7 +50,7 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
         }
         return Ok(client.reply(|reply| reply.ok()));
     }
-    if client.with_connection(|_, connection| !connection.purpose.is_client()) == Some(true) {
+    if client.with_connection(|_, connection| !connection.kind().is_client()) == Some(true) {
         return Err(Error::new("ERR Command is not valid when client is a replica."));
     }
     let port = number::int32(args.at(2)).ok().and_then(|port| u16::try_from(port).ok());
@@ -164,7 +165,7 @@ async fn acknowledged<T>(
     look: impl Fn(&mut Worker, u64) -> (T, bool),
 ) -> Result<T, Error> {
     let worker = &client.worker;
-    let wrote = client.with_connection(|_, connection| connection.wrote).unwrap_or(false);
+    let wrote = client.with_connection(|_, connection| connection.has_written()).unwrap_or(false);
     let target = {
         let mut worker = worker.borrow_mut();
         worker.publish_propagated();
@@ -183,10 +184,13 @@ async fn acknowledged<T>(
         let (found, is_enough) = look(&mut worker.borrow_mut(), target);
         let call = acked.as_ref().map(NextAck::call);
         let ended = client.with_connection(|worker, connection| {
-            connection.blocked_on = call;
+            connection.end_blocking();
+            call.into_iter().for_each(|call| connection.block_on(call));
             let is_replica = worker.shared.replication.is_replica();
-            connection.close_after_reply |= is_replica;
-            match connection.unblocked.take() {
+            if is_replica {
+                connection.close_after_reply();
+            }
+            match connection.take_unblocked() {
                 Some(Unblock::Error) => Some(Err(Error::UNBLOCKED)),
                 Some(Unblock::Timeout) => Some(Ok(())),
                 Some(Unblock::RoleChanged) => Some(Err(Error::ROLE_CHANGED)),
@@ -201,7 +205,7 @@ async fn acknowledged<T>(
                 acked.arrives().await;
             }
             (ended, _) => {
-                client.with_connection(|_, connection| connection.blocked_on = None);
+                client.with_connection(|_, connection| connection.end_blocking());
                 return ended.unwrap_or(Ok(())).map(|()| found);
             }
         }

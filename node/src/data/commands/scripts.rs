@@ -269,7 +269,7 @@ fn write_listed(reply: &mut Reply, library: &Library, with_code: bool) {
 fn stats(client: &Client, all: &Functions) -> Result<Vec<u8>, Error> {
     let (shared, now_ms) = {
         let worker = client.worker.borrow();
-        (Arc::clone(&worker.shared), worker.server.now.mono_us / 1000)
+        (Arc::clone(&worker.shared), worker.server.now().mono_us / 1000)
     };
     let running = lock(&shared.running).first().map(Arc::clone);
     if running.as_ref().is_some_and(|running| !running.is_function) {

@@ -67,12 +67,12 @@ impl Worker {
     }
 
     fn publish_at_home(&mut self, channel: Vec<u8>, message: &[u8]) {
-        if self.server.workers == 1 {
+        if self.server.workers() == 1 {
             self.publish(SubscriptionKind::Channel, &channel, message);
             return;
         }
         let stamp = self.shared.event_stamps.fetch_add(1, Relaxed);
-        let home = home_of(&channel, self.server.workers);
+        let home = home_of(&channel, self.server.workers());
         let event = StampedEvent { stamp, channel, message: message.into() };
         self.post(home, move |worker| worker.pubsub.events.push(event));
     }

@@ -11,14 +11,14 @@ mod key_events;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use key_events::StampedEvent;
 use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, SubscriptionKind};
 use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::command_table::{Command, NodeCommand};
 use ringfort_core::resp::args::Args;
-use ringfort_server::{BACKLOG_MESSAGES_MAX, ConnectionId, Flow, Role, Wait, reply_to, subscribe};
+use ringfort_server::{BACKLOG_MESSAGES_MAX, ConnectionId, Flow, Role, Wait, subscribe};
 
 use crate::data::worker::{Connection, Worker};
+use key_events::StampedEvent;
 
 pub use home::{by_home, home_of, homes_of};
 
@@ -102,12 +102,12 @@ impl Worker {
         command: &Command,
     ) -> Option<Flow> {
         let (kind, args) = (published_kind(which), &command.args);
-        if home_of(&args[1], self.server.workers) != self.server.id {
+        if home_of(&args[1], self.server.workers()) != self.server.id() {
             return None;
         }
         if kind == SubscriptionKind::ShardChannel
             && let Err(error) =
-                self.check_channels(std::iter::once(&args[1]), connection.session.caller)
+                self.check_channels(std::iter::once(&args[1]), connection.session().caller)
         {
             return Some(self.reject(connection, command.spec, error));
         }
@@ -117,20 +117,22 @@ impl Worker {
         }
         self.server.feed_monitors(connection, command);
         let receivers = self.publish_command(kind, args);
-        reply_to(connection).int(receivers as i64);
-        self.count_command(command, connection.id, false);
+        connection.reply().int(receivers as i64);
+        self.count_command(command, connection.id(), false);
         // A publisher that is also subscribed gets its message after the reply. With replies turned
         // off it gets the message later, after the reply has been discarded.
-        if self.server.has_deferred_pushes() && connection.session.reply_mode == ReplyMode::On {
-            self.server.deliver_deferred_pushes(index, connection);
+        if self.server.connections().has_deferred_pushes()
+            && connection.session().reply_mode == ReplyMode::On
+        {
+            self.server.connections_mut().deliver_deferred_pushes(index, connection);
         }
         Some(Flow::Next)
     }
 
     /// Returns whether messages to some worker are piling up, so that publishers must wait.
     pub fn is_publishing_backlogged(&self) -> bool {
-        (0..self.server.workers).any(|to| {
-            to != self.server.id && self.server.mailbox.overflow_len(to) > BACKLOG_MESSAGES_MAX
+        (0..self.server.workers()).any(|to| {
+            to != self.server.id() && self.server.mailbox().overflow_len(to) > BACKLOG_MESSAGES_MAX
         })
     }
 
@@ -154,7 +156,7 @@ impl Worker {
         if audience.receivers == 0 {
             return 0;
         }
-        let (home, here) = (self.server.id, audience.workers.contains(self.server.id));
+        let (home, here) = (self.server.id(), audience.workers.contains(self.server.id()));
         if audience.workers.len() > usize::from(here) {
             let published =
                 Arc::new(Published { kind, channel: channel.into(), message: message.into() });
@@ -190,7 +192,7 @@ impl Worker {
 
     /// Ends all subscriptions of a connection that is closed or reset.
     pub fn forget_subscriptions(&mut self, connection: &mut Connection) {
-        let session = &mut connection.session;
+        let session = connection.session_mut();
         if session.subscriptions + session.shard_subscriptions == 0 {
             return;
         }
@@ -199,8 +201,8 @@ impl Worker {
         session.subscription_bytes = 0;
         for (kind, names) in self.pubsub.subscribers.forget(connection.subscriber()) {
             let names: Vec<Box<[u8]>> = names.iter().map(|name| (**name).into()).collect();
-            let from = self.server.id;
-            for (home, names) in home::by_home(kind, names, self.server.workers) {
+            let from = self.server.id();
+            for (home, names) in home::by_home(kind, names, self.server.workers()) {
                 self.post(home, move |worker| {
                     for name in names.iter() {
                         worker.pubsub.directory.remove(kind, name, from);

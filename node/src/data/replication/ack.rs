@@ -43,7 +43,7 @@ impl Worker {
     pub fn wake_ack_waiters(&mut self) {
         let calls = std::mem::take(&mut *lock(&self.shared.replication.acks.0));
         for (to, number) in calls {
-            self.post(to, move |worker| worker.server.calls.finish(number, ()));
+            self.post(to, move |worker| worker.server.calls_mut().finish(number, ()));
         }
     }
 
@@ -84,12 +84,12 @@ pub fn next_ack(worker: &WorkerHandle, deadline_ms: Option<u64>) -> Option<NextA
         return None;
     }
     let mut borrowed = worker.borrow_mut();
-    let (number, answer) = borrowed.server.calls.expect();
+    let (number, answer) = borrowed.server.calls_mut().expect();
     if let Some(deadline_ms) = deadline_ms {
-        borrowed.server.calls.limit(number, deadline_ms.saturating_mul(1000));
+        borrowed.server.calls_mut().limit(number, deadline_ms.saturating_mul(1000));
     }
     let replication = Arc::clone(&borrowed.shared.replication);
-    let call = (borrowed.server.id, number);
+    let call = (borrowed.server.id(), number);
     lock(&replication.acks.0).insert(call);
     Some(NextAck { worker: worker.clone(), replication, call, answer })
 }
@@ -111,6 +111,6 @@ impl NextAck {
 impl Drop for NextAck {
     fn drop(&mut self) {
         lock(&self.replication.acks.0).remove(&self.call);
-        self.worker.borrow_mut().server.calls.forget(self.call.1);
+        self.worker.borrow_mut().server.calls_mut().forget(self.call.1);
     }
 }

@@ -51,7 +51,7 @@ impl Worker {
         let AccountedMemory { counted_bytes, retained_bytes, lagging_log_bytes } = accounted;
         let Some(container_bytes) = cgroup::memory_limit() else { return };
         let (room, now_ms) =
-            (room_bytes(container_bytes, counted_bytes), self.server.now.mono_ms());
+            (room_bytes(container_bytes, counted_bytes), self.server.now().mono_ms());
         // A node that is over the limit and still runs has swap.
         if retained_bytes + lagging_log_bytes <= room
             || counted_bytes > container_bytes
@@ -64,7 +64,7 @@ impl Worker {
             self.post_all(move |worker| worker.close_lagging_replicas(room / 2));
         }
         // While writes are paused, as for the save of a shutdown, a snapshot's buffers cannot grow.
-        let is_growing = retained_bytes >= room / 2 && !self.server.pause.holds_writes();
+        let is_growing = retained_bytes >= room / 2 && !self.server.pause().holds_writes();
         if is_growing && snapshot::abort_for_memory(self) {
             crate::warning!(
                 "Aborting the snapshot: its buffers ({} bytes) no longer fit the container's memory limit \
@@ -76,8 +76,8 @@ impl Worker {
 
     fn close_lagging_replicas(&mut self, bytes_max: u64) {
         let log_end = self.shared.replication.log.end();
-        let lagging = self.server.connections().filter_map(|(index, connection)| {
-            let replica = connection.purpose.replica()?;
+        let lagging = self.server.connections().iter().filter_map(|(index, connection)| {
+            let replica = connection.kind().replica()?;
             let (bytes, name) = (replica.limited_bytes(log_end), replica.shared.as_ref()?.name());
             (bytes >= bytes_max).then_some((index, name, bytes))
         });

@@ -13,7 +13,7 @@ impl Worker {
     pub fn run_replication_cron(&mut self) {
         self.watch_replicas();
         self.run_pace_cron();
-        if self.server.id == 0 {
+        if self.server.id() == 0 {
             self.watch_link();
             self.start_sync_if_due();
             self.update_restrictions();
@@ -31,7 +31,7 @@ impl Worker {
     fn ping_replicas(&mut self) {
         let period_ms = u64::from(self.config.replication.repl_ping_replica_period_seconds) * 1000;
         let replication = Arc::clone(&self.shared.replication);
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         // A cluster advertises only replicas with a nonzero offset, so ping at once if the stream
         // is still empty.
         let has_said_nothing = self.config.cluster.cluster_enabled
@@ -53,7 +53,7 @@ impl Worker {
         let config = &self.config.replication;
         self.trim_backlog();
         let ttl_ms = (config.repl_backlog_ttl_seconds as u64).saturating_mul(1000);
-        let now_ms = self.server.now.mono_ms().max(1);
+        let now_ms = self.server.now().mono_ms().max(1);
         let needed = replication.is_replica()
             || self.config.persistence.appendonly
             || !replication.log.is_active()
@@ -91,7 +91,7 @@ impl Worker {
         }
         let changes: u64 =
             self.shared.workers.iter().map(|worker| worker.changes.load(Relaxed)).sum();
-        let now_s = self.server.now.wall_ms / 1000;
+        let now_s = self.server.now().wall_ms / 1000;
         let due = {
             let report = lock(&self.shared.replication.snapshot);
             let changes = changes.saturating_sub(report.dirty_saved);

@@ -206,7 +206,7 @@ impl Loader {
             number,
             reader: Some(new_reader(worker.keyspace.builder())),
             database: 0,
-            batches: (0..worker.server.workers).map(|_| LoadBatch::default()).collect(),
+            batches: (0..worker.server.workers()).map(|_| LoadBatch::default()).collect(),
             in_flight_bytes: 0,
             waited_for: None,
             drops_expired,
@@ -352,8 +352,8 @@ impl Loader {
         if self.verifies_only {
             return;
         }
-        let has_expired =
-            self.drops_expired && entry.expire_at.is_some_and(|at| worker.server.now.wall_ms > at);
+        let has_expired = self.drops_expired
+            && entry.expire_at.is_some_and(|at| worker.server.now().wall_ms > at);
         if has_expired { &loading.keys_expired } else { &loading.keys_loaded }
             .fetch_add(1, Relaxed);
         if has_expired && !self.position.is_known() {
@@ -363,14 +363,14 @@ impl Loader {
         let access = eviction::restored_access(
             entry.access,
             &worker.keyspace.settings,
-            worker.server.now.wall_ms,
+            worker.server.now().wall_ms,
         );
-        let owner = if worker.server.workers == 1 {
+        let owner = if worker.server.workers() == 1 {
             0
         } else {
-            slot::slot_of(&entry.key).worker(worker.server.workers)
+            slot::slot_of(&entry.key).worker(worker.server.workers())
         };
-        if owner == worker.server.id {
+        if owner == worker.server.id() {
             let target = worker.replication.load.as_mut().expect("a load is in progress");
             target.insert(self.database, &entry.key, entry.value, entry.expire_at, access);
             return;
@@ -411,7 +411,7 @@ impl Loader {
         }
         let bytes = batch.bytes.len() + batch.owned_bytes;
         self.in_flight_bytes += bytes;
-        let (reader, number) = (worker.server.id, self.number);
+        let (reader, number) = (worker.server.id(), self.number);
         worker.post(owner, move |worker| {
             if let Some(target) =
                 worker.replication.load.as_mut().filter(|target| target.number == number)
@@ -522,7 +522,7 @@ pub(super) async fn commit_with(
     let replace = |worker: &mut Worker| {
         let target =
             worker.replication.load.take().expect("the running load has a target on every worker");
-        let now = worker.server.now.wall_ms;
+        let now = worker.server.now().wall_ms;
         let old = flush::replace_all(&mut worker.keyspace, target.databases, now);
         worker.cron.detached.extend(old);
     };
@@ -620,7 +620,7 @@ pub async fn read_file(
     /// The number of bytes of an RDB file parsed per event loop iteration.
     const FED_BYTES: usize = 256 << 10;
     let mut source =
-        FileSource::new(Arc::clone(file), 0, worker.borrow().server.mailbox.waker().clone());
+        FileSource::new(Arc::clone(file), 0, worker.borrow().server.mailbox().waker().clone());
     let loader = Loader::new(&mut worker.borrow_mut(), load_guard, drops_expired, verifies_only);
     worker.borrow_mut().replication.file_loader = Some(loader);
     let mut end = None;
@@ -664,7 +664,7 @@ fn wait_if_ahead(worker: &WorkerHandle) -> Option<Answer> {
     let mut worker = worker.borrow_mut();
     let worker = &mut *worker;
     let loader = worker.replication.file_loader.as_mut().filter(|loader| loader.is_ahead())?;
-    let (number, answer) = worker.server.calls.expect();
+    let (number, answer) = worker.server.calls_mut().expect();
     loader.waited_for = Some(number);
     Some(answer)
 }

@@ -51,7 +51,7 @@ impl Worker {
         if let Some(loader) = &mut self.replication.file_loader {
             loader.keep_pace(delay);
             if let Some(call) = loader.take_waited_for() {
-                self.server.calls.finish(call, ());
+                self.server.calls_mut().finish(call, ());
             }
         }
         self.throttle_link_load(delay);

@@ -41,7 +41,7 @@ impl Worker {
         propagated.clear();
         self.replication.has_appended = true;
         // Copying a large value can take a long time.
-        self.server.refresh_wall_clock();
+        self.server.clock_mut().refresh_wall_clock();
     }
 
     /// Appends `propagated` to the replication log without MULTI and EXEC: writes that need not be
@@ -153,7 +153,7 @@ impl Worker {
     /// are then buffered until the pause ends, and dropped if this node is a replica by then. All
     /// keyless commands go through here, unless the sender has paused the stream itself.
     pub fn append_keyless(&mut self, command: &[u8]) {
-        if self.server.pause.holds_stream() {
+        if self.server.pause().holds_stream() {
             self.replication.held.extend_from_slice(command);
             return;
         }
@@ -164,7 +164,7 @@ impl Worker {
     /// Appends the commands that [`Worker::append_keyless`] has buffered, if the stream is no
     /// longer paused. Call this when a pause changes.
     pub fn append_held(&mut self) {
-        if self.replication.held.is_empty() || self.server.pause.holds_stream() {
+        if self.replication.held.is_empty() || self.server.pause().holds_stream() {
             return;
         }
         let held = std::mem::take(&mut self.replication.held);
@@ -177,8 +177,8 @@ impl Worker {
     /// Wakes the other workers that send the log to replicas.
     fn wake_readers(&self) {
         for (worker, readers) in self.shared.replication.readers.iter().enumerate() {
-            if worker != self.server.id && readers.load(Relaxed) > 0 {
-                self.server.mailbox.waker_of(worker).wake();
+            if worker != self.server.id() && readers.load(Relaxed) > 0 {
+                self.server.mailbox().waker_of(worker).wake();
             }
         }
     }

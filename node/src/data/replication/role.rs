@@ -106,7 +106,7 @@ impl Worker {
         let config = &self.config.replication;
         let lag_ms = u64::from(config.min_replicas_max_lag_seconds) * 1000;
         let wanted = config.min_replicas_to_write as usize;
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let good = replication
             .online()
             .iter()
@@ -128,7 +128,7 @@ pub async fn forget_data(worker: &WorkerHandle) {
 pub async fn empty_data(worker: &WorkerHandle) {
     let locked = lock_all(worker).await;
     let flush = |worker: &mut Worker| {
-        let now = worker.server.now.wall_ms;
+        let now = worker.server.now().wall_ms;
         let detached = flush::flush_all(&mut worker.keyspace, now);
         worker.cron.detached.extend(detached);
     };

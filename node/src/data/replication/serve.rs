@@ -29,7 +29,7 @@ use ringfort_replication::handshake::{ReplconfOption, parse_replconf};
 use ringfort_replication::identity::{PsyncDecision, PsyncRequest, Replid};
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
-use ringfort_server::{ConnectionId, Flow, Role, reply_to};
+use ringfort_server::{ConnectionId, Flow, Role};
 
 use super::session::{PAYLOAD_BYTES_MAX, ReplicaSession, ReplicaStage};
 use super::{Replica, lock};
@@ -69,7 +69,7 @@ impl Worker {
         connection: &mut Connection,
         args: &Args,
     ) -> Result<(), Error> {
-        if connection.purpose.link().is_some() {
+        if connection.kind().link().is_some() {
             // GETACK from the primary requests this node's offset.
             if args.is(1, "getack") {
                 self.acknowledge(connection);
@@ -77,12 +77,12 @@ impl Worker {
             return Ok(());
         }
         let request = parse_replconf(args)?;
-        let is_linked = connection.purpose.is_replica();
+        let is_linked = connection.kind().is_replica();
         for option in request.options {
             if let ReplconfOption::Ack { offset, fsynced } = option {
                 self.acknowledged(index, connection, offset, fsynced.unwrap_or(0));
             } else if !is_linked {
-                let Some(replica) = connection.purpose.announced() else { continue };
+                let Some(replica) = connection.kind_mut().announced() else { continue };
                 match option {
                     ReplconfOption::ListeningPort(port) => replica.port = port,
                     ReplconfOption::IpAddress(ip) => replica.announced_ip = Some(ip),
@@ -100,7 +100,7 @@ impl Worker {
         if !request.answered {
             return Ok(());
         }
-        reply_to(connection).ok();
+        connection.reply().ok();
         Ok(())
     }
 
@@ -113,13 +113,13 @@ impl Worker {
         connection: &mut Connection,
         args: &Args,
     ) -> Result<Flow, Error> {
-        if connection.purpose.is_replica() {
+        if connection.kind().is_replica() {
             return Ok(Flow::Next);
         }
-        if connection.purpose.link().is_some() {
+        if connection.kind().link().is_some() {
             return Ok(Flow::Next);
         }
-        let session = &connection.session;
+        let session = connection.session();
         if session.subscriptions + session.shard_subscriptions > 0 || session.monitor {
             return Err(Error::new(
                 "ERR A client with subscriptions, or in MONITOR, can't be a replica",
@@ -147,7 +147,7 @@ impl Worker {
                 "NOMASTERLINK Can't SYNC while the cluster has not confirmed that this is still a primary",
             ));
         }
-        if !connection.output.is_empty() && connection.waiting_output_bytes() > OUTPUT_MAX {
+        if !connection.output().is_empty() && connection.waiting_output_bytes() > OUTPUT_MAX {
             return Err(Error::new("ERR SYNC and PSYNC are invalid with pending output"));
         }
         self.publish_propagated();
@@ -155,25 +155,25 @@ impl Worker {
         // A snapshot that is followed by a stream (`redis-cli --replica`) must contain all keys, so
         // the filter applies only with `rdb-only`.
         let wants_none = |replica: &ReplicaSession| replica.without_keys && replica.rdb_only;
-        if connection.purpose.announced().is_some_and(|replica| wants_none(replica)) {
+        if connection.kind_mut().announced().is_some_and(|replica| wants_none(replica)) {
             self.send_functions(connection, is_psync);
             return Ok(Flow::Next);
         }
-        connection.purpose.become_replica();
-        connection.synced_by = if is_psync { "psync" } else { "sync" };
-        let Some(replica) = connection.purpose.replica_mut() else { return Ok(Flow::Next) };
-        let host = connection.peer.rsplit_once(':').map_or(connection.peer.as_str(), |(ip, _)| ip);
+        connection.become_replica(if is_psync { "psync" } else { "sync" });
+        let (id, file, peer) = (connection.id(), connection.file(), connection.peer());
+        let host = peer.rsplit_once(':').map_or(peer, |(ip, _)| ip);
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        let Some(replica) = connection.kind_mut().replica_mut() else { return Ok(Flow::Next) };
         let name = format!("{}:{}", replica.announced_ip.as_ref().unwrap_or(&host), replica.port);
         crate::notice!("Replica {name} asks for synchronization");
         let shared = Arc::new(Replica {
-            id: connection.id,
+            id,
             address: Mutex::new(replica.announced_ip.clone().unwrap_or(host)),
             port: AtomicU16::new(replica.port),
             stage: AtomicU8::new(ReplicaStage::Waiting as u8),
             ack: AtomicU64::new(0),
             synced: AtomicU64::new(0),
-            ack_ms: AtomicU64::new(self.server.now.mono_ms()),
+            ack_ms: AtomicU64::new(self.server.now().mono_ms()),
             pending_bytes: AtomicU64::new(0),
             position: AtomicU64::new(u64::MAX),
             reads_open_slots: replica.version >= READS_OPEN_SLOTS,
@@ -206,12 +206,13 @@ impl Worker {
         }
         replica.shared = Some(Arc::clone(&shared));
         if self.config.replication.repl_disable_tcp_nodelay
-            && let Err(error) = ringfort_net::connect::set_nodelay(connection.file, false)
+            && let Err(error) = ringfort_net::connect::set_nodelay(file, false)
         {
             crate::verbose!("Could not set socket options of a replica: {error}");
         }
         // From here on the connection gets the replication stream instead of replies.
-        connection.session.reply_mode = ReplyMode::Off;
+        connection.session_mut().reply_mode = ReplyMode::Off;
+        let Some(replica) = connection.kind_mut().replica_mut() else { return Ok(Flow::Next) };
         if let Some((from, reader, replid)) = continued {
             replication.counters.sync_partial_ok.fetch_add(1, Relaxed);
             crate::notice!(
@@ -229,7 +230,7 @@ impl Worker {
             } else {
                 "+CONTINUE\r\n".to_owned()
             };
-            connection.output.extend_from_slice(line.as_bytes());
+            connection.output_mut().extend_from_slice(line.as_bytes());
             replication.replicas().push(shared);
             self.add_reader(index);
             self.server.mark_dirty(index, connection);
@@ -238,14 +239,14 @@ impl Worker {
         }
         let eof = replica.capabilities.eof;
         let waiting = WaitingReplica {
-            worker: self.server.id,
+            worker: self.server.id(),
             index,
             generation: self.server.generation(index),
             replica: Arc::clone(&shared),
             eof,
             field_times: replica.version >= READS_FIELD_TIMES,
             by_sync: !is_psync,
-            since_ms: self.server.now.mono_ms(),
+            since_ms: self.server.now().mono_ms(),
         };
         replication.replicas().push(shared);
         lock(&replication.waiting).push(waiting);
@@ -277,7 +278,7 @@ impl Worker {
         }
         output.extend_from_slice(format!("${}\r\n", payload.len()).as_bytes());
         output.extend_from_slice(&payload);
-        connection.close_after_reply = true;
+        connection.close_after_reply();
     }
 
     /// Handles PSYNC ... FAILOVER from this node's primary: promotes this node, then serves the
@@ -289,7 +290,7 @@ impl Worker {
         self.start_task(index, connection, move |client| async move {
             super::become_primary(&client.worker).await;
             let answered = client.with_connection(|worker, connection| {
-                let sender = worker.server.describe(connection, 0);
+                let sender = connection.describe(worker.server.now(), 0);
                 crate::notice!("MASTER MODE enabled (failover request from '{sender}')");
                 worker.psync(client.index, connection, &own.args())
             });
@@ -303,7 +304,7 @@ impl Worker {
     /// Registers connection `index` as a replica that receives the replication log.
     fn add_reader(&mut self, index: ConnectionId) {
         self.replication.readers.push(index);
-        self.shared.replication.readers[self.server.id]
+        self.shared.replication.readers[self.server.id()]
             .store(self.replication.readers.len(), Relaxed);
     }
 
@@ -317,7 +318,7 @@ impl Worker {
         offset: u64,
         synced: u64,
     ) {
-        let Some(replica) = connection.purpose.replica_mut() else { return };
+        let Some(replica) = connection.kind_mut().replica_mut() else { return };
         let Some(shared) = &replica.shared else { return };
         let end = self.shared.replication.log.end();
         if offset > end {
@@ -325,13 +326,13 @@ impl Worker {
             crate::warning!(
                 "Replica acknowledged offset {offset}, but this node is only at {end}: closing the link."
             );
-            connection.close_after_reply = true;
+            connection.close_after_reply();
             self.server.mark_dirty(index, connection);
             return;
         }
         shared.ack.fetch_max(offset, Relaxed);
         shared.synced.fetch_max(synced, Relaxed);
-        shared.ack_ms.store(self.server.now.mono_ms(), Relaxed);
+        shared.ack_ms.store(self.server.now().mono_ms(), Relaxed);
         // The acknowledgement may arrive before the completion of the last send.
         let has_it = replica.stage() == ReplicaStage::Receiving
             && replica.has_whole_payload()
@@ -358,11 +359,11 @@ impl Worker {
         streamer: usize,
         by_file: bool,
     ) {
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let Some(connection) = self.server.connection_of(waiting.index, waiting.generation) else {
             return;
         };
-        let Some(replica) = connection.purpose.replica_mut() else { return };
+        let Some(replica) = connection.kind_mut().replica_mut() else { return };
         if let Some(shared) = &replica.shared {
             // Reset the timeout, because the replica may have waited for a long time.
             shared.ack_ms.store(now_ms, Relaxed);
@@ -374,7 +375,7 @@ impl Worker {
         if !by_file {
             replica.set_stage(ReplicaStage::Receiving);
         }
-        connection.output.extend_from_slice(&first);
+        connection.output_mut().extend_from_slice(&first);
         let index = waiting.index;
         self.add_reader(index);
         self.server.list_dirty(index);
@@ -389,9 +390,9 @@ impl Worker {
         ended: bool,
         streamer: usize,
     ) {
-        let (worker, index, generation) = (self.server.id, waiting.index, waiting.generation);
+        let (worker, index, generation) = (self.server.id(), waiting.index, waiting.generation);
         let connection = self.server.connection_of(index, generation);
-        let Some(replica) = connection.and_then(|connection| connection.purpose.replica_mut())
+        let Some(replica) = connection.and_then(|connection| connection.kind_mut().replica_mut())
         else {
             // Defer this: the streamer may be this worker, and still be handing over this part.
             let handle = self.server.handle();
@@ -410,11 +411,11 @@ impl Worker {
 
     /// Starts sending a finished snapshot file to a replica.
     pub fn send_file(&mut self, waiting: &WaitingReplica, file: Arc<std::fs::File>) {
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let Some(connection) = self.server.connection_of(waiting.index, waiting.generation) else {
             return;
         };
-        let Some(replica) = connection.purpose.replica_mut() else { return };
+        let Some(replica) = connection.kind_mut().replica_mut() else { return };
         let bytes = match file.metadata() {
             Ok(metadata) => metadata.len(),
             Err(error) => {
@@ -432,7 +433,7 @@ impl Worker {
         // acknowledgement.
         replica.starts_on_ack = false;
         replica.set_stage(ReplicaStage::Receiving);
-        connection.output.extend_from_slice(format!("${bytes}\r\n").as_bytes());
+        connection.output_mut().extend_from_slice(format!("${bytes}\r\n").as_bytes());
         self.server.list_dirty(waiting.index);
         let handle = self.server.handle();
         let (index, generation) = (waiting.index, waiting.generation);
@@ -482,13 +483,15 @@ impl Worker {
     /// already in flight.
     pub fn send_to_replica(&mut self, connection: &mut Connection) {
         let log_end = self.shared.replication.log.end();
-        let now_ms = self.server.now.mono_ms();
-        let Some(replica) = connection.purpose.replica_mut() else { return };
+        let now_ms = self.server.now().mono_ms();
+        // Send nothing more to a closing replica, or the stream might keep it open forever.
+        let must_wait =
+            connection.is_sending() || connection.is_closing() || !connection.output().is_empty();
+        let Some(replica) = connection.kind_mut().replica_mut() else { return };
         if let (Some(shared), Some(reader)) = (&replica.shared, &replica.reader) {
             shared.position.store(reader.offset(), Relaxed);
         }
-        // Send nothing more to a closing replica, or the stream might keep it open forever.
-        if connection.is_sending || connection.close_after_reply || !connection.output.is_empty() {
+        if must_wait {
             return;
         }
         let pieces = replica.next_pieces();
@@ -502,30 +505,29 @@ impl Worker {
             self.end_payload_if_sent(connection);
             return;
         }
-        connection.is_sending = true;
-        connection.output_bytes += replica.sending_bytes as u64;
         self.shared
             .replication
             .counters
             .output_bytes
             .fetch_add(replica.sending_bytes as u64, Relaxed);
-        self.server.sockets.send_pieces(connection.slot, pieces);
+        connection.begin_own_send();
+        self.server.sockets_mut().send_pieces(connection.slot(), pieces);
     }
 
     fn end_payload_if_sent(&mut self, connection: &mut Connection) {
-        let Some(replica) = connection.purpose.replica_mut() else { return };
+        let Some(replica) = connection.kind_mut().replica_mut() else { return };
         if replica.stage() != ReplicaStage::Receiving || !replica.payload_ended {
             return;
         }
         if replica.rdb_only {
-            connection.close_after_reply = true;
+            connection.close_after_reply();
             return;
         }
         if std::mem::replace(&mut replica.payload_sent, true) {
             return;
         }
         let Some(shared) = replica.shared.clone() else { return };
-        shared.ack_ms.store(self.server.now.mono_ms(), Relaxed);
+        shared.ack_ms.store(self.server.now().mono_ms(), Relaxed);
         if replica.starts_on_ack {
             crate::notice!(
                 "Streamed RDB transfer with replica {} succeeded (socket). Waiting for REPLCONF ACK from replica to enable \
@@ -547,10 +549,10 @@ impl Worker {
         result: std::io::Result<()>,
     ) {
         let Some(index) = self.server.index_of(token) else { return };
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let Some(connection) = self.server.connection(index) else { return };
-        connection.is_sending = false;
-        let Some(replica) = connection.purpose.replica_mut() else { return };
+        connection.end_send();
+        let Some(replica) = connection.kind_mut().replica_mut() else { return };
         replica.sending_bytes = 0;
         let receives = replica.stage() == ReplicaStage::Receiving;
         if let Some(shared) = replica.shared.as_ref().filter(|_| receives && result.is_ok()) {
@@ -561,7 +563,7 @@ impl Worker {
         let taken = replica.payload_taken.take_if(|_| replica.payload.is_empty());
         let (streamer, generation) = (replica.streamer, self.server.generation(index));
         if payload_bytes > 0 {
-            let (worker, ok) = (self.server.id, result.is_ok());
+            let (worker, ok) = (self.server.id(), result.is_ok());
             self.post(streamer, move |streamer| {
                 streamer.payload_sent(
                     worker,
@@ -572,7 +574,7 @@ impl Worker {
             });
         }
         if let Some(call) = taken {
-            self.server.calls.finish(call, ());
+            self.server.calls_mut().finish(call, ());
         }
         if result.is_err() {
             self.close_connection(index);
@@ -585,19 +587,20 @@ impl Worker {
     /// out, and updates their pending byte counts.
     pub fn watch_replicas(&mut self) {
         const NEWLINE_MS: u64 = 1000;
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let timeout_ms = u64::from(self.config.replication.repl_timeout_seconds) * 1000;
         let log_end = self.shared.replication.log.end();
         let replicas: Vec<ConnectionId> = self
             .server
             .connections()
-            .filter(|(_, connection)| connection.purpose.is_replica())
+            .iter()
+            .filter(|(_, connection)| connection.kind().is_replica())
             .map(|(index, _)| index)
             .collect();
         for index in replicas {
             let Some(connection) = self.server.connection(index) else { continue };
-            let (heard_ms, is_sending) = (connection.active_ms, connection.is_sending);
-            let Some(replica) = connection.purpose.replica_mut() else { continue };
+            let (heard_ms, is_sending) = (connection.active_ms(), connection.is_sending());
+            let Some(replica) = connection.kind_mut().replica_mut() else { continue };
             let Some(shared) = replica.shared.clone() else { continue };
             shared.pending_bytes.store(replica.pending_bytes(log_end), Relaxed);
             let ack_ms = shared.ack_ms.load(Relaxed);
@@ -614,7 +617,7 @@ impl Worker {
             match stage {
                 ReplicaStage::Waiting if now_ms - replica.sent_newline_ms >= NEWLINE_MS => {
                     replica.sent_newline_ms = now_ms;
-                    connection.output.push(b'\n');
+                    connection.output_mut().push(b'\n');
                     self.server.list_dirty(index);
                 }
                 ReplicaStage::Receiving | ReplicaStage::Online
@@ -633,9 +636,9 @@ impl Worker {
 
     /// Unregisters a replica whose connection is closing.
     pub fn forget_replica(&mut self, index: ConnectionId, connection: &mut Connection) {
-        let Some(replica) = connection.purpose.take_replica() else { return };
+        let Some(replica) = connection.kind_mut().take_replica() else { return };
         if let Some(call) = replica.payload_taken {
-            self.server.calls.finish(call, ());
+            self.server.calls_mut().finish(call, ());
         }
         let Some(shared) = replica.shared else { return };
         // The reader may be the last reference to a large part of the log, so free it
@@ -644,11 +647,11 @@ impl Worker {
         crate::notice!("Connection with replica {} lost.", shared.name());
         self.replication.readers.retain(|reader| *reader != index);
         let replication = &self.shared.replication;
-        replication.readers[self.server.id].store(self.replication.readers.len(), Relaxed);
+        replication.readers[self.server.id()].store(self.replication.readers.len(), Relaxed);
         replication.replicas().retain(|other| other.id != shared.id);
         lock(&replication.waiting).retain(|waiting| waiting.replica.id != shared.id);
         let (worker, generation, streamer) =
-            (self.server.id, self.server.generation(index), replica.streamer);
+            (self.server.id(), self.server.generation(index), replica.streamer);
         if shared.stage() == ReplicaStage::Receiving {
             self.post(streamer, move |streamer| {
                 streamer.payload_sent(worker, index, generation, usize::MAX);
@@ -664,7 +667,8 @@ impl Worker {
         let linked: Vec<ConnectionId> = self
             .server
             .connections()
-            .filter(|(_, connection)| connection.purpose.is_replica())
+            .iter()
+            .filter(|(_, connection)| connection.kind().is_replica())
             .map(|(index, _)| index)
             .collect();
         linked.into_iter().for_each(|index| self.close_connection(index));
@@ -681,7 +685,7 @@ async fn feed_file(
     file: Arc<std::fs::File>,
     mut left: u64,
 ) -> std::io::Result<()> {
-    let mut source = FileSource::new(file, 0, worker.borrow().server.mailbox.waker().clone());
+    let mut source = FileSource::new(file, 0, worker.borrow().server.mailbox().waker().clone());
     while left > 0 {
         let mut read = Bytes::from(source.next().await?);
         if read.is_empty() {
@@ -690,11 +694,12 @@ async fn feed_file(
         left = left.saturating_sub(read.len() as u64);
         let taken = {
             let worker = &mut *worker.borrow_mut();
-            let (number, taken) = worker.server.calls.expect();
+            let (number, taken) = worker.server.calls_mut().expect();
             let connection = worker.server.connection_of(index, generation);
-            let Some(replica) = connection.and_then(|connection| connection.purpose.replica_mut())
+            let Some(replica) =
+                connection.and_then(|connection| connection.kind_mut().replica_mut())
             else {
-                worker.server.calls.forget(number);
+                worker.server.calls_mut().forget(number);
                 return Ok(());
             };
             replica.payload_bytes += read.len();

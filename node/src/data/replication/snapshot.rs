@@ -317,7 +317,7 @@ async fn snapshot_frozen(
     report.cut_us = cut_us;
     report.cuts += 1;
     report.timeline =
-        Some(Timeline::new(purpose, still.since_us, offset, worker.borrow().server.workers));
+        Some(Timeline::new(purpose, still.since_us, offset, worker.borrow().server.workers()));
     report.keys_done = 0;
     report.keys_total = sizes.iter().map(|size| size.keys).sum();
     // A replica that has evicted keys no longer has the data of its offset.
@@ -471,7 +471,7 @@ impl SnapshotPoint {
         });
         let facts = writer::AuxFields {
             redis_version: ringfort_server::REDIS_VERSION,
-            created_at_seconds: worker.server.now.wall_ms / 1000,
+            created_at_seconds: worker.server.now().wall_ms / 1000,
             used_memory_bytes: worker.memory_bytes(),
             replication,
         };
@@ -488,12 +488,12 @@ async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>,
         let mut worker = worker.borrow_mut();
         let header = cut.header(&worker);
         let checksum = worker.config.persistence.rdbchecksum.then_some(0);
-        let (done, answer) = worker.server.calls.expect();
-        let workers = worker.server.workers;
+        let (done, answer) = worker.server.calls_mut().expect();
+        let workers = worker.server.workers();
         let mut gather = ChunkMerger::new(sinks, workers, cut.sizes, checksum, mark, done);
         gather.write(&mut worker, header);
         worker.replication.snapshot.gather = Some(gather);
-        let (streamer, credit) = (worker.server.id, CREDIT_BYTES / workers as i64);
+        let (streamer, credit) = (worker.server.id(), CREDIT_BYTES / workers as i64);
         worker.post_all(move |worker| {
             let pace = Pace::begin();
             worker.replication.snapshot.is_starting = false;
@@ -543,7 +543,7 @@ impl Worker {
                     producer.expect("the caller checked that there is a producer").streamer;
                 lock(&self.shared.replication.snapshot)
                     .since_snapshot_point()
-                    .swept(self.server.id);
+                    .swept(self.server.id());
                 self.post(streamer, |worker| worker.take_end());
             }
         }
@@ -555,10 +555,10 @@ impl Worker {
         if captured.bytes.is_empty() && captured.entries == 0 {
             return;
         }
-        let (streamer, worker_id) = (producer.streamer, self.server.id);
+        let (streamer, worker_id) = (producer.streamer, self.server.id());
         producer.credit -= captured.bytes.len() as i64;
         // Scale the count, because all workers produce keys in parallel.
-        producer.pace.count(captured.entries * self.server.workers as u64);
+        producer.pace.count(captured.entries * self.server.workers() as u64);
         self.replication.snapshot.keep_pace(self.config.persistence.rdb_key_save_delay);
         let wants_crc = self.config.persistence.rdbchecksum;
         let crc = if wants_crc { captured.bytes.checksum(0) } else { 0 };
@@ -620,7 +620,7 @@ impl Worker {
         let waiters = {
             let mut waiting = lock(&self.shared.replication.waiting);
             let Some(first) = waiting.first() else { return };
-            let waited = self.server.now.mono_ms().saturating_sub(first.since_ms);
+            let waited = self.server.now().mono_ms().saturating_sub(first.since_ms);
             if self.is_data_partial() {
                 return;
             }
@@ -669,7 +669,7 @@ async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool
             reference_bytes_min: REFERENCE_BYTES_MIN,
             held_bytes_min: HELD_BYTES_MIN,
             part_bytes: CHUNK_BYTES,
-            now: worker.server.now.wall_ms,
+            now: worker.server.now().wall_ms,
         }
     };
     let options = SnapshotOptions {
@@ -686,7 +686,7 @@ async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool
     let mark: [u8; 40] = mark.as_bytes().try_into().expect("the end mark has 40 digits");
     let line = full_resync_line(&cut.replid, cut.offset);
     let mut sinks = Vec::new();
-    let streamer = worker.borrow().server.id;
+    let streamer = worker.borrow().server.id();
     for waiting in streamed.iter().chain(&filed) {
         replication.counters.sync_full.fetch_add(1, Relaxed);
         let mut first = if waiting.by_sync { Vec::new() } else { line.clone().into_bytes() };
@@ -742,7 +742,7 @@ async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool
 
 /// Creates a file sink for a snapshot. Also returns a future for the result of writing the file.
 fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, Reply<FileResult>) {
-    let (reply_to, answer) = ReplyTo::new(worker.server.id);
+    let (reply_to, answer) = ReplyTo::new(worker.server.id());
     let sink = FileSink::create(
         worker,
         path,

@@ -122,7 +122,7 @@ pub async fn load_snapshot(worker: &WorkerHandle, load_guard: &LoadGuard) -> Res
     let at_fault = |fault: LoadFailure| format!("{}: {fault}", path.display());
     let started = std::time::Instant::now();
     crate::notice!("Loading RDB file {}, {} bytes", path.display(), metadata.len());
-    let now_s = worker.borrow().server.now.wall_ms / 1000;
+    let now_s = worker.borrow().server.now().wall_ms / 1000;
     // Do this before the first await, so that no client sees an empty node or starts another load.
     replication.loading.begin(Loading::REFUSING, metadata.len(), now_s);
     replication.update_loading();

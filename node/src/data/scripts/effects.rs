@@ -9,7 +9,7 @@
 use ringfort_core::command_table::{Command, OwnedCommand, Spec};
 use ringfort_script::LogLevel;
 use ringfort_server::access::{self, Sender};
-use ringfort_server::slow;
+use ringfort_server::note_slow_command;
 
 use super::host::ScriptState;
 use crate::data::worker::Worker;
@@ -94,7 +94,7 @@ impl Effects {
 
     /// Records a command that has just run on `worker`.
     pub fn ran(&mut self, worker: &mut Worker, command: &Command, failed: bool) {
-        let ns = worker.server.end_timing();
+        let ns = worker.server.clock_mut().end_timing();
         self.push(Effect::Ran { spec: command.spec, ns, failed }, 0);
         if worker.server.is_slow(ns) {
             self.push(Effect::Slow { command: Box::new((*command).into()), ns }, bytes_of(command));
@@ -167,9 +167,9 @@ impl Worker {
                 Effect::Log(level, text) => super::log(level, &text),
                 Effect::Monitor(line) => server.tell_monitors(&line),
                 Effect::Ran { spec, ns, failed } => server.count(spec, ns, failed),
-                Effect::Slow { command, ns } => slow::note(self, &command.get(), client, ns),
-                Effect::Rejected(spec) => server.command_stats.rejected(spec),
-                Effect::Error(text) => server.command_stats.error(&text),
+                Effect::Slow { command, ns } => note_slow_command(self, &command.get(), client, ns),
+                Effect::Rejected(spec) => server.command_stats_mut().rejected(spec),
+                Effect::Error(text) => server.command_stats_mut().error(&text),
                 Effect::Denied { command, database } => {
                     let Some(user) = &script.user else { continue };
                     let (sender, context) = (Sender::Client(client), access::Context::Script);

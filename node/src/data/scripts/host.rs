@@ -193,7 +193,7 @@ impl ScriptHost<'_> {
                         return false;
                     }
                 }
-                worker.server.start_timing();
+                worker.server.clock_mut().start_timing();
                 let propagated = worker.keyspace.propagated.len();
                 let admitted = permit.admit(*command, handler, context);
                 worker.run_for_script(&admitted, reply, &mut progress.effects);
@@ -222,7 +222,7 @@ impl ScriptHost<'_> {
             Handler::Node(which @ NodeCommand::Publish)
                 if worker.cluster.is_none()
                     && progress.undo.is_none()
-                    && home_of(&args[1], worker.server.workers) == worker.server.id =>
+                    && home_of(&args[1], worker.server.workers()) == worker.server.id() =>
             {
                 worker.keyspace.lock_set().exclude_point_reads();
                 let receivers = worker.publish(published_kind(which), &args[1], &args[2]);
@@ -233,7 +233,7 @@ impl ScriptHost<'_> {
             }
             _ => return false,
         }
-        worker.server.start_timing();
+        worker.server.clock_mut().start_timing();
         progress.effects.ran(worker, command, failed);
         true
     }
@@ -242,7 +242,7 @@ impl ScriptHost<'_> {
 impl Host for ScriptHost<'_> {
     fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> HostCallStatus {
         self.limit_effects();
-        let meant = self.worker.server.settings.resolve_rename(args);
+        let meant = self.worker.server.settings().resolve_rename(args);
         let found = meant.command(ProcessRole::OfData, *args);
         let (command, permit) = match self.admit(found) {
             Ok(admitted) => admitted,
@@ -306,7 +306,7 @@ impl Host for ScriptHost<'_> {
 
     fn allows(&self, args: &Args) -> Option<bool> {
         let (server, database) = (&self.worker.server, self.progress.context.database);
-        let meant = server.settings.resolve_rename(args);
+        let meant = server.settings().resolve_rename(args);
         let command =
             meant.command(ProcessRole::OfData, *args).filter(|it| it.spec.takes(args.len()))?;
         Some(

@@ -31,7 +31,7 @@ impl Worker {
     /// script can start while one is suspended. With a single worker, returns all stripes.
     fn stripes_of_script(&self, command: &Command) -> NumberSet {
         // With a single worker this blocks nobody, and a script with all stripes needs no rollback.
-        if self.server.workers == 1 {
+        if self.server.workers() == 1 {
             return all_stripes();
         }
         let mut stripes = self.stripes_of(command);
@@ -49,10 +49,10 @@ pub fn start(
     which: ScriptCommand,
     command: &Command,
 ) -> Flow {
-    if let Err(error) = worker.check_slots(std::iter::once(*command), connection.session.caller) {
+    if let Err(error) = worker.check_slots(std::iter::once(*command), connection.session().caller) {
         return worker.reject(connection, command.spec, error);
     }
-    let out_of_memory = worker.make_room_for(connection.session.caller).is_err();
+    let out_of_memory = worker.make_room_for(connection.session().caller).is_err();
     let stripes = worker.stripes_of_script(command);
     let Some(mut locked) = worker.lock(&stripes) else {
         return worker.wait_for_stripes(index, &stripes);
@@ -62,7 +62,7 @@ pub fn start(
     connection.hold_invalidations();
     locked.server.feed_monitors(connection, command);
     let context = locked.context_of(connection);
-    let user = connection.session.restricted_user();
+    let user = connection.session().restricted_user();
     let request = Request { which, command: *command, context, user, stripes, out_of_memory };
     let mut run = match locked.begin_script(&request) {
         Ok(Some(run)) => run,
@@ -80,7 +80,7 @@ pub fn start(
         SliceOutcome::Ended(outcome) => {
             locked.count_script(&run, command, &outcome);
             let progress = locked.finish_script(run);
-            connection.acknowledges_writes |= !progress.propagated.is_empty();
+            connection.note_writes(false, !progress.propagated.is_empty());
             locked.publish_script(progress);
             drop(locked);
             connection.reply_buffer().extend_from_slice(&outcome.reply);
@@ -162,7 +162,7 @@ async fn resume_as_task(
 fn end_propagated(client: &Client, propagated: PropagatedCommands) {
     client.add_all_propagated(propagated);
     if !client.propagated.borrow().is_empty() {
-        client.with_connection(|_, connection| connection.acknowledges_writes = true);
+        client.with_connection(|_, connection| connection.note_writes(false, true));
     }
 }
 
@@ -181,7 +181,7 @@ async fn run_with_all(
         Err(error) => return client.error(error),
     };
     // Other commands ran while the script waited, and its time must not be earlier than theirs.
-    let now = client.worker.borrow().server.now.wall_ms;
+    let now = client.worker.borrow().server.now().wall_ms;
     client.now = now;
     client.renew_user();
     client.hold_invalidations();
@@ -214,7 +214,7 @@ async fn run_locked(
     let user = client.restricted_user();
     let request = Request { which, command: *command, context, user, stripes, out_of_memory };
     // The wait for the locks is not part of a refused script's duration.
-    worker.borrow_mut().server.start_timing();
+    worker.borrow_mut().server.clock_mut().start_timing();
     let begun = locked.with(worker, |worker| worker.begin_script(&request));
     let mut run = match begun {
         Ok(run) => run.expect("all stripes are locked"),
@@ -299,7 +299,7 @@ async fn answer(
         Handler::Session(which) => {
             let set = |database, protocol| {
                 client.with_connection(|_, connection| {
-                    let session = &mut connection.session;
+                    let session = connection.session_mut();
                     let before = (session.database, session.protocol);
                     (session.database, session.protocol) = (database, protocol);
                     before

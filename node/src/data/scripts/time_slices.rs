@@ -341,7 +341,7 @@ impl Worker {
                 name: run.name.to_string(),
                 is_function: matches!(run.name, ScriptName::Function(_)),
                 command: OwnedArgs::from(*args),
-                started_ms: (self.server.now.mono_us / 1000).saturating_sub(elapsed_ms),
+                started_ms: (self.server.now().mono_us / 1000).saturating_sub(elapsed_ms),
                 stripes: run.stripes,
                 by_primary: run.progress.context.caller.is_primary,
                 is_busy: false.into(),
@@ -376,12 +376,12 @@ impl Worker {
         }
         let error = outcome.reply.strip_prefix(b"-").and_then(|text| text.strip_suffix(b"\r\n"));
         if let Some(text) = error.filter(|_| !outcome.is_counted) {
-            self.server.command_stats.error(text);
+            self.server.command_stats_mut().error(text);
         }
         if let Some(text) = error.filter(|_| context.caller.is_primary) {
             self.note_primary_error(command.spec, text);
         }
-        self.server.timed_until = run.started;
+        self.server.clock_mut().time_since(run.started);
         self.count_command(command, context.client, error.is_some());
     }
 

@@ -104,7 +104,7 @@ impl Worker {
                 tell(&mut departure, &self.keyspace);
                 backlog_bytes += departure.backlog_bytes();
             }
-            let limit_bytes = self.server.settings.output_replica.hard_bytes;
+            let limit_bytes = self.server.settings().output_replica.hard_bytes;
             if limit_bytes > 0 && backlog_bytes > limit_bytes {
                 export.fail_at_limit("hard", limit_bytes);
             }

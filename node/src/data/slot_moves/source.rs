@@ -90,7 +90,7 @@ impl Destination {
         while worker.borrow_mut().leaving(name).is_some() {
             let (limit, now_ms) = {
                 let server = &worker.borrow().server;
-                (server.settings.output_replica, server.now.mono_ms())
+                (server.settings().output_replica, server.now().mono_ms())
             };
             if limit.soft_bytes == 0 || self.export.backlog_bytes() <= limit.soft_bytes {
                 over_since_ms = None;
@@ -115,7 +115,7 @@ impl Destination {
             worker.publish_propagated();
             let departure = SlotExporter::new(worker.own_slots(&slots), queues, HELD_BYTES_MIN);
             if let Some(export) = worker.export(name) {
-                *lock(&export.departures[worker.server.id]) = departure;
+                *lock(&export.departures[worker.server.id()]) = departure;
             }
         })
         .await;
@@ -192,7 +192,7 @@ impl Destination {
         match ask(worker, &self.target, words, self.timeout_ms).await {
             Ok(Value::Error(text)) => Err(String::from_utf8_lossy(&text).into_owned()),
             Ok(value) => {
-                self.export.note_answer(worker.borrow().server.now.mono_ms());
+                self.export.note_answer(worker.borrow().server.now().mono_ms());
                 Ok(value)
             }
             Err(OutgoingError::Unreachable(reason)) => {
@@ -209,7 +209,7 @@ impl Destination {
     /// changes made before the call, and few later changes are queued. While writes are paused for
     /// the migration, none are queued.
     async fn catch_up(&self, worker: &WorkerHandle) -> Result<(), String> {
-        let (here, workers) = (worker.borrow().server.id, worker.borrow().server.workers);
+        let (here, workers) = (worker.borrow().server.id(), worker.borrow().server.workers());
         let behind = Arc::new(AtomicUsize::new(workers));
         let sent = (0..workers).map(async |id| {
             let (destination, behind) = (self.clone(), Arc::clone(&behind));
@@ -264,7 +264,7 @@ impl Destination {
             if is_done {
                 return Ok(());
             }
-            let now_ms = worker.borrow().server.now.mono_ms();
+            let now_ms = worker.borrow().server.now().mono_ms();
             if now_ms >= told_ms + 100 {
                 told_ms = now_ms;
                 self.tell(worker, MigrationStage::Copying, self.export.backlog_bytes());
@@ -309,7 +309,7 @@ impl Worker {
         self.publish_propagated();
         let leaving = self.leaving(name).ok_or("The migration was cancelled")?;
         let (export, holds_writes) = (Arc::clone(&leaving.export), leaving.holds_writes);
-        let mut departure = lock(&export.departures[self.server.id]);
+        let mut departure = lock(&export.departures[self.server.id()]);
         if mark.is_none() {
             *mark = departure.mark();
         }
@@ -325,7 +325,7 @@ impl Worker {
         self.queue_for_missed_stripes(BackgroundWork::Export, move |worker, loan| {
             let Some(export) = worker.export(name) else { return };
             worker.background_step(Some(loan), |worker| {
-                let mut departure = lock(&export.departures[worker.server.id]);
+                let mut departure = lock(&export.departures[worker.server.id()]);
                 departure.sweep(&worker.keyspace, ENTRIES_PER_ITERATION);
             });
         });
@@ -353,12 +353,12 @@ impl Worker {
     /// slots, because the target has all data and may own them from now on. Returns false if the
     /// migration has already ended, or the pause did at `until_ms`.
     fn hold_writes_for_grant(&mut self, name: NodeId, until_ms: u64) -> bool {
-        if self.server.now.mono_ms() >= until_ms {
+        if self.server.now().mono_ms() >= until_ms {
             return false;
         }
         self.hold_writes(name, u64::MAX);
         let export = self.export(name);
-        export.map(|export| lock(&export.departures[self.server.id]).end()).is_some()
+        export.map(|export| lock(&export.departures[self.server.id()]).end()).is_some()
     }
 
     /// Unregisters the outgoing slot migration `name` on this worker: stops sending and resumes the

@@ -67,13 +67,13 @@ pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Err
         let (name, source, slots) = parse_move(&args.from(3))?;
         let source = source.ok_or(Error::SYNTAX)?;
         begin(worker, name, source, slots).await?;
-        let workers = worker.borrow().server.workers;
+        let workers = worker.borrow().server.workers();
         return Ok(client.reply(|reply| reply.int(workers as i64)));
     }
     let name = args.get(3).and_then(NodeId::parse).ok_or(Error::SYNTAX)?;
     if args.is(2, "run") && args.len() == 6 {
         let owner = usize::try_from(number::integer(args.at(4))?).ok();
-        let owner = owner.filter(|owner| *owner < worker.borrow().server.workers);
+        let owner = owner.filter(|owner| *owner < worker.borrow().server.workers());
         let commands = args.at(5).to_vec();
         worker.borrow_mut().make_room_for_import()?;
         let run = move |worker: &mut Worker| worker.run_arriving(name, &commands);
@@ -170,7 +170,7 @@ async fn begin(
         let mut arriving = worker.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
         arriving.all(|earlier| earlier.slots.without(&wanted) == earlier.slots)
     };
-    let workers = worker.borrow().server.workers;
+    let workers = worker.borrow().server.workers();
     for to in 0..workers {
         until_on(worker, to, is_tidy.clone()).await;
     }
@@ -237,7 +237,7 @@ pub async fn drop_received(worker: WorkerHandle, name: NodeId) {
     };
     on_all_workers(&worker, stop).await;
     // Delete key by key and propagate it, because replicas store these keys with all others.
-    let workers = worker.borrow().server.workers;
+    let workers = worker.borrow().server.workers();
     for owner in 0..workers {
         let drop_some = move |worker: &mut Worker| worker.drop_some_arrived(name);
         while write_importing_slots(&worker, owner, stops_key_removal, drop_some).await {
@@ -272,7 +272,7 @@ impl Worker {
 
     fn run_arriving(&mut self, name: NodeId, commands: &[u8]) -> Result<(), Error> {
         const TELL_MS: u64 = 100;
-        let (now, now_ms) = (self.server.now.wall_ms, self.server.now.mono_ms());
+        let (now, now_ms) = (self.server.now().wall_ms, self.server.now().mono_ms());
         let arriving = self.arriving(name).filter(|arriving| !arriving.is_over).ok_or(NO_MOVE)?;
         let result = arriving.arrival.run(commands, now);
         let propagated = arriving.arrival.propagated().take();

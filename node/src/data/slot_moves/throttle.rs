@@ -37,13 +37,13 @@ impl Worker {
     ) -> Option<Flow> {
         // With one worker, writes would otherwise reach the queues only once per iteration.
         self.publish_propagated();
-        let must_wait = match (command.spec.handler, &connection.session.transaction) {
+        let must_wait = match (command.spec.handler, &connection.session().transaction) {
             (Handler::Session(SessionCommand::Exec), Some(transaction)) => {
                 transaction.queued.iter().map(OwnedCommand::get).any(|it| self.must_wait(&it))
             }
             _ => self.must_wait(command),
         };
-        if !must_wait || connection.session.caller.is_primary {
+        if !must_wait || connection.session().caller.is_primary {
             return None;
         }
         let throttled = &mut self.cluster.as_mut()?.moves.throttled;
@@ -62,10 +62,10 @@ impl Worker {
     /// delay writers. The caller checks whether the target is stalled.
     pub(super) fn is_export_behind(&self, departure: &SlotExporter) -> bool {
         // Writers must slow down well before the export fails.
-        let limit = self.server.settings.output_replica;
+        let limit = self.server.settings().output_replica;
         let limits = [limit.hard_bytes, limit.soft_bytes].into_iter().filter(|bytes| *bytes > 0);
         let total_bytes = limits.map(|bytes| bytes / 4).fold(BACKLOG_BYTES_MAX, usize::min);
-        let mut bytes_max = total_bytes / self.server.workers;
+        let mut bytes_max = total_bytes / self.server.workers();
         if departure.is_swept() {
             bytes_max = bytes_max.min(SWEPT_BACKLOG_BYTES_MAX);
         }
@@ -83,7 +83,7 @@ impl Worker {
             return false;
         }
         let exports = self.cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let is_behind = |departure: &SlotExporter, slot: Option<Slot>| {
             slot.is_none_or(|slot| departure.has_slot(slot)) && self.is_export_behind(departure)
         };

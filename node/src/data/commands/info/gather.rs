@@ -4,10 +4,9 @@ use ringfort_core::keyspace::view::KeyspaceStats;
 use ringfort_core::store::Database;
 use ringfort_core::tracking;
 use ringfort_heap::thread_bytes;
-use ringfort_server::ServerStats;
 use ringfort_server::command_stats::CommandStats;
-use ringfort_server::maintenance::METERS;
 use ringfort_server::tasks::{Steps, tasks_on_all_workers};
+use ringfort_server::{METERS, ServerStats};
 
 use crate::data::pubsub::PubSubFigures;
 use crate::data::worker::{Connection, Worker, WorkerHandle, WorkerStats};
@@ -135,9 +134,9 @@ impl Summary {
     async fn of_worker(worker: WorkerHandle, is_by_command: bool, mut steps: Steps) -> Summary {
         let mut summary = Summary::of_counters(&worker.borrow());
         if is_by_command {
-            summary.commands.merge(&worker.borrow().server.command_stats);
+            summary.commands.merge(worker.borrow().server.command_stats());
         } else {
-            summary.commands.merge_errors(&worker.borrow().server.command_stats);
+            summary.commands.merge_errors(worker.borrow().server.command_stats());
         }
         let databases = worker.borrow().keyspace.databases.len();
         for number in 0..databases {
@@ -145,7 +144,7 @@ impl Summary {
             // Sampling for the average TTL locks a few stripes.
             let mut worker = worker.borrow_mut();
             let worker = worker.guard();
-            summary.add_database(&worker.keyspace.databases[number], worker.server.now.wall_ms);
+            summary.add_database(&worker.keyspace.databases[number], worker.server.now().wall_ms);
         }
         steps.each_connection(&worker, |connection| summary.add_connection(connection)).await;
         worker.borrow().publish_memory_use();
@@ -153,12 +152,12 @@ impl Summary {
     }
 
     fn of_counters(worker: &Worker) -> Summary {
-        let (is_first, commands) = (worker.server.id == 0, &worker.server.command_stats);
+        let (is_first, commands) = (worker.server.id() == 0, worker.server.command_stats());
         Summary {
             workers: vec![WorkerSummary {
                 stats: worker.stats,
-                server: worker.server.stats,
-                enters: worker.server.sockets.stats().polls,
+                server: *worker.server.stats(),
+                enters: worker.server.sockets().stats().polls,
                 memory_bytes: thread_bytes() as i64,
                 error_replies: commands.error_replies,
                 commands_ns: commands.commands.iter().map(|command| command.ns).sum(),
@@ -166,7 +165,7 @@ impl Summary {
                 ..WorkerSummary::default()
             }],
             keyspace: worker.keyspace.stats,
-            rates: worker.server.maintenance.rates(),
+            rates: worker.server.meter().rates(),
             // These counts are node-wide, so only the first worker reports them.
             waited_keys: if is_first { worker.keyspace.followers.waited_keys() } else { 0 },
             waited_keys_of_groups: if is_first {
@@ -181,7 +180,7 @@ impl Summary {
                 &worker.keyspace,
             ),
             defrag_cpu_percent: worker.defrag.cpu_percent(),
-            defrag_running_ms: worker.defrag.running_ms(worker.server.now.mono_ms()),
+            defrag_running_ms: worker.defrag.running_ms(worker.server.now().mono_ms()),
             pubsub: worker.pubsub.figures(),
             ..Summary::default()
         }
@@ -196,13 +195,13 @@ impl Summary {
     }
 
     fn add_connection(&mut self, connection: &Connection) {
-        let (session, purpose) = (&connection.session, &connection.purpose);
+        let (session, purpose) = (connection.session(), connection.kind());
         self.workers[0].clients += 1;
         self.clients += usize::from(!purpose.is_replica() && !purpose.is_peer());
         self.blocked_clients += usize::from(connection.is_blocked());
         self.watching_clients += usize::from(!session.watched.is_empty());
         self.watched_keys += session.watched.len();
-        self.input_bytes_max = self.input_bytes_max.max(connection.input.capacity());
+        self.input_bytes_max = self.input_bytes_max.max(connection.input().capacity());
         self.output_bytes_max = self.output_bytes_max.max(connection.output_memory_bytes());
         self.clients_bytes += connection.memory_bytes();
     }

@@ -13,7 +13,7 @@ use gather::Summary;
 use ringfort_core::command_table::rows;
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
-use ringfort_server::http::{Description, HttpClient};
+use ringfort_server::http::{Description, Observer};
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::{Steps, call_on};
 use ringfort_server::{RINGFORT_VERSION, Service, fields, process};
@@ -82,9 +82,9 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 
 /// Collects a data node's status, such as its INFO text, for metrics and the dashboard; see
 /// [`Role::describe`].
-pub async fn describe(http_client: &HttpClient<Worker>) -> Description {
-    let used_bytes = used_memory::before_task(&http_client.client).await;
-    let worker = &http_client.client.worker;
+pub async fn describe(observer: &impl Observer<Worker>) -> Description {
+    let used_bytes = used_memory::before_task(observer.client()).await;
+    let worker = &observer.client().worker;
     let wanted: Vec<&str> =
         ALL.into_iter().filter(|section| !BY_COMMAND.contains(section)).collect();
     let mut description = Description {
@@ -94,11 +94,11 @@ pub async fn describe(http_client: &HttpClient<Worker>) -> Description {
     let Some(control) = worker.borrow().cluster.as_ref().map(|cluster| cluster.control) else {
         return description;
     };
-    if http_client.may_run("CLUSTER INFO") {
+    if observer.may_run("CLUSTER INFO") {
         description.info += &call_on(worker, control, |control| control.info()).await;
     }
-    if http_client.is_page() && http_client.may_run("CLUSTER NODES") {
-        let is_tls = http_client.client.caller.is_tls;
+    if observer.is_page() && observer.may_run("CLUSTER NODES") {
+        let is_tls = observer.client().caller.is_tls;
         description.cluster_nodes =
             Some(call_on(worker, control, move |it| it.nodes(is_tls)).await);
     }
@@ -179,11 +179,11 @@ impl Info<'_> {
                 port: self.config.port_or_other(false),
                 hz: self.config.process.hz,
                 file: self.config.file.as_deref(),
-                has_several_workers: self.worker.server.workers > 1,
+                has_several_workers: self.worker.server.workers() > 1,
             },
         );
         if let Some(deadline_ms) = lock(&self.worker.shared.shutdown).deadline_ms {
-            let left_ms = deadline_ms.saturating_sub(self.worker.server.now.mono_ms());
+            let left_ms = deadline_ms.saturating_sub(self.worker.server.now().mono_ms());
             fields!(text, "shutdown_in_milliseconds": left_ms);
         }
         self.listeners(text);
@@ -456,7 +456,7 @@ impl Info<'_> {
         let summary = self.summary;
         fields!(text,
             "ringfort_version": RINGFORT_VERSION,
-            "shards": self.worker.server.workers,
+            "shards": self.worker.server.workers(),
             // Deprecated: a worker never forwards a command to another one.
             "hops": 0,
             "hop_batches": 0,

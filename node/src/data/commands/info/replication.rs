@@ -13,7 +13,7 @@ impl Info<'_> {
     pub(super) fn replication(&self, text: &mut String) {
         let replication = &self.worker.shared.replication;
         let config = &self.config.replication;
-        let now_ms = self.worker.server.now.mono_ms();
+        let now_ms = self.worker.server.now().mono_ms();
         let log = &replication.log;
         let follows = replication.is_replica();
         fields!(text, "role": if follows { "slave" } else { "master" });
@@ -102,7 +102,7 @@ impl Info<'_> {
         let mode = loading.mode.load(Relaxed);
         let rewrite = *lock(&replication.append_only.report);
         let report = lock(&replication.snapshot);
-        let now_ms = self.worker.server.now.mono_ms();
+        let now_ms = self.worker.server.now().mono_ms();
         let started_s = self.worker.shared.server.started_ms / 1000;
         let seconds = |seconds: Option<u64>| seconds.map_or(-1, |seconds| seconds as i64);
         let saving_s = report.saving_since_ms.map(|since| now_ms.saturating_sub(since) / 1000);
@@ -159,7 +159,7 @@ impl Info<'_> {
             let (total, read) =
                 (loading.total_bytes.load(Relaxed), loading.loaded_bytes.load(Relaxed));
             let started_s = loading.started_s.load(Relaxed);
-            let elapsed_s = (self.worker.server.now.wall_ms / 1000 - started_s).max(0) as u64;
+            let elapsed_s = (self.worker.server.now().wall_ms / 1000 - started_s).max(0) as u64;
             let left_s = (total.saturating_sub(read) * elapsed_s).checked_div(read).unwrap_or(1);
             fields!(text,
                 "loading_start_time": started_s,

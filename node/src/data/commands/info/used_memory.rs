@@ -20,7 +20,7 @@ pub async fn before_task(client: &Client<Worker>) -> u64 {
             // The transaction's earlier commands ran in the same task.
             server.publish_memory();
         }
-        server.shared.workers[server.id].memory_bytes.load(Relaxed)
+        server.shared().workers[server.id()].memory_bytes.load(Relaxed)
     };
     // A worker that has just started, or is in a long iteration, has published a stale figure.
     on_all_workers(&client.worker, |worker| worker.server.publish_memory()).await;

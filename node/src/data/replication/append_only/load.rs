@@ -76,7 +76,7 @@ pub async fn reload(worker: &WorkerHandle) -> Result<(), String> {
     link::hold(worker).await;
     // Locking all stripes waits for running writes; after that, clients get LOADING errors.
     let locked = lock_all(worker).await;
-    let now_s = worker.borrow().server.now.wall_ms / 1000;
+    let now_s = worker.borrow().server.now().wall_ms / 1000;
     replication.loading.begin(Loading::REFUSING, 0, now_s);
     replication.update_loading();
     locked.on_all_workers(worker, |worker| worker.keyspace.propagated.enabled = false).await;
@@ -239,7 +239,7 @@ async fn run_commands(
 ) -> Result<ReplayResult, String> {
     /// The number of AOF bytes replayed per event loop iteration.
     const FED_BYTES: usize = 128 << 10;
-    let waker = worker.borrow().server.mailbox.waker().clone();
+    let waker = worker.borrow().server.mailbox().waker().clone();
     let mut source = FileSource::new(Arc::clone(file), from, waker);
     let mut scanner = Scanner::new(from);
     let mut replay = Replay::begin(worker).map_err(|error| error.to_string())?;

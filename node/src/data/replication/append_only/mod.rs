@@ -126,9 +126,9 @@ impl Worker {
         if file.generation() != generation {
             return Err("cancelled".to_owned());
         }
-        let mailbox = &self.server.mailbox;
+        let mailbox = self.server.mailbox();
         let workers =
-            (0..self.server.workers).map(|worker| mailbox.waker_of(worker).clone()).collect();
+            (0..self.server.workers()).map(|worker| mailbox.waker_of(worker).clone()).collect();
         let log = Arc::clone(&replication.log);
         let tell = move || replication.append_only.update_restriction(&replication);
         let appender = Appender::start(log, output, workers, Box::new(tell));

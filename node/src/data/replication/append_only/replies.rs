@@ -99,7 +99,7 @@ impl Worker {
         let Some(appender) = kept.appender.as_ref().filter(|it| it.stored() < kept.log_end) else {
             return Some(bytes);
         };
-        kept.replies.push_back(Reply { offset: kept.log_end, token: connection.token, bytes });
+        kept.replies.push_back(Reply { offset: kept.log_end, token: connection.token(), bytes });
         appender.gather.note_kept();
         None
     }
@@ -134,14 +134,14 @@ impl Worker {
             let index = self.server.index_of(reply.token);
             // Output to the primary remains valid, so only clients get the error.
             if let Some(connection) = index.and_then(|index| self.server.connection(index))
-                && connection.purpose.is_client()
+                && connection.kind().is_client()
             {
                 let text = format!(
                     "-MISCONF Errors writing to the AOF file: {failure}. Commands without a reply may have taken effect\r\n"
                 );
                 reply.bytes = text.into_bytes();
-                connection.output.clear();
-                connection.close_after_reply = true;
+                connection.output_mut().clear();
+                connection.close_after_reply();
             }
             self.server.send_kept(reply.token, reply.bytes);
         }

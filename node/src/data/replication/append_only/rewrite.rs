@@ -77,7 +77,7 @@ impl Worker {
         let growth = bytes.saturating_sub(base_bytes) * 100 / base_bytes.max(1);
         let has_grown = bytes > persistence.auto_aof_rewrite_min_size_bytes as u64
             && (1..=growth).contains(&persistence.auto_aof_rewrite_percentage.into());
-        let is_due = (is_needed || has_grown) && self.server.now.mono_ms() >= rests_until_ms;
+        let is_due = (is_needed || has_grown) && self.server.now().mono_ms() >= rests_until_ms;
         if is_due && self.start_rewrite() && !is_needed {
             crate::notice!("Starting automatic rewriting of AOF on {growth}% growth");
         }
@@ -133,7 +133,7 @@ impl Rewrite {
     pub(super) fn begin(worker: &Worker) -> Rewrite {
         let rewrite = Rewrite::new(worker);
         let mut report = lock(&worker.shared.replication.append_only.report);
-        (report.since_ms, report.is_scheduled) = (Some(worker.server.now.mono_ms()), false);
+        (report.since_ms, report.is_scheduled) = (Some(worker.server.now().mono_ms()), false);
         report.rewrites += 1;
         rewrite
     }
@@ -324,7 +324,7 @@ async fn write_commands(
 ) -> Result<(), String> {
     let snapshot = Temporary::new();
     let is_stamped = worker.borrow().config.persistence.aof_timestamp_enabled;
-    let now_s = is_stamped.then(|| worker.borrow().server.now.wall_ms / 1000);
+    let now_s = is_stamped.then(|| worker.borrow().server.now().wall_ms / 1000);
     snapshot::write_base(worker, snapshot.path().to_owned(), is_logged, at_snapshot_point).await?;
     let builder = worker.borrow().keyspace.builder();
     let replication = Arc::clone(&worker.borrow().shared.replication);

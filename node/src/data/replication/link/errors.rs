@@ -127,11 +127,11 @@ impl Worker {
     /// half-applied transaction it also discards the replication ID, which forces a full sync.
     #[inline]
     pub(super) fn break_link_after_error(&mut self, connection: &mut Connection) -> bool {
-        let Some(link) = connection.purpose.link_mut() else { return false };
+        let Some(link) = connection.kind_mut().link_mut() else { return false };
         let error = self.replication.errors.pending.take_if(|it| it.is_file == link.is_file());
         let Some(FatalError { reason, is_file }) = error else { return false };
         link.whole_bytes = link.whole_bytes_before_last;
-        let is_half_applied = !is_file && connection.last_command == "exec";
+        let is_half_applied = !is_file && connection.last_command() == "exec";
         self.break_link(connection.index(), connection, &reason);
         if is_half_applied {
             crate::warning!("A transaction was applied only in part. A full sync is required.");

@@ -236,17 +236,18 @@ impl PrimaryLink {
 /// Discards the replies in a link's output buffer and replaces them with the pending bytes for the
 /// primary. While a send is in flight, those bytes stay with the link.
 pub fn take_output(connection: &mut Connection) {
-    let Some(link) = connection.purpose.link_mut() else { return };
-    connection.output.clear();
-    if !link.closing && !connection.is_sending {
-        connection.output.append(&mut link.output);
+    let is_sending = connection.is_sending();
+    let (ConnectionKind::Link(link), output) = connection.kind_and_output() else { return };
+    output.clear();
+    if !link.closing && !is_sending {
+        output.append(&mut link.output);
     }
 }
 
 /// Returns whether every command from the primary that this connection has started has been
 /// applied.
 fn is_drained(connection: &Connection) -> bool {
-    connection.wait != Wait::Task
+    connection.wait() != Wait::Task
 }
 
 /// Suspends the link to the primary until [`release`], after its started commands have finished.
@@ -363,7 +364,7 @@ async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<An
         ask: SyncRequest::Continue { replid, offset },
         failover: following.failover,
     });
-    let (ended, answer) = worker.server.calls.expect();
+    let (ended, answer) = worker.server.calls_mut().expect();
     worker.attach_link(socket, handshake, ended);
     Some(answer)
 }
@@ -373,7 +374,7 @@ impl Worker {
         let mut session = Session::own();
         session.caller.is_primary = true;
         let phase = LinkPhase::Handshake(Box::new(handshake));
-        let link = PrimaryLink::new(phase, ended, self.server.now.mono_ms());
+        let link = PrimaryLink::new(phase, ended, self.server.now().mono_ms());
         let (index, mut connection) =
             self.server.attach_own(socket, session, ConnectionKind::Link(Box::new(link)));
         self.replication.link_index = Some(index);
@@ -383,14 +384,14 @@ impl Worker {
     }
 
     pub fn note_link_input(&mut self, connection: &mut Connection, bytes: usize) {
-        if connection.purpose.link().is_some_and(PrimaryLink::is_file) {
+        if connection.kind().link().is_some_and(PrimaryLink::is_file) {
             return;
         }
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let replication = &self.shared.replication;
         replication.counters.input_bytes.fetch_add(bytes as u64, Relaxed);
         replication.link_io_ms.store(now_ms, Relaxed);
-        if let Some(link) = connection.purpose.link_mut() {
+        if let Some(link) = connection.kind_mut().link_mut() {
             link.last_io_ms = now_ms;
             if link.is_streaming() {
                 replication.in_step_ms.store(now_ms, Relaxed);
@@ -408,7 +409,7 @@ impl Worker {
     ) -> usize {
         let mut rest = data;
         loop {
-            let Some(link) = connection.purpose.link_mut() else { return 0 };
+            let Some(link) = connection.kind_mut().link_mut() else { return 0 };
             if link.closing {
                 return 0;
             }
@@ -420,7 +421,7 @@ impl Worker {
             match used {
                 Some(used) => rest = &rest[used..],
                 None => {
-                    connection.close_after_reply = true;
+                    connection.close_after_reply();
                     self.server.mark_dirty(index, connection);
                     return 0;
                 }
@@ -441,7 +442,7 @@ impl Worker {
         connection: &mut Connection,
         data: &[u8],
     ) -> Option<usize> {
-        let link = connection.purpose.link_mut()?;
+        let link = connection.kind_mut().link_mut()?;
         let LinkPhase::Handshake(handshake) = &mut link.phase else { return Some(0) };
         let used = match handshake.receive(data) {
             Ok(used) => used,
@@ -499,21 +500,21 @@ impl Worker {
     }
 
     fn become_streaming(&mut self, index: ConnectionId, connection: &mut Connection) {
-        let now_ms = self.server.now.mono_ms();
-        let Some(link) = connection.purpose.link_mut() else { return };
+        let now_ms = self.server.now().mono_ms();
+        let Some(link) = connection.kind_mut().link_mut() else { return };
         link.phase = LinkPhase::Stream;
         self.shared.replication.in_step_ms.store(now_ms, Relaxed);
         (link.begun_bytes, link.whole_bytes, link.logged_bytes) = (0, 0, 0);
         link.ack_asked_at = Some(0);
         link.last_io_ms = now_ms;
-        connection.parser.restart();
+        connection.parser_mut().restart();
         if let Some(following) = &mut self.replication.following {
             following.linked = true;
         }
         set_state(&self.shared.replication, LinkState::Connected);
         let (database, databases) = (self.replication.stream_database, self.settings.databases);
         if database < databases {
-            connection.session.database = database;
+            connection.session_mut().database = database;
         } else {
             let fault = format!(
                 "its stream has selected database {database}, but this node has {databases} databases"
@@ -527,8 +528,8 @@ impl Worker {
     /// Advances the link's position in the primary's stream past a command that has run or started,
     /// unless a transaction is open. The command ends `end` bytes into the current input.
     pub fn note_ran(&mut self, connection: &mut Connection, end: usize) {
-        let in_transaction = connection.session.in_transaction();
-        let Some(link) = connection.purpose.link_mut() else { return };
+        let in_transaction = connection.session().in_transaction();
+        let Some(link) = connection.kind_mut().link_mut() else { return };
         link.whole_bytes_before_last = link.whole_bytes;
         if !in_transaction {
             link.whole_bytes = link.begun_bytes + end as u64;
@@ -538,7 +539,7 @@ impl Worker {
     /// Buffers the bytes of started commands from the primary until they can be appended to the
     /// replication log.
     pub fn note_begun(&mut self, connection: &mut Connection, bytes: &[u8]) {
-        let Some(link) = connection.purpose.link_mut() else { return };
+        let Some(link) = connection.kind_mut().link_mut() else { return };
         if link.is_file() {
             return link.note_run(bytes.len());
         }
@@ -558,8 +559,8 @@ impl Worker {
         if is_settled {
             self.break_link_after_error(connection);
         }
-        let database = connection.session.database;
-        let Some(link) = connection.purpose.link_mut() else { return true };
+        let database = connection.session().database;
+        let Some(link) = connection.kind_mut().link_mut() else { return true };
         let is_logged = is_settled && !link.is_file();
         let applied = if is_logged { link.whole_bytes } else { link.logged_bytes };
         if applied > link.logged_bytes {
@@ -575,7 +576,7 @@ impl Worker {
         }
         if link.ack_asked_at.is_some_and(|at| applied >= at) {
             link.ack_asked_at = None;
-            link.sent_ms = self.server.now.mono_ms();
+            link.sent_ms = self.server.now().mono_ms();
             push_ack(&mut link.output, &self.shared.replication);
             // The primary may be asking on behalf of WAITAOF.
             self.await_sync();
@@ -586,7 +587,7 @@ impl Worker {
     /// Records a REPLCONF GETACK from the primary. It is answered once the preceding commands have
     /// been applied.
     pub fn acknowledge(&mut self, connection: &mut Connection) {
-        if let Some(link) = connection.purpose.link_mut() {
+        if let Some(link) = connection.kind_mut().link_mut() {
             link.ack_asked = true;
         }
     }
@@ -594,7 +595,7 @@ impl Worker {
     /// Reports the newly synced AOF offset to the primary, if this worker has the link.
     pub fn acknowledge_sync(&mut self) {
         let Some(index) = self.replication.link_index else { return };
-        let link = self.server.connection(index).and_then(|it| it.purpose.link_mut());
+        let link = self.server.connection(index).and_then(|it| it.kind_mut().link_mut());
         if let Some(link) = link.filter(|link| link.is_streaming()) {
             push_ack(&mut link.output, &self.shared.replication);
             self.server.list_dirty(index);
@@ -605,7 +606,7 @@ impl Worker {
     /// data and the replication offset stay unchanged. If the link replays an AOF, stops the replay
     /// instead.
     pub fn break_link(&mut self, index: ConnectionId, connection: &mut Connection, reason: &str) {
-        if connection.purpose.link_mut().is_some_and(|link| link.refuse_file(reason)) {
+        if connection.kind_mut().link_mut().is_some_and(|link| link.refuse_file(reason)) {
             return;
         }
         crate::warning!(
@@ -617,10 +618,10 @@ impl Worker {
         if let Some(following) = &mut self.replication.following {
             following.at_fault = true;
         }
-        if let Some(link) = connection.purpose.link_mut() {
+        if let Some(link) = connection.kind_mut().link_mut() {
             link.held = true;
         }
-        connection.close_after_reply = true;
+        connection.close_after_reply();
         self.server.mark_dirty(index, connection);
     }
 
@@ -628,15 +629,14 @@ impl Worker {
     /// its commands is still running, closes only the socket and returns false.
     pub fn may_close_link(&mut self, index: ConnectionId, connection: &mut Connection) -> bool {
         let drained = is_drained(connection);
-        let Some(link) = connection.purpose.link_mut() else { return true };
+        let Some(link) = connection.kind_mut().link_mut() else { return true };
         if drained {
             return true;
         }
         if !link.closing {
             link.closing = true;
-            self.server.sockets.close(connection.slot);
-            connection.input.clear();
-            connection.parser.restart();
+            self.server.sockets_mut().close(connection.slot());
+            connection.discard_input();
         }
         self.server.mark_dirty(index, connection);
         false
@@ -646,8 +646,8 @@ impl Worker {
     /// an unfinished full sync, marks the link as down and wakes the task that reconnects.
     pub fn forget_link(&mut self, connection: &mut Connection) {
         self.settle_link(connection);
-        let Some(link) = connection.purpose.take_link() else { return };
-        connection.session.transaction = None;
+        let Some(link) = connection.kind_mut().take_link() else { return };
+        connection.session_mut().transaction = None;
         if link.is_file() {
             return;
         }
@@ -660,7 +660,7 @@ impl Worker {
         }
         crate::warning!("Connection with master lost.");
         set_state(&self.shared.replication, LinkState::Connect);
-        self.server.calls.finish(link.ended, ());
+        self.server.calls_mut().finish(link.ended, ());
     }
 
     pub fn end_hold(&mut self) {
@@ -668,7 +668,7 @@ impl Worker {
         if let Some(index) =
             self.replication.link_index.filter(|_| self.replication.link_holds == 0)
         {
-            self.server.resume.push(index);
+            self.server.connections_mut().resume(index);
         }
     }
 
@@ -701,11 +701,11 @@ impl Worker {
         const ACK_MS: u64 = 1000;
         const UNAPPLIED_BYTES_KEPT: usize = 64 << 10;
         let replication = Arc::clone(&self.shared.replication);
-        let now_ms = self.server.now.mono_ms();
+        let now_ms = self.server.now().mono_ms();
         let timeout_ms = u64::from(self.config.replication.repl_timeout_seconds) * 1000;
         let Some(index) = self.replication.link_index else { return };
         let Some(connection) = self.server.connection(index) else { return };
-        let Some(link) = connection.purpose.link_mut() else { return };
+        let Some(link) = connection.kind_mut().link_mut() else { return };
         if link.closing {
             return;
         }
@@ -749,15 +749,15 @@ mod tests {
         let mut connection = Connection::for_test();
         let mut link = PrimaryLink::new(LinkPhase::Stream, 0, 0);
         link.output = b"an ack".to_vec();
-        connection.purpose = ConnectionKind::Link(Box::new(link));
-        connection.is_sending = true;
+        *connection.kind_mut() = ConnectionKind::Link(Box::new(link));
+        connection.begin_own_send();
         for _ in 0..2 {
-            connection.output.extend_from_slice(b"+OK\r\n");
+            connection.output_mut().extend_from_slice(b"+OK\r\n");
             take_output(&mut connection);
-            assert_eq!(connection.output, b"");
+            assert_eq!(connection.output(), b"");
         }
-        connection.is_sending = false;
+        connection.end_send();
         take_output(&mut connection);
-        assert_eq!(connection.output, b"an ack");
+        assert_eq!(connection.output(), b"an ack");
     }
 }

@@ -90,10 +90,10 @@ impl Worker {
             DisklessLoad::OnEmptyDb => !is_empty,
             _ => false,
         };
-        let now_s = self.server.now.wall_ms / 1000;
+        let now_s = self.server.now().wall_ms / 1000;
         let sink = if by_file {
             let path = temporary_files::name_for_sync();
-            let ((reply_to, done), load) = (ReplyTo::new(self.server.id), load_guard.number);
+            let ((reply_to, done), load) = (ReplyTo::new(self.server.id()), load_guard.number);
             let sink = FileSink::create(
                 self,
                 path.clone(),
@@ -110,7 +110,7 @@ impl Worker {
             replication.update_loading();
             Sink::Workers(Box::new(Loader::new(self, &load_guard, false, false)))
         };
-        let link = connection.purpose.link_mut()?;
+        let link = connection.kind_mut().link_mut()?;
         let bulk = BulkReader::new();
         link.phase =
             LinkPhase::Receive(Box::new(Receive { load_guard, bulk, sink, replid, offset }));
@@ -126,7 +126,7 @@ impl Worker {
         connection: &mut Connection,
         data: &[u8],
     ) -> Option<usize> {
-        let link = connection.purpose.link_mut()?;
+        let link = connection.kind_mut().link_mut()?;
         let LinkPhase::Receive(receive) = &mut link.phase else { return Some(0) };
         let Receive { load_guard, bulk, sink, replid, .. } = &mut **receive;
         let had_begun = bulk.has_begun();
@@ -209,13 +209,13 @@ impl Worker {
         if let Some(loader) = &mut self.replication.file_loader {
             loader.settled(number, bytes);
             if let Some(call) = loader.take_waited_for() {
-                self.server.calls.finish(call, ());
+                self.server.calls_mut().finish(call, ());
             }
             return;
         }
         let Some(index) = self.replication.link_index else { return };
         let Some(connection) = self.server.connection(index) else { return };
-        let Some(loader) = connection.purpose.link_mut().and_then(|link| link.loader()) else {
+        let Some(loader) = connection.kind_mut().link_mut().and_then(|link| link.loader()) else {
             return;
         };
         loader.settled(number, bytes);
@@ -228,7 +228,7 @@ impl Worker {
         if let Err(error) = done
             && let Some(index) = self.replication.link_index
             && let Some(link) =
-                self.server.connection(index).and_then(|connection| connection.purpose.link())
+                self.server.connection(index).and_then(|connection| connection.kind().link())
             && let LinkPhase::Receive(receive) = &link.phase
             && receive.load_guard.number == load
         {
@@ -242,7 +242,7 @@ impl Worker {
     pub fn throttle_link_load(&mut self, delay: i32) {
         let Some(index) = self.replication.link_index else { return };
         let Some(connection) = self.server.connection(index) else { return };
-        let Some(loader) = connection.purpose.link_mut().and_then(|link| link.loader()) else {
+        let Some(loader) = connection.kind_mut().link_mut().and_then(|link| link.loader()) else {
             return;
         };
         loader.keep_pace(delay);
@@ -253,13 +253,11 @@ impl Worker {
     /// been loaded or written to disk.
     fn resume_link_if_taken(&mut self) {
         let Some(index) = self.replication.link_index else { return };
-        let Some(connection) = self.server.connection(index) else { return };
-        let Some(link) = connection.purpose.link_mut() else { return };
-        if !link.is_ahead() && connection.receiving_paused {
-            connection.receiving_paused = false;
-            let slot = connection.slot;
-            self.server.sockets.resume(slot);
+        let Some(mut connection) = self.server.take_connection(index) else { return };
+        if connection.kind().link().is_some_and(|link| !link.is_ahead()) {
+            connection.pause_receiving(self.server.sockets_mut(), false);
         }
+        self.server.put_connection(index, connection);
     }
 }
 
@@ -305,7 +303,7 @@ async fn finish_sync(worker: WorkerHandle, index: ConnectionId, generation: u32,
             }
             worker.server.put_connection(index, connection);
             worker.server.list_dirty(index);
-            worker.server.resume.push(index);
+            worker.server.connections_mut().resume(index);
         }
     }
 }
@@ -398,7 +396,7 @@ async fn replace_data(
     };
     on_all_workers(worker, hold).await;
     let replication = Arc::clone(&worker.borrow().shared.replication);
-    let now_s = worker.borrow().server.now.wall_ms / 1000;
+    let now_s = worker.borrow().server.now().wall_ms / 1000;
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     replication.loading.begin(Loading::REFUSING, bytes, now_s);
     replication.update_loading();

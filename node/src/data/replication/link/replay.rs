@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use ringfort_core::clients::session::Session;
 use ringfort_server::tasks::next_iteration;
-use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait};
+use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait, input};
 
 use super::{LinkPhase, PrimaryLink};
 use crate::data::worker::{Connection, Worker, WorkerHandle};
@@ -43,7 +43,7 @@ impl Replay {
         let mut borrowed = worker.borrow_mut();
         let mut session = Session::own();
         session.caller.is_primary = true;
-        let mut link = PrimaryLink::new(LinkPhase::Stream, 0, borrowed.server.now.mono_ms());
+        let mut link = PrimaryLink::new(LinkPhase::Stream, 0, borrowed.server.now().mono_ms());
         link.file = Some(FileReplayState::default());
         let server = &mut borrowed.server;
         let (index, connection) =
@@ -56,23 +56,23 @@ impl Replay {
     /// Replays the commands in the next bytes of the AOF. An incomplete command waits for more
     /// input.
     pub async fn run(&mut self, bytes: &[u8]) -> Result<(), ReplayError> {
-        self.worker.borrow_mut().feed(self.index, bytes);
+        input::received(&mut *self.worker.borrow_mut(), self.index, bytes);
         loop {
             next_iteration().await;
             // Input that waited for a task runs only after the tasks of an iteration.
-            if self.worker.borrow().server.resume.contains(&self.index) {
+            if self.worker.borrow().server.connections().is_resumed(self.index) {
                 continue;
             }
             let is_through = self.with_connection(|worker, connection| {
-                if connection.wait == Wait::None {
+                if connection.wait() == Wait::None {
                     worker.break_link_after_error(connection);
                 }
                 let link =
-                    connection.purpose.link_mut().expect("the connection was created as a link");
+                    connection.kind_mut().link_mut().expect("the connection was created as a link");
                 let run_bytes = link.whole_bytes;
                 match link.file.as_mut().and_then(|file| file.refused.take()) {
                     Some(reason) => Err(ReplayError { reason, run_bytes }),
-                    None => Ok(connection.wait == Wait::None),
+                    None => Ok(connection.wait() == Wait::None),
                 }
             });
             if is_through? {

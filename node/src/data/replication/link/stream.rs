@@ -58,7 +58,7 @@ impl Worker {
         prepared: &Prepared,
     ) -> Option<Flow> {
         // Replies to the primary are discarded.
-        connection.output.clear();
+        connection.output_mut().clear();
         if self.break_link_after_error(connection) {
             return Some(Flow::Wait(Wait::None));
         }
@@ -66,18 +66,18 @@ impl Worker {
             if let Some(name) = IGNORED_COMMANDS.into_iter().find(|name| args.is(0, name)) {
                 return Some(pass_over(connection, name));
             }
-            let slots = trimmed_slots(args).filter(|_| !connection.session.in_transaction())?;
+            let slots = trimmed_slots(args).filter(|_| !connection.session().in_transaction())?;
             return Some(self.start_task(index, connection, |client| async move {
                 drop_keys(&client.worker, &slots).await;
                 Vec::new()
             }));
         };
-        let is_file = connection.purpose.link().is_some_and(PrimaryLink::is_file);
+        let is_file = connection.kind().link().is_some_and(PrimaryLink::is_file);
         if is_file && is_for_replicas_only(spec) {
             return Some(Flow::Next);
         }
         let command = Command { spec, args: *args };
-        if connection.session.in_transaction()
+        if connection.session().in_transaction()
             && let Err(fault) = self.replication.errors.validate_queued(&command)
         {
             self.break_link(index, connection, &fault);
@@ -161,7 +161,7 @@ fn is_for_replicas_only(spec: &Spec) -> bool {
 }
 
 fn pass_over(connection: &mut Connection, name: &str) -> Flow {
-    let link = connection.purpose.link_mut().filter(|link| !link.is_file());
+    let link = connection.kind_mut().link_mut().filter(|link| !link.is_file());
     if link.is_some_and(|link| !std::mem::replace(&mut link.has_skipped, true)) {
         crate::notice!(
             "Skipping '{name}' in the primary's stream because it changes no data. Further skipped \

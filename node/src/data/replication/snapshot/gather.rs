@@ -106,7 +106,7 @@ impl ChunkMerger {
             match &sink.kind {
                 SinkKind::Replica(waiting) => {
                     let (waiting, mut pieces, streamer) =
-                        (waiting.clone(), pieces.clone(), worker.server.id);
+                        (waiting.clone(), pieces.clone(), worker.server.id());
                     if ended {
                         pieces.push(self.mark.to_vec().into());
                     }
@@ -243,7 +243,7 @@ impl ChunkMerger {
         self.workers_left -= 1;
         if self.workers_left == 0 {
             self.end(worker);
-            worker.server.calls.finish(self.done, ());
+            worker.server.calls_mut().finish(self.done, ());
         }
     }
 

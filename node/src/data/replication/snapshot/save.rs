@@ -51,12 +51,12 @@ pub async fn save_locked(
         let persistence = &worker.config.persistence;
         let path = PathBuf::from(std::ffi::OsStr::new(&*persistence.dbfilename.to_string()));
         let mut report = lock(&worker.shared.replication.snapshot);
-        report.saving_since_ms = Some(worker.server.now.mono_ms());
-        report.last_try_s = worker.server.now.wall_ms / 1000;
+        report.saving_since_ms = Some(worker.server.now().mono_ms());
+        report.last_try_s = worker.server.now().wall_ms / 1000;
         (
             worker.snapshot_options_for_file(SnapshotPurpose::Save, false),
             path,
-            worker.server.now.mono_ms(),
+            worker.server.now().mono_ms(),
         )
     };
     let cut = match still {
@@ -78,11 +78,11 @@ pub async fn save_locked(
     let mut report = lock(&replication.snapshot);
     report.saving_since_ms = None;
     report.since_snapshot_point().end(done.is_ok());
-    report.last_save_took_s = Some((worker.server.now.mono_ms() - started_ms) / 1000);
+    report.last_save_took_s = Some((worker.server.now().mono_ms() - started_ms) / 1000);
     let result = match done {
         Ok(_) => {
             report.last_save_failed = false;
-            report.last_save_s = worker.server.now.wall_ms / 1000;
+            report.last_save_s = worker.server.now().wall_ms / 1000;
             report.saves += 1;
             report.dirty_saved = dirty;
             crate::notice!("DB saved on disk");
@@ -146,7 +146,7 @@ impl Worker {
             reference_bytes_min: REFERENCE_BYTES_MIN,
             held_bytes_min: HELD_BYTES_MIN,
             part_bytes: CHUNK_BYTES,
-            now: self.server.now.wall_ms,
+            now: self.server.now().wall_ms,
         };
         let field_times = !self.is_rdb_compat_9();
         SnapshotOptions {
@@ -168,7 +168,7 @@ impl Worker {
         {
             let keys = self.shared.workers.iter().map(|worker| worker.keys.load(Relaxed));
             let mut report = lock(&self.shared.replication.snapshot);
-            report.saving_since_ms = Some(self.server.now.mono_ms());
+            report.saving_since_ms = Some(self.server.now().mono_ms());
             report.wanted_by = WantedBy::BackgroundSave;
             // This is an estimate until the snapshot point gives the exact count.
             (report.keys_done, report.keys_total) = (0, keys.sum());

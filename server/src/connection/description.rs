@@ -1,0 +1,140 @@
+//! A connection's line in CLIENT LIST. The fields follow Redis 7.2.
+
+use ringfort_core::error::Error;
+use ringfort_core::resp::Protocol;
+use ringfort_core::tracking::TrackingMode;
+
+use crate::connection::kind::ConnectionKind;
+use crate::connection::peer_handler::{PeerHandler, PendingReplies};
+use crate::connection::state::Connection;
+use crate::support::clock::Now;
+
+/// The client types of CLIENT LIST TYPE and CLIENT KILL TYPE.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientType {
+    Normal,
+    PubSub,
+    Replica,
+    Primary,
+}
+
+impl ClientType {
+    pub fn parse(name: &[u8]) -> Result<Self, Error> {
+        match name.to_ascii_lowercase().as_slice() {
+            b"normal" => Ok(ClientType::Normal),
+            b"pubsub" => Ok(ClientType::PubSub),
+            b"master" => Ok(ClientType::Primary),
+            b"replica" | b"slave" => Ok(ClientType::Replica),
+            _ => Err(Error::text(format!(
+                "ERR Unknown client type '{}'",
+                String::from_utf8_lossy(name)
+            ))),
+        }
+    }
+
+    pub fn of<R: PeerHandler>(connection: &Connection<R>) -> Self {
+        let session = connection.session();
+        match connection.kind() {
+            ConnectionKind::Replica(_) => ClientType::Replica,
+            ConnectionKind::Link(_) => ClientType::Primary,
+            ConnectionKind::Peer(_) => ClientType::Normal,
+            _ if session.subscriptions + session.shard_subscriptions > 0 => ClientType::PubSub,
+            _ => ClientType::Normal,
+        }
+    }
+}
+
+impl<R: PeerHandler> Connection<R> {
+    /// Returns the connection's CLIENT LIST line, without the newline. `argument_bytes` is the size
+    /// of the command that it is running.
+    pub fn describe(&self, now: Now, argument_bytes: usize) -> String {
+        let session = self.session();
+        let now = now.mono_ms();
+        let seconds_since = |ms: u64| now.saturating_sub(ms) / 1000;
+        let queued = session.transaction.as_ref();
+        let queued_count = queued.map_or(-1, |transaction| transaction.queued.len() as i64);
+        let queued_bytes = queued.map_or(0, |transaction| transaction.memory_bytes());
+        // As in Redis, the parsed part of an incomplete command counts as argv-mem, not as qbuf.
+        let parsed_bytes = self.parser().parsed_bytes(self.input());
+        let input_free = self.input().capacity() - self.input().len();
+        let output_bytes = self.output_memory_bytes();
+        /// The size of Redis's static reply buffer. CLIENT LIST reports output beyond it as the
+        /// reply list (`oll`, `omem`), which operators use to find slow clients.
+        const REPLY_BUFFER_BYTES: usize = 16 << 10;
+        let buffer_bytes = self.output_capacity().min(REPLY_BUFFER_BYTES);
+        let is_beyond = self.output().len() > REPLY_BUFFER_BYTES;
+        let waiting_bytes = output_bytes - buffer_bytes;
+        let total_bytes = self.memory_bytes() + argument_bytes;
+        format!(
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
+             multi={} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={} \
+             tot-mem={} events={} cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
+            self.id(),
+            self.peer(),
+            self.local(),
+            self.file(),
+            session.name,
+            seconds_since(self.created_ms()),
+            seconds_since(self.active_ms()),
+            flags(self),
+            session.database,
+            session.subscriptions - session.patterns,
+            session.patterns,
+            session.shard_subscriptions,
+            queued_count,
+            session.watched.len(),
+            self.input().len() - parsed_bytes,
+            input_free,
+            argument_bytes + parsed_bytes,
+            queued_bytes,
+            buffer_bytes,
+            buffer_bytes,
+            self.output().len().min(REPLY_BUFFER_BYTES),
+            self.pending_replies().count()
+                + usize::from(self.is_sending())
+                + usize::from(is_beyond),
+            waiting_bytes,
+            total_bytes,
+            events(self),
+            self.last_command(),
+            String::from_utf8_lossy(session.user().map_or(b"(superuser)", |user| user.name())),
+            session.redirect(),
+            if session.protocol == Protocol::Resp3 { 3 } else { 2 },
+            session.library_name,
+            session.library_version,
+        )
+    }
+}
+
+/// Returns the `flags` field of CLIENT LIST: one letter per special state, or N for none.
+fn flags<R: PeerHandler>(connection: &Connection<R>) -> String {
+    let session = connection.session();
+    let letters = [
+        (ClientType::of(connection) == ClientType::Replica, 'S'),
+        (session.monitor, 'O'),
+        (ClientType::of(connection) == ClientType::Primary, 'M'),
+        (ClientType::of(connection) == ClientType::PubSub, 'P'),
+        (session.in_transaction(), 'x'),
+        (connection.is_blocked(), 'b'),
+        (session.tracking().is_some(), 't'),
+        (session.tracking().is_some_and(|it| it.is_redirect_broken), 'R'),
+        (session.tracking().is_some_and(|it| it.mode == TrackingMode::Broadcast), 'B'),
+        (connection.is_closing(), 'c'),
+        (connection.is_unix(), 'U'),
+        (session.no_evict, 'e'),
+        (session.caller.no_touch, 'T'),
+        (session.caller.is_import_source, 'I'),
+    ];
+    let set: String = letters.iter().filter(|(set, _)| *set).map(|(_, letter)| *letter).collect();
+    if set.is_empty() { "N".to_owned() } else { set }
+}
+
+/// Returns the `events` field of CLIENT LIST: `r` while receiving, `w` while sending.
+fn events<R: PeerHandler>(connection: &Connection<R>) -> &'static str {
+    match (!connection.is_receiving_paused(), connection.is_sending()) {
+        (true, false) => "r",
+        (true, true) => "rw",
+        (false, true) => "w",
+        (false, false) => "",
+    }
+}

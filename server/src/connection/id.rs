@@ -1,0 +1,13 @@
+//! The ID of a connection on its worker.
+
+/// Identifies a connection among the open ones of its worker. A later connection may get the same
+/// ID, so anything that can outlive the connection keeps its generation or token too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ConnectionId(pub(crate) u32);
+
+impl ConnectionId {
+    /// Returns a small number, for spreading connections over some resource.
+    pub fn number(self) -> usize {
+        self.0 as usize
+    }
+}

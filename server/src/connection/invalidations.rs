@@ -1,0 +1,137 @@
+//! The connection side of client-side caching: writes the invalidations in its inbox to the output,
+//! between replies.
+
+use std::sync::Arc;
+
+use ringfort_core::clients::session::ReplyMode;
+use ringfort_core::resp::Protocol;
+use ringfort_core::tracking::{BACKLOG_BYTES_MAX, ConnectionAddress, InFlightBytes, Inbox};
+
+use crate::connection::peer_handler::PeerHandler;
+use crate::connection::state::{Connection, Wait};
+
+/// The state of client-side caching invalidations for a connection that has enabled CLIENT TRACKING
+/// or is a redirect target.
+pub(crate) struct Invalidations {
+    inbox: Arc<Inbox>,
+    /// The offset in the pending output after the last invalidate-all message that replaced
+    /// individual invalidations for a slow tracking client. `None` if there is none.
+    collapsed_at: Option<usize>,
+    /// The capacity of the pending output buffer if it contains client tracking invalidations, and
+    /// otherwise 0. It is excluded from `maxmemory`. `sending` is the same for the output in
+    /// flight.
+    waiting: InFlightBytes,
+    sending: InFlightBytes,
+}
+
+impl<R: PeerHandler> Connection<R> {
+    #[inline]
+    pub fn inbox(&self) -> Option<&Arc<Inbox>> {
+        self.invalidations().map(|it| &it.inbox)
+    }
+
+    /// Returns the connection's inbox for client tracking invalidations, creating it if necessary.
+    /// `worker` serves the connection.
+    pub(crate) fn open_inbox(&mut self, worker: usize) -> Arc<Inbox> {
+        let address = ConnectionAddress { worker, client: self.id() };
+        let new = || Invalidations {
+            inbox: Arc::new(Inbox::new(address)),
+            collapsed_at: None,
+            waiting: InFlightBytes::default(),
+            sending: InFlightBytes::default(),
+        };
+        Arc::clone(&self.invalidations_mut().get_or_insert_with(new).inbox)
+    }
+
+    /// Writes pending client tracking invalidations ahead of the next reply. The role calls this
+    /// after locking a command's keys and before running it. Does nothing if replies are off,
+    /// because the output would be discarded; `dispatch` has written them then.
+    #[inline]
+    pub fn invalidate_before_reply(&mut self) {
+        if self.has_notices() && self.session().reply_mode == ReplyMode::On {
+            self.take_notices();
+        }
+    }
+
+    /// Holds back later client tracking invalidations until the pending reply is written; see
+    /// [`Inbox::hold`].
+    pub fn hold_invalidations(&self) {
+        if let Some(inbox) = self.inbox() {
+            inbox.hold();
+        }
+    }
+
+    /// Writes the connection's pending client tracking invalidations to its output, except those
+    /// held back until a running command replies.
+    #[inline]
+    pub(crate) fn write_invalidations(&mut self) {
+        if self.has_notices() {
+            self.take_notices();
+        }
+    }
+
+    #[inline]
+    fn has_notices(&self) -> bool {
+        self.inbox().is_some_and(|inbox| inbox.has_news())
+    }
+
+    #[cold]
+    fn take_notices(&mut self) {
+        // Leave a closing connection's invalidations in its inbox, so that clients that redirect to
+        // it learn of their loss.
+        let Some(inbox) = self.inbox().filter(|_| !self.is_closing()) else { return };
+        let mut notices =
+            if self.wait() == Wait::Task { inbox.take_due() } else { inbox.take_all() };
+        // A replica would mistake invalidations for part of its stream.
+        if notices.is_empty() || !self.kind().is_client() {
+            return;
+        }
+        self.session_mut().note_broken_redirect(&notices);
+        let waiting_bytes = self.waiting_output_bytes();
+        // An unsent flush message with no reply after it already covers these invalidations.
+        if self.invalidations().is_some_and(|it| it.collapsed_at == Some(waiting_bytes)) {
+            return;
+        }
+        let is_too_slow =
+            self.sending_bytes() + waiting_bytes + notices.bytes() > BACKLOG_BYTES_MAX;
+        if is_too_slow {
+            notices.collapse();
+        }
+        let mut messages = Vec::new();
+        notices.write(self.session(), &mut messages);
+        match self.session().protocol {
+            // In RESP2 they are channel messages, which must not precede the confirmation of
+            // SUBSCRIBE.
+            Protocol::Resp2 => self.push_buffer().extend(messages),
+            Protocol::Resp3 => self.reply_buffer().extend(messages),
+        }
+        let end = self.waiting_output_bytes();
+        let capacity = self.output_capacity();
+        if let Some(invalidations) =
+            self.invalidations_mut().as_mut().filter(|_| end > waiting_bytes)
+        {
+            invalidations.collapsed_at = is_too_slow.then_some(end);
+            invalidations.waiting.set(capacity);
+        }
+    }
+}
+
+impl Invalidations {
+    /// Records that the pending output is now being sent, in a buffer of capacity `buffer_bytes`.
+    /// If it contains invalidations, that memory stays excluded from `maxmemory`.
+    pub fn note_send(&mut self, buffer_bytes: usize) {
+        self.collapsed_at = None;
+        if std::mem::take(&mut self.waiting).bytes() > 0 {
+            self.sending.set(buffer_bytes);
+        }
+    }
+
+    /// Returns whether the output in flight contains client tracking invalidations.
+    pub fn is_sending(&self) -> bool {
+        self.sending.bytes() > 0
+    }
+
+    pub fn note_sent(&mut self) {
+        self.sending.set(0);
+    }
+}

@@ -1,0 +1,12 @@
+//! One connection, and a worker's table of them.
+
+pub mod description;
+pub mod id;
+pub mod input_buffer;
+pub mod invalidations;
+pub mod kind;
+pub mod outgoing_peer;
+pub mod peer_handler;
+pub mod push;
+pub mod state;
+pub mod table;

@@ -1,0 +1,114 @@
+//! The interface through which the event loop has a role handle its connections to other nodes.
+
+use std::io;
+
+use ringfort_net::{Stream, Token};
+use ringfort_tls::PeerKind;
+
+use crate::connection::id::ConnectionId;
+use crate::connection::state::Connection;
+use crate::support::listeners;
+
+/// A [`Role`](crate::Role)'s connections to other nodes: links, whose bytes it reads and writes itself, and
+/// replicas. The server owns their sockets, but knows nothing about their protocols.
+pub trait PeerHandler: Sized + 'static {
+    /// The state of a link, such as one to the primary, to a backend or on the cluster bus.
+    type Link: 'static;
+    /// The state of a connection from a replica.
+    type Replica: Default + 'static;
+    /// A client's replies that wait for those of other nodes.
+    type PendingReplies: PendingReplies;
+
+    /// Returns whether CLIENT LIST and CLIENT KILL include this link.
+    fn is_listed(_link: &Self::Link) -> bool {
+        false
+    }
+
+    /// Returns whether clients or other nodes connect to this TLS listener, or `None` if the
+    /// listener has no TLS.
+    fn tls_callers(&self, listener: usize) -> Option<PeerKind> {
+        (listener == listeners::TLS).then_some(PeerKind::Clients)
+    }
+
+    /// Takes a new connection, or returns it to be served as a client of the worker with the fewest.
+    fn accepted(&mut self, _listener: usize, stream: Stream) -> Option<Stream> {
+        Some(stream)
+    }
+
+    /// Handles the bytes that a link has received. If they are commands, [`crate::input`] can run
+    /// them.
+    fn link_received(
+        &mut self,
+        _index: ConnectionId,
+        _connection: &mut Connection<Self>,
+        _data: &[u8],
+    ) {
+    }
+
+    /// Continues with a link's buffered input, after its wait has ended.
+    fn link_resumed(&mut self, _index: ConnectionId, _connection: &mut Connection<Self>) {}
+
+    /// Returns whether a link delivers data faster than the role consumes it, so that receiving
+    /// must pause.
+    fn is_link_ahead(&self, _connection: &Connection<Self>) -> bool {
+        false
+    }
+
+    /// Lets the role reorder the indexes of the connections whose output is about to be sent.
+    fn order_output(&self, _dirty: &mut [ConnectionId]) {}
+
+    /// Returns whether a client's output should wait for more replies from other nodes. The role
+    /// must then schedule the connection's output again.
+    #[inline]
+    fn delays_output(&mut self, _index: ConnectionId, _connection: &mut Connection<Self>) -> bool {
+        false
+    }
+
+    /// Sends or prepares the output of a link or a replica. Returns false to have it closed.
+    fn flush_peer(&mut self, _connection: &mut Connection<Self>) -> bool {
+        true
+    }
+
+    /// Handles the completion of a vectored send that the role has started.
+    fn pieces_sent(&mut self, _token: Token, _result: io::Result<()>) {}
+
+    /// Returns the bytes retained for a replica, which count against its output limit.
+    fn replica_bytes(&self, _connection: &Connection<Self>) -> usize {
+        0
+    }
+
+    /// Returns whether the connection can be closed now. If not, the role must close it later.
+    fn may_close(&mut self, _index: ConnectionId, _connection: &mut Connection<Self>) -> bool {
+        true
+    }
+}
+
+/// The replies of one client that cannot be sent yet, because an earlier command was forwarded to
+/// another node. A role that forwards nothing uses `()`.
+pub trait PendingReplies: Default + 'static {
+    /// Returns the buffer for the next reply, or `None` if it need not wait.
+    #[inline]
+    fn buffer(&mut self) -> Option<&mut Vec<u8>> {
+        None
+    }
+
+    /// Returns the number of replies, counting consecutive finished ones as one.
+    #[inline]
+    fn count(&self) -> usize {
+        0
+    }
+
+    /// Returns the total length of the finished replies.
+    #[inline]
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    /// Returns the memory that the finished replies hold.
+    #[inline]
+    fn memory_bytes(&self) -> usize {
+        0
+    }
+}
+
+impl PendingReplies for () {}

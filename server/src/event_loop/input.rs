@@ -1,0 +1,297 @@
+//! Turns received bytes into commands: parses a connection's input in batches, lets the role
+//! prepare each batch, and dispatches its commands.
+
+use ringfort_core::command_table::Command;
+use ringfort_core::resp::Limits;
+use ringfort_tls::looks_like_tls;
+
+use crate::connection::id::ConnectionId;
+use crate::connection::input_buffer::InputBuffer;
+use crate::connection::kind::ConnectionKind;
+use crate::connection::state::{Connection, Wait};
+use crate::event_loop::command_source::{CommandSource, FromClient};
+use crate::event_loop::dispatch::dispatch;
+use crate::event_loop::renamed;
+use crate::features::eviction;
+use crate::http;
+use crate::role::operations::Role;
+use crate::role::server::Server;
+use crate::role::service::{Flow, PreparedCommand, ServiceEvent};
+
+/// The number of commands parsed and prepared together, enough to overlap as many cache misses as a
+/// CPU core can handle.
+const BATCH_COMMANDS: usize = 64;
+
+/// The log message for a peer that starts a TLS handshake on a plain-text port.
+pub const TLS_AT_PLAIN_PORT: &str = "the peer speaks TLS at a port that expects plain text";
+
+/// Receiving stops for a waiting connection with more than this many bytes of input. It continues
+/// if the connection waits for its client to read, because many clients write a whole pipeline
+/// before reading the first reply.
+pub const INPUT_PAUSE_BYTES: usize = 1 << 16;
+
+/// Handles bytes received on connection `index`: runs the complete commands and buffers the rest.
+pub fn received<R: Role>(role: &mut R, index: ConnectionId, data: &[u8]) {
+    let server = role.server_mut();
+    let Some(mut connection) = server.take_connection(index) else {
+        return;
+    };
+    if connection.input_bytes() == 0 && connection.kind().is_client() && looks_like_tls(data) {
+        // A TLS handshake would be parsed as an inline command, and both sides would wait forever.
+        server.log_tls_failure(connection.peer(), &TLS_AT_PLAIN_PORT);
+        connection.close_after_reply();
+    }
+    server.note_received(&mut connection, data.len());
+    if connection.kind().is_peer() {
+        let now_ms = server.now().mono_ms();
+        let stays = server.targets_mut().received(&mut connection, data, now_ms);
+        if !connection.output().is_empty() {
+            server.mark_dirty(index, &mut connection);
+        }
+        server.put_connection(index, connection);
+        if !stays {
+            role.close_connection(index);
+        }
+        return;
+    }
+    if let ConnectionKind::Link(_) = connection.kind() {
+        if !connection.is_closing() {
+            role.link_received(index, &mut connection, data);
+        }
+        return settle_link(role, index, connection);
+    }
+    // Waiting for the periodic check would let it queue more commands than its limit can answer.
+    server.favor_if_stalled(&mut connection);
+    if connection.is_ready_for_input() {
+        run_received::<R, FromClient>(role, index, &mut connection, data);
+    } else {
+        connection.keep_input(data);
+        if eviction::may_exceed_client_limit(role.server(), &connection, connection.input().len()) {
+            role.server_mut().put_connection(index, connection);
+            eviction::evict_clients(role);
+            let Some(spared) = role.server_mut().take_connection(index) else {
+                return;
+            };
+            connection = spared;
+        }
+        run_kept::<R, FromClient>(role, index, &mut connection);
+    }
+    settle_client(role, index, connection);
+}
+
+/// Runs a connection's buffered input after its wait has ended.
+pub fn resumed<R: Role>(role: &mut R, index: ConnectionId) {
+    let Some(mut connection) = role.server_mut().take_connection(index) else {
+        return;
+    };
+    role.server_mut().restart_time_budget_interval();
+    if let ConnectionKind::Link(_) = connection.kind() {
+        role.link_resumed(index, &mut connection);
+        return settle_link(role, index, connection);
+    }
+    run_kept::<R, FromClient>(role, index, &mut connection);
+    settle_client(role, index, connection);
+}
+
+/// Runs the commands in `data` without copying them, and buffers those that cannot run yet. The
+/// connection must be [ready for input](Connection::is_ready_for_input).
+#[inline]
+pub fn run_received<R: Role, S: CommandSource<R>>(
+    role: &mut R,
+    index: ConnectionId,
+    connection: &mut Connection<R>,
+    data: &[u8],
+) {
+    let used = run_input::<R, S>(role, index, connection, data);
+    S::on_consumed(role, connection, &data[..used]);
+    if used < data.len() {
+        // Take the buffer from the pool, because it is returned there once its commands have run.
+        if connection.input().capacity() == 0 {
+            *connection.input_mut() = InputBuffer::new(role.server_mut().buffers_mut().take());
+        }
+        connection.keep_input(&data[used..]);
+    }
+}
+
+/// Runs the connection's buffered commands, unless it is waiting.
+pub fn run_kept<R: Role, S: CommandSource<R>>(
+    role: &mut R,
+    index: ConnectionId,
+    connection: &mut Connection<R>,
+) {
+    if connection.is_closing() {
+        // After QUIT or a protocol error, further input is ignored.
+        connection.input_mut().clear();
+    }
+    if connection.wait() != Wait::None || connection.input().is_empty() {
+        return;
+    }
+    let mut input = std::mem::take(connection.input_mut());
+    let used = run_input::<R, S>(role, index, connection, &input);
+    S::on_consumed(role, connection, &input[..used]);
+    input.has_run(used);
+    if input.is_empty() {
+        role.server_mut().buffers_mut().reuse(input.into_buffer());
+    } else {
+        if used > 0 && connection.wait() == Wait::None {
+            input.shrink_to_incomplete_command(connection.parser().wanted());
+        }
+        *connection.input_mut() = input;
+    }
+}
+
+/// Finishes processing a link's input, and returns it to the connection table. The query buffer
+/// limit does not apply, or a replica's link would break at the same command forever.
+fn settle_link<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box<Connection<R>>) {
+    let pauses = role.is_link_ahead(&connection);
+    let server = role.server_mut();
+    settle_receiving(server, &mut connection, pauses);
+    server.mark_dirty(index, &mut connection);
+    finish_input(role, index, connection);
+}
+
+/// Finishes processing a client's input: closes it if it exceeds the query buffer limit, pauses or
+/// resumes receiving, schedules its output, and returns it to the connection table.
+fn settle_client<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box<Connection<R>>) {
+    let waiting_bytes = connection.input().len();
+    // Input that waits only for its turn is bounded by the pause below.
+    let unrun_bytes = if connection.wait() == Wait::NextIteration { 0 } else { waiting_bytes };
+    let pending_bytes = unrun_bytes + connection.session().queued_bytes();
+    if pending_bytes > role.server().settings().query_buffer_bytes_max {
+        crate::warning!(
+            "Closing client that reached max query buffer length: id={} addr={}",
+            connection.id(),
+            connection.peer()
+        );
+        let server = role.server_mut();
+        server.stats_mut().query_limit_disconnections += 1;
+        server.put_connection(index, connection);
+        role.close_connection(index);
+        return;
+    }
+    // A connection that is out of time already sends faster than the worker runs its commands. More
+    // input is better left in the kernel, where it does not count against `maxmemory`.
+    let bytes_max = if connection.wait() == Wait::NextIteration { 0 } else { INPUT_PAUSE_BYTES };
+    let pauses =
+        !matches!(connection.wait(), Wait::None | Wait::Output) && waiting_bytes > bytes_max;
+    let server = role.server_mut();
+    settle_receiving(server, &mut connection, pauses);
+    if !connection.output().is_empty() || connection.is_closing() {
+        server.mark_dirty(index, &mut connection);
+    }
+    finish_input(role, index, connection);
+}
+
+/// Pauses or resumes receiving, and has the connection closed if all of its input has run.
+#[inline]
+fn settle_receiving<R: Role>(server: &mut Server<R>, connection: &mut Connection<R>, pauses: bool) {
+    connection.pause_receiving(server.sockets_mut(), pauses);
+    if connection.has_ended() && connection.wait() == Wait::None {
+        connection.close_after_reply();
+    }
+}
+
+/// Returns a connection to the table. May evict clients for `maxmemory-clients`.
+#[inline(always)]
+fn finish_input<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box<Connection<R>>) {
+    let server = role.server_mut();
+    let is_over_client_limit = eviction::count_output(server, &mut connection);
+    server.put_connection(index, connection);
+    if is_over_client_limit {
+        eviction::evict_clients(role);
+    }
+}
+
+/// Parses and runs the commands at the front of `buffer`, until it is used up or the connection
+/// must wait or close. A new connection's HTTP request is served instead. Returns the number of
+/// bytes consumed.
+fn run_input<R: Role, S: CommandSource<R>>(
+    role: &mut R,
+    index: ConnectionId,
+    connection: &mut Connection<R>,
+    buffer: &[u8],
+) -> usize {
+    if buffer.is_empty() || S::is_held(role, connection) {
+        return 0;
+    }
+    if !connection.has_run_command()
+        && let Some(used) = http::take_request(role, index, connection, buffer)
+    {
+        return used;
+    }
+    let server = role.server_mut();
+    if connection.output_capacity() == 0 {
+        *connection.output_mut() = server.buffers_mut().take();
+    }
+    let (mut batch, mut prepared) = server.take_batch();
+    let mut used = 0;
+    'batches: loop {
+        let authenticated = connection.session().authenticated;
+        let mut limits = Limits { authenticated, ..role.server().settings().limits };
+        if S::IS_TRUSTED {
+            limits.bulk_bytes_max = usize::MAX;
+        }
+        batch.clear();
+        let rest = &buffer[used..];
+        // Parse one command at a time before authentication, because AUTH changes the limits for
+        // the next one.
+        let max = if authenticated { BATCH_COMMANDS } else { 1 };
+        let (span, parsed) = connection.parser_mut().parse(rest, &limits, max, &mut batch);
+        prepared.clear();
+        role.prepare(connection.session(), &batch, rest, &mut prepared);
+        if let Some(renames) = role.server().settings().renames.as_ref().filter(|_| !S::IS_TRUSTED)
+        {
+            renamed::hide::<R>(renames, &mut prepared);
+        }
+        role.server_mut().clock_mut().start_timing();
+        for (at, prepared) in prepared.iter().enumerate() {
+            // Rebuild the arguments for each use, because copying a value that was just written is
+            // slower.
+            let args = || batch.args(at, rest);
+            let flow = if let Some(flow) = S::intercept(role, index, connection, &args(), prepared)
+            {
+                flow
+            } else if !S::IS_TRUSTED && role.server_mut().must_pause_for_output(connection) {
+                Flow::Wait(Wait::Output)
+            } else if let Some(spec) = prepared.spec() {
+                dispatch(role, index, connection, &Command { spec, args: args() }, prepared)
+            } else {
+                renamed::dispatch_unknown::<R, S>(role, index, connection, &args())
+            };
+            if S::IS_TRUSTED && matches!(flow, Flow::Next | Flow::Taken(_)) {
+                S::on_command(role, connection, used + batch.end(at));
+            }
+            let (wait, done) = match flow {
+                Flow::Next if !S::IS_TRUSTED && role.server_mut().is_out_of_time(index) => {
+                    (Wait::NextIteration, batch.end(at))
+                }
+                Flow::Next => continue,
+                Flow::Wait(wait) => (wait, if at == 0 { 0 } else { batch.end(at - 1) }),
+                Flow::Taken(wait) => (wait, batch.end(at)),
+                Flow::Close => {
+                    connection.close_after_reply();
+                    (Wait::None, rest.len())
+                }
+            };
+            connection.set_wait(wait);
+            connection.parser_mut().restart();
+            used += done;
+            break 'batches;
+        }
+        used += span;
+        if let Err(error) = parsed {
+            role.server_mut().stats_mut().protocol_errors += 1;
+            match S::on_protocol_error(role, index, connection, error.text()) {
+                true => used = buffer.len(),
+                false => connection.parser_mut().restart(),
+            }
+            break;
+        }
+        if batch.is_empty() || used == buffer.len() {
+            break;
+        }
+    }
+    role.handle(ServiceEvent::InputRan);
+    role.server_mut().put_batch(batch, prepared);
+    used
+}

@@ -1,0 +1,94 @@
+//! Starts the workers of a process, each with a thread, a driver and a mailbox, and waits for them
+//! to stop.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, mpsc};
+
+use ringfort_net::{DriverOptions, Mailbox, Sockets, Waker, cpu, mesh};
+
+use crate::state::shared::Shared;
+use crate::support::message::Message;
+
+/// The number of unread messages that one worker may have in another worker's mailbox before
+/// backpressure begins.
+const WINDOW_MESSAGES: u32 = 1024;
+
+/// A worker's entry point, called on its own thread. It creates the role and runs it
+/// ([`reactor::run`](crate::reactor::run)).
+pub type Start = Box<dyn FnOnce(Sockets, Mailbox<Message>) -> io::Result<()> + Send>;
+
+/// A handle to the running workers of the process.
+pub struct Running {
+    workers: cpu::Workers<Result<(), String>>,
+    wakers: Arc<[Waker]>,
+}
+
+/// Starts one worker per entry of `starts`, numbered in that order. The threads are named after
+/// `name` and pinned to `cpus`, as far as that list goes. Returns once each has its driver, or
+/// the process is shutting down because one could not get it. The error is a message for the log.
+pub fn launch(
+    name: &str,
+    cpus: &[usize],
+    shared: &Arc<Shared>,
+    starts: Vec<Start>,
+) -> Result<Running, String> {
+    assert_eq!(starts.len(), shared.workers.len(), "the drivers wait for every worker");
+    let mailboxes = mesh::<Message>(starts.len(), WINDOW_MESSAGES)
+        .map_err(|error| format!("Can't create the mailboxes of the workers: {error}"))?;
+    let wakers: Arc<[Waker]> = mailboxes.iter().map(|mailbox| mailbox.waker().clone()).collect();
+    shared.base_memory_bytes.store(ringfort_heap::bytes_of_other_threads() as i64, Relaxed);
+    // Each worker drops its sender once it has created its driver or failed to.
+    let (begins, begun) = mpsc::channel::<()>();
+    let starts = starts.into_iter().zip(mailboxes).map(|(start, mailbox)| {
+        let (shared, wakers, begins) = (Arc::clone(shared), Arc::clone(&wakers), begins.clone());
+        move || {
+            ringfort_heap::register_worker();
+            // The other workers must not continue without a failed worker's state.
+            let stop_all = || {
+                let others_did = shared.shutting_down.swap(true, Relaxed);
+                wakers.iter().for_each(Waker::wake);
+                others_did
+            };
+            let sockets = match Sockets::open(&shared.drivers, DriverOptions::default()) {
+                Ok(sockets) => sockets,
+                // Another worker has already failed, for the same reason, so report it only once.
+                Err(_) if stop_all() => return Ok(()),
+                Err(error) => return Err(error.to_string()),
+            };
+            drop(begins);
+            start(sockets, mailbox).map_err(|error| {
+                stop_all();
+                error.to_string()
+            })
+        }
+    });
+    let workers = cpu::spawn_workers(name, cpus, starts.collect())
+        .map_err(|error| format!("Can't create the worker threads: {error}"))?;
+    drop(begins);
+    let _ = begun.recv();
+    if let Some(notice) = shared.drivers.fallback_notice() {
+        crate::notice!("{notice}");
+    }
+    Ok(Running { workers, wakers })
+}
+
+impl Running {
+    /// Returns a function that wakes all workers.
+    pub fn waker(&self) -> impl Fn() + Send + 'static {
+        let wakers = Arc::clone(&self.wakers);
+        move || wakers.iter().for_each(Waker::wake)
+    }
+
+    /// Waits for all workers to stop. Returns the number and error of each one that failed.
+    pub fn join(self) -> Vec<(usize, String)> {
+        let results = self.workers.join().into_iter().enumerate();
+        results
+            .filter_map(|(worker, result)| match result {
+                Some(Ok(())) => None,
+                Some(Err(error)) => Some((worker, error)),
+                None => Some((worker, "the thread panicked".to_owned())),
+            })
+            .collect()
+    }
+}

@@ -1,0 +1,11 @@
+//! The event loop, from accepting a connection to sending its replies.
+
+pub mod accept;
+pub mod command_source;
+pub mod dispatch;
+pub mod input;
+pub mod launch;
+pub mod maintenance;
+pub mod output;
+pub mod reactor;
+pub mod renamed;

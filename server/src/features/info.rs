@@ -1,0 +1,78 @@
+//! The parts of INFO that all roles share: process information and CPU time.
+
+use std::path::Path;
+
+use crate::state::shared::Shared;
+use crate::stats::acl_log::Denied;
+use crate::stats::counters::ServerStats;
+use crate::support::process;
+
+pub use crate::support::info_text::{is_wanted, sections, write_field, write_title};
+
+/// Appends the INFO fields that count ACL denials, summed over all workers.
+pub fn write_denied<'s>(text: &mut String, workers: impl Iterator<Item = &'s ServerStats> + Clone) {
+    for (at, name) in Denied::FIELDS.into_iter().enumerate() {
+        write_field(text, name, &workers.clone().map(|worker| worker.denied[at]).sum::<u64>());
+    }
+}
+
+/// The role-specific values in the `server` section of INFO.
+pub struct ProcessInfo<'a> {
+    pub shared: &'a Shared,
+    pub mode: &'a str,
+    pub supervised: &'a str,
+    pub port: u16,
+    pub hz: i32,
+    /// The path of the configuration file.
+    pub file: Option<&'a Path>,
+    pub has_several_workers: bool,
+}
+
+/// Appends the fields of INFO's `server` section that all roles share, without its title.
+pub fn write_process(text: &mut String, about: &ProcessInfo) {
+    let wall_ms = ringfort_net::clock::wall_clock_ms();
+    let uptime_s = (wall_ms - about.shared.started_ms) / 1000;
+    let executable = std::env::current_exe().map(|path| path.display().to_string());
+    let file = about.file.map(|path| path.display().to_string());
+    crate::fields!(text,
+        "redis_version": crate::REDIS_VERSION,
+        "redis_git_sha1": "00000000",
+        "redis_git_dirty": 0,
+        "redis_build_id": "0",
+        "redis_mode": about.mode,
+        "os": process::system_name(),
+        "arch_bits": usize::BITS,
+        "monotonic_clock": "POSIX clock_gettime",
+        "multiplexing_api": about.shared.drivers.name(),
+        "atomicvar_api": "c11-builtin",
+        "gcc_version": "0.0.0",
+        "process_id": std::process::id(),
+        "process_supervised": about.supervised,
+        "run_id": about.shared.run_id,
+        "tcp_port": about.port,
+        "server_time_usec": ringfort_net::clock::wall_clock_us(),
+        "uptime_in_seconds": uptime_s,
+        "uptime_in_days": uptime_s / 86_400,
+        "hz": about.hz,
+        "configured_hz": about.hz,
+        "lru_clock": (wall_ms / 1000) & 0xff_ffff,
+        "executable": executable.unwrap_or_default(),
+        "config_file": file.unwrap_or_default(),
+        "io_threads_active": u8::from(about.has_several_workers),
+    );
+}
+
+/// Appends the `cpu` section of INFO, without its title.
+pub fn write_cpu(text: &mut String) {
+    let own = process::cpu_times(libc::RUSAGE_SELF);
+    let children = process::cpu_times(libc::RUSAGE_CHILDREN);
+    let thread = process::cpu_times(libc::RUSAGE_THREAD);
+    crate::fields!(text,
+        "used_cpu_sys": format!("{:.6}", own.system),
+        "used_cpu_user": format!("{:.6}", own.user),
+        "used_cpu_sys_children": format!("{:.6}", children.system),
+        "used_cpu_user_children": format!("{:.6}", children.user),
+        "used_cpu_sys_main_thread": format!("{:.6}", thread.system),
+        "used_cpu_user_main_thread": format!("{:.6}", thread.user),
+    );
+}

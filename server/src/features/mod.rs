@@ -1,0 +1,10 @@
+//! Features that all roles share, built on [`crate::role`].
+
+pub mod eviction;
+pub mod info;
+pub mod memory;
+pub mod monitor;
+pub mod outgoing;
+pub mod pause;
+pub mod subscribe;
+pub mod tracking;

@@ -1,0 +1,82 @@
+//! Versioned process-wide values, such as the configuration. Each has one owner, and changes to it
+//! are serialized.
+//!
+//! A command that changes such a value replies once the change is in effect on every worker.
+
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::OwnedMutexGuard;
+
+use crate::role::operations::Role;
+use crate::role::tasks::{AsyncMutex, Handle, on_all_workers};
+use crate::support::mutex::lock;
+
+/// One version of a process-wide value. `number` counts the changes so far.
+#[derive(Debug)]
+pub struct Version<T> {
+    pub number: u64,
+    value: T,
+}
+
+impl<T> std::ops::Deref for Version<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+/// Holds the current version of a process-wide value, such as the configuration, and serializes
+/// changes to it. Workers cache the version in effect, and do not read this to run a command.
+#[derive(Debug)]
+pub struct Fact<T> {
+    current: Mutex<Arc<Version<T>>>,
+    changes: Arc<AsyncMutex>,
+}
+
+impl<T> Fact<T> {
+    pub fn new(value: T) -> Self {
+        Fact {
+            current: Mutex::new(Arc::new(Version { number: 0, value })),
+            changes: Arc::default(),
+        }
+    }
+
+    pub fn current(&self) -> Arc<Version<T>> {
+        Arc::clone(&lock(&self.current))
+    }
+}
+
+/// A guard for a change in progress to a process-wide value, such as the configuration. Changes are
+/// serialized, and each starts from the result of the previous one.
+pub struct Change<T> {
+    fact: Arc<Fact<T>>,
+    _alone: OwnedMutexGuard<()>,
+}
+
+/// Starts a change to the process-wide value `fact`, after waiting for any other change to it on
+/// any worker. The returned guard excludes other changes.
+pub async fn begin<T>(fact: &Arc<Fact<T>>) -> Change<T> {
+    let _alone = Arc::clone(&fact.changes).lock_owned().await;
+    Change { fact: Arc::clone(fact), _alone }
+}
+
+impl<T: Send + Sync + 'static> Change<T> {
+    /// Returns the current version of the process-wide value that is being changed.
+    pub fn current(&self) -> Arc<Version<T>> {
+        self.fact.current()
+    }
+
+    /// Stores `value` as the new version of a process-wide value, such as the configuration.
+    /// Returns once `put` has applied it on every worker.
+    pub async fn put<R: Role>(
+        &self,
+        worker: &Handle<R>,
+        value: T,
+        put: impl Fn(&mut R, Arc<Version<T>>) + Send + Clone + 'static,
+    ) {
+        let version = Arc::new(Version { number: self.fact.current().number + 1, value });
+        *lock(&self.fact.current) = Arc::clone(&version);
+        on_all_workers(worker, move |role| put(role, Arc::clone(&version))).await;
+    }
+}

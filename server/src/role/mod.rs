@@ -1,0 +1,14 @@
+//! What a role is made of and can use: its [`Server`](crate::Server), the traits that it implements,
+//! tasks, and error replies.
+
+pub mod client;
+pub mod close;
+pub mod conditions;
+pub mod connections;
+pub mod errors;
+pub mod facts;
+pub mod operations;
+pub mod server;
+pub mod service;
+pub mod slow_commands;
+pub mod tasks;

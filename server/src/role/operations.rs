@@ -1,0 +1,81 @@
+//! The operations that the server provides to every role.
+
+use ringfort_core::command_table::{Command, Spec};
+use ringfort_core::error::Error;
+
+use crate::connection::id::ConnectionId;
+use crate::connection::state::Connection;
+use crate::role::close::close;
+use crate::role::errors::{answer_error_of, reject};
+use crate::role::service::{Flow, Service, ServiceEvent};
+use crate::role::slow_commands::note_slow_command;
+use crate::support::message::Message;
+
+/// One worker's state and behaviour for its kind of process, such as data node, sentinel or proxy.
+/// A type becomes a role by implementing [`Service`] and [`PeerHandler`](crate::PeerHandler).
+///
+/// One thread owns it: the event loop borrows it for an iteration, and tasks between awaits.
+pub trait Role: Service {
+    /// Sends a message to worker `to`, after letting the role log its pending writes.
+    fn send(&mut self, to: usize, message: Message) {
+        self.handle(ServiceEvent::Sending);
+        self.server_mut().mailbox_mut().send(to, message);
+    }
+
+    /// Runs `job` on worker `to` without waiting for it. If that is this worker, it runs
+    /// immediately.
+    fn post(&mut self, to: usize, job: impl FnOnce(&mut Self) + Send + 'static) {
+        if to == self.server().id() {
+            job(self);
+        } else {
+            self.send(to, Message::post(job));
+        }
+    }
+
+    /// Runs `job` on every worker that serves clients: immediately on this one, and without waiting
+    /// for the others.
+    fn post_all(&mut self, job: impl Fn(&mut Self) + Send + Clone + 'static) {
+        for to in 0..self.server().workers() {
+            let job = job.clone();
+            self.post(to, move |role| job(role));
+        }
+    }
+
+    /// Closes a connection immediately and releases its session's state, unless the role defers the
+    /// close.
+    fn close_connection(&mut self, index: ConnectionId) {
+        close(self, index);
+    }
+
+    /// Records a command that has just run for the client with ID `client` in the statistics and,
+    /// if it was slow, in the slow log.
+    #[inline]
+    fn count_command(&mut self, command: &Command, client: u64, failed: bool) {
+        let ns = self.server_mut().clock_mut().end_timing();
+        self.server_mut().count(command.spec, ns, failed);
+        if self.server().is_slow(ns) {
+            note_slow_command(self, command, client, ns);
+        }
+    }
+
+    /// Replies with an error instead of running the command, counts it as rejected, and makes an
+    /// open transaction fail at EXEC.
+    #[cold]
+    fn reject(
+        &mut self,
+        connection: &mut Connection<Self>,
+        spec: &'static Spec,
+        error: Error,
+    ) -> Flow {
+        reject(self, connection, spec, error)
+    }
+
+    /// Replies with the error of a command that ran and failed, and counts it as failed.
+    #[cold]
+    fn fail(&mut self, connection: &mut Connection<Self>, command: &Command, error: Error) -> Flow {
+        self.count_command(command, connection.id(), true);
+        answer_error_of(self, connection, command.spec, error)
+    }
+}
+
+impl<S: Service> Role for S {}

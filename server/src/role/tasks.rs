@@ -1,0 +1,272 @@
+//! A worker's tasks: commands that involve other workers or take time, run as futures by the event
+//! loop.
+//!
+//! A task reaches its worker through a [`Handle`], which it borrows between awaits, never across
+//! one. Calls to other workers ([`on_worker`], [`on_workers`]) are messages, whose futures complete
+//! when the result arrives.
+
+use std::cell::RefCell;
+use std::future::Future;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use futures_channel::oneshot;
+use futures_util::future::join_all;
+use ringfort_net::Ticks;
+
+use crate::connection::id::ConnectionId;
+use crate::connection::state::Connection;
+use crate::role::operations::Role;
+use crate::support::message::{Message, WorkerId};
+use crate::support::os_error::os_error_text;
+
+pub use crate::support::executor::{Tasks, next_iteration};
+
+/// A handle to the worker that a task runs on.
+pub type Handle<R> = Rc<RefCell<R>>;
+
+/// A timer that lets a long task yield to the event loop once its time slice is used up, so that
+/// the worker can serve its clients.
+pub struct Steps {
+    /// When the long task's current time slice began. `None` if it never yields to the event loop.
+    since: Option<Ticks>,
+}
+
+impl Steps {
+    /// A long task yields to the event loop after this many nanoseconds. It can delay a client's
+    /// command twice: before it is read, and before its reply is sent.
+    const TURN_NS: u64 = 50_000;
+
+    pub fn begin() -> Steps {
+        Steps { since: Some(Ticks::now()) }
+    }
+
+    /// Creates a [`Steps`] that never yields to the event loop, for work that must not be
+    /// interleaved with commands.
+    pub fn at_once() -> Steps {
+        Steps { since: None }
+    }
+
+    /// Yields to the event loop if the time slice is used up. Await this between steps.
+    pub async fn next(&mut self) {
+        if self.since.is_some_and(|since| Ticks::now().since_ns(since) >= Self::TURN_NS) {
+            next_iteration().await;
+            *self = Steps::begin();
+        }
+    }
+
+    /// Calls `look` for each of the worker's connections, yielding periodically. Connections that
+    /// open or close meanwhile may be missed.
+    pub async fn each_connection<R: Role>(
+        &mut self,
+        worker: &Handle<R>,
+        mut look: impl FnMut(&Connection<R>),
+    ) {
+        const PER_STEP: u32 = 64;
+        let places = worker.borrow().server().connections().capacity();
+        for index in 0..places {
+            if index % PER_STEP == 0 {
+                self.next().await;
+            }
+            if let Some(connection) =
+                worker.borrow_mut().server_mut().connection(ConnectionId(index))
+            {
+                look(connection);
+            }
+        }
+    }
+}
+
+/// Suspends the task for `ms` milliseconds.
+pub async fn sleep_ms<R: Role>(worker: &Handle<R>, ms: u64) {
+    let answer = {
+        let mut worker = worker.borrow_mut();
+        let calls = worker.server_mut().calls_mut();
+        let (number, answer) = calls.expect();
+        calls.limit(number, ringfort_net::clock::monotonic_us() + ms * 1000);
+        answer
+    };
+    answer.await;
+}
+
+/// An async mutex for tasks on any worker. It serializes changes that span several awaits, in the
+/// order in which they were requested.
+pub type AsyncMutex = tokio::sync::Mutex<()>;
+
+/// Runs blocking work, such as a file system call, on a separate thread. Fails if no thread can be
+/// spawned.
+pub async fn blocking<R: Role, T: Send + 'static>(
+    worker: &Handle<R>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> std::io::Result<T> {
+    let waker = worker.borrow().server().mailbox().waker().clone();
+    Ok(ringfort_net::blocking::run(&waker, "ringfort-blocks", work)?.await)
+}
+
+/// Runs blocking I/O on a separate thread. An error is returned as the operating system's message,
+/// without its number, as Redis shows it.
+pub async fn blocking_io<R: Role, T: Send + 'static>(
+    worker: &Handle<R>,
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let done = blocking(worker, work).await.and_then(|done| done);
+    done.map_err(|error| os_error_text(&error))
+}
+
+/// The sending end of a reply to a task, which may be on another worker.
+pub struct ReplyTo<T> {
+    worker: usize,
+    sender: oneshot::Sender<T>,
+}
+
+/// A future for the value given to [`ReplyTo::send`]. It never completes if that is not called, as
+/// happens when the workers stop.
+pub struct Reply<T>(oneshot::Receiver<T>);
+
+impl<T: Send + 'static> ReplyTo<T> {
+    /// Creates both ends of a reply to a task on `worker`.
+    pub fn new(worker: usize) -> (ReplyTo<T>, Reply<T>) {
+        let (sender, receiver) = oneshot::channel();
+        (ReplyTo { worker, sender }, Reply(receiver))
+    }
+
+    /// Sends the reply from the worker of `role`. It goes through the mailbox, so that it arrives
+    /// after that worker's earlier messages and its logged writes.
+    pub fn send<R: Role>(self, role: &mut R, value: T) {
+        let ReplyTo { worker, sender } = self;
+        // The task may have stopped waiting.
+        let deliver = move || drop(sender.send(value));
+        if worker == role.server().id() {
+            deliver();
+        } else {
+            role.send(worker, Message::Post(Box::new(move |_| deliver())));
+        }
+    }
+}
+
+impl<T> Future for Reply<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        match Pin::new(&mut self.0).poll(context) {
+            Poll::Ready(Ok(value)) => Poll::Ready(value),
+            _ => Poll::Pending,
+        }
+    }
+}
+
+/// Runs `job` on worker `to` and returns its result. If that is this worker, it runs immediately.
+pub async fn on_worker<R: Role, T: Send + 'static>(
+    worker: &Handle<R>,
+    to: usize,
+    job: impl FnOnce(&mut R) -> T + Send + 'static,
+) -> T {
+    if worker.borrow().server().id() == to {
+        return job(&mut worker.borrow_mut());
+    }
+    call_on(worker, WorkerId::new(to), job).await
+}
+
+/// Runs `job` on another worker, which may have a different role, and returns its result.
+pub async fn call_on<R: Role, P: Role, T: Send + 'static>(
+    worker: &Handle<R>,
+    place: WorkerId<P>,
+    job: impl FnOnce(&mut P) -> T + Send + 'static,
+) -> T {
+    let (reply_to, answer) = ReplyTo::new(worker.borrow().server().id());
+    let run = move |role: &mut P| {
+        let result = job(role);
+        reply_to.send(role, result);
+    };
+    worker.borrow_mut().send(place.worker, Message::post(run));
+    answer.await
+}
+
+/// Runs a task on another worker, which may have a different role, and returns its result.
+pub async fn task_at<R: Role, P: Role, T: Send + 'static, F>(
+    worker: &Handle<R>,
+    place: WorkerId<P>,
+    task: impl FnOnce(Handle<P>) -> F + Send + 'static,
+) -> T
+where
+    F: Future<Output = T> + 'static,
+{
+    let (reply_to, answer) = ReplyTo::new(worker.borrow().server().id());
+    let start = move |role: &mut P| {
+        let handle = role.server().handle();
+        let task = task(Rc::clone(&handle));
+        role.server_mut().spawn(async move {
+            let result = task.await;
+            reply_to.send(&mut *handle.borrow_mut(), result);
+        });
+    };
+    worker.borrow_mut().send(place.worker, Message::post(start));
+    answer.await
+}
+
+/// Runs `task` on worker `to` and returns its result. If that is this worker, it runs as part of
+/// the caller.
+pub async fn task_on_worker<R: Role, T: Send + 'static, F: Future<Output = T> + 'static>(
+    worker: &Handle<R>,
+    to: usize,
+    task: impl FnOnce(Handle<R>) -> F + Send + 'static,
+) -> T {
+    let is_here = worker.borrow().server().id() == to;
+    match is_here {
+        true => task(Rc::clone(worker)).await,
+        false => task_at(worker, WorkerId::new(to), task).await,
+    }
+}
+
+/// Runs `job` concurrently on each worker in `workers`, and returns the results in that order.
+pub async fn on_workers<R: Role, T: Send + 'static>(
+    worker: &Handle<R>,
+    workers: impl IntoIterator<Item = usize>,
+    job: impl Fn(&mut R) -> T + Send + Clone + 'static,
+) -> Vec<T> {
+    join_all(workers.into_iter().map(|to| on_worker(worker, to, job.clone()))).await
+}
+
+/// Runs `job` concurrently on every worker that serves clients, and returns the results in worker
+/// order.
+pub async fn on_all_workers<R: Role, T: Send + 'static>(
+    worker: &Handle<R>,
+    job: impl Fn(&mut R) -> T + Send + Clone + 'static,
+) -> Vec<T> {
+    let workers = worker.borrow().server().workers();
+    on_workers(worker, 0..workers, job).await
+}
+
+/// Runs `task` concurrently on every worker that serves clients, and returns the results in worker
+/// order.
+pub async fn tasks_on_all_workers<R: Role, T: Send + 'static, F: Future<Output = T> + 'static>(
+    worker: &Handle<R>,
+    task: impl FnOnce(Handle<R>) -> F + Send + Copy + 'static,
+) -> Vec<T> {
+    let workers = worker.borrow().server().workers();
+    join_all((0..workers).map(|to| task_on_worker(worker, to, task))).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a worker must not sleep while a task has yielded, or work such as loading a file
+    /// stalls on an idle node.
+    #[test]
+    fn yielded_task_keeps_the_worker_awake() {
+        let mut tasks = Tasks::new(ringfort_net::Waker::new().unwrap());
+        assert!(!tasks.are_woken());
+        tasks.push(Box::pin(async {
+            next_iteration().await;
+            next_iteration().await;
+        }));
+        for _ in 0..2 {
+            assert!(!tasks.poll());
+            assert!(tasks.are_woken());
+        }
+        assert!(tasks.poll() && tasks.is_empty());
+        assert!(!tasks.are_woken(), "there is nothing to poll");
+    }
+}

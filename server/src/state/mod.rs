@@ -1,0 +1,12 @@
+//! The parts of a [`Server`](crate::Server) and the state that its workers share. None of them calls
+//! the role.
+
+pub mod certificates;
+pub mod handshakes;
+pub mod monitors;
+pub mod pauses;
+pub mod settings;
+pub mod shared;
+pub mod stalled;
+pub mod targets;
+pub mod time_budget;

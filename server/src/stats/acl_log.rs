@@ -1,0 +1,165 @@
+//! ACL LOG: the latest denials of all workers, behind one lock that permitted commands never take.
+
+use std::collections::VecDeque;
+
+use ringfort_core::resp::Reply;
+
+/// A repeated denial is counted in its existing ACL LOG entry if that is among this many latest
+/// entries and at most `RECENT_MS` old.
+const RECENT_ENTRIES: usize = 10;
+const RECENT_MS: i64 = 60_000;
+
+/// Names in ACL LOG are truncated to this length, so that a denied client cannot control the log's
+/// memory use.
+const NAME_BYTES_MAX: usize = 4096;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Denied {
+    Login,
+    Command,
+    Key,
+    Channel,
+    Database,
+    /// An ACL denial because the client's TLS certificate names no enabled user.
+    Certificate,
+}
+
+impl Denied {
+    /// The names of the INFO fields that count each kind of ACL denial, in variant order.
+    pub const FIELDS: [&str; 6] = [
+        "acl_access_denied_auth",
+        "acl_access_denied_cmd",
+        "acl_access_denied_key",
+        "acl_access_denied_channel",
+        "acl_access_denied_db",
+        "acl_access_denied_tls_cert",
+    ];
+
+    fn word(self) -> &'static str {
+        ["auth", "command", "key", "channel", "database", "tls-cert"][self as usize]
+    }
+}
+
+/// Where a command's ACL permissions are checked: at the top level, while it is queued, in EXEC or
+/// in a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Context {
+    TopLevel,
+    /// The command is being queued between MULTI and EXEC.
+    Queue,
+    Exec,
+    Script,
+}
+
+impl Context {
+    fn word(self) -> &'static str {
+        match self {
+            Context::TopLevel => "toplevel",
+            Context::Queue | Context::Exec => "multi",
+            Context::Script => "lua",
+        }
+    }
+}
+
+pub(crate) struct Refusal<'a> {
+    pub denied: Denied,
+    pub context: Context,
+    pub object: &'a [u8],
+    pub user: &'a [u8],
+}
+
+#[derive(Debug, Default)]
+pub struct Log {
+    /// The entries of ACL LOG, newest first.
+    entries: VecDeque<Entry>,
+    next_id: i64,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// The `reason`, `context`, `object` and `username` fields of an ACL LOG entry.
+    what: [Vec<u8>; 4],
+    id: i64,
+    count: i64,
+    /// When the ACL LOG entry was created, in milliseconds since the Unix epoch.
+    created_ms: i64,
+    updated_ms: i64,
+    /// The ID and CLIENT LIST line of the client that was last denied for this ACL LOG entry.
+    client: (u64, String),
+}
+
+impl Log {
+    pub fn reset(&mut self) {
+        self.entries.clear();
+    }
+
+    /// Writes the reply to ACL LOG, with the latest `count` entries.
+    pub fn write(&self, reply: &mut Reply, count: usize, now_ms: i64) {
+        reply.array(self.entries.len().min(count));
+        for entry in self.entries.iter().take(count) {
+            reply.map(10);
+            reply.text("count");
+            reply.int(entry.count);
+            for (name, value) in
+                ["reason", "context", "object", "username"].into_iter().zip(&entry.what)
+            {
+                reply.text(name);
+                reply.bulk(value);
+            }
+            reply.text("age-seconds");
+            reply.double((now_ms - entry.updated_ms).max(0) as f64 / 1000.0);
+            reply.text("client-info");
+            reply.text(&entry.client.1);
+            for (name, number) in [
+                ("entry-id", entry.id),
+                ("timestamp-created", entry.created_ms),
+                ("timestamp-last-updated", entry.updated_ms),
+            ] {
+                reply.text(name);
+                reply.int(number);
+            }
+        }
+    }
+
+    /// Fills in the description of `client` in the entries that lack it.
+    pub(crate) fn describe_client(&mut self, client: u64, line: &str) {
+        let unnamed = self.entries.iter_mut().filter(|it| it.client == (client, String::new()));
+        unnamed.for_each(|it| it.client.1 = line.chars().take(NAME_BYTES_MAX).collect());
+    }
+
+    /// Records a denial of the client with this ID and CLIENT LIST line, which may be empty.
+    pub(crate) fn add(
+        &mut self,
+        refusal: &Refusal,
+        (id, line): (u64, &str),
+        now_ms: i64,
+        entries_max: usize,
+    ) {
+        let client = (id, line.chars().take(NAME_BYTES_MAX).collect());
+        let what = [
+            refusal.denied.word().as_bytes(),
+            refusal.context.word().as_bytes(),
+            refusal.object,
+            refusal.user,
+        ];
+        let what = what.map(|text| text[..text.len().min(NAME_BYTES_MAX)].to_vec());
+        let is_same = |entry: &Entry| entry.what == what && now_ms - entry.updated_ms <= RECENT_MS;
+        let known = self.entries.iter().take(RECENT_ENTRIES).position(is_same);
+        let entry = match known.and_then(|at| self.entries.remove(at)) {
+            Some(known) => Entry { count: known.count + 1, updated_ms: now_ms, client, ..known },
+            None => {
+                self.next_id += 1;
+                Entry {
+                    what,
+                    id: self.next_id - 1,
+                    count: 1,
+                    created_ms: now_ms,
+                    updated_ms: now_ms,
+                    client,
+                }
+            }
+        };
+        self.entries.push_front(entry);
+        self.entries.truncate(entries_max);
+    }
+}

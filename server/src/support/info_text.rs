@@ -1,0 +1,60 @@
+//! The text format of INFO: fields, titles and the selection of sections.
+
+use std::fmt::{Display, Write};
+
+use ringfort_core::resp::args::Args;
+
+/// Appends `name:value` lines in INFO format to a string.
+#[macro_export]
+macro_rules! fields {
+    ($text:expr, $($name:literal: $value:expr),* $(,)?) => {
+        {$($crate::info::write_field(&mut *$text, $name, &$value);)*}
+    };
+}
+
+/// Appends a `name:value` line. Control characters are replaced, so that a value such as a host or
+/// file name cannot inject another field.
+pub fn write_field(text: &mut String, name: &str, value: &dyn Display) {
+    let _ = write!(text, "{name}:");
+    let start = text.len();
+    let _ = write!(text, "{value}");
+    if text[start..].contains(char::is_control) {
+        let value = text.split_off(start);
+        text.push_str(&value.replace(char::is_control, "_"));
+    }
+    text.push_str("\r\n");
+}
+
+/// Returns whether the arguments of INFO select `section`: they name it, are `default`, `all` or
+/// `everything`, or are absent.
+pub fn is_wanted(section: &str, args: &Args) -> bool {
+    let all = ["default", "all", "everything"];
+    let mut asked = args.iter().skip(1);
+    args.len() == 1
+        || asked.any(|name| {
+            let is = |word: &str| name.eq_ignore_ascii_case(word.as_bytes());
+            is(section) || all.into_iter().any(is)
+        })
+}
+
+/// Returns the text of the INFO sections in `known` that `args` select. `write` produces the fields
+/// of each.
+pub fn sections(known: &[&str], args: &Args, mut write: impl FnMut(&str, &mut String)) -> String {
+    let mut text = String::new();
+    for section in known.iter().filter(|section| is_wanted(section, args)) {
+        if !text.is_empty() {
+            text.push_str("\r\n");
+        }
+        write_title(&mut text, section);
+        write(section, &mut text);
+    }
+    text
+}
+
+pub fn write_title(text: &mut String, section: &str) {
+    let title = match section {
+        "cpu" | "tls" => section.to_uppercase(),
+        _ => section[..1].to_uppercase() + &section[1..],
+    };
+    let _ = write!(text, "# {title}\r\n");
+}

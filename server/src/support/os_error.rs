@@ -1,0 +1,21 @@
+//! The text of operating system errors, as Redis shows it.
+
+/// Returns the text of an operating system error, without the error number that Rust appends.
+pub fn os_error_text(error: &std::io::Error) -> String {
+    let text = error.to_string();
+    match text.rfind(" (os error ") {
+        Some(end) => text[..end].to_owned(),
+        None => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn os_error_text_omits_the_error_number() {
+        let error = std::io::Error::from_raw_os_error(libc::ENOENT);
+        assert_eq!(os_error_text(&error), "No such file or directory");
+    }
+}
