@@ -55,10 +55,6 @@ pub async fn run<R: Reconfigure>(
     })
 }
 
-pub fn changes_users(which: NodeCommand) -> bool {
-    matches!(which, NodeCommand::AclSetuser | NodeCommand::AclDeluser | NodeCommand::AclLoad)
-}
-
 /// ACL SETUSER. Applies all rules, or none if any rule is invalid.
 async fn set_user<R: Reconfigure>(client: &Client<R>, args: &Args<'_>) -> Answer {
     let name = args.at(2);

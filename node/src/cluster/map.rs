@@ -14,6 +14,7 @@ use ringfort_cluster::view::{Address, View};
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::slot::{SLOTS, Slot};
+use ringfort_engine::SlotMap as _;
 
 #[derive(Clone, Debug)]
 pub struct SlotMap {
@@ -91,13 +92,6 @@ impl SlotMap {
         map
     }
 
-    /// Whether commands on keys in this slot run here without further checks: this node owns it, it
-    /// is not being migrated, and the cluster is up.
-    #[inline]
-    pub fn serves(&self, slot: Slot) -> bool {
-        self.served.contains(slot)
-    }
-
     /// Stops serving the slot to clients until the next cluster slot map replaces this one.
     pub fn withhold(&mut self, slot: Slot) {
         self.served.remove(slot);
@@ -142,22 +136,25 @@ impl SlotMap {
     pub fn has_any(&self, slots: &SlotSet) -> bool {
         self.without_held(slots).without(&self.coming) != *slots
     }
+}
+
+impl ringfort_engine::SlotMap for SlotMap {
+    /// Whether commands on keys in this slot run here without further checks: this node owns it, it
+    /// is not being migrated, and the cluster is up.
+    #[inline]
+    fn serves(&self, slot: Slot) -> bool {
+        self.served.contains(slot)
+    }
 
     /// Whether the slot is migrating or importing, so that some of its keys may be on another node.
-    pub fn is_open(&self, slot: Slot) -> bool {
+    fn is_open(&self, slot: Slot) -> bool {
         self.leaving.contains_key(&slot) || self.coming.contains(slot)
     }
 
     /// Returns the ASK or TRYAGAIN error for a command on a migrating or importing slot whose keys
     /// are not all present, or `None` if it may run. `here` says whether any of its keys are
     /// present, and `several` whether it has more than one.
-    pub fn redirection(
-        &self,
-        slot: Slot,
-        here: bool,
-        several: bool,
-        caller: Caller,
-    ) -> Option<Error> {
+    fn redirection(&self, slot: Slot, here: bool, several: bool, caller: Caller) -> Option<Error> {
         match self.leaving.get(&slot) {
             Some(address) if !here => Some(Error::text(format!(
                 "ASK {} {}",
@@ -172,7 +169,7 @@ impl SlotMap {
     /// Returns the error, such as MOVED or CLUSTERDOWN, for a command on `slot`, or `None` if it
     /// may run on this node. `writes` says whether it is a write command.
     #[cold]
-    pub fn refusal(&self, slot: Slot, writes: bool, caller: Caller) -> Option<Error> {
+    fn refusal(&self, slot: Slot, writes: bool, caller: Caller) -> Option<Error> {
         if self.serves(slot) {
             return None;
         }

@@ -52,11 +52,11 @@ impl FileSink {
     ) -> FileSink {
         let (pieces, taken) = unbounded();
         let (tell, mut told) = unbounded();
-        worker.shared.files.run(move |files| write(files, taken, tell, path));
+        worker.node().shared.files.run(move |files| write(files, taken, tell, path));
         let queued_bytes = Rc::<Cell<usize>>::default();
         let queued = Rc::clone(&queued_bytes);
-        let handle = worker.server.handle();
-        worker.server.spawn(async move {
+        let handle = worker.server().handle();
+        worker.server_mut().spawn(async move {
             let outcome = loop {
                 match told.next().await {
                     Some(WriterEvent::Written(pieces)) => {

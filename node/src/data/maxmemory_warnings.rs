@@ -16,16 +16,16 @@ const FIRST_KEYS_BYTES: u64 = 512 << 10;
 /// Logs a warning if `maxmemory` is unsuitable or already exceeded. Call this after loading the
 /// dataset.
 pub async fn warn_at_startup(worker: &WorkerHandle) {
-    if worker.borrow().settings.maxmemory > 0 {
+    if worker.borrow().settings().maxmemory > 0 {
         // A worker has published its startup memory by the time it runs a task.
         tasks_on_all_workers(worker, async |_| ()).await;
     }
     let worker = worker.borrow();
-    if !warn_about_setting(&worker) && worker.settings.maxmemory > 0 && worker.is_over_memory() {
+    if !warn_about_setting(&worker) && worker.settings().maxmemory > 0 && worker.is_over_memory() {
         crate::warning!(
             "maxmemory is {} bytes, and the node uses {} after loading its data: keys will be \
              evicted or writes refused, according to maxmemory-policy",
-            worker.settings.maxmemory,
+            worker.settings().maxmemory,
             worker.counted_memory_bytes()
         );
     }
@@ -34,7 +34,7 @@ pub async fn warn_at_startup(worker: &WorkerHandle) {
 /// Logs a warning if `maxmemory` does not fit the container or machine, is unset in a container, or
 /// is too small for the node's own overhead. Returns true only in the last case.
 pub fn warn_about_setting(worker: &Worker) -> bool {
-    let maxmemory = worker.settings.maxmemory;
+    let maxmemory = worker.settings().maxmemory;
     let (limit, available) = (cgroup::memory_limit(), cgroup::available_memory_bytes());
     if let Some(warning) = out_of_memory_risk(maxmemory, limit, available) {
         crate::warning!("{warning}");
@@ -50,7 +50,7 @@ pub fn warn_about_setting(worker: &Worker) -> bool {
             "maxmemory is {maxmemory} bytes, which leaves little or no room for keys: under load \
              the node needs about {overhead} bytes for itself with {} worker(s){backlog}. Writes \
              may fail with OOM. Raise maxmemory or lower 'workers'",
-            worker.server.workers()
+            worker.server().workers()
         );
     }
     is_too_small
@@ -59,20 +59,20 @@ pub fn warn_about_setting(worker: &Worker) -> bool {
 /// Estimates the bytes that count against `maxmemory` on a busy node without keys: startup memory,
 /// network buffers and a small margin.
 fn overhead_bytes(worker: &Worker) -> u64 {
-    let workers = worker.server.workers();
+    let workers = worker.server().workers();
     // Each worker has receive buffers and spare output buffers.
     let buffer_bytes =
-        worker.server.settings().buffer_limit_bytes(workers).unwrap_or(0) * 2 * workers;
-    worker.shared.server.startup_bytes() + buffer_bytes as u64 + FIRST_KEYS_BYTES
+        worker.server().settings().buffer_limit_bytes(workers).unwrap_or(0) * 2 * workers;
+    worker.shared().server.startup_bytes() + buffer_bytes as u64 + FIRST_KEYS_BYTES
 }
 
 /// Returns the configured `repl-backlog-size` if the node is known to keep a replication backlog,
 /// and otherwise 0.
 fn backlog_bytes(worker: &Worker) -> u64 {
-    let config = &worker.config;
+    let config = &worker.node().config;
     let keeps_log = config.persistence.appendonly
         || config.replication.replicaof.0.is_some()
-        || worker.shared.replication.log.memory_bytes() > 0;
+        || worker.node().shared.replication.log.memory_bytes() > 0;
     if keeps_log { config.replication.repl_backlog_size_bytes as u64 } else { 0 }
 }
 

@@ -1,35 +1,18 @@
-//! The data role: the key space, its commands, transactions, blocked clients, pub/sub and
-//! replication.
+//! The data role: what a data node adds to the engine ([`ringfort_engine`]). That is replication,
+//! persistence, the cluster, and the commands that concern the whole node.
 //!
-//! [`worker::Worker`] is one worker of this role. The event loop passes a command through [`service`]
-//! to [`route`], which locks the stripes of its keys ([`locks`]), checks it ([`admission`]) and
-//! runs it ([`execute`]). Sockets and everything else that all roles share are in the server crate.
+//! These functions take the engine's [`worker::Worker`], and keep their state in its
+//! [`worker::DataNode`]. The engine calls them through [`worker`], [`hooks`] and [`peers`].
 
-mod admission;
-mod background;
-mod client;
 mod cluster;
 mod commands;
-mod cron;
-mod defrag;
-mod exec;
-mod execute;
 mod file_sink;
 mod file_source;
-mod key_wait;
-mod locks;
-mod maxmemory;
+mod hooks;
 mod maxmemory_warnings;
-mod memory_use;
 mod peers;
-mod point_read;
-mod prepare;
-mod pubsub;
 mod replication;
-mod route;
-mod scripts;
-mod service;
-mod session_commands;
+mod restrictions;
 mod settings;
 mod shared;
 mod shutdown;
@@ -37,10 +20,9 @@ mod shutdown;
 mod simulation;
 mod slot_moves;
 mod start;
-mod tracking;
 mod worker;
 
 pub use commands::check_stored;
 pub use replication::validate_stored;
-pub use scripts::{Functions, Library, LibraryPolicy, check_library};
+pub use ringfort_engine::scripts::{Functions, Library, LibraryPolicy, check_library};
 pub use start::{serve, validate_workers};

@@ -1,4 +1,4 @@
-//! The configuration values that the hot paths need, precomputed at each change.
+//! Applies the configuration to the data role's workers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,60 +6,73 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::collections;
 use ringfort_core::keyspace::view::{KeyspaceSettings, MaxmemoryPolicy};
+use ringfort_engine::{DefragSettings, Settings};
 use ringfort_replication::rdb::writer;
-use ringfort_server::Client;
-use ringfort_server::OUTPUT_UNLIMITED_BYTES;
 use ringfort_server::facts::{Change, Fact, Version};
 use ringfort_server::tasks::blocking_io;
+use ringfort_server::{Client, OUTPUT_UNLIMITED_BYTES};
 
 use super::maxmemory_warnings;
 use super::worker::Worker;
 use crate::config::{self, Config, Directive, EvictionPolicy, RdbCompat, SetError};
+use crate::data::cluster::configure_cluster;
+use crate::data::replication::append_only::maintenance::configure_appender;
+use crate::data::replication::role::update_restrictions;
 use crate::data::replication::{Loading, append_only};
 use crate::reconfigure::{Reconfigure, could_not_apply};
 
-#[derive(Clone, Debug)]
-pub struct Settings {
-    pub databases: usize,
-    /// The memory limit in bytes, or 0 for no limit.
-    pub maxmemory: u64,
-    /// How many microseconds a command or an event loop iteration may spend evicting. The rest
-    /// waits for the next iteration.
-    pub eviction_slice_us: u64,
-    pub keyspace: KeyspaceSettings,
+pub fn engine_settings(config: &Config) -> Settings {
+    let (memory, debug) = (&config.memory, config.access.enable_debug_command);
+    Settings {
+        databases: config.databases(),
+        maxmemory: memory.maxmemory.bytes(),
+        eviction_slice_us: eviction_slice_us(memory.maxmemory_eviction_tenacity),
+        keyspace: keyspace_settings(config),
+        defrag: DefragSettings {
+            is_enabled: memory.activedefrag,
+            threshold_lower: memory.active_defrag_threshold_lower,
+            threshold_upper: memory.active_defrag_threshold_upper,
+            cycle_min: memory.active_defrag_cycle_min,
+            cycle_max: memory.active_defrag_cycle_max,
+            ignore_bytes: memory.active_defrag_ignore_bytes,
+            slice_us: config.valkey.active_defrag_cycle_us,
+        },
+        tracked_keys_max: config.clients.tracking_table_max_keys as usize,
+        backlog_bytes: config.replication.repl_backlog_size_bytes as u64,
+        replica_ignores_maxmemory: config.replication.replica_ignore_maxmemory,
+        busy_threshold_ms: config.clients.busy_reply_threshold_ms as u64,
+        allows_debug_locally: debug.allows(true),
+        allows_debug_remotely: debug.allows(false),
+    }
 }
 
-impl Settings {
-    pub fn from_config(config: &Config) -> Self {
-        Settings {
-            databases: config.databases(),
-            maxmemory: config.memory.maxmemory.bytes(),
-            eviction_slice_us: eviction_slice_us(config.memory.maxmemory_eviction_tenacity),
-            keyspace: keyspace_settings(config),
-        }
-    }
+/// Applies a changed configuration to one worker.
+pub fn configure(worker: &mut Worker, config: Arc<Version<Config>>) {
+    worker.apply_settings(config.server_settings(), engine_settings(&config));
+    worker.node_mut().config = config;
+    configure_cluster(worker);
 }
 
 impl Reconfigure for Worker {
     fn config(&self) -> Arc<Fact<Config>> {
-        Arc::clone(&self.shared.config)
+        Arc::clone(&self.node().shared.config)
     }
 
     fn configure(&mut self, config: Arc<Version<Config>>) {
-        Worker::configure(self, config);
+        configure(self, config);
     }
 
     fn reset_statistics(&mut self) {
         Worker::reset_statistics(self);
         // These counters are process-wide, so only one worker resets them.
-        if self.server.id() == 0 {
-            self.shared.replication.counters.reset();
-            self.shared.scripts.reset_statistics();
+        if self.server().id() == 0 {
+            self.node().shared.replication.counters.reset();
+            self.shared().scripts.reset_statistics();
         }
     }
 
     fn is_loading(&self) -> bool {
-        self.shared.replication.loading.mode.load(Relaxed) != Loading::NO
+        self.node().shared.replication.loading.mode.load(Relaxed) != Loading::NO
     }
 
     async fn validate(
@@ -67,7 +80,7 @@ impl Reconfigure for Worker {
         change: &config::ConfigChange,
     ) -> Result<(), SetError> {
         if change.touches("maxmemory") {
-            client.worker.borrow().note_low_memory(change.config.memory.maxmemory.bytes());
+            note_low_memory(&client.worker.borrow(), change.config.memory.maxmemory.bytes());
         }
         let persistence = &change.config.persistence;
         if !(change.touches("appendonly") && persistence.appendonly) {
@@ -92,8 +105,8 @@ impl Reconfigure for Worker {
         turn: Change<Config>,
     ) {
         let worker = &client.worker;
-        worker.borrow().update_restrictions();
-        worker.borrow().configure_appender();
+        update_restrictions(&worker.borrow());
+        configure_appender(&worker.borrow());
         let has_changed = |name| change.iter().any(|directive| directive.name == name);
         if has_changed("maxmemory") {
             maxmemory_warnings::warn_about_setting(&worker.borrow());
@@ -104,17 +117,15 @@ impl Reconfigure for Worker {
     }
 }
 
-impl Worker {
-    /// Logs a warning if a new `maxmemory` is below the current usage. Call it before the workers
-    /// get the limit, because they start evicting at once.
-    fn note_low_memory(&self, limit: u64) {
-        if limit > 0 && self.counted_memory_bytes() > limit {
-            let used = self.memory_bytes();
-            crate::warning!(
-                "The new maxmemory ({limit}) is less than the current usage ({used}): keys will be \
-                 evicted or writes refused, according to maxmemory-policy."
-            );
-        }
+/// Logs a warning if a new `maxmemory` is below the current usage. Call it before the workers
+/// get the limit, because they start evicting at once.
+fn note_low_memory(worker: &Worker, limit: u64) {
+    if limit > 0 && worker.counted_memory_bytes() > limit {
+        let used = worker.memory_bytes();
+        crate::warning!(
+            "The new maxmemory ({limit}) is less than the current usage ({used}): keys will be \
+             evicted or writes refused, according to maxmemory-policy."
+        );
     }
 }
 

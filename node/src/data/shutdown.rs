@@ -10,17 +10,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::resp::args::OwnedArgs;
+use ringfort_engine::locks::{all_stripes, lock_unless_busy};
 use ringfort_server::Role;
 use ringfort_server::calls::Answer;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
 
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
-use crate::data::client::Client;
-use crate::data::locks::{all_stripes, lock_unless_busy};
+use crate::data::replication::ack::{request_last_acks, wake_ack_waiters};
+use crate::data::replication::load::is_data_partial;
 use crate::data::replication::{self, lock, next_ack};
 use crate::data::shared::Shared;
-use crate::data::worker::{Worker, WorkerHandle};
+use crate::data::worker::{Client, Worker, WorkerHandle};
 use crate::startup::ShutdownSignal;
 
 /// Handles SHUTDOWN and SHUTDOWN ABORT. A successful shutdown has no reply; the connection closes
@@ -29,19 +30,19 @@ pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Erro
     let Some(mut how) = ShutdownOn::asked(&args.args())? else {
         let mut worker = client.worker.borrow_mut();
         {
-            let mut shutdown = lock(&worker.shared.shutdown);
+            let mut shutdown = lock(&worker.node().shared.shutdown);
             if shutdown.stage != ShutdownStage::Waiting {
                 return Err(NO_SHUTDOWN);
             }
             shutdown.stage = ShutdownStage::Aborted;
         }
-        worker.wake_ack_waiters();
+        wake_ack_waiters(&mut worker);
         return Ok(client.reply(|reply| reply.ok()));
     };
-    if how.failover && client.worker.borrow().cluster.is_none() {
+    if how.failover && client.worker.borrow().node().cluster.is_none() {
         return Err(Error::new("ERR SHUTDOWN FAILOVER is only supported in cluster mode."));
     }
-    if let Some(running) = lock(&client.worker.borrow().shared.running).first() {
+    if let Some(running) = lock(&client.worker.borrow().shared().running).first() {
         if !how.nosave {
             return Err(running.busy());
         }
@@ -80,20 +81,18 @@ enum ShutdownStage {
     Finishing,
 }
 
-impl Worker {
-    /// Starts a shutdown for a signal, with the configured options. A second signal skips the wait
-    /// for replicas.
-    pub fn signalled(&mut self, signal: ShutdownSignal) {
-        let mut how = match signal {
-            ShutdownSignal::Term => self.config.process.shutdown_on_sigterm,
-            ShutdownSignal::Int => self.config.process.shutdown_on_sigint,
-        };
-        how.now |= lock(&self.shared.shutdown).stage == ShutdownStage::Waiting;
-        let handle = self.server.handle();
-        self.server.spawn(async move {
-            shut_down(&handle, how).await;
-        });
-    }
+/// Starts a shutdown for a signal, with the configured options. A second signal skips the wait
+/// for replicas.
+pub fn signalled(worker: &mut Worker, signal: ShutdownSignal) {
+    let mut how = match signal {
+        ShutdownSignal::Term => worker.node().config.process.shutdown_on_sigterm,
+        ShutdownSignal::Int => worker.node().config.process.shutdown_on_sigint,
+    };
+    how.now |= lock(&worker.node().shared.shutdown).stage == ShutdownStage::Waiting;
+    let handle = worker.server().handle();
+    worker.server_mut().spawn(async move {
+        shut_down(&handle, how).await;
+    });
 }
 
 /// Shuts the node down, or waits for the outcome of a shutdown already in progress. Returns false
@@ -109,17 +108,17 @@ async fn shut_down(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     if carry_out(worker, how).await {
         return true;
     }
-    if lock(&worker.borrow().shared.shutdown).stage != ShutdownStage::Aborted {
+    if lock(&worker.borrow().node().shared.shutdown).stage != ShutdownStage::Aborted {
         crate::warning!(
             "Errors trying to shut down the server. Check the logs for more information."
         );
     }
     on_all_workers(worker, |worker| pause::end(worker, PauseBy::Shutdown)).await;
     let mut worker = worker.borrow_mut();
-    worker.shared.signals.clear();
-    let ended = std::mem::take(&mut *lock(&worker.shared.shutdown));
+    worker.node().shared.signals.clear();
+    let ended = std::mem::take(&mut *lock(&worker.node().shared.shutdown));
     for (to, number) in ended.joined {
-        worker.post(to, move |worker| worker.server.calls_mut().finish(number, ()));
+        worker.post(to, move |worker| worker.server_mut().calls_mut().finish(number, ()));
     }
     false
 }
@@ -128,7 +127,7 @@ async fn shut_down(worker: &WorkerHandle, how: ShutdownOn) -> bool {
 /// In that case returns whether it was already aborted, and a future that completes if it fails.
 fn join(worker: &WorkerHandle, now: bool) -> Option<(bool, Answer)> {
     let mut worker = worker.borrow_mut();
-    let shared = Arc::clone(&worker.shared);
+    let shared = Arc::clone(&worker.node().shared);
     let mut shutdown = lock(&shared.shutdown);
     if shutdown.stage == ShutdownStage::None {
         shutdown.stage = ShutdownStage::Waiting;
@@ -136,11 +135,11 @@ fn join(worker: &WorkerHandle, now: bool) -> Option<(bool, Answer)> {
         return None;
     }
     shutdown.now |= now;
-    let (number, answer) = worker.server.calls_mut().expect();
-    shutdown.joined.push((worker.server.id(), number));
+    let (number, answer) = worker.server_mut().calls_mut().expect();
+    shutdown.joined.push((worker.server().id(), number));
     let was_aborted = shutdown.stage == ShutdownStage::Aborted;
     drop(shutdown);
-    worker.wake_ack_waiters();
+    wake_ack_waiters(&mut worker);
     Some((was_aborted, answer))
 }
 
@@ -148,7 +147,7 @@ fn join(worker: &WorkerHandle, now: bool) -> Option<(bool, Answer)> {
 /// shutdown failed or was aborted.
 async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     crate::notice!("User requested shutdown...");
-    let shared = Arc::clone(&worker.borrow().shared);
+    let shared = Arc::clone(&worker.borrow().node().shared);
     wait_for_replicas(worker).await;
     {
         let mut shutdown = lock(&shared.shutdown);
@@ -159,7 +158,7 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         }
         shutdown.stage = ShutdownStage::Finishing;
     }
-    let control = worker.borrow().cluster.as_ref().map(|cluster| cluster.control);
+    let control = worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
     if let Some(control) = control.filter(|_| how.safe)
         && call_on(worker, control, |control| control.is_voter()).await
     {
@@ -177,9 +176,9 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         }
         crate::warning!("Writing initial AOF. Exit anyway.");
     }
-    let save_points = !worker.borrow().config.persistence.save.0.is_empty();
+    let save_points = !worker.borrow().node().config.persistence.save.0.is_empty();
     // A partially loaded dataset must not overwrite the RDB file.
-    let partial = worker.borrow().is_data_partial();
+    let partial = is_data_partial(&worker.borrow());
     if (how.save || save_points) && !how.nosave && !partial {
         crate::notice!("Saving the final RDB snapshot before exiting.");
         // Later writes would not be in any file.
@@ -201,12 +200,12 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         replication::append_only::end(worker).await;
     }
     // Stop accepting first, so that a client that sees its connection close cannot connect again.
-    on_worker(worker, 0, |worker| worker.server.sockets_mut().unlisten_all()).await;
+    on_worker(worker, 0, |worker| worker.server_mut().sockets_mut().unlisten_all()).await;
     let mut worker = worker.borrow_mut();
-    worker.shared.server.shutting_down.store(true, Relaxed);
+    worker.shared().server.shutting_down.store(true, Relaxed);
     worker.post_all(|worker| {
-        worker.server.sockets_mut().unlisten_all();
-        worker.server.stop();
+        worker.server_mut().sockets_mut().unlisten_all();
+        worker.server_mut().stop();
     });
     true
 }
@@ -225,9 +224,9 @@ async fn hold_writes(worker: &WorkerHandle) {
 /// Before a shutdown, pauses writes and waits until every online replica has caught up,
 /// `shutdown-timeout` expires, or the shutdown is hurried or aborted.
 async fn wait_for_replicas(worker: &WorkerHandle) {
-    let shared = Arc::clone(&worker.borrow().shared);
+    let shared = Arc::clone(&worker.borrow().node().shared);
     let replication = &shared.replication;
-    let timeout_s = worker.borrow().config.process.shutdown_timeout_seconds;
+    let timeout_s = worker.borrow().node().config.process.shutdown_timeout_seconds;
     let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + u64::from(timeout_s) * 1000;
     {
         let mut shutdown = lock(&shared.shutdown);
@@ -244,8 +243,8 @@ async fn wait_for_replicas(worker: &WorkerHandle) {
     let end = replication.log.end();
     // Do not append a GETACK if this node has become a replica meanwhile, or if a failover needs
     // this exact offset. Replicas also acknowledge unprompted, only later.
-    if !replication.is_replica() && !worker.borrow().server.pause().is_by(PauseBy::Failover) {
-        worker.borrow_mut().request_last_acks();
+    if !replication.is_replica() && !worker.borrow().server().pause().is_by(PauseBy::Failover) {
+        request_last_acks(&mut worker.borrow_mut());
     }
     let behind =
         || replication.online().iter().filter(|replica| replica.ack.load(Relaxed) < end).count();

@@ -10,16 +10,18 @@ use std::sync::{Arc, mpsc};
 use ringfort_net::files::FileExecutor;
 use ringfort_net::{Mailbox, Sockets};
 use ringfort_server::launch::{Start, launch};
-use ringfort_server::listeners::{CannotListen, Listen, Listeners};
-use ringfort_server::{Message, Role, Server, Settings, WorkerId, listeners, reactor};
+use ringfort_server::listeners::{self, CannotListen, Listen, Listeners};
+use ringfort_server::{Message, Role, Server, Settings, WorkerId, reactor};
 
 use super::cluster::{Control, NodeData, WorkerCluster, report_slots_with_keys};
 use super::maxmemory_warnings;
 use super::replication::{self, Loading};
+use super::settings::engine_settings;
 use super::shared::Shared;
-use super::worker::{Worker, WorkerHandle};
+use super::worker::{DataNode, Worker, WorkerHandle};
 use crate::cluster::{self, SlotMap};
 use crate::config::{Config, LoadedConfig};
+use crate::data::replication::role::update_restrictions;
 use crate::{random, startup};
 
 /// The listener ID of the port that each worker has for itself with `cluster-shard-ports`.
@@ -170,14 +172,16 @@ pub(super) fn create_worker(
     loaded: Option<mpsc::Sender<Result<(), String>>>,
 ) -> WorkerHandle {
     let config = shared.config.current();
-    let (workers, settings) = (shared.workers.len(), config.server_settings());
+    let (workers, settings) = (shared.engine.workers.len(), config.server_settings());
     let server = Server::new(workers, Arc::clone(&shared.server), settings, sockets, mailbox);
-    let mut worker = Worker::new(server, shared, config);
-    worker.cluster = map.map(|map| WorkerCluster::new(WorkerId::new(workers), map));
+    let (engine, settings) = (Arc::clone(&shared.engine), engine_settings(&config));
+    let cluster = map.map(|map| WorkerCluster::new(WorkerId::new(workers), map));
+    let node = DataNode { shared, config, replication: Default::default(), cluster };
+    let worker = Worker::new(server, engine, settings, node);
     let worker = Rc::new(RefCell::new(worker));
     if let Some(loaded) = loaded {
         let begun = begin(Rc::clone(&worker), loaded);
-        worker.borrow_mut().server.spawn(begun);
+        worker.borrow_mut().server_mut().spawn(begun);
     }
     worker
 }
@@ -187,7 +191,7 @@ fn start_control(shared: Arc<Shared>, member: cluster::Member) -> Start {
         // The control thread is not latency-critical, and spinning would take CPU time from the
         // workers.
         let settings = Settings { spin_us: 0, ..shared.config.current().server_settings() };
-        let (workers, data) = (shared.workers.len(), NodeData(Arc::clone(&shared)));
+        let (workers, data) = (shared.engine.workers.len(), NodeData(Arc::clone(&shared)));
         let server = Server::new(workers, Arc::clone(&shared.server), settings, sockets, mailbox);
         let control = Control::new(server, data, member);
         reactor::run(&Rc::new(RefCell::new(control)))
@@ -196,14 +200,14 @@ fn start_control(shared: Arc<Shared>, member: cluster::Member) -> Start {
 
 /// Worker 0's startup task: loads the saved data, then connects to the configured primary, if any.
 async fn begin(worker: WorkerHandle, loaded: mpsc::Sender<Result<(), String>>) {
-    worker.borrow().update_restrictions();
+    update_restrictions(&worker.borrow());
     let result = replication::load_at_start(&worker).await;
     if result.is_err() {
-        worker.borrow().shared.server.shutting_down.store(true, Relaxed);
-        worker.borrow_mut().post_all(|worker| worker.server.stop());
+        worker.borrow().shared().server.shutting_down.store(true, Relaxed);
+        worker.borrow_mut().post_all(|worker| worker.server_mut().stop());
     } else {
         report_slots_with_keys(&worker).await;
-        let primary = worker.borrow().config.replication.replicaof.0.clone();
+        let primary = worker.borrow().node().config.replication.replicaof.0.clone();
         if let Some((host, port)) = primary {
             replication::follow(&worker, host.to_string(), port, false).await;
         }

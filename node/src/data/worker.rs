@@ -1,139 +1,147 @@
-//! A worker of the data role: its view of the key space, its pending work and its replication
-//! state. Client handling is in its [`Server`].
-//!
-//! The state belongs to one thread. The event loop borrows it for an iteration, and tasks borrow it
-//! between awaits, never across one.
+//! The data role's worker: the engine, with this node's configuration, replication, persistence and
+//! cluster state.
 
+use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::store::{Hasher, OwnedStripes};
+use ringfort_core::clients::pubsub::SubscriptionKind;
+use ringfort_core::command_table::NodeCommand;
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::snapshot::handed_over_bytes;
+use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_server::ServiceEvent;
 use ringfort_server::facts::Version;
-use ringfort_server::{ConnectionId, Server, tasks};
+use ringfort_server::http::{Description, Observer};
+use ringfort_server::tasks::Tasks;
 
-use super::background::QueuedWork;
 use super::cluster::WorkerCluster;
-use super::cron::CronState;
-use super::defrag::DefragSchedule;
-use super::locks::StripeWaits;
-use super::memory_use::MemoryUse;
-use super::pubsub::PubSub;
+use super::commands;
+use super::peers::Peers;
 use super::replication::WorkerReplication;
-use super::scripts::Scripts;
-use super::settings::Settings;
 use super::shared::Shared;
 use crate::config::Config;
+use crate::data::cluster::{distrust_map_after_freeze, publish_on_bus};
+use crate::data::replication::append_only::replies::{keep_replies, serve_append_only};
+use crate::data::replication::cron::run_replication_cron;
+use crate::data::replication::link::errors::note_primary_error;
+use crate::data::replication::link::forget_link;
+use crate::data::replication::publish::{append_held, replicate_keyless};
+use crate::data::replication::serve::{forget_replica, has_log_to_send, list_readers};
+use crate::data::replication::snapshot::produce_chunk;
+use crate::data::shutdown::signalled;
+
+pub type Worker = ringfort_engine::Worker<DataNode>;
 
 /// A handle to the worker that a task runs on.
-pub type WorkerHandle = tasks::Handle<Worker>;
+pub type WorkerHandle = ringfort_engine::WorkerHandle<DataNode>;
 
-pub type Connection = ringfort_server::Connection<Worker>;
+pub type Connection = ringfort_engine::Connection<DataNode>;
 
-/// One worker's counters for INFO.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct WorkerStats {
-    /// The number of commands that had to wait for a stripe lock.
-    pub lock_waits: u64,
-    /// The number of transactions and scripts that held their locks as a task.
-    pub transactions: u64,
-    pub pubsub_messages: u64,
-}
+pub type Client = ringfort_engine::Client<DataNode>;
 
-pub struct Worker {
-    pub server: Server<Worker>,
+/// One worker's state outside the engine.
+pub struct DataNode {
     pub shared: Arc<Shared>,
     pub config: Arc<Version<Config>>,
-    /// The configuration values that the hot paths need, precomputed.
-    pub settings: Settings,
-    pub stats: WorkerStats,
-
-    pub keyspace: Keyspace,
-    /// Set while the running code is part of an unfinished atomic unit, such as a transaction or
-    /// script.
-    pub is_inside: bool,
-    pub stripe_waits: StripeWaits,
-    pub queued_work: QueuedWork,
-    /// The indexes of the connections whose PUBLISH waits because the mailbox of some worker is
-    /// full.
-    pub backlogged: Vec<ConnectionId>,
-
-    pub pubsub: PubSub,
-    pub cron: CronState,
-    pub memory_use: MemoryUse,
-    pub defrag: DefragSchedule,
     pub replication: WorkerReplication,
-    pub scripts: Scripts,
-    /// This worker's cluster state. `None` if cluster mode is off.
+    /// `None` if cluster mode is off.
     pub cluster: Option<WorkerCluster>,
 }
 
-impl Worker {
-    pub fn new(server: Server<Worker>, shared: Arc<Shared>, config: Arc<Version<Config>>) -> Self {
-        let (id, workers) = (server.id(), server.workers());
-        let hasher = Hasher::new(shared.hash_seeds);
-        let seed = shared.hash_seeds[0] ^ (id as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let settings = Settings::from_config(&config);
-        let mut keyspace = match workers {
-            1 => Keyspace::new(hasher, settings.databases, seed),
-            _ => Keyspace::of_worker(
-                hasher,
-                &shared.databases,
-                OwnedStripes::of_worker(id, workers),
-                seed,
-            ),
-        };
-        keyspace.settings = settings.keyspace.clone();
-        keyspace.settings.is_replica = shared.replication.is_replica();
-        keyspace.tracking.set_limit(config.clients.tracking_table_max_keys as usize);
-        Worker {
-            server,
-            shared,
-            config,
-            settings,
-            stats: WorkerStats::default(),
-            keyspace,
-            is_inside: false,
-            stripe_waits: StripeWaits::default(),
-            queued_work: QueuedWork::default(),
-            backlogged: Vec::new(),
-            pubsub: PubSub::default(),
-            cron: CronState::default(),
-            memory_use: MemoryUse::default(),
-            defrag: DefragSchedule::default(),
-            replication: WorkerReplication::default(),
-            scripts: Scripts::default(),
-            cluster: None,
+impl ringfort_engine::Node for DataNode {
+    type Replication = WorkerReplication;
+    type Cluster = WorkerCluster;
+    type Peers = Peers;
+
+    async fn run_command(
+        client: Client,
+        which: NodeCommand,
+        args: &OwnedArgs,
+    ) -> Result<Vec<u8>, Error> {
+        commands::answer(client, which, args).await
+    }
+
+    fn forward_published(worker: &mut Worker, kind: SubscriptionKind, args: &Args) {
+        match worker.node().cluster {
+            // The cluster bus also delivers the message to replicas.
+            Some(_) => publish_on_bus(worker, kind, &args[1], &args[2]),
+            None => replicate_keyless(worker, args),
         }
     }
 
-    /// Applies a changed configuration.
-    pub fn configure(&mut self, config: Arc<Version<Config>>) {
-        self.server.configure(config.server_settings());
-        self.settings = Settings::from_config(&config);
-        let old = std::mem::replace(&mut self.keyspace.settings, self.settings.keyspace.clone());
-        // These settings come from DEBUG, the role and CLIENT PAUSE, not from the configuration.
-        self.keyspace.settings.active_expire = old.active_expire;
-        self.keyspace.settings.is_replica = old.is_replica;
-        self.keyspace.settings.writes_held = old.writes_held;
-        self.keyspace.tracking.set_limit(config.clients.tracking_table_max_keys as usize);
-        (self.cron.eviction_is_due, self.cron.unevicted_bytes) = (true, None);
-        self.config = config;
-        self.configure_cluster();
+    #[inline(always)]
+    fn handle(worker: &mut Worker, event: ServiceEvent<Worker>) {
+        match event {
+            ServiceEvent::Frozen { ms } => distrust_map_after_freeze(worker, ms),
+            ServiceEvent::PeriodicWork => {
+                run_replication_cron(worker);
+                publish_handed_over_bytes(worker);
+            }
+            ServiceEvent::Work { .. } => {
+                if worker.server().id() == 0
+                    && let Some(signal) = worker.node().shared.signals.take()
+                {
+                    signalled(worker, signal);
+                }
+            }
+            ServiceEvent::BeforeFlush => {
+                list_readers(worker);
+                serve_append_only(worker);
+            }
+            ServiceEvent::AfterFlush if worker.node().replication.snapshot.has_work() => {
+                // Submit the replies now, so that they do not wait for the next snapshot chunk.
+                // If the driver is broken, the next iteration reports that.
+                let _ = worker.server_mut().sockets_mut().iterate();
+                produce_chunk(worker);
+            }
+            ServiceEvent::PauseChanged { .. } => append_held(worker),
+            ServiceEvent::PrimaryCommandFailed { spec, error } => {
+                note_primary_error(worker, spec, error)
+            }
+            ServiceEvent::ConnectionClosed(index, connection) => {
+                forget_link(worker, connection);
+                forget_replica(worker, index, connection);
+            }
+            _ => {}
+        }
     }
 
-    /// Performs CONFIG RESETSTAT on this worker.
-    pub fn reset_statistics(&mut self) {
-        self.server.reset_statistics();
-        self.stats = WorkerStats::default();
-        self.keyspace.stats = ringfort_core::keyspace::view::KeyspaceStats {
-            dirty: self.keyspace.stats.dirty,
-            ..Default::default()
-        };
+    #[inline]
+    fn keep_output(
+        worker: &mut Worker,
+        connection: &mut Connection,
+        output: Vec<u8>,
+    ) -> Option<Vec<u8>> {
+        keep_replies(worker, connection, output)
     }
 
-    /// Returns the bytes allocated by the node, including the replication log. Only this worker's
-    /// share is exactly current.
-    pub fn memory_bytes(&self) -> u64 {
-        self.server.memory_bytes() + self.shared.replication.log.memory_bytes()
+    #[inline]
+    fn has_work(worker: &Worker) -> bool {
+        let DataNode { shared, replication, .. } = worker.node();
+        replication.snapshot.has_work()
+            || has_log_to_send(worker)
+            || replication.kept.has_news(&shared.replication.append_only)
     }
+
+    fn sleep(worker: &mut Worker, until_us: u64, tasks: &Tasks) -> io::Result<()> {
+        let (node, server, _) = worker.parts();
+        let (shared, replication) = (&node.shared.replication, &node.replication);
+        let (reads, seen) = (!replication.readers.is_empty(), replication.log_end_seen);
+        let (kept, id) = (&replication.kept, server.id());
+        let is_woken =
+            || reads && shared.log.end() != seen || kept.has_news_or_waits(&shared.append_only, id);
+        server.sleep(until_us, tasks, is_woken)
+    }
+
+    async fn describe(observer: &impl Observer<Worker>) -> Description {
+        commands::info::describe(observer).await
+    }
+}
+
+/// Publishes how many bytes of old values this worker holds for a running snapshot.
+fn publish_handed_over_bytes(worker: &Worker) {
+    let is_running = worker.node().replication.snapshot.is_running();
+    let bytes = if is_running { handed_over_bytes(worker.keyspace()) } else { 0 };
+    worker.shared().workers[worker.server().id()].handed_over_bytes.store(bytes, Relaxed);
 }

@@ -13,7 +13,7 @@ mod review;
 use std::sync::Arc;
 
 use ringfort_core::acl::{CheckContext, Denial, DenialReason, User};
-use ringfort_core::command_table::{Command, Handler, ProcessRole, SessionCommand};
+use ringfort_core::command_table::{Command, Handler, NodeCommand, ProcessRole, SessionCommand};
 use ringfort_core::error::{CommandResult, Error};
 use ringfort_core::resp::args::Args;
 use ringfort_core::text::number;
@@ -119,6 +119,11 @@ impl<R: Role> Server<R> {
         }
         user
     }
+}
+
+/// Returns whether the command can change ACL users.
+pub fn changes_users(which: NodeCommand) -> bool {
+    matches!(which, NodeCommand::AclSetuser | NodeCommand::AclDeluser | NodeCommand::AclLoad)
 }
 
 /// Authenticates a connection, for AUTH and for HELLO's AUTH option.

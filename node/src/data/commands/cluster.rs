@@ -13,10 +13,11 @@ use ringfort_server::tasks::{call_on, on_all_workers, task_at};
 
 use super::slot_stats;
 use crate::cluster::{self, KeyCounts};
-use crate::data::client::Client;
-use crate::data::cluster::{Control, drop_keys, parse_slot};
+use crate::data::cluster::{Control, close_slot, drop_keys, parse_slot, tell_control};
+use crate::data::replication::publish::replicate_set_slot;
 use crate::data::slot_moves::sync_slots;
-use crate::data::worker::Worker;
+use crate::data::slot_moves::target::arriving_keyspaces;
+use crate::data::worker::{Client, Worker};
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let words = args.args();
@@ -25,7 +26,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let slot = slot_of(words.at(2)).number();
         return Ok(client.reply(|reply| reply.int(slot.into())));
     }
-    let control = client.worker.borrow().cluster.as_ref().map(|cluster| cluster.control);
+    let control = client.worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
     let worker = &client.worker;
     if client.caller.is_primary && (control.is_none() || !words.is(1, "syncslots")) {
         // A replica need not be in its primary's cluster. Do not wait for a new map either: it may
@@ -46,10 +47,10 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let database = client.database;
         let count = |keyspace: &Keyspace| keyspace.databases[database].slot_len(slot);
         let locked = client.enter(NumberSet::of(slot.stripe())).await?;
-        let keys = locked.with(worker, |worker| count(&worker.keyspace));
+        let keys = locked.with(worker, |worker| count(worker.keyspace()));
         client.leave(locked);
         let arriving =
-            on_all_workers(worker, move |worker| worker.keys_arriving(slot, Some(database)));
+            on_all_workers(worker, move |worker| keys_arriving(worker, slot, Some(database)));
         let keys = keys + arriving.await.into_iter().sum::<usize>();
         return Ok(client.reply(|reply| reply.int(keys as i64)));
     }
@@ -60,7 +61,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let database = client.database;
         let locked = client.enter(NumberSet::of(slot.stripe())).await?;
         let list =
-            |worker: &mut Worker| scan::keys_in_slot(&worker.keyspace, database, slot, count);
+            |worker: &mut Worker| scan::keys_in_slot(worker.keyspace(), database, slot, count);
         let keys = locked.with(worker, list);
         client.leave(locked);
         return Ok(client.reply(|reply| {
@@ -82,7 +83,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         return Ok(client.reply(|reply| reply.ok()));
     }
     let in_all: usize =
-        on_all_workers(worker, |worker| worker.keyspace.len()).await.into_iter().sum();
+        on_all_workers(worker, |worker| worker.keyspace().len()).await.into_iter().sum();
     // This is the only subcommand that depends on whether a specific slot is empty.
     let gives_slot = words.is(1, "setslot") && words.is(3, "node");
     let in_slot = match gives_slot.then(|| parse_slot(words.at(2))) {
@@ -95,11 +96,11 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let answer = move |control| cluster::answer(control, copy, protocol, asker, keys);
     let answer = task_at(worker, control, answer).await;
     if answer.is_ok() && words.is(1, "setslot") {
-        worker.borrow_mut().replicate_set_slot(&words);
+        replicate_set_slot(&mut worker.borrow_mut(), &words);
     }
     if gives_slot && in_slot == 0 && answer.is_err() {
         // The slot stays with this node, so resume serving it.
-        worker.borrow_mut().tell_control(Control::confirm_map);
+        tell_control(&mut worker.borrow_mut(), Control::confirm_map);
     }
     answer
 }
@@ -109,26 +110,24 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 async fn close_if_empty(client: &Client, slot: Slot) -> Result<usize, Error> {
     let worker = &client.worker;
     let locked = client.enter(NumberSet::of(slot.stripe())).await?;
-    let mut keys = locked.with(worker, |worker| worker.keyspace.slot_len(slot));
-    keys += on_all_workers(worker, move |worker| worker.keys_arriving(slot, None))
+    let mut keys = locked.with(worker, |worker| worker.keyspace().slot_len(slot));
+    keys += on_all_workers(worker, move |worker| keys_arriving(worker, slot, None))
         .await
         .iter()
         .sum::<usize>();
     if keys == 0 {
-        on_all_workers(worker, move |worker| worker.close_slot(slot)).await;
+        on_all_workers(worker, move |worker| close_slot(worker, slot)).await;
     }
     client.leave(locked);
     Ok(keys)
 }
 
-impl Worker {
-    /// Counts the keys received so far for a slot being imported, in one database or (`None`) in
-    /// all.
-    fn keys_arriving(&mut self, slot: Slot, database: Option<usize>) -> usize {
-        let count = |keyspace: &mut Keyspace| match database {
-            Some(database) => keyspace.databases[database].slot_len(slot),
-            None => keyspace.slot_len(slot),
-        };
-        self.arriving_keyspaces().map(count).sum()
-    }
+/// Counts the keys received so far for a slot being imported, in one database or (`None`) in
+/// all.
+fn keys_arriving(worker: &mut Worker, slot: Slot, database: Option<usize>) -> usize {
+    let count = |keyspace: &mut Keyspace| match database {
+        Some(database) => keyspace.databases[database].slot_len(slot),
+        None => keyspace.slot_len(slot),
+    };
+    arriving_keyspaces(worker).map(count).sum()
 }

@@ -1,19 +1,19 @@
 //! DEBUG: subcommands for tests and introspection.
 
 use ringfort_core::error::Error;
-use ringfort_core::keyspace::debug;
-use ringfort_core::keyspace::digest;
+use ringfort_core::keyspace::{debug, digest};
 use ringfort_core::resp::Protocol;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
+use ringfort_engine::locks::all_stripes;
 use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
 
 use crate::cluster;
-use crate::data::client::Client;
-use crate::data::locks::all_stripes;
-use crate::data::worker::Worker;
+use crate::data::cluster::is_gone;
+use crate::data::replication::publish::replicate_keyless;
+use crate::data::worker::{Client, Worker};
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let words = args.args();
@@ -41,13 +41,16 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     }
     if words.is(1, "set-active-expire") && count == 3 {
         let on = &words[2] != b"0";
-        on_all_workers(&client.worker, move |worker| worker.keyspace.settings.active_expire = on)
-            .await;
+        on_all_workers(&client.worker, move |worker| {
+            worker.keyspace_mut().settings.active_expire = on
+        })
+        .await;
         return ok();
     }
     if words.is(1, "pause-cron") && count == 3 {
         let on = &words[2] != b"0";
-        on_all_workers(&client.worker, move |worker| worker.server.pause_maintenance(on)).await;
+        on_all_workers(&client.worker, move |worker| worker.server_mut().pause_maintenance(on))
+            .await;
         return ok();
     }
     if words.is(1, "replybuffer") && count == 4 && words.is(2, "resizing") {
@@ -55,7 +58,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     }
     if words.is(1, "set-disable-deny-scripts") && count == 3 {
         let on = &words[2] != b"0";
-        on_all_workers(&client.worker, move |worker| worker.scripts.may_debug = on).await;
+        on_all_workers(&client.worker, move |worker| worker.scripts_mut().may_debug = on).await;
         return ok();
     }
     if words.is(1, "log") && count == 3 {
@@ -80,11 +83,11 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         return halt_slot_moves(&client, &words).await;
     }
     if words.is(1, "replicate") && count >= 3 {
-        client.worker.borrow_mut().replicate_keyless(&words.from(2));
+        replicate_keyless(&mut client.worker.borrow_mut(), &words.from(2));
         return ok();
     }
     if count >= 3 && cluster::FAULTS.iter().any(|name| words.is(1, name)) {
-        let cluster = client.worker.borrow().cluster.as_ref().map(|cluster| cluster.control);
+        let cluster = client.worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
         let (control, args) = (cluster.ok_or(Error::NO_CLUSTER)?, args.clone());
         call_on(&client.worker, control, move |control| control.take_fault(&args.args())).await?;
         return ok();
@@ -139,7 +142,7 @@ async fn halt_slot_moves(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, E
     }
     let on = &words[3] != b"0";
     on_worker(&client.worker, 0, move |worker: &mut Worker| {
-        let Some(cluster) = &mut worker.cluster else { return };
+        let Some(cluster) = &mut worker.node_mut().cluster else { return };
         let halts = &mut cluster.moves.halts;
         *(if pause { &mut halts.before_pause } else { &mut halts.before_grant }) = on;
     })
@@ -149,12 +152,14 @@ async fn halt_slot_moves(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, E
 
 /// `DEBUG LOSE-RING worker`: makes that worker's io_uring or epoll driver fail.
 async fn lose_ring(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let workers = client.worker.borrow().server.workers();
+    let workers = client.worker.borrow().server().workers();
     let worker =
         usize::try_from(number::integer(&words[2])?).ok().filter(|worker| *worker < workers);
     let worker = worker.ok_or(Error::new("ERR No such worker"))?;
-    on_worker(&client.worker, worker, |worker| worker.server.sockets_mut().simulate_failure())
-        .await;
+    on_worker(&client.worker, worker, |worker| {
+        worker.server_mut().sockets_mut().simulate_failure()
+    })
+    .await;
     Ok(client.reply(|reply| reply.ok()))
 }
 
@@ -164,9 +169,9 @@ async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let seconds = number::parse_double(&words[2]).unwrap_or(0.0);
     let duration =
         std::time::Duration::try_from_secs_f64(seconds.max(0.0)).map_err(|_| Error::NOT_A_FLOAT)?;
-    let home = client.worker.borrow().server.id();
+    let home = client.worker.borrow().server().id();
     // Message the other workers first, because a job for this worker runs immediately.
-    let workers = client.worker.borrow().server.workers();
+    let workers = client.worker.borrow().server().workers();
     let others = (0..workers).filter(|worker| *worker != home);
     let elsewhere = futures_util::future::join_all(others.map(|worker| {
         Box::pin(on_worker(&client.worker, worker, move |_: &mut Worker| {
@@ -175,7 +180,7 @@ async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     }));
     let here = async {
         // This is polled after the messages above were queued, so the flush sends them.
-        client.worker.borrow_mut().server.mailbox_mut().flush();
+        client.worker.borrow_mut().server_mut().mailbox_mut().flush();
         std::thread::sleep(duration);
     };
     futures_util::future::join(elsewhere, here).await;
@@ -185,7 +190,7 @@ async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
 async fn whole_digest(client: &Client) -> Result<Vec<u8>, Error> {
     let locked = client.enter(all_stripes()).await?;
     let digest =
-        |worker: &mut Worker| digest::partial(&worker.keyspace, |key| !worker.is_gone(key));
+        |worker: &mut Worker| digest::partial(worker.keyspace(), |key| !is_gone(worker, key));
     let parts = locked.on_all_workers(&client.worker, digest).await;
     client.leave(locked);
     let mut whole = digest::PartialDigest::default();
@@ -198,7 +203,8 @@ async fn value_digests(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Err
     let stripes = args.iter().map(|key| slot_of(key).stripe()).collect();
     let locked = client.enter(stripes).await?;
     let digests: Vec<String> = locked.with(&client.worker, |worker| {
-        let entry = |key| worker.keyspace.databases[database].get(&worker.keyspace.hasher.key(key));
+        let entry =
+            |key| worker.keyspace().databases[database].get(&worker.keyspace().hasher.key(key));
         args.iter().map(|key| digest::hex(&digest::of_value(entry(key)))).collect()
     });
     client.leave(locked);
@@ -213,7 +219,7 @@ async fn object(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let (key, database, now) = (args.at(2), client.database, client.now);
     let locked = client.enter(NumberSet::of(slot_of(key).stripe())).await?;
     let line = locked
-        .with(&client.worker, |worker| debug::object_line(&worker.keyspace, database, now, key));
+        .with(&client.worker, |worker| debug::object_line(worker.keyspace(), database, now, key));
     client.leave(locked);
     let line = line.ok_or(Error::NO_SUCH_KEY)?;
     Ok(client.reply(|reply| reply.simple(&line)))
@@ -231,9 +237,9 @@ async fn populate(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let (database, now) = (client.database, client.now);
     let locked = client.enter(all_stripes()).await?;
     let populate = move |worker: &mut Worker| {
-        let own = worker.keyspace.own;
+        let own = worker.keyspace().own;
         let owns = |slot: Slot| own.has(slot.stripe());
-        debug::populate(&mut worker.keyspace, database, now, 0..count, &prefix, size, owns);
+        debug::populate(worker.keyspace_mut(), database, now, 0..count, &prefix, size, owns);
     };
     locked.on_all_workers(&client.worker, populate).await;
     client.leave(locked);

@@ -9,13 +9,15 @@ use ringfort_core::slot::STRIPE_SLOTS;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::store::{Cursor, DetachedTables};
 use ringfort_core::text::number;
+use ringfort_engine::locks::{TaskGuard, all_stripes};
 use ringfort_server::conditions::until;
 use ringfort_server::tasks::{call_on, on_all_workers, tasks_on_all_workers};
 
-use crate::data::client::Client;
-use crate::data::locks::{TaskGuard, all_stripes};
+use crate::data::cluster::{count_keys, count_keys_unlocked, is_gone};
 use crate::data::replication;
-use crate::data::worker::Worker;
+use crate::data::replication::load::is_data_partial;
+use crate::data::replication::publish::publish_apart;
+use crate::data::worker::{Client, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     match which {
@@ -33,11 +35,11 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
 /// DBSIZE must see no partial transaction. If keys are changing, it therefore locks all stripes, but
 /// only to add up their counters.
 async fn dbsize(client: &Client) -> Result<Vec<u8>, Error> {
-    if let Some(keys) = client.worker.borrow().count_keys_unlocked(client.database) {
+    if let Some(keys) = count_keys_unlocked(&client.worker.borrow(), client.database) {
         return Ok(client.reply(|reply| reply.int(keys as i64)));
     }
     let locked = client.enter(all_stripes()).await?;
-    let keys = locked.with(&client.worker, |worker| worker.count_keys(client.database));
+    let keys = locked.with(&client.worker, |worker| count_keys(worker, client.database));
     client.leave(locked);
     Ok(client.reply(|reply| reply.int(keys as i64)))
 }
@@ -48,8 +50,8 @@ async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let locked = client.enter(all_stripes()).await?;
     let find = move |worker: &mut Worker| {
         let mut found: Vec<Box<[u8]>> = Vec::new();
-        scan::keys_part(&worker.keyspace, database, now, &pattern, |key| {
-            if !worker.is_gone(key) {
+        scan::keys_part(worker.keyspace(), database, now, &pattern, |key| {
+            if !is_gone(worker, key) {
                 found.push(key.into());
             }
         });
@@ -79,13 +81,13 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let stripe = slot.stripe();
         let slots = stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS;
         // In a small database most stripes are empty and can be skipped without locking.
-        if client.worker.borrow().keyspace.databases[database].stripe_len(stripe, false) == 0 {
+        if client.worker.borrow().keyspace().databases[database].stripe_len(stripe, false) == 0 {
             progress.cursor = Cursor::at_slot(slots.end);
             continue;
         }
         let locked = client.enter(NumberSet::of(stripe)).await?;
         let propagated = locked.with(&client.worker, |worker| {
-            let keyspace = &mut worker.keyspace;
+            let keyspace = worker.keyspace_mut();
             scan::scan_part(keyspace, database, now, slots, &options.filter, &mut progress);
             worker.take_propagated()
         });
@@ -93,12 +95,12 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
             client.add_all_propagated(propagated);
         } else {
             // Deletions of expired keys need not be propagated as a transaction.
-            client.worker.borrow_mut().publish_apart(&propagated);
+            publish_apart(&mut client.worker.borrow_mut(), &propagated);
         }
         client.leave(locked);
     }
     let (cursor, mut found) = (progress.cursor, progress.found);
-    found.retain(|key| !client.worker.borrow().is_gone(key));
+    found.retain(|key| !is_gone(&client.worker.borrow(), key));
     Ok(client.reply(|reply| {
         reply.array(2);
         reply.text(&cursor.number().to_string());
@@ -113,7 +115,7 @@ async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
     /// node's slot. After that it replies with null.
     const DRAWS: usize = 100;
     let locked = client.enter(all_stripes()).await?;
-    let is_gone = |key: &[u8]| client.worker.borrow().is_gone(key);
+    let is_gone = |key: &[u8]| is_gone(&client.worker.borrow(), key);
     let mut found = None;
     for _ in 0..DRAWS {
         found = draw_key(client, &locked).await;
@@ -134,12 +136,12 @@ async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
 async fn draw_key(client: &Client, locked: &TaskGuard) -> Option<Vec<u8>> {
     let (database, now) = (client.database, client.now);
     let sizes =
-        on_all_workers(&client.worker, move |worker| scan::size_part(&worker.keyspace, database))
+        on_all_workers(&client.worker, move |worker| scan::size_part(worker.keyspace(), database))
             .await;
     let total: usize = sizes.iter().sum();
     let mut found = None;
     if total > 0 {
-        let drawn = client.worker.borrow_mut().keyspace.next_random() as usize % total;
+        let drawn = client.worker.borrow_mut().keyspace_mut().next_random() as usize % total;
         let mut behind = drawn;
         let first = sizes
             .iter()
@@ -155,7 +157,7 @@ async fn draw_key(client: &Client, locked: &TaskGuard) -> Option<Vec<u8>> {
         for step in 0..sizes.len() {
             let owner = (first + step) % sizes.len();
             let draw = move |worker: &mut Worker| {
-                let key = scan::random_key_part(&mut worker.keyspace, database, now);
+                let key = scan::random_key_part(worker.keyspace_mut(), database, now);
                 (key, worker.take_propagated())
             };
             let (key, propagated) = locked.on_worker(&client.worker, owner, draw).await;
@@ -163,7 +165,7 @@ async fn draw_key(client: &Client, locked: &TaskGuard) -> Option<Vec<u8>> {
                 client.add_all_propagated(propagated);
             } else {
                 // Deletions of expired keys need not be propagated as a transaction.
-                client.worker.borrow_mut().publish_apart(&propagated);
+                publish_apart(&mut client.worker.borrow_mut(), &propagated);
             }
             found = key;
             if found.is_some() {
@@ -195,9 +197,9 @@ async fn flush(
 ) -> Result<Vec<u8>, Error> {
     let args = args.args();
     let lazy = is_async_flush(&args)?;
-    let lazy = lazy.unwrap_or(client.worker.borrow().config.memory.lazyfree_lazy_user_flush);
+    let lazy = lazy.unwrap_or(client.worker.borrow().node().config.memory.lazyfree_lazy_user_flush);
     let now = client.now;
-    let control = client.worker.borrow().cluster.as_ref().map(|cluster| cluster.control);
+    let control = client.worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
     if let Some(control) = control.filter(|_| !client.caller.is_primary) {
         call_on(&client.worker, control, |control| control.end_moves("Data was flushed")).await;
     }
@@ -211,23 +213,22 @@ async fn flush(
     }
     let flush = move |worker: &mut Worker| {
         let detached: Vec<DetachedTables> = match database {
-            Some(database) => vec![flush::flush_database(&mut worker.keyspace, database, now)],
-            None => flush::flush_all(&mut worker.keyspace, now),
+            Some(database) => vec![flush::flush_database(worker.keyspace_mut(), database, now)],
+            None => flush::flush_all(worker.keyspace_mut(), now),
         };
-        worker.cron.detached.extend(detached);
+        worker.free_later(detached);
     };
     locked.on_all_workers(&client.worker, flush).await;
     note_change(client, &args);
     client.leave(locked);
     if !lazy && !client.inside {
-        let freed =
-            async |worker| until(&worker, |it: &mut Worker| it.cron.detached.is_empty()).await;
+        let freed = async |worker| until(&worker, |it: &mut Worker| it.tables_to_free() == 0).await;
         tasks_on_all_workers(&client.worker, freed).await;
     }
     let saves = {
         let worker = client.worker.borrow();
         // FLUSHALL may also come from an AOF that is being loaded; do not save then.
-        !worker.config.persistence.save.0.is_empty() && !worker.is_data_partial()
+        !worker.node().config.persistence.save.0.is_empty() && !is_data_partial(&worker)
     };
     if database.is_none() && saves {
         replace_file(client).await;
@@ -245,7 +246,7 @@ async fn replace_file(client: &Client) {
         let _ = replication::save_before_all(&worker).await;
     };
     if client.inside || client.caller.is_primary {
-        client.worker.borrow_mut().server.spawn(save);
+        client.worker.borrow_mut().server_mut().spawn(save);
     } else {
         save.await;
     }
@@ -255,7 +256,7 @@ async fn replace_file(client: &Client) {
 /// change to the dataset, instead of once per worker.
 fn note_change(client: &Client, args: &Args) {
     client.add_propagated(args);
-    client.worker.borrow_mut().keyspace.stats.dirty += 1;
+    client.worker.borrow_mut().keyspace_mut().stats.dirty += 1;
 }
 
 async fn swap_databases(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -264,7 +265,7 @@ async fn swap_databases(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         |at: usize, text: &'static str| number::int32(args.at(at)).map_err(|_| Error::new(text));
     let one = index(1, "ERR invalid first DB index")?;
     let other = index(2, "ERR invalid second DB index")?;
-    let databases = client.worker.borrow().settings.databases as i32;
+    let databases = client.worker.borrow().settings().databases as i32;
     if !(0..databases).contains(&one) || !(0..databases).contains(&other) {
         return Err(Error::DB_OUT_OF_RANGE);
     }
@@ -275,7 +276,7 @@ async fn swap_databases(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         return Err(error);
     }
     let swap =
-        move |worker: &mut Worker| flush::swap_databases(&mut worker.keyspace, one, other, now);
+        move |worker: &mut Worker| flush::swap_databases(worker.keyspace_mut(), one, other, now);
     locked.on_all_workers(&client.worker, swap).await;
     note_change(client, &args);
     client.leave(locked);

@@ -9,8 +9,7 @@ use ringfort_core::resp::Reply;
 use ringfort_server::process;
 use ringfort_server::tasks::on_all_workers;
 
-use crate::data::client::Client;
-use crate::data::worker::Worker;
+use crate::data::worker::{Client, Worker};
 
 pub async fn run(client: Client, which: NodeCommand) -> Result<Vec<u8>, Error> {
     match which {
@@ -20,7 +19,7 @@ pub async fn run(client: Client, which: NodeCommand) -> Result<Vec<u8>, Error> {
             let worker = client.worker.borrow();
             let mut text =
                 String::from("mimalloc; bytes allocated minus bytes freed, per worker:\n");
-            for (at, counters) in worker.shared.server.workers.iter().enumerate() {
+            for (at, counters) in worker.shared().server.workers.iter().enumerate() {
                 text.push_str(&format!("worker {at}: {}\n", counters.memory_bytes.load(Relaxed)));
             }
             let heap = ringfort_heap::usage();
@@ -40,12 +39,15 @@ pub async fn run(client: Client, which: NodeCommand) -> Result<Vec<u8>, Error> {
 async fn stats(client: &Client) -> Vec<u8> {
     let parts = on_all_workers(&client.worker, |worker: &mut Worker| {
         let clients_bytes: usize = worker
-            .server
+            .server()
             .connections()
             .iter()
             .map(|(_, connection)| connection.memory_bytes())
             .sum();
-        (debug::memory_part(&worker.keyspace), clients_bytes + worker.server.shared_buffer_bytes())
+        (
+            debug::memory_part(worker.keyspace()),
+            clients_bytes + worker.server().shared_buffer_bytes(),
+        )
     })
     .await;
     let mut databases: Vec<DatabaseMemory> = Vec::new();
@@ -57,8 +59,8 @@ async fn stats(client: &Client) -> Vec<u8> {
     }
     let worker = client.worker.borrow();
     let used = worker.memory_bytes();
-    let peak = worker.shared.peak_memory_bytes.load(Relaxed).max(used as i64) as u64;
-    let startup = worker.shared.server.startup_bytes();
+    let peak = worker.shared().peak_memory_bytes.load(Relaxed).max(used as i64) as u64;
+    let startup = worker.shared().server.startup_bytes();
     let resident = process::resident_bytes();
     let active = used + ringfort_heap::usage().wasted_bytes() as u64;
     let keys: u64 = databases.iter().map(|database| database.keys as u64).sum();
@@ -81,7 +83,7 @@ async fn stats(client: &Client) -> Vec<u8> {
         int(reply, "clients.slaves", 0);
         int(reply, "clients.normal", clients_bytes as u64);
         int(reply, "cluster.links", 0);
-        int(reply, "aof.buffer", worker.shared.replication.append_only.unwritten_bytes());
+        int(reply, "aof.buffer", worker.node().shared.replication.append_only.unwritten_bytes());
         int(reply, "lua.caches", 0);
         int(reply, "functions.caches", 0);
         for (at, database) in &filled {

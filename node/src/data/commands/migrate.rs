@@ -14,11 +14,11 @@ use ringfort_core::resp::Value;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::slot_of;
 use ringfort_core::text::number;
+use ringfort_engine::locks::TaskGuard;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 
-use crate::data::client::Client;
-use crate::data::locks::TaskGuard;
-use crate::data::worker::Worker;
+use crate::data::cluster::delete;
+use crate::data::worker::{Client, Worker};
 
 /// The number of keys that MIGRATE sends per batch. This limits the memory for their serialized
 /// copies.
@@ -95,7 +95,7 @@ impl MigrateRequest {
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let mut order = MigrateRequest::parse(&args.args())?;
     // As in Redis, `tls-cluster` applies to MIGRATE even without cluster mode.
-    order.target.is_tls = client.worker.borrow().config.tls.tls_cluster;
+    order.target.is_tls = client.worker.borrow().node().config.tls.tls_cluster;
     if client.inside {
         order.timeout_ms = order.timeout_ms.min(TRANSACTION_TIMEOUT_MS_MAX);
     }
@@ -140,7 +140,7 @@ async fn migrate(
         if !order.keeps && !restored.is_empty() {
             client.check_role(true)?;
             client.add_all_propagated(locks.with(&client.worker, |worker| {
-                worker.delete(client.database, &restored);
+                delete(worker, client.database, &restored);
                 worker.take_propagated()
             }));
         }
@@ -161,14 +161,15 @@ struct KeyDump<'a> {
 
 impl<'a> KeyDump<'a> {
     fn read(worker: &Worker, database: usize, key: &'a [u8]) -> Option<Self> {
-        let now = worker.server.now().wall_ms;
-        let entry = worker.keyspace.databases[database].get(&worker.keyspace.hasher.key(key))?;
+        let now = worker.server().now().wall_ms;
+        let entry =
+            worker.keyspace().databases[database].get(&worker.keyspace().hasher.key(key))?;
         let ttl_ms = match entry.expire_at() {
             None => 0,
             Some(at) if at < now => return None,
             Some(at) => (at - now).max(1),
         };
-        let payload = dump::dump(&entry, worker.keyspace.settings.dump_format());
+        let payload = dump::dump(&entry, worker.keyspace().settings.dump_format());
         Some(KeyDump { key, ttl_ms, payload })
     }
 
@@ -177,7 +178,7 @@ impl<'a> KeyDump<'a> {
         client: &Client,
         order: &MigrateRequest,
     ) -> Result<Value, OutgoingError> {
-        let in_cluster = client.worker.borrow().cluster.is_some();
+        let in_cluster = client.worker.borrow().node().cluster.is_some();
         let name = if in_cluster { &b"RESTORE-ASKING"[..] } else { b"RESTORE" };
         let ttl_ms = self.ttl_ms.to_string();
         let mut words = vec![name, self.key, ttl_ms.as_bytes(), &self.payload];

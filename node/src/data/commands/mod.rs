@@ -12,18 +12,17 @@ mod replication;
 mod scripts;
 mod slot_stats;
 
-use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, OwnedCommand};
+use ringfort_core::command_table::{Command, Handler, NodeCommand};
 use ringfort_core::commands::dry_run::DryRun;
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
+use ringfort_engine::locks::all_stripes;
+use ringfort_server::access::changes_users;
 use ringfort_server::commands::run as run_on_clients;
-use ringfort_server::{ConnectionId, Flow, Role};
 
-use super::client::Client;
-use super::locks::all_stripes;
 use super::replication::writes_settled;
 use super::shutdown;
-use super::worker::{Connection, Worker};
+use crate::data::worker::Client;
 use crate::{acl, reconfigure};
 
 pub use pubsub::leave_channels;
@@ -40,55 +39,12 @@ pub fn check_stored(command: &Command, dry_run: &mut DryRun) -> Result<(), Error
     }
 }
 
-/// Starts a task for a connection's node-wide command, such as INFO or FLUSHALL.
-pub fn start(
-    worker: &mut Worker,
-    index: ConnectionId,
-    connection: &mut Connection,
-    which: NodeCommand,
-    command: &Command,
-) -> Flow {
-    if matches!(which, NodeCommand::Swapdb | NodeCommand::Replicaof | NodeCommand::Failover)
-        && let Err(error) =
-            worker.check_slots(std::iter::once(*command), connection.session().caller)
-    {
-        return worker.reject(connection, command.spec, error);
-    }
-    let command = OwnedCommand::from(*command);
-    if matches!(which, NodeCommand::Publish | NodeCommand::Spublish) {
-        connection.hold_pushes();
-    }
-    // As for every write, invalidations of its changes are sent after its reply.
-    if command.spec.flags.contains(Flags::WRITE) {
-        connection.hold_invalidations();
-    }
-    worker.start_task(index, connection, move |client| run(client, which, command))
-}
-
-/// Runs a node-wide command such as INFO or FLUSHALL, records it in the statistics, and returns its
-/// encoded reply.
-pub async fn run(client: Client, which: NodeCommand, command: OwnedCommand) -> Vec<u8> {
-    let started = ringfort_net::Ticks::now();
-    let id = client.id;
-    let worker = client.worker.clone();
-    let result = answer(client.clone(), which, &command.args).await;
-    let (reply, failed) = match result {
-        Ok(reply) => (reply, false),
-        Err(error) => {
-            if client.caller.is_primary && !client.caller.is_script {
-                worker.borrow_mut().note_primary_error(command.spec, error.0.as_bytes());
-            }
-            (client.error(error), true)
-        }
-    };
-    let mut worker = worker.borrow_mut();
-    worker.server.clock_mut().time_since(started);
-    worker.count_command(&command.get(), id, failed);
-    reply
-}
-
 /// Dispatches a node-wide command, such as INFO or FLUSHALL, to its handler.
-async fn answer(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+pub async fn answer(
+    client: Client,
+    which: NodeCommand,
+    args: &OwnedArgs,
+) -> Result<Vec<u8>, Error> {
     use NodeCommand::*;
     if let Some(answer) = run_on_clients(&client, which, args).await {
         // CLIENT PAUSE replies once the running commands have finished. Inside EXEC no other
@@ -101,7 +57,7 @@ async fn answer(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<
     if let Some(answer) = acl::run(&client, which, args).await {
         // Scripts and transactions keep the permissions they started with, so the reply waits for
         // them, except for a script that is already BUSY.
-        if acl::changes_users(which)
+        if changes_users(which)
             && let Ok(locked) = client.enter(all_stripes()).await
         {
             client.leave(locked);

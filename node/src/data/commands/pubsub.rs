@@ -8,14 +8,14 @@ use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::text::glob::{self, Case};
+use ringfort_engine::pubsub::{by_home, home_of, homes_of, published_kind};
 use ringfort_server::conditions::until_on;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::{on_all_workers, on_worker};
 use ringfort_server::{ConnectionId, Role};
 
-use crate::data::client::Client;
-use crate::data::pubsub::{by_home, home_of, homes_of, published_kind};
-use crate::data::worker::{Connection, Worker, WorkerHandle};
+use crate::data::cluster::publish_on_bus;
+use crate::data::worker::{Client, Connection, Worker, WorkerHandle};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     use NodeCommand::*;
@@ -38,7 +38,7 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
         PubsubNumsub => listeners(client, SubscriptionKind::Channel, args).await,
         PubsubShardnumsub => listeners(client, SubscriptionKind::ShardChannel, args).await,
         PubsubNumpat => {
-            let patterns = client.worker.borrow().pubsub.figures().patterns;
+            let patterns = client.worker.borrow().pubsub().figures().patterns;
             client.reply(|reply| reply.int(patterns as i64))
         }
         _ => unreachable!("not a pub/sub command"),
@@ -59,9 +59,9 @@ async fn change(
         connection.hold_future_pushes();
         let subscriber = connection.subscriber();
         let given = args.args().from(1).iter();
-        let names = subscribe::names(&worker.pubsub.subscribers, subscriber, kind, given);
+        let names = subscribe::names(&worker.pubsub().subscribers, subscriber, kind, given);
         let (confirmation, changed) = register(worker, connection, kind, change, &names);
-        (subscriber, confirmation, by_home(kind, changed, worker.server.workers()))
+        (subscriber, confirmation, by_home(kind, changed, worker.server().workers()))
     });
     // The client may have disconnected.
     let Some((subscriber, confirmation, homes)) = started else {
@@ -90,26 +90,26 @@ pub fn leave_channels(worker: &mut Worker, is_gone: impl Fn(&[u8]) -> bool) {
         connection.session().shard_subscriptions > 0
     };
     let indexes: Vec<ConnectionId> =
-        worker.server.connections().iter().filter(listening).map(|(index, _)| index).collect();
+        worker.server().connections().iter().filter(listening).map(|(index, _)| index).collect();
     for index in indexes {
-        let Some(mut connection) = worker.server.take_connection(index) else { continue };
+        let Some(mut connection) = worker.server_mut().take_connection(index) else { continue };
         let subscriber = connection.subscriber();
-        let names = worker.pubsub.subscribers.names_of(subscriber, KIND);
+        let names = worker.pubsub().subscribers.names_of(subscriber, KIND);
         let gone: Vec<Box<[u8]>> =
             names.iter().filter(|name| is_gone(name)).map(|name| (**name).into()).collect();
         if !gone.is_empty() {
             let (confirmation, changed) =
                 register(worker, &mut connection, KIND, Change::Leave, &gone);
             connection.push_buffer().extend_from_slice(&confirmation);
-            worker.server.mark_dirty(index, &mut connection);
-            for (home, names) in by_home(KIND, changed, worker.server.workers()) {
-                let handle = worker.server.handle();
-                worker.server.spawn(async move {
+            worker.server_mut().mark_dirty(index, &mut connection);
+            for (home, names) in by_home(KIND, changed, worker.server().workers()) {
+                let handle = worker.server().handle();
+                worker.server_mut().spawn(async move {
                     tell_home(&handle, home, subscriber, KIND, Change::Leave, names).await;
                 });
             }
         }
-        worker.server.put_connection(index, connection);
+        worker.server_mut().put_connection(index, connection);
     }
 }
 
@@ -122,12 +122,12 @@ fn register(
     change: Change,
     names: &[Box<[u8]>],
 ) -> (Vec<u8>, Vec<Box<[u8]>>) {
-    let (workers, before) = (worker.server.workers(), connection.session().subscriptions);
+    let (workers, before) = (worker.server().workers(), connection.session().subscriptions);
     let homes = |name: &[u8]| homes_of(kind, name, workers);
-    let subscribers = &mut worker.pubsub.subscribers;
+    let subscribers = &mut worker.pubsub_mut().subscribers;
     let registered = subscribe::register(subscribers, connection, kind, change, names, homes);
     let now = connection.session().subscriptions;
-    worker.shared.subscriptions.fetch_add(now.wrapping_sub(before), Relaxed);
+    worker.shared().subscriptions.fetch_add(now.wrapping_sub(before), Relaxed);
     registered
 }
 
@@ -143,20 +143,20 @@ async fn tell_home(
 ) {
     let answer = {
         let mut worker = worker.borrow_mut();
-        let (number, answer) = worker.server.calls_mut().expect();
-        let from = worker.server.id();
+        let (number, answer) = worker.server_mut().calls_mut().expect();
+        let from = worker.server().id();
         worker.post(home, move |worker| {
             for name in names.iter() {
                 match change {
-                    Change::Join => worker.pubsub.directory.add(kind, name, from),
-                    Change::Leave => worker.pubsub.directory.remove(kind, name, from),
+                    Change::Join => worker.pubsub_mut().directory.add(kind, name, from),
+                    Change::Leave => worker.pubsub_mut().directory.remove(kind, name, from),
                 }
             }
             // Apply this in the message handler, not when the task resumes: the very next message
             // may be a publication from the home worker.
             worker.post(from, move |worker| {
                 let (workers, subscribers) =
-                    (worker.server.workers(), &mut worker.pubsub.subscribers);
+                    (worker.server().workers(), &mut worker.pubsub_mut().subscribers);
                 for name in names.iter() {
                     match change {
                         Change::Join => subscribers.hear(subscriber, kind, name, home),
@@ -166,7 +166,7 @@ async fn tell_home(
                         }
                     }
                 }
-                worker.server.calls_mut().finish(number, ());
+                worker.server_mut().calls_mut().finish(number, ());
             });
         });
         answer
@@ -178,7 +178,7 @@ async fn tell_home(
 /// messages. Returns the encoded number of receivers.
 async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8> {
     let kind = published_kind(which);
-    let home = home_of(args.args().at(1), client.worker.borrow().server.workers());
+    let home = home_of(args.args().at(1), client.worker.borrow().server().workers());
     let args = Arc::new(args.clone());
     loop {
         let (shared, inside) = (Arc::clone(&args), client.inside);
@@ -187,7 +187,7 @@ async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8
             (!worker.is_publishing_backlogged()).then(|| match inside {
                 false => worker.publish_command(kind, &args),
                 true => {
-                    worker.publish_on_bus(kind, &args[1], &args[2]);
+                    publish_on_bus(worker, kind, &args[1], &args[2]);
                     worker.publish(kind, &args[1], &args[2])
                 }
             })
@@ -195,7 +195,7 @@ async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8
         .await;
         match receivers {
             Some(receivers) => {
-                if inside && client.worker.borrow().cluster.is_none() {
+                if inside && client.worker.borrow().node().cluster.is_none() {
                     client.add_propagated(&args.args());
                 }
                 return client.reply(|reply| reply.int(receivers as i64));
@@ -217,7 +217,7 @@ async fn channels(
     }
     let pattern: Option<Box<[u8]>> = args.args().get(2).map(Into::into);
     let parts = on_all_workers(&client.worker, move |worker| {
-        let names = worker.pubsub.directory.names(kind);
+        let names = worker.pubsub().directory.names(kind);
         let wanted = names.filter(|name| {
             let matches = |pattern: &[u8]| glob::matches(pattern, name, Case::Sensitive);
             pattern.as_deref().is_none_or(matches)
@@ -241,7 +241,7 @@ async fn listeners(client: Client, kind: SubscriptionKind, args: &OwnedArgs) -> 
     let names = Arc::new(args.clone());
     let counts = on_all_workers(&client.worker, move |worker| {
         let names = names.args().from(2);
-        names.iter().map(|name| worker.pubsub.directory.listeners(kind, name)).collect::<Vec<_>>()
+        names.iter().map(|name| worker.pubsub().directory.listeners(kind, name)).collect::<Vec<_>>()
     })
     .await;
     client.reply(|reply| {

@@ -11,9 +11,13 @@ use ringfort_core::text::number;
 use ringfort_replication::failover::REPLICAOF_REFUSED;
 use ringfort_server::Unblock;
 
-use crate::data::client::Client;
+use crate::data::replication::ack::{replicas_at, replicas_synced_at, request_acks};
+use crate::data::replication::append_only::replies::await_sync;
+use crate::data::replication::append_only::rewrite::start_rewrite;
+use crate::data::replication::failover::is_failing_over;
+use crate::data::replication::snapshot::save::start_save;
 use crate::data::replication::{self, NextAck, lock, next_ack};
-use crate::data::worker::{Connection, Worker};
+use crate::data::worker::{Client, Connection, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     match which {
@@ -34,12 +38,12 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
 /// promotes it.
 async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
-    let replication = Arc::clone(&client.worker.borrow().shared.replication);
-    if client.worker.borrow().is_failing_over() {
+    let replication = Arc::clone(&client.worker.borrow().node().shared.replication);
+    if is_failing_over(&client.worker.borrow()) {
         return Err(REPLICAOF_REFUSED);
     }
     let describe = |worker: &mut Worker, connection: &mut Connection| {
-        connection.describe(worker.server.now(), 0)
+        connection.describe(worker.server().now(), 0)
     };
     let user = client.with_connection(describe).unwrap_or_default();
     if args.is(1, "no") && args.is(2, "one") {
@@ -81,7 +85,7 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
 async fn wait(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
     let worker = &client.worker;
-    if worker.borrow().shared.replication.is_replica() {
+    if worker.borrow().node().shared.replication.is_replica() {
         return Err(Error::new(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is \
              configured to be writable (which is not the default) writes to replicas are just local and are not \
@@ -91,7 +95,7 @@ async fn wait(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let wanted = number::integer(args.at(1))?;
     let timeout_ms = timeout_ms(args.at(2), client.now)?;
     let count = acknowledged(client, timeout_ms, |worker, offset| {
-        let count = worker.replicas_at(offset);
+        let count = replicas_at(worker, offset);
         (count, count as i64 >= wanted)
     });
     let count = count.await?;
@@ -111,27 +115,27 @@ async fn wait_for_disks(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         return Err(Error::new("ERR value is out of range, must be positive"));
     }
     let timeout_ms = timeout_ms(args.at(3), client.now)?;
-    let replication = Arc::clone(&client.worker.borrow().shared.replication);
+    let replication = Arc::clone(&client.worker.borrow().node().shared.replication);
     if replication.is_replica() {
         return Err(Error::new(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local \
              and are not propagated.",
         ));
     }
-    let is_kept = || client.worker.borrow().config.persistence.appendonly;
+    let is_kept = || client.worker.borrow().node().config.persistence.appendonly;
     let not_kept =
         Error::new("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
     if local > 0 && !is_kept() {
         return Err(not_kept);
     }
     let (is_synced, count) = acknowledged(client, timeout_ms, |worker, offset| {
-        worker.await_sync();
+        await_sync(worker);
         let is_synced = replication.append_only.synced() >= Some(offset);
         if local > 0 && !is_synced {
             replication.append_only.appender().inspect(|appender| appender.hurry());
         }
-        let count = worker.replicas_synced_at(offset);
-        let gives_up = local > 0 && !worker.config.persistence.appendonly;
+        let count = replicas_synced_at(worker, offset);
+        let gives_up = local > 0 && !worker.node().config.persistence.appendonly;
         let is_enough = (is_synced || local == 0) && count as i64 >= wanted;
         ((is_synced, count), is_enough || gives_up)
     })
@@ -170,7 +174,7 @@ async fn acknowledged<T>(
         let mut worker = worker.borrow_mut();
         worker.publish_propagated();
         // All of this connection's writes have been answered, so they are in the log.
-        if wrote { worker.shared.replication.log.end() } else { 0 }
+        if wrote { worker.node().shared.replication.log.end() } else { 0 }
     };
     let (found, is_enough) = look(&mut worker.borrow_mut(), target);
     if is_enough || client.inside {
@@ -178,7 +182,7 @@ async fn acknowledged<T>(
     }
     let now_ms = ringfort_net::clock::monotonic_us() / 1000;
     let deadline_ms = (timeout_ms > 0).then(|| now_ms.saturating_add(timeout_ms));
-    worker.borrow_mut().request_acks();
+    request_acks(&mut worker.borrow_mut());
     loop {
         let acked = next_ack(worker, deadline_ms);
         let (found, is_enough) = look(&mut worker.borrow_mut(), target);
@@ -186,7 +190,7 @@ async fn acknowledged<T>(
         let ended = client.with_connection(|worker, connection| {
             connection.end_blocking();
             call.into_iter().for_each(|call| connection.block_on(call));
-            let is_replica = worker.shared.replication.is_replica();
+            let is_replica = worker.node().shared.replication.is_replica();
             if is_replica {
                 connection.close_after_reply();
             }
@@ -214,7 +218,7 @@ async fn acknowledged<T>(
 
 fn role(client: &Client) -> Vec<u8> {
     let worker = client.worker.borrow();
-    let replication = &worker.shared.replication;
+    let replication = &worker.node().shared.replication;
     let offset = replication.log.end() as i64;
     if replication.is_replica() {
         let link = replication.link();
@@ -246,7 +250,7 @@ const SAVE_UNDER_WAY: Error = Error::new("ERR Background save already in progres
 
 async fn save(client: &Client) -> Result<Vec<u8>, Error> {
     let saving =
-        lock(&client.worker.borrow().shared.replication.snapshot).saving_since_ms.is_some();
+        lock(&client.worker.borrow().node().shared.replication.snapshot).saving_since_ms.is_some();
     if saving {
         return Err(SAVE_UNDER_WAY);
     }
@@ -264,10 +268,10 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
         _ => return Err(Error::SYNTAX),
     };
     let mut worker = client.worker.borrow_mut();
-    if lock(&worker.shared.replication.snapshot).saving_since_ms.is_some() {
+    if lock(&worker.node().shared.replication.snapshot).saving_since_ms.is_some() {
         return Err(SAVE_UNDER_WAY);
     }
-    if client.inside || !worker.start_save() {
+    if client.inside || !start_save(&mut worker) {
         // Another snapshot, such as a full sync, is running. The save can only be scheduled after
         // it.
         if !schedule && !client.inside {
@@ -276,7 +280,7 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
                  schedule a BGSAVE whenever possible.",
             ));
         }
-        lock(&worker.shared.replication.snapshot).scheduled = true;
+        lock(&worker.node().shared.replication.snapshot).scheduled = true;
         return Ok(client.reply(|reply| reply.simple("Background saving scheduled")));
     }
     Ok(client.reply(|reply| reply.simple("Background saving started")))
@@ -284,11 +288,11 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
 
 fn background_rewrite(client: &Client) -> Result<Vec<u8>, Error> {
     let mut worker = client.worker.borrow_mut();
-    let replication = Arc::clone(&worker.shared.replication);
+    let replication = Arc::clone(&worker.node().shared.replication);
     if lock(&replication.append_only.report).since_ms.is_some() {
         return Err(Error::new("ERR Background append only file rewriting already in progress"));
     }
-    if client.inside || !worker.start_rewrite() {
+    if client.inside || !start_rewrite(&mut worker) {
         lock(&replication.append_only.report).schedule(true);
         return Ok(client.reply(|reply| {
             reply.simple("Background append only file rewriting scheduled");
@@ -300,7 +304,7 @@ fn background_rewrite(client: &Client) -> Result<Vec<u8>, Error> {
 /// LASTSAVE: the Unix time of the last save or, as in Redis, of startup if there has been none.
 fn last_save(client: &Client) -> Vec<u8> {
     let worker = client.worker.borrow();
-    let saved_s = lock(&worker.shared.replication.snapshot).last_save_s;
-    let started_s = worker.shared.server.started_ms / 1000;
+    let saved_s = lock(&worker.node().shared.replication.snapshot).last_save_s;
+    let started_s = worker.shared().server.started_ms / 1000;
     client.reply(|reply| reply.int(if saved_s > 0 { saved_s } else { started_s }))
 }

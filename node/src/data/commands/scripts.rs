@@ -8,20 +8,20 @@ use ringfort_core::rdb::{dump, opcode, string};
 use ringfort_core::resp::Reply;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::text::glob::{self, Case};
-use ringfort_server::facts;
-use ringfort_server::lock;
-use ringfort_server::tasks::on_all_workers;
-
-use crate::data::client::Client;
-use crate::data::scripts::{
+use ringfort_engine::scripts::{
     BUSY_EVAL, Functions, Library, LibraryPolicy, Source, check_library, check_script, digest,
     read_digest, write_digest,
 };
-use crate::data::worker::Worker;
+use ringfort_server::tasks::on_all_workers;
+use ringfort_server::{facts, lock};
+
+use crate::data::replication::publish::replicate_keyless;
+use crate::data::replication::snapshot::rdb_version;
+use crate::data::worker::{Client, Worker};
 
 pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
-    let cache = |digest| client.worker.borrow().shared.scripts.get(&digest);
+    let cache = |digest| client.worker.borrow().shared().scripts.get(&digest);
     match &args[1].to_ascii_lowercase()[..] {
         b"exists" => Ok(client.reply(|reply| {
             reply.array(args.len() - 2);
@@ -36,7 +36,7 @@ pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
             if cache(digest).is_none() {
                 check_script(&source)?;
             }
-            client.worker.borrow().shared.scripts.add(digest, Arc::new(source), true);
+            client.worker.borrow().shared().scripts.add(digest, Arc::new(source), true);
             Ok(client.reply(|reply| reply.text(&write_digest(&digest))))
         }
         b"show" => {
@@ -46,8 +46,8 @@ pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
         }
         b"flush" => {
             check_flush_mode(&args, "SCRIPT FLUSH only support SYNC|ASYNC option")?;
-            client.worker.borrow().shared.scripts.clear();
-            on_all_workers(&client.worker, |worker| worker.scripts.forget_all()).await;
+            client.worker.borrow().shared().scripts.clear();
+            on_all_workers(&client.worker, |worker| worker.scripts_mut().forget_all()).await;
             Ok(client.reply(|reply| reply.ok()))
         }
         b"kill" => kill(&client, false),
@@ -63,8 +63,8 @@ fn check_flush_mode(args: &Args, text: &str) -> Result<(), Error> {
 /// SCRIPT KILL or, if `functions` is set, FUNCTION KILL. Several workers may each be running a long
 /// script; all killable ones are killed.
 fn kill(client: &Client, functions: bool) -> Result<Vec<u8>, Error> {
-    let shared = Arc::clone(&client.worker.borrow().shared);
-    let running = lock(&shared.running);
+    let shared = Arc::clone(&client.worker.borrow().node().shared);
+    let running = lock(&shared.engine.running);
     let mut result = Err(Error::new("NOTBUSY No scripts in execution right now."));
     for script in running.iter() {
         let killed = script.kill(functions);
@@ -74,7 +74,7 @@ fn kill(client: &Client, functions: bool) -> Result<Vec<u8>, Error> {
 }
 
 pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
-    let all = client.worker.borrow().shared.functions.current();
+    let all = client.worker.borrow().shared().functions.current();
     let parts = args.args();
     let is_new = !client.caller.is_primary;
     match &parts[1].to_ascii_lowercase()[..] {
@@ -82,7 +82,7 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
         b"stats" => stats(&client, &all),
         b"kill" => kill(&client, true),
         b"dump" => {
-            let version = client.worker.borrow().rdb_version();
+            let version = rdb_version(&client.worker.borrow());
             let mut payload = Vec::new();
             client.worker.borrow().write_functions(&mut payload, dump::VERSION);
             Ok(client.reply(|reply| reply.bulk(&dump::sealed(payload, version))))
@@ -172,7 +172,7 @@ async fn change(
     args: &OwnedArgs,
     change: impl FnOnce(&Functions) -> Result<Functions, String>,
 ) -> Result<(), Error> {
-    let fact = Arc::clone(&client.worker.borrow().shared.functions);
+    let fact = Arc::clone(&client.worker.borrow().shared().functions);
     let mut change_of = facts::begin(&fact).await;
     while client.is_held() {
         // Writes were paused while this change waited for earlier ones.
@@ -184,11 +184,11 @@ async fn change(
     let changed = change(&change_of.current()).map_err(failure)?;
     // No notification is needed: each worker reads the current libraries when it runs a function.
     change_of.put(&client.worker, changed, |_: &mut Worker, _| {}).await;
-    client.worker.borrow_mut().keyspace.stats.dirty += 1;
+    client.worker.borrow_mut().keyspace_mut().stats.dirty += 1;
     if client.inside {
         client.add_propagated(&args.args());
     } else {
-        client.worker.borrow_mut().replicate_keyless(&args.args());
+        replicate_keyless(&mut client.worker.borrow_mut(), &args.args());
     }
     Ok(())
 }
@@ -269,9 +269,9 @@ fn write_listed(reply: &mut Reply, library: &Library, with_code: bool) {
 fn stats(client: &Client, all: &Functions) -> Result<Vec<u8>, Error> {
     let (shared, now_ms) = {
         let worker = client.worker.borrow();
-        (Arc::clone(&worker.shared), worker.server.now().mono_us / 1000)
+        (Arc::clone(&worker.node().shared), worker.server().now().mono_us / 1000)
     };
-    let running = lock(&shared.running).first().map(Arc::clone);
+    let running = lock(&shared.engine.running).first().map(Arc::clone);
     if running.as_ref().is_some_and(|running| !running.is_function) {
         return Err(BUSY_EVAL);
     }

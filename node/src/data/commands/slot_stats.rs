@@ -7,11 +7,10 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::args::Args;
 use ringfort_core::slot::{SLOTS, Slot};
 use ringfort_core::text::number;
+use ringfort_engine::locks::all_stripes;
 
-use crate::data::client::Client;
-use crate::data::cluster::parse_slot;
-use crate::data::locks::all_stripes;
-use crate::data::worker::Worker;
+use crate::data::cluster::{holds, parse_slot};
+use crate::data::worker::{Client, Worker};
 
 /// Which slots CLUSTER SLOT-STATS reports, and in which order.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,9 +23,9 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let wanted = parse(args)?;
     let locked = client.enter(all_stripes()).await?;
     let count = |worker: &mut Worker| {
-        let own = worker.keyspace.own;
-        let own = Slot::all().filter(|slot| own.has(slot.stripe()) && worker.holds(*slot));
-        own.map(|slot| (slot, worker.keyspace.slot_len(slot))).collect::<Vec<_>>()
+        let own = worker.keyspace().own;
+        let own = Slot::all().filter(|slot| own.has(slot.stripe()) && holds(worker, *slot));
+        own.map(|slot| (slot, worker.keyspace().slot_len(slot))).collect::<Vec<_>>()
     };
     let parts = locked.on_all_workers(&client.worker, count).await;
     client.leave(locked);

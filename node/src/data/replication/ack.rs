@@ -11,6 +11,7 @@ use ringfort_server::Role;
 use ringfort_server::calls::Answer;
 
 use super::{ReplicaStage, Replication, lock};
+use crate::data::replication::publish::{append_keyless, log_grew};
 use crate::data::worker::{Worker, WorkerHandle};
 
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
@@ -19,50 +20,48 @@ const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 #[derive(Debug, Default)]
 pub struct AckWaiters(Mutex<BTreeSet<(usize, u64)>>);
 
-impl Worker {
-    /// Counts the online replicas that have acknowledged `offset`.
-    pub fn replicas_at(&self, offset: u64) -> usize {
-        let replicas = self.shared.replication.replicas();
-        let there = |replica: &&Arc<super::Replica>| {
-            replica.stage() == ReplicaStage::Online && replica.ack.load(Relaxed) >= offset
-        };
-        replicas.iter().filter(there).count()
-    }
+/// Counts the online replicas that have acknowledged `offset`.
+pub fn replicas_at(worker: &Worker, offset: u64) -> usize {
+    let replicas = worker.node().shared.replication.replicas();
+    let there = |replica: &&Arc<super::Replica>| {
+        replica.stage() == ReplicaStage::Online && replica.ack.load(Relaxed) >= offset
+    };
+    replicas.iter().filter(there).count()
+}
 
-    /// Counts the online replicas that have synced their AOF up to `offset`.
-    pub fn replicas_synced_at(&self, offset: u64) -> usize {
-        let replicas = self.shared.replication.replicas();
-        let there = |replica: &&Arc<super::Replica>| {
-            replica.stage() == ReplicaStage::Online && replica.synced.load(Relaxed) >= offset
-        };
-        replicas.iter().filter(there).count()
-    }
+/// Counts the online replicas that have synced their AOF up to `offset`.
+pub fn replicas_synced_at(worker: &Worker, offset: u64) -> usize {
+    let replicas = worker.node().shared.replication.replicas();
+    let there = |replica: &&Arc<super::Replica>| {
+        replica.stage() == ReplicaStage::Online && replica.synced.load(Relaxed) >= offset
+    };
+    replicas.iter().filter(there).count()
+}
 
-    /// Wakes all tasks that wait for acknowledgements from replicas, such as WAIT, so that they
-    /// recheck their condition.
-    pub fn wake_ack_waiters(&mut self) {
-        let calls = std::mem::take(&mut *lock(&self.shared.replication.acks.0));
-        for (to, number) in calls {
-            self.post(to, move |worker| worker.server.calls_mut().finish(number, ()));
-        }
+/// Wakes all tasks that wait for acknowledgements from replicas, such as WAIT, so that they
+/// recheck their condition.
+pub fn wake_ack_waiters(worker: &mut Worker) {
+    let calls = std::mem::take(&mut *lock(&worker.node().shared.replication.acks.0));
+    for (to, number) in calls {
+        worker.post(to, move |worker| worker.server_mut().calls_mut().finish(number, ()));
     }
+}
 
-    /// Requests an acknowledgement from all replicas. If the stream is paused, the request is sent
-    /// when it resumes. Replicas also acknowledge once per second unprompted.
-    pub fn request_acks(&mut self) {
-        self.publish_propagated();
-        if !self.replication.held.ends_with(GETACK) {
-            self.append_keyless(GETACK);
-        }
+/// Requests an acknowledgement from all replicas. If the stream is paused, the request is sent
+/// when it resumes. Replicas also acknowledge once per second unprompted.
+pub fn request_acks(worker: &mut Worker) {
+    worker.publish_propagated();
+    if !worker.node().replication.held.ends_with(GETACK) {
+        append_keyless(worker, GETACK);
     }
+}
 
-    /// Appends REPLCONF GETACK to the replication log immediately, for a caller that has paused the
-    /// stream itself. The request advances the log's end, which the caller must account for.
-    pub fn request_last_acks(&mut self) {
-        self.publish_propagated();
-        self.shared.replication.log.append_keyless(GETACK);
-        self.log_grew();
-    }
+/// Appends REPLCONF GETACK to the replication log immediately, for a caller that has paused the
+/// stream itself. The request advances the log's end, which the caller must account for.
+pub fn request_last_acks(worker: &mut Worker) {
+    worker.publish_propagated();
+    worker.node().shared.replication.log.append_keyless(GETACK);
+    log_grew(worker);
 }
 
 /// A wait for the next acknowledgement from any replica; see [`next_ack`].
@@ -84,12 +83,12 @@ pub fn next_ack(worker: &WorkerHandle, deadline_ms: Option<u64>) -> Option<NextA
         return None;
     }
     let mut borrowed = worker.borrow_mut();
-    let (number, answer) = borrowed.server.calls_mut().expect();
+    let (number, answer) = borrowed.server_mut().calls_mut().expect();
     if let Some(deadline_ms) = deadline_ms {
-        borrowed.server.calls_mut().limit(number, deadline_ms.saturating_mul(1000));
+        borrowed.server_mut().calls_mut().limit(number, deadline_ms.saturating_mul(1000));
     }
-    let replication = Arc::clone(&borrowed.shared.replication);
-    let call = (borrowed.server.id(), number);
+    let replication = Arc::clone(&borrowed.node().shared.replication);
+    let call = (borrowed.server().id(), number);
     lock(&replication.acks.0).insert(call);
     Some(NextAck { worker: worker.clone(), replication, call, answer })
 }
@@ -111,6 +110,6 @@ impl NextAck {
 impl Drop for NextAck {
     fn drop(&mut self) {
         lock(&self.replication.acks.0).remove(&self.call);
-        self.worker.borrow_mut().server.calls_mut().forget(self.call.1);
+        self.worker.borrow_mut().server_mut().calls_mut().forget(self.call.1);
     }
 }

@@ -6,12 +6,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_engine::AccountedMemory;
 use ringfort_server::Role;
 
 use super::session::ReplicaStage;
 use super::snapshot;
 use crate::cgroup;
-use crate::data::memory_use::AccountedMemory;
 use crate::data::worker::Worker;
 
 /// The part of a container's memory limit that is set aside for resident memory outside
@@ -29,65 +29,63 @@ fn room_bytes(container_bytes: u64, counted_bytes: u64) -> u64 {
     container_bytes.saturating_sub(needed).max(ROOM_BYTES_MIN)
 }
 
-impl Worker {
-    /// Returns how many bytes of old values, buffered for a full sync's snapshot, count against the
-    /// output limit of a replica that is `log_bytes` behind in the log. The result is at most
-    /// `log_bytes`, and 0 without `maxmemory`.
-    ///
-    /// A deleted value that waits to be sent takes no additional memory until new values take its
-    /// place, and those pass through the log. So a mass deletion does not end a sync.
-    pub fn snapshot_bytes_for(&self, stage: ReplicaStage, log_bytes: usize) -> usize {
-        if self.settings.maxmemory == 0 || stage != ReplicaStage::Receiving {
-            return 0;
-        }
-        let workers = self.shared.workers.iter();
-        log_bytes.min(workers.map(|worker| worker.handed_over_bytes.load(Relaxed)).sum())
+/// Returns how many bytes of old values, buffered for a full sync's snapshot, count against the
+/// output limit of a replica that is `log_bytes` behind in the log. The result is at most
+/// `log_bytes`, and 0 without `maxmemory`.
+///
+/// A deleted value that waits to be sent takes no additional memory until new values take its
+/// place, and those pass through the log. So a mass deletion does not end a sync.
+pub fn snapshot_bytes_for(worker: &Worker, stage: ReplicaStage, log_bytes: usize) -> usize {
+    if worker.settings().maxmemory == 0 || stage != ReplicaStage::Receiving {
+        return 0;
     }
+    let workers = worker.shared().workers.iter();
+    log_bytes.min(workers.map(|worker| worker.handed_over_bytes.load(Relaxed)).sum())
+}
 
-    /// Aborts the running snapshot or disconnects lagging replicas if their buffers would exceed
-    /// the container's memory limit.
-    pub fn limit_buffers_to_container(&mut self, accounted: AccountedMemory) {
-        const RETRY_MS: u64 = 20;
-        let AccountedMemory { counted_bytes, retained_bytes, lagging_log_bytes } = accounted;
-        let Some(container_bytes) = cgroup::memory_limit() else { return };
-        let (room, now_ms) =
-            (room_bytes(container_bytes, counted_bytes), self.server.now().mono_ms());
-        // A node that is over the limit and still runs has swap.
-        if retained_bytes + lagging_log_bytes <= room
-            || counted_bytes > container_bytes
-            || now_ms < self.replication.buffers_limited_ms + RETRY_MS
-        {
-            return;
-        }
-        self.replication.buffers_limited_ms = now_ms;
-        if lagging_log_bytes >= room / 2 {
-            self.post_all(move |worker| worker.close_lagging_replicas(room / 2));
-        }
-        // While writes are paused, as for the save of a shutdown, a snapshot's buffers cannot grow.
-        let is_growing = retained_bytes >= room / 2 && !self.server.pause().holds_writes();
-        if is_growing && snapshot::abort_for_memory(self) {
-            crate::warning!(
-                "Aborting the snapshot: its buffers ({} bytes) no longer fit the container's memory limit \
-                 ({container_bytes} bytes). Lower maxmemory or raise the limit.",
-                retained_bytes + lagging_log_bytes
-            );
-        }
+/// Aborts the running snapshot or disconnects lagging replicas if their buffers would exceed
+/// the container's memory limit.
+pub fn limit_buffers_to_container(worker: &mut Worker, accounted: AccountedMemory) {
+    const RETRY_MS: u64 = 20;
+    let AccountedMemory { counted_bytes, retained_bytes, lagging_log_bytes } = accounted;
+    let Some(container_bytes) = cgroup::memory_limit() else { return };
+    let (room, now_ms) =
+        (room_bytes(container_bytes, counted_bytes), worker.server().now().mono_ms());
+    // A node that is over the limit and still runs has swap.
+    if retained_bytes + lagging_log_bytes <= room
+        || counted_bytes > container_bytes
+        || now_ms < worker.node().replication.buffers_limited_ms + RETRY_MS
+    {
+        return;
     }
+    worker.node_mut().replication.buffers_limited_ms = now_ms;
+    if lagging_log_bytes >= room / 2 {
+        worker.post_all(move |worker| close_lagging_replicas(worker, room / 2));
+    }
+    // While writes are paused, as for the save of a shutdown, a snapshot's buffers cannot grow.
+    let is_growing = retained_bytes >= room / 2 && !worker.server().pause().holds_writes();
+    if is_growing && snapshot::abort_for_memory(worker) {
+        crate::warning!(
+            "Aborting the snapshot: its buffers ({} bytes) no longer fit the container's memory limit \
+             ({container_bytes} bytes). Lower maxmemory or raise the limit.",
+            retained_bytes + lagging_log_bytes
+        );
+    }
+}
 
-    fn close_lagging_replicas(&mut self, bytes_max: u64) {
-        let log_end = self.shared.replication.log.end();
-        let lagging = self.server.connections().iter().filter_map(|(index, connection)| {
-            let replica = connection.kind().replica()?;
-            let (bytes, name) = (replica.limited_bytes(log_end), replica.shared.as_ref()?.name());
-            (bytes >= bytes_max).then_some((index, name, bytes))
-        });
-        for (index, name, bytes) in lagging.collect::<Vec<_>>() {
-            crate::warning!(
-                "Disconnecting replica {name}: its {bytes} bytes of lag no longer fit the container's \
-                 memory limit. Lower maxmemory or raise the limit."
-            );
-            self.close_connection(index);
-        }
+fn close_lagging_replicas(worker: &mut Worker, bytes_max: u64) {
+    let log_end = worker.node().shared.replication.log.end();
+    let lagging = worker.server().connections().iter().filter_map(|(index, connection)| {
+        let replica = connection.kind().replica()?;
+        let (bytes, name) = (replica.limited_bytes(log_end), replica.shared.as_ref()?.name());
+        (bytes >= bytes_max).then_some((index, name, bytes))
+    });
+    for (index, name, bytes) in lagging.collect::<Vec<_>>() {
+        crate::warning!(
+            "Disconnecting replica {name}: its {bytes} bytes of lag no longer fit the container's \
+             memory limit. Lower maxmemory or raise the limit."
+        );
+        worker.close_connection(index);
     }
 }
 

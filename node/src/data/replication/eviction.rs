@@ -12,63 +12,61 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::command_table::{Command, Flags};
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
+use ringfort_engine::Context;
 
 use super::Loading;
-use crate::data::execute::Context;
 use crate::data::worker::Worker;
 
-impl Worker {
-    /// Whether this node is a replica that may evict now. It may not during a load: the new data
-    /// counts as used memory, and with `swapdb` it would push out the data that is still served.
-    pub fn may_evict_as_replica(&self) -> bool {
-        self.is_evicting_replica()
-            && self.shared.replication.loading.mode.load(Relaxed) == Loading::NO
-    }
+/// Whether this node is a replica that may evict now. It may not during a load: the new data
+/// counts as used memory, and with `swapdb` it would push out the data that is still served.
+pub fn may_evict_as_replica(worker: &Worker) -> bool {
+    is_evicting_replica(worker)
+        && worker.node().shared.replication.loading.mode.load(Relaxed) == Loading::NO
+}
 
-    /// Records that this replica has evicted keys. Call this before their stripes are unlocked.
-    pub fn note_replica_eviction(&self) {
-        let has_evicted = &self.shared.replication.has_evicted;
-        if !has_evicted.load(Relaxed) && !has_evicted.swap(true, Relaxed) {
-            crate::notice!(
-                "This replica is over maxmemory and evicts keys that its primary still has \
-                 (replica-ignore-maxmemory no)"
-            );
+/// Records that this replica has evicted keys. Call this before their stripes are unlocked.
+pub fn note_replica_eviction(worker: &Worker) {
+    let has_evicted = &worker.node().shared.replication.has_evicted;
+    if !has_evicted.load(Relaxed) && !has_evicted.swap(true, Relaxed) {
+        crate::notice!(
+            "This replica is over maxmemory and evicts keys that its primary still has \
+             (replica-ignore-maxmemory no)"
+        );
+    }
+}
+
+/// Whether eviction may have removed keys that the primary has. The configuration counts too,
+/// because an earlier process may have evicted them and then written the RDB or AOF base.
+pub(super) fn may_lack_keys(worker: &Worker) -> bool {
+    is_evicting_replica(worker) || worker.node().shared.replication.has_evicted.load(Relaxed)
+}
+
+/// Evicts the keys of a replicated write that has failed, while their stripes are still locked
+/// for it. The write succeeded on the primary, so a key that it should have changed is stale,
+/// like the destination of a RENAME whose source was evicted.
+pub(super) fn drop_keys_of_failed(worker: &mut Worker, command: &Command, context: &Context) {
+    if !command.spec.flags.contains(Flags::WRITE) {
+        return;
+    }
+    let mut has_removed = false;
+    let mut keys = context.keys(worker.keyspace_mut(), None);
+    for name in command.keys() {
+        let key = keys.key(name);
+        if keys.remove(&key) {
+            keys.keyspace.stats.evicted_keys += 1;
+            keys.touch(&key);
+            keys.notify(&key, EventClasses::EVICTED, "evicted");
+            has_removed = true;
         }
     }
-
-    /// Whether eviction may have removed keys that the primary has. The configuration counts too,
-    /// because an earlier process may have evicted them and then written the RDB or AOF base.
-    pub(super) fn may_lack_keys(&self) -> bool {
-        self.is_evicting_replica() || self.shared.replication.has_evicted.load(Relaxed)
+    if has_removed {
+        worker.node().shared.replication.has_evicted.store(true, Relaxed);
     }
+}
 
-    /// Evicts the keys of a replicated write that has failed, while their stripes are still locked
-    /// for it. The write succeeded on the primary, so a key that it should have changed is stale,
-    /// like the destination of a RENAME whose source was evicted.
-    pub(super) fn drop_keys_of_failed(&mut self, command: &Command, context: &Context) {
-        if !command.spec.flags.contains(Flags::WRITE) {
-            return;
-        }
-        let mut has_removed = false;
-        let mut keys = context.keys(&mut self.keyspace, None);
-        for name in command.keys() {
-            let key = keys.key(name);
-            if keys.remove(&key) {
-                keys.keyspace.stats.evicted_keys += 1;
-                keys.touch(&key);
-                keys.notify(&key, EventClasses::EVICTED, "evicted");
-                has_removed = true;
-            }
-        }
-        if has_removed {
-            self.shared.replication.has_evicted.store(true, Relaxed);
-        }
-    }
-
-    fn is_evicting_replica(&self) -> bool {
-        self.keyspace.settings.is_replica
-            && !self.config.replication.replica_ignore_maxmemory
-            && self.settings.maxmemory > 0
-            && self.keyspace.settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
-    }
+fn is_evicting_replica(worker: &Worker) -> bool {
+    worker.keyspace().settings.is_replica
+        && !worker.node().config.replication.replica_ignore_maxmemory
+        && worker.settings().maxmemory > 0
+        && worker.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
 }

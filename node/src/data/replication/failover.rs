@@ -6,18 +6,18 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
+use ringfort_engine::locks::lock_all;
 use ringfort_replication::failover::{Command, FailoverAction, FailoverStage, Replica};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::on_all_workers;
 
 use super::{Replication, lock, next_ack};
-use crate::data::client::Client;
-use crate::data::locks::lock_all;
-use crate::data::worker::{Worker, WorkerHandle};
+use crate::data::replication::ack::request_last_acks;
+use crate::data::worker::{Client, Worker, WorkerHandle};
 
 /// Returns the value of INFO's `master_failover_state`.
 pub fn failover_word(worker: &Worker) -> &'static str {
-    lock(&worker.shared.replication.failover).stage().name()
+    lock(&worker.node().shared.replication.failover).stage().name()
 }
 
 /// Returns the connected replicas in the form that the state machine of the FAILOVER command takes.
@@ -38,7 +38,7 @@ fn replicas(replication: &Replication) -> Vec<Replica> {
 pub async fn command(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let worker = &client.worker;
     let command = Command::parse(&args.args())?;
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let now_ms = ringfort_net::clock::monotonic_us() / 1000;
     let known = replicas(&replication);
     let follows = replication.is_replica();
@@ -47,8 +47,8 @@ pub async fn command(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
     if lock(&replication.failover).stage() == FailoverStage::WaitingForSync {
         let handle = Arc::clone(&replication);
         let mut borrowed = worker.borrow_mut();
-        let watched = borrowed.server.handle();
-        borrowed.server.spawn(watch(watched, handle));
+        let watched = borrowed.server().handle();
+        borrowed.server_mut().spawn(watch(watched, handle));
     }
     Ok(client.reply(|reply| reply.ok()))
 }
@@ -56,7 +56,7 @@ pub async fn command(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
 /// Feeds replica acknowledgements and timeouts to the state machine of the FAILOVER command, until
 /// it stops waiting for a replica to catch up.
 async fn watch(worker: WorkerHandle, replication: Arc<Replication>) {
-    worker.borrow_mut().request_last_acks();
+    request_last_acks(&mut worker.borrow_mut());
     loop {
         let deadline_ms = lock(&replication.failover).next_timeout_ms();
         let acked = next_ack(&worker, deadline_ms);
@@ -80,7 +80,7 @@ async fn watch(worker: WorkerHandle, replication: Arc<Replication>) {
 /// Handles the target replica's answer to this primary's request to take over during a FAILOVER.
 /// `granted` means that it has accepted.
 pub fn answered(worker: &mut Worker, granted: bool) {
-    let replication = Arc::clone(&worker.shared.replication);
+    let replication = Arc::clone(&worker.node().shared.replication);
     {
         let mut failover = lock(&replication.failover);
         if granted {
@@ -89,14 +89,14 @@ pub fn answered(worker: &mut Worker, granted: bool) {
             failover.handle_refused();
         }
     }
-    let handle = worker.server.handle();
-    worker.server.spawn(async move { run_actions(&handle).await });
+    let handle = worker.server().handle();
+    worker.server_mut().spawn(async move { run_actions(&handle).await });
 }
 
 /// Executes the pending actions of the FAILOVER command's state machine until none is left. They
 /// are serialized across workers, so that the end of a pause cannot overtake its start.
 async fn run_actions(worker: &WorkerHandle) {
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let _alone = replication.failover_steps.lock().await;
     loop {
         let action = lock(&replication.failover).poll_action();
@@ -128,8 +128,6 @@ pub async fn writes_settled(worker: &WorkerHandle) {
     lock_all(worker).await.release(worker);
 }
 
-impl Worker {
-    pub fn is_failing_over(&self) -> bool {
-        lock(&self.shared.replication.failover).stage() != FailoverStage::NoFailover
-    }
+pub fn is_failing_over(worker: &Worker) -> bool {
+    lock(&worker.node().shared.replication.failover).stage() != FailoverStage::NoFailover
 }

@@ -23,6 +23,8 @@ use ringfort_core::maintenance::eviction;
 use ringfort_core::rdb::value::StoredValue;
 use ringfort_core::slot;
 use ringfort_core::store::{Collection, Database, OwnedEntry};
+use ringfort_engine::locks::{TaskGuard, lock_all};
+use ringfort_engine::scripts::{Functions, LibraryPolicy, check_library};
 use ringfort_heap::Scope;
 use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
@@ -34,8 +36,7 @@ use ringfort_server::{Role, facts, lock};
 use super::pace::Pace;
 use super::{Loading, Replication};
 use crate::data::file_source::FileSource;
-use crate::data::locks::{TaskGuard, lock_all};
-use crate::data::scripts::{Functions, LibraryPolicy, check_library};
+use crate::data::replication::link::receive::load_settled;
 use crate::data::worker::{Worker, WorkerHandle};
 
 /// The exclusive right to load data, released on drop. It is needed because each worker has only
@@ -45,17 +46,15 @@ pub struct LoadGuard {
     pub(super) number: u64,
 }
 
-impl Worker {
-    /// Takes the exclusive right to load. Returns `None` if a load from a file or a primary is in
-    /// progress.
-    pub fn try_begin_load(&self) -> Option<LoadGuard> {
-        let replication = Arc::clone(&self.shared.replication);
-        if replication.loading.locked.swap(true, Relaxed) {
-            return None;
-        }
-        let number = replication.loading.loads.fetch_add(1, Relaxed) + 1;
-        Some(LoadGuard { replication, number })
+/// Takes the exclusive right to load. Returns `None` if a load from a file or a primary is in
+/// progress.
+pub fn try_begin_load(worker: &Worker) -> Option<LoadGuard> {
+    let replication = Arc::clone(&worker.node().shared.replication);
+    if replication.loading.locked.swap(true, Relaxed) {
+        return None;
     }
+    let number = replication.loading.loads.fetch_add(1, Relaxed) + 1;
+    Some(LoadGuard { replication, number })
 }
 
 impl Drop for LoadGuard {
@@ -189,12 +188,12 @@ impl Loader {
         verifies_only: bool,
     ) -> Loader {
         let number = load_guard.number;
-        lock(&worker.shared.replication.loading.libraries).clear();
+        lock(&worker.node().shared.replication.loading.libraries).clear();
         if !verifies_only {
             worker.post_all(move |worker| {
-                let databases = worker.keyspace.databases.len();
-                let hasher = worker.keyspace.hasher.clone();
-                worker.replication.load = Some(LoadTarget {
+                let databases = worker.keyspace().databases.len();
+                let hasher = worker.keyspace().hasher.clone();
+                worker.node_mut().replication.load = Some(LoadTarget {
                     number,
                     databases: (0..databases).map(|_| Database::new(hasher.clone())).collect(),
                     duplicates: 0,
@@ -204,9 +203,9 @@ impl Loader {
         let new_reader = if verifies_only { Reader::validating } else { Reader::new };
         Loader {
             number,
-            reader: Some(new_reader(worker.keyspace.builder())),
+            reader: Some(new_reader(worker.keyspace().builder())),
             database: 0,
-            batches: (0..worker.server.workers()).map(|_| LoadBatch::default()).collect(),
+            batches: (0..worker.server().workers()).map(|_| LoadBatch::default()).collect(),
             in_flight_bytes: 0,
             waited_for: None,
             drops_expired,
@@ -257,12 +256,18 @@ impl Loader {
     pub fn feed(&mut self, worker: &mut Worker, bytes: &[u8]) -> Result<(), LoadFailure> {
         let mut reader = self.reader.take().expect("the reader is put back after each feed");
         reader.push(bytes);
-        worker.shared.replication.loading.loaded_bytes.fetch_add(bytes.len() as u64, Relaxed);
+        worker
+            .node()
+            .shared
+            .replication
+            .loading
+            .loaded_bytes
+            .fetch_add(bytes.len() as u64, Relaxed);
         let scope = Scope::data();
         let result = self.take_items(worker, &mut reader);
         drop(scope);
         self.reader = Some(reader);
-        self.keep_pace(worker.config.persistence.key_load_delay);
+        self.keep_pace(worker.node().config.persistence.key_load_delay);
         result
     }
 
@@ -272,10 +277,10 @@ impl Loader {
             match item {
                 RdbItem::Select { database } => {
                     self.database = database as usize;
-                    if self.database >= worker.settings.databases {
+                    if self.database >= worker.settings().databases {
                         return Err(LoadFailure::lasting(format!(
                             "the data uses database {database}, but this node has only {} databases",
-                            worker.settings.databases
+                            worker.settings().databases
                         )));
                     }
                 }
@@ -284,7 +289,7 @@ impl Loader {
                     let library = check_library(&source, false).map_err(|error| {
                         LoadFailure::lasting(format!("cannot load a function library: {error}"))
                     })?;
-                    lock(&worker.shared.replication.loading.libraries).push(library);
+                    lock(&worker.node().shared.replication.loading.libraries).push(library);
                 }
                 RdbItem::Entry(entry) => self.deal(worker, entry),
                 RdbItem::Empty { key } => self.pass_over(worker, &key),
@@ -342,18 +347,18 @@ impl Loader {
         if self.verifies_only {
             return;
         }
-        if worker.shared.replication.loading.keys_empty.fetch_add(1, Relaxed) < NAMED {
+        if worker.node().shared.replication.loading.keys_empty.fetch_add(1, Relaxed) < NAMED {
             crate::notice!("rdbLoadObject skipping empty key: {}", String::from_utf8_lossy(key));
         }
     }
 
     fn deal(&mut self, worker: &mut Worker, entry: Entry) {
-        let loading = &worker.shared.replication.loading;
+        let loading = &worker.node().shared.replication.loading;
         if self.verifies_only {
             return;
         }
         let has_expired = self.drops_expired
-            && entry.expire_at.is_some_and(|at| worker.server.now().wall_ms > at);
+            && entry.expire_at.is_some_and(|at| worker.server().now().wall_ms > at);
         if has_expired { &loading.keys_expired } else { &loading.keys_loaded }
             .fetch_add(1, Relaxed);
         if has_expired && !self.position.is_known() {
@@ -362,16 +367,17 @@ impl Loader {
         self.pace.count(1);
         let access = eviction::restored_access(
             entry.access,
-            &worker.keyspace.settings,
-            worker.server.now().wall_ms,
+            &worker.keyspace().settings,
+            worker.server().now().wall_ms,
         );
-        let owner = if worker.server.workers() == 1 {
+        let owner = if worker.server().workers() == 1 {
             0
         } else {
-            slot::slot_of(&entry.key).worker(worker.server.workers())
+            slot::slot_of(&entry.key).worker(worker.server().workers())
         };
-        if owner == worker.server.id() {
-            let target = worker.replication.load.as_mut().expect("a load is in progress");
+        if owner == worker.server().id() {
+            let target =
+                worker.node_mut().replication.load.as_mut().expect("a load is in progress");
             target.insert(self.database, &entry.key, entry.value, entry.expire_at, access);
             return;
         }
@@ -411,14 +417,14 @@ impl Loader {
         }
         let bytes = batch.bytes.len() + batch.owned_bytes;
         self.in_flight_bytes += bytes;
-        let (reader, number) = (worker.server.id(), self.number);
+        let (reader, number) = (worker.server().id(), self.number);
         worker.post(owner, move |worker| {
             if let Some(target) =
-                worker.replication.load.as_mut().filter(|target| target.number == number)
+                worker.node_mut().replication.load.as_mut().filter(|target| target.number == number)
             {
                 target.insert_all(batch);
             }
-            worker.post(reader, move |worker| worker.load_settled(number, bytes));
+            worker.post(reader, move |worker| load_settled(worker, number, bytes));
         });
     }
 }
@@ -508,7 +514,7 @@ pub(super) async fn commit_with(
     inside: impl FnOnce(&mut Worker),
 ) -> Result<(), String> {
     let twice = on_all_workers(worker, |worker| {
-        worker.replication.load.as_ref().map_or(0, |target| target.duplicates)
+        worker.node().replication.load.as_ref().map_or(0, |target| target.duplicates)
     })
     .await;
     let twice = twice.iter().sum::<u64>();
@@ -516,22 +522,27 @@ pub(super) async fn commit_with(
         crate::warning!("The loaded data has {twice} duplicate keys");
     }
     if duplicates == Duplicates::Refuse && twice > 0 {
-        worker.borrow_mut().drop_load(load_guard.number);
+        drop_load(&mut worker.borrow_mut(), load_guard.number);
         return Err("the data contains a duplicate key".to_owned());
     }
     let replace = |worker: &mut Worker| {
-        let target =
-            worker.replication.load.take().expect("the running load has a target on every worker");
-        let now = worker.server.now().wall_ms;
-        let old = flush::replace_all(&mut worker.keyspace, target.databases, now);
-        worker.cron.detached.extend(old);
+        let target = worker
+            .node_mut()
+            .replication
+            .load
+            .take()
+            .expect("the running load has a target on every worker");
+        let now = worker.server().now().wall_ms;
+        let old = flush::replace_all(worker.keyspace_mut(), target.databases, now);
+        worker.free_later(old);
     };
     locked.on_all_workers(worker, replace).await;
     // Replace the functions too, even if the RDB has none.
     let (functions, libraries) = {
-        let shared = &worker.borrow().shared;
+        let borrowed = worker.borrow();
+        let shared = &borrowed.node().shared;
         let libraries = std::mem::take(&mut *lock(&shared.replication.loading.libraries));
-        (Arc::clone(&shared.functions), libraries)
+        (Arc::clone(&shared.engine.functions), libraries)
     };
     let loaded = Functions::default().with(libraries, LibraryPolicy::Flush)?;
     let change = facts::begin(&functions).await;
@@ -540,63 +551,62 @@ pub(super) async fn commit_with(
     Ok(())
 }
 
-impl Worker {
-    /// Restarts the replication log at startup from the replication ID, offset and database stored
-    /// with the data, to allow partial resynchronization. A replica adopts the ID; a primary keeps
-    /// it as its secondary ID.
-    pub fn resume_replication_at(&mut self, replid: Replid, offset: u64, database: u32) {
-        let replication = Arc::clone(&self.shared.replication);
-        // The cluster may have made this node a replica meanwhile.
-        let follows = replication.is_replica();
-        let mut identity = replication.identity();
-        replication.log.start(offset);
-        replication.is_whole.store(true, Relaxed);
-        if follows {
-            identity.replace(replid);
-            self.replication.stream_database = database as usize;
-        } else {
-            let own = identity.replid();
-            identity.replace(replid);
-            identity.shift(own, offset);
+/// Restarts the replication log at startup from the replication ID, offset and database stored
+/// with the data, to allow partial resynchronization. A replica adopts the ID; a primary keeps
+/// it as its secondary ID.
+pub fn resume_replication_at(worker: &mut Worker, replid: Replid, offset: u64, database: u32) {
+    let replication = Arc::clone(&worker.node().shared.replication);
+    // The cluster may have made this node a replica meanwhile.
+    let follows = replication.is_replica();
+    let mut identity = replication.identity();
+    replication.log.start(offset);
+    replication.is_whole.store(true, Relaxed);
+    if follows {
+        identity.replace(replid);
+        worker.node_mut().replication.stream_database = database as usize;
+    } else {
+        let own = identity.replid();
+        identity.replace(replid);
+        identity.shift(own, offset);
+    }
+}
+
+/// Enables propagation of this worker's writes to the replication log if the node is a primary
+/// with an active log, and disables it otherwise. All stripes must be locked, to exclude a role
+/// change.
+pub fn log_own_writes(worker: &mut Worker) {
+    let is_logged = worker.node().shared.replication.log.is_active();
+    worker.keyspace_mut().propagated.enabled =
+        is_logged && !worker.keyspace_mut().settings.is_replica;
+}
+
+/// Discards, on all workers, the not yet installed databases of the RDB load with ID `number`.
+pub fn drop_load(worker: &mut Worker, number: u64) {
+    worker.post_all(move |worker| {
+        if let Some(mut target) =
+            worker.node_mut().replication.load.take_if(|target| target.number == number)
+        {
+            let databases = target.databases.iter_mut().map(|database| database.clear().1);
+            worker.free_later(databases);
         }
-    }
+    });
+}
 
-    /// Enables propagation of this worker's writes to the replication log if the node is a primary
-    /// with an active log, and disables it otherwise. All stripes must be locked, to exclude a role
-    /// change.
-    pub fn log_own_writes(&mut self) {
-        let is_logged = self.shared.replication.log.is_active();
-        self.keyspace.propagated.enabled = is_logged && !self.keyspace.settings.is_replica;
-    }
+/// Returns whether a blocking load is in progress, so that the databases do not hold the
+/// complete dataset.
+pub fn is_data_partial(worker: &Worker) -> bool {
+    worker.node().shared.replication.loading.mode.load(Relaxed) == Loading::REFUSING
+}
 
-    /// Discards, on all workers, the not yet installed databases of the RDB load with ID `number`.
-    pub fn drop_load(&mut self, number: u64) {
-        self.post_all(move |worker| {
-            if let Some(mut target) =
-                worker.replication.load.take_if(|target| target.number == number)
-            {
-                let databases = target.databases.iter_mut().map(|database| database.clear().1);
-                worker.cron.detached.extend(databases);
-            }
-        });
-    }
-
-    /// Returns whether a blocking load is in progress, so that the databases do not hold the
-    /// complete dataset.
-    pub fn is_data_partial(&self) -> bool {
-        self.shared.replication.loading.mode.load(Relaxed) == Loading::REFUSING
-    }
-
-    /// Fails with LOADING if the command is not allowed during the current load.
-    pub fn check_loading(&self, spec: &Spec) -> Result<(), Error> {
-        use ringfort_core::command_table::Flags;
-        let refused = match self.shared.replication.loading.mode.load(Relaxed) {
-            Loading::REFUSING => !spec.flags.contains(Flags::LOADING),
-            Loading::SERVING => spec.flags.contains(Flags::NO_ASYNC_LOADING),
-            _ => false,
-        };
-        if refused { Err(Error::LOADING) } else { Ok(()) }
-    }
+/// Fails with LOADING if the command is not allowed during the current load.
+pub fn check_loading(worker: &Worker, spec: &Spec) -> Result<(), Error> {
+    use ringfort_core::command_table::Flags;
+    let refused = match worker.node().shared.replication.loading.mode.load(Relaxed) {
+        Loading::REFUSING => !spec.flags.contains(Flags::LOADING),
+        Loading::SERVING => spec.flags.contains(Flags::NO_ASYNC_LOADING),
+        _ => false,
+    };
+    if refused { Err(Error::LOADING) } else { Ok(()) }
 }
 
 /// Opens a file on a background thread.
@@ -620,9 +630,9 @@ pub async fn read_file(
     /// The number of bytes of an RDB file parsed per event loop iteration.
     const FED_BYTES: usize = 256 << 10;
     let mut source =
-        FileSource::new(Arc::clone(file), 0, worker.borrow().server.mailbox().waker().clone());
+        FileSource::new(Arc::clone(file), 0, worker.borrow().server().mailbox().waker().clone());
     let loader = Loader::new(&mut worker.borrow_mut(), load_guard, drops_expired, verifies_only);
-    worker.borrow_mut().replication.file_loader = Some(loader);
+    worker.borrow_mut().node_mut().replication.file_loader = Some(loader);
     let mut end = None;
     let result = 'read: loop {
         let read = match source.next().await {
@@ -643,18 +653,24 @@ pub async fn read_file(
             }
         }
     };
-    let loader =
-        worker.borrow_mut().replication.file_loader.take().expect("the loader was stored above");
+    let loader = worker
+        .borrow_mut()
+        .node_mut()
+        .replication
+        .file_loader
+        .take()
+        .expect("the loader was stored above");
     result.map(|()| (loader.position, end.unwrap_or(0)))
 }
 
 /// Runs `work` with the worker and its loader of the RDB file being read. Panics if there is none.
 fn with_loader<R>(worker: &WorkerHandle, work: impl FnOnce(&mut Loader, &mut Worker) -> R) -> R {
     let mut worker = worker.borrow_mut();
-    worker.server.tick();
-    let mut loader = worker.replication.file_loader.take().expect("a file is being read");
+    worker.server_mut().tick();
+    let mut loader =
+        worker.node_mut().replication.file_loader.take().expect("a file is being read");
     let result = work(&mut loader, &mut worker);
-    worker.replication.file_loader = Some(loader);
+    worker.node_mut().replication.file_loader = Some(loader);
     result
 }
 
@@ -662,9 +678,9 @@ fn with_loader<R>(worker: &WorkerHandle, work: impl FnOnce(&mut Loader, &mut Wor
 /// pause. It pauses for `key-load-delay`, and while too much is in flight to other workers.
 fn wait_if_ahead(worker: &WorkerHandle) -> Option<Answer> {
     let mut worker = worker.borrow_mut();
-    let worker = &mut *worker;
-    let loader = worker.replication.file_loader.as_mut().filter(|loader| loader.is_ahead())?;
-    let (number, answer) = worker.server.calls_mut().expect();
+    let (node, server, _) = worker.parts();
+    let loader = node.replication.file_loader.as_mut().filter(|loader| loader.is_ahead())?;
+    let (number, answer) = server.calls_mut().expect();
     loader.waited_for = Some(number);
     Some(answer)
 }

@@ -15,38 +15,37 @@
 //! | `ack` | waits for acknowledgements from replicas |
 //! | `cron`, `pace` | periodic work and artificial delays |
 
-mod ack;
+pub mod ack;
 pub mod append_only;
-mod buffer_limits;
-mod cron;
-mod eviction;
-mod failover;
-mod link;
-mod load;
-mod pace;
-mod publish;
-mod role;
-mod serve;
-mod session;
-mod snapshot;
-mod stored;
-mod successor;
+pub mod buffer_limits;
+pub mod cron;
+pub mod eviction;
+pub mod failover;
+pub mod link;
+pub mod load;
+pub mod pace;
+pub mod publish;
+pub mod role;
+pub mod serve;
+pub mod session;
+pub mod snapshot;
+pub mod stored;
+pub mod successor;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{
-    AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64, AtomicUsize,
-};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use ringfort_cluster::id::NodeId;
+use ringfort_engine::Restrictions;
+use ringfort_engine::scripts::Library;
 use ringfort_replication::failover::Failover;
 use ringfort_replication::identity::{Identity, Replid};
 use ringfort_replication::log::Log;
+use ringfort_server::ConnectionId;
 use ringfort_server::tasks::AsyncMutex;
 
-use crate::data::scripts::Library;
 use append_only::{AppendOnly, HeldReplies};
-use ringfort_server::ConnectionId;
 
 pub use ack::{AckWaiters, NextAck, next_ack};
 pub use failover::{command as failover, failover_word, writes_settled};
@@ -97,9 +96,7 @@ pub struct Replication {
     pub has_local_writes: AtomicBool,
     /// This replica has evicted keys since its last full sync; see [`eviction`].
     pub has_evicted: AtomicBool,
-    /// Bit flags for the node states in which some commands are rejected, such as loading or
-    /// read-only; see `restriction` in [`super::admission`].
-    pub restrictions: AtomicU32,
+    pub restrictions: Arc<Restrictions>,
     /// The value of `replica-serve-stale-data`.
     serves_stale: AtomicBool,
     pub snapshot: Mutex<SnapshotReport>,
@@ -132,10 +129,8 @@ pub struct WorkerReplication {
     buffers_limited_ms: u64,
     /// This worker's replies that are held back until the AOF has stored their writes.
     pub kept: HeldReplies,
-    /// Commands have appended to the replication log in this event loop iteration.
-    has_appended: bool,
     /// Encoded keyless commands, such as PING, that are appended to the replication log once its
-    /// pause ends; see [`Worker::append_keyless`](crate::data::worker::Worker).
+    /// pause ends; see [`append_keyless`](crate::data::worker::Worker).
     held: Vec<u8>,
     /// This worker's part of the databases that a load is filling. `None` if there is no load.
     load: Option<LoadTarget>,
@@ -267,17 +262,17 @@ impl Replica {
 }
 
 impl Replication {
-    pub fn new(replid: &str, workers: usize) -> Replication {
+    pub fn new(replid: &str, engine: &ringfort_engine::Shared) -> Replication {
         let replid =
             Replid::parse(replid.as_bytes()).expect("a replication ID has 40 hexadecimal digits");
         Replication {
-            log: Arc::new(Log::new()),
+            log: Arc::clone(&engine.log),
             identity: Mutex::new(Identity::new(replid)),
             is_replica: AtomicBool::new(false),
             role_changes: AsyncMutex::default(),
             failover_steps: AsyncMutex::default(),
             replicas: Mutex::default(),
-            readers: (0..workers).map(|_| AtomicUsize::new(0)).collect(),
+            readers: (0..engine.workers.len()).map(|_| AtomicUsize::new(0)).collect(),
             good_replicas: AtomicUsize::new(0),
             acks: AckWaiters::default(),
             append_only: AppendOnly::default(),
@@ -287,7 +282,7 @@ impl Replication {
             is_whole: AtomicBool::new(false),
             has_local_writes: AtomicBool::new(false),
             has_evicted: AtomicBool::new(false),
-            restrictions: AtomicU32::new(0),
+            restrictions: Arc::clone(&engine.restrictions),
             serves_stale: AtomicBool::new(true),
             snapshot: Mutex::default(),
             waiting: Mutex::default(),

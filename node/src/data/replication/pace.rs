@@ -4,6 +4,7 @@
 //! Redis sleeps after each key. A worker must keep serving clients, so it counts the keys instead
 //! and pauses the work while it is ahead of schedule. `run_pace_cron` ends the pause.
 
+use crate::data::replication::link::receive::throttle_link_load;
 use crate::data::worker::Worker;
 
 /// The progress of a throttled save or load: the number of keys processed since a start time on the
@@ -42,20 +43,18 @@ impl Pace {
     }
 }
 
-impl Worker {
-    /// Resumes a throttled save or load once its time has come or the delay has been changed.
-    pub fn run_pace_cron(&mut self) {
-        let persistence = &self.config.persistence;
-        self.replication.snapshot.keep_pace(persistence.rdb_key_save_delay);
-        let delay = persistence.key_load_delay;
-        if let Some(loader) = &mut self.replication.file_loader {
-            loader.keep_pace(delay);
-            if let Some(call) = loader.take_waited_for() {
-                self.server.calls_mut().finish(call, ());
-            }
+/// Resumes a throttled save or load once its time has come or the delay has been changed.
+pub fn run_pace_cron(worker: &mut Worker) {
+    let node = worker.node_mut();
+    node.replication.snapshot.keep_pace(node.config.persistence.rdb_key_save_delay);
+    let delay = node.config.persistence.key_load_delay;
+    if let Some(loader) = &mut worker.node_mut().replication.file_loader {
+        loader.keep_pace(delay);
+        if let Some(call) = loader.take_waited_for() {
+            worker.server_mut().calls_mut().finish(call, ());
         }
-        self.throttle_link_load(delay);
     }
+    throttle_link_load(worker, delay);
 }
 
 #[cfg(test)]

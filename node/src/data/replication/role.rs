@@ -6,10 +6,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::{Flags, Spec};
 use ringfort_core::keyspace::flush;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::store::Database;
+use ringfort_engine::locks::lock_all;
+use ringfort_engine::restriction;
 use ringfort_server::conditions::until_on;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{on_all_workers, on_worker};
@@ -18,44 +19,22 @@ use ringfort_server::{facts, log};
 use super::link::{self, Following};
 use super::{Loading, Replication};
 use crate::config::Config;
-use crate::data::admission::restriction;
-use crate::data::locks::lock_all;
+use crate::data::replication::ack::wake_ack_waiters;
+use crate::data::replication::link::{close_link, has_link};
+use crate::data::replication::publish::replicate_keyless;
+use crate::data::replication::serve::close_replicas;
+use crate::data::settings;
 use crate::data::worker::{Worker, WorkerHandle};
 
 impl Replication {
-    /// Returns whether the node's state, such as loading or read-only, may forbid the command, so
-    /// that it must go through [`Worker::check_restrictions`]. Reads on a healthy replica skip it.
-    #[inline]
-    pub fn may_refuse(&self, spec: &Spec) -> bool {
-        let restrictions = self.restrictions.load(Relaxed);
-        restrictions != 0
-            && (restrictions & !restriction::OF_WRITES != 0 || spec.flags.contains(Flags::WRITE))
-    }
-
     /// Whether this replica has accepted client writes or evicted keys, so that its data differs
     /// from what its replication log describes.
     pub fn has_diverged(&self) -> bool {
         self.has_local_writes.load(Relaxed) || self.has_evicted.load(Relaxed)
     }
 
-    pub fn set_busy(&self, is_busy: bool) {
-        self.restrict(restriction::BUSY, is_busy);
-    }
-
-    pub fn is_busy(&self) -> bool {
-        self.restrictions.load(Relaxed) & restriction::BUSY != 0
-    }
-
-    pub(super) fn restrict(&self, bit: u32, on: bool) {
-        if on {
-            self.restrictions.fetch_or(bit, Relaxed);
-        } else {
-            self.restrictions.fetch_and(!bit, Relaxed);
-        }
-    }
-
     pub fn update_loading(&self) {
-        self.restrict(restriction::LOADING, self.loading.mode.load(Relaxed) != Loading::NO);
+        self.restrictions.set(restriction::LOADING, self.loading.mode.load(Relaxed) != Loading::NO);
     }
 
     /// Makes the node a replica before the workers start, so that it neither accepts writes nor
@@ -66,7 +45,7 @@ impl Replication {
     }
 
     fn set_replica(&self, is_replica: bool) {
-        self.restrict(restriction::REPLICA, is_replica);
+        self.restrictions.set(restriction::REPLICA, is_replica);
         self.is_replica.store(is_replica, Relaxed);
         log::set_role(if is_replica { log::Role::Replica } else { log::Role::Primary });
     }
@@ -75,62 +54,60 @@ impl Replication {
     /// `is_up` is the new state of the link to its primary.
     pub fn update_stale(&self, is_up: bool) {
         let serves = self.serves_stale.load(Relaxed);
-        self.restrict(restriction::STALE, self.is_replica() && !is_up && !serves);
+        self.restrictions.set(restriction::STALE, self.is_replica() && !is_up && !serves);
     }
 }
 
-impl Worker {
-    /// Recomputes the flags that make the node reject commands (stale, read-only, too few replicas,
-    /// failed save) after a change of configuration or role.
-    pub fn update_restrictions(&self) {
-        let replication = &self.shared.replication;
-        let config = &self.config.replication;
-        replication.serves_stale.store(config.replica_serve_stale_data, Relaxed);
-        let is_up = replication.link().is_up();
-        replication.update_stale(is_up);
-        let is_replica = replication.is_replica();
-        replication.restrict(restriction::READ_ONLY, is_replica && config.replica_read_only);
-        self.count_good_replicas();
-        let report = super::lock(&replication.snapshot);
-        let persistence = &self.config.persistence;
-        let unsaved = persistence.stop_writes_on_bgsave_error
-            && !persistence.save.0.is_empty()
-            && report.last_save_failed;
-        replication.restrict(restriction::UNSAVED, unsaved);
-    }
+/// Recomputes the flags that make the node reject commands (stale, read-only, too few replicas,
+/// failed save) after a change of configuration or role.
+pub fn update_restrictions(worker: &Worker) {
+    let replication = &worker.node().shared.replication;
+    let config = &worker.node().config.replication;
+    replication.serves_stale.store(config.replica_serve_stale_data, Relaxed);
+    let is_up = replication.link().is_up();
+    replication.update_stale(is_up);
+    let is_replica = replication.is_replica();
+    replication.restrictions.set(restriction::READ_ONLY, is_replica && config.replica_read_only);
+    count_good_replicas(worker);
+    let report = super::lock(&replication.snapshot);
+    let persistence = &worker.node().config.persistence;
+    let unsaved = persistence.stop_writes_on_bgsave_error
+        && !persistence.save.0.is_empty()
+        && report.last_save_failed;
+    replication.restrictions.set(restriction::UNSAVED, unsaved);
+}
 
-    /// Recounts the replicas within the allowed lag, and updates the `min-replicas-to-write`
-    /// restriction.
-    pub fn count_good_replicas(&self) {
-        let replication = &self.shared.replication;
-        let config = &self.config.replication;
-        let lag_ms = u64::from(config.min_replicas_max_lag_seconds) * 1000;
-        let wanted = config.min_replicas_to_write as usize;
-        let now_ms = self.server.now().mono_ms();
-        let good = replication
-            .online()
-            .iter()
-            .filter(|replica| now_ms.saturating_sub(replica.ack_ms.load(Relaxed)) <= lag_ms)
-            .count();
-        replication.good_replicas.store(good, Relaxed);
-        let few = !replication.is_replica() && wanted > 0 && lag_ms > 0 && good < wanted;
-        replication.restrict(restriction::FEW_REPLICAS, few);
-    }
+/// Recounts the replicas within the allowed lag, and updates the `min-replicas-to-write`
+/// restriction.
+pub fn count_good_replicas(worker: &Worker) {
+    let replication = &worker.node().shared.replication;
+    let config = &worker.node().config.replication;
+    let lag_ms = u64::from(config.min_replicas_max_lag_seconds) * 1000;
+    let wanted = config.min_replicas_to_write as usize;
+    let now_ms = worker.server().now().mono_ms();
+    let good = replication
+        .online()
+        .iter()
+        .filter(|replica| now_ms.saturating_sub(replica.ack_ms.load(Relaxed)) <= lag_ms)
+        .count();
+    replication.good_replicas.store(good, Relaxed);
+    let few = !replication.is_replica() && wanted > 0 && lag_ms > 0 && good < wanted;
+    replication.restrictions.set(restriction::FEW_REPLICAS, few);
 }
 
 /// Flushes all databases and, on a primary, propagates FLUSHALL.
 pub async fn forget_data(worker: &WorkerHandle) {
     empty_data(worker).await;
-    worker.borrow_mut().replicate_keyless(&OwnedArgs::new([&b"FLUSHALL"[..]]).args());
+    replicate_keyless(&mut worker.borrow_mut(), &OwnedArgs::new([&b"FLUSHALL"[..]]).args());
 }
 
 /// Flushes all databases without propagating anything.
 pub async fn empty_data(worker: &WorkerHandle) {
     let locked = lock_all(worker).await;
     let flush = |worker: &mut Worker| {
-        let now = worker.server.now().wall_ms;
-        let detached = flush::flush_all(&mut worker.keyspace, now);
-        worker.cron.detached.extend(detached);
+        let now = worker.server().now().wall_ms;
+        let detached = flush::flush_all(worker.keyspace_mut(), now);
+        worker.free_later(detached);
     };
     locked.on_all_workers(worker, flush).await;
     locked.release(worker);
@@ -139,25 +116,26 @@ pub async fn empty_data(worker: &WorkerHandle) {
 /// Stops replicating. Returns once the link has closed and its started commands have been applied.
 async fn stop_following(worker: &WorkerHandle) {
     on_worker(worker, 0, |worker| {
-        worker.replication.following = None;
-        worker.replication.next_attempt += 1;
-        worker.close_link();
+        worker.node_mut().replication.following = None;
+        worker.node_mut().replication.next_attempt += 1;
+        close_link(worker);
     })
     .await;
     // Wait for a snapshot that is being installed, too.
-    until_on(worker, 0, |worker| !worker.has_link() && !worker.replication.finishing_sync).await;
+    until_on(worker, 0, |worker| !has_link(worker) && !worker.node().replication.finishing_sync)
+        .await;
     // Reset this here, not whenever a link ends: the cluster may not have read it yet, and would
     // conclude that a replica that has just finished its first sync has no data.
-    worker.borrow().shared.replication.in_step_ms.store(0, Relaxed);
+    worker.borrow().node().shared.replication.in_step_ms.store(0, Relaxed);
 }
 
 async fn remember_primary(worker: &WorkerHandle, primary: Option<(String, u16)>) {
-    let fact = Arc::clone(&worker.borrow().shared.config);
+    let fact = Arc::clone(&worker.borrow().node().shared.config);
     let change = facts::begin(&fact).await;
     let mut config = Config::clone(&change.current());
     config.replication.replicaof.0 =
         primary.map(|(host, port)| (crate::config::Text::from(host.as_bytes()), port));
-    change.put(worker, config, Worker::configure).await;
+    change.put(worker, config, settings::configure).await;
 }
 
 /// Promotes this replica, for REPLICAOF NO ONE or a failover. The link to the primary closes once
@@ -170,7 +148,7 @@ async fn remember_primary(worker: &WorkerHandle, primary: Option<(String, u16)>)
 /// never described. It rewrites its AOF first, and drops the old replid, so that other nodes get
 /// that data by a full sync.
 pub async fn become_primary(worker: &WorkerHandle) {
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let _alone = replication.role_changes.lock().await;
     if !replication.is_replica() {
         return;
@@ -201,9 +179,9 @@ pub async fn become_primary(worker: &WorkerHandle) {
     replication.set_replica(false);
     let logged = replication.log.is_active();
     let begin = move |worker: &mut Worker| {
-        worker.keyspace.settings.is_replica = false;
-        worker.keyspace.databases.iter_mut().for_each(Database::forget_own_expiries);
-        worker.keyspace.propagated.enabled = logged;
+        worker.keyspace_mut().settings.is_replica = false;
+        worker.keyspace_mut().databases.iter_mut().for_each(Database::forget_own_expiries);
+        worker.keyspace_mut().propagated.enabled = logged;
     };
     locked.on_all_workers(worker, begin).await;
     if has_diverged {
@@ -219,9 +197,9 @@ pub async fn become_primary(worker: &WorkerHandle) {
     }
     locked.release(worker);
     remember_primary(worker, None).await;
-    worker.borrow().update_restrictions();
+    update_restrictions(&worker.borrow());
     let resume = |worker: &mut Worker| {
-        worker.close_replicas();
+        close_replicas(worker);
         pause::end(worker, PauseBy::Promotion);
     };
     on_all_workers(worker, resume).await;
@@ -231,7 +209,7 @@ pub async fn become_primary(worker: &WorkerHandle) {
 /// primary. A former primary stops logging its writes while all stripes are locked, and keeps its
 /// log so that it can request a partial resynchronization.
 pub async fn follow(worker: &WorkerHandle, host: String, port: u16, failover: bool) {
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let _alone = replication.role_changes.lock().await;
     let was_replica = replication.is_replica();
     if was_replica {
@@ -244,34 +222,34 @@ pub async fn follow(worker: &WorkerHandle, host: String, port: u16, failover: bo
         // Clients cannot start new writes from here on. Writes already started still go into this
         // primary's log.
         let has_keys =
-            |worker: &Worker| worker.shared.workers.iter().any(|it| it.keys.load(Relaxed) > 0);
+            |worker: &Worker| worker.shared().workers.iter().any(|it| it.keys.load(Relaxed) > 0);
         replication.is_whole.fetch_or(has_keys(&worker.borrow()), Relaxed);
         replication.set_replica(true);
-        worker.borrow().update_restrictions();
+        update_restrictions(&worker.borrow());
         // Otherwise clients in WAIT would block forever.
-        worker.borrow_mut().wake_ack_waiters();
+        wake_ack_waiters(&mut worker.borrow_mut());
         super::failover::writes_settled(worker).await;
         let locked = lock_all(worker).await;
         let end = |worker: &mut Worker| {
-            worker.keyspace.settings.is_replica = true;
+            worker.keyspace_mut().settings.is_replica = true;
             worker.unblock_key_waits();
-            worker.keyspace.propagated.enabled = false;
+            worker.keyspace_mut().propagated.enabled = false;
         };
         locked.on_all_workers(worker, end).await;
         locked.release(worker);
     }
     replication.link().begin(host.clone(), port);
     remember_primary(worker, Some((host.clone(), port))).await;
-    worker.borrow().update_restrictions();
+    update_restrictions(&worker.borrow());
     // A replica keeps its sub-replicas until its data or replid changes: the new primary may never
     // answer, or may share the same history.
     if !was_replica {
-        on_all_workers(worker, Worker::close_replicas).await;
+        on_all_workers(worker, close_replicas).await;
     }
     on_worker(worker, 0, move |worker| {
-        worker.replication.next_attempt += 1;
-        let attempt = worker.replication.next_attempt;
-        worker.replication.following = Some(Following {
+        worker.node_mut().replication.next_attempt += 1;
+        let attempt = worker.node().replication.next_attempt;
+        worker.node_mut().replication.following = Some(Following {
             host,
             port,
             attempt,
@@ -280,8 +258,8 @@ pub async fn follow(worker: &WorkerHandle, host: String, port: u16, failover: bo
             linked: false,
             at_fault: false,
         });
-        let handle = worker.server.handle();
-        worker.server.spawn(link::follow(handle, attempt));
+        let handle = worker.server().handle();
+        worker.server_mut().spawn(link::follow(handle, attempt));
     })
     .await;
 }

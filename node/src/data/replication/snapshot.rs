@@ -1,6 +1,6 @@
 //! Takes snapshots for full syncs, SAVE and BGSAVE, one at a time and without forking.
 //!
-//! 1. **Wait.** Replicas that need a full sync are collected ([`Worker::start_sync_if_due`]), and
+//! 1. **Wait.** Replicas that need a full sync are collected ([`start_sync_if_due`]), and
 //!    all of them get the same snapshot.
 //! 2. **Snapshot point.** One worker, the *streamer*, briefly locks all stripes. Each worker starts
 //!    its part ([`ringfort_core::keyspace::snapshot`]), and the log's end is read as the offset for
@@ -23,9 +23,9 @@
 //!
 //! Only the files of SAVE and BGSAVE are compressed, if `rdbcompression` is set.
 
-mod gather;
-mod save;
-mod timeline;
+pub mod gather;
+pub mod save;
+pub mod timeline;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,6 +36,8 @@ use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::rdb::Format;
 use ringfort_core::store::{DetachedTables, SnapshotPart};
+use ringfort_engine::BackgroundWork;
+use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
@@ -48,9 +50,15 @@ use self::timeline::{SnapshotPurpose, Timeline};
 use super::pace::Pace;
 use super::serve::{WaitingReplica, full_resync_line};
 use super::{Replication, link, load, lock};
-use crate::data::background::BackgroundWork;
 use crate::data::file_sink::{FileResult, FileSink};
-use crate::data::locks::{TaskGuard, lock_all};
+use crate::data::replication::append_only::maintenance::configure_appender;
+use crate::data::replication::append_only::rewrite::rewrite_if_due;
+use crate::data::replication::load::{is_data_partial, log_own_writes};
+use crate::data::replication::serve::{begin_payload, fail_payload, send_file};
+use crate::data::replication::snapshot::save::start_scheduled_save;
+use crate::data::slot_moves::target::{
+    arriving_keyspaces, begin_arrivals_capture, captured_arrival,
+};
 use crate::data::worker::{Worker, WorkerHandle};
 use crate::startup::temporary_files;
 
@@ -224,8 +232,8 @@ impl FrozenDataset {
     async fn lend(&self, worker: &WorkerHandle, is_lent: bool) {
         let loan = is_lent.then(|| self.locked.loan());
         let lend = move |worker: &mut Worker| {
-            let own = worker.keyspace.own;
-            worker.replication.snapshot.loan =
+            let own = worker.keyspace().own;
+            worker.node_mut().replication.snapshot.loan =
                 loan.as_ref().map(|it| it.filter(|stripe| own.has(stripe)));
         };
         on_all_workers(worker, lend).await;
@@ -268,14 +276,14 @@ async fn snapshot_frozen(
     snapshot_options: SnapshotOptions,
 ) -> SnapshotPoint {
     let SnapshotOptions { purpose, mut options, field_times, log_it, readers } = snapshot_options;
-    if field_times && on_all_workers(worker, Worker::has_field_times).await.contains(&true) {
+    if field_times && on_all_workers(worker, has_field_times).await.contains(&true) {
         options.format.version = writer::FIELD_TIMES_VERSION;
     }
     let version = options.format.version;
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     // Do not use the node's role, which changes earlier. The log is this node's own until a role
     // change has locked all stripes.
-    let primary = !worker.borrow().keyspace.settings.is_replica;
+    let primary = !worker.borrow().keyspace().settings.is_replica;
     if log_it {
         start_log(&replication);
     }
@@ -283,18 +291,18 @@ async fn snapshot_frozen(
     let is_for_replicas = readers > 0;
     let begin = move |worker: &mut Worker| {
         // Only a role change disables propagation.
-        worker.keyspace.propagated.enabled |= primary && logged;
-        worker.replication.snapshot.is_starting = true;
+        worker.keyspace_mut().propagated.enabled |= primary && logged;
+        worker.node_mut().replication.snapshot.is_starting = true;
         worker.publish_memory_use();
-        let mut sizes = snapshot::begin(&mut worker.keyspace, options);
-        worker.begin_arrivals_capture(options, is_for_replicas, &mut sizes, primary && logged);
-        (sizes, worker.keyspace.stats.dirty)
+        let mut sizes = snapshot::begin(worker.keyspace_mut(), options);
+        begin_arrivals_capture(worker, options, is_for_replicas, &mut sizes, primary && logged);
+        (sizes, worker.keyspace().stats.dirty)
     };
     let parts = still.locked.on_all_workers(worker, begin).await;
     // A primary emits SELECT after the snapshot point. A replica's stream continues in its current
     // database.
     let stream_database =
-        on_worker(worker, 0, |worker| worker.replication.stream_database as u32).await;
+        on_worker(worker, 0, |worker| worker.node().replication.stream_database as u32).await;
     let database = (!primary).then_some(stream_database);
     if primary {
         replication.log.forget_database();
@@ -317,7 +325,7 @@ async fn snapshot_frozen(
     report.cut_us = cut_us;
     report.cuts += 1;
     report.timeline =
-        Some(Timeline::new(purpose, still.since_us, offset, worker.borrow().server.workers()));
+        Some(Timeline::new(purpose, still.since_us, offset, worker.borrow().server().workers()));
     report.keys_done = 0;
     report.keys_total = sizes.iter().map(|size| size.keys).sum();
     // A replica that has evicted keys no longer has the data of its offset.
@@ -325,14 +333,12 @@ async fn snapshot_frozen(
     SnapshotPoint { offset, replid, database, is_resumable, sizes, version, dirty, readers }
 }
 
-impl Worker {
-    /// Returns whether any hash field on this worker has an expiry time, including in slots being
-    /// imported.
-    fn has_field_times(&mut self) -> bool {
-        let has_some =
-            |keyspace: &Keyspace| keyspace.databases.iter().any(|it| it.field_expiries() > 0);
-        has_some(&self.keyspace) || self.arriving_keyspaces().any(|keyspace| has_some(keyspace))
-    }
+/// Returns whether any hash field on this worker has an expiry time, including in slots being
+/// imported.
+fn has_field_times(worker: &mut Worker) -> bool {
+    let has_some =
+        |keyspace: &Keyspace| keyspace.databases.iter().any(|it| it.field_expiries() > 0);
+    has_some(worker.keyspace()) || arriving_keyspaces(worker).any(|keyspace| has_some(keyspace))
 }
 
 pub fn start_log(replication: &Replication) {
@@ -351,26 +357,26 @@ pub fn start_log(replication: &Replication) {
 
 /// Starts the replication log on this primary, if it is not active.
 pub async fn begin_log(worker: &WorkerHandle) {
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     if replication.log.is_active() {
         return;
     }
     let still = FrozenDataset::begin(worker).await;
     start_log(&replication);
-    on_all_workers(worker, Worker::log_own_writes).await;
+    on_all_workers(worker, log_own_writes).await;
     still.end(worker).await;
 }
 
 /// Takes the exclusive right to take a snapshot. Returns false if a snapshot is in progress.
 pub fn try_reserve(worker: &Worker) -> bool {
-    let mut report = lock(&worker.shared.replication.snapshot);
+    let mut report = lock(&worker.node().shared.replication.snapshot);
     if report.busy {
         return false;
     }
     (report.busy, report.is_unwanted, report.wanted_by) = (true, false, WantedBy::Task);
     report.is_out_of_memory = false;
     drop(report);
-    worker.configure_appender();
+    configure_appender(worker);
     true
 }
 
@@ -382,7 +388,7 @@ pub fn give_up(worker: &mut Worker) {
 /// Aborts the running snapshot for lack of memory, which counts as a failure. Returns whether there
 /// was one.
 pub fn abort_for_memory(worker: &mut Worker) -> bool {
-    let mut report = lock(&worker.shared.replication.snapshot);
+    let mut report = lock(&worker.node().shared.replication.snapshot);
     let is_running = report.busy && !report.is_unwanted;
     report.is_out_of_memory |= is_running;
     drop(report);
@@ -409,21 +415,22 @@ pub fn forget_sink(worker: &mut Worker, id: u64) {
 }
 
 fn give_up_if(worker: &mut Worker, is_unwanted: impl FnOnce(&mut WantedBy) -> bool) {
-    let mut report = lock(&worker.shared.replication.snapshot);
+    let mut report = lock(&worker.node().shared.replication.snapshot);
     if report.busy && !report.is_unwanted && is_unwanted(&mut report.wanted_by) {
         report.is_unwanted = true;
         drop(report);
         // Defer this: this worker may be the streamer, and in the middle of handing over a chunk.
-        let handle = worker.server.handle();
-        worker.server.spawn(async move { handle.borrow_mut().post_all(abandon_if_unwanted) });
+        let handle = worker.server().handle();
+        worker.server_mut().spawn(async move { handle.borrow_mut().post_all(abandon_if_unwanted) });
     }
 }
 
 fn abandon_if_unwanted(worker: &mut Worker) {
-    let is_unwanted = lock(&worker.shared.replication.snapshot).is_unwanted;
-    if let Some(mut gather) = worker.replication.snapshot.gather.take_if(|_| is_unwanted) {
+    let is_unwanted = lock(&worker.node().shared.replication.snapshot).is_unwanted;
+    if let Some(mut gather) = worker.node_mut().replication.snapshot.gather.take_if(|_| is_unwanted)
+    {
         gather.abandon(worker);
-        worker.replication.snapshot.gather = Some(gather);
+        worker.node_mut().replication.snapshot.gather = Some(gather);
     }
 }
 
@@ -436,7 +443,7 @@ pub async fn interrupt(worker: &WorkerHandle) {
         next_iteration().await;
         // Another snapshot may begin as soon as this one has ended, and must be cancelled too.
         until(worker, |worker| {
-            let report = lock(&worker.shared.replication.snapshot);
+            let report = lock(&worker.node().shared.replication.snapshot);
             !report.busy || !report.is_unwanted
         })
         .await;
@@ -447,15 +454,15 @@ pub async fn interrupt(worker: &WorkerHandle) {
 /// rewrite. Call this once all workers have finished scanning their keys.
 pub fn release(worker: &WorkerHandle) {
     let mut worker = worker.borrow_mut();
-    lock(&worker.shared.replication.snapshot).busy = false;
+    lock(&worker.node().shared.replication.snapshot).busy = false;
     conditions::wake_all(&mut *worker);
-    worker.configure_appender();
+    configure_appender(&worker);
     worker.post(0, |worker| {
-        worker.start_sync_if_due();
-        worker.start_scheduled_save();
+        start_sync_if_due(worker);
+        start_scheduled_save(worker);
         // Do not start a rewrite after a cancellation, or it would starve the task that cancelled.
-        if !lock(&worker.shared.replication.snapshot).is_unwanted {
-            worker.rewrite_if_due();
+        if !lock(&worker.node().shared.replication.snapshot).is_unwanted {
+            rewrite_if_due(worker);
         }
     });
 }
@@ -471,7 +478,7 @@ impl SnapshotPoint {
         });
         let facts = writer::AuxFields {
             redis_version: ringfort_server::REDIS_VERSION,
-            created_at_seconds: worker.server.now().wall_ms / 1000,
+            created_at_seconds: worker.server().now().wall_ms / 1000,
             used_memory_bytes: worker.memory_bytes(),
             replication,
         };
@@ -487,168 +494,166 @@ async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>,
     let answer = {
         let mut worker = worker.borrow_mut();
         let header = cut.header(&worker);
-        let checksum = worker.config.persistence.rdbchecksum.then_some(0);
-        let (done, answer) = worker.server.calls_mut().expect();
-        let workers = worker.server.workers();
+        let checksum = worker.node().config.persistence.rdbchecksum.then_some(0);
+        let (done, answer) = worker.server_mut().calls_mut().expect();
+        let workers = worker.server().workers();
         let mut gather = ChunkMerger::new(sinks, workers, cut.sizes, checksum, mark, done);
         gather.write(&mut worker, header);
-        worker.replication.snapshot.gather = Some(gather);
-        let (streamer, credit) = (worker.server.id(), CREDIT_BYTES / workers as i64);
+        worker.node_mut().replication.snapshot.gather = Some(gather);
+        let (streamer, credit) = (worker.server().id(), CREDIT_BYTES / workers as i64);
         worker.post_all(move |worker| {
             let pace = Pace::begin();
-            worker.replication.snapshot.is_starting = false;
-            worker.replication.snapshot.producer =
+            worker.node_mut().replication.snapshot.is_starting = false;
+            worker.node_mut().replication.snapshot.producer =
                 Some(Producer { streamer, credit, pace, rests: false, hurries: false });
         });
         abandon_if_unwanted(&mut worker);
         answer
     };
     answer.await;
-    worker.borrow_mut().replication.snapshot.gather = None;
+    worker.borrow_mut().node_mut().replication.snapshot.gather = None;
 }
 
-impl Worker {
-    /// Serializes the next chunk of this worker's keys for the running snapshot and sends it to the
-    /// merging worker, or reports that none are left. Call this only if
-    /// [`WorkerSnapshot::has_work`] is true.
-    #[cold]
-    pub fn produce_chunk(&mut self) {
-        /// The chunks per turn in the lock queue. They take about a millisecond.
-        const CHUNKS_PER_TURN: usize = 64;
-        self.produce_chunk_with(self.replication.snapshot.loan.clone().as_ref());
-        self.queue_for_missed_stripes(BackgroundWork::Snapshot, |worker, loan| {
-            for _ in 0..CHUNKS_PER_TURN {
-                if worker.replication.snapshot.has_work() {
-                    worker.produce_chunk_with(Some(loan));
-                }
-            }
-        });
-    }
-
-    fn produce_chunk_with(&mut self, loan: Option<&Loan>) {
-        let mut freed: Vec<DetachedTables> = Vec::new();
-        let arriving = self.captured_arrival();
-        let arriving = arriving.and_then(|it| snapshot::step(it, CHUNK_ENTRIES, &mut freed));
-        let captured = arriving.or_else(|| {
-            self.background_step(loan, |worker| {
-                snapshot::step(&mut worker.keyspace, CHUNK_ENTRIES, &mut freed)
-            })
-        });
-        self.cron.detached.extend(freed);
-        match captured {
-            Some(captured) => self.bring(captured),
-            None => {
-                let producer = self.replication.snapshot.producer.take();
-                let streamer =
-                    producer.expect("the caller checked that there is a producer").streamer;
-                lock(&self.shared.replication.snapshot)
-                    .since_snapshot_point()
-                    .swept(self.server.id());
-                self.post(streamer, |worker| worker.take_end());
+/// Serializes the next chunk of this worker's keys for the running snapshot and sends it to the
+/// merging worker, or reports that none are left. Call this only if
+/// [`WorkerSnapshot::has_work`] is true.
+#[cold]
+pub fn produce_chunk(worker: &mut Worker) {
+    /// The chunks per turn in the lock queue. They take about a millisecond.
+    const CHUNKS_PER_TURN: usize = 64;
+    produce_chunk_with(worker, worker.node().replication.snapshot.loan.clone().as_ref());
+    worker.queue_for_missed_stripes(BackgroundWork::Snapshot, |worker, loan| {
+        for _ in 0..CHUNKS_PER_TURN {
+            if worker.node().replication.snapshot.has_work() {
+                produce_chunk_with(worker, Some(loan));
             }
         }
-    }
+    });
+}
 
-    /// Sends a chunk of the running snapshot to the worker that merges the chunks into one RDB.
-    pub fn bring(&mut self, captured: SnapshotPart) {
-        let Some(producer) = &mut self.replication.snapshot.producer else { return };
-        if captured.bytes.is_empty() && captured.entries == 0 {
+fn produce_chunk_with(worker: &mut Worker, loan: Option<&Loan>) {
+    let mut freed: Vec<DetachedTables> = Vec::new();
+    let arriving = captured_arrival(worker);
+    let arriving = arriving.and_then(|it| snapshot::step(it, CHUNK_ENTRIES, &mut freed));
+    let captured = arriving.or_else(|| {
+        worker.background_step(loan, |worker| {
+            snapshot::step(worker.keyspace_mut(), CHUNK_ENTRIES, &mut freed)
+        })
+    });
+    worker.free_later(freed);
+    match captured {
+        Some(captured) => bring(worker, captured),
+        None => {
+            let producer = worker.node_mut().replication.snapshot.producer.take();
+            let streamer = producer.expect("the caller checked that there is a producer").streamer;
+            lock(&worker.node().shared.replication.snapshot)
+                .since_snapshot_point()
+                .swept(worker.server().id());
+            worker.post(streamer, take_end);
+        }
+    }
+}
+
+/// Sends a chunk of the running snapshot to the worker that merges the chunks into one RDB.
+pub fn bring(worker: &mut Worker, captured: SnapshotPart) {
+    let (node, server, _) = worker.parts();
+    let Some(producer) = &mut node.replication.snapshot.producer else { return };
+    if captured.bytes.is_empty() && captured.entries == 0 {
+        return;
+    }
+    let (streamer, worker_id) = (producer.streamer, server.id());
+    producer.credit -= captured.bytes.len() as i64;
+    // Scale the count, because all workers produce keys in parallel.
+    producer.pace.count(captured.entries * server.workers() as u64);
+    node.replication.snapshot.keep_pace(node.config.persistence.rdb_key_save_delay);
+    let wants_crc = node.config.persistence.rdbchecksum;
+    let crc = if wants_crc { captured.bytes.checksum(0) } else { 0 };
+    worker.post(streamer, move |worker| take_chunk(worker, Chunk { worker_id, captured, crc }));
+}
+
+fn take_chunk(worker: &mut Worker, chunk: Chunk) {
+    let mut report = lock(&worker.node().shared.replication.snapshot);
+    report.keys_done += chunk.captured.entries;
+    report.since_snapshot_point().brought(
+        chunk.worker_id,
+        chunk.captured.entries,
+        chunk.captured.bytes.len(),
+    );
+    drop(report);
+    let Some(mut gather) = worker.node_mut().replication.snapshot.gather.take() else { return };
+    gather.chunk(worker, chunk);
+    worker.node_mut().replication.snapshot.gather = Some(gather);
+}
+
+/// Records that one worker has delivered its whole part of the running snapshot.
+fn take_end(worker: &mut Worker) {
+    let Some(mut gather) = worker.node_mut().replication.snapshot.gather.take() else { return };
+    gather.worker_ended(worker);
+    worker.node_mut().replication.snapshot.gather = Some(gather);
+}
+
+/// Records that `bytes` more of the snapshot were sent to the replica whose connection is
+/// `index` and `generation` on worker `home`. `usize::MAX` means that it has disconnected.
+pub fn payload_sent(
+    worker: &mut Worker,
+    home: usize,
+    index: ConnectionId,
+    generation: u32,
+    bytes: usize,
+) {
+    sink_sent(worker, bytes, |kind| {
+        matches!(kind, SinkKind::Replica(waiting)
+            if (waiting.worker, waiting.index, waiting.generation) == (home, index, generation))
+    });
+}
+
+fn sink_sent(worker: &mut Worker, bytes: usize, is_it: impl Fn(&SinkKind) -> bool) {
+    let Some(mut gather) = worker.node_mut().replication.snapshot.gather.take() else { return };
+    gather.sink_sent(worker, bytes, is_it);
+    worker.node_mut().replication.snapshot.gather = Some(gather);
+}
+
+// --- Full syncs ------------------------------------------------------------------------------
+
+/// Starts a full sync once the first waiting replica has waited for `repl-diskless-sync-delay`,
+/// or `repl-diskless-sync-max-replicas` are waiting. With `repl-diskless-sync no` it starts
+/// immediately. Runs on worker 0.
+pub fn start_sync_if_due(worker: &mut Worker) {
+    let config = &worker.node().config.replication;
+    let delay_ms = u64::from(config.repl_diskless_sync_delay_seconds) * 1000;
+    let enough = config.repl_diskless_sync_max_replicas as usize;
+    let diskless = config.repl_diskless_sync;
+    let waiters = {
+        let mut waiting = lock(&worker.node().shared.replication.waiting);
+        let Some(first) = waiting.first() else { return };
+        let waited = worker.server().now().mono_ms().saturating_sub(first.since_ms);
+        if is_data_partial(worker) {
             return;
         }
-        let (streamer, worker_id) = (producer.streamer, self.server.id());
-        producer.credit -= captured.bytes.len() as i64;
-        // Scale the count, because all workers produce keys in parallel.
-        producer.pace.count(captured.entries * self.server.workers() as u64);
-        self.replication.snapshot.keep_pace(self.config.persistence.rdb_key_save_delay);
-        let wants_crc = self.config.persistence.rdbchecksum;
-        let crc = if wants_crc { captured.bytes.checksum(0) } else { 0 };
-        self.post(streamer, move |worker| worker.take_chunk(Chunk { worker_id, captured, crc }));
-    }
+        let is_due = !diskless || waited >= delay_ms || enough > 0 && waiting.len() >= enough;
+        if !is_due || !try_reserve(worker) {
+            return;
+        }
+        let ids = waiting.iter().map(|waiting| waiting.replica.id).collect();
+        lock(&worker.node().shared.replication.snapshot).wanted_by = WantedBy::Replicas(ids);
+        std::mem::take(&mut *waiting)
+    };
+    // The first replica's worker is the streamer, which saves one message per chunk.
+    let streamer = waiters[0].worker;
+    worker.post(streamer, move |worker| {
+        let handle = worker.server().handle();
+        worker.server_mut().spawn(sync(handle, waiters, diskless));
+    });
+}
 
-    fn take_chunk(&mut self, chunk: Chunk) {
-        let mut report = lock(&self.shared.replication.snapshot);
-        report.keys_done += chunk.captured.entries;
-        report.since_snapshot_point().brought(
-            chunk.worker_id,
-            chunk.captured.entries,
-            chunk.captured.bytes.len(),
-        );
-        drop(report);
-        let Some(mut gather) = self.replication.snapshot.gather.take() else { return };
-        gather.chunk(self, chunk);
-        self.replication.snapshot.gather = Some(gather);
-    }
+/// Returns the RDB version to write unless hash fields have expiry times. Nothing else needs a
+/// newer version, whatever the reader announces.
+pub fn rdb_version(worker: &Worker) -> u16 {
+    worker.settings().keyspace.dump_version
+}
 
-    /// Records that one worker has delivered its whole part of the running snapshot.
-    fn take_end(&mut self) {
-        let Some(mut gather) = self.replication.snapshot.gather.take() else { return };
-        gather.worker_ended(self);
-        self.replication.snapshot.gather = Some(gather);
-    }
-
-    /// Records that `bytes` more of the snapshot were sent to the replica whose connection is
-    /// `index` and `generation` on `worker`. `usize::MAX` means that it has disconnected.
-    pub fn payload_sent(
-        &mut self,
-        worker: usize,
-        index: ConnectionId,
-        generation: u32,
-        bytes: usize,
-    ) {
-        self.sink_sent(bytes, |kind| {
-            matches!(kind, SinkKind::Replica(waiting)
-                if (waiting.worker, waiting.index, waiting.generation) == (worker, index, generation))
-        });
-    }
-
-    fn sink_sent(&mut self, bytes: usize, is_it: impl Fn(&SinkKind) -> bool) {
-        let Some(mut gather) = self.replication.snapshot.gather.take() else { return };
-        gather.sink_sent(self, bytes, is_it);
-        self.replication.snapshot.gather = Some(gather);
-    }
-
-    // --- Full syncs ------------------------------------------------------------------------------
-
-    /// Starts a full sync once the first waiting replica has waited for `repl-diskless-sync-delay`,
-    /// or `repl-diskless-sync-max-replicas` are waiting. With `repl-diskless-sync no` it starts
-    /// immediately. Runs on worker 0.
-    pub fn start_sync_if_due(&mut self) {
-        let config = &self.config.replication;
-        let delay_ms = u64::from(config.repl_diskless_sync_delay_seconds) * 1000;
-        let enough = config.repl_diskless_sync_max_replicas as usize;
-        let diskless = config.repl_diskless_sync;
-        let waiters = {
-            let mut waiting = lock(&self.shared.replication.waiting);
-            let Some(first) = waiting.first() else { return };
-            let waited = self.server.now().mono_ms().saturating_sub(first.since_ms);
-            if self.is_data_partial() {
-                return;
-            }
-            let is_due = !diskless || waited >= delay_ms || enough > 0 && waiting.len() >= enough;
-            if !is_due || !try_reserve(self) {
-                return;
-            }
-            let ids = waiting.iter().map(|waiting| waiting.replica.id).collect();
-            lock(&self.shared.replication.snapshot).wanted_by = WantedBy::Replicas(ids);
-            std::mem::take(&mut *waiting)
-        };
-        // The first replica's worker is the streamer, which saves one message per chunk.
-        let streamer = waiters[0].worker;
-        self.post(streamer, move |worker| {
-            let handle = worker.server.handle();
-            worker.server.spawn(sync(handle, waiters, diskless));
-        });
-    }
-
-    /// Returns the RDB version to write unless hash fields have expiry times. Nothing else needs a
-    /// newer version, whatever the reader announces.
-    pub fn rdb_version(&self) -> u16 {
-        self.settings.keyspace.dump_version
-    }
-
-    fn is_rdb_compat_9(&self) -> bool {
-        self.config.persistence.rdb_compat == crate::config::RdbCompat::Nine
-    }
+fn is_rdb_compat_9(worker: &Worker) -> bool {
+    worker.node().config.persistence.rdb_compat == crate::config::RdbCompat::Nine
 }
 
 /// Performs one full sync: takes a snapshot and sends it to all `waiters`. With `diskless` it is
@@ -656,9 +661,9 @@ impl Worker {
 async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool) {
     let (streamed, filed): (Vec<_>, Vec<_>) =
         waiters.into_iter().partition(|waiting| diskless && waiting.eof);
-    let version = worker.borrow().rdb_version();
+    let version = rdb_version(&worker.borrow());
     let count = streamed.len() + filed.len();
-    let field_times = !worker.borrow().is_rdb_compat_9()
+    let field_times = !is_rdb_compat_9(&worker.borrow())
         && streamed.iter().chain(&filed).all(|waiting| waiting.field_times);
     let options = {
         let worker = worker.borrow();
@@ -669,7 +674,7 @@ async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool
             reference_bytes_min: REFERENCE_BYTES_MIN,
             held_bytes_min: HELD_BYTES_MIN,
             part_bytes: CHUNK_BYTES,
-            now: worker.server.now().wall_ms,
+            now: worker.server().now().wall_ms,
         }
     };
     let options = SnapshotOptions {
@@ -681,12 +686,12 @@ async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool
     };
     let mut cut = cut(&worker, options).await;
     let mut readers = std::mem::take(&mut cut.readers).into_iter();
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let mark = crate::random::hex();
     let mark: [u8; 40] = mark.as_bytes().try_into().expect("the end mark has 40 digits");
     let line = full_resync_line(&cut.replid, cut.offset);
     let mut sinks = Vec::new();
-    let streamer = worker.borrow().server.id();
+    let streamer = worker.borrow().server().id();
     for waiting in streamed.iter().chain(&filed) {
         replication.counters.sync_full.fetch_add(1, Relaxed);
         let mut first = if waiting.by_sync { Vec::new() } else { line.clone().into_bytes() };
@@ -700,7 +705,7 @@ async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool
         let reader = readers.next().flatten();
         let waiting = waiting.clone();
         worker.borrow_mut().post(waiting.worker, move |worker| {
-            worker.begin_payload(&waiting, reader, first, streamer, by_file);
+            begin_payload(worker, &waiting, reader, first, streamer, by_file);
         });
     }
     // Replicas that need a length prefix are served from a temporary file.
@@ -730,8 +735,8 @@ async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool
         for waiting in filed {
             let file = opened.as_ref().ok().cloned();
             worker.borrow_mut().post(waiting.worker, move |worker| match file {
-                Some(file) => worker.send_file(&waiting, file),
-                None => worker.fail_payload(&waiting),
+                Some(file) => send_file(worker, &waiting, file),
+                None => fail_payload(worker, &waiting),
             });
         }
         let _ = blocking(&worker, move || std::fs::remove_file(&path)).await;
@@ -742,14 +747,14 @@ async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool
 
 /// Creates a file sink for a snapshot. Also returns a future for the result of writing the file.
 fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, Reply<FileResult>) {
-    let (reply_to, answer) = ReplyTo::new(worker.server.id());
+    let (reply_to, answer) = ReplyTo::new(worker.server().id());
     let sink = FileSink::create(
         worker,
         path,
-        |worker, bytes| worker.sink_sent(bytes, |kind| matches!(kind, SinkKind::File(_))),
+        |worker, bytes| sink_sent(worker, bytes, |kind| matches!(kind, SinkKind::File(_))),
         move |worker, done| {
             if done.is_err() {
-                worker.sink_sent(usize::MAX, |kind| matches!(kind, SinkKind::File(_)));
+                sink_sent(worker, usize::MAX, |kind| matches!(kind, SinkKind::File(_)));
             }
             reply_to.send(worker, done);
         },

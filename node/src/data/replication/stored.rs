@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::error::Error;
+use ringfort_engine::locks::lock_all;
 use ringfort_server::tasks::blocking_io;
 
 use super::load::{Duplicates, LoadFailure, LoadGuard, commit, commit_with, open, read_file};
 use super::snapshot::{self, FrozenDataset};
 use super::{Loading, append_only};
-use crate::data::locks::lock_all;
+use crate::data::replication::load::{
+    drop_load, log_own_writes, resume_replication_at, try_begin_load,
+};
 use crate::data::worker::{Worker, WorkerHandle};
 use crate::disk;
 use crate::startup::temporary_files;
@@ -22,7 +25,7 @@ pub async fn keep_received(worker: &WorkerHandle, path: &Path) {
     if append_only::begin_with(worker, path).await {
         return;
     }
-    let name = PathBuf::from(worker.borrow().config.persistence.dbfilename.to_string());
+    let name = PathBuf::from(worker.borrow().node().config.persistence.dbfilename.to_string());
     let path = path.to_owned();
     let rename = move || {
         disk::rename(&path, &name).inspect_err(|_| {
@@ -37,7 +40,7 @@ pub async fn keep_received(worker: &WorkerHandle, path: &Path) {
 /// DEBUG RELOAD: saves if `saves` is set, then replaces the dataset with the configured RDB file.
 /// Writes are blocked throughout, because any between the save and the load would be lost.
 pub async fn reload(worker: &WorkerHandle, saves: bool) -> Result<(), Error> {
-    let load_guard = worker.borrow().try_begin_load();
+    let load_guard = try_begin_load(&worker.borrow());
     let load_guard = load_guard.ok_or(Error::new("ERR Another load is in progress"))?;
     snapshot::interrupt(worker).await;
     let still = FrozenDataset::begin(worker).await;
@@ -57,8 +60,8 @@ async fn reload_still(
         let saved = snapshot::save_locked(worker, Some(still)).await;
         saved.map_err(|error| Error::text(format!("ERR {error}")))?;
     }
-    let replication = Arc::clone(&worker.borrow().shared.replication);
-    let path = PathBuf::from(worker.borrow().config.persistence.dbfilename.to_string());
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    let path = PathBuf::from(worker.borrow().node().config.persistence.dbfilename.to_string());
     let loaded = async {
         let file = open(worker, &path).await?;
         // This only resets the load counters. Clients wait for the locks, so they need not be
@@ -76,16 +79,16 @@ async fn reload_still(
     let loaded: Result<(), LoadFailure> = loaded.await;
     loaded.map_err(|error| {
         crate::warning!("DEBUG RELOAD: {error}");
-        worker.borrow_mut().drop_load(load_guard.number);
+        drop_load(&mut worker.borrow_mut(), load_guard.number);
         Error::new("ERR Error trying to load the RDB dump, check server logs.")
     })
 }
 
 /// Loads the AOF or the RDB file at startup. After an error the node must not start.
 pub async fn load_at_start(worker: &WorkerHandle) -> Result<(), String> {
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     // The cluster may make this node a replica meanwhile; its full sync has to wait for this load.
-    let load_guard = worker.borrow().try_begin_load().ok_or("Another load is in progress")?;
+    let load_guard = try_begin_load(&worker.borrow()).ok_or("Another load is in progress")?;
     load_files(worker, &load_guard).await?;
     replication.loading.end();
     replication.update_loading();
@@ -94,7 +97,7 @@ pub async fn load_at_start(worker: &WorkerHandle) -> Result<(), String> {
 
 async fn load_files(worker: &WorkerHandle, load_guard: &LoadGuard) -> Result<(), String> {
     temporary_files::warn_of_leftovers();
-    if worker.borrow().config.persistence.appendonly {
+    if worker.borrow().node().config.persistence.appendonly {
         return append_only::begin(worker, load_guard).await;
     }
     if let Some(found) = append_only::AofDirectory::of(&worker.borrow()).found() {
@@ -111,8 +114,8 @@ async fn load_files(worker: &WorkerHandle, load_guard: &LoadGuard) -> Result<(),
 /// replica asks its primary to continue from there, and a primary keeps them as its secondary
 /// replid. After an error the node must not start.
 pub async fn load_snapshot(worker: &WorkerHandle, load_guard: &LoadGuard) -> Result<(), String> {
-    let path = PathBuf::from(worker.borrow().config.persistence.dbfilename.to_string());
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let path = PathBuf::from(worker.borrow().node().config.persistence.dbfilename.to_string());
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let follows = replication.is_replica();
     let metadata = match std::fs::metadata(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -122,7 +125,7 @@ pub async fn load_snapshot(worker: &WorkerHandle, load_guard: &LoadGuard) -> Res
     let at_fault = |fault: LoadFailure| format!("{}: {fault}", path.display());
     let started = std::time::Instant::now();
     crate::notice!("Loading RDB file {}, {} bytes", path.display(), metadata.len());
-    let now_s = worker.borrow().server.now().wall_ms / 1000;
+    let now_s = worker.borrow().server().now().wall_ms / 1000;
     // Do this before the first await, so that no client sees an empty node or starts another load.
     replication.loading.begin(Loading::REFUSING, metadata.len(), now_s);
     replication.update_loading();
@@ -136,7 +139,7 @@ pub async fn load_snapshot(worker: &WorkerHandle, load_guard: &LoadGuard) -> Res
     commit(worker, load_guard, Duplicates::Refuse, |worker| {
         let (Some(replid), Some(offset)) = (position.replid, position.offset) else { return };
         if has_checksum {
-            return worker.resume_replication_at(replid, offset, position.database.unwrap_or(0));
+            return resume_replication_at(worker, replid, offset, position.database.unwrap_or(0));
         }
         replication.is_whole.store(true, Relaxed);
         crate::notice!(
@@ -148,7 +151,7 @@ pub async fn load_snapshot(worker: &WorkerHandle, load_guard: &LoadGuard) -> Res
     .map_err(|error| at_fault(error.into()))?;
     // Enable logging before clients are served and before any key expires.
     let locked = lock_all(worker).await;
-    locked.on_all_workers(worker, Worker::log_own_writes).await;
+    locked.on_all_workers(worker, log_own_writes).await;
     locked.release(worker);
     let keys = replication.loading.keys_loaded.load(Relaxed);
     let expired = replication.loading.keys_expired.load(Relaxed);

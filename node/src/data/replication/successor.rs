@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::propagation::commands::write_command;
 
 use super::{Replica, next_ack};
+use crate::data::replication::ack::request_last_acks;
 use crate::data::worker::WorkerHandle;
 
 /// The milliseconds that SHUTDOWN FAILOVER allows for replicas to acknowledge the end of the
@@ -19,7 +20,7 @@ const ANSWER_MS: u64 = 1_000;
 /// take over. Gives up if none catches up in time or any is too old a version. Writes must stay
 /// paused from before this call until the process exits.
 pub async fn name_successor(worker: &WorkerHandle) {
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     if replication.is_replica() {
         return;
     }
@@ -30,7 +31,7 @@ pub async fn name_successor(worker: &WorkerHandle) {
         return;
     }
     let end = replication.log.end();
-    worker.borrow_mut().request_last_acks();
+    request_last_acks(&mut worker.borrow_mut());
     let has_all = |replica: &Replica| replica.member.is_some() && replica.ack.load(Relaxed) >= end;
     let Some(successor) = wait_for_replica(worker, has_all).await else {
         crate::notice!("Unable to find a replica to perform the auto failover on shutdown.");
@@ -44,7 +45,7 @@ pub async fn name_successor(worker: &WorkerHandle) {
     // Append directly, because the stream is paused and will never resume.
     replication.log.append_keyless(&order);
     let told = replication.log.end();
-    worker.borrow_mut().request_last_acks();
+    request_last_acks(&mut worker.borrow_mut());
     let knows = |replica: &Replica| replica.id == successor.id && replica.ack.load(Relaxed) >= told;
     wait_for_replica(worker, knows).await;
 }
@@ -53,7 +54,7 @@ async fn wait_for_replica(
     worker: &WorkerHandle,
     is_wanted: impl Fn(&Replica) -> bool,
 ) -> Option<Arc<Replica>> {
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + ANSWER_MS;
     loop {
         // Register the wait first, so that an acknowledgement between the check and the await is

@@ -21,10 +21,10 @@ use super::model::Model;
 use super::random::Random;
 use super::stored;
 use crate::config::{ConfigSource, Loader};
-use crate::data::locks::all_stripes;
 use crate::data::shared::Shared;
 use crate::data::start::{create_worker, restrict_until_loaded};
 use crate::data::worker::{Worker, WorkerHandle};
+use ringfort_engine::locks::all_stripes;
 
 /// The counters that a worker keeps in thread-local storage.
 #[derive(Clone, Copy, Default)]
@@ -185,7 +185,7 @@ impl Node {
     pub fn data(&self) -> Option<Model> {
         let mut worker = self.workers[0].handle.borrow_mut();
         let (worker, mut model) = (worker.lock(&all_stripes())?, Model::default());
-        for (number, database) in worker.keyspace.databases.iter().enumerate() {
+        for (number, database) in worker.keyspace().databases.iter().enumerate() {
             for (stripe, _) in database.stripe_lens(false) {
                 database.sample_stripe(stripe, 0, usize::MAX, false, |entry| {
                     stored::add_entry(&mut model, number, entry);

@@ -26,10 +26,10 @@
 //! A replica that is promoted in between deletes the keys of those slots that it does not own by
 //! then.
 
-mod export;
-mod source;
-mod target;
-mod throttle;
+pub mod export;
+pub mod source;
+pub mod target;
+pub mod throttle;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,13 +37,11 @@ use std::sync::Arc;
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::propagation::migration::SlotExporter;
 use ringfort_core::slot::Slot;
-use ringfort_server::lock;
+use ringfort_server::{ConnectionId, lock};
 
 use super::worker::Worker;
-use ringfort_server::ConnectionId;
 
 pub use export::Export;
 pub use source::give;
@@ -85,52 +83,41 @@ pub struct SlotMoves {
     at_primary: BTreeMap<NodeId, SlotSet>,
 }
 
-impl Worker {
-    /// Reports the pending propagated commands to the outgoing slot migrations. Call this before
-    /// the commands are moved elsewhere and before their stripes are unlocked.
-    #[inline]
-    pub fn follow_propagated(&mut self) {
-        self.tell_departures(|departure, keyspace| {
-            departure.follow(keyspace, &keyspace.propagated)
-        });
-    }
+/// Reports the pending propagated commands to the outgoing slot migrations. Call this before
+/// the commands are moved elsewhere and before their stripes are unlocked.
+#[inline]
+pub fn follow_propagated(worker: &mut Worker) {
+    tell_departures(worker, |departure, keyspace| departure.follow(keyspace, &keyspace.propagated));
+}
 
-    fn tell_departures(&self, tell: impl Fn(&mut SlotExporter, &Keyspace)) {
-        let leaving = self.cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
-        for OutgoingMigration { export, .. } in leaving {
-            let mut backlog_bytes = 0;
-            for departure in &export.departures {
-                let mut departure = lock(departure);
-                tell(&mut departure, &self.keyspace);
-                backlog_bytes += departure.backlog_bytes();
-            }
-            let limit_bytes = self.server.settings().output_replica.hard_bytes;
-            if limit_bytes > 0 && backlog_bytes > limit_bytes {
-                export.fail_at_limit("hard", limit_bytes);
-            }
+fn tell_departures(worker: &Worker, tell: impl Fn(&mut SlotExporter, &Keyspace)) {
+    let leaving = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
+    for OutgoingMigration { export, .. } in leaving {
+        let mut backlog_bytes = 0;
+        for departure in &export.departures {
+            let mut departure = lock(departure);
+            tell(&mut departure, worker.keyspace());
+            backlog_bytes += departure.backlog_bytes();
+        }
+        let limit_bytes = worker.server().settings().output_replica.hard_bytes;
+        if limit_bytes > 0 && backlog_bytes > limit_bytes {
+            export.fail_at_limit("hard", limit_bytes);
         }
     }
+}
 
-    /// Tells the outgoing slot migrations that a script's writes to this key, which were already
-    /// reported to them, have been rolled back.
-    pub fn follow_undone(&mut self, database: usize, key: &[u8]) {
-        self.tell_departures(|departure, keyspace| departure.take_back(keyspace, database, key));
-    }
+/// Tells the outgoing slot migrations that a script's writes to this key, which were already
+/// reported to them, have been rolled back.
+pub fn follow_undone(worker: &mut Worker, database: usize, key: &[u8]) {
+    tell_departures(worker, |departure, keyspace| departure.take_back(keyspace, database, key));
+}
 
-    /// Takes this worker's pending propagated commands, after reporting them to any outgoing slot
-    /// migrations, for a caller that appends them to the replication log together with others.
-    pub fn take_propagated(&mut self) -> PropagatedCommands {
-        self.follow_propagated();
-        self.keyspace.propagated.take()
-    }
+#[inline]
+pub fn gives_slots(worker: &Worker) -> bool {
+    worker.node().cluster.as_ref().is_some_and(|cluster| !cluster.moves.leaving.is_empty())
+}
 
-    #[inline]
-    pub fn gives_slots(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| !cluster.moves.leaving.is_empty())
-    }
-
-    /// Returns the members of `slots` that this worker owns, in ascending order.
-    fn own_slots(&self, slots: &SlotSet) -> Vec<Slot> {
-        slots.iter().filter(|slot| self.keyspace.own.has(slot.stripe())).collect()
-    }
+/// Returns the members of `slots` that this worker owns, in ascending order.
+fn own_slots(worker: &Worker, slots: &SlotSet) -> Vec<Slot> {
+    slots.iter().filter(|slot| worker.keyspace().own.has(slot.stripe())).collect()
 }

@@ -16,6 +16,7 @@ use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_core::propagation::migration::{ExportStep, QueueMark, SlotExporter};
 use ringfort_core::resp::Value;
+use ringfort_engine::BackgroundWork;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, sleep_ms, task_at};
@@ -24,7 +25,10 @@ use ringfort_server::{WorkerId, lock};
 use super::super::replication::{begin_log, writes_settled};
 use super::super::worker::{Worker, WorkerHandle};
 use super::{Export, HELD_BYTES_MIN, Halts, OutgoingMigration};
-use crate::data::background::BackgroundWork;
+use crate::data::cluster::tell_control;
+use crate::data::slot_moves::own_slots;
+use crate::data::slot_moves::target::tell_replicas_of_leave;
+use crate::data::slot_moves::throttle::is_export_behind;
 
 /// The number of entries that a slot migration scans per event loop iteration, during which clients
 /// wait.
@@ -56,20 +60,20 @@ struct Destination {
 /// Runs the slot migration `name`: sends the keys of `slots` to the node at `host:port`, and
 /// reports progress to the cluster's control thread.
 pub async fn give(worker: WorkerHandle, name: NodeId, slots: SlotSet, host: String, port: u16) {
-    let Some(export) = worker.borrow_mut().export(name) else { return };
+    let Some(export) = export_named(&mut worker.borrow_mut(), name) else { return };
     let destination = {
         let worker = worker.borrow();
-        let replication = &worker.config.replication;
+        let replication = &worker.node().config.replication;
         let user = replication.masteruser.to_string().into_bytes();
         let target = Target {
             host,
             port,
-            is_tls: worker.config.tls.tls_replication,
+            is_tls: worker.node().config.tls.tls_replication,
             user: Some(user).filter(|user| !user.is_empty()),
             password: replication.masterauth.as_option().map(<[u8]>::to_vec),
             ..Target::default()
         };
-        let timeout_ms = worker.config.cluster.cluster_node_timeout_ms.max(1_000) as u64;
+        let timeout_ms = worker.node().config.cluster.cluster_node_timeout_ms.max(1_000) as u64;
         Destination { name, export, target: Arc::new(target), timeout_ms }
     };
     let send = async {
@@ -87,9 +91,10 @@ impl Destination {
     async fn watch(&self, worker: &WorkerHandle) {
         let name = self.name;
         let mut over_since_ms = None;
-        while worker.borrow_mut().leaving(name).is_some() {
+        while leaving(&mut worker.borrow_mut(), name).is_some() {
             let (limit, now_ms) = {
-                let server = &worker.borrow().server;
+                let borrowed = worker.borrow();
+                let server = borrowed.server();
                 (server.settings().output_replica, server.now().mono_ms())
             };
             if limit.soft_bytes == 0 || self.export.backlog_bytes() <= limit.soft_bytes {
@@ -98,7 +103,9 @@ impl Destination {
                 self.export.fail_at_limit("soft", limit.soft_bytes);
             }
             if let Err(why) = self.export.check() {
-                worker.borrow_mut().tell_control(move |control| control.copy_failed(name, &why));
+                tell_control(&mut worker.borrow_mut(), move |control| {
+                    control.copy_failed(name, &why)
+                });
                 return;
             }
             sleep_ms(worker, WATCH_MS).await;
@@ -110,12 +117,12 @@ impl Destination {
         let queues = self.establish(worker, &slots).await?;
         // The migration tracks changes through propagated commands, so the log must be active.
         begin_log(worker).await;
-        worker.borrow_mut().tell_replicas_of_leave(name, slots.clone());
+        tell_replicas_of_leave(&mut worker.borrow_mut(), name, slots.clone());
         on_all_workers(worker, move |worker| {
             worker.publish_propagated();
-            let departure = SlotExporter::new(worker.own_slots(&slots), queues, HELD_BYTES_MIN);
-            if let Some(export) = worker.export(name) {
-                *lock(&export.departures[worker.server.id()]) = departure;
+            let departure = SlotExporter::new(own_slots(worker, &slots), queues, HELD_BYTES_MIN);
+            if let Some(export) = export_named(worker, name) {
+                *lock(&export.departures[worker.server().id()]) = departure;
             }
         })
         .await;
@@ -124,30 +131,35 @@ impl Destination {
         let _ = self.ask(worker, &[b"SNAPSHOT-EOF", name.as_bytes()]).await;
         self.tell(worker, MigrationStage::Following, self.export.backlog_bytes());
         self.catch_up(worker).await?;
-        while worker.borrow().halts().before_pause || !self.may_hold_writes(worker).await {
+        while halts(&worker.borrow()).before_pause || !self.may_hold_writes(worker).await {
             self.halt(worker, MigrationStage::Following).await?;
         }
         let until_ms = ringfort_net::clock::monotonic_us() / 1000 + HELD_MS;
-        on_all_workers(worker, move |worker| worker.hold_writes(name, until_ms)).await;
+        on_all_workers(worker, move |worker| hold_writes(worker, name, until_ms)).await;
         writes_settled(worker).await;
         self.catch_up(worker).await?;
         self.ask(worker, &[b"READY", name.as_bytes()]).await?;
-        while worker.borrow().halts().before_grant {
+        while halts(&worker.borrow()).before_grant {
             self.halt(worker, MigrationStage::Holding).await?;
         }
         let held =
-            on_all_workers(worker, move |worker| worker.hold_writes_for_grant(name, until_ms));
+            on_all_workers(worker, move |worker| hold_writes_for_grant(worker, name, until_ms));
         if held.await.contains(&false) {
             return Err("Timed out before streaming completed".to_owned());
         }
         self.export.check()?;
-        worker.borrow_mut().tell_control(move |control| control.slots_copied(name));
+        tell_control(&mut worker.borrow_mut(), move |control| control.slots_copied(name));
         Ok(())
     }
 
     async fn may_hold_writes(&self, worker: &WorkerHandle) -> bool {
-        let control =
-            worker.borrow().cluster.as_ref().expect("slots migrate only in cluster mode").control;
+        let control = worker
+            .borrow()
+            .node()
+            .cluster
+            .as_ref()
+            .expect("slots migrate only in cluster mode")
+            .control;
         let name = self.name;
         call_on(worker, control, move |control| control.may_hold_writes(name)).await
     }
@@ -165,15 +177,20 @@ impl Destination {
 
     fn tell(&self, worker: &WorkerHandle, stage: MigrationStage, waiting_bytes: usize) {
         let name = self.name;
-        worker.borrow_mut().tell_control(move |control| {
+        tell_control(&mut worker.borrow_mut(), move |control| {
             control.report_copy_progress(name, stage, waiting_bytes as u64);
         });
     }
 
     /// Opens the slot migration on the target node. Returns the target's number of workers.
     async fn establish(&self, worker: &WorkerHandle, slots: &SlotSet) -> Result<usize, String> {
-        let control =
-            worker.borrow().cluster.as_ref().expect("slots migrate only in cluster mode").control;
+        let control = worker
+            .borrow()
+            .node()
+            .cluster
+            .as_ref()
+            .expect("slots migrate only in cluster mode")
+            .control;
         let myself = call_on(worker, control, |control| control.my_id());
         let myself = myself.await;
         let ranges = slots.ranges().flat_map(|(first, last)| [first, last]);
@@ -192,7 +209,7 @@ impl Destination {
         match ask(worker, &self.target, words, self.timeout_ms).await {
             Ok(Value::Error(text)) => Err(String::from_utf8_lossy(&text).into_owned()),
             Ok(value) => {
-                self.export.note_answer(worker.borrow().server.now().mono_ms());
+                self.export.note_answer(worker.borrow().server().now().mono_ms());
                 Ok(value)
             }
             Err(OutgoingError::Unreachable(reason)) => {
@@ -209,7 +226,7 @@ impl Destination {
     /// changes made before the call, and few later changes are queued. While writes are paused for
     /// the migration, none are queued.
     async fn catch_up(&self, worker: &WorkerHandle) -> Result<(), String> {
-        let (here, workers) = (worker.borrow().server.id(), worker.borrow().server.workers());
+        let (here, workers) = (worker.borrow().server().id(), worker.borrow().server().workers());
         let behind = Arc::new(AtomicUsize::new(workers));
         let sent = (0..workers).map(async |id| {
             let (destination, behind) = (self.clone(), Arc::clone(&behind));
@@ -239,7 +256,7 @@ impl Destination {
         let (mut mark, mut has_caught_up) = (None, false);
         let (mut told_ms, mut parts_in_a_row) = (0, 0);
         loop {
-            let (next, is_close) = worker.borrow_mut().next_export_part(name, &mut mark)?;
+            let (next, is_close) = next_export_part(&mut worker.borrow_mut(), name, &mut mark)?;
             if is_close && !std::mem::replace(&mut has_caught_up, true) {
                 behind.fetch_sub(1, Relaxed);
             }
@@ -264,7 +281,7 @@ impl Destination {
             if is_done {
                 return Ok(());
             }
-            let now_ms = worker.borrow().server.now().mono_ms();
+            let now_ms = worker.borrow().server().now().mono_ms();
             if now_ms >= told_ms + 100 {
                 told_ms = now_ms;
                 self.tell(worker, MigrationStage::Copying, self.export.backlog_bytes());
@@ -284,94 +301,99 @@ impl Destination {
     }
 }
 
-impl Worker {
-    fn halts(&self) -> Halts {
-        self.cluster.as_ref().map(|cluster| cluster.moves.halts).unwrap_or_default()
-    }
+fn halts(worker: &Worker) -> Halts {
+    worker.node().cluster.as_ref().map(|cluster| cluster.moves.halts).unwrap_or_default()
+}
 
-    fn leaving(&mut self, name: NodeId) -> Option<&mut OutgoingMigration> {
-        self.cluster.as_mut()?.moves.leaving.iter_mut().find(|leaving| leaving.name == name)
-    }
+fn leaving(worker: &mut Worker, name: NodeId) -> Option<&mut OutgoingMigration> {
+    worker
+        .node_mut()
+        .cluster
+        .as_mut()?
+        .moves
+        .leaving
+        .iter_mut()
+        .find(|leaving| leaving.name == name)
+}
 
-    fn export(&mut self, name: NodeId) -> Option<Arc<Export>> {
-        self.leaving(name).map(|leaving| Arc::clone(&leaving.export))
-    }
+fn export_named(worker: &mut Worker, name: NodeId) -> Option<Arc<Export>> {
+    leaving(worker, name).map(|leaving| Arc::clone(&leaving.export))
+}
 
-    /// Returns what to send next for slot migration `name`, and whether this worker has caught up
-    /// once that is sent. `mark` is the queue position that it must pass to have caught up; the
-    /// first call after the initial scan of the keys sets it.
-    fn next_export_part(
-        &mut self,
-        name: NodeId,
-        mark: &mut Option<QueueMark>,
-    ) -> Result<(ExportStep, bool), String> {
-        // Report this iteration's changes to the departure before reading from it.
-        self.publish_propagated();
-        let leaving = self.leaving(name).ok_or("The migration was cancelled")?;
-        let (export, holds_writes) = (Arc::clone(&leaving.export), leaving.holds_writes);
-        let mut departure = lock(&export.departures[self.server.id()]);
-        if mark.is_none() {
-            *mark = departure.mark();
-        }
-        let worker = self.guard();
-        let next = departure.next(&worker.keyspace, ENTRIES_PER_ITERATION);
-        let is_close = next == ExportStep::Nothing
-            || !holds_writes
-                && mark.as_ref().is_some_and(|mark| departure.has_passed(mark))
-                && !worker.is_export_behind(&departure);
-        // Before the guard, which reports writes to the departure.
-        drop(departure);
-        drop(worker);
-        self.queue_for_missed_stripes(BackgroundWork::Export, move |worker, loan| {
-            let Some(export) = worker.export(name) else { return };
-            worker.background_step(Some(loan), |worker| {
-                let mut departure = lock(&export.departures[worker.server.id()]);
-                departure.sweep(&worker.keyspace, ENTRIES_PER_ITERATION);
-            });
+/// Returns what to send next for slot migration `name`, and whether this worker has caught up
+/// once that is sent. `mark` is the queue position that it must pass to have caught up; the
+/// first call after the initial scan of the keys sets it.
+fn next_export_part(
+    worker: &mut Worker,
+    name: NodeId,
+    mark: &mut Option<QueueMark>,
+) -> Result<(ExportStep, bool), String> {
+    // Report this iteration's changes to the departure before reading from it.
+    worker.publish_propagated();
+    let leaving = leaving(worker, name).ok_or("The migration was cancelled")?;
+    let (export, holds_writes) = (Arc::clone(&leaving.export), leaving.holds_writes);
+    let mut departure = lock(&export.departures[worker.server().id()]);
+    if mark.is_none() {
+        *mark = departure.mark();
+    }
+    let locked = worker.guard();
+    let next = departure.next(locked.keyspace(), ENTRIES_PER_ITERATION);
+    let is_close = next == ExportStep::Nothing
+        || !holds_writes
+            && mark.as_ref().is_some_and(|mark| departure.has_passed(mark))
+            && !is_export_behind(&locked, &departure);
+    // Before the guard, which reports writes to the departure.
+    drop(departure);
+    drop(locked);
+    worker.queue_for_missed_stripes(BackgroundWork::Export, move |worker, loan| {
+        let Some(export) = export_named(worker, name) else { return };
+        worker.background_step(Some(loan), |worker| {
+            let mut departure = lock(&export.departures[worker.server().id()]);
+            departure.sweep(worker.keyspace(), ENTRIES_PER_ITERATION);
         });
-        export.check()?;
-        Ok((next, is_close))
-    }
+    });
+    export.check()?;
+    Ok((next, is_close))
+}
 
-    /// Registers the outgoing slot migration `name` on this worker. The cluster's control thread
-    /// later orders its end, which undoes its effects, so nothing may be done for a migration that
-    /// is no longer registered.
-    pub fn begin_export(&mut self, name: NodeId, export: Arc<Export>) {
-        if let Some(cluster) = &mut self.cluster {
-            cluster.moves.leaving.push(OutgoingMigration { name, export, holds_writes: false });
-        }
+/// Registers the outgoing slot migration `name` on this worker. The cluster's control thread
+/// later orders its end, which undoes its effects, so nothing may be done for a migration that
+/// is no longer registered.
+pub fn begin_export(worker: &mut Worker, name: NodeId, export: Arc<Export>) {
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.moves.leaving.push(OutgoingMigration { name, export, holds_writes: false });
     }
+}
 
-    fn hold_writes(&mut self, name: NodeId, until_ms: u64) {
-        if let Some(leaving) = self.leaving(name) {
-            leaving.holds_writes = true;
-            pause::start(self, PauseBy::SlotMove, until_ms, PauseMode::Write);
-        }
+fn hold_writes(worker: &mut Worker, name: NodeId, until_ms: u64) {
+    if let Some(leaving) = leaving(worker, name) {
+        leaving.holds_writes = true;
+        pause::start(worker, PauseBy::SlotMove, until_ms, PauseMode::Write);
     }
+}
 
-    /// Extends the write pause of slot migration `name` until the cluster confirms who owns the
-    /// slots, because the target has all data and may own them from now on. Returns false if the
-    /// migration has already ended, or the pause did at `until_ms`.
-    fn hold_writes_for_grant(&mut self, name: NodeId, until_ms: u64) -> bool {
-        if self.server.now().mono_ms() >= until_ms {
-            return false;
-        }
-        self.hold_writes(name, u64::MAX);
-        let export = self.export(name);
-        export.map(|export| lock(&export.departures[self.server.id()]).end()).is_some()
+/// Extends the write pause of slot migration `name` until the cluster confirms who owns the
+/// slots, because the target has all data and may own them from now on. Returns false if the
+/// migration has already ended, or the pause did at `until_ms`.
+fn hold_writes_for_grant(worker: &mut Worker, name: NodeId, until_ms: u64) -> bool {
+    if worker.server().now().mono_ms() >= until_ms {
+        return false;
     }
+    hold_writes(worker, name, u64::MAX);
+    let export = export_named(worker, name);
+    export.map(|export| lock(&export.departures[worker.server().id()]).end()).is_some()
+}
 
-    /// Unregisters the outgoing slot migration `name` on this worker: stops sending and resumes the
-    /// writes that it paused.
-    pub fn end_export(&mut self, name: NodeId) {
-        let Some(cluster) = &mut self.cluster else { return };
-        let ended = cluster.moves.leaving.extract_if(.., |leaving| leaving.name == name);
-        let Some(ended) = ended.last() else { return };
-        // A sender that waits for a stalled target keeps the export alive, so free its queues now.
-        ended.export.fail("The migration was cancelled".to_owned());
-        // End the pause only if this export started it; other exports continue.
-        if ended.holds_writes {
-            pause::end(self, PauseBy::SlotMove);
-        }
+/// Unregisters the outgoing slot migration `name` on this worker: stops sending and resumes the
+/// writes that it paused.
+pub fn end_export(worker: &mut Worker, name: NodeId) {
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    let ended = cluster.moves.leaving.extract_if(.., |leaving| leaving.name == name);
+    let Some(ended) = ended.last() else { return };
+    // A sender that waits for a stalled target keeps the export alive, so free its queues now.
+    ended.export.fail("The migration was cancelled".to_owned());
+    // End the pause only if this export started it; other exports continue.
+    if ended.holds_writes {
+        pause::end(worker, PauseBy::SlotMove);
     }
 }

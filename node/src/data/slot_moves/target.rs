@@ -17,15 +17,19 @@ use ringfort_core::slot::Slot;
 use ringfort_core::store::DetachedTables;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
+use ringfort_engine::locks::{lock_all, write_importing_slots};
 use ringfort_server::conditions::until_on;
 use ringfort_server::tasks::{call_on, next_iteration, on_all_workers};
 
-use super::super::client::Client;
 use super::super::cluster::{drop_keys, parse_slot, stops_key_removal};
-use super::super::locks::{lock_all, write_importing_slots};
 use super::super::replication::{append_only, next_ack};
 use super::super::worker::{Worker, WorkerHandle};
 use crate::cluster::SlotMap;
+use crate::data::cluster::{hide_slots, keeps, show_slots, tell_control};
+use crate::data::replication::ack::{replicas_at, request_acks};
+use crate::data::replication::publish::{publish_apart, replicate_keyless};
+use crate::data::replication::snapshot::bring;
+use crate::data::worker::Client;
 
 pub struct IncomingMigration {
     name: NodeId,
@@ -53,12 +57,12 @@ pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Err
             return Ok(client.reply(|reply| reply.ok()));
         };
         let known = (arrives || leaves).then(|| slots.clone());
-        let ended = worker.borrow_mut().note_at_primary(name, known);
+        let ended = note_at_primary(&mut worker.borrow_mut(), name, known);
         // Hides keys whose slots another node still owns.
         let (hidden, shown) = (arrives.then_some(slots), ended.unwrap_or_default());
         on_all_workers(worker, move |worker| match &hidden {
-            Some(slots) => worker.hide_slots(slots),
-            None => worker.show_slots(&shown),
+            Some(slots) => hide_slots(worker, slots),
+            None => show_slots(worker, &shown),
         })
         .await;
         return Ok(client.reply(|reply| reply.ok()));
@@ -67,21 +71,21 @@ pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Err
         let (name, source, slots) = parse_move(&args.from(3))?;
         let source = source.ok_or(Error::SYNTAX)?;
         begin(worker, name, source, slots).await?;
-        let workers = worker.borrow().server.workers();
+        let workers = worker.borrow().server().workers();
         return Ok(client.reply(|reply| reply.int(workers as i64)));
     }
     let name = args.get(3).and_then(NodeId::parse).ok_or(Error::SYNTAX)?;
     if args.is(2, "run") && args.len() == 6 {
         let owner = usize::try_from(number::integer(args.at(4))?).ok();
-        let owner = owner.filter(|owner| *owner < worker.borrow().server.workers());
+        let owner = owner.filter(|owner| *owner < worker.borrow().server().workers());
         let commands = args.at(5).to_vec();
-        worker.borrow_mut().make_room_for_import()?;
-        let run = move |worker: &mut Worker| worker.run_arriving(name, &commands);
+        make_room_for_import(&mut worker.borrow_mut())?;
+        let run = move |worker: &mut Worker| run_arriving(worker, name, &commands);
         write_importing_slots(worker, owner.ok_or(Error::SYNTAX)?, |_| false, run).await?;
     } else if args.is(2, "snapshot-eof") && args.len() == 4 {
-        worker
-            .borrow_mut()
-            .tell_control(move |it| it.report_copy_progress(name, MigrationStage::Keeping, 0));
+        tell_control(&mut worker.borrow_mut(), move |it| {
+            it.report_copy_progress(name, MigrationStage::Keeping, 0)
+        });
     } else if args.is(2, "ready") && args.len() == 4 {
         finish(worker, name).await?;
     } else {
@@ -160,28 +164,28 @@ async fn begin(
     source: NodeId,
     slots: SlotSet,
 ) -> Result<(), Error> {
-    let control = worker.borrow().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.control;
+    let control = worker.borrow().node().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.control;
     let told = slots.clone();
     call_on(worker, control, move |control| control.receive_slots(name, source, told)).await?;
     // Wait until the keys of an earlier attempt are deleted. Replicas could not distinguish them
     // from the new keys.
     let wanted = slots.clone();
     let is_tidy = move |worker: &mut Worker| {
-        let mut arriving = worker.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
+        let mut arriving = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
         arriving.all(|earlier| earlier.slots.without(&wanted) == earlier.slots)
     };
-    let workers = worker.borrow().server.workers();
+    let workers = worker.borrow().server().workers();
     for to in 0..workers {
         until_on(worker, to, is_tidy.clone()).await;
     }
     drop_keys(worker, &slots).await;
-    worker.borrow_mut().tell_replicas_of_move(b"ESTABLISH", name, &slots);
+    tell_replicas_of_move(&mut worker.borrow_mut(), b"ESTABLISH", name, &slots);
     let locked = lock_all(worker).await;
     let begin = move |worker: &mut Worker| {
-        let arrival = SlotImporter::new(&mut worker.keyspace);
+        let arrival = SlotImporter::new(worker.keyspace_mut());
         let arriving =
             IncomingMigration { name, slots: slots.clone(), arrival, told_ms: 0, is_over: false };
-        if let Some(cluster) = &mut worker.cluster {
+        if let Some(cluster) = &mut worker.node_mut().cluster {
             cluster.moves.arriving.push(arriving);
         }
     };
@@ -199,7 +203,7 @@ async fn begin(
 /// sent everything. Returns once the AOF has the imported keys, and the replicas too unless they
 /// take more than [`REPLICAS_MS`].
 async fn finish(worker: &WorkerHandle, name: NodeId) -> Result<(), Error> {
-    let is_here = move |worker: &mut Worker| worker.arriving(name).is_some();
+    let is_here = move |worker: &mut Worker| arriving(worker, name).is_some();
     if on_all_workers(worker, is_here).await.contains(&false) {
         return Err(NO_MOVE);
     }
@@ -207,21 +211,21 @@ async fn finish(worker: &WorkerHandle, name: NodeId) -> Result<(), Error> {
     let (end, online) = {
         let mut worker = worker.borrow_mut();
         worker.publish_propagated();
-        let replication = &worker.shared.replication;
+        let replication = &worker.node().shared.replication;
         (replication.log.end(), replication.online().len())
     };
     let mut has_asked = false;
-    while worker.borrow().replicas_at(end) < online {
+    while replicas_at(&worker.borrow(), end) < online {
         let Some(ack) = next_ack(worker, Some(deadline_ms)) else { break };
         if !std::mem::replace(&mut has_asked, true) {
-            worker.borrow_mut().request_acks();
+            request_acks(&mut worker.borrow_mut());
         }
         ack.arrives().await;
     }
     // Sync first, because the source is about to delete keys that are durable there.
     let synced = append_only::sync(worker).await;
     synced.map_err(|error| Error::text(format!("ERR Errors writing to the AOF file: {error}")))?;
-    worker.borrow_mut().tell_control(move |control| control.slots_received(name));
+    tell_control(&mut worker.borrow_mut(), move |control| control.slots_received(name));
     Ok(())
 }
 
@@ -231,214 +235,213 @@ const NO_MOVE: Error = Error::new("ERR No such slot migration");
 /// replicas.
 pub async fn drop_received(worker: WorkerHandle, name: NodeId) {
     let stop = move |worker: &mut Worker| {
-        if let Some(arriving) = worker.arriving(name) {
+        if let Some(arriving) = arriving(worker, name) {
             arriving.is_over = true;
         }
     };
     on_all_workers(&worker, stop).await;
     // Delete key by key and propagate it, because replicas store these keys with all others.
-    let workers = worker.borrow().server.workers();
+    let workers = worker.borrow().server().workers();
     for owner in 0..workers {
-        let drop_some = move |worker: &mut Worker| worker.drop_some_arrived(name);
+        let drop_some = move |worker: &mut Worker| drop_some_arrived(worker, name);
         while write_importing_slots(&worker, owner, stops_key_removal, drop_some).await {
             next_iteration().await;
         }
     }
-    worker.borrow_mut().tell_replicas_of_end(name, false);
+    tell_replicas_of_end(&mut worker.borrow_mut(), name, false);
 }
 
-impl Worker {
-    fn arriving(&mut self, name: NodeId) -> Option<&mut IncomingMigration> {
-        let arriving = &mut self.cluster.as_mut()?.moves.arriving;
-        arriving.iter_mut().find(|arriving| arriving.name == name)
-    }
+fn arriving(worker: &mut Worker, name: NodeId) -> Option<&mut IncomingMigration> {
+    let arriving = &mut worker.node_mut().cluster.as_mut()?.moves.arriving;
+    arriving.iter_mut().find(|arriving| arriving.name == name)
+}
 
-    /// Returns the slots that migration `name` imports, or an empty set if it is not running.
-    pub fn slots_arriving(&mut self, name: NodeId) -> SlotSet {
-        self.arriving(name).map(|arriving| arriving.slots.clone()).unwrap_or_default()
-    }
+/// Returns the slots that migration `name` imports, or an empty set if it is not running.
+pub fn slots_arriving(worker: &mut Worker, name: NodeId) -> SlotSet {
+    arriving(worker, name).map(|arriving| arriving.slots.clone()).unwrap_or_default()
+}
 
-    /// Returns the separate key spaces that hold the keys imported so far, one per migration.
-    pub fn arriving_keyspaces(&mut self) -> impl Iterator<Item = &mut Keyspace> {
-        let moves = self.cluster.iter_mut().flat_map(|cluster| &mut cluster.moves.arriving);
-        moves.map(|each| each.arrival.keyspace())
-    }
+/// Returns the separate key spaces that hold the keys imported so far, one per migration.
+pub fn arriving_keyspaces(worker: &mut Worker) -> impl Iterator<Item = &mut Keyspace> {
+    let moves =
+        worker.node_mut().cluster.iter_mut().flat_map(|cluster| &mut cluster.moves.arriving);
+    moves.map(|each| each.arrival.keyspace())
+}
 
-    fn make_room_for_import(&mut self) -> Result<(), Error> {
-        let spec = command_table::lookup(b"set").expect("SET is in the command table");
-        let room = self.check_memory(spec);
-        room.map_err(|_| Error::new("ERR Ran out of memory (OOM) during slot import"))
-    }
+fn make_room_for_import(worker: &mut Worker) -> Result<(), Error> {
+    let spec = command_table::lookup(b"set").expect("SET is in the command table");
+    let room = worker.check_memory(spec);
+    room.map_err(|_| Error::new("ERR Ran out of memory (OOM) during slot import"))
+}
 
-    fn run_arriving(&mut self, name: NodeId, commands: &[u8]) -> Result<(), Error> {
-        const TELL_MS: u64 = 100;
-        let (now, now_ms) = (self.server.now().wall_ms, self.server.now().mono_ms());
-        let arriving = self.arriving(name).filter(|arriving| !arriving.is_over).ok_or(NO_MOVE)?;
-        let result = arriving.arrival.run(commands, now);
+fn run_arriving(worker: &mut Worker, name: NodeId, commands: &[u8]) -> Result<(), Error> {
+    const TELL_MS: u64 = 100;
+    let (now, now_ms) = (worker.server().now().wall_ms, worker.server().now().mono_ms());
+    let arriving = arriving(worker, name).filter(|arriving| !arriving.is_over).ok_or(NO_MOVE)?;
+    let result = arriving.arrival.run(commands, now);
+    let propagated = arriving.arrival.propagated().take();
+    let is_due = now_ms >= arriving.told_ms + TELL_MS;
+    if is_due {
+        arriving.told_ms = now_ms;
+        tell_control(worker, move |control| {
+            control.report_copy_progress(name, MigrationStage::Receiving, 0)
+        });
+    }
+    publish_apart(worker, &propagated);
+    result
+}
+
+/// Returns the stripes of the slots of those incoming slot migrations that `map` completes by
+/// assigning the slots to this node.
+pub fn stripes_arrived(worker: &Worker, map: &SlotMap) -> NumberSet {
+    let arriving = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
+    let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
+    arrived.flat_map(|arrived| arrived.slots.iter()).map(Slot::stripe).collect()
+}
+
+/// Merges this worker's separately stored keys of incoming slot migrations into the key space,
+/// for the slots that `map` assigns to this node. Their stripes must be locked.
+pub fn settle_arrived(worker: &mut Worker, map: &SlotMap) {
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    let moves = std::mem::take(&mut cluster.moves.arriving).into_iter();
+    let (arrived, arriving): (Vec<_>, _) = moves.partition(|each| map.owns(&each.slots));
+    cluster.moves.arriving = arriving;
+    for mut arrived in arrived {
+        end_capture(worker, &mut arrived.arrival);
+        arrived.arrival.settle(worker.keyspace_mut());
+    }
+}
+
+/// Announces to the replicas the end of the incoming slot migrations that `map` completes. Call
+/// this before any client writes to those slots.
+pub fn tell_replicas_of_arrived(worker: &mut Worker, map: &SlotMap) {
+    let Some(cluster) = &worker.node().cluster else { return };
+    let arriving = cluster.moves.arriving.iter();
+    let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
+    let names: Vec<NodeId> = arrived.map(|arriving| arriving.name).collect();
+    names.into_iter().for_each(|name| tell_replicas_of_end(worker, name, true));
+}
+
+/// Deletes a batch of keys imported by the failed slot migration `name`, and propagates that.
+/// Returns whether more may remain; if not, unregisters the migration on this worker.
+fn drop_some_arrived(worker: &mut Worker, name: NodeId) -> bool {
+    const KEYS_MAX: usize = 500;
+    let Some(arriving) = arriving(worker, name) else { return false };
+    if arriving.arrival.drop_some(KEYS_MAX) {
         let propagated = arriving.arrival.propagated().take();
-        let is_due = now_ms >= arriving.told_ms + TELL_MS;
-        if is_due {
-            arriving.told_ms = now_ms;
-            self.tell_control(move |control| {
-                control.report_copy_progress(name, MigrationStage::Receiving, 0)
-            });
+        publish_apart(worker, &propagated);
+        return true;
+    }
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.moves.arriving.retain(|arriving| arriving.name != name);
+    }
+    false
+}
+
+/// Records on a replica the start (`Some`) or end (`None`) of one of its primary's slot
+/// migrations. Returns the slots previously recorded for it.
+fn note_at_primary(worker: &mut Worker, name: NodeId, slots: Option<SlotSet>) -> Option<SlotSet> {
+    let at_primary = &mut worker.node_mut().cluster.as_mut()?.moves.at_primary;
+    match slots {
+        Some(slots) => at_primary.insert(name, slots),
+        None => at_primary.remove(&name),
+    }
+}
+
+/// Forgets the slot migrations that the former primary announced, after this node is promoted.
+pub fn forget_moves_at_primary(worker: &mut Worker) {
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.moves.at_primary.clear();
+    }
+}
+
+/// Announces to the replicas that the outgoing migration `name` of `slots` is starting, and
+/// remembers to announce its end.
+pub fn tell_replicas_of_leave(worker: &mut Worker, name: NodeId, slots: SlotSet) {
+    tell_replicas_of_move(worker, b"LEAVE", name, &slots);
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.moves.told.insert(name, slots);
+    }
+}
+
+/// Announces to the replicas the end of the outgoing slot migrations whose slots are all in
+/// `slots`. Call this once their keys are deleted.
+pub fn announce_slots_left(worker: &mut Worker, slots: &SlotSet) {
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    let told = std::mem::take(&mut cluster.moves.told).into_iter();
+    let (left, others): (BTreeMap<_, _>, _) =
+        told.partition(|(_, told)| told.without(slots).is_empty());
+    cluster.moves.told = others;
+    for name in left.into_keys() {
+        tell_replicas_of_move(worker, b"LEFT", name, &SlotSet::default());
+    }
+}
+
+/// Announces to the replicas the end of the outgoing slot migration `name` if this node keeps
+/// its slots after all.
+pub fn announce_export_cancelled(worker: &mut Worker, name: NodeId) {
+    let told = worker.node().cluster.as_ref().and_then(|it| it.moves.told.get(&name).cloned());
+    if let Some(slots) = told.filter(|slots| keeps(worker, slots)) {
+        announce_slots_left(worker, &slots);
+    }
+}
+
+fn tell_replicas_of_move(worker: &mut Worker, event: &[u8], name: NodeId, slots: &SlotSet) {
+    let ranges = slots.ranges().flat_map(|(first, last)| [first, last]);
+    let ranges: Vec<String> = ranges.map(|slot| slot.number().to_string()).collect();
+    let mut words = vec![&b"CLUSTER"[..], b"SYNCSLOTS", event, b"NAME"];
+    words.extend([name.as_bytes(), &b"SLOTSRANGE"[..]]);
+    words.extend(ranges.iter().map(String::as_bytes));
+    replicate_keyless(worker, &OwnedArgs::new(words).args());
+}
+
+fn tell_replicas_of_end(worker: &mut Worker, name: NodeId, is_success: bool) {
+    let state: &[u8] = if is_success { b"SUCCESS" } else { b"FAILED" };
+    let words = [&b"CLUSTER"[..], b"SYNCSLOTS", b"FINISH", b"STATE", state, b"NAME"];
+    let words = words.into_iter().chain([&name.as_bytes()[..]]);
+    replicate_keyless(worker, &OwnedArgs::new(words).args());
+}
+
+// --- Snapshots -------------------------------------------------------------------------------
+
+/// Starts a snapshot of the keys imported by slot migrations. With `is_for_replicas` (for
+/// replicas or the AOF) it includes them and adds their counts to `sizes`, because the log
+/// continues from it. A plain save does not: after a restart the migration never happened.
+/// `is_logged` turns on the propagation of later imports.
+pub fn begin_arrivals_capture(
+    worker: &mut Worker,
+    options: snapshot::Options,
+    is_for_replicas: bool,
+    sizes: &mut [DatabaseSize],
+    is_logged: bool,
+) {
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    for arriving in &mut cluster.moves.arriving {
+        let keyspace = arriving.arrival.keyspace();
+        keyspace.propagated.enabled |= is_logged;
+        let own = snapshot::begin(keyspace, options);
+        if !is_for_replicas {
+            snapshot::give_up(keyspace);
+            continue;
         }
-        self.publish_apart(&propagated);
-        result
-    }
-
-    /// Returns the stripes of the slots of those incoming slot migrations that `map` completes by
-    /// assigning the slots to this node.
-    pub fn stripes_arrived(&self, map: &SlotMap) -> NumberSet {
-        let arriving = self.cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
-        let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
-        arrived.flat_map(|arrived| arrived.slots.iter()).map(Slot::stripe).collect()
-    }
-
-    /// Merges this worker's separately stored keys of incoming slot migrations into the key space,
-    /// for the slots that `map` assigns to this node. Their stripes must be locked.
-    pub fn settle_arrived(&mut self, map: &SlotMap) {
-        let Some(cluster) = &mut self.cluster else { return };
-        let moves = std::mem::take(&mut cluster.moves.arriving).into_iter();
-        let (arrived, arriving): (Vec<_>, _) = moves.partition(|each| map.owns(&each.slots));
-        cluster.moves.arriving = arriving;
-        for mut arrived in arrived {
-            self.end_capture(&mut arrived.arrival);
-            arrived.arrival.settle(&mut self.keyspace);
-        }
-    }
-
-    /// Announces to the replicas the end of the incoming slot migrations that `map` completes. Call
-    /// this before any client writes to those slots.
-    pub fn tell_replicas_of_arrived(&mut self, map: &SlotMap) {
-        let Some(cluster) = &self.cluster else { return };
-        let arriving = cluster.moves.arriving.iter();
-        let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
-        let names: Vec<NodeId> = arrived.map(|arriving| arriving.name).collect();
-        names.into_iter().for_each(|name| self.tell_replicas_of_end(name, true));
-    }
-
-    /// Deletes a batch of keys imported by the failed slot migration `name`, and propagates that.
-    /// Returns whether more may remain; if not, unregisters the migration on this worker.
-    fn drop_some_arrived(&mut self, name: NodeId) -> bool {
-        const KEYS_MAX: usize = 500;
-        let Some(arriving) = self.arriving(name) else { return false };
-        if arriving.arrival.drop_some(KEYS_MAX) {
-            let propagated = arriving.arrival.propagated().take();
-            self.publish_apart(&propagated);
-            return true;
-        }
-        if let Some(cluster) = &mut self.cluster {
-            cluster.moves.arriving.retain(|arriving| arriving.name != name);
-        }
-        false
-    }
-
-    /// Records on a replica the start (`Some`) or end (`None`) of one of its primary's slot
-    /// migrations. Returns the slots previously recorded for it.
-    fn note_at_primary(&mut self, name: NodeId, slots: Option<SlotSet>) -> Option<SlotSet> {
-        let at_primary = &mut self.cluster.as_mut()?.moves.at_primary;
-        match slots {
-            Some(slots) => at_primary.insert(name, slots),
-            None => at_primary.remove(&name),
-        }
-    }
-
-    /// Forgets the slot migrations that the former primary announced, after this node is promoted.
-    pub fn forget_moves_at_primary(&mut self) {
-        if let Some(cluster) = &mut self.cluster {
-            cluster.moves.at_primary.clear();
-        }
-    }
-
-    /// Announces to the replicas that the outgoing migration `name` of `slots` is starting, and
-    /// remembers to announce its end.
-    pub fn tell_replicas_of_leave(&mut self, name: NodeId, slots: SlotSet) {
-        self.tell_replicas_of_move(b"LEAVE", name, &slots);
-        if let Some(cluster) = &mut self.cluster {
-            cluster.moves.told.insert(name, slots);
-        }
-    }
-
-    /// Announces to the replicas the end of the outgoing slot migrations whose slots are all in
-    /// `slots`. Call this once their keys are deleted.
-    pub fn announce_slots_left(&mut self, slots: &SlotSet) {
-        let Some(cluster) = &mut self.cluster else { return };
-        let told = std::mem::take(&mut cluster.moves.told).into_iter();
-        let (left, others): (BTreeMap<_, _>, _) =
-            told.partition(|(_, told)| told.without(slots).is_empty());
-        cluster.moves.told = others;
-        for name in left.into_keys() {
-            self.tell_replicas_of_move(b"LEFT", name, &SlotSet::default());
-        }
-    }
-
-    /// Announces to the replicas the end of the outgoing slot migration `name` if this node keeps
-    /// its slots after all.
-    pub fn announce_export_cancelled(&mut self, name: NodeId) {
-        let told = self.cluster.as_ref().and_then(|it| it.moves.told.get(&name).cloned());
-        if let Some(slots) = told.filter(|slots| self.keeps(slots)) {
-            self.announce_slots_left(&slots);
+        for (size, own) in sizes.iter_mut().zip(own) {
+            size.keys += own.keys;
+            size.expiring += own.expiring;
         }
     }
+}
 
-    fn tell_replicas_of_move(&mut self, event: &[u8], name: NodeId, slots: &SlotSet) {
-        let ranges = slots.ranges().flat_map(|(first, last)| [first, last]);
-        let ranges: Vec<String> = ranges.map(|slot| slot.number().to_string()).collect();
-        let mut words = vec![&b"CLUSTER"[..], b"SYNCSLOTS", event, b"NAME"];
-        words.extend([name.as_bytes(), &b"SLOTSRANGE"[..]]);
-        words.extend(ranges.iter().map(String::as_bytes));
-        self.replicate_keyless(&OwnedArgs::new(words).args());
-    }
+/// Returns the keys imported by a slot migration that the running snapshot has not finished
+/// writing, if any. Imported keys come first in a snapshot.
+pub fn captured_arrival(worker: &mut Worker) -> Option<&mut Keyspace> {
+    arriving_keyspaces(worker).find(|keyspace| snapshot::is_under_way(keyspace))
+}
 
-    fn tell_replicas_of_end(&mut self, name: NodeId, is_success: bool) {
-        let state: &[u8] = if is_success { b"SUCCESS" } else { b"FAILED" };
-        let words = [&b"CLUSTER"[..], b"SYNCSLOTS", b"FINISH", b"STATE", state, b"NAME"];
-        let words = words.into_iter().chain([&name.as_bytes()[..]]);
-        self.replicate_keyless(&OwnedArgs::new(words).args());
-    }
-
-    // --- Snapshots -------------------------------------------------------------------------------
-
-    /// Starts a snapshot of the keys imported by slot migrations. With `is_for_replicas` (for
-    /// replicas or the AOF) it includes them and adds their counts to `sizes`, because the log
-    /// continues from it. A plain save does not: after a restart the migration never happened.
-    /// `is_logged` turns on the propagation of later imports.
-    pub fn begin_arrivals_capture(
-        &mut self,
-        options: snapshot::Options,
-        is_for_replicas: bool,
-        sizes: &mut [DatabaseSize],
-        is_logged: bool,
-    ) {
-        let Some(cluster) = &mut self.cluster else { return };
-        for arriving in &mut cluster.moves.arriving {
-            let keyspace = arriving.arrival.keyspace();
-            keyspace.propagated.enabled |= is_logged;
-            let own = snapshot::begin(keyspace, options);
-            if !is_for_replicas {
-                snapshot::give_up(keyspace);
-                continue;
-            }
-            for (size, own) in sizes.iter_mut().zip(own) {
-                size.keys += own.keys;
-                size.expiring += own.expiring;
-            }
-        }
-    }
-
-    /// Returns the keys imported by a slot migration that the running snapshot has not finished
-    /// writing, if any. Imported keys come first in a snapshot.
-    pub fn captured_arrival(&mut self) -> Option<&mut Keyspace> {
-        self.arriving_keyspaces().find(|keyspace| snapshot::is_under_way(keyspace))
-    }
-
-    /// Adds the remaining keys of the incoming slot migration `arrival` to the running snapshot, if
-    /// any, because they are about to be merged into the key space.
-    fn end_capture(&mut self, arrival: &mut SlotImporter) {
-        let mut freed: Vec<DetachedTables> = Vec::new();
-        while let Some(captured) = snapshot::step(arrival.keyspace(), usize::MAX, &mut freed) {
-            self.bring(captured);
-        }
+/// Adds the remaining keys of the incoming slot migration `arrival` to the running snapshot, if
+/// any, because they are about to be merged into the key space.
+fn end_capture(worker: &mut Worker, arrival: &mut SlotImporter) {
+    let mut freed: Vec<DetachedTables> = Vec::new();
+    while let Some(captured) = snapshot::step(arrival.keyspace(), usize::MAX, &mut freed) {
+        bring(worker, captured);
     }
 }

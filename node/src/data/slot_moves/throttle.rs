@@ -25,78 +25,76 @@ const SWEPT_BACKLOG_BYTES_MAX: usize = 256 << 10;
 /// Writes that are delayed by a lagging slot migration are retried after this time.
 const RETRY_MS: u64 = 1;
 
-impl Worker {
-    /// Makes the connection wait if its command writes to a slot whose outgoing migration has too
-    /// much unsent data. Returns `None` if it may proceed.
-    #[cold]
-    pub fn throttle_for_export(
-        &mut self,
-        index: ConnectionId,
-        connection: &Connection,
-        command: &Command,
-    ) -> Option<Flow> {
-        // With one worker, writes would otherwise reach the queues only once per iteration.
-        self.publish_propagated();
-        let must_wait = match (command.spec.handler, &connection.session().transaction) {
-            (Handler::Session(SessionCommand::Exec), Some(transaction)) => {
-                transaction.queued.iter().map(OwnedCommand::get).any(|it| self.must_wait(&it))
-            }
-            _ => self.must_wait(command),
-        };
-        if !must_wait || connection.session().caller.is_primary {
-            return None;
+/// Makes the connection wait if its command writes to a slot whose outgoing migration has too
+/// much unsent data. Returns `None` if it may proceed.
+#[cold]
+pub fn throttle_for_export(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &Connection,
+    command: &Command,
+) -> Option<Flow> {
+    // With one worker, writes would otherwise reach the queues only once per iteration.
+    worker.publish_propagated();
+    let must_wait = match (command.spec.handler, &connection.session().transaction) {
+        (Handler::Session(SessionCommand::Exec), Some(transaction)) => {
+            transaction.queued.iter().map(OwnedCommand::get).any(|it| must_wait(worker, &it))
         }
-        let throttled = &mut self.cluster.as_mut()?.moves.throttled;
-        throttled.push(index);
-        if throttled.len() == 1 {
-            let worker = self.server.handle();
-            self.server.spawn(async move {
-                sleep_ms(&worker, RETRY_MS).await;
-                worker.borrow_mut().retry_throttled();
-            });
-        }
-        Some(Flow::Wait(Wait::Backlog))
+        _ => must_wait(worker, command),
+    };
+    if !must_wait || connection.session().caller.is_primary {
+        return None;
     }
-
-    /// Returns whether one worker's unsent slot migration data (`departure`) is large enough to
-    /// delay writers. The caller checks whether the target is stalled.
-    pub(super) fn is_export_behind(&self, departure: &SlotExporter) -> bool {
-        // Writers must slow down well before the export fails.
-        let limit = self.server.settings().output_replica;
-        let limits = [limit.hard_bytes, limit.soft_bytes].into_iter().filter(|bytes| *bytes > 0);
-        let total_bytes = limits.map(|bytes| bytes / 4).fold(BACKLOG_BYTES_MAX, usize::min);
-        let mut bytes_max = total_bytes / self.server.workers();
-        if departure.is_swept() {
-            bytes_max = bytes_max.min(SWEPT_BACKLOG_BYTES_MAX);
-        }
-        departure.backlog_bytes() > bytes_max
+    let throttled = &mut worker.node_mut().cluster.as_mut()?.moves.throttled;
+    throttled.push(index);
+    if throttled.len() == 1 {
+        let handle = worker.server().handle();
+        worker.server_mut().spawn(async move {
+            sleep_ms(&handle, RETRY_MS).await;
+            retry_throttled(&mut handle.borrow_mut());
+        });
     }
+    Some(Flow::Wait(Wait::Backlog))
+}
 
-    fn must_wait(&self, command: &Command) -> bool {
-        if !self.may_write(command) {
-            return false;
-        }
-        // In a cluster all keys of a command are in one slot.
-        let slot = command.keys().next().map(slot_of);
-        // A script that declares no keys may write to any slot.
-        if slot.is_none() && !matches!(command.spec.handler, Handler::Script(_)) {
-            return false;
-        }
-        let exports = self.cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
-        let now_ms = self.server.now().mono_ms();
-        let is_behind = |departure: &SlotExporter, slot: Option<Slot>| {
-            slot.is_none_or(|slot| departure.has_slot(slot)) && self.is_export_behind(departure)
-        };
-        exports
-            .filter(|leaving| !leaving.export.is_stalled(now_ms))
-            .flat_map(|leaving| &leaving.export.departures)
-            .any(|departure| is_behind(&lock(departure), slot))
+/// Returns whether one worker's unsent slot migration data (`departure`) is large enough to
+/// delay writers. The caller checks whether the target is stalled.
+pub(super) fn is_export_behind(worker: &Worker, departure: &SlotExporter) -> bool {
+    // Writers must slow down well before the export fails.
+    let limit = worker.server().settings().output_replica;
+    let limits = [limit.hard_bytes, limit.soft_bytes].into_iter().filter(|bytes| *bytes > 0);
+    let total_bytes = limits.map(|bytes| bytes / 4).fold(BACKLOG_BYTES_MAX, usize::min);
+    let mut bytes_max = total_bytes / worker.server().workers();
+    if departure.is_swept() {
+        bytes_max = bytes_max.min(SWEPT_BACKLOG_BYTES_MAX);
     }
+    departure.backlog_bytes() > bytes_max
+}
 
-    fn retry_throttled(&mut self) {
-        let Some(cluster) = &mut self.cluster else { return };
-        for index in std::mem::take(&mut cluster.moves.throttled) {
-            self.server.end_wait(index, Wait::Backlog);
-        }
+fn must_wait(worker: &Worker, command: &Command) -> bool {
+    if !worker.may_write(command) {
+        return false;
+    }
+    // In a cluster all keys of a command are in one slot.
+    let slot = command.keys().next().map(slot_of);
+    // A script that declares no keys may write to any slot.
+    if slot.is_none() && !matches!(command.spec.handler, Handler::Script(_)) {
+        return false;
+    }
+    let exports = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
+    let now_ms = worker.server().now().mono_ms();
+    let is_behind = |departure: &SlotExporter, slot: Option<Slot>| {
+        slot.is_none_or(|slot| departure.has_slot(slot)) && is_export_behind(worker, departure)
+    };
+    exports
+        .filter(|leaving| !leaving.export.is_stalled(now_ms))
+        .flat_map(|leaving| &leaving.export.departures)
+        .any(|departure| is_behind(&lock(departure), slot))
+}
+
+fn retry_throttled(worker: &mut Worker) {
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    for index in std::mem::take(&mut cluster.moves.throttled) {
+        worker.server_mut().end_wait(index, Wait::Backlog);
     }
 }

@@ -3,13 +3,14 @@
 use ringfort_core::keyspace::view::KeyspaceStats;
 use ringfort_core::store::Database;
 use ringfort_core::tracking;
+use ringfort_engine::WorkerStats;
+use ringfort_engine::pubsub::PubSubFigures;
 use ringfort_heap::thread_bytes;
 use ringfort_server::command_stats::CommandStats;
 use ringfort_server::tasks::{Steps, tasks_on_all_workers};
 use ringfort_server::{METERS, ServerStats};
 
-use crate::data::pubsub::PubSubFigures;
-use crate::data::worker::{Connection, Worker, WorkerHandle, WorkerStats};
+use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 /// Key counts of one database, for one worker or for the whole node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -121,7 +122,7 @@ impl Summary {
             Summary::of_worker(worker, is_by_command, steps())
         })
         .await;
-        let tracking = worker.borrow().keyspace.tracking.figures();
+        let tracking = worker.borrow().keyspace().tracking.figures();
         let mut steps = steps();
         let mut whole = Summary { tracking, ..Summary::default() };
         for part in &parts {
@@ -134,17 +135,18 @@ impl Summary {
     async fn of_worker(worker: WorkerHandle, is_by_command: bool, mut steps: Steps) -> Summary {
         let mut summary = Summary::of_counters(&worker.borrow());
         if is_by_command {
-            summary.commands.merge(worker.borrow().server.command_stats());
+            summary.commands.merge(worker.borrow().server().command_stats());
         } else {
-            summary.commands.merge_errors(worker.borrow().server.command_stats());
+            summary.commands.merge_errors(worker.borrow().server().command_stats());
         }
-        let databases = worker.borrow().keyspace.databases.len();
+        let databases = worker.borrow().keyspace().databases.len();
         for number in 0..databases {
             steps.next().await;
             // Sampling for the average TTL locks a few stripes.
             let mut worker = worker.borrow_mut();
             let worker = worker.guard();
-            summary.add_database(&worker.keyspace.databases[number], worker.server.now().wall_ms);
+            summary
+                .add_database(&worker.keyspace().databases[number], worker.server().now().wall_ms);
         }
         steps.each_connection(&worker, |connection| summary.add_connection(connection)).await;
         worker.borrow().publish_memory_use();
@@ -152,36 +154,36 @@ impl Summary {
     }
 
     fn of_counters(worker: &Worker) -> Summary {
-        let (is_first, commands) = (worker.server.id() == 0, worker.server.command_stats());
+        let (is_first, commands) = (worker.server().id() == 0, worker.server().command_stats());
         Summary {
             workers: vec![WorkerSummary {
-                stats: worker.stats,
-                server: *worker.server.stats(),
-                enters: worker.server.sockets().stats().polls,
+                stats: *worker.stats(),
+                server: *worker.server().stats(),
+                enters: worker.server().sockets().stats().polls,
                 memory_bytes: thread_bytes() as i64,
                 error_replies: commands.error_replies,
                 commands_ns: commands.commands.iter().map(|command| command.ns).sum(),
-                log_offset: worker.replication.log_written_to,
+                log_offset: worker.node().replication.log_written_to,
                 ..WorkerSummary::default()
             }],
-            keyspace: worker.keyspace.stats,
-            rates: worker.server.meter().rates(),
+            keyspace: worker.keyspace().stats,
+            rates: worker.server().meter().rates(),
             // These counts are node-wide, so only the first worker reports them.
-            waited_keys: if is_first { worker.keyspace.followers.waited_keys() } else { 0 },
+            waited_keys: if is_first { worker.keyspace().followers.waited_keys() } else { 0 },
             waited_keys_of_groups: if is_first {
-                worker.shared.key_waits.keys_of_groups()
+                worker.shared().key_waits.keys_of_groups()
             } else {
                 0
             },
-            detached_tables: worker.cron.detached.len(),
-            scripts_bytes: worker.scripts.memory_bytes(),
-            clients_bytes: worker.server.shared_buffer_bytes(),
+            detached_tables: worker.tables_to_free(),
+            scripts_bytes: worker.scripts().memory_bytes(),
+            clients_bytes: worker.server().shared_buffer_bytes(),
             handed_over_bytes: ringfort_core::keyspace::snapshot::handed_over_bytes(
-                &worker.keyspace,
+                worker.keyspace(),
             ),
-            defrag_cpu_percent: worker.defrag.cpu_percent(),
-            defrag_running_ms: worker.defrag.running_ms(worker.server.now().mono_ms()),
-            pubsub: worker.pubsub.figures(),
+            defrag_cpu_percent: worker.defrag().cpu_percent(),
+            defrag_running_ms: worker.defrag().running_ms(worker.server().now().mono_ms()),
+            pubsub: worker.pubsub().figures(),
             ..Summary::default()
         }
     }

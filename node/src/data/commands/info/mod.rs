@@ -9,7 +9,6 @@ mod used_memory;
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
-use gather::Summary;
 use ringfort_core::command_table::rows;
 use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
@@ -19,9 +18,9 @@ use ringfort_server::tasks::{Steps, call_on};
 use ringfort_server::{RINGFORT_VERSION, Service, fields, process};
 
 use crate::config::{Config, Percentiles};
-use crate::data::client::Client;
 use crate::data::replication::lock;
-use crate::data::worker::{Worker, WorkerHandle};
+use crate::data::worker::{Client, Worker, WorkerHandle};
+use gather::Summary;
 
 /// The sections of a plain INFO, in output order.
 const DEFAULT: [&str; 12] = [
@@ -91,7 +90,8 @@ pub async fn describe(observer: &impl Observer<Worker>) -> Description {
         info: text(worker, &wanted, used_bytes, Steps::begin).await,
         cluster_nodes: None,
     };
-    let Some(control) = worker.borrow().cluster.as_ref().map(|cluster| cluster.control) else {
+    let Some(control) = worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control)
+    else {
         return description;
     };
     if observer.may_run("CLUSTER INFO") {
@@ -120,7 +120,7 @@ async fn text(
         }
         steps.next().await;
         let worker = worker.borrow();
-        Info { worker: &worker, config: &worker.config, summary: &summary, used_bytes }
+        Info { worker: &worker, config: &worker.node().config, summary: &summary, used_bytes }
             .section(section, &mut text);
     }
     text
@@ -150,7 +150,7 @@ impl Info<'_> {
         info::write_title(text, name);
         match name {
             "server" => self.server(text),
-            "tls" => self.worker.shared.server.certificates.write_info(text),
+            "tls" => self.worker.shared().server.certificates.write_info(text),
             "clients" => self.clients(text),
             "memory" => self.memory(text),
             "persistence" => self.persistence(text),
@@ -161,7 +161,7 @@ impl Info<'_> {
             "errorstats" => self.error_stats(text),
             "latencystats" => self.latency_stats(text),
             "cluster" => {
-                fields!(text, "cluster_enabled": u8::from(self.worker.cluster.is_some()));
+                fields!(text, "cluster_enabled": u8::from(self.worker.node().cluster.is_some()));
             }
             "keyspace" => self.keyspace(text),
             "ringfort" => self.ringfort(text),
@@ -173,17 +173,17 @@ impl Info<'_> {
         info::write_process(
             text,
             &ProcessInfo {
-                shared: &self.worker.shared.server,
+                shared: &self.worker.shared().server,
                 mode: self.worker.mode().0,
                 supervised: self.config.process.supervisor(),
                 port: self.config.port_or_other(false),
                 hz: self.config.process.hz,
                 file: self.config.file.as_deref(),
-                has_several_workers: self.worker.server.workers() > 1,
+                has_several_workers: self.worker.server().workers() > 1,
             },
         );
-        if let Some(deadline_ms) = lock(&self.worker.shared.shutdown).deadline_ms {
-            let left_ms = deadline_ms.saturating_sub(self.worker.server.now().mono_ms());
+        if let Some(deadline_ms) = lock(&self.worker.node().shared.shutdown).deadline_ms {
+            let left_ms = deadline_ms.saturating_sub(self.worker.server().now().mono_ms());
             fields!(text, "shutdown_in_milliseconds": left_ms);
         }
         self.listeners(text);
@@ -227,9 +227,10 @@ impl Info<'_> {
     }
 
     fn memory(&self, text: &mut String) {
-        let shared = &self.worker.shared;
+        let shared = &self.worker.node().shared;
         let used = self.used_bytes;
-        let peak = shared.peak_memory_bytes.fetch_max(used as i64, Relaxed).max(used as i64) as u64;
+        let peak =
+            shared.engine.peak_memory_bytes.fetch_max(used as i64, Relaxed).max(used as i64) as u64;
         let resident = process::resident_bytes();
         let startup = shared.server.startup_bytes();
         let dataset = self.summary.dataset_bytes as u64;
@@ -251,9 +252,10 @@ impl Info<'_> {
         let active = used + ringfort_heap::usage().wasted_bytes() as u64;
         // Scripts and functions run in the same Lua states.
         let machines =
-            self.summary.scripts_bytes + self.worker.shared.stateful_libraries.memory_bytes();
+            self.summary.scripts_bytes + self.worker.shared().stateful_libraries.memory_bytes();
         let machines = machines as u64;
-        let (scripts, functions) = (shared.scripts.figures(), shared.functions.current());
+        let (scripts, functions) =
+            (shared.engine.scripts.figures(), shared.engine.functions.current());
         fields!(text,
             "used_memory": used,
             "used_memory_human": human(used),
@@ -316,7 +318,7 @@ impl Info<'_> {
         let summary = self.summary;
         let keyspace = &summary.keyspace;
         let [commands, input, output, iterations, busy_us] = summary.rates;
-        let counters = &self.worker.shared.replication.counters;
+        let counters = &self.worker.node().shared.replication.counters;
         fields!(text,
             "total_connections_received": summary.total(|worker| worker.server.connections_received),
             "total_commands_processed": summary.total(|worker| worker.server.commands),
@@ -340,7 +342,7 @@ impl Info<'_> {
             "expire_cycle_cpu_milliseconds": keyspace.expire_cycle_cpu_us / 1000,
             "evicted_keys": keyspace.evicted_keys,
             "evicted_clients": summary.total(|worker| worker.server.evicted_clients),
-            "evicted_scripts": self.worker.shared.scripts.figures().evicted,
+            "evicted_scripts": self.worker.shared().scripts.figures().evicted,
             "total_eviction_exceeded_time": 0,
             "current_eviction_exceeded_time": 0,
             "keyspace_hits": keyspace.keyspace_hits,
@@ -456,7 +458,7 @@ impl Info<'_> {
         let summary = self.summary;
         fields!(text,
             "ringfort_version": RINGFORT_VERSION,
-            "shards": self.worker.server.workers(),
+            "shards": self.worker.server().workers(),
             // Deprecated: a worker never forwards a command to another one.
             "hops": 0,
             "hop_batches": 0,
@@ -472,7 +474,7 @@ impl Info<'_> {
         );
         self.replication_of_our_own(text);
         let uptime_us =
-            (ringfort_net::clock::wall_clock_ms() - self.worker.shared.server.started_ms).max(1)
+            (ringfort_net::clock::wall_clock_ms() - self.worker.shared().server.started_ms).max(1)
                 * 1000;
         for (at, worker) in summary.workers.iter().enumerate() {
             let _ = write!(

@@ -11,9 +11,9 @@ use crate::data::replication::{LinkState, Loading, ReplicaStage, lock};
 
 impl Info<'_> {
     pub(super) fn replication(&self, text: &mut String) {
-        let replication = &self.worker.shared.replication;
+        let replication = &self.worker.node().shared.replication;
         let config = &self.config.replication;
-        let now_ms = self.worker.server.now().mono_ms();
+        let now_ms = self.worker.server().now().mono_ms();
         let log = &replication.log;
         let follows = replication.is_replica();
         fields!(text, "role": if follows { "slave" } else { "master" });
@@ -97,13 +97,13 @@ impl Info<'_> {
     }
 
     pub(super) fn persistence(&self, text: &mut String) {
-        let replication = &self.worker.shared.replication;
+        let replication = &self.worker.node().shared.replication;
         let loading = &replication.loading;
         let mode = loading.mode.load(Relaxed);
         let rewrite = *lock(&replication.append_only.report);
         let report = lock(&replication.snapshot);
-        let now_ms = self.worker.server.now().mono_ms();
-        let started_s = self.worker.shared.server.started_ms / 1000;
+        let now_ms = self.worker.server().now().mono_ms();
+        let started_s = self.worker.shared().server.started_ms / 1000;
         let seconds = |seconds: Option<u64>| seconds.map_or(-1, |seconds| seconds as i64);
         let saving_s = report.saving_since_ms.map(|since| now_ms.saturating_sub(since) / 1000);
         let file = &replication.append_only;
@@ -159,7 +159,7 @@ impl Info<'_> {
             let (total, read) =
                 (loading.total_bytes.load(Relaxed), loading.loaded_bytes.load(Relaxed));
             let started_s = loading.started_s.load(Relaxed);
-            let elapsed_s = (self.worker.server.now().wall_ms / 1000 - started_s).max(0) as u64;
+            let elapsed_s = (self.worker.server().now().wall_ms / 1000 - started_s).max(0) as u64;
             let left_s = (total.saturating_sub(read) * elapsed_s).checked_div(read).unwrap_or(1);
             fields!(text,
                 "loading_start_time": started_s,
@@ -176,7 +176,7 @@ impl Info<'_> {
     /// Writes Ringfort's own replication fields: snapshot statistics and the last error on the link
     /// to the primary.
     pub(super) fn replication_of_our_own(&self, text: &mut String) {
-        let replication = &self.worker.shared.replication;
+        let replication = &self.worker.node().shared.replication;
         let report = lock(&replication.snapshot);
         fields!(text,
             "snapshot_cuts": report.cuts,

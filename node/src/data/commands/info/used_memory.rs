@@ -15,7 +15,8 @@ use crate::data::worker::Worker;
 /// the value that the worker published just before allocating the task.
 pub async fn before_task(client: &Client<Worker>) -> u64 {
     let own_bytes = {
-        let server = &client.worker.borrow().server;
+        let borrowed = client.worker.borrow();
+        let server = borrowed.server();
         if client.inside {
             // The transaction's earlier commands ran in the same task.
             server.publish_memory();
@@ -23,7 +24,7 @@ pub async fn before_task(client: &Client<Worker>) -> u64 {
         server.shared().workers[server.id()].memory_bytes.load(Relaxed)
     };
     // A worker that has just started, or is in a long iteration, has published a stale figure.
-    on_all_workers(&client.worker, |worker| worker.server.publish_memory()).await;
+    on_all_workers(&client.worker, |worker| worker.server().publish_memory()).await;
     let growth = thread_bytes() as i64 - own_bytes;
     client.worker.borrow().memory_bytes().saturating_add_signed(-growth)
 }

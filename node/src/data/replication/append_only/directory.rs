@@ -30,12 +30,12 @@ pub struct AofDirectory {
 
 impl AofDirectory {
     pub fn of(worker: &Worker) -> AofDirectory {
-        let persistence = &worker.config.persistence;
+        let persistence = &worker.node().config.persistence;
         let file = persistence.appendfilename.to_string();
         let directory = persistence.appenddirname.as_path().to_owned();
         AofDirectory {
             layout: AofLayout { directory, legacy_path: PathBuf::from(&file), file },
-            known_files: Arc::clone(&worker.shared.replication.append_only.known_files),
+            known_files: Arc::clone(&worker.node().shared.replication.append_only.known_files),
         }
     }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use ringfort_engine::locks::lock_all;
 use ringfort_replication::append_only::damage::{self, TailDamage};
 use ringfort_replication::append_only::{
     AofFileKind, AofPosition, Manifest, ScannedBytes, Scanner, scan,
@@ -29,14 +30,15 @@ use super::{AofDirectory, checksum};
 use crate::aof::layout::ListedFile;
 use crate::aof::tail;
 use crate::data::file_source::FileSource;
-use crate::data::locks::lock_all;
+use crate::data::replication::append_only::open_append_only;
+use crate::data::replication::load::{log_own_writes, resume_replication_at, try_begin_load};
 use crate::data::worker::{Worker, WorkerHandle};
 
 /// Loads the AOF at startup with `appendonly yes`, then continues appending to its last file. If
 /// there is no AOF, the RDB file is loaded and written as the first base. After an error the node
 /// must not start.
 pub async fn begin(worker: &WorkerHandle, load_guard: &load::LoadGuard) -> Result<(), String> {
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let directory = AofDirectory::of(&worker.borrow());
     let manifest = read_manifest(worker, &directory).await?;
     if manifest.is_empty() {
@@ -70,20 +72,20 @@ async fn read_manifest(
 /// meanwhile.
 pub async fn reload(worker: &WorkerHandle) -> Result<(), String> {
     let directory = AofDirectory::of(&worker.borrow());
-    let replication = Arc::clone(&worker.borrow().shared.replication);
-    let load_guard = worker.borrow().try_begin_load().ok_or("another load is in progress")?;
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    let load_guard = try_begin_load(&worker.borrow()).ok_or("another load is in progress")?;
     snapshot::interrupt(worker).await;
     link::hold(worker).await;
     // Locking all stripes waits for running writes; after that, clients get LOADING errors.
     let locked = lock_all(worker).await;
-    let now_s = worker.borrow().server.now().wall_ms / 1000;
+    let now_s = worker.borrow().server().now().wall_ms / 1000;
     replication.loading.begin(Loading::REFUSING, 0, now_s);
     replication.update_loading();
-    locked.on_all_workers(worker, |worker| worker.keyspace.propagated.enabled = false).await;
+    locked.on_all_workers(worker, |worker| worker.keyspace_mut().propagated.enabled = false).await;
     locked.release(worker);
     let result = reload_files(worker, &load_guard, &directory).await;
     let locked = lock_all(worker).await;
-    locked.on_all_workers(worker, Worker::log_own_writes).await;
+    locked.on_all_workers(worker, log_own_writes).await;
     locked.release(worker);
     replication.loading.end();
     replication.update_loading();
@@ -97,7 +99,7 @@ async fn reload_files(
     load_guard: &load::LoadGuard,
     directory: &AofDirectory,
 ) -> Result<(), String> {
-    let appender = worker.borrow().shared.replication.append_only.appender();
+    let appender = worker.borrow().node().shared.replication.append_only.appender();
     blocking_io(worker, move || appender.map_or(Ok(()), |appender| appender.write_all())).await?;
     let manifest = read_manifest(worker, directory).await?;
     role::empty_data(worker).await;
@@ -126,7 +128,7 @@ async fn load_all(
     let total_bytes = files.iter().map(|file| file.bytes.clone()).sum::<Result<u64, String>>();
     let total_bytes = total_bytes
         .map_err(|error| format!("cannot read a file listed in the manifest: {error}"))?;
-    worker.borrow().shared.replication.loading.total_bytes.store(total_bytes, Relaxed);
+    worker.borrow().node().shared.replication.loading.total_bytes.store(total_bytes, Relaxed);
     let mut loaded = LoadedFiles::default();
     for file in &files {
         let (started, entry) = (Instant::now(), &file.entry);
@@ -239,7 +241,7 @@ async fn run_commands(
 ) -> Result<ReplayResult, String> {
     /// The number of AOF bytes replayed per event loop iteration.
     const FED_BYTES: usize = 128 << 10;
-    let waker = worker.borrow().server.mailbox().waker().clone();
+    let waker = worker.borrow().server().mailbox().waker().clone();
     let mut source = FileSource::new(Arc::clone(file), from, waker);
     let mut scanner = Scanner::new(from);
     let mut replay = Replay::begin(worker).map_err(|error| error.to_string())?;
@@ -254,7 +256,7 @@ async fn run_commands(
         if read.is_empty() {
             break Ok(());
         }
-        let replication = Arc::clone(&worker.borrow().shared.replication);
+        let replication = Arc::clone(&worker.borrow().node().shared.replication);
         replication.loading.loaded_bytes.fetch_add(read.len() as u64, Relaxed);
         let mut rest = &read[..];
         while !rest.is_empty() {
@@ -324,7 +326,7 @@ async fn cut_off(
         crate::warning!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
     }
     crate::warning!("!!! Warning: short read while loading the AOF file {name}!!!");
-    if !worker.borrow().config.persistence.aof_load_truncated {
+    if !worker.borrow().node().config.persistence.aof_load_truncated {
         return Err(format!(
             "Unexpected end of file reading the append only file {name}: its last {} bytes are an \
              incomplete command. Set 'aof-load-truncated' to yes to start without them",
@@ -352,7 +354,7 @@ async fn go_on(
     mut manifest: Manifest,
     loaded: LoadedFiles,
 ) -> Result<(), String> {
-    let keeps_history = worker.borrow().config.persistence.aof_disable_auto_gc;
+    let keeps_history = worker.borrow().node().config.persistence.aof_disable_auto_gc;
     let open = move || {
         directory.close_journal();
         for name in directory.layout.unlisted_files(&manifest).unwrap_or_default() {
@@ -380,22 +382,25 @@ async fn go_on(
     };
     let ((file, open_bytes), (base_bytes, bytes)) =
         blocking_io(worker, open).await.map_err(unwritable)?;
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     lock(&replication.append_only.report).base_bytes = base_bytes;
     // Locking all stripes also excludes a concurrent role change.
     let locked = lock_all(worker).await;
     match loaded.place {
-        Some(place) => {
-            worker.borrow_mut().resume_replication_at(place.replid, place.offset, place.database)
-        }
+        Some(place) => resume_replication_at(
+            &mut worker.borrow_mut(),
+            place.replid,
+            place.offset,
+            place.database,
+        ),
         None => start_log(&replication),
     }
     let reader =
         replication.log.reader_at(replication.log.end()).expect("the log has just been started");
     let mut output = IncrementWriter::new(file, open_bytes, reader);
     output.checksum_before = loaded.checksum;
-    let opened = worker.borrow().open_append_only(output, replication.append_only.generation());
-    locked.on_all_workers(worker, Worker::log_own_writes).await;
+    let opened = open_append_only(&worker.borrow(), output, replication.append_only.generation());
+    locked.on_all_workers(worker, log_own_writes).await;
     locked.release(worker);
     let appender = opened.map_err(unwritable)?;
     appender.figures.closed_bytes.store(bytes - open_bytes, Relaxed);

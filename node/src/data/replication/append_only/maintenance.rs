@@ -12,43 +12,47 @@ use ringfort_server::tasks::{blocking_io, on_worker};
 use super::super::{link, lock, snapshot};
 use super::rewrite::Rewrite;
 use crate::config::{AppendFsync, Config};
+use crate::data::replication::ack::wake_ack_waiters;
+use crate::data::replication::append_only::rewrite::rewrite_if_due;
+use crate::data::replication::link::end_hold;
+use crate::data::replication::load::is_data_partial;
 use crate::data::worker::{Worker, WorkerHandle};
 
 /// A replica stops applying its primary's stream while its AOF is more than this many bytes behind.
 const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
 
-impl Worker {
-    /// Passes the current fsync and timestamp settings, and whether a snapshot is running, to the
-    /// AOF appender. Call this when the configuration changes and when a snapshot starts or ends.
-    pub fn configure_appender(&self) {
-        let replication = &self.shared.replication;
-        let Some(appender) = replication.append_only.appender() else { return };
-        // Read the settings under the lock, so that the later of two workers wins.
-        let snapshot = lock(&replication.snapshot);
-        let persistence = &self.shared.config.current().persistence;
-        let rests = snapshot.busy && persistence.no_appendfsync_on_rewrite;
-        let policy = if rests { AppendFsync::No } else { persistence.appendfsync };
-        appender.configure(policy, persistence.aof_timestamp_enabled, snapshot.busy);
-    }
+/// Passes the current fsync and timestamp settings, and whether a snapshot is running, to the
+/// AOF appender. Call this when the configuration changes and when a snapshot starts or ends.
+pub fn configure_appender(worker: &Worker) {
+    let replication = &worker.node().shared.replication;
+    let Some(appender) = replication.append_only.appender() else { return };
+    // Read the settings under the lock, so that the later of two workers wins.
+    let snapshot = lock(&replication.snapshot);
+    let persistence = &worker.node().shared.config.current().persistence;
+    let rests = snapshot.busy && persistence.no_appendfsync_on_rewrite;
+    let policy = if rests { AppendFsync::No } else { persistence.appendfsync };
+    appender.configure(policy, persistence.aof_timestamp_enabled, snapshot.busy);
+}
 
-    /// Records AOF latencies, and suspends applying the primary's stream while the AOF fails or
-    /// lags. Runs periodically on worker 0.
-    pub fn watch_append_only(&mut self) {
-        let appender = self.shared.replication.append_only.appender();
-        if let Some(figures) = appender.as_ref().map(|appender| &appender.figures) {
-            self.server.note_latency("aof-write", figures.slowest_write_us.swap(0, Relaxed));
-            self.server.note_latency("aof-fsync-always", figures.slowest_sync_us.swap(0, Relaxed));
-        }
-        // Otherwise the primary's writes would only accumulate in memory.
-        let holds = appender.is_some_and(|appender| match appender.is_failing() {
-            true => !self.config.replication.replica_ignore_disk_write_errors,
-            false => appender.unwritten_bytes() > UNWRITTEN_BYTES_MAX,
-        });
-        match (std::mem::replace(&mut self.replication.is_held_for_file, holds), holds) {
-            (false, true) => self.replication.link_holds += 1,
-            (true, false) => self.end_hold(),
-            _ => {}
-        }
+/// Records AOF latencies, and suspends applying the primary's stream while the AOF fails or
+/// lags. Runs periodically on worker 0.
+pub fn watch_append_only(worker: &mut Worker) {
+    let appender = worker.node().shared.replication.append_only.appender();
+    if let Some(figures) = appender.as_ref().map(|appender| &appender.figures) {
+        worker.server_mut().note_latency("aof-write", figures.slowest_write_us.swap(0, Relaxed));
+        worker
+            .server_mut()
+            .note_latency("aof-fsync-always", figures.slowest_sync_us.swap(0, Relaxed));
+    }
+    // Otherwise the primary's writes would only accumulate in memory.
+    let holds = appender.is_some_and(|appender| match appender.is_failing() {
+        true => !worker.node().config.replication.replica_ignore_disk_write_errors,
+        false => appender.unwritten_bytes() > UNWRITTEN_BYTES_MAX,
+    });
+    match (std::mem::replace(&mut worker.node_mut().replication.is_held_for_file, holds), holds) {
+        (false, true) => worker.node_mut().replication.link_holds += 1,
+        (true, false) => end_hold(worker),
+        _ => {}
     }
 }
 
@@ -56,12 +60,12 @@ impl Worker {
 /// transaction, which a rewrite has to wait for. `turn` is the lock on configuration changes; it is
 /// released before any wait.
 pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Config>) {
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let file = &replication.append_only;
-    let is_wanted = worker.borrow().config.persistence.appendonly;
+    let is_wanted = worker.borrow().node().config.persistence.appendonly;
     lock(&file.report).schedule(is_wanted && file.appender().is_none());
     if is_wanted {
-        worker.borrow_mut().rewrite_if_due();
+        rewrite_if_due(&mut worker.borrow_mut());
         if inside || lock(&file.report).is_scheduled {
             crate::notice!(
                 "AOF was enabled. An AOF background was scheduled to start when possible."
@@ -70,7 +74,7 @@ pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Confi
         return;
     }
     let closed = file.close(&replication);
-    worker.borrow_mut().wake_ack_waiters();
+    wake_ack_waiters(&mut worker.borrow_mut());
     let under_way = {
         let report = lock(&file.report);
         report.since_ms.inspect(|_| {
@@ -96,7 +100,7 @@ pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Confi
 /// Writes the replication log to the AOF, up to its current end, and fsyncs it. Does nothing
 /// without an AOF.
 pub async fn sync(worker: &WorkerHandle) -> Result<(), String> {
-    let appender = worker.borrow().shared.replication.append_only.appender();
+    let appender = worker.borrow().node().shared.replication.append_only.appender();
     let Some(appender) = appender else { return Ok(()) };
     blocking_io(worker, move || appender.flush()).await
 }
@@ -108,7 +112,7 @@ pub async fn sync(worker: &WorkerHandle) -> Result<(), String> {
 /// FORCE). If that fails too, waiting would not help, and the node may exit.
 pub async fn is_awaiting_base(worker: &WorkerHandle, is_forced: bool) -> bool {
     const PATIENCE_US: u64 = 2_000_000;
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let report = &replication.append_only.report;
     if !lacks_base(&worker.borrow()) {
         return false;
@@ -120,10 +124,11 @@ pub async fn is_awaiting_base(worker: &WorkerHandle, is_forced: bool) -> bool {
         }
         report.failures_in_a_row
     };
-    worker.borrow_mut().rewrite_if_due();
+    rewrite_if_due(&mut worker.borrow_mut());
     let has_ended = move |worker: &mut Worker| {
         !lacks_base(worker)
-            || lock(&worker.shared.replication.append_only.report).failures_in_a_row > failures
+            || lock(&worker.node().shared.replication.append_only.report).failures_in_a_row
+                > failures
     };
     if failures > 0 && !is_forced {
         until(worker, has_ended).await;
@@ -139,7 +144,7 @@ pub async fn is_awaiting_base(worker: &WorkerHandle, is_forced: bool) -> bool {
 /// Rewrites the AOF before the promotion of a replica that has evicted keys or accepted writes.
 /// Those changes are not in the log, so only a rewrite can store them. Writes must be paused.
 pub async fn store_local_writes(worker: &WorkerHandle) {
-    if !worker.borrow().config.persistence.appendonly {
+    if !worker.borrow().node().config.persistence.appendonly {
         return;
     }
     crate::notice!("The promotion waits for an AOF rewrite that stores this replica's own changes");
@@ -148,7 +153,8 @@ pub async fn store_local_writes(worker: &WorkerHandle) {
     if rewrite.run(worker).await.is_err() {
         // Commands appended to the old files would be replayed on the wrong data. The rewrite is
         // retried in the background.
-        let replication = &worker.borrow().shared.replication;
+        let borrowed = worker.borrow();
+        let replication = &borrowed.node().shared.replication;
         replication.append_only.close(replication);
     }
 }
@@ -159,7 +165,7 @@ pub async fn store_local_writes(worker: &WorkerHandle) {
 pub async fn wait_for_base(worker: &WorkerHandle) {
     let is_coming = |worker: &Worker| {
         lacks_base(worker)
-            && lock(&worker.shared.replication.append_only.report).failures_in_a_row == 0
+            && lock(&worker.node().shared.replication.append_only.report).failures_in_a_row == 0
     };
     if is_coming(&worker.borrow()) {
         crate::notice!("The promotion waits until the AOF has the current data");
@@ -168,20 +174,20 @@ pub async fn wait_for_base(worker: &WorkerHandle) {
 }
 
 fn lacks_base(worker: &Worker) -> bool {
-    worker.config.persistence.appendonly
-        && !worker.is_data_partial()
-        && worker.shared.replication.append_only.synced().is_none()
+    worker.node().config.persistence.appendonly
+        && !is_data_partial(worker)
+        && worker.node().shared.replication.append_only.synced().is_none()
 }
 
 /// Flushes the AOF at shutdown and appends the replication position, unless this is a replica whose
 /// data has diverged. Client writes must have stopped.
 pub async fn end(worker: &WorkerHandle) {
     link::hold(worker).await;
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     // Read these on the link's worker, so that a full sync cannot change them halfway.
     let last = on_worker(worker, 0, move |worker| {
         let (replid, offset) = (replication.identity().replid(), replication.log.end());
-        let database = worker.replication.stream_database as u32;
+        let database = worker.node().replication.stream_database as u32;
         // After its own writes or evictions, a replica's data matches no offset in the stream.
         let is_exact = !replication.has_diverged();
         let line = move |checksum| AofPosition { replid, offset, database, checksum }.line();

@@ -16,15 +16,15 @@
 //! Any code that changes the data without the log, such as a full sync, must call
 //! [`AppendOnly::close`]. The AOF then starts afresh, from a rewrite or from the received snapshot.
 
-mod appender;
+pub mod appender;
 pub mod checksum;
-mod directory;
-mod group_commit;
-mod load;
-mod maintenance;
-mod output;
-mod replies;
-mod rewrite;
+pub mod directory;
+pub mod group_commit;
+pub mod load;
+pub mod maintenance;
+pub mod output;
+pub mod replies;
+pub mod rewrite;
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -33,6 +33,12 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex};
 
 use ringfort_core::error::Error;
+use ringfort_engine::restriction;
+
+use super::{Replication, lock};
+use crate::data::replication::append_only::maintenance::configure_appender;
+use crate::data::worker::Worker;
+use output::IncrementWriter;
 
 pub use appender::Appender;
 pub use directory::AofDirectory;
@@ -42,11 +48,6 @@ pub use maintenance::{
 };
 pub use replies::HeldReplies;
 pub use rewrite::{RewriteReport, begin_with};
-
-use super::{Replication, lock};
-use crate::data::admission::restriction;
-use crate::data::worker::Worker;
-use output::IncrementWriter;
 
 /// The AOF state that all workers share.
 #[derive(Default)]
@@ -92,7 +93,7 @@ impl AppendOnly {
     pub fn close(&self, replication: &Replication) -> Option<Arc<Appender>> {
         let mut appender = lock(&self.appender);
         self.generation.fetch_add(1, Release);
-        replication.restrict(restriction::UNWRITTEN, false);
+        replication.restrictions.set(restriction::UNWRITTEN, false);
         appender.take().inspect(|appender| appender.close())
     }
 
@@ -107,36 +108,34 @@ impl AppendOnly {
         if let Some(failure) = &failure {
             lock(&self.failure).clone_from(failure);
         }
-        replication.restrict(restriction::UNWRITTEN, failure.is_some());
+        replication.restrictions.set(restriction::UNWRITTEN, failure.is_some());
     }
 }
 
-impl Worker {
-    /// Starts and installs the AOF appender, which writes the replication log to `output`. Fails if
-    /// the AOF was closed since `generation`, its change counter, was read. All stripes must be
-    /// locked.
-    fn open_append_only(
-        &self,
-        output: IncrementWriter,
-        generation: u64,
-    ) -> Result<Arc<Appender>, String> {
-        let replication = Arc::clone(&self.shared.replication);
-        let file = &self.shared.replication.append_only;
-        let mut current = lock(&file.appender);
-        if file.generation() != generation {
-            return Err("cancelled".to_owned());
-        }
-        let mailbox = self.server.mailbox();
-        let workers =
-            (0..self.server.workers()).map(|worker| mailbox.waker_of(worker).clone()).collect();
-        let log = Arc::clone(&replication.log);
-        let tell = move || replication.append_only.update_restriction(&replication);
-        let appender = Appender::start(log, output, workers, Box::new(tell));
-        let appender = appender.map_err(|error| ringfort_server::os_error_text(&error))?;
-        *current = Some(Arc::clone(&appender));
-        file.generation.fetch_add(1, Release);
-        drop(current);
-        self.configure_appender();
-        Ok(appender)
+/// Starts and installs the AOF appender, which writes the replication log to `output`. Fails if
+/// the AOF was closed since `generation`, its change counter, was read. All stripes must be
+/// locked.
+fn open_append_only(
+    worker: &Worker,
+    output: IncrementWriter,
+    generation: u64,
+) -> Result<Arc<Appender>, String> {
+    let replication = Arc::clone(&worker.node().shared.replication);
+    let file = &worker.node().shared.replication.append_only;
+    let mut current = lock(&file.appender);
+    if file.generation() != generation {
+        return Err("cancelled".to_owned());
     }
+    let mailbox = worker.server().mailbox();
+    let workers =
+        (0..worker.server().workers()).map(|worker| mailbox.waker_of(worker).clone()).collect();
+    let log = Arc::clone(&replication.log);
+    let tell = move || replication.append_only.update_restriction(&replication);
+    let appender = Appender::start(log, output, workers, Box::new(tell));
+    let appender = appender.map_err(|error| ringfort_server::os_error_text(&error))?;
+    *current = Some(Arc::clone(&appender));
+    file.generation.fetch_add(1, Release);
+    drop(current);
+    configure_appender(worker);
+    Ok(appender)
 }

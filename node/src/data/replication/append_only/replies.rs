@@ -15,6 +15,8 @@ use ringfort_net::Token;
 
 use super::super::lock;
 use super::{AppendOnly, Appender};
+use crate::data::replication::ack::wake_ack_waiters;
+use crate::data::replication::link::acknowledge_sync;
 use crate::data::worker::{Connection, Worker};
 
 #[derive(Default)]
@@ -66,94 +68,100 @@ impl HeldReplies {
     }
 }
 
-impl Worker {
-    /// Writes the new part of the replication log to the AOF, or has its writer thread do so. Then
-    /// releases the replies whose writes are stored, and notifies WAITAOF clients and the primary
-    /// of fsyncs. Runs at the end of each event loop iteration.
-    #[inline]
-    pub fn serve_append_only(&mut self) {
-        if self.replication.kept.generation != self.shared.replication.append_only.generation() {
-            self.change_appender();
+/// Writes the new part of the replication log to the AOF, or has its writer thread do so. Then
+/// releases the replies whose writes are stored, and notifies WAITAOF clients and the primary
+/// of fsyncs. Runs at the end of each event loop iteration.
+#[inline]
+pub fn serve_append_only(worker: &mut Worker) {
+    if worker.node().replication.kept.generation
+        != worker.node().shared.replication.append_only.generation()
+    {
+        change_appender(worker);
+    }
+    store_log(worker);
+    if worker.node().replication.kept.has_news(&worker.node().shared.replication.append_only) {
+        send_stored_replies(worker);
+        notify_synced(worker);
+    }
+}
+
+#[inline]
+pub fn store_log(worker: &mut Worker) {
+    let node = worker.node_mut();
+    let kept = &mut node.replication.kept;
+    if let Some(appender) = &kept.appender {
+        kept.log_end = node.shared.replication.log.end();
+        appender.store(kept.log_end);
+    }
+}
+
+/// Holds back `bytes`, the replies to a connection that has written, until the AOF has its
+/// writes. Returns them if they can be sent now, and `None` if they are held.
+#[inline]
+pub fn keep_replies(
+    worker: &mut Worker,
+    connection: &Connection,
+    bytes: Vec<u8>,
+) -> Option<Vec<u8>> {
+    let kept = &mut worker.node_mut().replication.kept;
+    let Some(appender) = kept.appender.as_ref().filter(|it| it.stored() < kept.log_end) else {
+        return Some(bytes);
+    };
+    kept.replies.push_back(Reply { offset: kept.log_end, token: connection.token(), bytes });
+    appender.gather.note_kept();
+    None
+}
+
+/// Arranges for WAITAOF clients and the primary to be notified of each AOF fsync, until the
+/// current end of the replication log is synced.
+pub fn await_sync(worker: &mut Worker) {
+    worker.node_mut().replication.kept.awaited = Some(worker.node().shared.replication.log.end());
+}
+
+#[cold]
+fn change_appender(worker: &mut Worker) {
+    let (node, server, _) = worker.parts();
+    let (file, kept) = (&node.shared.replication.append_only, &mut node.replication.kept);
+    let appender = lock(&file.appender);
+    (kept.appender, kept.generation) = (appender.clone(), file.generation());
+    drop(appender);
+    kept.synced_seen = None;
+    kept.replies.drain(..).for_each(|reply| server.send_kept(reply.token, reply.bytes));
+}
+
+fn send_stored_replies(worker: &mut Worker) {
+    let (node, server, _) = worker.parts();
+    let HeldReplies { appender: Some(appender), replies, .. } = &mut node.replication.kept else {
+        return;
+    };
+    let failure = appender.failure().filter(|_| appender.is_stuck());
+    let stored = appender.stored();
+    let count = replies.partition_point(|reply| reply.offset <= stored);
+    replies.drain(..count).for_each(|reply| server.send_kept(reply.token, reply.bytes));
+    let Some(failure) = failure else { return };
+    for mut reply in replies.drain(..) {
+        let index = server.index_of(reply.token);
+        // Output to the primary remains valid, so only clients get the error.
+        if let Some(connection) = index.and_then(|index| server.connection(index))
+            && connection.kind().is_client()
+        {
+            let text = format!(
+                "-MISCONF Errors writing to the AOF file: {failure}. Commands without a reply may have taken effect\r\n"
+            );
+            reply.bytes = text.into_bytes();
+            connection.output_mut().clear();
+            connection.close_after_reply();
         }
-        self.store_log();
-        if self.replication.kept.has_news(&self.shared.replication.append_only) {
-            self.send_stored_replies();
-            self.notify_synced();
-        }
+        server.send_kept(reply.token, reply.bytes);
     }
+}
 
-    #[inline]
-    pub fn store_log(&mut self) {
-        let kept = &mut self.replication.kept;
-        if let Some(appender) = &kept.appender {
-            kept.log_end = self.shared.replication.log.end();
-            appender.store(kept.log_end);
-        }
-    }
-
-    /// Holds back `bytes`, the replies to a connection that has written, until the AOF has its
-    /// writes. Returns them if they can be sent now, and `None` if they are held.
-    #[inline]
-    pub fn keep_replies(&mut self, connection: &Connection, bytes: Vec<u8>) -> Option<Vec<u8>> {
-        let kept = &mut self.replication.kept;
-        let Some(appender) = kept.appender.as_ref().filter(|it| it.stored() < kept.log_end) else {
-            return Some(bytes);
-        };
-        kept.replies.push_back(Reply { offset: kept.log_end, token: connection.token(), bytes });
-        appender.gather.note_kept();
-        None
-    }
-
-    /// Arranges for WAITAOF clients and the primary to be notified of each AOF fsync, until the
-    /// current end of the replication log is synced.
-    pub fn await_sync(&mut self) {
-        self.replication.kept.awaited = Some(self.shared.replication.log.end());
-    }
-
-    #[cold]
-    fn change_appender(&mut self) {
-        let (file, kept) = (&self.shared.replication.append_only, &mut self.replication.kept);
-        let appender = lock(&file.appender);
-        (kept.appender, kept.generation) = (appender.clone(), file.generation());
-        drop(appender);
-        kept.synced_seen = None;
-        kept.replies.drain(..).for_each(|reply| self.server.send_kept(reply.token, reply.bytes));
-    }
-
-    fn send_stored_replies(&mut self) {
-        let HeldReplies { appender: Some(appender), replies, .. } = &mut self.replication.kept
-        else {
-            return;
-        };
-        let failure = appender.failure().filter(|_| appender.is_stuck());
-        let stored = appender.stored();
-        let count = replies.partition_point(|reply| reply.offset <= stored);
-        replies.drain(..count).for_each(|reply| self.server.send_kept(reply.token, reply.bytes));
-        let Some(failure) = failure else { return };
-        for mut reply in replies.drain(..) {
-            let index = self.server.index_of(reply.token);
-            // Output to the primary remains valid, so only clients get the error.
-            if let Some(connection) = index.and_then(|index| self.server.connection(index))
-                && connection.kind().is_client()
-            {
-                let text = format!(
-                    "-MISCONF Errors writing to the AOF file: {failure}. Commands without a reply may have taken effect\r\n"
-                );
-                reply.bytes = text.into_bytes();
-                connection.output_mut().clear();
-                connection.close_after_reply();
-            }
-            self.server.send_kept(reply.token, reply.bytes);
-        }
-    }
-
-    fn notify_synced(&mut self) {
-        let kept = &mut self.replication.kept;
-        let synced = kept.appender.as_ref().and_then(|appender| appender.synced());
-        if kept.awaited.is_some() && std::mem::replace(&mut kept.synced_seen, synced) != synced {
-            kept.awaited.take_if(|awaited| synced >= Some(*awaited));
-            self.wake_ack_waiters();
-            self.acknowledge_sync();
-        }
+fn notify_synced(worker: &mut Worker) {
+    let kept = &mut worker.node_mut().replication.kept;
+    let synced = kept.appender.as_ref().and_then(|appender| appender.synced());
+    if kept.awaited.is_some() && std::mem::replace(&mut kept.synced_seen, synced) != synced {
+        kept.awaited.take_if(|awaited| synced >= Some(*awaited));
+        wake_ack_waiters(worker);
+        acknowledge_sync(worker);
     }
 }

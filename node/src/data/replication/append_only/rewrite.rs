@@ -23,6 +23,8 @@ use super::super::snapshot::{self, AtSnapshotPoint};
 use super::directory::Temporary;
 use super::output::{self, IncrementWriter};
 use super::{AofDirectory, Appender, checksum};
+use crate::data::replication::append_only::open_append_only;
+use crate::data::replication::load::is_data_partial;
 use crate::data::worker::{Worker, WorkerHandle};
 use crate::disk::rename;
 
@@ -49,38 +51,36 @@ impl RewriteReport {
     }
 }
 
-impl Worker {
-    /// Starts a background AOF rewrite. Returns false if another snapshot or a load is in progress.
-    pub fn start_rewrite(&mut self) -> bool {
-        if self.is_data_partial() || !snapshot::try_reserve(self) {
-            return false;
-        }
-        let (handle, rewrite) = (self.server.handle(), Rewrite::begin(self));
-        self.server.spawn(async move {
-            // A failure is logged and shown in INFO.
-            let _ = rewrite.run(&handle).await;
-        });
-        true
+/// Starts a background AOF rewrite. Returns false if another snapshot or a load is in progress.
+pub fn start_rewrite(worker: &mut Worker) -> bool {
+    if is_data_partial(worker) || !snapshot::try_reserve(worker) {
+        return false;
     }
+    let (handle, rewrite) = (worker.server().handle(), Rewrite::begin(worker));
+    worker.server_mut().spawn(async move {
+        // A failure is logged and shown in INFO.
+        let _ = rewrite.run(&handle).await;
+    });
+    true
+}
 
-    /// Starts an AOF rewrite if one was scheduled, the AOF has grown enough, an fsync has failed,
-    /// or the AOF is enabled but not yet started. Does nothing during the backoff after a failed
-    /// rewrite.
-    pub fn rewrite_if_due(&mut self) {
-        let file = &self.shared.replication.append_only;
-        let persistence = &self.config.persistence;
-        let appender = file.appender();
-        let RewriteReport { is_scheduled, rests_until_ms, base_bytes, .. } = *lock(&file.report);
-        let is_needed = is_scheduled
-            || appender.as_ref().map_or(persistence.appendonly, |it| it.needs_rewrite());
-        let bytes = appender.map_or(0, |appender| appender.bytes());
-        let growth = bytes.saturating_sub(base_bytes) * 100 / base_bytes.max(1);
-        let has_grown = bytes > persistence.auto_aof_rewrite_min_size_bytes as u64
-            && (1..=growth).contains(&persistence.auto_aof_rewrite_percentage.into());
-        let is_due = (is_needed || has_grown) && self.server.now().mono_ms() >= rests_until_ms;
-        if is_due && self.start_rewrite() && !is_needed {
-            crate::notice!("Starting automatic rewriting of AOF on {growth}% growth");
-        }
+/// Starts an AOF rewrite if one was scheduled, the AOF has grown enough, an fsync has failed,
+/// or the AOF is enabled but not yet started. Does nothing during the backoff after a failed
+/// rewrite.
+pub fn rewrite_if_due(worker: &mut Worker) {
+    let file = &worker.node().shared.replication.append_only;
+    let persistence = &worker.node().config.persistence;
+    let appender = file.appender();
+    let RewriteReport { is_scheduled, rests_until_ms, base_bytes, .. } = *lock(&file.report);
+    let is_needed =
+        is_scheduled || appender.as_ref().map_or(persistence.appendonly, |it| it.needs_rewrite());
+    let bytes = appender.map_or(0, |appender| appender.bytes());
+    let growth = bytes.saturating_sub(base_bytes) * 100 / base_bytes.max(1);
+    let has_grown = bytes > persistence.auto_aof_rewrite_min_size_bytes as u64
+        && (1..=growth).contains(&persistence.auto_aof_rewrite_percentage.into());
+    let is_due = (is_needed || has_grown) && worker.server().now().mono_ms() >= rests_until_ms;
+    if is_due && start_rewrite(worker) && !is_needed {
+        crate::notice!("Starting automatic rewriting of AOF on {growth}% growth");
     }
 }
 
@@ -89,11 +89,11 @@ impl Worker {
 /// before the stream resumes. Returns false if the file was not used; an enabled AOF then gets a
 /// rewrite.
 pub async fn begin_with(worker: &WorkerHandle, received: &Path) -> bool {
-    let config = Arc::clone(&worker.borrow().config);
+    let config = Arc::clone(&worker.borrow().node().config);
     if !config.persistence.appendonly || !config.persistence.aof_use_rdb_preamble {
         return false;
     }
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let mut rewrite = Rewrite::new(&worker.borrow());
     match rewrite.write(worker, Some(received)).await {
         Ok(bytes) => {
@@ -132,18 +132,18 @@ pub(super) struct Rewrite {
 impl Rewrite {
     pub(super) fn begin(worker: &Worker) -> Rewrite {
         let rewrite = Rewrite::new(worker);
-        let mut report = lock(&worker.shared.replication.append_only.report);
-        (report.since_ms, report.is_scheduled) = (Some(worker.server.now().mono_ms()), false);
+        let mut report = lock(&worker.node().shared.replication.append_only.report);
+        (report.since_ms, report.is_scheduled) = (Some(worker.server().now().mono_ms()), false);
         report.rewrites += 1;
         rewrite
     }
 
     fn new(worker: &Worker) -> Rewrite {
-        let file = &worker.shared.replication.append_only;
+        let file = &worker.node().shared.replication.append_only;
         let (generation, appender) = (file.generation(), file.appender());
         Rewrite {
             directory: AofDirectory::of(worker),
-            is_logged: appender.is_some() || worker.config.persistence.appendonly,
+            is_logged: appender.is_some() || worker.node().config.persistence.appendonly,
             is_first: appender.is_none(),
             appender,
             generation,
@@ -156,7 +156,7 @@ impl Rewrite {
     pub(super) async fn run(mut self, worker: &WorkerHandle) -> Result<(), String> {
         crate::notice!("Background append only file rewriting started");
         let result = self.write(worker, None).await;
-        let replication = Arc::clone(&worker.borrow().shared.replication);
+        let replication = Arc::clone(&worker.borrow().node().shared.replication);
         let file = &replication.append_only;
         if result.is_err() && self.is_first {
             // The new incremental file is useless without a base.
@@ -212,7 +212,7 @@ impl Rewrite {
         worker: &WorkerHandle,
         received: Option<&Path>,
     ) -> Result<u64, String> {
-        let config = Arc::clone(&worker.borrow().config);
+        let config = Arc::clone(&worker.borrow().node().config);
         let is_rdb = config.persistence.aof_use_rdb_preamble;
         let (directory, is_logged, appender) =
             (self.directory.clone(), self.is_logged, self.appender.clone());
@@ -287,7 +287,7 @@ impl Rewrite {
         self.failed_syncs = Some(failed);
         match &self.appender {
             Some(appender) => appender.switch_increment(output),
-            None => self.appender = Some(worker.open_append_only(output, self.generation)?),
+            None => self.appender = Some(open_append_only(worker, output, self.generation)?),
         }
         Ok(())
     }
@@ -304,11 +304,11 @@ async fn take_received(
 ) -> Result<(), String> {
     blocking_io(worker, move || rename(&received, &base)).await?;
     let worker = worker.borrow();
-    let log = &worker.shared.replication.log;
+    let log = &worker.node().shared.replication.log;
     at_snapshot_point(
         &worker,
         log.reader_at(log.end()),
-        Some(worker.replication.stream_database as u32),
+        Some(worker.node().replication.stream_database as u32),
     )
 }
 
@@ -323,11 +323,11 @@ async fn write_commands(
     at_snapshot_point: impl AtSnapshotPoint,
 ) -> Result<(), String> {
     let snapshot = Temporary::new();
-    let is_stamped = worker.borrow().config.persistence.aof_timestamp_enabled;
-    let now_s = is_stamped.then(|| worker.borrow().server.now().wall_ms / 1000);
+    let is_stamped = worker.borrow().node().config.persistence.aof_timestamp_enabled;
+    let now_s = is_stamped.then(|| worker.borrow().server().now().wall_ms / 1000);
     snapshot::write_base(worker, snapshot.path().to_owned(), is_logged, at_snapshot_point).await?;
-    let builder = worker.borrow().keyspace.builder();
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let builder = worker.borrow().keyspace().builder();
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let (directory, base) = (directory.clone(), base.clone());
     let write = move || {
         let is_unwanted = || lock(&replication.snapshot).is_unwanted;

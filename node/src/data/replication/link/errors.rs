@@ -17,10 +17,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_core::commands::dry_run::{DryRun, has_options_or_payload};
 use ringfort_core::error::Error;
+use ringfort_engine::Context;
 
 use super::super::Loading;
 use crate::config::PropagationError;
-use crate::data::execute::Context;
+use crate::data::replication::eviction::{drop_keys_of_failed, may_lack_keys};
+use crate::data::replication::link::break_link;
 use crate::data::worker::{Connection, Worker};
 use crate::startup::temporary_files;
 
@@ -58,88 +60,91 @@ impl StreamErrors {
     }
 }
 
-impl Worker {
-    /// Handles a key command from the primary or the AOF that has failed with the error `text`. An
-    /// unsupported write ends the link or the load. Otherwise a replica that evicts drops the
-    /// command's keys, and any other node follows `propagation-error-behavior`.
-    #[cold]
-    pub fn note_primary_key_error(&mut self, command: &Command, context: &Context, text: &[u8]) {
-        let is_malformed = self.replication.errors.dry_run(command).is_err();
-        let is_unsupported =
-            is_malformed || is_unsupported_write(command.spec, &String::from_utf8_lossy(text));
-        if !is_unsupported && self.may_lack_keys() {
-            return self.drop_keys_of_failed(command, context);
-        }
-        self.handle_primary_error(command.spec, text, is_unsupported);
+/// Handles a key command from the primary or the AOF that has failed with the error `text`. An
+/// unsupported write ends the link or the load. Otherwise a replica that evicts drops the
+/// command's keys, and any other node follows `propagation-error-behavior`.
+#[cold]
+pub fn note_primary_key_error(
+    worker: &mut Worker,
+    command: &Command,
+    context: &Context,
+    text: &[u8],
+) {
+    let is_malformed = worker.node_mut().replication.errors.dry_run(command).is_err();
+    let is_unsupported =
+        is_malformed || is_unsupported_write(command.spec, &String::from_utf8_lossy(text));
+    if !is_unsupported && may_lack_keys(worker) {
+        return drop_keys_of_failed(worker, command, context);
     }
+    handle_primary_error(worker, command.spec, text, is_unsupported);
+}
 
-    /// Handles a command from the primary or the AOF, other than a key command, that has failed
-    /// with the error `text`. An unsupported write ends the link or the load; other errors follow
-    /// `propagation-error-behavior`. A script's failure is ignored on a replica that evicts.
-    #[cold]
-    pub fn note_primary_error(&mut self, spec: &Spec, text: &[u8]) {
-        // Redis up to version 6 replicates whole scripts, which may fail on an evicted key too.
-        if matches!(spec.handler, Handler::Script(_)) && self.may_lack_keys() {
-            return;
-        }
-        let is_unsupported = is_unsupported_write(spec, &String::from_utf8_lossy(text));
-        self.handle_primary_error(spec, text, is_unsupported);
+/// Handles a command from the primary or the AOF, other than a key command, that has failed
+/// with the error `text`. An unsupported write ends the link or the load; other errors follow
+/// `propagation-error-behavior`. A script's failure is ignored on a replica that evicts.
+#[cold]
+pub fn note_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8]) {
+    // Redis up to version 6 replicates whole scripts, which may fail on an evicted key too.
+    if matches!(spec.handler, Handler::Script(_)) && may_lack_keys(worker) {
+        return;
     }
+    let is_unsupported = is_unsupported_write(spec, &String::from_utf8_lossy(text));
+    handle_primary_error(worker, spec, text, is_unsupported);
+}
 
-    fn handle_primary_error(&mut self, spec: &Spec, text: &[u8], is_unsupported: bool) {
-        let (name, text) = (spec.name, String::from_utf8_lossy(text));
-        let replication = &self.shared.replication;
-        let is_file = replication.loading.mode.load(Relaxed) != Loading::NO;
-        if !is_file {
-            replication.counters.unexpected_errors.fetch_add(1, Relaxed);
-        }
-        if is_unsupported {
-            let reason = unsupported(spec, &text);
-            self.replication.errors.pending.get_or_insert(FatalError { reason, is_file });
-            return;
-        }
-        let settings = &self.config.replication;
-        let is_fatal = match settings.propagation_error_behavior {
-            PropagationError::Ignore => false,
-            PropagationError::Panic => true,
-            PropagationError::PanicOnReplicas => !is_file && settings.replica_read_only,
-        };
-        if is_file && is_fatal {
-            let reason =
-                format!("'{name}' failed, and propagation-error-behavior is panic: {text}");
-            self.replication.errors.pending.get_or_insert(FatalError { reason, is_file });
-        } else if is_file {
-            crate::warning!("Skipping the command '{name}' in the AOF, which failed: {text}");
-        } else {
-            crate::warning!(
-                "== CRITICAL == This replica is sending an error to its master: '{text}' after \
-                 processing the command '{name}'"
-            );
-            if is_fatal {
-                crate::warning!("Exiting, as propagation-error-behavior requires.");
-                temporary_files::exit(1);
-            }
+fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupported: bool) {
+    let (name, text) = (spec.name, String::from_utf8_lossy(text));
+    let replication = &worker.node().shared.replication;
+    let is_file = replication.loading.mode.load(Relaxed) != Loading::NO;
+    if !is_file {
+        replication.counters.unexpected_errors.fetch_add(1, Relaxed);
+    }
+    if is_unsupported {
+        let reason = unsupported(spec, &text);
+        worker.node_mut().replication.errors.pending.get_or_insert(FatalError { reason, is_file });
+        return;
+    }
+    let settings = &worker.node().config.replication;
+    let is_fatal = match settings.propagation_error_behavior {
+        PropagationError::Ignore => false,
+        PropagationError::Panic => true,
+        PropagationError::PanicOnReplicas => !is_file && settings.replica_read_only,
+    };
+    if is_file && is_fatal {
+        let reason = format!("'{name}' failed, and propagation-error-behavior is panic: {text}");
+        worker.node_mut().replication.errors.pending.get_or_insert(FatalError { reason, is_file });
+    } else if is_file {
+        crate::warning!("Skipping the command '{name}' in the AOF, which failed: {text}");
+    } else {
+        crate::warning!(
+            "== CRITICAL == This replica is sending an error to its master: '{text}' after \
+             processing the command '{name}'"
+        );
+        if is_fatal {
+            crate::warning!("Exiting, as propagation-error-behavior requires.");
+            temporary_files::exit(1);
         }
     }
+}
 
-    /// Closes the replication link if its last command failed in a way that requires it, and
-    /// excludes that command from the replication offset. Returns whether it did. After a
-    /// half-applied transaction it also discards the replication ID, which forces a full sync.
-    #[inline]
-    pub(super) fn break_link_after_error(&mut self, connection: &mut Connection) -> bool {
-        let Some(link) = connection.kind_mut().link_mut() else { return false };
-        let error = self.replication.errors.pending.take_if(|it| it.is_file == link.is_file());
-        let Some(FatalError { reason, is_file }) = error else { return false };
-        link.whole_bytes = link.whole_bytes_before_last;
-        let is_half_applied = !is_file && connection.last_command() == "exec";
-        self.break_link(connection.index(), connection, &reason);
-        if is_half_applied {
-            crate::warning!("A transaction was applied only in part. A full sync is required.");
-            self.shared.replication.identity().replace(crate::random::replid());
-            self.shared.replication.is_whole.store(false, Relaxed);
-        }
-        true
+/// Closes the replication link if its last command failed in a way that requires it, and
+/// excludes that command from the replication offset. Returns whether it did. After a
+/// half-applied transaction it also discards the replication ID, which forces a full sync.
+#[inline]
+pub(super) fn break_link_after_error(worker: &mut Worker, connection: &mut Connection) -> bool {
+    let Some(link) = connection.kind_mut().link_mut() else { return false };
+    let error =
+        worker.node_mut().replication.errors.pending.take_if(|it| it.is_file == link.is_file());
+    let Some(FatalError { reason, is_file }) = error else { return false };
+    link.whole_bytes = link.whole_bytes_before_last;
+    let is_half_applied = !is_file && connection.last_command() == "exec";
+    break_link(worker, connection.index(), connection, &reason);
+    if is_half_applied {
+        crate::warning!("A transaction was applied only in part. A full sync is required.");
+        worker.node().shared.replication.identity().replace(crate::random::replid());
+        worker.node().shared.replication.is_whole.store(false, Relaxed);
     }
+    true
 }
 
 /// Returns whether the error `text` of a replicated command means that this node cannot apply the

@@ -19,18 +19,16 @@
 //! its connection remains, without a socket. Input that was received but not started, including a
 //! partial transaction, is dropped and requested again by the next link.
 
-mod errors;
-mod receive;
-mod refused;
-mod replay;
-mod stream;
+pub mod errors;
+pub mod receive;
+pub mod refused;
+pub mod replay;
+pub mod stream;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use receive::{Receive, Sink};
-use replay::FileReplayState;
 use ringfort_core::clients::session::Session;
 use ringfort_core::propagation::commands::write_command;
 use ringfort_net::Stream;
@@ -47,7 +45,14 @@ use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait};
 
 use super::load::Loader;
 use super::{Loading, Replication};
+use crate::data::replication::append_only::replies::await_sync;
+use crate::data::replication::link::errors::break_link_after_error;
+use crate::data::replication::link::receive::{begin_receive, fail_sync, receive_snapshot};
+use crate::data::replication::publish::log_grew;
+use crate::data::replication::serve::close_replicas;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
+use receive::{Receive, Sink};
+use replay::FileReplayState;
 
 /// The version announced to the primary: the newest release whose RDB format this node reads.
 /// Valkey checks it, and so does Ringfort ([`super::serve::READS_FIELD_TIMES`]). Given an older
@@ -254,12 +259,12 @@ fn is_drained(connection: &Connection) -> bool {
 /// The data then matches the end of the replication log. This also applies to a link that is
 /// established later.
 pub async fn hold(worker: &WorkerHandle) {
-    on_worker(worker, 0, |worker| worker.replication.link_holds += 1).await;
-    until_on(worker, 0, Worker::link_is_drained).await;
+    on_worker(worker, 0, |worker| worker.node_mut().replication.link_holds += 1).await;
+    until_on(worker, 0, link_is_drained).await;
 }
 
 pub async fn release(worker: &WorkerHandle) {
-    on_worker(worker, 0, Worker::end_hold).await;
+    on_worker(worker, 0, end_hold).await;
 }
 
 /// Keeps a link to the primary until `attempt` is superseded. Runs on worker 0. A lost link is
@@ -268,7 +273,7 @@ pub async fn release(worker: &WorkerHandle) {
 pub async fn follow(worker: WorkerHandle, attempt: u64) {
     loop {
         // The previous link's snapshot must be installed before a new link receives anything.
-        until(&worker, |worker| !worker.replication.finishing_sync).await;
+        until(&worker, |worker| !worker.node().replication.finishing_sync).await;
         refused::wait_for_new_replid(&worker, attempt).await;
         let Some(following) = current(&worker, attempt) else { return };
         let ended = connect_once(&worker, &following).await;
@@ -276,11 +281,12 @@ pub async fn follow(worker: WorkerHandle, attempt: u64) {
             ended.await;
         }
         let Some(following) = current(&worker, attempt) else { return };
-        set_state(&worker.borrow().shared.replication, LinkState::Connect);
+        set_state(&worker.borrow().node().shared.replication, LinkState::Connect);
         if !following.linked || following.at_fault {
             sleep_ms(&worker, following.backoff.pause_ms()).await;
         }
-        let following = &mut worker.borrow_mut().replication.following;
+        let mut borrowed = worker.borrow_mut();
+        let following = &mut borrowed.node_mut().replication.following;
         // The primary may have changed meanwhile.
         if let Some(following) = following.as_mut().filter(|now| now.attempt == attempt) {
             following.linked = false;
@@ -292,7 +298,13 @@ pub async fn follow(worker: WorkerHandle, attempt: u64) {
 }
 
 fn current(worker: &WorkerHandle, attempt: u64) -> Option<Following> {
-    worker.borrow().replication.following.clone().filter(|following| following.attempt == attempt)
+    worker
+        .borrow()
+        .node()
+        .replication
+        .following
+        .clone()
+        .filter(|following| following.attempt == attempt)
 }
 
 fn set_state(replication: &Replication, state: LinkState) {
@@ -309,8 +321,8 @@ fn set_state(replication: &Replication, state: LinkState) {
 /// Connects to the primary and starts the handshake. Returns a future that completes when the link
 /// ends, or `None` if no link was made.
 async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<Answer> {
-    let config = worker.borrow().config.clone();
-    set_state(&worker.borrow().shared.replication, LinkState::Connecting);
+    let config = worker.borrow().node().config.clone();
+    set_state(&worker.borrow().node().shared.replication, LinkState::Connecting);
     crate::notice!("Connecting to MASTER {}:{}", following.host, following.port);
     crate::notice!("MASTER <-> REPLICA sync started");
     let timeout = Duration::from_secs(config.replication.repl_timeout_seconds.into());
@@ -335,7 +347,7 @@ async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<An
             return None;
         }
     };
-    let control = worker.borrow().cluster.as_ref().map(|cluster| cluster.control);
+    let control = worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
     let cluster_node_id = match control {
         Some(control) => {
             Some(call_on(worker, control, |control| control.my_id()).await.to_string())
@@ -344,7 +356,7 @@ async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<An
     };
     current(worker, following.attempt)?;
     let mut worker = worker.borrow_mut();
-    let replication = Arc::clone(&worker.shared.replication);
+    let replication = Arc::clone(&worker.node().shared.replication);
     set_state(&replication, LinkState::Handshake);
     let (replid, offset) = (replication.identity().replid(), replication.log.end());
     crate::notice!("Trying a partial resynchronization (request {replid}:{}).", offset + 1);
@@ -364,368 +376,375 @@ async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<An
         ask: SyncRequest::Continue { replid, offset },
         failover: following.failover,
     });
-    let (ended, answer) = worker.server.calls_mut().expect();
-    worker.attach_link(socket, handshake, ended);
+    let (ended, answer) = worker.server_mut().calls_mut().expect();
+    attach_link(&mut worker, socket, handshake, ended);
     Some(answer)
 }
 
-impl Worker {
-    fn attach_link(&mut self, socket: Stream, handshake: Handshake, ended: u64) {
-        let mut session = Session::own();
-        session.caller.is_primary = true;
-        let phase = LinkPhase::Handshake(Box::new(handshake));
-        let link = PrimaryLink::new(phase, ended, self.server.now().mono_ms());
-        let (index, mut connection) =
-            self.server.attach_own(socket, session, ConnectionKind::Link(Box::new(link)));
-        self.replication.link_index = Some(index);
-        self.advance_handshake(index, &mut connection, &[]);
-        self.server.insert_connection(index, connection);
-        self.server.list_dirty(index);
-    }
+fn attach_link(worker: &mut Worker, socket: Stream, handshake: Handshake, ended: u64) {
+    let mut session = Session::own();
+    session.caller.is_primary = true;
+    let phase = LinkPhase::Handshake(Box::new(handshake));
+    let link = PrimaryLink::new(phase, ended, worker.server().now().mono_ms());
+    let (index, mut connection) =
+        worker.server_mut().attach_own(socket, session, ConnectionKind::Link(Box::new(link)));
+    worker.node_mut().replication.link_index = Some(index);
+    advance_handshake(worker, index, &mut connection, &[]);
+    worker.server_mut().insert_connection(index, connection);
+    worker.server_mut().list_dirty(index);
+}
 
-    pub fn note_link_input(&mut self, connection: &mut Connection, bytes: usize) {
-        if connection.kind().link().is_some_and(PrimaryLink::is_file) {
-            return;
-        }
-        let now_ms = self.server.now().mono_ms();
-        let replication = &self.shared.replication;
-        replication.counters.input_bytes.fetch_add(bytes as u64, Relaxed);
-        replication.link_io_ms.store(now_ms, Relaxed);
-        if let Some(link) = connection.kind_mut().link_mut() {
-            link.last_io_ms = now_ms;
-            if link.is_streaming() {
-                replication.in_step_ms.store(now_ms, Relaxed);
-            }
-        }
+pub fn note_link_input(worker: &mut Worker, connection: &mut Connection, bytes: usize) {
+    if connection.kind().link().is_some_and(PrimaryLink::is_file) {
+        return;
     }
-
-    /// Processes handshake and snapshot bytes from the primary. Returns how many bytes at the end
-    /// of `data` belong to the command stream.
-    pub fn receive_from_primary(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection,
-        data: &[u8],
-    ) -> usize {
-        let mut rest = data;
-        loop {
-            let Some(link) = connection.kind_mut().link_mut() else { return 0 };
-            if link.closing {
-                return 0;
-            }
-            let used = match &mut link.phase {
-                LinkPhase::Stream | LinkPhase::Finishing => return rest.len(),
-                LinkPhase::Handshake(_) => self.advance_handshake(index, connection, rest),
-                LinkPhase::Receive(_) => self.receive_snapshot(index, connection, rest),
-            };
-            match used {
-                Some(used) => rest = &rest[used..],
-                None => {
-                    connection.close_after_reply();
-                    self.server.mark_dirty(index, connection);
-                    return 0;
-                }
-            }
-            self.server.mark_dirty(index, connection);
-            if rest.is_empty() {
-                return 0;
-            }
-        }
-    }
-
-    /// Feeds `data` to the replication handshake with the primary and queues its next requests.
-    /// Once that completes, starts applying the stream or receiving a full sync. Returns the number
-    /// of bytes consumed, or `None` on failure.
-    fn advance_handshake(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection,
-        data: &[u8],
-    ) -> Option<usize> {
-        let link = connection.kind_mut().link_mut()?;
-        let LinkPhase::Handshake(handshake) = &mut link.phase else { return Some(0) };
-        let used = match handshake.receive(data) {
-            Ok(used) => used,
-            Err(error) => {
-                if matches!(error, HandshakeError::FailoverRefused(_)) {
-                    super::failover::answered(self, false);
-                }
-                crate::warning!("{error}");
-                self.shared.replication.link().last_fault = error.to_string();
-                return None;
-            }
-        };
-        while let Some(bytes) = handshake.poll_send() {
-            link.output.extend_from_slice(&bytes);
-        }
-        let outcome = handshake.poll_outcome();
-        if outcome.is_some()
-            && let Some(following) = &mut self.replication.following
-            && std::mem::take(&mut following.failover)
-        {
-            super::failover::answered(self, true);
-        }
-        let replication = Arc::clone(&self.shared.replication);
-        match outcome {
-            None => {}
-            Some(HandshakeOutcome::Continue { replid }) => {
-                crate::notice!("Successful partial resynchronization with master.");
-                if !replication.log.is_active() {
-                    replication.log.start(replication.log.end());
-                }
-                let end = replication.log.end();
-                replication.is_whole.store(true, Relaxed);
-                if let Some(replid) = replid
-                    && replication.identity().adopt(replid, end)
-                {
-                    crate::notice!("Master replication ID changed to {replid}");
-                    self.post_all(Worker::close_replicas);
-                }
-                crate::notice!(
-                    "MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization."
-                );
-                self.become_streaming(index, connection);
-            }
-            // A primary without PSYNC has no replication ID either.
-            Some(HandshakeOutcome::Sync) => {
-                crate::notice!("Master does not support PSYNC. Retrying with SYNC...");
-                self.begin_receive(connection, crate::random::replid(), 0)?;
-            }
-            Some(HandshakeOutcome::FullResync { replid, offset }) => {
-                crate::notice!("Full resync from master: {replid}:{offset}");
-                self.begin_receive(connection, replid, offset)?;
-            }
-        }
-        Some(used)
-    }
-
-    fn become_streaming(&mut self, index: ConnectionId, connection: &mut Connection) {
-        let now_ms = self.server.now().mono_ms();
-        let Some(link) = connection.kind_mut().link_mut() else { return };
-        link.phase = LinkPhase::Stream;
-        self.shared.replication.in_step_ms.store(now_ms, Relaxed);
-        (link.begun_bytes, link.whole_bytes, link.logged_bytes) = (0, 0, 0);
-        link.ack_asked_at = Some(0);
+    let now_ms = worker.server().now().mono_ms();
+    let replication = &worker.node().shared.replication;
+    replication.counters.input_bytes.fetch_add(bytes as u64, Relaxed);
+    replication.link_io_ms.store(now_ms, Relaxed);
+    if let Some(link) = connection.kind_mut().link_mut() {
         link.last_io_ms = now_ms;
-        connection.parser_mut().restart();
-        if let Some(following) = &mut self.replication.following {
-            following.linked = true;
-        }
-        set_state(&self.shared.replication, LinkState::Connected);
-        let (database, databases) = (self.replication.stream_database, self.settings.databases);
-        if database < databases {
-            connection.session_mut().database = database;
-        } else {
-            let fault = format!(
-                "its stream has selected database {database}, but this node has {databases} databases"
-            );
-            self.break_link(index, connection, &fault);
+        if link.is_streaming() {
+            replication.in_step_ms.store(now_ms, Relaxed);
         }
     }
+}
 
-    // --- The stream ------------------------------------------------------------------------------
-
-    /// Advances the link's position in the primary's stream past a command that has run or started,
-    /// unless a transaction is open. The command ends `end` bytes into the current input.
-    pub fn note_ran(&mut self, connection: &mut Connection, end: usize) {
-        let in_transaction = connection.session().in_transaction();
-        let Some(link) = connection.kind_mut().link_mut() else { return };
-        link.whole_bytes_before_last = link.whole_bytes;
-        if !in_transaction {
-            link.whole_bytes = link.begun_bytes + end as u64;
-        }
-    }
-
-    /// Buffers the bytes of started commands from the primary until they can be appended to the
-    /// replication log.
-    pub fn note_begun(&mut self, connection: &mut Connection, bytes: &[u8]) {
-        let Some(link) = connection.kind_mut().link_mut() else { return };
-        if link.is_file() {
-            return link.note_run(bytes.len());
-        }
-        link.unapplied.extend_from_slice(bytes);
-        if std::mem::take(&mut link.ack_asked) {
-            link.ack_asked_at = Some(link.whole_bytes);
-        }
-        link.begun_bytes += bytes.len() as u64;
-    }
-
-    /// Appends the applied commands from the primary to this replica's replication log and answers
-    /// a pending GETACK. Runs at the end of an event loop iteration. Returns false if the link is
-    /// closing and its connection can now be removed.
-    pub fn settle_link(&mut self, connection: &mut Connection) -> bool {
-        // A command that runs as a task may not have been applied yet.
-        let is_settled = is_drained(connection);
-        if is_settled {
-            self.break_link_after_error(connection);
-        }
-        let database = connection.session().database;
-        let Some(link) = connection.kind_mut().link_mut() else { return true };
-        let is_logged = is_settled && !link.is_file();
-        let applied = if is_logged { link.whole_bytes } else { link.logged_bytes };
-        if applied > link.logged_bytes {
-            let bytes = (applied - link.logged_bytes) as usize;
-            self.shared.replication.log.append_raw(&link.unapplied[..bytes]);
-            link.unapplied.drain(..bytes);
-            link.logged_bytes = applied;
-            self.replication.stream_database = database;
-            if let Some(following) = &mut self.replication.following {
-                following.backoff.succeeded();
-            }
-            self.log_grew();
-        }
-        if link.ack_asked_at.is_some_and(|at| applied >= at) {
-            link.ack_asked_at = None;
-            link.sent_ms = self.server.now().mono_ms();
-            push_ack(&mut link.output, &self.shared.replication);
-            // The primary may be asking on behalf of WAITAOF.
-            self.await_sync();
-        }
-        !(link.closing && is_settled)
-    }
-
-    /// Records a REPLCONF GETACK from the primary. It is answered once the preceding commands have
-    /// been applied.
-    pub fn acknowledge(&mut self, connection: &mut Connection) {
-        if let Some(link) = connection.kind_mut().link_mut() {
-            link.ack_asked = true;
-        }
-    }
-
-    /// Reports the newly synced AOF offset to the primary, if this worker has the link.
-    pub fn acknowledge_sync(&mut self) {
-        let Some(index) = self.replication.link_index else { return };
-        let link = self.server.connection(index).and_then(|it| it.kind_mut().link_mut());
-        if let Some(link) = link.filter(|link| link.is_streaming()) {
-            push_ack(&mut link.output, &self.shared.replication);
-            self.server.list_dirty(index);
-        }
-    }
-
-    /// Closes the link to the primary, and logs `reason`, because its stream cannot be applied. The
-    /// data and the replication offset stay unchanged. If the link replays an AOF, stops the replay
-    /// instead.
-    pub fn break_link(&mut self, index: ConnectionId, connection: &mut Connection, reason: &str) {
-        if connection.kind_mut().link_mut().is_some_and(|link| link.refuse_file(reason)) {
-            return;
-        }
-        crate::warning!(
-            "== CRITICAL == This replica cannot follow its master's replication stream: {reason}"
-        );
-        let replication = Arc::clone(&self.shared.replication);
-        replication.counters.unknown_commands.fetch_add(1, Relaxed);
-        replication.link().last_fault = reason.to_owned();
-        if let Some(following) = &mut self.replication.following {
-            following.at_fault = true;
-        }
-        if let Some(link) = connection.kind_mut().link_mut() {
-            link.held = true;
-        }
-        connection.close_after_reply();
-        self.server.mark_dirty(index, connection);
-    }
-
-    /// Returns whether a connection can be removed now. If it is the link to the primary and one of
-    /// its commands is still running, closes only the socket and returns false.
-    pub fn may_close_link(&mut self, index: ConnectionId, connection: &mut Connection) -> bool {
-        let drained = is_drained(connection);
-        let Some(link) = connection.kind_mut().link_mut() else { return true };
-        if drained {
-            return true;
-        }
-        if !link.closing {
-            link.closing = true;
-            self.server.sockets_mut().close(connection.slot());
-            connection.discard_input();
-        }
-        self.server.mark_dirty(index, connection);
-        false
-    }
-
-    /// Cleans up after the connection to the primary has closed: logs the applied commands, fails
-    /// an unfinished full sync, marks the link as down and wakes the task that reconnects.
-    pub fn forget_link(&mut self, connection: &mut Connection) {
-        self.settle_link(connection);
-        let Some(link) = connection.kind_mut().take_link() else { return };
-        connection.session_mut().transaction = None;
-        if link.is_file() {
-            return;
-        }
-        self.replication.link_index = None;
-        if let LinkPhase::Receive(receive) = &link.phase
-            && self.shared.replication.loading.mode.load(Relaxed) != Loading::NO
-        {
-            let fault = "the link to the primary was lost during the snapshot transfer";
-            self.fail_sync(receive.load_guard.number, fault);
-        }
-        crate::warning!("Connection with master lost.");
-        set_state(&self.shared.replication, LinkState::Connect);
-        self.server.calls_mut().finish(link.ended, ());
-    }
-
-    pub fn end_hold(&mut self) {
-        self.replication.link_holds -= 1;
-        if let Some(index) =
-            self.replication.link_index.filter(|_| self.replication.link_holds == 0)
-        {
-            self.server.connections_mut().resume(index);
-        }
-    }
-
-    fn link_is_drained(&mut self) -> bool {
-        let Some(index) = self.replication.link_index else { return true };
-        let Some(mut connection) = self.server.take_connection(index) else { return true };
-        let drained = is_drained(&connection);
-        if drained {
-            self.settle_link(&mut connection);
-        }
-        self.server.put_connection(index, connection);
-        drained
-    }
-
-    /// Starts closing the link to the primary, if there is one. It has ended once
-    /// [`Worker::has_link`] returns false.
-    pub fn close_link(&mut self) {
-        if let Some(index) = self.replication.link_index {
-            self.close_connection(index);
-        }
-    }
-
-    pub fn has_link(&self) -> bool {
-        self.replication.link_index.is_some()
-    }
-
-    /// Periodically sends acknowledgements or keepalives to the primary, and closes a link that has
-    /// timed out.
-    pub fn watch_link(&mut self) {
-        const ACK_MS: u64 = 1000;
-        const UNAPPLIED_BYTES_KEPT: usize = 64 << 10;
-        let replication = Arc::clone(&self.shared.replication);
-        let now_ms = self.server.now().mono_ms();
-        let timeout_ms = u64::from(self.config.replication.repl_timeout_seconds) * 1000;
-        let Some(index) = self.replication.link_index else { return };
-        let Some(connection) = self.server.connection(index) else { return };
-        let Some(link) = connection.kind_mut().link_mut() else { return };
+/// Processes handshake and snapshot bytes from the primary. Returns how many bytes at the end
+/// of `data` belong to the command stream.
+pub fn receive_from_primary(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    data: &[u8],
+) -> usize {
+    let mut rest = data;
+    loop {
+        let Some(link) = connection.kind_mut().link_mut() else { return 0 };
         if link.closing {
-            return;
+            return 0;
         }
-        // The buffer counts against `maxmemory`, so it must not stay as large as the largest burst.
-        link.unapplied.shrink_to(UNAPPLIED_BYTES_KEPT.max(2 * link.unapplied.len()));
-        let is_finishing = matches!(link.phase, LinkPhase::Finishing);
-        if !is_finishing && now_ms.saturating_sub(link.last_io_ms) > timeout_ms {
-            crate::warning!("MASTER timeout: no data nor PING received...");
-            self.close_connection(index);
-            return;
-        }
-        if now_ms.saturating_sub(link.sent_ms) >= ACK_MS {
-            link.sent_ms = now_ms;
-            match link.phase {
-                LinkPhase::Handshake(_) => {}
-                LinkPhase::Receive(_) | LinkPhase::Finishing => link.output.push(b'\n'),
-                LinkPhase::Stream => push_ack(&mut link.output, &replication),
+        let used = match &mut link.phase {
+            LinkPhase::Stream | LinkPhase::Finishing => return rest.len(),
+            LinkPhase::Handshake(_) => advance_handshake(worker, index, connection, rest),
+            LinkPhase::Receive(_) => receive_snapshot(worker, index, connection, rest),
+        };
+        match used {
+            Some(used) => rest = &rest[used..],
+            None => {
+                connection.close_after_reply();
+                worker.server_mut().mark_dirty(index, connection);
+                return 0;
             }
-            self.server.list_dirty(index);
         }
+        worker.server_mut().mark_dirty(index, connection);
+        if rest.is_empty() {
+            return 0;
+        }
+    }
+}
+
+/// Feeds `data` to the replication handshake with the primary and queues its next requests.
+/// Once that completes, starts applying the stream or receiving a full sync. Returns the number
+/// of bytes consumed, or `None` on failure.
+fn advance_handshake(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    data: &[u8],
+) -> Option<usize> {
+    let link = connection.kind_mut().link_mut()?;
+    let LinkPhase::Handshake(handshake) = &mut link.phase else { return Some(0) };
+    let used = match handshake.receive(data) {
+        Ok(used) => used,
+        Err(error) => {
+            if matches!(error, HandshakeError::FailoverRefused(_)) {
+                super::failover::answered(worker, false);
+            }
+            crate::warning!("{error}");
+            worker.node().shared.replication.link().last_fault = error.to_string();
+            return None;
+        }
+    };
+    while let Some(bytes) = handshake.poll_send() {
+        link.output.extend_from_slice(&bytes);
+    }
+    let outcome = handshake.poll_outcome();
+    if outcome.is_some()
+        && let Some(following) = &mut worker.node_mut().replication.following
+        && std::mem::take(&mut following.failover)
+    {
+        super::failover::answered(worker, true);
+    }
+    let replication = Arc::clone(&worker.node().shared.replication);
+    match outcome {
+        None => {}
+        Some(HandshakeOutcome::Continue { replid }) => {
+            crate::notice!("Successful partial resynchronization with master.");
+            if !replication.log.is_active() {
+                replication.log.start(replication.log.end());
+            }
+            let end = replication.log.end();
+            replication.is_whole.store(true, Relaxed);
+            if let Some(replid) = replid
+                && replication.identity().adopt(replid, end)
+            {
+                crate::notice!("Master replication ID changed to {replid}");
+                worker.post_all(close_replicas);
+            }
+            crate::notice!("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.");
+            become_streaming(worker, index, connection);
+        }
+        // A primary without PSYNC has no replication ID either.
+        Some(HandshakeOutcome::Sync) => {
+            crate::notice!("Master does not support PSYNC. Retrying with SYNC...");
+            begin_receive(worker, connection, crate::random::replid(), 0)?;
+        }
+        Some(HandshakeOutcome::FullResync { replid, offset }) => {
+            crate::notice!("Full resync from master: {replid}:{offset}");
+            begin_receive(worker, connection, replid, offset)?;
+        }
+    }
+    Some(used)
+}
+
+fn become_streaming(worker: &mut Worker, index: ConnectionId, connection: &mut Connection) {
+    let now_ms = worker.server().now().mono_ms();
+    let Some(link) = connection.kind_mut().link_mut() else { return };
+    link.phase = LinkPhase::Stream;
+    worker.node().shared.replication.in_step_ms.store(now_ms, Relaxed);
+    (link.begun_bytes, link.whole_bytes, link.logged_bytes) = (0, 0, 0);
+    link.ack_asked_at = Some(0);
+    link.last_io_ms = now_ms;
+    connection.parser_mut().restart();
+    if let Some(following) = &mut worker.node_mut().replication.following {
+        following.linked = true;
+    }
+    set_state(&worker.node().shared.replication, LinkState::Connected);
+    let (database, databases) =
+        (worker.node().replication.stream_database, worker.settings().databases);
+    if database < databases {
+        connection.session_mut().database = database;
+    } else {
+        let fault = format!(
+            "its stream has selected database {database}, but this node has {databases} databases"
+        );
+        break_link(worker, index, connection, &fault);
+    }
+}
+
+// --- The stream ------------------------------------------------------------------------------
+
+/// Advances the link's position in the primary's stream past a command that has run or started,
+/// unless a transaction is open. The command ends `end` bytes into the current input.
+pub fn note_ran(connection: &mut Connection, end: usize) {
+    let in_transaction = connection.session().in_transaction();
+    let Some(link) = connection.kind_mut().link_mut() else { return };
+    link.whole_bytes_before_last = link.whole_bytes;
+    if !in_transaction {
+        link.whole_bytes = link.begun_bytes + end as u64;
+    }
+}
+
+/// Buffers the bytes of started commands from the primary until they can be appended to the
+/// replication log.
+pub fn note_begun(connection: &mut Connection, bytes: &[u8]) {
+    let Some(link) = connection.kind_mut().link_mut() else { return };
+    if link.is_file() {
+        return link.note_run(bytes.len());
+    }
+    link.unapplied.extend_from_slice(bytes);
+    if std::mem::take(&mut link.ack_asked) {
+        link.ack_asked_at = Some(link.whole_bytes);
+    }
+    link.begun_bytes += bytes.len() as u64;
+}
+
+/// Appends the applied commands from the primary to this replica's replication log and answers
+/// a pending GETACK. Runs at the end of an event loop iteration. Returns false if the link is
+/// closing and its connection can now be removed.
+pub fn settle_link(worker: &mut Worker, connection: &mut Connection) -> bool {
+    // A command that runs as a task may not have been applied yet.
+    let is_settled = is_drained(connection);
+    if is_settled {
+        break_link_after_error(worker, connection);
+    }
+    let database = connection.session().database;
+    let Some(link) = connection.kind_mut().link_mut() else { return true };
+    let is_logged = is_settled && !link.is_file();
+    let applied = if is_logged { link.whole_bytes } else { link.logged_bytes };
+    if applied > link.logged_bytes {
+        let bytes = (applied - link.logged_bytes) as usize;
+        worker.node().shared.replication.log.append_raw(&link.unapplied[..bytes]);
+        link.unapplied.drain(..bytes);
+        link.logged_bytes = applied;
+        worker.node_mut().replication.stream_database = database;
+        if let Some(following) = &mut worker.node_mut().replication.following {
+            following.backoff.succeeded();
+        }
+        log_grew(worker);
+    }
+    if link.ack_asked_at.is_some_and(|at| applied >= at) {
+        link.ack_asked_at = None;
+        link.sent_ms = worker.server().now().mono_ms();
+        push_ack(&mut link.output, &worker.node().shared.replication);
+        // The primary may be asking on behalf of WAITAOF.
+        await_sync(worker);
+    }
+    !(link.closing && is_settled)
+}
+
+/// Records a REPLCONF GETACK from the primary. It is answered once the preceding commands have
+/// been applied.
+pub fn acknowledge(connection: &mut Connection) {
+    if let Some(link) = connection.kind_mut().link_mut() {
+        link.ack_asked = true;
+    }
+}
+
+/// Reports the newly synced AOF offset to the primary, if this worker has the link.
+pub fn acknowledge_sync(worker: &mut Worker) {
+    let Some(index) = worker.node().replication.link_index else { return };
+    let (node, server, _) = worker.parts();
+    let link = server.connection(index).and_then(|it| it.kind_mut().link_mut());
+    if let Some(link) = link.filter(|link| link.is_streaming()) {
+        push_ack(&mut link.output, &node.shared.replication);
+        server.list_dirty(index);
+    }
+}
+
+/// Closes the link to the primary, and logs `reason`, because its stream cannot be applied. The
+/// data and the replication offset stay unchanged. If the link replays an AOF, stops the replay
+/// instead.
+pub fn break_link(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    reason: &str,
+) {
+    if connection.kind_mut().link_mut().is_some_and(|link| link.refuse_file(reason)) {
+        return;
+    }
+    crate::warning!(
+        "== CRITICAL == This replica cannot follow its master's replication stream: {reason}"
+    );
+    let replication = Arc::clone(&worker.node().shared.replication);
+    replication.counters.unknown_commands.fetch_add(1, Relaxed);
+    replication.link().last_fault = reason.to_owned();
+    if let Some(following) = &mut worker.node_mut().replication.following {
+        following.at_fault = true;
+    }
+    if let Some(link) = connection.kind_mut().link_mut() {
+        link.held = true;
+    }
+    connection.close_after_reply();
+    worker.server_mut().mark_dirty(index, connection);
+}
+
+/// Returns whether a connection can be removed now. If it is the link to the primary and one of
+/// its commands is still running, closes only the socket and returns false.
+pub fn may_close_link(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+) -> bool {
+    let drained = is_drained(connection);
+    let Some(link) = connection.kind_mut().link_mut() else { return true };
+    if drained {
+        return true;
+    }
+    if !link.closing {
+        link.closing = true;
+        worker.server_mut().sockets_mut().close(connection.slot());
+        connection.discard_input();
+    }
+    worker.server_mut().mark_dirty(index, connection);
+    false
+}
+
+/// Cleans up after the connection to the primary has closed: logs the applied commands, fails
+/// an unfinished full sync, marks the link as down and wakes the task that reconnects.
+pub fn forget_link(worker: &mut Worker, connection: &mut Connection) {
+    settle_link(worker, connection);
+    let Some(link) = connection.kind_mut().take_link() else { return };
+    connection.session_mut().transaction = None;
+    if link.is_file() {
+        return;
+    }
+    worker.node_mut().replication.link_index = None;
+    if let LinkPhase::Receive(receive) = &link.phase
+        && worker.node().shared.replication.loading.mode.load(Relaxed) != Loading::NO
+    {
+        let fault = "the link to the primary was lost during the snapshot transfer";
+        fail_sync(worker, receive.load_guard.number, fault);
+    }
+    crate::warning!("Connection with master lost.");
+    set_state(&worker.node().shared.replication, LinkState::Connect);
+    worker.server_mut().calls_mut().finish(link.ended, ());
+}
+
+pub fn end_hold(worker: &mut Worker) {
+    worker.node_mut().replication.link_holds -= 1;
+    if let Some(index) =
+        worker.node().replication.link_index.filter(|_| worker.node().replication.link_holds == 0)
+    {
+        worker.server_mut().connections_mut().resume(index);
+    }
+}
+
+fn link_is_drained(worker: &mut Worker) -> bool {
+    let Some(index) = worker.node().replication.link_index else { return true };
+    let Some(mut connection) = worker.server_mut().take_connection(index) else { return true };
+    let drained = is_drained(&connection);
+    if drained {
+        settle_link(worker, &mut connection);
+    }
+    worker.server_mut().put_connection(index, connection);
+    drained
+}
+
+/// Starts closing the link to the primary, if there is one. It has ended once
+/// [`has_link`] returns false.
+pub fn close_link(worker: &mut Worker) {
+    if let Some(index) = worker.node().replication.link_index {
+        worker.close_connection(index);
+    }
+}
+
+pub fn has_link(worker: &Worker) -> bool {
+    worker.node().replication.link_index.is_some()
+}
+
+/// Periodically sends acknowledgements or keepalives to the primary, and closes a link that has
+/// timed out.
+pub fn watch_link(worker: &mut Worker) {
+    const ACK_MS: u64 = 1000;
+    const UNAPPLIED_BYTES_KEPT: usize = 64 << 10;
+    let replication = Arc::clone(&worker.node().shared.replication);
+    let now_ms = worker.server().now().mono_ms();
+    let timeout_ms = u64::from(worker.node().config.replication.repl_timeout_seconds) * 1000;
+    let Some(index) = worker.node().replication.link_index else { return };
+    let Some(connection) = worker.server_mut().connection(index) else { return };
+    let Some(link) = connection.kind_mut().link_mut() else { return };
+    if link.closing {
+        return;
+    }
+    // The buffer counts against `maxmemory`, so it must not stay as large as the largest burst.
+    link.unapplied.shrink_to(UNAPPLIED_BYTES_KEPT.max(2 * link.unapplied.len()));
+    let is_finishing = matches!(link.phase, LinkPhase::Finishing);
+    if !is_finishing && now_ms.saturating_sub(link.last_io_ms) > timeout_ms {
+        crate::warning!("MASTER timeout: no data nor PING received...");
+        worker.close_connection(index);
+        return;
+    }
+    if now_ms.saturating_sub(link.sent_ms) >= ACK_MS {
+        link.sent_ms = now_ms;
+        match link.phase {
+            LinkPhase::Handshake(_) => {}
+            LinkPhase::Receive(_) | LinkPhase::Finishing => link.output.push(b'\n'),
+            LinkPhase::Stream => push_ack(&mut link.output, &replication),
+        }
+        worker.server_mut().list_dirty(index);
     }
 }
 

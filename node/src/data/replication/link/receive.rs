@@ -29,6 +29,10 @@ use super::super::{Loading, role, snapshot, stored};
 use super::{LinkPhase, LinkState, set_state};
 use crate::config::DisklessLoad;
 use crate::data::file_sink::{FileResult, FileSink};
+use crate::data::replication::append_only::rewrite::rewrite_if_due;
+use crate::data::replication::link::become_streaming;
+use crate::data::replication::load::{drop_load, try_begin_load};
+use crate::data::replication::serve::close_replicas;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 use crate::startup::temporary_files;
 
@@ -66,199 +70,196 @@ impl Receive {
     }
 }
 
-impl Worker {
-    /// Prepares to receive the RDB of a full sync, which corresponds to the primary's `replid` and
-    /// `offset`. Returns `None` if another load is in progress.
-    pub(super) fn begin_receive(
-        &mut self,
-        connection: &mut Connection,
-        replid: Replid,
-        offset: u64,
-    ) -> Option<()> {
-        let replication = Arc::clone(&self.shared.replication);
-        let Some(load_guard) = self.try_begin_load() else {
-            let fault = "another load is in progress";
-            crate::warning!("Cannot accept the MASTER synchronization DB: {fault}");
-            replication.link().last_fault = fault.to_owned();
-            return None;
-        };
-        set_state(&replication, LinkState::Sync);
-        let is_empty = self.shared.workers.iter().all(|worker| worker.keys.load(Relaxed) == 0)
-            && self.keyspace.is_empty();
-        let by_file = match self.config.replication.repl_diskless_load {
-            DisklessLoad::Disabled => true,
-            DisklessLoad::OnEmptyDb => !is_empty,
-            _ => false,
-        };
-        let now_s = self.server.now().wall_ms / 1000;
-        let sink = if by_file {
-            let path = temporary_files::name_for_sync();
-            let ((reply_to, done), load) = (ReplyTo::new(self.server.id()), load_guard.number);
-            let sink = FileSink::create(
-                self,
-                path.clone(),
-                |worker, _| worker.resume_link_if_taken(),
-                move |worker, done| {
-                    worker.file_ended(load, &done);
-                    reply_to.send(worker, done);
-                },
-            );
-            Sink::File { sink, done, path }
-        } else {
-            let mode = if is_empty { Loading::REFUSING } else { Loading::SERVING };
-            replication.loading.begin(mode, 0, now_s);
-            replication.update_loading();
-            Sink::Workers(Box::new(Loader::new(self, &load_guard, false, false)))
-        };
-        let link = connection.kind_mut().link_mut()?;
-        let bulk = BulkReader::new();
-        link.phase =
-            LinkPhase::Receive(Box::new(Receive { load_guard, bulk, sink, replid, offset }));
-        Some(())
-    }
-
-    /// Passes bytes of a full sync's RDB to the loader or the temporary file, and starts installing
-    /// the data once it is complete. Returns the number of bytes consumed, or `None` if the RDB is
-    /// invalid.
-    pub(super) fn receive_snapshot(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection,
-        data: &[u8],
-    ) -> Option<usize> {
-        let link = connection.kind_mut().link_mut()?;
-        let LinkPhase::Receive(receive) = &mut link.phase else { return Some(0) };
-        let Receive { load_guard, bulk, sink, replid, .. } = &mut **receive;
-        let had_begun = bulk.has_begun();
-        let mut fault = None;
-        let mut pushed = bulk.push(data, &mut |payload| match sink {
-            Sink::Workers(loader) => {
-                if fault.is_none() {
-                    fault = loader.feed(self, payload).err();
-                }
-            }
-            Sink::File { sink, .. } => sink.write([bytes::Bytes::copy_from_slice(payload)]),
-        });
-        if let Sink::Workers(loader) = sink
-            && let Some(ended) = loader.take_end()
-            && pushed.is_ok()
-            && let Err(error) = bulk.payload_ended(ended)
-        {
-            pushed = Err(error);
-        }
-        if !had_begun && bulk.has_begun() {
-            log_payload_start(bulk, sink);
-        }
-        let mut report = self.shared.replication.link();
-        report.sync_total_bytes = bulk.announced_bytes().unwrap_or(0);
-        report.sync_read_bytes = bulk.passed_bytes();
-        drop(report);
-        let progress = match (fault, pushed) {
-            (Some(fault), _) => Err(fault),
-            (None, Err(error)) => Err(error.to_string().into()),
-            (None, Ok(progress)) => Ok(progress),
-        };
-        match progress {
-            Err(fault) => {
-                self.refuse_sync(load_guard.number, *replid, &fault);
-                None
-            }
-            Ok(PayloadProgress::More) => Some(data.len()),
-            Ok(PayloadProgress::Done { consumed }) => {
-                let phase = std::mem::replace(&mut link.phase, LinkPhase::Finishing);
-                // Set this now, because other code may check it before the task below runs.
-                self.replication.finishing_sync = true;
-                let LinkPhase::Receive(receive) = phase else { unreachable!("matched above") };
-                let handle = self.server.handle();
-                let generation = self.server.generation(index);
-                self.server.spawn(finish_sync(handle, index, generation, *receive));
-                Some(consumed)
-            }
-        }
-    }
-
-    /// Fails a full sync from the primary with ID `replid`, and discards the data of load number
-    /// `load`. If the primary's data can never be loaded here, the sync is not retried, because
-    /// each attempt costs the primary a snapshot.
-    fn refuse_sync(&mut self, load: u64, replid: Replid, fault: &LoadFailure) {
-        self.fail_sync(load, &fault.to_string());
-        if fault.is_permanent {
-            self.shared.replication.link().refused = Some(replid);
-            crate::warning!(
-                "This node cannot load the data of its MASTER. It will retry when the MASTER's \
-                 replication ID changes, or after a REPLICAOF command"
-            );
-        }
-    }
-
-    pub(super) fn fail_sync(&mut self, load: u64, fault: &str) {
-        crate::warning!("Failed trying to load the MASTER synchronization DB: {fault}");
-        let replication = Arc::clone(&self.shared.replication);
+/// Prepares to receive the RDB of a full sync, which corresponds to the primary's `replid` and
+/// `offset`. Returns `None` if another load is in progress.
+pub(super) fn begin_receive(
+    worker: &mut Worker,
+    connection: &mut Connection,
+    replid: Replid,
+    offset: u64,
+) -> Option<()> {
+    let replication = Arc::clone(&worker.node().shared.replication);
+    let Some(load_guard) = try_begin_load(worker) else {
+        let fault = "another load is in progress";
+        crate::warning!("Cannot accept the MASTER synchronization DB: {fault}");
         replication.link().last_fault = fault.to_owned();
-        replication.loading.end();
+        return None;
+    };
+    set_state(&replication, LinkState::Sync);
+    let is_empty = worker.shared().workers.iter().all(|worker| worker.keys.load(Relaxed) == 0)
+        && worker.keyspace().is_empty();
+    let by_file = match worker.node().config.replication.repl_diskless_load {
+        DisklessLoad::Disabled => true,
+        DisklessLoad::OnEmptyDb => !is_empty,
+        _ => false,
+    };
+    let now_s = worker.server().now().wall_ms / 1000;
+    let sink = if by_file {
+        let path = temporary_files::name_for_sync();
+        let ((reply_to, done), load) = (ReplyTo::new(worker.server().id()), load_guard.number);
+        let sink = FileSink::create(
+            worker,
+            path.clone(),
+            |worker, _| resume_link_if_taken(worker),
+            move |worker, done| {
+                file_ended(worker, load, &done);
+                reply_to.send(worker, done);
+            },
+        );
+        Sink::File { sink, done, path }
+    } else {
+        let mode = if is_empty { Loading::REFUSING } else { Loading::SERVING };
+        replication.loading.begin(mode, 0, now_s);
         replication.update_loading();
-        self.drop_load(load);
-        if let Some(following) = &mut self.replication.following {
-            following.at_fault = true;
-        }
-    }
+        Sink::Workers(Box::new(Loader::new(worker, &load_guard, false, false)))
+    };
+    let link = connection.kind_mut().link_mut()?;
+    let bulk = BulkReader::new();
+    link.phase = LinkPhase::Receive(Box::new(Receive { load_guard, bulk, sink, replid, offset }));
+    Some(())
+}
 
-    /// Records that another worker has inserted a batch of parsed keys of size `bytes` for load
-    /// `number`, and resumes reading the RDB, from a file or the primary, if possible.
-    pub fn load_settled(&mut self, number: u64, bytes: usize) {
-        if let Some(loader) = &mut self.replication.file_loader {
-            loader.settled(number, bytes);
-            if let Some(call) = loader.take_waited_for() {
-                self.server.calls_mut().finish(call, ());
+/// Passes bytes of a full sync's RDB to the loader or the temporary file, and starts installing
+/// the data once it is complete. Returns the number of bytes consumed, or `None` if the RDB is
+/// invalid.
+pub(super) fn receive_snapshot(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    data: &[u8],
+) -> Option<usize> {
+    let link = connection.kind_mut().link_mut()?;
+    let LinkPhase::Receive(receive) = &mut link.phase else { return Some(0) };
+    let Receive { load_guard, bulk, sink, replid, .. } = &mut **receive;
+    let had_begun = bulk.has_begun();
+    let mut fault = None;
+    let mut pushed = bulk.push(data, &mut |payload| match sink {
+        Sink::Workers(loader) => {
+            if fault.is_none() {
+                fault = loader.feed(worker, payload).err();
             }
-            return;
         }
-        let Some(index) = self.replication.link_index else { return };
-        let Some(connection) = self.server.connection(index) else { return };
-        let Some(loader) = connection.kind_mut().link_mut().and_then(|link| link.loader()) else {
-            return;
-        };
+        Sink::File { sink, .. } => sink.write([bytes::Bytes::copy_from_slice(payload)]),
+    });
+    if let Sink::Workers(loader) = sink
+        && let Some(ended) = loader.take_end()
+        && pushed.is_ok()
+        && let Err(error) = bulk.payload_ended(ended)
+    {
+        pushed = Err(error);
+    }
+    if !had_begun && bulk.has_begun() {
+        log_payload_start(bulk, sink);
+    }
+    let mut report = worker.node().shared.replication.link();
+    report.sync_total_bytes = bulk.announced_bytes().unwrap_or(0);
+    report.sync_read_bytes = bulk.passed_bytes();
+    drop(report);
+    let progress = match (fault, pushed) {
+        (Some(fault), _) => Err(fault),
+        (None, Err(error)) => Err(error.to_string().into()),
+        (None, Ok(progress)) => Ok(progress),
+    };
+    match progress {
+        Err(fault) => {
+            refuse_sync(worker, load_guard.number, *replid, &fault);
+            None
+        }
+        Ok(PayloadProgress::More) => Some(data.len()),
+        Ok(PayloadProgress::Done { consumed }) => {
+            let phase = std::mem::replace(&mut link.phase, LinkPhase::Finishing);
+            // Set this now, because other code may check it before the task below runs.
+            worker.node_mut().replication.finishing_sync = true;
+            let LinkPhase::Receive(receive) = phase else { unreachable!("matched above") };
+            let handle = worker.server().handle();
+            let generation = worker.server().generation(index);
+            worker.server_mut().spawn(finish_sync(handle, index, generation, *receive));
+            Some(consumed)
+        }
+    }
+}
+
+/// Fails a full sync from the primary with ID `replid`, and discards the data of load number
+/// `load`. If the primary's data can never be loaded here, the sync is not retried, because
+/// each attempt costs the primary a snapshot.
+fn refuse_sync(worker: &mut Worker, load: u64, replid: Replid, fault: &LoadFailure) {
+    fail_sync(worker, load, &fault.to_string());
+    if fault.is_permanent {
+        worker.node().shared.replication.link().refused = Some(replid);
+        crate::warning!(
+            "This node cannot load the data of its MASTER. It will retry when the MASTER's \
+             replication ID changes, or after a REPLICAOF command"
+        );
+    }
+}
+
+pub(super) fn fail_sync(worker: &mut Worker, load: u64, fault: &str) {
+    crate::warning!("Failed trying to load the MASTER synchronization DB: {fault}");
+    let replication = Arc::clone(&worker.node().shared.replication);
+    replication.link().last_fault = fault.to_owned();
+    replication.loading.end();
+    replication.update_loading();
+    drop_load(worker, load);
+    if let Some(following) = &mut worker.node_mut().replication.following {
+        following.at_fault = true;
+    }
+}
+
+/// Records that another worker has inserted a batch of parsed keys of size `bytes` for load
+/// `number`, and resumes reading the RDB, from a file or the primary, if possible.
+pub fn load_settled(worker: &mut Worker, number: u64, bytes: usize) {
+    if let Some(loader) = &mut worker.node_mut().replication.file_loader {
         loader.settled(number, bytes);
-        self.resume_link_if_taken();
-    }
-
-    /// Handles `done`, the result of writing the RDB file of full sync number `load`. A write error
-    /// closes the link immediately, without waiting for the rest of the payload.
-    fn file_ended(&mut self, load: u64, done: &FileResult) {
-        if let Err(error) = done
-            && let Some(index) = self.replication.link_index
-            && let Some(link) =
-                self.server.connection(index).and_then(|connection| connection.kind().link())
-            && let LinkPhase::Receive(receive) = &link.phase
-            && receive.load_guard.number == load
-        {
-            self.fail_sync(load, error);
-            self.close_connection(index);
+        if let Some(call) = loader.take_waited_for() {
+            worker.server_mut().calls_mut().finish(call, ());
         }
+        return;
     }
+    let Some(index) = worker.node().replication.link_index else { return };
+    let Some(connection) = worker.server_mut().connection(index) else { return };
+    let Some(loader) = connection.kind_mut().link_mut().and_then(|link| link.loader()) else {
+        return;
+    };
+    loader.settled(number, bytes);
+    resume_link_if_taken(worker);
+}
 
-    /// Throttles or resumes the diskless load of a full sync according to `delay`, the value of
-    /// `key-load-delay`.
-    pub fn throttle_link_load(&mut self, delay: i32) {
-        let Some(index) = self.replication.link_index else { return };
-        let Some(connection) = self.server.connection(index) else { return };
-        let Some(loader) = connection.kind_mut().link_mut().and_then(|link| link.loader()) else {
-            return;
-        };
-        loader.keep_pace(delay);
-        self.resume_link_if_taken();
+/// Handles `done`, the result of writing the RDB file of full sync number `load`. A write error
+/// closes the link immediately, without waiting for the rest of the payload.
+fn file_ended(worker: &mut Worker, load: u64, done: &FileResult) {
+    if let Err(error) = done
+        && let Some(index) = worker.node().replication.link_index
+        && let Some(link) =
+            worker.server_mut().connection(index).and_then(|connection| connection.kind().link())
+        && let LinkPhase::Receive(receive) = &link.phase
+        && receive.load_guard.number == load
+    {
+        fail_sync(worker, load, error);
+        worker.close_connection(index);
     }
+}
 
-    /// Resumes receiving a full sync from the primary, if that was paused and enough of the RDB has
-    /// been loaded or written to disk.
-    fn resume_link_if_taken(&mut self) {
-        let Some(index) = self.replication.link_index else { return };
-        let Some(mut connection) = self.server.take_connection(index) else { return };
-        if connection.kind().link().is_some_and(|link| !link.is_ahead()) {
-            connection.pause_receiving(self.server.sockets_mut(), false);
-        }
-        self.server.put_connection(index, connection);
+/// Throttles or resumes the diskless load of a full sync according to `delay`, the value of
+/// `key-load-delay`.
+pub fn throttle_link_load(worker: &mut Worker, delay: i32) {
+    let Some(index) = worker.node().replication.link_index else { return };
+    let Some(connection) = worker.server_mut().connection(index) else { return };
+    let Some(loader) = connection.kind_mut().link_mut().and_then(|link| link.loader()) else {
+        return;
+    };
+    loader.keep_pace(delay);
+    resume_link_if_taken(worker);
+}
+
+/// Resumes receiving a full sync from the primary, if that was paused and enough of the RDB has
+/// been loaded or written to disk.
+fn resume_link_if_taken(worker: &mut Worker) {
+    let Some(index) = worker.node().replication.link_index else { return };
+    let Some(mut connection) = worker.server_mut().take_connection(index) else { return };
+    if connection.kind().link().is_some_and(|link| !link.is_ahead()) {
+        connection.pause_receiving(worker.server_mut().sockets_mut(), false);
     }
+    worker.server_mut().put_connection(index, connection);
 }
 
 /// Installs the completely received RDB of a full sync as the dataset, then starts applying the
@@ -269,41 +270,41 @@ async fn finish_sync(worker: WorkerHandle, index: ConnectionId, generation: u32,
     // A small snapshot arrives in one read, but must still honour `key-load-delay`.
     while let Sink::Workers(loader) = &mut sink
         && loader.rests()
-        && worker.borrow_mut().server.connection_of(index, generation).is_some()
+        && worker.borrow_mut().server_mut().connection_of(index, generation).is_some()
     {
         sleep_ms(&worker, 10).await;
-        loader.keep_pace(worker.borrow().config.persistence.key_load_delay);
+        loader.keep_pace(worker.borrow().node().config.persistence.key_load_delay);
     }
-    let replication = Arc::clone(&worker.borrow().shared.replication);
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
     let result = put_in_place(&worker, &load_guard, sink, replid, offset).await;
     let mut worker = worker.borrow_mut();
-    worker.replication.finishing_sync = false;
+    worker.node_mut().replication.finishing_sync = false;
     replication.loading.end();
     replication.update_loading();
     worker.post_all(|worker| pause::end(worker, PauseBy::Loading));
-    worker.rewrite_if_due();
-    if worker.server.connection_of(index, generation).is_none() {
+    rewrite_if_due(&mut worker);
+    if worker.server_mut().connection_of(index, generation).is_none() {
         // The link has closed. The next one resumes from the data's current offset.
         if let Err(fault) = result {
-            worker.refuse_sync(load_guard.number, replid, &fault);
+            refuse_sync(&mut worker, load_guard.number, replid, &fault);
         }
         return;
     }
     match result {
         Err(fault) => {
-            worker.refuse_sync(load_guard.number, replid, &fault);
+            refuse_sync(&mut worker, load_guard.number, replid, &fault);
             worker.close_connection(index);
         }
         Ok(()) => {
             crate::notice!("MASTER <-> REPLICA sync: Finished with success");
-            let Some(mut connection) = worker.server.take_connection(index) else { return };
-            worker.become_streaming(index, &mut connection);
-            if let Some(following) = &mut worker.replication.following {
+            let Some(mut connection) = worker.server_mut().take_connection(index) else { return };
+            become_streaming(&mut worker, index, &mut connection);
+            if let Some(following) = &mut worker.node_mut().replication.following {
                 following.backoff.succeeded();
             }
-            worker.server.put_connection(index, connection);
-            worker.server.list_dirty(index);
-            worker.server.connections_mut().resume(index);
+            worker.server_mut().put_connection(index, connection);
+            worker.server_mut().list_dirty(index);
+            worker.server_mut().connections_mut().resume(index);
         }
     }
 }
@@ -395,8 +396,8 @@ async fn replace_data(
         pause::start(worker, PauseBy::Loading, until_ms, PauseMode::Write);
     };
     on_all_workers(worker, hold).await;
-    let replication = Arc::clone(&worker.borrow().shared.replication);
-    let now_s = worker.borrow().server.now().wall_ms / 1000;
+    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    let now_s = worker.borrow().server().now().wall_ms / 1000;
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     replication.loading.begin(Loading::REFUSING, bytes, now_s);
     replication.update_loading();
@@ -427,14 +428,14 @@ async fn take_over(
     offset: u64,
 ) -> Result<(), String> {
     load::commit(worker, load_guard, duplicates, |worker| {
-        let replication = Arc::clone(&worker.shared.replication);
+        let replication = Arc::clone(&worker.node().shared.replication);
         replication.identity().replace(replid);
         replication.append_only.close(&replication);
         replication.log.start(offset);
         replication.is_whole.store(true, Relaxed);
         replication.has_evicted.store(false, Relaxed);
-        worker.replication.stream_database = position.database.unwrap_or(0) as usize;
-        worker.post_all(Worker::close_replicas);
+        worker.node_mut().replication.stream_database = position.database.unwrap_or(0) as usize;
+        worker.post_all(close_replicas);
     })
     .await
 }

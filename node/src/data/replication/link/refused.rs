@@ -24,12 +24,12 @@ const PAUSE_MS: u64 = 5000;
 /// Polls the primary until its replication ID differs from the one whose data could not be loaded.
 /// Returns at once if there is none, and early if a change of primary supersedes `attempt`.
 pub(super) async fn wait_for_new_replid(worker: &WorkerHandle, attempt: u64) {
-    let refused = || worker.borrow().shared.replication.link().refused;
+    let refused = || worker.borrow().node().shared.replication.link().refused;
     while let Some(replid) = refused()
         && let Some(following) = current(worker, attempt)
     {
         if replid_of(worker, &following).await.is_some_and(|found| found != replid) {
-            worker.borrow().shared.replication.link().refused = None;
+            worker.borrow().node().shared.replication.link().refused = None;
             return;
         }
         sleep_ms(worker, PAUSE_MS).await;
@@ -39,12 +39,13 @@ pub(super) async fn wait_for_new_replid(worker: &WorkerHandle, attempt: u64) {
 /// Fetches the primary's replication ID from its INFO. Returns `None` if that fails.
 async fn replid_of(worker: &WorkerHandle, following: &Following) -> Option<Replid> {
     let target = {
-        let settings = &worker.borrow().config.replication;
+        let borrowed = worker.borrow();
+        let settings = &borrowed.node().config.replication;
         let user = settings.masteruser.to_string();
         Target {
             host: following.host.clone(),
             port: following.port,
-            is_tls: worker.borrow().config.tls.tls_replication,
+            is_tls: worker.borrow().node().config.tls.tls_replication,
             user: (!user.is_empty()).then(|| user.into_bytes()),
             password: settings.masterauth.as_option().map(|password| password.to_vec()),
             ..Target::default()

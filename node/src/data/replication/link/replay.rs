@@ -12,6 +12,7 @@ use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait, input};
 
 use super::{LinkPhase, PrimaryLink};
+use crate::data::replication::link::errors::break_link_after_error;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 pub struct Replay {
@@ -43,9 +44,9 @@ impl Replay {
         let mut borrowed = worker.borrow_mut();
         let mut session = Session::own();
         session.caller.is_primary = true;
-        let mut link = PrimaryLink::new(LinkPhase::Stream, 0, borrowed.server.now().mono_ms());
+        let mut link = PrimaryLink::new(LinkPhase::Stream, 0, borrowed.server().now().mono_ms());
         link.file = Some(FileReplayState::default());
-        let server = &mut borrowed.server;
+        let server = borrowed.server_mut();
         let (index, connection) =
             server.attach_own(socket.into(), session, ConnectionKind::Link(Box::new(link)));
         server.insert_connection(index, connection);
@@ -60,12 +61,12 @@ impl Replay {
         loop {
             next_iteration().await;
             // Input that waited for a task runs only after the tasks of an iteration.
-            if self.worker.borrow().server.connections().is_resumed(self.index) {
+            if self.worker.borrow().server().connections().is_resumed(self.index) {
                 continue;
             }
             let is_through = self.with_connection(|worker, connection| {
                 if connection.wait() == Wait::None {
-                    worker.break_link_after_error(connection);
+                    break_link_after_error(worker, connection);
                 }
                 let link =
                     connection.kind_mut().link_mut().expect("the connection was created as a link");
@@ -83,11 +84,11 @@ impl Replay {
 
     fn with_connection<T>(&self, work: impl FnOnce(&mut Worker, &mut Connection) -> T) -> T {
         let mut worker = self.worker.borrow_mut();
-        let is_open = worker.server.connection_of(self.index, self.generation).is_some();
-        let connection = worker.server.take_connection(self.index).filter(|_| is_open);
+        let is_open = worker.server_mut().connection_of(self.index, self.generation).is_some();
+        let connection = worker.server_mut().take_connection(self.index).filter(|_| is_open);
         let mut connection = connection.expect("only Replay::end closes the connection");
         let result = work(&mut worker, &mut connection);
-        worker.server.put_connection(self.index, connection);
+        worker.server_mut().put_connection(self.index, connection);
         result
     }
 

@@ -27,11 +27,13 @@ use ringfort_core::command_table::{
 };
 use ringfort_core::resp::args::Args;
 use ringfort_core::slot::Slot;
+use ringfort_engine::Prepared;
 use ringfort_server::{ConnectionId, Flow, Wait};
 
 use super::PrimaryLink;
 use crate::data::cluster::{drop_keys, parse_slot};
-use crate::data::prepare::Prepared;
+use crate::data::replication::link::break_link;
+use crate::data::replication::link::errors::break_link_after_error;
 use crate::data::worker::{Connection, Worker};
 
 /// Commands of newer Redis versions that are skipped, because they set metadata that this node does
@@ -46,66 +48,64 @@ enum StreamAction {
     Fault(String),
 }
 
-impl Worker {
-    /// Filters a command from the primary or the AOF. Returns `None` if it should run normally.
-    /// Otherwise it was skipped, was handled here (TRIMSLOTS) or broke the link, and the result
-    /// says how the input continues.
-    pub fn refuse_streamed(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection,
-        args: &Args,
-        prepared: &Prepared,
-    ) -> Option<Flow> {
-        // Replies to the primary are discarded.
-        connection.output_mut().clear();
-        if self.break_link_after_error(connection) {
-            return Some(Flow::Wait(Wait::None));
+/// Filters a command from the primary or the AOF. Returns `None` if it should run normally.
+/// Otherwise it was skipped, was handled here (TRIMSLOTS) or broke the link, and the result
+/// says how the input continues.
+pub fn refuse_streamed(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    args: &Args,
+    prepared: &Prepared,
+) -> Option<Flow> {
+    // Replies to the primary are discarded.
+    connection.output_mut().clear();
+    if break_link_after_error(worker, connection) {
+        return Some(Flow::Wait(Wait::None));
+    }
+    let Some(spec) = prepared.spec else {
+        if let Some(name) = IGNORED_COMMANDS.into_iter().find(|name| args.is(0, name)) {
+            return Some(pass_over(connection, name));
         }
-        let Some(spec) = prepared.spec else {
-            if let Some(name) = IGNORED_COMMANDS.into_iter().find(|name| args.is(0, name)) {
-                return Some(pass_over(connection, name));
-            }
-            let slots = trimmed_slots(args).filter(|_| !connection.session().in_transaction())?;
-            return Some(self.start_task(index, connection, |client| async move {
-                drop_keys(&client.worker, &slots).await;
-                Vec::new()
-            }));
-        };
-        let is_file = connection.kind().link().is_some_and(PrimaryLink::is_file);
-        if is_file && is_for_replicas_only(spec) {
-            return Some(Flow::Next);
-        }
-        let command = Command { spec, args: *args };
-        if connection.session().in_transaction()
-            && let Err(fault) = self.replication.errors.validate_queued(&command)
-        {
-            self.break_link(index, connection, &fault);
-            return Some(Flow::Wait(Wait::None));
-        }
-        match self.place_in_stream(&command) {
-            StreamAction::Data => None,
-            StreamAction::Beside => Some(pass_over(connection, spec.name)),
-            StreamAction::Fault(fault) => {
-                self.break_link(index, connection, &fault);
-                Some(Flow::Wait(Wait::None))
-            }
+        let slots = trimmed_slots(args).filter(|_| !connection.session().in_transaction())?;
+        return Some(worker.start_task(index, connection, |client| async move {
+            drop_keys(&client.worker, &slots).await;
+            Vec::new()
+        }));
+    };
+    let is_file = connection.kind().link().is_some_and(PrimaryLink::is_file);
+    if is_file && is_for_replicas_only(spec) {
+        return Some(Flow::Next);
+    }
+    let command = Command { spec, args: *args };
+    if connection.session().in_transaction()
+        && let Err(fault) = worker.node_mut().replication.errors.validate_queued(&command)
+    {
+        break_link(worker, index, connection, &fault);
+        return Some(Flow::Wait(Wait::None));
+    }
+    match place_in_stream(worker, &command) {
+        StreamAction::Data => None,
+        StreamAction::Beside => Some(pass_over(connection, spec.name)),
+        StreamAction::Fault(fault) => {
+            break_link(worker, index, connection, &fault);
+            Some(Flow::Wait(Wait::None))
         }
     }
+}
 
-    fn place_in_stream(&self, command: &Command) -> StreamAction {
-        let Handler::Session(SessionCommand::Select) = command.spec.handler else {
-            return place_on_any_node(command);
-        };
-        // If an invalid SELECT were skipped, later writes would go to the wrong database.
-        let Err(error) = self.database_named(command.args.at(1)) else { return StreamAction::Data };
-        let name = String::from_utf8_lossy(command.args.at(1));
-        let databases = self.settings.databases;
-        StreamAction::Fault(format!(
-            "it sent 'SELECT {name}', but this node has {databases} databases: {}",
-            error.0
-        ))
-    }
+fn place_in_stream(worker: &Worker, command: &Command) -> StreamAction {
+    let Handler::Session(SessionCommand::Select) = command.spec.handler else {
+        return place_on_any_node(command);
+    };
+    // If an invalid SELECT were skipped, later writes would go to the wrong database.
+    let Err(error) = worker.database_named(command.args.at(1)) else { return StreamAction::Data };
+    let name = String::from_utf8_lossy(command.args.at(1));
+    let databases = worker.settings().databases;
+    StreamAction::Fault(format!(
+        "it sent 'SELECT {name}', but this node has {databases} databases: {}",
+        error.0
+    ))
 }
 
 /// Checks a command from an AOF independently of the configuration; the caller must check SELECT.

@@ -17,7 +17,7 @@ use ringfort_replication::rdb::writer;
 use ringfort_server::Role;
 
 use crate::data::file_sink::FileSink;
-use crate::data::replication::serve::WaitingReplica;
+use crate::data::replication::serve::{WaitingReplica, add_payload, fail_payload};
 use crate::data::worker::Worker;
 
 /// Merges the chunks of all workers into one RDB stream.
@@ -106,12 +106,12 @@ impl ChunkMerger {
             match &sink.kind {
                 SinkKind::Replica(waiting) => {
                     let (waiting, mut pieces, streamer) =
-                        (waiting.clone(), pieces.clone(), worker.server.id());
+                        (waiting.clone(), pieces.clone(), worker.server().id());
                     if ended {
                         pieces.push(self.mark.to_vec().into());
                     }
                     worker.post(waiting.worker, move |worker| {
-                        worker.add_payload(&waiting, pieces, ended, streamer);
+                        add_payload(worker, &waiting, pieces, ended, streamer);
                     });
                 }
                 SinkKind::File(Some(file)) => file.write(pieces.iter().cloned()),
@@ -183,7 +183,7 @@ impl ChunkMerger {
         {
             self.owed.pop_front();
             worker.post(worker_id, move |worker| {
-                if let Some(producer) = &mut worker.replication.snapshot.producer {
+                if let Some(producer) = &mut worker.node_mut().replication.snapshot.producer {
                     producer.credit += bytes;
                 }
             });
@@ -198,7 +198,7 @@ impl ChunkMerger {
             match &mut sink.kind {
                 SinkKind::Replica(waiting) => {
                     let waiting = waiting.clone();
-                    worker.post(waiting.worker, move |worker| worker.fail_payload(&waiting));
+                    worker.post(waiting.worker, move |worker| fail_payload(worker, &waiting));
                 }
                 SinkKind::File(file) => drop(file.take()),
             }
@@ -210,8 +210,8 @@ impl ChunkMerger {
     /// received it has failed.
     fn discard_output(&mut self, worker: &mut Worker) {
         worker.post_all(|worker| {
-            snapshot::give_up(&mut worker.keyspace);
-            worker.replication.snapshot.hurry();
+            snapshot::give_up(worker.keyspace_mut());
+            worker.node_mut().replication.snapshot.hurry();
         });
         self.write_waiting(worker);
     }
@@ -243,7 +243,7 @@ impl ChunkMerger {
         self.workers_left -= 1;
         if self.workers_left == 0 {
             self.end(worker);
-            worker.server.calls_mut().finish(self.done, ());
+            worker.server_mut().calls_mut().finish(self.done, ());
         }
     }
 

@@ -15,12 +15,15 @@ use super::{
     CHUNK_BYTES, FrozenDataset, HELD_BYTES_MIN, REFERENCE_BYTES_MIN, SnapshotOptions, WantedBy,
     cut, file_sink, give_up, interrupt, release, snapshot_frozen, stream, try_reserve,
 };
+use crate::data::replication::load::is_data_partial;
+use crate::data::replication::role::update_restrictions;
+use crate::data::replication::snapshot::{is_rdb_compat_9, rdb_version};
 use crate::data::worker::{Worker, WorkerHandle};
 
 /// Saves the dataset to the configured RDB file. Fails if a load or another snapshot is in
 /// progress.
 pub async fn save(worker: &WorkerHandle) -> Result<(), String> {
-    if worker.borrow().is_data_partial() {
+    if is_data_partial(&worker.borrow()) {
         return Err("the data is being loaded".to_owned());
     }
     if !try_reserve(&worker.borrow()) {
@@ -48,15 +51,15 @@ pub async fn save_locked(
 ) -> Result<(), String> {
     let (snapshot_options, path, started_ms) = {
         let worker = worker.borrow();
-        let persistence = &worker.config.persistence;
+        let persistence = &worker.node().config.persistence;
         let path = PathBuf::from(std::ffi::OsStr::new(&*persistence.dbfilename.to_string()));
-        let mut report = lock(&worker.shared.replication.snapshot);
-        report.saving_since_ms = Some(worker.server.now().mono_ms());
-        report.last_try_s = worker.server.now().wall_ms / 1000;
+        let mut report = lock(&worker.node().shared.replication.snapshot);
+        report.saving_since_ms = Some(worker.server().now().mono_ms());
+        report.last_try_s = worker.server().now().wall_ms / 1000;
         (
-            worker.snapshot_options_for_file(SnapshotPurpose::Save, false),
+            snapshot_options_for_file(&worker, SnapshotPurpose::Save, false),
             path,
-            worker.server.now().mono_ms(),
+            worker.server().now().mono_ms(),
         )
     };
     let cut = match still {
@@ -74,15 +77,15 @@ pub async fn save_locked(
     }
     let done = answer.await;
     let worker = worker.borrow();
-    let replication = Arc::clone(&worker.shared.replication);
+    let replication = Arc::clone(&worker.node().shared.replication);
     let mut report = lock(&replication.snapshot);
     report.saving_since_ms = None;
     report.since_snapshot_point().end(done.is_ok());
-    report.last_save_took_s = Some((worker.server.now().mono_ms() - started_ms) / 1000);
+    report.last_save_took_s = Some((worker.server().now().mono_ms() - started_ms) / 1000);
     let result = match done {
         Ok(_) => {
             report.last_save_failed = false;
-            report.last_save_s = worker.server.now().wall_ms / 1000;
+            report.last_save_s = worker.server().now().wall_ms / 1000;
             report.saves += 1;
             report.dirty_saved = dirty;
             crate::notice!("DB saved on disk");
@@ -95,7 +98,7 @@ pub async fn save_locked(
         }
     };
     drop(report);
-    worker.update_restrictions();
+    update_restrictions(&worker);
     result
 }
 
@@ -117,7 +120,7 @@ pub async fn write_base(
     at_snapshot_point: impl AtSnapshotPoint,
 ) -> Result<(), String> {
     let snapshot_options =
-        worker.borrow().snapshot_options_for_file(SnapshotPurpose::Rewrite, is_logged);
+        snapshot_options_for_file(&worker.borrow(), SnapshotPurpose::Rewrite, is_logged);
     let still = FrozenDataset::begin(worker).await;
     let mut cut = snapshot_frozen(worker, &still, snapshot_options).await;
     let begun = at_snapshot_point(&worker.borrow(), cut.readers.pop().flatten(), cut.database);
@@ -128,74 +131,74 @@ pub async fn write_base(
     let (sink, answer) = file_sink(&mut worker.borrow_mut(), path);
     stream(worker, cut, vec![SinkKind::File(Some(sink))], [0; 40]).await;
     let done = answer.await;
-    lock(&worker.borrow().shared.replication.snapshot).since_snapshot_point().end(done.is_ok());
+    lock(&worker.borrow().node().shared.replication.snapshot)
+        .since_snapshot_point()
+        .end(done.is_ok());
     begun.and(done.map(drop))
 }
 
-impl Worker {
-    /// Returns the options for a snapshot to a file. `is_logged` means that it is an AOF base after
-    /// which later writes are appended, so it needs a replication log reader.
-    fn snapshot_options_for_file(
-        &self,
-        purpose: SnapshotPurpose,
-        is_logged: bool,
-    ) -> SnapshotOptions {
-        let compress = self.config.persistence.rdbcompression;
-        let options = snapshot::Options {
-            format: Format { version: self.rdb_version(), compress },
-            reference_bytes_min: REFERENCE_BYTES_MIN,
-            held_bytes_min: HELD_BYTES_MIN,
-            part_bytes: CHUNK_BYTES,
-            now: self.server.now().wall_ms,
-        };
-        let field_times = !self.is_rdb_compat_9();
-        SnapshotOptions {
-            purpose,
-            options,
-            field_times,
-            log_it: is_logged,
-            readers: usize::from(is_logged),
-        }
+/// Returns the options for a snapshot to a file. `is_logged` means that it is an AOF base after
+/// which later writes are appended, so it needs a replication log reader.
+fn snapshot_options_for_file(
+    worker: &Worker,
+    purpose: SnapshotPurpose,
+    is_logged: bool,
+) -> SnapshotOptions {
+    let compress = worker.node().config.persistence.rdbcompression;
+    let options = snapshot::Options {
+        format: Format { version: rdb_version(worker), compress },
+        reference_bytes_min: REFERENCE_BYTES_MIN,
+        held_bytes_min: HELD_BYTES_MIN,
+        part_bytes: CHUNK_BYTES,
+        now: worker.server().now().wall_ms,
+    };
+    let field_times = !is_rdb_compat_9(worker);
+    SnapshotOptions {
+        purpose,
+        options,
+        field_times,
+        log_it: is_logged,
+        readers: usize::from(is_logged),
     }
+}
 
-    /// Starts a BGSAVE. Returns false if another snapshot or a load is in progress.
-    pub fn start_save(&mut self) -> bool {
-        if self.is_data_partial() || !try_reserve(self) {
-            return false;
-        }
-        let handle = self.server.handle();
-        crate::notice!("Background saving started");
-        {
-            let keys = self.shared.workers.iter().map(|worker| worker.keys.load(Relaxed));
-            let mut report = lock(&self.shared.replication.snapshot);
-            report.saving_since_ms = Some(self.server.now().mono_ms());
-            report.wanted_by = WantedBy::BackgroundSave;
-            // This is an estimate until the snapshot point gives the exact count.
-            (report.keys_done, report.keys_total) = (0, keys.sum());
-        }
-        self.server.spawn(async move {
-            // Only a background save has no caller to report a failure to, so clients learn of it
-            // through rejected writes.
-            if save_locked(&handle, None).await.is_ok() {
-                crate::notice!("Background saving terminated with success");
-            } else if lock(&handle.borrow().shared.replication.snapshot).was_preempted() {
-                crate::notice!("Background saving was cancelled");
-            } else {
-                crate::warning!("Background saving error");
-                let worker = handle.borrow();
-                lock(&worker.shared.replication.snapshot).last_save_failed = true;
-                worker.update_restrictions();
-            }
-            release(&handle);
-        });
-        true
+/// Starts a BGSAVE. Returns false if another snapshot or a load is in progress.
+pub fn start_save(worker: &mut Worker) -> bool {
+    if is_data_partial(worker) || !try_reserve(worker) {
+        return false;
     }
-
-    /// Starts a scheduled BGSAVE, which could not start earlier because of EXEC or a full sync.
-    pub fn start_scheduled_save(&mut self) {
-        let scheduled = std::mem::take(&mut lock(&self.shared.replication.snapshot).scheduled);
-        if scheduled && !self.start_save() {
-            lock(&self.shared.replication.snapshot).scheduled = true;
+    let handle = worker.server().handle();
+    crate::notice!("Background saving started");
+    {
+        let keys = worker.shared().workers.iter().map(|worker| worker.keys.load(Relaxed));
+        let mut report = lock(&worker.node().shared.replication.snapshot);
+        report.saving_since_ms = Some(worker.server().now().mono_ms());
+        report.wanted_by = WantedBy::BackgroundSave;
+        // This is an estimate until the snapshot point gives the exact count.
+        (report.keys_done, report.keys_total) = (0, keys.sum());
+    }
+    worker.server_mut().spawn(async move {
+        // Only a background save has no caller to report a failure to, so clients learn of it
+        // through rejected writes.
+        if save_locked(&handle, None).await.is_ok() {
+            crate::notice!("Background saving terminated with success");
+        } else if lock(&handle.borrow().node().shared.replication.snapshot).was_preempted() {
+            crate::notice!("Background saving was cancelled");
+        } else {
+            crate::warning!("Background saving error");
+            let worker = handle.borrow();
+            lock(&worker.node().shared.replication.snapshot).last_save_failed = true;
+            update_restrictions(&worker);
         }
+        release(&handle);
+    });
+    true
+}
+
+/// Starts a scheduled BGSAVE, which could not start earlier because of EXEC or a full sync.
+pub fn start_scheduled_save(worker: &mut Worker) {
+    let scheduled = std::mem::take(&mut lock(&worker.node().shared.replication.snapshot).scheduled);
+    if scheduled && !start_save(worker) {
+        lock(&worker.node().shared.replication.snapshot).scheduled = true;
     }
 }

@@ -1,0 +1,207 @@
+//! Admission: decides whether a command may run now.
+//!
+//! | check | when | rejects |
+//! | --- | --- | --- |
+//! | [`Worker::refuse_restricted`] | first | commands forbidden by the node's role, a load, a long script or too few replicas |
+//! | [`Worker::check_memory`], [`Worker::check_protected`] | before locking, because eviction locks stripes itself | writes when out of memory, DEBUG |
+//! | [`Worker::admit`], [`Worker::admit_all`] | with the keys' stripes locked | keys served by other cluster nodes |
+//!
+//! The result is an [`Admitted`] command, the only kind that [`Worker::attempt`] runs. A command
+//! that had to wait repeats all checks, because their results may have changed.
+
+mod restrictions;
+mod slots;
+
+use ringfort_core::command_table::spec::KeysHandler;
+use ringfort_core::command_table::{
+    Command, Flags, Handler, NodeCommand, OwnedCommand, SessionCommand, Spec,
+};
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::store::Key;
+use ringfort_server::{Flow, Role, abort_exec, discard_transaction, pause};
+
+use super::execute::Context;
+use super::worker::{Connection, Worker};
+use crate::node::{Node, ReplicationHooks};
+
+pub use restrictions::{Restrictions, restriction};
+
+/// A key command that has passed the checks before execution, such as those for cluster
+/// redirection. The stripes of its keys are locked, unless it is a point read.
+pub struct Admitted<'a> {
+    pub command: Command<'a>,
+    pub handler: KeysHandler,
+    pub context: Context,
+    /// The command's first key, if it has already been hashed.
+    pub first: Option<Key<'a>>,
+    /// Proof that the command has passed the checks before execution (admission). Private, so that
+    /// only this module can construct the struct.
+    permit: Permit,
+}
+
+impl Admitted<'_> {
+    /// Returns a permit to run the same command later without repeating admission.
+    pub fn permit(&self) -> Permit {
+        self.permit
+    }
+}
+
+/// Proof that a transaction, a script or a blocked client has passed the checks before execution
+/// (admission). Its commands are not checked again, so a transaction cannot be rejected halfway
+/// through.
+#[derive(Clone, Copy, Debug)]
+pub struct Permit(());
+
+impl Permit {
+    /// Lets commands that the node issues itself skip the checks before execution (admission).
+    pub const OF_NODE: Permit = Permit(());
+
+    /// Admits a point read, which runs only if its slot is not being migrated.
+    pub const OF_POINT_READ: Permit = Permit(());
+
+    #[inline]
+    pub fn admit<'a>(
+        self,
+        command: Command<'a>,
+        handler: KeysHandler,
+        context: Context,
+    ) -> Admitted<'a> {
+        Admitted { command, handler, context, first: None, permit: self }
+    }
+}
+
+impl<N: Node> Worker<N> {
+    /// Admits a single client command, or returns the cluster error or redirection for its keys.
+    /// `first` is its first key, if already hashed.
+    #[inline]
+    pub fn admit<'a>(
+        &self,
+        command: Command<'a>,
+        handler: KeysHandler,
+        context: Context,
+        first: Option<Key<'a>>,
+    ) -> Result<Admitted<'a>, Error> {
+        if !self.serves_only_key(&command, first.map(|key| key.slot)) {
+            self.check_keys(std::iter::once(command), context.database, context.caller)?;
+        }
+        Ok(Admitted { command, handler, context, first, permit: Permit(()) })
+    }
+
+    /// Returns a permit for a group of commands that run atomically, or the cluster error or
+    /// redirection for their keys. Always succeeds outside cluster mode. The first command runs in
+    /// `database`.
+    #[inline]
+    pub fn admit_all<'a>(
+        &self,
+        commands: impl Iterator<Item = Command<'a>> + Clone,
+        database: usize,
+        caller: Caller,
+    ) -> Result<Permit, Error> {
+        if self.is_clustered() {
+            self.check_keys(commands, database, caller)?;
+        }
+        Ok(Permit(()))
+    }
+
+    /// Fails if the node's state, such as read-only or stale, forbids any script among a
+    /// transaction's `commands`, judged by its declared flags. So the transaction runs completely
+    /// or not at all.
+    fn check_restrictions_of_scripts<'c>(
+        &self,
+        commands: impl Iterator<Item = Command<'c>>,
+        caller: Caller,
+    ) -> Result<(), Error> {
+        if self.shared().restrictions.bits() == 0 {
+            return Ok(());
+        }
+        let mut declared = commands.filter_map(|command| self.declared_flags(&command));
+        declared
+            .try_for_each(|flags| N::Replication::check_restrictions_of_script(self, flags, caller))
+    }
+
+    /// Rejects DEBUG unless `enable-debug-command` allows it for this connection.
+    pub fn check_protected(&self, connection: &Connection<N>, spec: &Spec) -> Result<(), Error> {
+        if !matches!(spec.handler, Handler::Node(NodeCommand::Debug))
+            || self.settings().allows_debug_remotely
+            || self.settings().allows_debug_locally && connection.is_local()
+        {
+            return Ok(());
+        }
+        let option = format!("enable-{}-command", spec.name);
+        Err(Error::text(format!(
+            "ERR {} command not allowed. If the {option} option is set to \"local\", you can run it from a local \
+             connection, otherwise you need to set this option in the configuration file, and then restart the \
+             server.",
+            spec.name.to_uppercase()
+        )))
+    }
+
+    /// Evicts keys if the node is over `maxmemory` and the command may allocate (DENYOOM). Fails
+    /// with OOM if the node is over the limit and nothing can be evicted.
+    #[inline]
+    pub fn check_memory(&mut self, spec: &Spec) -> Result<(), Error> {
+        if self.settings().maxmemory == 0 || !spec.flags.contains(Flags::DENYOOM) {
+            return Ok(());
+        }
+        // Evict for this command's allocations at the end of the iteration, even if only reads
+        // follow.
+        self.cron_mut().eviction_is_due = true;
+        self.make_room()
+    }
+
+    /// Replies with an error if the node's state (loading, read-only, a busy script) forbids the
+    /// command, which also aborts an EXEC. Closes a replica's connection if replicas may not send
+    /// it. Returns `None` if the command may proceed.
+    #[cold]
+    pub fn refuse_restricted(
+        &mut self,
+        connection: &mut Connection<N>,
+        command: &Command,
+    ) -> Option<Flow> {
+        let spec = command.spec;
+        if connection.kind().is_replica() && !is_for_replicas(spec) {
+            ringfort_server::warning!(
+                "Replica {} sent '{}': closing the link.",
+                connection.peer(),
+                spec.name
+            );
+            return Some(Flow::Close);
+        }
+        let caller = connection.session().caller;
+        let is_exec = matches!(spec.handler, Handler::Session(SessionCommand::Exec));
+        let queued = connection.session().transaction.iter().flat_map(|it| &it.queued);
+        let queued = queued.filter(|_| is_exec).map(OwnedCommand::get);
+        let busy = self.busy_with_script(command).filter(|_| !caller.is_primary);
+        let refused = || {
+            N::Replication::check_restrictions(
+                self,
+                caller,
+                spec,
+                queued.clone().map(|it| it.spec),
+            )?;
+            self.check_restrictions_of_scripts(queued.clone(), caller)
+        };
+        let error = busy.or_else(|| refused().err())?;
+        if error == Error::LOADING && pause::holds(self, command, connection) {
+            // Let the command wait with the paused clients: the load may finish in a moment.
+            return None;
+        }
+        // A cluster redirection takes precedence over a local restriction.
+        let elsewhere = self.check_slots(std::iter::once(*command).chain(queued), caller).err();
+        if is_exec && elsewhere.is_none() {
+            return Some(abort_exec(self, connection, &error));
+        }
+        if is_exec {
+            discard_transaction(self, connection);
+        }
+        Some(self.reject(connection, spec, elsewhere.unwrap_or(error)))
+    }
+}
+
+/// Returns whether a connected replica may send this command, such as REPLCONF ACK or QUIT. Replies
+/// to other commands would corrupt the replication stream, so they close the link, as in Redis.
+fn is_for_replicas(spec: &Spec) -> bool {
+    use SessionCommand::{Ping, Psync, Quit, Replconf, Sync};
+    matches!(spec.handler, Handler::Session(Ping | Psync | Quit | Replconf | Sync))
+}

@@ -1,0 +1,63 @@
+//! Node states that reject commands: writes on a replica, most commands during a load, and so on.
+//! Each is a bit, so the common case costs one comparison with zero.
+
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_core::command_table::{Flags, Spec};
+
+/// Bit flags for the node states in which some commands are rejected, such as loading or read-only.
+pub mod restriction {
+    /// The dataset is being loaded.
+    pub const LOADING: u32 = 1;
+    /// The node is a read-only replica and accepts writes only from its primary.
+    pub const READ_ONLY: u32 = 2;
+    /// The node is a replica that has lost its link to the primary and is configured not to serve
+    /// stale data.
+    pub const STALE: u32 = 4;
+    /// Too few replicas are up to date (`min-replicas-to-write`).
+    pub const FEW_REPLICAS: u32 = 8;
+    /// The last snapshot could not be saved (`stop-writes-on-bgsave-error`).
+    pub const UNSAVED: u32 = 16;
+
+    /// A script has run for so long that other clients get a BUSY error.
+    pub const BUSY: u32 = 32;
+    /// The AOF cannot be written or synced.
+    pub const UNWRITTEN: u32 = 64;
+    /// The node is a replica. This bit rejects nothing, but lets the node detect local client
+    /// writes.
+    pub const REPLICA: u32 = 128;
+
+    /// The mask of the node's restriction flags that affect only write commands.
+    pub const OF_WRITES: u32 = READ_ONLY | FEW_REPLICAS | REPLICA;
+}
+
+/// The node's current [`restriction`] flags, which all workers share.
+#[derive(Debug, Default)]
+pub struct Restrictions(AtomicU32);
+
+impl Restrictions {
+    #[inline]
+    pub fn bits(&self) -> u32 {
+        self.0.load(Relaxed)
+    }
+
+    pub fn has(&self, bit: u32) -> bool {
+        self.bits() & bit != 0
+    }
+
+    pub fn set(&self, bit: u32, is_on: bool) {
+        if is_on {
+            self.0.fetch_or(bit, Relaxed);
+        } else {
+            self.0.fetch_and(!bit, Relaxed);
+        }
+    }
+
+    /// Returns whether the command needs further checks. Reads on a healthy replica do not.
+    #[inline]
+    pub(crate) fn may_refuse(&self, spec: &Spec) -> bool {
+        let bits = self.bits();
+        bits != 0 && (bits & !restriction::OF_WRITES != 0 || spec.flags.contains(Flags::WRITE))
+    }
+}

@@ -1,0 +1,198 @@
+//! Cluster checks: whether this node serves the slot of a command's keys and still has the keys.
+
+use ringfort_core::command_table::{
+    Command, Flags, Handler, NodeCommand, OtherDatabase, SessionCommand,
+};
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::slot::{Slot, slot_of};
+
+use crate::node::{ClusterHooks, Node, SlotMap};
+use crate::worker::Worker;
+
+/// Returns the slot of a command's keys, or `None` if it has no keys. Fails with CROSSSLOT if they
+/// are in different slots.
+fn slot_of_keys(command: &Command) -> Result<Option<Slot>, Error> {
+    let mut slots = command.keys().map(slot_of);
+    let Some(first) = slots.next() else { return Ok(None) };
+    if slots.all(|slot| slot == first) { Ok(Some(first)) } else { Err(Error::CROSS_SLOT) }
+}
+
+/// Returns an error for commands that are forbidden in cluster mode, because they access other
+/// slots or interfere with the cluster's decisions. With several databases (a Valkey feature), keys
+/// may be moved or copied between them.
+fn refused_in_clusters(command: &Command, databases: usize) -> Option<Error> {
+    use NodeCommand::{Failover, Replicaof, Swapdb};
+    let args = &command.args;
+    let text = match command.spec.handler {
+        Handler::Node(Swapdb) => "ERR SWAPDB is not allowed in cluster mode",
+        Handler::Node(Replicaof) => "ERR REPLICAOF not allowed in cluster mode.",
+        Handler::Node(Failover) => {
+            "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."
+        }
+        _ if command.has_pattern_keys() => {
+            match (2..args.len()).any(|at| args.is(at, "by") && !args.is(at + 1, "nosort")) {
+                true => "ERR BY option of SORT denied in Cluster mode.",
+                false => "ERR GET option of SORT denied in Cluster mode.",
+            }
+        }
+        _ if databases > 1 => return None,
+        _ => match command.spec.other_database {
+            OtherDatabase::OfKey => "ERR MOVE is not allowed in cluster mode",
+            OtherDatabase::OfSecondKey if command.other_database().is_some_and(|it| it != 0) => {
+                "ERR Copying to another database is not allowed in cluster mode"
+            }
+            _ => return None,
+        },
+    };
+    Some(Error::new(text))
+}
+
+impl<N: Node> Worker<N> {
+    #[inline]
+    pub(crate) fn slot_map(&self) -> Option<&<N::Cluster as ClusterHooks<N>>::SlotMap> {
+        N::Cluster::slot_map(self)
+    }
+
+    #[inline]
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.slot_map().is_some()
+    }
+
+    /// Returns true if the slot checks can be skipped: cluster mode is off, or the command has a
+    /// single key in a slot that this node serves. `slot` is that of the first key, if known.
+    #[inline]
+    pub fn serves_only_key(&self, command: &Command, slot: Option<Slot>) -> bool {
+        let Some(map) = self.slot_map() else { return true };
+        command.spec.only_key().is_some() && slot.is_some_and(|slot| map.serves(slot))
+    }
+
+    /// Runs the cluster checks for a command being queued in MULTI; EXEC repeats them. With several
+    /// databases only EXEC checks whether the keys are present, as in Valkey, because the database
+    /// is unknown until then.
+    #[cold]
+    pub fn check_queued(&mut self, command: &Command, caller: Caller) -> Result<(), Error> {
+        self.check_slots(std::iter::once(*command), caller)?;
+        let is_open = |slot| self.slot_map().is_some_and(|it| it.is_open(slot));
+        if self.settings().databases > 1 || !command.keys().next().map(slot_of).is_some_and(is_open)
+        {
+            return Ok(());
+        }
+        // If another worker holds the stripe's lock, the check is left to EXEC.
+        let worker = self.lock(&self.stripes_of(command));
+        worker.map_or(Ok(()), |it| it.check_open_slot(std::iter::once(*command), 0, caller))
+    }
+
+    /// Fails with a cluster error or redirection unless this node can serve the keys of `commands`:
+    /// runs [`Worker::check_slots`], then [`Worker::check_open_slot`].
+    #[cold]
+    pub fn check_keys<'a>(
+        &self,
+        commands: impl Iterator<Item = Command<'a>> + Clone,
+        database: usize,
+        caller: Caller,
+    ) -> Result<(), Error> {
+        self.check_slots(commands.clone(), caller)?;
+        self.check_open_slot(commands, database, caller)
+    }
+
+    /// Checks that all keys of `commands`, which run atomically, are in one slot that this node
+    /// serves, and that cluster mode allows the commands. Fails with a redirection or cluster
+    /// error. Always passes outside cluster mode and for commands from the primary.
+    #[cold]
+    pub fn check_slots<'a>(
+        &self,
+        commands: impl Iterator<Item = Command<'a>>,
+        caller: Caller,
+    ) -> Result<(), Error> {
+        let Some(map) = self.slot_map().filter(|_| !caller.is_primary) else {
+            return Ok(());
+        };
+        let mut slot = None;
+        for command in commands {
+            if let Some(error) = refused_in_clusters(&command, self.settings().databases) {
+                return Err(error);
+            }
+            let spec = command.spec;
+            // A replica serves the channels of its primary.
+            let is_published = matches!(spec.handler, Handler::Node(NodeCommand::Spublish));
+            let channel = is_published.then(|| slot_of(command.args.at(1)));
+            let caller =
+                Caller { reads_copies: caller.reads_copies || channel.is_some(), ..caller };
+            let Some(own) = slot_of_keys(&command)?.or(channel) else { continue };
+            if *slot.get_or_insert(own) != own {
+                return Err(Error::CROSS_SLOT);
+            }
+            let writes = spec.flags.contains(Flags::WRITE);
+            let asking = caller.asking || spec.flags.contains(Flags::ASKING);
+            if let Some(error) = map.refusal(own, writes, Caller { asking, ..caller }) {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks commands on a slot that is being migrated key by key (SETSLOT and MIGRATE). Fails
+    /// with ASK or TRYAGAIN if some keys are on the other node. The slot map does not count an open
+    /// slot as served, so commands on other slots skip this check.
+    ///
+    /// The commands run atomically, all their keys are in one slot, and the first runs in
+    /// `database`. The check passes if the slot's stripe is not locked: the code that runs the
+    /// commands locks it and checks again.
+    #[cold]
+    fn check_open_slot<'a>(
+        &self,
+        commands: impl Iterator<Item = Command<'a>>,
+        mut database: usize,
+        caller: Caller,
+    ) -> Result<(), Error> {
+        let Some(map) = self.slot_map() else { return Ok(()) };
+        if caller.is_primary {
+            return Ok(());
+        }
+        let now = self.server().now().wall_ms;
+        let mut first: Option<&[u8]> = None;
+        let (mut here, mut missing, mut several) = (false, None, false);
+        for command in commands {
+            if matches!(command.spec.handler, Handler::Session(SessionCommand::Select)) {
+                database = self.database_named(command.args.at(1)).unwrap_or(database);
+            }
+            for name in command.keys() {
+                let key = self.keyspace().hasher.key(name);
+                if !map.is_open(key.slot) || !self.keyspace().lock_set().has(key.slot.stripe()) {
+                    return Ok(());
+                }
+                if command.other_database().is_some_and(|other| other != database) {
+                    // The command would create a key in the other database that may already exist
+                    // on the other node.
+                    return Err(Error::TRY_AGAIN);
+                }
+                several |= *first.get_or_insert(key.bytes) != key.bytes;
+                let entry = self.keyspace().databases[database].get(&key);
+                match entry.filter(|entry| entry.expire_at().is_none_or(|at| at >= now)) {
+                    Some(_) => here = true,
+                    None => missing = Some(key.slot),
+                }
+            }
+        }
+        let redirected = missing.and_then(|slot| map.redirection(slot, here, several, caller));
+        redirected.map_or(Ok(()), Err)
+    }
+
+    /// Checks that all sharded pub/sub `channels` are in one slot that this node or its primary
+    /// serves. Always passes outside cluster mode.
+    pub fn check_channels<'a>(
+        &self,
+        mut channels: impl Iterator<Item = &'a [u8]>,
+        caller: Caller,
+    ) -> Result<(), Error> {
+        let Some(map) = self.slot_map() else { return Ok(()) };
+        let Some(slot) = channels.next().map(slot_of) else { return Ok(()) };
+        if channels.any(|channel| slot_of(channel) != slot) {
+            return Err(Error::CROSS_SLOT);
+        }
+        // A replica serves the channels of its primary.
+        let caller = Caller { reads_copies: true, is_tls: caller.is_tls, ..Caller::default() };
+        map.refusal(slot, false, caller).map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,133 @@
+//! A worker's periodic work: active expiry, eviction, incremental freeing and statistics.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_core::keyspace::guards::Loan;
+use ringfort_core::maintenance::active_expiry;
+use ringfort_core::store::{DetachedTables, epoch};
+
+use crate::background::BackgroundWork;
+use crate::node::{Node, ReplicationHooks};
+use crate::worker::Worker;
+
+/// Background work that a worker has yet to finish: active expiry, eviction and freeing flushed
+/// tables.
+#[derive(Default)]
+pub struct CronState {
+    /// Active expiry used up its time slice while expired keys remained.
+    pub expiry_unfinished: bool,
+    /// The key tables of flushed databases, which are being freed incrementally.
+    pub detached: Vec<DetachedTables>,
+    /// The node may be over `maxmemory`: a command has allocated, the limit has changed, or this
+    /// worker's last eviction slice was not enough.
+    pub eviction_is_due: bool,
+    /// The smallest number of bytes by which the node was still over `maxmemory` when an eviction
+    /// time slice of this worker ended. `None` again once the node is under its limit. Writes evict
+    /// for longer while the excess is above this.
+    pub unevicted_bytes: Option<u64>,
+}
+
+/// The number of entries that active expiry examines between clock readings.
+const EXPIRY_STEP_ENTRIES: usize = 400;
+
+/// The time slice of one active expiry run, in microseconds.
+const EXPIRY_SLICE_US: u64 = 1_000;
+
+/// The number of entries of a flushed table that are freed per event loop iteration.
+const FREED_PER_ITERATION: usize = 2_000;
+
+impl CronState {
+    /// Returns whether eviction is due or flushed tables remain to be freed, so that the event loop
+    /// must not sleep.
+    pub fn has_work(&self) -> bool {
+        self.eviction_is_due || !self.detached.is_empty()
+    }
+}
+
+impl<N: Node> Worker<N> {
+    /// Continues unfinished expiry, eviction and freeing of flushed
+    /// tables. Runs in every event loop iteration.
+    #[inline]
+    pub fn run_cron(&mut self) {
+        if !self.cron().detached.is_empty() {
+            self.free_detached();
+        }
+        if self.cron().expiry_unfinished {
+            self.run_active_expiry(None);
+        }
+        if self.cron().eviction_is_due {
+            self.evict_if_over_memory();
+        }
+    }
+
+    /// Runs the timer-driven work: expiry, eviction, defragmentation and statistics.
+    pub fn run_periodic_cron(&mut self) {
+        self.run_active_expiry(None);
+        self.evict_if_over_memory();
+        self.shared().peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
+        epoch::collect();
+        // This keeps the baseline of memory outside the dataset current even without writes.
+        self.account_memory();
+        self.defragment_if_due();
+        if self.server().id() == 0 {
+            self.free_deleted_libraries();
+        }
+        self.keyspace_mut().databases.iter_mut().for_each(|database| database.measure());
+        let counters = &self.shared().workers[self.server().id()];
+        counters.keys.store(self.keyspace().len() as u64, Relaxed);
+        counters.changes.store(self.keyspace().stats.dirty, Relaxed);
+    }
+
+    /// Removes expired keys for at most one time slice, from the free stripes and those of `loan`.
+    fn run_active_expiry(&mut self, loan: Option<&Loan>) {
+        self.cron_mut().expiry_unfinished = false;
+        // An AOF that is being loaded may still contain commands for keys that have since expired.
+        let rests = self.server().pause().holds_writes() || N::Replication::is_data_partial(self);
+        if !self.keyspace().settings.active_expire || rests {
+            return;
+        }
+        let from = ringfort_net::clock::monotonic_us();
+        loop {
+            let now = self.server().now().wall_ms;
+            let step = self.background_step(loan, |worker| {
+                active_expiry::step(worker.keyspace_mut(), now, EXPIRY_STEP_ENTRIES)
+            });
+            self.keyspace_mut().stats.active_expired_keys += step.expired as u64;
+            if step.finished_pass {
+                break;
+            }
+            if ringfort_net::clock::monotonic_us() - from > EXPIRY_SLICE_US {
+                self.keyspace_mut().stats.expired_time_cap_reached += 1;
+                self.cron_mut().expiry_unfinished = true;
+                break;
+            }
+        }
+        let took_us = ringfort_net::clock::monotonic_us() - from;
+        self.keyspace_mut().stats.expire_cycle_cpu_us += took_us;
+        self.server_mut().note_latency("expire-cycle", took_us);
+        self.queue_for_missed_stripes(BackgroundWork::Expiry, |worker, loan| {
+            worker.run_active_expiry(Some(loan));
+        });
+        if !self.keyspace().events.list.is_empty() {
+            self.publish_key_events();
+        }
+    }
+
+    /// Frees the tables of flushed databases in steps, over the next iterations.
+    pub fn free_later(&mut self, tables: impl IntoIterator<Item = DetachedTables>) {
+        self.cron_mut().detached.extend(tables);
+    }
+
+    /// Returns how many of the tables given to [`Worker::free_later`] are not freed yet.
+    pub fn tables_to_free(&self) -> usize {
+        self.cron().detached.len()
+    }
+
+    fn free_detached(&mut self) {
+        if let Some(detached) = self.cron_mut().detached.last_mut()
+            && !detached.drop_some(FREED_PER_ITERATION)
+        {
+            self.cron_mut().detached.pop();
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Decides when a worker runs a defragmentation pass ([`ringfort_core::maintenance::defrag`]), and
+//! how fast.
+//!
+//! Each worker decides independently, based on the state of the shared heap, and scans its own
+//! stripes.
+
+use ringfort_core::maintenance::defrag::DefragPass;
+use ringfort_heap::{Scope, Usage};
+use ringfort_net::clock::monotonic_us;
+use ringfort_server::tasks::sleep_ms;
+
+use crate::node::{Node, ReplicationHooks};
+use crate::settings::DefragSettings;
+use crate::worker::{Worker, WorkerHandle};
+
+/// The units of defragmentation work between two clock readings. They take some tens of
+/// microseconds.
+const STEP_WORK: usize = 200;
+
+/// The minimum pause after a defragmentation pass. Freed pages need this long to return to the
+/// kernel.
+const PAUSE_MS_MIN: u64 = 1_000;
+const PAUSE_MS_MAX: u64 = 3_600_000;
+
+#[derive(Debug, Default)]
+pub struct DefragSchedule {
+    running: Option<Running>,
+    last: Option<Finished>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Running {
+    since_ms: u64,
+    cpu_percent: u32,
+    wasted_bytes: usize,
+    /// The milliseconds to wait after this defragmentation pass before starting another.
+    pause_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Finished {
+    at_ms: u64,
+    /// The bytes lost to fragmentation when the last finished defragmentation pass started.
+    wasted_bytes: usize,
+    pause_ms: u64,
+}
+
+impl DefragSchedule {
+    /// Returns the percentage of the worker's time that the running defragmentation pass may use,
+    /// or 0 if none is running.
+    pub fn cpu_percent(&self) -> u32 {
+        self.running.map_or(0, |running| running.cpu_percent)
+    }
+
+    pub fn running_ms(&self, now_ms: u64) -> u64 {
+        self.running.map_or(0, |running| now_ms.saturating_sub(running.since_ms))
+    }
+
+    /// Requests a defragmentation pass that uses `cpu_percent` of the worker's time, given the
+    /// `wasted_bytes` now lost to fragmentation. Returns whether a new pass starts now.
+    ///
+    /// Some fragmentation cannot be removed. While passes do not change the waste, the pause
+    /// between them doubles, so an idle node stays idle.
+    fn request(&mut self, cpu_percent: u32, wasted_bytes: usize, now_ms: u64) -> bool {
+        if let Some(running) = &mut self.running {
+            running.cpu_percent = running.cpu_percent.max(cpu_percent);
+            return false;
+        }
+        let (waited_ms, pause_ms) = match self.last {
+            None => (0, PAUSE_MS_MIN),
+            Some(last) if wasted_bytes.abs_diff(last.wasted_bytes) > last.wasted_bytes / 10 => {
+                (PAUSE_MS_MIN, PAUSE_MS_MIN)
+            }
+            Some(last) => (last.pause_ms, (2 * last.pause_ms).min(PAUSE_MS_MAX)),
+        };
+        if self.last.is_some_and(|last| now_ms < last.at_ms + waited_ms) {
+            return false;
+        }
+        self.running = Some(Running { since_ms: now_ms, cpu_percent, wasted_bytes, pause_ms });
+        true
+    }
+
+    fn finish(&mut self, now_ms: u64) {
+        self.last = self.running.take().map(|Running { wasted_bytes, pause_ms, .. }| Finished {
+            at_ms: now_ms,
+            wasted_bytes,
+            pause_ms,
+        });
+    }
+}
+
+/// The percentage of a worker's time that defragmentation should take. `None` if none is needed.
+fn wanted_cpu_percent(settings: &DefragSettings, maxmemory: u64, heap: Usage) -> Option<u32> {
+    let percent = (heap.wasted_bytes() * 100 / heap.allocated_bytes.max(1)) as u64;
+    let lower = u64::from(settings.threshold_lower);
+    let upper = u64::from(settings.threshold_upper).max(lower + 1);
+    if percent < lower || (heap.wasted_bytes() as i64) < settings.ignore_bytes {
+        return None;
+    }
+    let min = settings.cycle_min;
+    let max = settings.cycle_max.max(min);
+    // The container of a cache has little room above `maxmemory`.
+    if maxmemory > 0 && heap.resident_bytes as u64 > maxmemory {
+        return Some(max);
+    }
+    Some(min + (u64::from(max - min) * (percent.min(upper) - lower) / (upper - lower)) as u32)
+}
+
+impl<N: Node> Worker<N> {
+    /// Starts a defragmentation pass if one is needed. Called periodically.
+    pub fn defragment_if_due(&mut self) {
+        if !self.may_defragment() {
+            return;
+        }
+        let (heap, now_ms) = (ringfort_heap::usage(), self.server().now().mono_ms());
+        if let Some(percent) =
+            wanted_cpu_percent(&self.settings().defrag, self.settings().maxmemory, heap)
+            && self.defrag_mut().request(percent, heap.wasted_bytes(), now_ms)
+        {
+            let worker = self.server().handle();
+            self.server_mut().spawn(run_pass(worker));
+        }
+    }
+
+    fn may_defragment(&self) -> bool {
+        self.settings().defrag.is_enabled && !N::Replication::is_data_partial(self)
+    }
+
+    /// Runs the defragmentation `pass` for one time slice. Returns the milliseconds to sleep to
+    /// stay within its CPU share, or `None` if the pass has ended.
+    fn defragment_slice(&mut self, pass: &mut DefragPass) -> Option<u64> {
+        let slice_us = u64::from(self.settings().defrag.slice_us);
+        let started_us = monotonic_us();
+        let has_more = self.may_defragment()
+            && Scope::compacting(|| {
+                let mut has_more = pass.step(self.keyspace_mut(), STEP_WORK);
+                while has_more && monotonic_us() - started_us < slice_us {
+                    has_more = pass.step(self.keyspace_mut(), STEP_WORK);
+                }
+                has_more
+            });
+        let took_us = monotonic_us() - started_us;
+        self.keyspace_mut().stats.defrag.cpu_us += took_us;
+        self.server_mut().note_latency("active-defrag-cycle", took_us);
+        let percent = u64::from(self.defrag().cpu_percent());
+        has_more.then(|| (took_us * (100 - percent) / percent).div_ceil(1000))
+    }
+}
+
+async fn run_pass<N: Node>(worker: WorkerHandle<N>) {
+    let mut pass = DefragPass::default();
+    loop {
+        let Some(rest_ms) = worker.borrow_mut().defragment_slice(&mut pass) else { break };
+        sleep_ms(&worker, rest_ms).await;
+    }
+    let mut worker = worker.borrow_mut();
+    let now_ms = worker.server().now().mono_ms();
+    worker.defrag_mut().finish(now_ms);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpu_share_grows_with_fragmentation() {
+        const MB: usize = 1 << 20;
+        let percent = |allocated: usize, resident: usize, maxmemory: usize| {
+            let heap = Usage { allocated_bytes: allocated * MB, resident_bytes: resident * MB };
+            let settings = DefragSettings {
+                is_enabled: true,
+                threshold_lower: 10,
+                threshold_upper: 100,
+                ignore_bytes: 6 << 20,
+                cycle_min: 1,
+                cycle_max: 25,
+                slice_us: 500,
+            };
+            wanted_cpu_percent(&settings, (maxmemory * MB) as u64, heap)
+        };
+        assert_eq!(percent(1, 6, 0), None);
+        assert_eq!(percent(1000, 1099, 0), None);
+        assert_eq!(percent(1000, 1100, 0), Some(1));
+        assert_eq!(percent(1000, 1550, 0), Some(13));
+        assert_eq!(percent(1000, 5000, 0), Some(25));
+        assert_eq!(percent(1000, 1100, 1000), Some(25));
+    }
+
+    #[test]
+    fn ineffective_passes_back_off_until_fragmentation_changes() {
+        let (mut schedule, mut starts) = (DefragSchedule::default(), Vec::new());
+        for second in 0..100 {
+            let wasted_bytes = if second < 98 { 1000 } else { 2000 };
+            if schedule.request(5, wasted_bytes, second * 1000) {
+                starts.push(second);
+                assert!(!schedule.request(9, wasted_bytes, second * 1000));
+                assert_eq!(schedule.cpu_percent(), 9);
+                schedule.finish(second * 1000);
+            }
+        }
+        assert_eq!(starts, [0, 1, 3, 7, 15, 31, 63, 98, 99]);
+    }
+}

@@ -1,0 +1,154 @@
+//! Runs key commands whose stripes are locked.
+
+use ringfort_core::command_table::Flags;
+use ringfort_core::commands::context::{Cx, Wait};
+use ringfort_core::keyspace::keys::{Caller, Keys};
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::resp::{Protocol, Reply};
+use ringfort_core::store::Key;
+use ringfort_heap::Scope;
+use ringfort_server::Role;
+
+use crate::admission::Admitted;
+use crate::node::{Node, ReplicationHooks};
+use crate::scripts::Effects;
+use crate::worker::{Connection, Worker};
+
+/// The client state and time that a command runs with.
+#[derive(Clone, Copy, Debug)]
+pub struct Context {
+    pub database: usize,
+    pub protocol: Protocol,
+    pub caller: Caller,
+    /// The client ID, for the slow log.
+    pub client: u64,
+    /// The time that the command runs with, in milliseconds since the Unix epoch.
+    pub now: i64,
+}
+
+impl Context {
+    /// Marks the context as that of a command whose reply goes to a script; see
+    /// [`Caller::is_script`].
+    pub fn for_script(mut self) -> Self {
+        self.caller.is_script = true;
+        self
+    }
+
+    /// Returns a view of `keyspace` for a command with this context's database, time and client.
+    /// `first` is the command's first key, if already hashed.
+    #[inline]
+    pub fn keys<'a>(&self, keyspace: &'a mut Keyspace, first: Option<Key<'a>>) -> Keys<'a> {
+        Keys { keyspace, database: self.database, now: self.now, caller: self.caller, first }
+    }
+}
+
+impl<N: Node> Worker<N> {
+    /// Returns the context for a command that `connection` runs now.
+    #[inline]
+    pub fn context_of(&self, connection: &Connection<N>) -> Context {
+        Context {
+            database: connection.session().database,
+            protocol: connection.session().protocol,
+            caller: connection.session().caller,
+            client: connection.id(),
+            now: self.server().now().wall_ms,
+        }
+    }
+
+    /// Runs a command and appends its reply to `out`. A command that would block replies as if it
+    /// had timed out.
+    #[inline(always)]
+    pub fn run_admitted(&mut self, admitted: &Admitted, out: &mut Vec<u8>) {
+        if let Some(wait) = self.attempt(admitted, out) {
+            let context = &admitted.context;
+            wait.timeout_reply.write(&mut Reply::new(out, context.protocol));
+            self.count_command(&admitted.command, context.client, false);
+        }
+    }
+
+    /// Runs a script's command like [`Worker::run_admitted`], but records it in `effects` instead
+    /// of the statistics.
+    pub fn run_for_script(
+        &mut self,
+        admitted: &Admitted,
+        out: &mut Vec<u8>,
+        effects: &mut Effects,
+    ) {
+        if let Some(wait) = self.attempt_recording(admitted, out, Some(effects)) {
+            wait.timeout_reply.write(&mut Reply::new(out, admitted.context.protocol));
+            effects.ran(self, &admitted.command, false);
+        }
+    }
+
+    /// Runs a key command and appends its reply to `out`. Also updates the statistics and client
+    /// tracking, and publishes its keyspace events. If it would block, returns what it waits for,
+    /// without replying or counting the command.
+    #[inline]
+    pub fn attempt(&mut self, admitted: &Admitted, out: &mut Vec<u8>) -> Option<Wait> {
+        self.attempt_recording(admitted, out, None)
+    }
+
+    /// Always inlined, so that commands outside scripts do not test `effects`.
+    #[inline(always)]
+    fn attempt_recording(
+        &mut self,
+        admitted: &Admitted,
+        out: &mut Vec<u8>,
+        mut effects: Option<&mut Effects>,
+    ) -> Option<Wait> {
+        let Admitted { command, handler, context, first, .. } = admitted;
+        let (_, server, keyspace) = self.parts();
+        let keys = context.keys(keyspace, *first);
+        let mut cx = Cx::new(keys, Reply::new(out, context.protocol));
+        let scope = Scope::data_if(command.spec.flags.contains(Flags::WRITE));
+        if let Err(error) = handler(&mut cx, &command.args) {
+            cx.reply.error(&error);
+        }
+        drop(scope);
+        if cx.wait.is_some() {
+            return cx.wait;
+        }
+        let is_cut = cx.reply.is_cut();
+        let failed = match cx.reply.last_error() {
+            None => false,
+            Some(text) => {
+                match &mut effects {
+                    Some(effects) => effects.error(text),
+                    None => server.command_stats_mut().error(text),
+                }
+                // A script may expect the error, which also occurred on the primary.
+                if context.caller.is_primary && !context.caller.is_script {
+                    let text = text.to_vec();
+                    N::Replication::on_primary_key_error(self, command, context, &text);
+                }
+                true
+            }
+        };
+        // Testing `caches` here makes the compiler unpack the flags bit by bit, which costs 160
+        // instructions per command.
+        if context.caller.tracker.is_some() {
+            self.remember_keys(admitted);
+        }
+        if is_cut {
+            self.close_on_output_limit(*context);
+        }
+        match effects {
+            Some(effects) => effects.ran(self, command, failed),
+            None => self.count_command(command, context.client, failed),
+        }
+        if !self.keyspace().events.list.is_empty() {
+            self.publish_key_events();
+        }
+        None
+    }
+
+    /// Disconnects the client whose reply was truncated at the output buffer limit. Does nothing if
+    /// the reply was for the primary or a script.
+    #[cold]
+    pub fn close_on_output_limit(&mut self, context: Context) {
+        // Replies to the primary are discarded, and a script detects the truncation itself.
+        if !context.caller.is_primary && !context.caller.is_script {
+            ringfort_server::close_on_output_limit(self, context.client);
+        }
+    }
+}

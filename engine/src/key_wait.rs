@@ -1,0 +1,388 @@
+//! Blocked clients: BLPOP and similar commands, from the first attempt to the reply.
+//!
+//! 1. **Attempt.** The command runs like any other. If none of its keys has data, it changes
+//!    nothing and asks to wait ([`ringfort_core::commands::context::Cx::wait`]).
+//! 2. **Block.** The client becomes a task on its *home* worker and joins the queue of each key
+//!    ([`ringfort_core::clients::observers`]). The keys' stripes stay locked from the attempt until
+//!    then, so no write can intervene.
+//! 3. **Serve.** A command that changes a key with waiters records that key. After the command, and
+//!    before unlocking, its worker runs the commands of the waiters that can be served, in FIFO
+//!    order ([`Worker::serve_waiters`]). Each is propagated in its non-blocking form, such as LPOP
+//!    for BLPOP. The reply is sent to the home worker. If a waiter needs another stripe that is
+//!    locked, its stripes stay reserved until it is served, so that no later command takes its data.
+//! 4. **End.** The wait ends without data on a timeout, CLIENT UNBLOCK, a change of role or
+//!    permissions, the loss of the slot, or a disconnect.
+//!
+//! Several workers may try to serve a client that waits for several keys while its home worker ends
+//! the wait. Only one of them succeeds ([`Blocked::claim`]).
+//!
+//! Commands never block in a transaction, a script or the replication stream; they reply as if they
+//! had timed out.
+
+use std::collections::{HashMap, HashSet};
+use std::pin::pin;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+
+use futures_util::future::{Either, select};
+use ringfort_core::clients::waiters::Waiter;
+use ringfort_core::clients::watch::Presence;
+use ringfort_core::command_table::spec::KeysHandler;
+use ringfort_core::command_table::{Command, OwnedCommand, WaitsFor};
+use ringfort_core::commands::context::Wait as KeyWait;
+use ringfort_core::error::Error;
+use ringfort_core::resp::Reply;
+use ringfort_core::slot::slot_of;
+use ringfort_core::store::Key;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::tracking::Inbox;
+use ringfort_server::access::{self, Sender};
+use ringfort_server::calls::Answer;
+use ringfort_server::tasks::{Reply as Served, ReplyTo};
+use ringfort_server::{ConnectionId, Flow, Role, Unblock, lock};
+
+use crate::admission::{Admitted, Permit};
+use crate::client::Client;
+use crate::execute::Context;
+use crate::node::Node;
+use crate::worker::{Connection, Worker};
+
+/// The state of a blocked client that all workers share.
+struct Blocked {
+    waiter: Waiter,
+    /// Where the client's reply goes. `None` once a worker has taken it; see [`Blocked::claim`].
+    reply_to: Mutex<Option<ReplyTo<Vec<u8>>>>,
+    home: usize,
+    command: OwnedCommand,
+    handler: KeysHandler,
+    context: Context,
+    permit: Permit,
+    inbox: Option<Arc<Inbox>>,
+}
+
+impl Blocked {
+    /// Takes the exclusive right to end this client's wait. Call this before popping anything for
+    /// the client or ending its wait. Returns `None` if another worker was first; the caller must
+    /// then change nothing.
+    fn claim(&self) -> Option<ReplyTo<Vec<u8>>> {
+        lock(&self.reply_to).take()
+    }
+
+    /// Returns the keys that the client waits for. This excludes the destination of commands such
+    /// as BLMOVE.
+    fn sources(&self) -> impl Iterator<Item = &[u8]> {
+        let moves = self.command.spec.waits_for == WaitsFor::ListToMove;
+        self.command.get().keys().take(if moves { 1 } else { usize::MAX })
+    }
+}
+
+/// The node-wide registry of clients that are blocked on keys, for example in BLPOP.
+#[derive(Default)]
+pub struct KeyWaits {
+    blocked: Mutex<HashMap<Waiter, Arc<Blocked>>>,
+    next: AtomicU64,
+}
+
+impl KeyWaits {
+    fn all(&self) -> Vec<Arc<Blocked>> {
+        lock(&self.blocked).values().cloned().collect()
+    }
+
+    /// Counts the keys whose deletion would unblock a client. These are the keys of XREADGROUP,
+    /// whose group is deleted with the key.
+    pub fn keys_of_groups(&self) -> usize {
+        let all = self.all();
+        let readers =
+            all.iter().filter(|it| it.command.spec.waits_for == WaitsFor::EntriesForGroup);
+        let keys = readers.flat_map(|blocked| {
+            blocked.sources().map(|key| (blocked.context.database, key)).collect::<Vec<_>>()
+        });
+        keys.collect::<HashSet<_>>().len()
+    }
+}
+
+/// The state of a client blocked on keys, kept by the worker that has its connection.
+struct Parked {
+    blocked: Arc<Blocked>,
+    wait: KeyWait,
+    /// The ID of the one-shot wait that is completed when a blocked client is unblocked without
+    /// data, such as on a timeout or CLIENT UNBLOCK.
+    ended_call: u64,
+    served: Served<Vec<u8>>,
+    ended: Answer,
+}
+
+/// Runs a blocking command such as BLPOP: replies at once if a key has data, and otherwise blocks
+/// the client on its keys. If the stripes are locked, the connection waits and retries.
+pub fn start<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    command: &Command,
+    handler: KeysHandler,
+) -> Flow {
+    let stripes = worker.stripes_of(command);
+    let Some(mut worker) = worker.lock(&stripes) else {
+        return worker.wait_for_stripes(index, &stripes);
+    };
+    connection.invalidate_before_reply();
+    let context = worker.context_of(connection);
+    let admitted = match worker.admit(*command, handler, context, None) {
+        Ok(admitted) => admitted,
+        Err(error) => return worker.reject(connection, command.spec, error),
+    };
+    worker.server_mut().feed_monitors(connection, command);
+    let Some(wait_for) = worker.attempt(&admitted, connection.reply_buffer()) else {
+        return Flow::Next;
+    };
+    let parked = worker.park_client(&admitted, wait_for, connection.inbox().cloned());
+    // A timeout reply reflects the keys' current state, so track them for client-side caching.
+    worker.remember_keys(&admitted);
+    // XREADGROUP may have created its consumer.
+    let events = std::mem::take(&mut worker.keyspace_mut().events.list);
+    worker.publish_events(events);
+    connection.block_on(parked.ended_call);
+    worker.start_task(index, connection, move |client| wait(client, parked))
+}
+
+/// Waits until a client blocked on keys is served, times out or is unblocked. Returns its encoded
+/// reply.
+async fn wait<N: Node>(client: Client<N>, parked: Parked) -> Vec<u8> {
+    let Parked { blocked, wait, ended_call, mut served, ended } = parked;
+    if let Some(deadline) = wait.deadline {
+        let left_ms = (deadline - ringfort_net::clock::wall_clock_ms()).max(0) as u64;
+        let limit_us =
+            ringfort_net::clock::monotonic_us().saturating_add(left_ms.saturating_mul(1000));
+        client.worker.borrow_mut().server_mut().calls_mut().limit(ended_call, limit_us);
+    }
+    client.close_if_ended();
+    let reply = match select(&mut served, pin!(ended)).await {
+        Either::Left((reply, _)) => reply,
+        Either::Right(_) if blocked.claim().is_some() => {
+            let reply = ended_reply(&client, &blocked);
+            client.worker.borrow_mut().remove_waiter(&blocked);
+            reply
+        }
+        // Another worker is already serving the client, so wait for its reply.
+        Either::Right(_) => served.await,
+    };
+    client.with_connection(|_, connection| {
+        connection.end_blocking();
+        connection.take_unblocked();
+    });
+    client.worker.borrow_mut().server_mut().calls_mut().forget(ended_call);
+    reply
+}
+
+/// Builds the reply for a client whose wait ended without data, and counts its command in the
+/// statistics.
+fn ended_reply<N: Node>(client: &Client<N>, blocked: &Blocked) -> Vec<u8> {
+    let unblocked = client.with_connection(|_, connection| {
+        let unblocked = connection.take_unblocked();
+        // As in Redis, disconnect the client so that it looks for the new primary.
+        if unblocked == Some(Unblock::RoleChanged) {
+            connection.close_after_reply();
+        }
+        unblocked
+    });
+    let unblocked = unblocked.flatten();
+    {
+        let mut worker = client.worker.borrow_mut();
+        worker.server_mut().clock_mut().start_timing();
+        worker.count_command(&blocked.command.get(), client.id, false);
+        if matches!(unblocked, Some(Unblock::Error | Unblock::RoleChanged)) {
+            worker.server_mut().command_stats_mut().rejected(blocked.command.spec);
+        }
+    }
+    match unblocked {
+        Some(Unblock::Error) => client.error(Error::UNBLOCKED),
+        Some(Unblock::RoleChanged) => client.error(Error::ROLE_CHANGED),
+        // As in Redis, all commands reply with a null array, even those that return a null string
+        // in a transaction.
+        Some(Unblock::Timeout) | None => client.reply(|reply| reply.null_array()),
+    }
+}
+
+impl<N: Node> Worker<N> {
+    /// Adds a client to the wait queues of its keys, whose stripes must be locked. The command is
+    /// stored in its [`Command::settled`] form.
+    fn park_client(
+        &mut self,
+        admitted: &Admitted,
+        wait: KeyWait,
+        inbox: Option<Arc<Inbox>>,
+    ) -> Parked {
+        let Admitted { command, handler, context, .. } = *admitted;
+        let command = command.settled(&mut context.keys(self.keyspace_mut(), None));
+        let (reply_to, served) = ReplyTo::new(self.server().id());
+        let (ended_call, ended) = self.server_mut().calls_mut().expect();
+        let waits = &self.shared().key_waits;
+        let blocked = Arc::new(Blocked {
+            waiter: Waiter(waits.next.fetch_add(1, Relaxed)),
+            reply_to: Mutex::new(Some(reply_to)),
+            home: self.server().id(),
+            command,
+            handler,
+            context,
+            permit: admitted.permit(),
+            inbox,
+        });
+        lock(&waits.blocked).insert(blocked.waiter, Arc::clone(&blocked));
+        for key in blocked.sources() {
+            self.keyspace().followers.add_waiter(context.database, key, blocked.waiter);
+        }
+        Parked { blocked, wait, ended_call, served, ended }
+    }
+
+    fn remove_waiter(&mut self, blocked: &Blocked) {
+        lock(&self.shared().key_waits.blocked).remove(&blocked.waiter);
+        for key in blocked.sources() {
+            self.keyspace().followers.remove_waiter(blocked.context.database, key, blocked.waiter);
+        }
+    }
+
+    /// Serves the clients blocked on changed keys, including keys changed by serving them, until
+    /// none is left.
+    ///
+    /// This runs only after a command, transaction or script has completed. So a list that is
+    /// pushed to and emptied in one transaction serves no client.
+    #[inline]
+    pub fn serve_waiters(&mut self) {
+        if self.keyspace().has_touched() && !self.is_inside() {
+            self.serve_touched();
+        }
+    }
+
+    #[cold]
+    fn serve_touched(&mut self) {
+        let (mut left, mut needed) = (Vec::new(), NumberSet::default());
+        while self.keyspace().has_touched() {
+            for (database, name) in self.keyspace_mut().take_touched() {
+                if let Err(stripes) = self.serve_key(database, &name) {
+                    self.retry_when_free(&stripes);
+                    needed = needed.union(stripes);
+                    left.push((database, name));
+                }
+            }
+        }
+        for (database, name) in left {
+            self.keyspace_mut().note_touched(database, &name);
+        }
+        self.reserve_for_blocked_clients(needed);
+    }
+
+    /// Serves the clients blocked on one key, in order. If a lock is unavailable, such as that of
+    /// BLMOVE's destination, stops and returns the stripes that the next client needs.
+    fn serve_key(&mut self, database: usize, name: &[u8]) -> Result<(), NumberSet> {
+        let stripe = slot_of(name).stripe();
+        if !self.keyspace().lock_set().try_lock(stripe) {
+            return Err(NumberSet::of(stripe));
+        }
+        self.keyspace().followers.waiters_of(database, name).into_iter().try_for_each(|waiter| {
+            let blocked = lock(&self.shared().key_waits.blocked).get(&waiter).cloned();
+            blocked.map_or(Ok(()), |blocked| self.serve(&blocked, name))
+        })
+    }
+
+    /// Serves a blocked client if key `name` has data for it and no other worker was first. Fails
+    /// with the stripes of its command if one of them is unavailable.
+    fn serve(&mut self, blocked: &Arc<Blocked>, name: &[u8]) -> Result<(), NumberSet> {
+        let context = Context { now: self.server().now().wall_ms, ..blocked.context };
+        let command = blocked.command.get();
+        let key: Key = self.keyspace().hasher.key(name);
+        let mut keys = context.keys(self.keyspace_mut(), None);
+        // An expired key cannot serve the client. Do not delete it, since no command has accessed
+        // it.
+        if keys.presence(&key) == Presence::Expired || !command.is_ready(&mut keys, &key) {
+            return Ok(());
+        }
+        if self.check_slots(std::iter::once(command), context.caller).is_err() {
+            // The home worker is about to redirect the client.
+            return Ok(());
+        }
+        let stripes = self.stripes_of(&command);
+        if !stripes.iter().all(|stripe| self.keyspace().lock_set().try_lock(stripe)) {
+            return Err(stripes);
+        }
+        let Some(reply_to) = blocked.claim() else { return Ok(()) };
+        self.remove_waiter(blocked);
+        if let Some(inbox) = &blocked.inbox {
+            inbox.hold();
+        }
+        let mut reply = Vec::new();
+        self.server_mut().clock_mut().start_timing();
+        let admitted = blocked.permit.admit(command, blocked.handler, context);
+        let wait = self.attempt(&admitted, &mut reply);
+        debug_assert!(wait.is_none(), "{} blocked although its key was ready", command.spec.name);
+        if let Some(wait) = wait {
+            wait.timeout_reply.write(&mut Reply::new(&mut reply, context.protocol));
+        }
+        reply_to.send(self, reply);
+        Ok(())
+    }
+
+    /// Redirects blocked clients whose keys now belong to another node. Call this after the slot
+    /// map changes.
+    pub fn redirect_waiters(&mut self) {
+        // Clients stay blocked while their slot is being migrated.
+        self.refuse_waiters(|worker, command, context| {
+            worker.check_slots(std::iter::once(command), context.caller)
+        });
+    }
+
+    /// Unblocks clients that have lost the permission for their command, with an error. Call this
+    /// after ACL users change.
+    pub fn refuse_forbidden_waiters(&mut self) {
+        self.refuse_waiters(|worker, command, context| {
+            let server = worker.server_mut();
+            let user = server
+                .connections_mut()
+                .client(context.client)
+                .and_then(|it| it.session().restricted_user().cloned());
+            let Some(user) = user else { return Ok(()) };
+            let sender = Sender::Client(context.client);
+            let allowed = server.enforce(
+                sender,
+                &user,
+                &command,
+                context.database,
+                access::Context::TopLevel,
+            );
+            allowed.inspect_err(|error| {
+                server.command_stats_mut().rejected(command.spec);
+                server.command_stats_mut().error(error.0.as_bytes());
+            })
+        });
+    }
+
+    /// Unblocks this worker's blocked clients for which `check` fails, replying with its error.
+    fn refuse_waiters(
+        &mut self,
+        check: impl Fn(&mut Worker<N>, Command, Context) -> Result<(), Error>,
+    ) {
+        let (mut waiting, home) = (self.shared().key_waits.all(), self.server().id());
+        waiting.retain(|blocked| blocked.home == home);
+        for blocked in waiting {
+            let refused = check(self, blocked.command.get(), blocked.context);
+            if let Err(error) = refused
+                && let Some(reply_to) = blocked.claim()
+            {
+                self.remove_waiter(&blocked);
+                let mut reply = Vec::new();
+                Reply::new(&mut reply, blocked.context.protocol).error(&error);
+                reply_to.send(self, reply);
+            }
+        }
+    }
+
+    /// Unblocks this worker's blocked clients with an UNBLOCKED error, after which their
+    /// connections close, as Redis does when it becomes a replica.
+    pub fn unblock_key_waits(&mut self) {
+        let connections = self.server_mut().connections_mut().iter_mut();
+        let ended: Vec<_> = connections.filter_map(|it| it.unblock(Unblock::RoleChanged)).collect();
+        for call in ended {
+            self.server_mut().calls_mut().finish(call, ());
+        }
+    }
+}

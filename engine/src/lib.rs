@@ -1,0 +1,53 @@
+//! The engine of a data node: it runs commands on the key space that its workers share.
+//!
+//! The event loop passes a command through `service` to `route`, which locks the stripes of its keys
+//! ([`locks`]), checks it (`admission`) and runs it (`execute`). Transactions, blocked clients,
+//! pub/sub, scripts, expiry and eviction are here too.
+//!
+//! Replication, persistence and the cluster are not. The engine calls them through [`Node`], and
+//! they use a [`Worker`] in these ways:
+//!
+//! | to | use |
+//! | --- | --- |
+//! | lock | [`locks::lock`] in a task, [`Worker::background_step`] for a scan |
+//! | apply | [`Worker::run_admitted`], or [`Worker::keyspace_mut`] under a lock |
+//! | read the log | [`Shared::log`] |
+
+mod admission;
+mod background;
+mod client;
+mod cron;
+mod defrag;
+mod execute;
+mod key_wait;
+pub mod locks;
+mod maxmemory;
+mod memory_use;
+mod node;
+mod node_commands;
+mod peers;
+mod point_read;
+mod prepare;
+mod propagation;
+pub mod pubsub;
+mod route;
+pub mod scripts;
+mod service;
+mod session_commands;
+mod settings;
+mod shared;
+mod tracking;
+mod transaction;
+mod worker;
+
+pub use admission::{Admitted, Permit, Restrictions, restriction};
+pub use background::BackgroundWork;
+pub use client::Client;
+pub use execute::Context;
+pub use memory_use::AccountedMemory;
+pub use node::{ClusterHooks, Node, ReplicationHooks, SlotMap};
+pub use peers::PeerHooks;
+pub use prepare::Prepared;
+pub use settings::{DefragSettings, Settings};
+pub use shared::Shared;
+pub use worker::{Connection, Worker, WorkerHandle, WorkerStats};

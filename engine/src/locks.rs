@@ -1,0 +1,493 @@
+//! Stripe locking, for single commands and for tasks that span several event loop iterations.
+//!
+//! A command locks the stripes of its keys and runs under their guard ([`Worker::lock`]). If a lock
+//! is not available after a short spin, the connection waits and the worker serves the next one; see
+//! [`LockQueue`]. A task holds a [`TaskGuard`]: its stripes stay locked across awaits, and it can
+//! lend each stripe to its owner worker. Parking all stripes stops all key access on the node.
+
+use futures_channel::oneshot;
+use ringfort_core::command_table::Command;
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::guards::{Loan, ParkedStripes, StripeGuard};
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_core::slot::{STRIPES, slot_of};
+use ringfort_core::store::Priority;
+use ringfort_core::store::lock_queue::LockQueue;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_server::conditions::until;
+use ringfort_server::pause::Pause;
+use ringfort_server::tasks::{on_all_workers, on_worker, task_on_worker};
+use ringfort_server::{ConnectionId, Flow, Role, Wait, input};
+
+use crate::node::Node;
+use crate::worker::{Worker, WorkerHandle};
+
+/// A worker that holds the locks of one atomic unit. Dropping it serves the clients blocked on the
+/// unit's keys, logs its writes, and then unlocks.
+pub type Locked<'a, N> = StripeGuard<'a, Worker<N>>;
+
+// Not imported, because its `keyspace` would hide that of the worker.
+impl<N: Node> ringfort_core::keyspace::guards::LockHolder for Worker<N> {
+    #[inline]
+    fn keyspace(&mut self) -> &mut Keyspace {
+        self.keyspace_mut()
+    }
+
+    #[inline]
+    fn before_unlock(&mut self) {
+        /// A single worker logs all writes of an iteration together, unless they exceed this size,
+        /// because the buffer keeps its capacity.
+        const UNLOGGED_BYTES_MAX: usize = 64 << 10;
+        #[cfg(feature = "simulation")]
+        ringfort_net::simulation::preempt();
+        self.serve_waiters();
+        self.stripe_waits_mut().commands_together = 0;
+        if self.server().workers() > 1
+            || self.keyspace().propagated.bytes_len() > UNLOGGED_BYTES_MAX
+        {
+            self.publish_propagated();
+        }
+    }
+}
+
+/// Ends a pipelined command, like dropping its guard. A few consecutive writes are logged together,
+/// which halves the cost; their stripes stay locked until then, or [`Worker::unlock_kept`].
+#[inline(always)]
+pub fn end_command<N: Node>(mut worker: Locked<N>) {
+    const COMMANDS_TOGETHER: u32 = 8;
+    if !worker.keyspace().propagated.is_empty()
+        && worker.stripe_waits().commands_together < COMMANDS_TOGETHER
+    {
+        worker.serve_waiters();
+        worker.stripe_waits_mut().commands_together += 1;
+        worker.keep();
+    }
+}
+
+/// The connections and tasks of one worker that wait for stripe locks.
+pub struct StripeWaits {
+    queue: LockQueue<Request>,
+    /// The priority of the request that is being retried. New requests have the last.
+    priority: Priority,
+    /// The number of pipelined commands whose stripes are still locked; see [`end_command`].
+    commands_together: u32,
+}
+
+enum Request {
+    /// The index of a connection whose next command needs the stripes.
+    Connection(ConnectionId),
+    Task {
+        grant: oneshot::Sender<Result<TaskGuard, Error>>,
+        /// Whether the task fails with BUSY if a long-running script holds one of the stripes.
+        is_refusable: bool,
+    },
+}
+
+impl Request {
+    fn is_of_connection(&self, index: ConnectionId) -> bool {
+        matches!(self, Request::Connection(own) if *own == index)
+    }
+}
+
+impl Default for StripeWaits {
+    fn default() -> Self {
+        StripeWaits { queue: LockQueue::default(), priority: Priority::LAST, commands_together: 0 }
+    }
+}
+
+pub fn all_stripes() -> NumberSet {
+    NumberSet::all(STRIPES)
+}
+
+impl<N: Node> Worker<N> {
+    /// Returns the stripes that contain a command's keys, or all stripes for SORT with BY or GET
+    /// patterns.
+    pub fn stripes_of(&self, command: &Command) -> NumberSet {
+        if command.has_pattern_keys() {
+            return all_stripes();
+        }
+        command.keys().map(|key| slot_of(key).stripe()).collect()
+    }
+
+    /// Returns a guard without stripes, for background work that locks them as it goes.
+    #[inline]
+    pub fn guard(&mut self) -> Locked<'_, N> {
+        StripeGuard::new(self)
+    }
+
+    /// Tries to lock all of `stripes`. Returns `None` if any is locked or reserved.
+    #[inline]
+    pub fn lock(&mut self, stripes: &NumberSet) -> Option<Locked<'_, N>> {
+        // Never wait for a lock while holding another one: that could deadlock.
+        self.unlock_kept();
+        let priority = self.stripe_waits().priority;
+        StripeGuard::try_lock(self, stripes)
+            .filter(|worker| worker.keyspace().lock_set().is_turn_of(stripes, priority))
+    }
+
+    /// Tries to lock a single stripe. Returns `None` if it is locked or reserved.
+    #[inline]
+    pub fn lock_one(&mut self, stripe: usize) -> Option<Locked<'_, N>> {
+        if self.has_kept_locks() {
+            let worker = self.guard();
+            if worker.keyspace().lock_set().try_lock_once(stripe) {
+                worker.keep();
+            }
+        }
+        let worker = self.guard();
+        let locks = worker.keyspace().lock_set();
+        let is_locked = locks.try_lock(stripe)
+            && locks.reservations().allow(stripe, worker.stripe_waits().priority);
+        is_locked.then_some(worker)
+    }
+
+    #[inline]
+    fn has_kept_locks(&self) -> bool {
+        self.stripe_waits().commands_together > 0
+    }
+
+    /// Logs the pipelined writes that [`end_command`] has held back, and unlocks their stripes.
+    #[inline]
+    pub fn unlock_kept(&mut self) {
+        if self.has_kept_locks() {
+            drop(self.guard());
+        }
+    }
+
+    /// Whether [`Worker::retry_locks_if_due`] has something to do.
+    pub fn has_locks_to_retry(&self) -> bool {
+        self.stripe_waits().queue.is_due() || self.keyspace().has_abandoned()
+    }
+
+    /// Suspends a connection until the stripes that its next command needs may be free.
+    #[cold]
+    pub fn wait_for_stripes(&mut self, index: ConnectionId, stripes: &NumberSet) -> Flow {
+        self.stats_mut().lock_waits += 1;
+        self.enqueue(Request::Connection(index), *stripes);
+        Flow::Wait(Wait::Stripes)
+    }
+
+    /// Removes a closing connection from the lock queue, so that its reservation ends and a new
+    /// connection with the same index does not inherit its place.
+    pub fn stop_waiting_for_stripes(&mut self, index: ConnectionId) {
+        if self.stripe_waits_mut().queue.cancel(|request| request.is_of_connection(index)) {
+            self.post_all(Worker::wake_lock_queue);
+        }
+    }
+
+    fn enqueue(&mut self, request: Request, stripes: NumberSet) {
+        let now_us = self.server().now().mono_us;
+        let (waits, locks) = self.stripe_waits_and_locks();
+        waits.queue.push(request, stripes, locks, now_us);
+    }
+
+    /// Keeps other commands away from `stripes` until the ready blocked clients that need them have
+    /// been served. An empty set ends that.
+    pub fn reserve_for_blocked_clients(&mut self, stripes: NumberSet) {
+        // A busy script may never end, and must not stop the commands on other stripes.
+        let is_hopeless = !stripes.is_empty() && self.busy_error_for(&stripes).is_some();
+        let reserved = if is_hopeless { NumberSet::default() } else { stripes };
+        let (waits, locks) = self.stripe_waits_and_locks();
+        if waits.queue.reserve_for_blocked_clients(reserved, locks) {
+            self.post_all(Worker::wake_lock_queue);
+        }
+    }
+
+    /// Schedules another attempt to serve blocked clients, for when `stripes` may be free.
+    pub fn retry_when_free(&mut self, stripes: &NumberSet) {
+        let (waits, locks) = self.stripe_waits_and_locks();
+        waits.queue.wake_for(stripes, locks);
+    }
+
+    /// Makes the waiting connections, tasks and blocked clients retry their locks in the next event
+    /// loop iteration.
+    pub fn wake_lock_queue(&mut self) {
+        self.stripe_waits_mut().queue.wake();
+    }
+
+    /// Serves the blocked clients that could not be served earlier, unlocks abandoned stripes, and
+    /// retries the waiting requests if that is due. Runs in every event loop iteration.
+    #[inline]
+    pub fn retry_locks_if_due(&mut self) {
+        // Taken first, because a blocked client that cannot be served makes the queue due again.
+        let is_due = self.stripe_waits_mut().queue.take_due();
+        if self.keyspace().has_touched() {
+            drop(self.guard());
+        }
+        if self.keyspace().has_abandoned() {
+            let parked = self.keyspace_mut().take_abandoned();
+            self.unlock_parked(parked);
+        }
+        if is_due {
+            self.retry_locks();
+        }
+    }
+
+    #[cold]
+    fn retry_locks(&mut self) {
+        let (mut round, waiting) = self.stripe_waits_mut().queue.begin_round();
+        for (request, place) in waiting {
+            self.stripe_waits_mut().priority = round.priority_of(&place);
+            let still_waiting = match request {
+                Request::Connection(index) => self.retry_connection(index),
+                Request::Task { grant, is_refusable } => {
+                    self.retry_task(grant, place.stripes(), is_refusable)
+                }
+            };
+            let locks = self.keyspace().lock_set();
+            match still_waiting {
+                None => round.leave(place),
+                Some(request) if self.busy_error_for(place.stripes()).is_some() => {
+                    round.keep_without_ticket(request, place, locks)
+                }
+                Some(request) => round.keep(request, place, locks, self.server().now().mono_us),
+            }
+        }
+        self.stripe_waits_mut().priority = Priority::LAST;
+        if self.stripe_waits_mut().queue.end_round(round) {
+            self.post_all(Worker::wake_lock_queue);
+        }
+    }
+
+    /// Runs a waiting connection's input. Returns its request if the same command still waits.
+    fn retry_connection(&mut self, index: ConnectionId) -> Option<Request> {
+        let connection =
+            self.server_mut().connection(index).filter(|it| it.wait() == Wait::Stripes)?;
+        connection.set_wait(Wait::None);
+        let input_bytes = connection.input().len();
+        input::resumed(self, index);
+        // If it waits with less input, that is a later command, which belongs at the back.
+        self.server_mut().connection(index).filter(|it| it.input().len() == input_bytes)?;
+        self.stripe_waits_mut().queue.pop_if(|request| request.is_of_connection(index))
+    }
+
+    /// Tries to lock `stripes` for a waiting task. Returns its request if it still waits.
+    fn retry_task(
+        &mut self,
+        grant: oneshot::Sender<Result<TaskGuard, Error>>,
+        stripes: &NumberSet,
+        is_refusable: bool,
+    ) -> Option<Request> {
+        let Some(outcome) = self.lock_for_task(stripes, is_refusable) else {
+            return Some(Request::Task { grant, is_refusable });
+        };
+        // If the task has stopped waiting, dropping the guard unlocks the stripes.
+        let _ = grant.send(outcome);
+        None
+    }
+
+    /// Tries to lock `stripes` for a task. Returns `None` if the task must wait, and BUSY if it
+    /// `is_refusable` and a long-running script holds one of them.
+    fn lock_for_task(
+        &mut self,
+        stripes: &NumberSet,
+        is_refusable: bool,
+    ) -> Option<Result<TaskGuard, Error>> {
+        let Some(mut worker) = self.lock(stripes) else {
+            return self.busy_error_for(stripes).filter(|_| is_refusable).map(Err);
+        };
+        // Log this worker's earlier writes to these stripes first.
+        worker.publish_propagated();
+        worker.server_mut().clock_mut().refresh_wall_clock();
+        Some(Ok(TaskGuard::park(worker, *stripes)))
+    }
+
+    /// Runs `work` on the stripes of `loan`, as part of a task's atomic unit. Blocked clients are
+    /// not served until the unit ends. `work` must take any propagated commands that are to be
+    /// logged with the unit.
+    pub fn inside<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Worker<N>) -> T) -> T {
+        loan.with(self, |worker| {
+            let result = worker.as_part_of_unit(work);
+            worker.publish_propagated();
+            result
+        })
+    }
+
+    /// Runs `work` on the stripes of `loan` that this worker owns.
+    fn with_lent<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Worker<N>) -> T) -> T {
+        let own = self.keyspace().own;
+        self.inside(&loan.filter(|stripe| own.has(stripe)), work)
+    }
+
+    /// Unlocks a task's stripes after serving the clients blocked on their keys.
+    fn unlock_parked(&mut self, parked: ParkedStripes) {
+        if self.keyspace().has_touched() {
+            parked.loan().with(self, |worker| {
+                worker.serve_waiters();
+                worker.publish_propagated();
+            });
+        }
+        if parked.unlock(self.keyspace_mut()) {
+            self.post_all(Worker::wake_lock_queue);
+        }
+    }
+}
+
+/// A guard for stripes locked by a task. [`TaskGuard::release`] unlocks them at once. If the guard
+/// is dropped instead, the worker unlocks them in its next event loop iteration.
+#[must_use]
+pub struct TaskGuard {
+    loan: Loan,
+    /// `None` if the locks belong to the enclosing transaction or script.
+    parked: Option<ParkedStripes>,
+}
+
+/// Locks the stripes, waiting as long as necessary.
+pub async fn lock<N: Node>(worker: &WorkerHandle<N>, stripes: NumberSet) -> TaskGuard {
+    match lock_or_refuse(worker, stripes, false).await {
+        Ok(locked) => locked,
+        Err(_) => unreachable!("a lock request that is not refusable cannot fail"),
+    }
+}
+
+/// Locks all stripes, waiting as long as necessary.
+pub async fn lock_all<N: Node>(worker: &WorkerHandle<N>) -> TaskGuard {
+    lock(worker, all_stripes()).await
+}
+
+/// Locks `stripes` like [`lock`], but fails with BUSY if a long-running script holds one of the
+/// locks. Commands from this node's primary wait instead, or the replica would diverge.
+pub async fn lock_unless_busy<N: Node>(
+    worker: &WorkerHandle<N>,
+    stripes: NumberSet,
+    caller: Caller,
+) -> Result<TaskGuard, Error> {
+    lock_or_refuse(worker, stripes, !caller.is_primary).await
+}
+
+async fn lock_or_refuse<N: Node>(
+    worker: &WorkerHandle<N>,
+    stripes: NumberSet,
+    is_refusable: bool,
+) -> Result<TaskGuard, Error> {
+    let granted = {
+        let mut worker = worker.borrow_mut();
+        if let Some(outcome) = worker.lock_for_task(&stripes, is_refusable) {
+            return outcome;
+        }
+        let (grant, granted) = oneshot::channel();
+        worker.enqueue(Request::Task { grant, is_refusable }, stripes);
+        granted
+    };
+    granted.await.expect("the worker keeps a request until it is answered")
+}
+
+/// Locks `stripes`, runs the write `work` and unlocks them, for writes that no pause check
+/// precedes, such as background deletions. Waits while `is_held` reports that writes are paused, so
+/// that no write follows the start of a pause.
+pub async fn write_with<N: Node, T>(
+    worker: &WorkerHandle<N>,
+    stripes: NumberSet,
+    is_held: fn(&Pause) -> bool,
+    work: impl FnOnce(&mut Worker<N>) -> T,
+) -> T {
+    loop {
+        let locked = lock(worker, stripes).await;
+        if !is_held(worker.borrow().server().pause()) {
+            return locked.use_once(worker, work);
+        }
+        locked.release(worker);
+        until(worker, move |worker| !is_held(worker.server().pause())).await;
+    }
+}
+
+/// Runs `job` on worker `to`, to change the separately stored keys of an incoming slot migration.
+/// First waits while a task has locked all stripes or `is_held` reports a pause; see
+/// [`write_with`].
+pub async fn write_importing_slots<N: Node, T: Send + 'static>(
+    worker: &WorkerHandle<N>,
+    to: usize,
+    is_held: fn(&Pause) -> bool,
+    job: impl FnOnce(&mut Worker<N>) -> T + Send + 'static,
+) -> T {
+    let run = async move |worker: WorkerHandle<N>| {
+        let first = worker.borrow().keyspace().own.at(0);
+        write_with(&worker, NumberSet::of(first), is_held, job).await
+    };
+    task_on_worker(worker, to, run).await
+}
+
+impl TaskGuard {
+    /// Hands `stripes`, which `worker` holds, over to a task.
+    pub fn park<N: Node>(worker: Locked<N>, stripes: NumberSet) -> TaskGuard {
+        let parked = worker.park(stripes);
+        TaskGuard { loan: parked.loan(), parked: Some(parked) }
+    }
+
+    /// Borrows `stripes` from the enclosing transaction or script. Releasing the guard does nothing.
+    pub fn of_transaction(enclosing: &Loan, stripes: NumberSet) -> TaskGuard {
+        TaskGuard { loan: enclosing.filter(|stripe| stripes.contains(stripe)), parked: None }
+    }
+
+    pub fn stripes(&self) -> NumberSet {
+        self.loan.stripes()
+    }
+
+    pub fn loan(&self) -> Loan {
+        self.loan.clone()
+    }
+
+    /// Runs `work` on the task's worker with access to the locked stripes.
+    pub fn with<N: Node, T>(
+        &self,
+        worker: &WorkerHandle<N>,
+        work: impl FnOnce(&mut Worker<N>) -> T,
+    ) -> T {
+        worker.borrow_mut().inside(&self.loan, work)
+    }
+
+    /// Runs `work` with access to the locked stripes, then unlocks them.
+    pub fn use_once<N: Node, T>(
+        self,
+        worker: &WorkerHandle<N>,
+        work: impl FnOnce(&mut Worker<N>) -> T,
+    ) -> T {
+        let result = self.with(worker, work);
+        self.release(worker);
+        result
+    }
+
+    /// Runs `job` on worker `to`, lending it the locked stripes that it owns.
+    pub async fn on_worker<N: Node, T: Send + 'static>(
+        &self,
+        worker: &WorkerHandle<N>,
+        to: usize,
+        job: impl FnOnce(&mut Worker<N>) -> T + Send + 'static,
+    ) -> T {
+        let loan = self.loan();
+        on_worker(worker, to, move |worker| worker.with_lent(&loan, job)).await
+    }
+
+    /// Runs `job` on every worker, lending each the locked stripes that it owns.
+    pub async fn on_all_workers<N: Node, T: Send + 'static>(
+        &self,
+        worker: &WorkerHandle<N>,
+        job: impl Fn(&mut Worker<N>) -> T + Send + Clone + 'static,
+    ) -> Vec<T> {
+        let loan = self.loan();
+        on_all_workers(worker, move |worker| worker.with_lent(&loan, &job)).await
+    }
+
+    /// Appends `propagated` to the replication log as one transaction, then unlocks the stripes, so
+    /// that later writes follow it in the log. Does nothing if the stripes belong to an enclosing
+    /// transaction.
+    pub fn release_with<N: Node>(
+        self,
+        worker: &WorkerHandle<N>,
+        propagated: &mut PropagatedCommands,
+    ) {
+        if self.parked.is_some() {
+            worker.borrow_mut().publish_transaction(propagated);
+            self.release(worker);
+        }
+    }
+
+    /// Unlocks the stripes, unless they belong to an enclosing transaction.
+    pub fn release<N: Node>(self, worker: &WorkerHandle<N>) {
+        if let Some(parked) = self.parked {
+            worker.borrow_mut().unlock_parked(parked);
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Enforces `maxmemory` by evicting keys or rejecting writes. [`super::memory_use`] defines which
+//! memory counts, and [`ringfort_core::maintenance::eviction`] selects the keys.
+
+use std::sync::atomic::Ordering::{Acquire, Release};
+
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::view::MaxmemoryPolicy;
+use ringfort_core::maintenance::eviction;
+use ringfort_net::clock::monotonic_us;
+
+use crate::node::{Node, ReplicationHooks};
+use crate::worker::Worker;
+
+/// The maximum number of keys evicted between two checks of the memory use and the clock.
+const EVICTIONS_PER_STEP: usize = 64;
+
+/// The maximum number of eviction batches that one write may run to keep the excess over
+/// `maxmemory` from growing. They take some tens of milliseconds.
+const CATCH_UP_STEPS_MAX: usize = 1024;
+
+/// The bytes per worker by which the node may exceed `maxmemory` without evicting, as long as
+/// nothing has been written. Commands such as INFO need this memory only while they run.
+const TRANSIENT_BYTES: u64 = 32 << 10;
+
+impl<N: Node> Worker<N> {
+    /// Evicts keys if the node is over `maxmemory`. Runs periodically, and after each event loop
+    /// iteration with writes.
+    pub fn evict_if_over_memory(&mut self) {
+        let is_due = std::mem::take(&mut self.cron_mut().eviction_is_due);
+        if self.settings().maxmemory == 0 || N::Replication::is_data_partial(self) {
+            return;
+        }
+        let accounted = self.account_memory();
+        N::Replication::on_memory_accounted(self, accounted);
+        if accounted.counted_bytes <= self.settings().maxmemory {
+            self.cron_mut().unevicted_bytes = None;
+            return;
+        }
+        let tolerated_bytes =
+            if is_due { 0 } else { TRANSIENT_BYTES * self.server().workers() as u64 };
+        let may_evict = self.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
+            && accounted.counted_bytes - self.settings().maxmemory > tolerated_bytes;
+        // One worker at a time, or each would evict for the same excess. That worker continues
+        // until the node is under its limit.
+        if may_evict && !self.shared().is_evicting.swap(true, Acquire) {
+            self.evict(u64::MAX);
+            self.shared().is_evicting.store(false, Release);
+        }
+    }
+
+    /// Returns whether this is a replica that ignores `maxmemory` and leaves eviction to its
+    /// primary.
+    fn leaves_memory_to_primary(&self) -> bool {
+        self.keyspace().settings.is_replica && self.settings().replica_ignores_maxmemory
+    }
+
+    pub fn is_over_memory(&self) -> bool {
+        self.counted_memory_bytes() > self.settings().maxmemory
+    }
+
+    /// Evicts keys to get under `maxmemory` before a command of `caller`, or fails with OOM; see
+    /// [`Worker::make_room`]. Writes from this node's primary are never refused, but a replica with
+    /// its own limit evicts for them.
+    pub fn make_room_for(&mut self, caller: Caller) -> Result<(), Error> {
+        if self.settings().maxmemory == 0 {
+            return Ok(());
+        }
+        if !caller.is_primary {
+            return self.make_room();
+        }
+        if N::Replication::may_evict_as_replica(self) {
+            self.cron_mut().eviction_is_due = true;
+            let _ = self.make_room();
+        }
+        Ok(())
+    }
+
+    /// Evicts keys to get under `maxmemory`. Fails with OOM if the node is over the limit and
+    /// nothing can be evicted.
+    ///
+    /// Call this before locking stripes. Under a guard, eviction could remove the command's own
+    /// keys, and would keep every stripe that it samples locked.
+    pub fn make_room(&mut self) -> Result<(), Error> {
+        debug_assert!(!self.is_inside(), "eviction in the middle of a transaction");
+        if !self.is_over_memory() || self.leaves_memory_to_primary() {
+            return Ok(());
+        }
+        if self.keyspace().settings.maxmemory_policy == MaxmemoryPolicy::NoEviction {
+            return Err(Error::OUT_OF_MEMORY);
+        }
+        // One large write leaves its excess to the background. A series of them, such as scripts
+        // that each add thousands of keys, must not outrun eviction.
+        let excess_max = self.cron().unevicted_bytes.unwrap_or(u64::MAX);
+        if self.evict(excess_max) { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
+    }
+
+    /// Evicts keys for one time slice, and longer while the node is more than `excess_max` bytes
+    /// over `maxmemory`. Returns whether a write may proceed: the node is under its limit, or keys
+    /// were evicted, or can be once their stripes are unlocked.
+    fn evict(&mut self, excess_max: u64) -> bool {
+        let is_replica = self.keyspace().settings.is_replica;
+        let is_forbidden = match is_replica {
+            true => !N::Replication::may_evict_as_replica(self),
+            false => self.keyspace().settings.import_mode,
+        };
+        if is_forbidden || self.server().pause().holds_writes() {
+            return false;
+        }
+        let (started_us, slice_us) = (monotonic_us(), self.settings().eviction_slice_us);
+        let mut steps = 0;
+        let may_write = loop {
+            // Read once per step, because other workers allocate and free meanwhile.
+            let excess = self.counted_memory_bytes().saturating_sub(self.settings().maxmemory);
+            if excess == 0 {
+                self.cron_mut().unevicted_bytes = None;
+                break true;
+            }
+            let is_behind = excess > excess_max && steps < CATCH_UP_STEPS_MAX;
+            if steps > 0 && !is_behind && monotonic_us() - started_us > slice_us {
+                let lowest = self.cron().unevicted_bytes.unwrap_or(u64::MAX).min(excess);
+                self.cron_mut().unevicted_bytes = Some(lowest);
+                self.cron_mut().eviction_is_due = true;
+                break true;
+            }
+            // Aim for half the excess, because a key may free more than its entry, such as its
+            // tracking state.
+            let (now, bytes) = (self.server().now().wall_ms, excess.div_ceil(2) as usize);
+            let mut worker = self.guard();
+            let done = eviction::evict_some(worker.keyspace_mut(), now, EVICTIONS_PER_STEP, bytes);
+            if is_replica && done.is_some() {
+                N::Replication::on_replica_eviction(&worker);
+            }
+            drop(worker);
+            // Events hold copies of the evicted keys, which would count in the next step.
+            if !self.keyspace().events.list.is_empty() {
+                self.publish_key_events();
+            }
+            if done.is_none() {
+                break steps > 0
+                    || eviction::has_victims(self.keyspace())
+                    || !self.is_over_memory();
+            }
+            steps += 1;
+        };
+        self.server_mut().clock_mut().refresh_wall_clock();
+        self.server_mut().note_latency("eviction-cycle", monotonic_us() - started_us);
+        may_write
+    }
+}

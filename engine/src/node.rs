@@ -1,0 +1,157 @@
+//! What the engine needs from the node that it runs in.
+
+use std::io;
+
+use ringfort_core::clients::pubsub::SubscriptionKind;
+use ringfort_core::command_table::{Command, NodeCommand, SessionCommand, Spec};
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_core::slot::Slot;
+use ringfort_script::FunctionFlags;
+use ringfort_server::http::{Description, Observer};
+use ringfort_server::tasks::Tasks;
+use ringfort_server::{ConnectionId, Flow, ServiceEvent};
+
+use crate::client::Client;
+use crate::execute::Context;
+use crate::memory_use::AccountedMemory;
+use crate::peers::PeerHooks;
+use crate::worker::{Connection, Worker};
+
+/// One worker's state outside the engine: configuration, replication, persistence and the cluster.
+/// The worker owns it ([`Worker::node`]).
+pub trait Node: Sized + 'static {
+    type Replication: ReplicationHooks<Self>;
+    type Cluster: ClusterHooks<Self>;
+    type Peers: PeerHooks<Self>;
+
+    /// Runs a command that concerns the whole node, such as INFO or FLUSHALL, and returns its reply.
+    fn run_command(
+        client: Client<Self>,
+        which: NodeCommand,
+        args: &OwnedArgs,
+    ) -> impl Future<Output = Result<Vec<u8>, Error>>;
+
+    /// Passes the message of a PUBLISH or SPUBLISH on to other nodes.
+    fn forward_published(worker: &mut Worker<Self>, kind: SubscriptionKind, args: &Args);
+
+    /// Acts on an event, after the engine has.
+    fn handle(worker: &mut Worker<Self>, event: ServiceEvent<Worker<Self>>);
+
+    /// See [`Service::keep_output`](ringfort_server::Service::keep_output).
+    fn keep_output(
+        worker: &mut Worker<Self>,
+        connection: &mut Connection<Self>,
+        output: Vec<u8>,
+    ) -> Option<Vec<u8>>;
+
+    /// Returns whether the node has work for another iteration, so that the worker must not sleep.
+    fn has_work(worker: &Worker<Self>) -> bool;
+
+    /// See [`Service::sleep`](ringfort_server::Service::sleep).
+    fn sleep(worker: &mut Worker<Self>, until_us: u64, tasks: &Tasks) -> io::Result<()>;
+
+    /// Returns the node's status for metrics and the dashboard.
+    fn describe(observer: &impl Observer<Worker<Self>>) -> impl Future<Output = Description>;
+}
+
+/// The effects of replication and persistence on commands.
+pub trait ReplicationHooks<N: Node> {
+    /// Runs REPLCONF, PSYNC or SYNC.
+    fn run_command(
+        worker: &mut Worker<N>,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        which: SessionCommand,
+        args: &Args,
+    ) -> Result<Flow, Error>;
+
+    /// Fails if a [`restriction`](crate::restriction) forbids the command, or one of the `others`
+    /// that it would run.
+    fn check_restrictions<'s>(
+        worker: &Worker<N>,
+        caller: Caller,
+        spec: &'s Spec,
+        others: impl Iterator<Item = &'s Spec> + Clone,
+    ) -> Result<(), Error>;
+
+    /// Fails if a restriction forbids a script with these declared flags.
+    fn check_restrictions_of_script(
+        worker: &Worker<N>,
+        flags: FunctionFlags,
+        caller: Caller,
+    ) -> Result<(), Error>;
+
+    /// Fails if a task that `writes` has locked its stripes only after the node became read-only.
+    fn check_role(worker: &Worker<N>, caller: Caller, writes: bool) -> Result<(), Error>;
+
+    /// Returns whether a load has filled only a part of the databases so far.
+    fn is_data_partial(worker: &Worker<N>) -> bool;
+
+    fn is_snapshot_running(worker: &Worker<N>) -> bool;
+
+    /// Returns whether this node is a replica that may evict keys now.
+    fn may_evict_as_replica(worker: &Worker<N>) -> bool;
+
+    /// Called when a replica has evicted keys, before their stripes are unlocked.
+    fn on_replica_eviction(worker: &Worker<N>);
+
+    /// Called when a key command from the primary or the AOF has failed, with its stripes locked.
+    fn on_primary_key_error(
+        worker: &mut Worker<N>,
+        command: &Command,
+        context: &Context,
+        error: &[u8],
+    );
+
+    /// Called after this worker has appended to the replication log, at the latest before its replies
+    /// leave.
+    fn on_log_grown(worker: &mut Worker<N>);
+
+    /// Called with the node's memory, whenever background eviction has compared it to `maxmemory`.
+    fn on_memory_accounted(worker: &mut Worker<N>, memory: AccountedMemory);
+}
+
+/// The effects of cluster mode on commands.
+pub trait ClusterHooks<N: Node> {
+    type SlotMap: SlotMap;
+
+    /// Returns this worker's slot map, or `None` if cluster mode is off.
+    fn slot_map(worker: &Worker<N>) -> Option<&Self::SlotMap>;
+
+    /// Returns whether slots are being copied to another node.
+    fn is_exporting(worker: &Worker<N>) -> bool;
+
+    /// Makes the connection wait if an export cannot keep up with commands like this one. Returns
+    /// `None` if it may proceed.
+    fn throttle(
+        worker: &mut Worker<N>,
+        index: ConnectionId,
+        connection: &Connection<N>,
+        command: &Command,
+    ) -> Option<Flow>;
+
+    /// Called before the worker's pending propagated commands are taken, with their stripes locked.
+    fn on_propagated(worker: &mut Worker<N>);
+
+    /// Called when a script's writes to `key` have been rolled back.
+    fn on_rolled_back(worker: &mut Worker<N>, database: usize, key: &[u8]);
+}
+
+/// Which slots a cluster node serves.
+pub trait SlotMap {
+    /// Returns whether commands on keys in this slot run here without further checks.
+    fn serves(&self, slot: Slot) -> bool;
+
+    /// Returns whether the slot is migrating or importing, so that some of its keys may be elsewhere.
+    fn is_open(&self, slot: Slot) -> bool;
+
+    /// Returns the error, such as MOVED or CLUSTERDOWN, for a command on `slot`, if it may not run.
+    fn refusal(&self, slot: Slot, writes: bool, caller: Caller) -> Option<Error>;
+
+    /// Returns the ASK or TRYAGAIN error for a command on an open slot that lacks some of its keys,
+    /// if it may not run. `here` says whether any of them are present, and `several` whether it has
+    /// more than one.
+    fn redirection(&self, slot: Slot, here: bool, several: bool, caller: Caller) -> Option<Error>;
+}

@@ -1,0 +1,56 @@
+//! Runs the commands that involve other workers or the node's configuration, as tasks. Their
+//! handlers belong to the node ([`Node::run_command`]).
+
+use ringfort_core::command_table::{Command, Flags, NodeCommand, OwnedCommand};
+use ringfort_server::{ConnectionId, Flow, Role};
+
+use crate::client::Client;
+use crate::node::Node;
+use crate::worker::{Connection, Worker};
+
+/// Starts a task for a connection's node-wide command, such as INFO or FLUSHALL.
+pub fn start<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    which: NodeCommand,
+    command: &Command,
+) -> Flow {
+    if matches!(which, NodeCommand::Swapdb | NodeCommand::Replicaof | NodeCommand::Failover)
+        && let Err(error) =
+            worker.check_slots(std::iter::once(*command), connection.session().caller)
+    {
+        return worker.reject(connection, command.spec, error);
+    }
+    let command = OwnedCommand::from(*command);
+    if matches!(which, NodeCommand::Publish | NodeCommand::Spublish) {
+        connection.hold_pushes();
+    }
+    // As for every write, invalidations of its changes are sent after its reply.
+    if command.spec.flags.contains(Flags::WRITE) {
+        connection.hold_invalidations();
+    }
+    worker.start_task(index, connection, move |client| run(client, which, command))
+}
+
+/// Runs a node-wide command such as INFO or FLUSHALL, records it in the statistics, and returns its
+/// encoded reply.
+pub async fn run<N: Node>(client: Client<N>, which: NodeCommand, command: OwnedCommand) -> Vec<u8> {
+    let started = ringfort_net::Ticks::now();
+    let id = client.id;
+    let worker = client.worker.clone();
+    let result = N::run_command(client.clone(), which, &command.args).await;
+    let (reply, failed) = match result {
+        Ok(reply) => (reply, false),
+        Err(error) => {
+            if client.caller.is_primary && !client.caller.is_script {
+                worker.borrow_mut().note_primary_error(command.spec, error.0.as_bytes());
+            }
+            (client.error(error), true)
+        }
+    };
+    let mut worker = worker.borrow_mut();
+    worker.server_mut().clock_mut().time_since(started);
+    worker.count_command(&command.get(), id, failed);
+    reply
+}

@@ -1,0 +1,169 @@
+//! Prepares a batch of commands before it runs: looks each one up in the command table, hashes its
+//! first key, and prefetches that key's memory.
+
+use ringfort_core::clients::session::Session;
+use ringfort_core::command_table::{self, Command, Flags, Handler, Spec};
+use ringfort_core::resp::Batch;
+use ringfort_core::resp::args::Args;
+use ringfort_core::slot::Slot;
+use ringfort_core::store::epoch::EpochGuard;
+use ringfort_core::store::{Database, Key};
+use ringfort_core::tracking::TrackingMode;
+use ringfort_server::PreparedCommand;
+
+use crate::node::Node;
+use crate::worker::Worker;
+
+/// The results of looking up and hashing a command ahead of running it.
+#[derive(Clone, Copy, Default)]
+pub struct Prepared {
+    /// The command's entry in the command table. `None` if it is unknown or has the wrong number of
+    /// arguments.
+    pub spec: Option<&'static Spec>,
+    /// The argument index of the first key, or 0 if there is none. `slot` and `hash` belong to that
+    /// key.
+    pub first_key: u8,
+    pub slot: Slot,
+    pub hash: u64,
+}
+
+impl PreparedCommand for Prepared {
+    #[inline]
+    fn spec(&self) -> Option<&'static Spec> {
+        self.spec
+    }
+}
+
+impl Prepared {
+    #[inline]
+    pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        Key { bytes, slot: self.slot, hash: self.hash }
+    }
+
+    #[inline]
+    pub fn first_key_of<'k>(&self, command: &Command<'k>) -> Option<Key<'k>> {
+        (self.first_key > 0).then(|| self.key(command.args.at(self.first_key.into())))
+    }
+}
+
+impl<N: Node> Worker<N> {
+    /// Looks up a command in the command table and computes the slot and hash of its first key, if
+    /// any. Returns the default value if it is unknown or has the wrong number of arguments.
+    #[inline]
+    fn prepare_one(&self, args: &Args) -> Prepared {
+        let Ok(spec) = command_table::resolve(args) else {
+            return Prepared::default();
+        };
+        let mut prepared = Prepared { spec: Some(spec), ..Prepared::default() };
+        if let Handler::Keys(_) = spec.handler
+            && let Some(at) = spec.only_key().or_else(|| spec.key_positions(args).next())
+        {
+            let key = self.keyspace().hasher.key(args.at(at));
+            prepared.first_key = at as u8;
+            prepared.slot = key.slot;
+            prepared.hash = key.hash;
+        }
+        prepared
+    }
+
+    #[inline]
+    pub fn prepare_batch(
+        &self,
+        session: &Session,
+        batch: &Batch,
+        rest: &[u8],
+        prepared: &mut Vec<Prepared>,
+    ) {
+        prepared.clear();
+        if batch.len() == 1 {
+            prepared.push(self.prepare_one(&batch.args(0, rest)));
+        } else if self.keyspace().tracking.is_on() {
+            self.prepare_tracked(session, batch, rest, prepared);
+        } else {
+            self.prepare_pipeline(session.database, batch, rest, prepared, |_| {});
+        }
+    }
+
+    /// Looks up the commands of a pipeline, whose bytes are in `rest`, appends the results to
+    /// `prepared`, and calls `each` for each. Also prefetches their keys' tables, buckets and
+    /// entries. Each pointer level is requested a few commands after the previous one, so that it
+    /// has arrived by then and cache misses overlap with other work.
+    fn prepare_pipeline(
+        &self,
+        database: usize,
+        batch: &Batch,
+        rest: &[u8],
+        prepared: &mut Vec<Prepared>,
+        each: impl Fn(&Prepared),
+    ) {
+        let count = batch.len();
+        let database = &self.keyspace().databases[database];
+        let (bytes, epoch_guard) = (database.prefetch_bytes(), database.epoch_guard());
+        for at in 0..count + PREFETCH_WINDOW {
+            if at < count {
+                let one = self.prepare_one(&batch.args(at, rest));
+                each(&one);
+                prepared.push(one);
+            }
+            prefetch(database, prepared, at, bytes, &epoch_guard);
+        }
+    }
+
+    /// Looks up a pipeline's commands and prefetches their keys like [`Worker::prepare_pipeline`].
+    /// Also prefetches the client tracking table's entries for writes, and for reads that the
+    /// client may cache.
+    #[inline(never)]
+    fn prepare_tracked(
+        &self,
+        session: &Session,
+        batch: &Batch,
+        rest: &[u8],
+        prepared: &mut Vec<Prepared>,
+    ) {
+        let caches = session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast);
+        let looks = |it: &&Prepared| {
+            it.first_key > 0
+                && (caches || it.spec.is_some_and(|spec| spec.flags.contains(Flags::WRITE)))
+        };
+        self.prepare_pipeline(session.database, batch, rest, prepared, |one| {
+            if looks(&one) {
+                self.keyspace().tracking.prefetch_entry(&one.key(b""));
+            }
+        });
+        self.keyspace()
+            .tracking
+            .prefetch_found(prepared.iter().filter(looks).map(|it| it.key(b"")));
+    }
+}
+
+/// The number of pipelined commands between two stages (table, bucket, entry) of a key's
+/// [`prefetch`]. Looking them up and hashing takes about as long as a cache miss.
+const APART: usize = 8;
+
+/// The number of pipelined commands after which [`prefetch`] has requested a key's table, bucket
+/// and entry.
+const PREFETCH_WINDOW: usize = 2 * APART;
+
+/// Advances the prefetch window by one command: requests the table of command `at`, the bucket of
+/// an earlier command, and `bytes` of the entry of a still earlier one.
+#[inline]
+fn prefetch(
+    database: &Database,
+    prepared: &[Prepared],
+    at: usize,
+    bytes: usize,
+    epoch_guard: &EpochGuard,
+) {
+    // A prefetch needs only the slot and hash, not the key's bytes.
+    let with_key = |at: usize| prepared.get(at).filter(|one| one.first_key > 0);
+    if let Some(one) = with_key(at) {
+        let will_lock = one.spec.is_some_and(|spec| spec.point_read.is_none());
+        database.prefetch_table(&one.key(b""), will_lock);
+    }
+    if let Some(one) = at.checked_sub(APART).and_then(with_key) {
+        database.prefetch_bucket(&one.key(b""), epoch_guard);
+    }
+    if let Some(one) = at.checked_sub(PREFETCH_WINDOW).and_then(with_key) {
+        database.prefetch_entry(&one.key(b""), bytes, epoch_guard);
+    }
+}

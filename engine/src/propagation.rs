@@ -1,0 +1,67 @@
+//! Appends propagated commands to the replication log.
+//!
+//! A worker logs a command's writes before it unlocks the stripes ([`crate::locks`]), and before
+//! any reply or message is sent. So the log has each key's changes in order, and no client can
+//! observe a write that is not in the log. A node with one worker logs once per event loop
+//! iteration. The writes of a transaction or script are logged together, atomically.
+
+use ringfort_core::propagation::commands::PropagatedCommands;
+
+use crate::node::{ClusterHooks, Node, ReplicationHooks};
+use crate::worker::Worker;
+
+impl<N: Node> Worker<N> {
+    /// Appends this worker's pending propagated commands to the replication log, unless a
+    /// transaction or script is still running.
+    #[inline]
+    pub fn publish_propagated(&mut self) {
+        if !self.keyspace().propagated.is_empty() && !self.is_inside() {
+            self.publish_pending();
+        }
+    }
+
+    #[cold]
+    fn publish_pending(&mut self) {
+        N::Cluster::on_propagated(self);
+        let (log, propagated) = (&self.shared().log, &self.keyspace().propagated);
+        let mut next = 0;
+        for joined in propagated.joined() {
+            log.append_propagated(propagated.runs_in(next..joined.start));
+            log.append_transaction(joined.len(), propagated.runs_in(joined.clone()));
+            next = joined.end;
+        }
+        log.append_propagated(propagated.runs_in(next..propagated.len()));
+        self.keyspace_mut().propagated.clear();
+        self.note_appended();
+        // Copying a large value can take a long time.
+        self.server_mut().clock_mut().refresh_wall_clock();
+    }
+
+    /// Wakes the workers that send the replication log to replicas, and trims the backlog if due,
+    /// provided commands have appended to the log since the last call. Call this once per event
+    /// loop iteration.
+    #[inline]
+    pub fn notify_log_readers(&mut self) {
+        if self.take_appended() {
+            N::Replication::on_log_grown(self);
+        }
+    }
+
+    /// Moves the writes of a transaction from `propagated` to the replication log, wrapped in MULTI
+    /// and EXEC if there is more than one.
+    pub fn publish_transaction(&mut self, propagated: &mut PropagatedCommands) {
+        if propagated.is_empty() {
+            return;
+        }
+        self.shared().log.append_transaction(propagated.len(), propagated.runs());
+        propagated.clear();
+        N::Replication::on_log_grown(self);
+    }
+
+    /// Takes this worker's pending propagated commands, after reporting them to any outgoing slot
+    /// migrations, for a caller that appends them to the replication log together with others.
+    pub fn take_propagated(&mut self) -> PropagatedCommands {
+        N::Cluster::on_propagated(self);
+        self.keyspace_mut().propagated.take()
+    }
+}

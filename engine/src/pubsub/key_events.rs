@@ -1,0 +1,97 @@
+//! Publishes keyspace events in the order in which they happened.
+//!
+//! Commands do not wait for the home workers of their events' channels, and a home may receive
+//! events from several workers. So each event gets a node-wide sequence number, by which the home
+//! sorts. The home publishes only after draining its mailbox. If one event caused another (for
+//! example through a client's next command), the cause has a lower number and is already in the
+//! mailbox.
+//!
+//! Source: redis.io, "Redis keyspace notifications".
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_core::clients::pubsub::SubscriptionKind;
+use ringfort_core::keyspace::notify::{EventClasses, KeyEvent};
+use ringfort_server::Role;
+
+use super::home::home_of;
+use crate::node::Node;
+use crate::worker::Worker;
+
+/// A keyspace event with its sequence number, sent to the home worker of its channel.
+#[derive(Debug)]
+pub struct StampedEvent {
+    stamp: u64,
+    channel: Vec<u8>,
+    message: Box<[u8]>,
+}
+
+/// A worker publishes the keyspace events sent to it once this many are pending, even if its
+/// mailbox is not empty.
+const EVENTS_MAX: usize = 10_000;
+
+impl<N: Node> Worker<N> {
+    /// Publishes this worker's pending keyspace events, oldest first. Leaves them pending while a
+    /// transaction or script collects them, and drops them if the node has no subscribers.
+    pub fn publish_key_events(&mut self) {
+        if self.pubsub().collects_events {
+            return;
+        }
+        // Many nodes have events enabled but no subscribers. An event then costs only its record
+        // and this check.
+        if self.shared().subscriptions.load(Relaxed) == 0 {
+            self.keyspace_mut().events.list.clear();
+            return;
+        }
+        let classes = self.keyspace().settings.notify;
+        for event in std::mem::take(&mut self.keyspace_mut().events.list) {
+            let KeyEvent { database, name, key } = event;
+            if classes.contains(EventClasses::KEYSPACE) {
+                let mut channel = format!("__keyspace@{database}__:").into_bytes();
+                channel.extend_from_slice(&key);
+                self.publish_at_home(channel, name.as_bytes());
+            }
+            if classes.contains(EventClasses::KEYEVENT) {
+                let channel = format!("__keyevent@{database}__:{name}").into_bytes();
+                self.publish_at_home(channel, &key);
+            }
+        }
+    }
+
+    /// Runs `work`, a part of a transaction or script, and returns its keyspace events instead of
+    /// publishing them. The caller publishes them when the whole unit is complete.
+    pub fn collect_key_events(&mut self, work: impl FnOnce(&mut Worker<N>)) -> Vec<KeyEvent> {
+        self.pubsub_mut().collects_events = true;
+        work(self);
+        self.pubsub_mut().collects_events = false;
+        std::mem::take(&mut self.keyspace_mut().events.list)
+    }
+
+    fn publish_at_home(&mut self, channel: Vec<u8>, message: &[u8]) {
+        if self.server().workers() == 1 {
+            self.publish(SubscriptionKind::Channel, &channel, message);
+            return;
+        }
+        let stamp = self.shared().event_stamps.fetch_add(1, Relaxed);
+        let home = home_of(&channel, self.server().workers());
+        let event = StampedEvent { stamp, channel, message: message.into() };
+        self.post(home, move |worker| worker.pubsub_mut().events.push(event));
+    }
+
+    /// Publishes the keyspace events that were sent to this worker, which routes their channels, in
+    /// sequence order. Does nothing if the mailbox was not `drained` and only few are pending,
+    /// because earlier events may still be in it.
+    #[cold]
+    pub fn publish_stamped_events(&mut self, drained: bool) {
+        if !drained && self.pubsub().events.len() < EVENTS_MAX {
+            return;
+        }
+        let mut events = std::mem::take(&mut self.pubsub_mut().events);
+        events.sort_unstable_by_key(|event| event.stamp);
+        for event in &events {
+            self.publish(SubscriptionKind::Channel, &event.channel, &event.message);
+        }
+        events.clear();
+        self.pubsub_mut().events = events;
+    }
+}

@@ -1,0 +1,226 @@
+//! Pub/sub message routing between workers.
+//!
+//! A message goes from the publisher's worker to the channel's *home* worker, and from there once
+//! to every worker with subscribers, which encodes it once per protocol. The registries and
+//! ordering rules are in [`ringfort_core::clients::pubsub`]; SUBSCRIBE and related commands belong to
+//! the node.
+
+mod home;
+mod key_events;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, SubscriptionKind};
+use ringfort_core::clients::session::ReplyMode;
+use ringfort_core::command_table::{Command, NodeCommand};
+use ringfort_core::resp::args::Args;
+use ringfort_server::{BACKLOG_MESSAGES_MAX, ConnectionId, Flow, Role, Wait, subscribe};
+
+use crate::node::Node;
+use crate::worker::{Connection, Worker};
+use key_events::StampedEvent;
+
+pub use home::{by_home, home_of, homes_of};
+
+/// One worker's subscription registries and pending keyspace events.
+#[derive(Debug, Default)]
+pub struct PubSub {
+    pub directory: ChannelDirectory,
+    pub subscribers: Subscribers,
+    /// Keyspace events for channels whose home is this worker, to be published in sequence order.
+    events: Vec<StampedEvent>,
+    /// Keyspace events are being collected, not published: see [`Worker::collect_key_events`].
+    collects_events: bool,
+    /// The connections whose PUBLISH waits because the mailbox of some worker is full.
+    backlogged: Vec<ConnectionId>,
+}
+
+/// One worker's pub/sub statistics for INFO. Channel counts are summed over workers; the pattern
+/// count is the same on all.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PubSubFigures {
+    pub channels: usize,
+    pub patterns: usize,
+    pub shard_channels: usize,
+    pub clients: usize,
+}
+
+impl PubSubFigures {
+    /// Adds another worker's pub/sub channel and client counts. The pattern count is the same on
+    /// all workers, so it is copied.
+    pub fn add(&mut self, other: &PubSubFigures) {
+        self.channels += other.channels;
+        self.patterns = other.patterns;
+        self.shard_channels += other.shard_channels;
+        self.clients += other.clients;
+    }
+}
+
+/// A pub/sub message, sent from the worker that routes its channel to a worker with subscribers.
+struct Published {
+    kind: SubscriptionKind,
+    channel: Box<[u8]>,
+    message: Box<[u8]>,
+}
+
+impl PubSub {
+    pub fn trim_buffers(&mut self) {
+        self.events.shrink_to_fit();
+    }
+
+    #[inline]
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    pub fn figures(&self) -> PubSubFigures {
+        PubSubFigures {
+            channels: self.directory.len(SubscriptionKind::Channel),
+            patterns: self.directory.len(SubscriptionKind::Pattern),
+            shard_channels: self.directory.len(SubscriptionKind::ShardChannel),
+            clients: self.subscribers.clients(),
+        }
+    }
+}
+
+/// Returns the channel kind that PUBLISH or SPUBLISH publishes to.
+pub fn published_kind(which: NodeCommand) -> SubscriptionKind {
+    if which == NodeCommand::Spublish {
+        SubscriptionKind::ShardChannel
+    } else {
+        SubscriptionKind::Channel
+    }
+}
+
+impl<N: Node> Worker<N> {
+    /// Runs PUBLISH or SPUBLISH (`which`) on this worker and replies, or makes the connection wait
+    /// under backpressure. Returns `None`, without running it, if another worker routes the
+    /// channel's messages.
+    pub fn publish_here(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        which: NodeCommand,
+        command: &Command,
+    ) -> Option<Flow> {
+        let (kind, args) = (published_kind(which), &command.args);
+        if home_of(&args[1], self.server().workers()) != self.server().id() {
+            return None;
+        }
+        if kind == SubscriptionKind::ShardChannel
+            && let Err(error) =
+                self.check_channels(std::iter::once(&args[1]), connection.session().caller)
+        {
+            return Some(self.reject(connection, command.spec, error));
+        }
+        if self.is_publishing_backlogged() {
+            self.pubsub_mut().backlogged.push(index);
+            return Some(Flow::Wait(Wait::Backlog));
+        }
+        self.server_mut().feed_monitors(connection, command);
+        let receivers = self.publish_command(kind, args);
+        connection.reply().int(receivers as i64);
+        self.count_command(command, connection.id(), false);
+        // A publisher that is also subscribed gets its message after the reply. With replies turned
+        // off it gets the message later, after the reply has been discarded.
+        if self.server().connections().has_deferred_pushes()
+            && connection.session().reply_mode == ReplyMode::On
+        {
+            self.server_mut().connections_mut().deliver_deferred_pushes(index, connection);
+        }
+        Some(Flow::Next)
+    }
+
+    /// Resumes the clients whose PUBLISH waits under backpressure, once the mailboxes of all
+    /// workers have room. Until then they are not scheduled at all: retrying in every iteration
+    /// would keep this worker spinning.
+    #[inline]
+    pub fn end_backlog_waits(&mut self) {
+        if !self.pubsub().backlogged.is_empty() && !self.is_publishing_backlogged() {
+            for index in std::mem::take(&mut self.pubsub_mut().backlogged) {
+                self.server_mut().end_wait(index, Wait::Backlog);
+            }
+        }
+    }
+
+    /// Returns whether messages to some worker are piling up, so that publishers must wait.
+    pub fn is_publishing_backlogged(&self) -> bool {
+        (0..self.server().workers()).any(|to| {
+            to != self.server().id()
+                && self.server().mailbox().overflow_len(to) > BACKLOG_MESSAGES_MAX
+        })
+    }
+
+    /// Runs PUBLISH or SPUBLISH: delivers the message, forwards it to the replicas or the cluster
+    /// bus, and returns the number of receivers on this node. Call this on the worker that routes
+    /// the channel. It touches no key, so it needs no lock and is propagated immediately.
+    pub fn publish_command(&mut self, kind: SubscriptionKind, args: &Args) -> usize {
+        N::forward_published(self, kind, args);
+        self.publish(kind, &args[1], &args[2])
+    }
+
+    /// Delivers a pub/sub message to its subscribers on all workers of this node, and returns their
+    /// number. Call this on the worker that routes the channel (its home).
+    pub fn publish(&mut self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> usize {
+        let audience = self.pubsub().directory.audience(kind, channel);
+        self.stats_mut().pubsub_messages += 1;
+        if audience.receivers == 0 {
+            return 0;
+        }
+        let (home, here) = (self.server().id(), audience.workers.contains(self.server().id()));
+        if audience.workers.len() > usize::from(here) {
+            let published =
+                Arc::new(Published { kind, channel: channel.into(), message: message.into() });
+            for to in audience.workers.iter().filter(|to| *to != home) {
+                let published = Arc::clone(&published);
+                self.post(to, move |worker| {
+                    worker.deliver_published(
+                        home,
+                        published.kind,
+                        &published.channel,
+                        &published.message,
+                    );
+                });
+            }
+        }
+        if here {
+            self.deliver_published(home, kind, channel, message);
+        }
+        audience.receivers
+    }
+
+    /// Delivers a pub/sub message, routed by worker `home`, to this worker's subscribers.
+    fn deliver_published(
+        &mut self,
+        home: usize,
+        kind: SubscriptionKind,
+        channel: &[u8],
+        message: &[u8],
+    ) {
+        let (pubsub, server) = self.pubsub_and_server();
+        subscribe::deliver(server, &pubsub.subscribers, home, kind, channel, message);
+    }
+
+    /// Ends all subscriptions of a connection that is closed or reset.
+    pub fn forget_subscriptions(&mut self, connection: &mut Connection<N>) {
+        let session = connection.session_mut();
+        if session.subscriptions + session.shard_subscriptions == 0 {
+            return;
+        }
+        self.shared().subscriptions.fetch_sub(session.subscriptions, Relaxed);
+        (session.subscriptions, session.shard_subscriptions, session.patterns) = (0, 0, 0);
+        session.subscription_bytes = 0;
+        for (kind, names) in self.pubsub_mut().subscribers.forget(connection.subscriber()) {
+            let names: Vec<Box<[u8]>> = names.iter().map(|name| (**name).into()).collect();
+            let from = self.server().id();
+            for (home, names) in home::by_home(kind, names, self.server().workers()) {
+                self.post(home, move |worker| {
+                    for name in names.iter() {
+                        worker.pubsub_mut().directory.remove(kind, name, from);
+                    }
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Routes a command by its kind: checks whether it may run now, locks its stripes, and runs it or
+//! starts its task.
+
+use ringfort_core::clients::session::ReplyMode;
+use ringfort_core::command_table::spec::KeysHandler;
+use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand};
+use ringfort_core::error::Error;
+use ringfort_server::{ConnectionId, Flow, Role};
+
+use crate::locks::{Locked, end_command};
+use crate::node::{ClusterHooks, Node};
+use crate::point_read::Attempt;
+use crate::prepare::Prepared;
+use crate::worker::{Connection, Worker};
+use crate::{key_wait, node_commands, scripts, transaction};
+
+impl<N: Node> Worker<N> {
+    #[inline]
+    pub fn run_or_wait(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        command: &Command,
+        prepared: &Prepared,
+    ) -> Flow {
+        let spec = command.spec;
+        if N::Cluster::is_exporting(self)
+            && let Some(flow) = N::Cluster::throttle(self, index, connection, command)
+        {
+            return flow;
+        }
+        if let Handler::Keys(handler) = spec.handler {
+            return self.route_keys(index, connection, command, prepared, handler);
+        }
+        // Log and unlock first, so that this command's messages are ordered after the preceding
+        // commands.
+        self.unlock_kept();
+        connection.invalidate_before_reply();
+        match spec.handler {
+            Handler::Keys(_) => unreachable!("key commands were routed above"),
+            Handler::Session(SessionCommand::Exec) => {
+                transaction::exec(self, index, connection, command)
+            }
+            Handler::Session(which) => {
+                let flow = self.session_command_timed(index, connection, which, command);
+                if !matches!(flow, Flow::Wait(_)) {
+                    self.server_mut().feed_monitors(connection, command);
+                }
+                flow
+            }
+            Handler::Node(which) => {
+                if spec.flags.contains(Flags::PROTECTED)
+                    && let Err(error) = self.check_protected(connection, spec)
+                {
+                    return self.reject(connection, spec, error);
+                }
+                if !connection.session().caller.is_primary
+                    && let Err(error) = self.check_memory(spec)
+                {
+                    return self.reject(connection, spec, error);
+                }
+                if matches!(which, NodeCommand::Publish | NodeCommand::Spublish)
+                    && let Some(flow) = self.publish_here(index, connection, which, command)
+                {
+                    return flow;
+                }
+                self.server_mut().feed_monitors(connection, command);
+                node_commands::start(self, index, connection, which, command)
+            }
+            Handler::Script(which) => scripts::start(self, index, connection, which, command),
+            Handler::Container => self.reject(connection, spec, Error::arity(spec.name)),
+        }
+    }
+
+    /// Runs a key command immediately, or makes the connection wait if another worker holds its
+    /// locks. First rejects it if its slot is served elsewhere or the node is out of memory. A
+    /// command such as BLPOP may block the client.
+    #[inline]
+    fn route_keys(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        command: &Command,
+        prepared: &Prepared,
+        handler: KeysHandler,
+    ) -> Flow {
+        let spec = command.spec;
+        let caller = connection.session().caller;
+        if !self.serves_only_key(command, Some(prepared.slot))
+            && let Err(error) = self.check_slots(std::iter::once(*command), caller)
+        {
+            return self.reject(connection, spec, error);
+        }
+        if !caller.is_primary {
+            if let Err(error) = self.check_memory(spec) {
+                return self.reject(connection, spec, error);
+            }
+            if command.waits_for_keys() {
+                return key_wait::start(self, index, connection, command, handler);
+            }
+        } else if spec.flags.contains(Flags::DENYOOM) {
+            // This never fails for a primary.
+            let _ = self.make_room_for(caller);
+        }
+        let mut worker = if self.keyspace().lock_set().has_everything() {
+            self.guard()
+        } else if self.run_unlocked(connection, command, prepared, Attempt::BeforeLocking) {
+            return Flow::Next;
+        } else {
+            let Some(worker) = self.lock_keys(command, prepared) else {
+                return self.run_unlocked_or_wait(index, connection, command, prepared);
+            };
+            worker
+        };
+        connection.invalidate_before_reply();
+        let context = worker.context_of(connection);
+        match worker.admit(*command, handler, context, prepared.first_key_of(command)) {
+            Ok(admitted) => {
+                worker.server_mut().feed_monitors(connection, command);
+                worker.run_admitted(&admitted, connection.reply_buffer());
+                end_command(worker);
+                Flow::Next
+            }
+            Err(error) => {
+                end_command(worker);
+                self.reject(connection, spec, error)
+            }
+        }
+    }
+
+    /// Tries to lock the stripes of a command's keys.
+    #[inline]
+    fn lock_keys(&mut self, command: &Command, prepared: &Prepared) -> Option<Locked<'_, N>> {
+        match command.spec.only_key() {
+            Some(_) => self.lock_one(prepared.slot.stripe()),
+            None => self.lock(&self.stripes_of(command)),
+        }
+    }
+
+    /// Handles a command whose locks are not available.
+    #[cold]
+    fn run_unlocked_or_wait(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        command: &Command,
+        prepared: &Prepared,
+    ) -> Flow {
+        match self.run_unlocked(connection, command, prepared, Attempt::InsteadOfWaiting) {
+            true => Flow::Next,
+            false => self.wait_for_stripes(index, &self.stripes_of(command)),
+        }
+    }
+
+    /// Queues a command for EXEC and replies QUEUED. Rejects it if it is not allowed, the node is
+    /// out of memory, or the cluster checks fail.
+    pub fn queue_command(&mut self, connection: &mut Connection<N>, command: &Command) -> Flow {
+        let spec = command.spec;
+        if spec.flags.contains(Flags::NO_MULTI) {
+            let error = Error::new("ERR Command not allowed inside a transaction");
+            return self.reject(connection, spec, error);
+        }
+        // Queueing takes memory, whatever the command.
+        if let Err(error) = self.make_room_for(connection.session().caller) {
+            return self.reject(connection, spec, error);
+        }
+        if spec.flags.contains(Flags::PROTECTED)
+            && let Err(error) = self.check_protected(connection, spec)
+        {
+            return self.reject(connection, spec, error);
+        }
+        if self.is_clustered()
+            && let Err(error) = self.check_queued(command, connection.session().caller)
+        {
+            return self.reject(connection, spec, error);
+        }
+        let transaction =
+            connection.session_mut().transaction.as_mut().expect("checked by the caller");
+        transaction.push((*command).into());
+        let silent = connection.session().reply_mode != ReplyMode::On;
+        if !silent {
+            connection.reply_buffer().extend_from_slice(b"+QUEUED\r\n");
+        }
+        Flow::Next
+    }
+}

@@ -1,0 +1,329 @@
+//! The [`Host`] of running scripts: looks up, checks and runs the commands that they call, and
+//! tells them when to yield or abort.
+
+use std::sync::Arc;
+
+use ringfort_core::acl::{DenialReason, User};
+use ringfort_core::command_table::{
+    Command, Flags, Handler, NodeCommand, OwnedCommand, ProcessRole, SessionCommand,
+};
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::notify::KeyEvent;
+use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_core::resp::args::Args;
+use ringfort_core::resp::{Protocol, Reply};
+use ringfort_core::slot::{Slot, slot_of};
+use ringfort_net::Ticks;
+use ringfort_script::{FunctionFlags, Host, HostCallStatus, LogLevel, TickAction};
+
+use super::effects::Effects;
+use super::running::RunningScript;
+use super::undo::Undo;
+use crate::admission::Permit;
+use crate::execute::Context;
+use crate::node::{Node, ReplicationHooks};
+use crate::pubsub::{home_of, published_kind};
+use crate::worker::Worker;
+
+/// A script's time slice, in nanoseconds. After each one, its worker runs an event loop iteration,
+/// if only to reply BUSY to other clients.
+pub const TURN_NS: u64 = 10_000_000;
+
+/// The state of a running script, kept across time slices.
+pub struct ScriptState {
+    pub context: Context,
+    /// The user whose permissions apply to the script's commands. `None` if it is unrestricted.
+    pub user: Option<Arc<User>>,
+    /// One of the script's commands was denied and recorded in ACL LOG.
+    pub was_denied: bool,
+    /// The flags that the running script or function declares, or `None` for a script without a
+    /// shebang line; see [`ringfort_script::Script::flags`].
+    pub flags: Option<FunctionFlags>,
+    pub reads_only: bool,
+    pub has_written: bool,
+    pub is_replicated: bool,
+    /// `maxmemory` was exceeded when the script started, so commands that may allocate are
+    /// rejected.
+    pub out_of_memory: bool,
+    /// The hash slot of the script's first key, declared or not, for scripts whose keys must all be
+    /// in one slot. `None` until there is a key.
+    pub slot: Option<Slot>,
+    pub turn_began: Ticks,
+    /// The undo log for rolling back the script's writes. `None` if the script has locked all
+    /// stripes and is never rolled back.
+    pub undo: Option<Undo>,
+    /// Whether the script needs more stripe locks than it holds. It is then aborted, rolled back,
+    /// and restarted with all stripes locked.
+    pub needs_all_stripes: bool,
+    /// The command that the script's task must run while the script is suspended.
+    pub asked: Option<DeferredCommand>,
+    /// The encoded reply to the command that was run for the script while it was suspended.
+    pub answer: Vec<u8>,
+    /// The script's shared state for SCRIPT KILL and BUSY errors. `None` until it has run for
+    /// longer than a time slice.
+    pub running: Option<Arc<RunningScript>>,
+    /// The script's propagated commands so far. They and its `events` are published when it ends.
+    pub propagated: PropagatedCommands,
+    pub events: Vec<KeyEvent>,
+    pub effects: Effects,
+}
+
+/// A command that a script cannot run synchronously, and hands to its task.
+pub struct DeferredCommand {
+    pub command: OwnedCommand,
+    pub protocol: Protocol,
+}
+
+/// The environment that runs a Lua script's Redis commands during one time slice.
+pub struct ScriptHost<'t, N: Node> {
+    pub worker: &'t mut Worker<N>,
+    pub progress: &'t mut ScriptState,
+}
+
+impl<N: Node> ScriptHost<'_, N> {
+    /// Checks that a script may run the command `found`, which is `None` if unknown: its arity and
+    /// flags, ACL permissions, memory, the node's state and cluster slots. Returns it with a
+    /// permit.
+    fn admit<'a>(&mut self, found: Option<Command<'a>>) -> Result<(Command<'a>, Permit), Error> {
+        let Some(command @ Command { spec, args }) = found else {
+            return Err(Error::new("ERR Unknown Redis command called from script"));
+        };
+        if !spec.takes(args.len()) {
+            return Err(Error::new("ERR Wrong number of args calling Redis command from script"));
+        }
+        // A cluster change may wait for locks that the script holds, which would deadlock.
+        let changes_cluster = matches!(spec.handler, Handler::Node(NodeCommand::Cluster))
+            && spec.flags.contains(Flags::ADMIN);
+        let is_let = || {
+            matches!(spec.handler, Handler::Node(NodeCommand::Debug | NodeCommand::ClientList))
+                && self.worker.scripts().may_debug
+        };
+        if spec.flags.contains(Flags::NOSCRIPT) && !is_let()
+            || spec.is_container()
+            || changes_cluster
+        {
+            return Err(Error::new("ERR This Redis command is not allowed from script"));
+        }
+        let (worker, progress) = (&mut *self.worker, &mut *self.progress);
+        if let Some(user) = &progress.user
+            && let Err(denial) =
+                worker.server().check_permissions(user, &command, progress.context.database)
+        {
+            progress.effects.denied(&command, progress.context.database);
+            return Err(match denial.reason {
+                DenialReason::SortPattern => denial.error(user, &command),
+                _ => denial.error_in_script(user, &command),
+            });
+        }
+        let writes = spec.flags.contains(Flags::WRITE);
+        if progress.reads_only && (writes || spec.flags.contains(Flags::MAY_REPLICATE)) {
+            return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
+        }
+        // Once a script has written, it must not be rejected, or it would be left half done.
+        if !progress.has_written {
+            if progress.out_of_memory && spec.flags.contains(Flags::DENYOOM) {
+                return Err(Error::OUT_OF_MEMORY);
+            }
+            let allowed = N::Replication::check_restrictions(
+                worker,
+                progress.context.caller,
+                spec,
+                std::iter::empty(),
+            );
+            allowed.map_err(|error| match error {
+                error if error == Error::PRIMARY_DOWN => {
+                    Error::new("ERR Can not execute the command on a stale replica")
+                }
+                error => error,
+            })?;
+        }
+        let Context { database, caller, .. } = progress.context;
+        let permit =
+            worker.admit_all(std::iter::once(command), database, caller).map_err(|_| {
+                Error::new("ERR Script attempted to access a non local key in a cluster node")
+            })?;
+        if worker.is_clustered() {
+            self.check_cross_slot(&command)?;
+        }
+        self.progress.has_written |= writes;
+        Ok((command, permit))
+    }
+
+    /// Publishes the script's effects early if they take too much memory.
+    fn limit_effects(&mut self) {
+        if self.progress.effects.is_full() {
+            self.worker.publish_effects(self.progress);
+        }
+    }
+
+    #[cold]
+    fn check_cross_slot(&mut self, command: &Command) -> Result<(), Error> {
+        let progress = &mut *self.progress;
+        if progress.flags.is_some_and(|flags| !flags.contains(FunctionFlags::ALLOW_CROSS_SLOT)) {
+            for slot in command.keys().map(slot_of) {
+                if *progress.slot.get_or_insert(slot) != slot {
+                    return Err(Error::new(
+                        "ERR Script attempted to access keys that do not hash to the same slot",
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a script's command, appending to `reply`, if it needs only this worker and the script's
+    /// locks. Returns false, without running it, if it needs more or could not be rolled back.
+    fn run(
+        &mut self,
+        command: &Command,
+        permit: Permit,
+        protocol: Protocol,
+        reply: &mut Vec<u8>,
+    ) -> bool {
+        let args = &command.args;
+        let (worker, progress) = (&mut *self.worker, &mut *self.progress);
+        let context = Context { protocol, ..progress.context }.for_script();
+        let mut failed = false;
+        match command.spec.handler {
+            Handler::Keys(handler) => {
+                if progress.undo.is_some()
+                    && !worker.keyspace().lock_set().has_all(&worker.stripes_of(command))
+                {
+                    return false;
+                }
+                if let Some(undo) = &mut progress.undo {
+                    let so_far =
+                        (&progress.propagated, &progress.events[..], context.database, context.now);
+                    if !undo.prepare(worker, so_far, command) {
+                        return false;
+                    }
+                }
+                worker.server_mut().clock_mut().start_timing();
+                let propagated = worker.keyspace().propagated.len();
+                let admitted = permit.admit(*command, handler, context);
+                worker.run_for_script(&admitted, reply, &mut progress.effects);
+                if !progress.is_replicated {
+                    worker.keyspace_mut().propagated.truncate(propagated);
+                }
+                return true;
+            }
+            Handler::Session(SessionCommand::Select) => {
+                let mut reply = Reply::new(reply, protocol);
+                match worker.database_named(&args[1]) {
+                    Ok(database) => {
+                        progress.context.database = database;
+                        reply.ok();
+                    }
+                    Err(error) => {
+                        progress.effects.error(error.0.as_bytes());
+                        failed = true;
+                        reply.error(&error);
+                    }
+                }
+            }
+            Handler::Session(SessionCommand::Time) => {
+                ringfort_server::commands::write_time(&mut Reply::new(reply, protocol));
+            }
+            Handler::Node(which @ NodeCommand::Publish)
+                if worker.slot_map().is_none()
+                    && progress.undo.is_none()
+                    && home_of(&args[1], worker.server().workers()) == worker.server().id() =>
+            {
+                worker.keyspace().lock_set().exclude_point_reads();
+                let receivers = worker.publish(published_kind(which), &args[1], &args[2]);
+                if progress.is_replicated {
+                    worker.keyspace_mut().propagated.verbatim(context.database, args);
+                }
+                Reply::new(reply, protocol).int(receivers as i64);
+            }
+            _ => return false,
+        }
+        worker.server_mut().clock_mut().start_timing();
+        progress.effects.ran(worker, command, failed);
+        true
+    }
+}
+
+impl<N: Node> Host for ScriptHost<'_, N> {
+    fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> HostCallStatus {
+        self.limit_effects();
+        let meant = self.worker.server().settings().resolve_rename(args);
+        let found = meant.command(ProcessRole::OfData, *args);
+        let (command, permit) = match self.admit(found) {
+            Ok(admitted) => admitted,
+            Err(error) => {
+                if let Some(Command { spec, .. }) = found {
+                    self.progress.effects.rejected(spec);
+                }
+                self.progress.effects.error(error.0.as_bytes());
+                Reply::new(reply, protocol).error(&error);
+                return HostCallStatus::Done;
+            }
+        };
+        if let Some(running) = &self.progress.running
+            && command.spec.flags.contains(Flags::WRITE)
+            && !running.may_write()
+        {
+            return HostCallStatus::Never;
+        }
+        let database = self.progress.context.database;
+        if let Some(line) = self.worker.server().monitor_line_of_script(database, &command) {
+            self.progress.effects.monitor(line);
+        }
+        if self.run(&command, permit, protocol, reply) {
+            return HostCallStatus::Done;
+        }
+        if self.progress.undo.is_some() {
+            self.progress.needs_all_stripes = true;
+            return HostCallStatus::Never;
+        }
+        self.progress.asked = Some(DeferredCommand { command: command.into(), protocol });
+        HostCallStatus::Later
+    }
+
+    fn take_reply(&mut self, reply: &mut Vec<u8>) {
+        reply.append(&mut self.progress.answer);
+    }
+
+    fn tick(&mut self) -> TickAction {
+        // In a simulation, a short loop is enough for a script to outlast its time slice.
+        #[cfg(feature = "simulation")]
+        ringfort_net::simulation::advance_us(TURN_NS / 2000);
+        let progress = &self.progress;
+        if progress.needs_all_stripes {
+            return TickAction::End("Script is restarting with all stripes locked".to_owned());
+        }
+        if let Some(running) = &progress.running
+            && running.is_killed()
+        {
+            let name = if running.is_function { "FUNCTION KILL" } else { "SCRIPT KILL" };
+            return TickAction::End(format!("Script killed by user with {name}."));
+        }
+        match Ticks::now().since_ns(progress.turn_began) > TURN_NS {
+            true => TickAction::Leave,
+            false => TickAction::GoOn,
+        }
+    }
+
+    fn set_replicated(&mut self, is_replicated: bool) {
+        self.progress.is_replicated = is_replicated;
+    }
+
+    fn allows(&self, args: &Args) -> Option<bool> {
+        let (server, database) = (self.worker.server(), self.progress.context.database);
+        let meant = server.settings().resolve_rename(args);
+        let command =
+            meant.command(ProcessRole::OfData, *args).filter(|it| it.spec.takes(args.len()))?;
+        Some(
+            self.progress
+                .user
+                .as_ref()
+                .is_none_or(|user| server.check_permissions(user, &command, database).is_ok()),
+        )
+    }
+
+    fn log(&mut self, level: LogLevel, text: &str) {
+        self.limit_effects();
+        self.progress.effects.log(level, text);
+    }
+}

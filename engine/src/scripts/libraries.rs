@@ -1,0 +1,200 @@
+//! The node's function libraries (FUNCTION LOAD): a single list that all workers read.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use ringfort_core::rdb::{opcode, string};
+use ringfort_script::{FunctionFlags, is_name};
+use rpds::RedBlackTreeMapSync;
+
+use crate::node::Node;
+use crate::worker::Worker;
+
+/// All function libraries of the node. Versions share their unchanged parts, so a change stays
+/// cheap however many libraries exist.
+#[derive(Clone, Debug, Default)]
+pub struct Functions {
+    /// The libraries, by name.
+    pub libraries: RedBlackTreeMapSync<String, Arc<Library>>,
+    /// Each function's library and its index there, by lowercase name ([`FunctionInfo::key`]).
+    by_name: RedBlackTreeMapSync<String, (Arc<Library>, usize)>,
+}
+
+#[derive(Debug)]
+pub struct Library {
+    pub name: String,
+    pub source: Box<[u8]>,
+    pub functions: Vec<FunctionInfo>,
+    /// Whether its local variables may change between calls; see [`super::loaded`].
+    pub is_stateful: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct FunctionInfo {
+    pub name: String,
+    pub description: Option<String>,
+    pub flags: FunctionFlags,
+}
+
+impl FunctionInfo {
+    /// Returns the lowercase name, because function lookups are case-insensitive.
+    pub fn key(&self) -> String {
+        self.name.to_ascii_lowercase()
+    }
+}
+
+/// How to combine new libraries with the existing ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LibraryPolicy {
+    /// When function libraries are added, an existing one with the same name is an error.
+    Append,
+    Replace,
+    /// All existing function libraries are removed before the new ones are added.
+    Flush,
+}
+
+/// Builds a library from the functions that its code registered. Fails if there are none, or if a
+/// name is invalid or repeated.
+pub fn library_of(
+    name: String,
+    source: &[u8],
+    functions: Vec<FunctionInfo>,
+    is_stateful: bool,
+) -> Result<Library, String> {
+    let mut names = HashSet::new();
+    for function in &functions {
+        if !is_name(&function.name) {
+            return Err(
+                "Function names can only contain letters, numbers, or underscores(_) and must be at least one \
+                 character long"
+                    .to_owned(),
+            );
+        }
+        if !names.insert(&function.name) {
+            return Err("Function already exists in the library".to_owned());
+        }
+    }
+    if functions.is_empty() {
+        return Err("No functions registered".to_owned());
+    }
+    Ok(Library { name, source: source.into(), functions, is_stateful })
+}
+
+impl Functions {
+    /// Returns a copy with the libraries in `added` merged in according to `policy`. Fails on a
+    /// name conflict.
+    pub fn with(&self, added: Vec<Library>, policy: LibraryPolicy) -> Result<Functions, String> {
+        let mut all =
+            if policy == LibraryPolicy::Flush { Functions::default() } else { self.clone() };
+        for library in &added {
+            if all.remove(&library.name) && policy == LibraryPolicy::Append {
+                return Err(format!("Library {} already exists", library.name));
+            }
+        }
+        for library in added {
+            let mut functions = library.functions.iter();
+            if let Some(known) =
+                functions.find(|function| all.by_name.contains_key(&function.key()))
+            {
+                return Err(format!("Function {} already exists", known.name));
+            }
+            let library = Arc::new(library);
+            for (index, function) in library.functions.iter().enumerate() {
+                all.by_name.insert_mut(function.key(), (Arc::clone(&library), index));
+            }
+            all.libraries.insert_mut(library.name.clone(), library);
+        }
+        Ok(all)
+    }
+
+    /// Removes a library and its functions. Returns false if there is no such library.
+    pub fn remove(&mut self, name: &str) -> bool {
+        let Some(library) = self.libraries.get(name) else { return false };
+        for function in &library.functions {
+            self.by_name.remove_mut(&function.key());
+        }
+        self.libraries.remove_mut(name)
+    }
+
+    /// Whether `library` itself is in the list, and not a replacement with the same name.
+    pub fn contains(&self, library: &Arc<Library>) -> bool {
+        self.libraries.get(&library.name).is_some_and(|own| Arc::ptr_eq(own, library))
+    }
+
+    /// Looks up a function by its name in any case, and returns it with its library.
+    pub fn find(&self, name: &[u8]) -> Option<(&FunctionInfo, &Library)> {
+        let key = String::from_utf8_lossy(name).to_ascii_lowercase();
+        self.by_name.get(&key).map(|(library, index)| (&library.functions[*index], &**library))
+    }
+
+    /// Fails if a library with this name exists and `policy` does not allow replacing it.
+    pub fn check_name(&self, name: &str, policy: LibraryPolicy) -> Result<(), String> {
+        match policy == LibraryPolicy::Append && self.libraries.contains_key(name) {
+            true => Err(format!("Library '{name}' already exists")),
+            false => Ok(()),
+        }
+    }
+
+    pub fn source_bytes(&self) -> usize {
+        self.libraries.values().map(|library| library.source.len()).sum()
+    }
+
+    pub fn function_count(&self) -> usize {
+        self.libraries.values().map(|library| library.functions.len()).sum()
+    }
+}
+
+impl<N: Node> Worker<N> {
+    /// Appends all function libraries to `out` in RDB format. Writes nothing if `rdb_version` does
+    /// not support functions.
+    pub fn write_functions(&self, out: &mut Vec<u8>, rdb_version: u16) {
+        /// The first RDB version that supports functions.
+        const SINCE: u16 = 10;
+        if rdb_version >= SINCE {
+            for library in self.shared().functions.current().libraries.values() {
+                out.push(opcode::FUNCTION);
+                string::write(out, &library.source, false);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn library(name: &str, functions: &[&str]) -> Result<Library, String> {
+        let info = |name: &&str| FunctionInfo {
+            name: name.to_string(),
+            description: None,
+            flags: FunctionFlags::default(),
+        };
+        library_of(name.to_owned(), b"", functions.iter().map(info).collect(), false)
+    }
+
+    #[test]
+    fn library_and_function_names_must_be_unique() {
+        let own = |name, functions: &[&str]| vec![library(name, functions).unwrap()];
+        let all = Functions::default().with(own("a", &["f", "g"]), LibraryPolicy::Append).unwrap();
+        let error = |library, policy| all.with(library, policy).unwrap_err();
+        assert_eq!(error(own("a", &["h"]), LibraryPolicy::Append), "Library a already exists");
+        assert_eq!(error(own("b", &["F"]), LibraryPolicy::Replace), "Function F already exists");
+        assert_eq!(all.with(own("a", &["f"]), LibraryPolicy::Replace).unwrap().function_count(), 1);
+        assert_eq!(all.with(own("b", &["f"]), LibraryPolicy::Flush).unwrap().libraries.size(), 1);
+        assert!(library("a", &["f", "f"]).is_err() && library("a", &["f-"]).is_err());
+        assert_eq!(library("a", &[]).unwrap_err(), "No functions registered");
+    }
+
+    /// Regression: checking a function library for duplicate function names must not take quadratic
+    /// time.
+    #[test]
+    fn library_with_many_functions_loads_quickly() {
+        let names: Vec<String> = (0..200_000).map(|number| format!("f{number}")).collect();
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        let all = Functions::default();
+        let all = all.with(vec![library("a", &names).unwrap()], LibraryPolicy::Append).unwrap();
+        let other = library("b", &["g", "F199999"]).unwrap();
+        let error = all.with(vec![other], LibraryPolicy::Append).unwrap_err();
+        assert_eq!(error, "Function F199999 already exists");
+    }
+}

@@ -1,0 +1,323 @@
+//! Runs EVAL, EVALSHA and FCALL: locks the stripes that a script needs and drives it to completion.
+//!
+//! 1. A script runs on the worker that received it, with the stripes of its declared keys locked
+//!    ([`start`]).
+//! 2. It may turn out to need more. When it calls a command that needs other stripes or other
+//!    workers, it is rolled back ([`undo`](super::undo)) and restarted with all stripes locked.
+//!    A function of a stateful library locks all stripes before it starts.
+//! 3. A script that runs for longer than a time slice becomes a task. It yields after each slice,
+//!    so that its worker can serve other connections, and keeps its locks until it ends.
+//! 4. That task also runs the commands that involve other workers or need the client's connection,
+//!    while the script is suspended.
+
+use ringfort_core::command_table::{Command, Handler, OwnedCommand, ScriptCommand};
+use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_net::Ticks;
+use ringfort_server::tasks::next_iteration;
+use ringfort_server::{ConnectionId, Flow, Role, Service};
+
+use super::effects::EffectCounts;
+use super::host::{DeferredCommand, TURN_NS};
+use super::time_slices::{Request, ScriptRun, SliceOutcome};
+use crate::client::Client;
+use crate::locks::{Locked, TaskGuard, all_stripes};
+use crate::node::Node;
+use crate::transaction::{run_for_node, run_session_command};
+use crate::worker::{Connection, Worker};
+
+impl<N: Node> Worker<N> {
+    /// Returns the stripes that a script locks initially: those of its declared keys, plus this
+    /// worker's first stripe. The latter guards the worker's only Lua interpreter, so that no other
+    /// script can start while one is suspended. With a single worker, returns all stripes.
+    fn stripes_of_script(&self, command: &Command) -> NumberSet {
+        // With a single worker this blocks nobody, and a script with all stripes needs no rollback.
+        if self.server().workers() == 1 {
+            return all_stripes();
+        }
+        let mut stripes = self.stripes_of(command);
+        stripes.insert(self.keyspace().own.at(0));
+        stripes
+    }
+}
+
+/// Runs a connection's EVAL, EVALSHA or FCALL command with the stripes of its declared keys locked.
+/// It continues as a task if it outlasts one time slice or must restart with all stripes locked.
+pub fn start<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    which: ScriptCommand,
+    command: &Command,
+) -> Flow {
+    if let Err(error) = worker.check_slots(std::iter::once(*command), connection.session().caller) {
+        return worker.reject(connection, command.spec, error);
+    }
+    let out_of_memory = worker.make_room_for(connection.session().caller).is_err();
+    let stripes = worker.stripes_of_script(command);
+    let Some(mut locked) = worker.lock(&stripes) else {
+        return worker.wait_for_stripes(index, &stripes);
+    };
+    connection.invalidate_before_reply();
+    // The script may become a task.
+    connection.hold_invalidations();
+    locked.server_mut().feed_monitors(connection, command);
+    let context = locked.context_of(connection);
+    let user = connection.session().restricted_user();
+    let request = Request { which, command: *command, context, user, stripes, out_of_memory };
+    let mut run = match locked.begin_script(&request) {
+        Ok(Some(run)) => run,
+        Ok(None) => {
+            let before = Restart::before_first_attempt(out_of_memory);
+            return restart(locked, index, connection, which, command, before);
+        }
+        Err(error) => return locked.fail(connection, command, error),
+    };
+    let step = locked.step(&mut run);
+    if run.progress.was_denied {
+        locked.server().complete_acl_log_entries(connection);
+    }
+    match step {
+        SliceOutcome::Ended(outcome) => {
+            locked.count_script(&run, command, &outcome);
+            let progress = locked.finish_script(run);
+            connection.note_writes(false, !progress.propagated.is_empty());
+            locked.publish_script(progress);
+            drop(locked);
+            connection.reply_buffer().extend_from_slice(&outcome.reply);
+            Flow::Next
+        }
+        SliceOutcome::NeedsAllStripes => {
+            let progress = locked.finish_script(run);
+            let before = Restart { out_of_memory, published: progress.effects.published() };
+            locked.publish_script(progress);
+            restart(locked, index, connection, which, command, before)
+        }
+        SliceOutcome::Yielded => {
+            let (command, locked) =
+                (OwnedCommand::from(*command), TaskGuard::park(locked, stripes));
+            worker.start_task(index, connection, move |client| async move {
+                match resume_as_task(&client, locked, run, &command.get()).await {
+                    Ok(reply) => reply,
+                    Err(published) => {
+                        let before = Restart { out_of_memory, published };
+                        run_with_all(client, which, &command.get(), before).await
+                    }
+                }
+            })
+        }
+    }
+}
+
+/// The state that a script keeps when it restarts with all stripes locked.
+#[derive(Clone, Copy)]
+struct Restart {
+    /// Whether the node stayed over `maxmemory` after evicting for the script.
+    out_of_memory: bool,
+    /// The effects that its first attempt has published.
+    published: EffectCounts,
+}
+
+impl Restart {
+    fn before_first_attempt(out_of_memory: bool) -> Restart {
+        Restart { out_of_memory, published: EffectCounts::default() }
+    }
+}
+
+/// Unlocks a script's stripes, and starts a task that runs it with all stripes locked.
+fn restart<N: Node>(
+    mut worker: Locked<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    which: ScriptCommand,
+    command: &Command,
+    before: Restart,
+) -> Flow {
+    let command = OwnedCommand::from(*command);
+    worker.start_task(index, connection, move |client| async move {
+        run_with_all(client, which, &command.get(), before).await
+    })
+}
+
+/// Runs a script to completion after its first time slice, and returns its reply. If it was rolled
+/// back and must restart, returns the effects that it has published.
+async fn resume_as_task<N: Node>(
+    client: &Client<N>,
+    locked: TaskGuard,
+    mut run: ScriptRun,
+    command: &Command<'_>,
+) -> Result<Vec<u8>, EffectCounts> {
+    let reply = go_on(client, &locked, &mut run, command).await;
+    let reply = reply.ok_or(run.progress.effects.published());
+    let mut progress = client.worker.borrow_mut().finish_script(run);
+    // The writes of commands that the task ran come first, in order.
+    end_propagated(client, std::mem::take(&mut progress.propagated));
+    progress.propagated = client.propagated.take();
+    client.worker.borrow_mut().publish_script(progress);
+    locked.release(&client.worker);
+    reply
+}
+
+/// Adds the last propagated commands of a script that runs as a task to the client's. If there are
+/// any, marks the connection so that its reply waits for the AOF.
+fn end_propagated<N: Node>(client: &Client<N>, propagated: PropagatedCommands) {
+    client.add_all_propagated(propagated);
+    if !client.propagated.borrow().is_empty() {
+        client.with_connection(|_, connection| connection.note_writes(false, true));
+    }
+}
+
+/// Locks all stripes, runs a script, and returns its reply.
+async fn run_with_all<N: Node>(
+    mut client: Client<N>,
+    which: ScriptCommand,
+    command: &Command<'_>,
+    before: Restart,
+) -> Vec<u8> {
+    client.worker.borrow_mut().stats_mut().transactions += 1;
+    // Writes may have been paused during the script's first attempt.
+    let entered = client.enter_late_if(all_stripes(), |worker| worker.may_write(command)).await;
+    let locked = match entered {
+        Ok(locked) => locked,
+        Err(error) => return client.error(error),
+    };
+    // Other commands ran while the script waited, and its time must not be earlier than theirs.
+    let now = client.worker.borrow().server().now().wall_ms;
+    client.now = now;
+    client.renew_user();
+    client.hold_invalidations();
+    let reply = run_locked(&client, &locked, which, command, before).await;
+    client.leave(locked);
+    reply
+}
+
+/// Runs a script inside a task that has locked all stripes, such as a transaction, and returns its
+/// reply. `out_of_memory` says whether the node stayed over `maxmemory` after evicting.
+pub async fn run_inside<N: Node>(
+    client: &Client<N>,
+    locked: &TaskGuard,
+    which: ScriptCommand,
+    command: &Command<'_>,
+    out_of_memory: bool,
+) -> Vec<u8> {
+    run_locked(client, locked, which, command, Restart::before_first_attempt(out_of_memory)).await
+}
+
+async fn run_locked<N: Node>(
+    client: &Client<N>,
+    locked: &TaskGuard,
+    which: ScriptCommand,
+    command: &Command<'_>,
+    Restart { out_of_memory, published }: Restart,
+) -> Vec<u8> {
+    let worker = &client.worker;
+    let (context, stripes) = (client.context(), locked.stripes());
+    let user = client.restricted_user();
+    let request = Request { which, command: *command, context, user, stripes, out_of_memory };
+    // The wait for the locks is not part of a refused script's duration.
+    worker.borrow_mut().server_mut().clock_mut().start_timing();
+    let begun = locked.with(worker, |worker| worker.begin_script(&request));
+    let mut run = match begun {
+        Ok(run) => run.expect("all stripes are locked"),
+        Err(error) => {
+            worker.borrow_mut().count_command(command, client.id, true);
+            return client.error(error);
+        }
+    };
+    run.progress.effects.skip(published);
+    let step = locked.with(worker, |worker| worker.step(&mut run));
+    let reply = match step {
+        SliceOutcome::Ended(outcome) => {
+            worker.borrow_mut().count_script(&run, command, &outcome);
+            outcome.reply
+        }
+        _ => go_on(client, locked, &mut run, command)
+            .await
+            .expect("a script with all stripes locked never restarts"),
+    };
+    let progress = worker.borrow_mut().finish_script(run);
+    end_propagated(client, progress.propagated);
+    worker.borrow_mut().publish_events(progress.events);
+    reply
+}
+
+/// Resumes a script until it ends, and returns its reply. Yields to the event loop after each time
+/// slice, and runs the commands that the script hands over. Returns `None` if the script was rolled
+/// back and must restart.
+async fn go_on<N: Node>(
+    client: &Client<N>,
+    locked: &TaskGuard,
+    run: &mut ScriptRun,
+    command: &Command<'_>,
+) -> Option<Vec<u8>> {
+    let worker = &client.worker;
+    let mut iteration_began = Ticks::now();
+    loop {
+        let asked = run.progress.asked.take();
+        let mut is_time_up = asked.is_none();
+        if let Some(asked) = asked {
+            client.add_all_propagated(run.progress.propagated.take());
+            run.progress.answer = answer(client, locked, run, asked).await;
+            // The reply may be immediate, so a script that calls only such commands would otherwise
+            // never yield.
+            is_time_up = Ticks::now().since_ns(iteration_began) > TURN_NS;
+        }
+        if is_time_up {
+            worker.borrow_mut().announce(run, &command.args);
+            next_iteration().await;
+            iteration_began = Ticks::now();
+        }
+        let step = locked.with(worker, |worker| worker.step(run));
+        match step {
+            SliceOutcome::Yielded => {}
+            SliceOutcome::NeedsAllStripes => return None,
+            SliceOutcome::Ended(outcome) => {
+                worker.borrow_mut().count_script(run, command, &outcome);
+                return Some(outcome.reply);
+            }
+        }
+    }
+}
+
+/// Runs a command for a suspended script and returns the reply. Such a command involves other
+/// workers or needs the client's connection.
+async fn answer<N: Node>(
+    client: &Client<N>,
+    locked: &TaskGuard,
+    run: &ScriptRun,
+    asked: DeferredCommand,
+) -> Vec<u8> {
+    let DeferredCommand { command, protocol } = asked;
+    let context = run.progress.context;
+    let mut client = client.clone();
+    client.run_inside(locked);
+    client.caller.is_script = true;
+    (client.database, client.protocol, client.now) = (context.database, protocol, context.now);
+    if !run.progress.is_replicated {
+        client.propagated = Default::default();
+    }
+    let reply = match command.spec.handler {
+        Handler::Session(which) => {
+            let set = |database, protocol| {
+                client.with_connection(|_, connection| {
+                    let session = connection.session_mut();
+                    let before = (session.database, session.protocol);
+                    (session.database, session.protocol) = (database, protocol);
+                    before
+                })
+            };
+            let before = set(client.database, protocol);
+            let reply = run_session_command(&client, which, &command.get());
+            if let Some((database, protocol)) = before {
+                set(database, protocol);
+            }
+            reply
+        }
+        Handler::Node(which) => run_for_node(&client, which, command).await,
+        Handler::Keys(_) | Handler::Script(_) | Handler::Container => {
+            unreachable!("this command runs synchronously, restarts the script, or is not allowed")
+        }
+    };
+    // The client may have disconnected meanwhile.
+    if reply.is_empty() { client.reply(|reply| reply.null()) } else { reply }
+}

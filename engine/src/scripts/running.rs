@@ -1,0 +1,197 @@
+//! The registry of long-running scripts, used for BUSY errors, SCRIPT KILL and FUNCTION KILL.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8};
+
+use ringfort_core::command_table::{Command, Flags, Handler};
+use ringfort_core::error::Error;
+use ringfort_core::resp::args::OwnedArgs;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_server::{Role, lock};
+
+use crate::admission::restriction;
+use crate::locks::all_stripes;
+use crate::node::Node;
+use crate::worker::Worker;
+
+pub const BUSY_EVAL: Error = Error::new(
+    "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
+);
+pub const BUSY_FUNCTION: Error = Error::new(
+    "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.",
+);
+
+/// The shared state of a script that has run for longer than a time slice.
+#[derive(Debug)]
+pub struct RunningScript {
+    /// The function's name, or the script's SHA-1.
+    pub name: String,
+    pub is_function: bool,
+    pub command: OwnedArgs,
+    pub started_ms: u64,
+    /// The stripes that the script has locked.
+    pub stripes: NumberSet,
+    /// The script came from this node's primary and cannot be killed.
+    pub by_primary: bool,
+    /// The script has run for `busy-reply-threshold`, so clients that need its stripes get BUSY.
+    pub is_busy: AtomicBool,
+    pub fate: KillState,
+}
+
+/// Records whether a script has written or was killed. The two are exclusive, because a script
+/// killed after a write would be left half done.
+#[derive(Debug)]
+pub struct KillState(AtomicU8);
+
+impl KillState {
+    const OPEN: u8 = 0;
+    const WRITTEN: u8 = 1;
+    const KILLED: u8 = 2;
+
+    pub fn new(has_written: bool) -> KillState {
+        KillState(AtomicU8::new(if has_written { KillState::WRITTEN } else { KillState::OPEN }))
+    }
+
+    /// Marks the script as having written or as killed, according to `fate`, unless it already is
+    /// one of the two. Returns whether its state is now `fate`.
+    fn seal(&self, fate: u8) -> bool {
+        let sealed = self.0.compare_exchange(KillState::OPEN, fate, Relaxed, Relaxed);
+        sealed.is_ok() || sealed == Err(fate)
+    }
+}
+
+/// The long-running scripts, at most one per worker.
+pub type Running = Vec<Arc<RunningScript>>;
+
+impl RunningScript {
+    /// Returns the BUSY error for clients that need this script's stripes.
+    pub fn busy(&self) -> Error {
+        if self.is_function { BUSY_FUNCTION } else { BUSY_EVAL }
+    }
+
+    /// Kills the script for SCRIPT KILL or, if `functions` is set, FUNCTION KILL. Fails if it has
+    /// written, came from the primary, or is of the other kind.
+    pub fn kill(&self, functions: bool) -> Result<(), Error> {
+        if self.by_primary {
+            return Err(Error::new(
+                "UNKILLABLE The busy script was sent by a master instance in the context of replication and cannot \
+                 be killed.",
+            ));
+        }
+        if self.fate.0.load(Relaxed) != KillState::WRITTEN && self.is_function != functions {
+            return Err(self.busy());
+        }
+        match self.fate.seal(KillState::KILLED) {
+            true => Ok(()),
+            false => Err(Error::new(
+                "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either \
+                 wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
+            )),
+        }
+    }
+
+    pub fn is_killed(&self) -> bool {
+        self.fate.0.load(Relaxed) == KillState::KILLED
+    }
+
+    /// Marks the script as having written, which makes it unkillable. Call this before each write.
+    /// Returns false if it was already killed and must not write.
+    pub fn may_write(&self) -> bool {
+        self.fate.seal(KillState::WRITTEN)
+    }
+}
+
+impl<N: Node> Worker<N> {
+    pub fn note_running(&self, running: Arc<RunningScript>) {
+        lock(&self.shared().running).push(running);
+    }
+
+    /// Unregisters a script that has ended. `ended` is `None` if it was never registered.
+    pub fn end_running(&self, ended: Option<Arc<RunningScript>>) {
+        let Some(ended) = ended else { return };
+        let mut all = lock(&self.shared().running);
+        all.retain(|running| !Arc::ptr_eq(running, &ended));
+        let is_busy = all.iter().any(|running| running.is_busy.load(Relaxed));
+        self.shared().restrictions.set(restriction::BUSY, is_busy);
+    }
+
+    /// Returns a BUSY error if the command needs stripes held by a script that has exceeded
+    /// `busy-reply-threshold`.
+    #[cold]
+    pub fn busy_with_script(&self, command: &Command) -> Option<Error> {
+        if command.spec.flags.contains(Flags::ALLOW_BUSY)
+            || !self.shared().restrictions.has(restriction::BUSY)
+        {
+            return None;
+        }
+        let needs = match command.spec.handler {
+            Handler::Keys(_) => self.stripes_of(command),
+            _ => all_stripes(),
+        };
+        self.busy_error_for(&needs)
+    }
+
+    /// Returns a BUSY error if a script that has exceeded `busy-reply-threshold` holds any of
+    /// `needs`. An empty set matches every such script.
+    pub fn busy_error_for(&self, needs: &NumberSet) -> Option<Error> {
+        if !self.shared().restrictions.has(restriction::BUSY) {
+            return None;
+        }
+        let all = lock(&self.shared().running);
+        let mut busy = all.iter().filter(|running| running.is_busy.load(Relaxed));
+        let has = |running: &&Arc<RunningScript>| needs.is_empty() || needs.meets(&running.stripes);
+        busy.find(has).map(|running| running.busy())
+    }
+
+    /// Marks a script as busy once it has run for `busy-reply-threshold`. Clients that wait for its
+    /// stripes, now or later, get BUSY.
+    pub fn refuse_waiters_of(&mut self, running: &RunningScript, elapsed_ms: u64) {
+        let threshold_ms = self.settings().busy_threshold_ms;
+        if threshold_ms == 0 || elapsed_ms < threshold_ms || running.is_busy.swap(true, Relaxed) {
+            return;
+        }
+        self.shared().restrictions.set(restriction::BUSY, true);
+        self.post_all(Worker::wake_lock_queue);
+        ringfort_server::warning!(
+            "Slow script detected: still in execution after {elapsed_ms} milliseconds. You can try killing the script \
+             using the {} command. Script name is: {}.",
+            if running.is_function { "FUNCTION KILL" } else { "SCRIPT KILL" },
+            running.name
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn running(has_written: bool) -> RunningScript {
+        RunningScript {
+            name: String::new(),
+            is_function: false,
+            command: OwnedArgs::default(),
+            started_ms: 0,
+            stripes: NumberSet::default(),
+            by_primary: false,
+            is_busy: false.into(),
+            fate: KillState::new(has_written),
+        }
+    }
+
+    /// Regression: a script must not be able to write after it has been killed, even before it
+    /// notices the kill.
+    #[test]
+    fn a_script_is_killed_or_writes_but_never_both() {
+        let killed = running(false);
+        assert!(killed.kill(true).unwrap_err().0.starts_with("BUSY"));
+        assert!(killed.kill(false).is_ok() && killed.kill(false).is_ok());
+        assert!(killed.is_killed() && !killed.may_write());
+
+        for writing in [running(false), running(true)] {
+            assert!(writing.may_write() && writing.may_write());
+            assert!(writing.kill(false).unwrap_err().0.starts_with("UNKILLABLE"));
+            assert!(writing.may_write() && !writing.is_killed());
+        }
+    }
+}

@@ -1,0 +1,403 @@
+//! Runs one script from start to end, in time slices, on the worker whose Lua interpreter it uses.
+//!
+//! Its propagated commands and keyspace events are buffered in [`ScriptState`] until it ends. The
+//! commands are then logged as one transaction, and the events are published
+//! ([`Worker::publish_script`]).
+
+use std::sync::Arc;
+
+use ringfort_core::acl::User;
+use ringfort_core::command_table::{Command, Flags, Handler, ScriptCommand};
+use ringfort_core::error::Error;
+use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_core::slot::slot_of;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::text::number;
+use ringfort_net::Ticks;
+use ringfort_script::{FunctionFlags, Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
+use ringfort_server::Role;
+use ringfort_server::facts::Version;
+
+use super::cache::{Digest, Source, digest, read_digest};
+use super::effects::Effects;
+use super::host::{ScriptHost, ScriptState};
+use super::libraries::Functions;
+use super::loaded::LoadedLibraries;
+use super::running::{KillState, RunningScript};
+use super::undo::Undo;
+use crate::execute::Context;
+use crate::locks::all_stripes;
+use crate::node::{Node, ReplicationHooks};
+use crate::worker::Worker;
+
+/// A client's request to run a script or function.
+#[derive(Clone)]
+pub struct Request<'a> {
+    pub which: ScriptCommand,
+    pub command: Command<'a>,
+    pub context: Context,
+    /// The ACL user whose permissions apply to the script. `None` if it is unrestricted.
+    pub user: Option<&'a Arc<User>>,
+    /// The stripes that are locked for the script.
+    pub stripes: NumberSet,
+    /// Whether the node stayed over `maxmemory` after evicting for the script
+    /// ([`Worker::make_room_for`]), which happens before the stripes are locked.
+    pub out_of_memory: bool,
+}
+
+/// A running script. It owns a Lua interpreter until it ends.
+pub struct ScriptRun {
+    machine: Interpreter,
+    /// Set if the interpreter is that of the stateful libraries, and not the worker's.
+    borrowed: Option<Borrowed>,
+    pub progress: ScriptState,
+    name: ScriptName,
+    started: Ticks,
+    stripes: NumberSet,
+}
+
+/// The stateful libraries and their memory accounting, while a worker has their interpreter.
+struct Borrowed {
+    libraries: LoadedLibraries,
+    /// The interpreter's size that the workers' memory accounting includes.
+    counted_bytes: usize,
+}
+
+/// How a time slice of a script ended.
+pub enum SliceOutcome {
+    Ended(ScriptOutcome),
+    /// The script needs more locks. It was rolled back and must restart with all stripes locked.
+    NeedsAllStripes,
+    /// The script is suspended, because its time slice is used up or its task must run a command
+    /// for it.
+    Yielded,
+}
+
+const NO_FUNCTION: Error = Error::new("ERR Function not found");
+const NO_SCRIPT: Error = Error::new("NOSCRIPT No matching script. Please use EVAL.");
+
+/// Splits the arguments of EVAL or FCALL into the keys and the remaining arguments.
+fn split<'a>(which: ScriptCommand, args: &Args<'a>) -> Result<(Args<'a>, Args<'a>), Error> {
+    let count = match which {
+        ScriptCommand::Fcall => {
+            number::parse_integer(&args[2]).ok_or(Error::new("ERR Bad number of keys provided"))?
+        }
+        _ => number::integer(&args[2])?,
+    };
+    let rest = args.from(3);
+    if count > rest.len() as i64 {
+        return Err(Error::new("ERR Number of keys can't be greater than number of args"));
+    }
+    let count = usize::try_from(count);
+    let count = count.map_err(|_| Error::new("ERR Number of keys can't be negative"))?;
+    Ok((rest.first(count), rest.from(count)))
+}
+
+impl<N: Node> Worker<N> {
+    /// Returns the declared flags of the script or function that a command would run, if any.
+    pub fn declared_flags(&self, command: &Command) -> Option<FunctionFlags> {
+        let Handler::Script(which) = command.spec.handler else { return None };
+        let name = &command.args[1];
+        match which {
+            ScriptCommand::Eval => ringfort_script::read_script(name).ok()?.flags,
+            ScriptCommand::Evalsha => self.shared().scripts.get(&read_digest(name)?)?.flags,
+            ScriptCommand::Fcall => Some(self.shared().functions.current().find(name)?.0.flags),
+        }
+    }
+
+    /// Finds the requested script or function, compiles it if necessary, and returns it ready to
+    /// run. Fails if it is missing or invalid, or if its flags, its keys or the node's state forbid
+    /// running it. Returns `None` if it can run only with all stripes locked.
+    pub fn begin_script(&mut self, request: &Request) -> Result<Option<ScriptRun>, Error> {
+        let Request { which, command, context, user, stripes, out_of_memory } = request;
+        let args = &command.args;
+        let started = Ticks::now();
+        if *which == ScriptCommand::Evalsha && args[1].len() != 40 {
+            return Err(NO_SCRIPT);
+        }
+        if *which != ScriptCommand::Fcall {
+            split(*which, args)?;
+        }
+        let reads_only = command.spec.flags.contains(Flags::READONLY);
+        let found = match which {
+            ScriptCommand::Fcall => None,
+            ScriptCommand::Eval => Some(digest(&args[1])),
+            ScriptCommand::Evalsha => Some(read_digest(&args[1]).ok_or(NO_SCRIPT)?),
+        };
+        let functions = found.is_none().then(|| self.shared().functions.current());
+        let mut is_stateful = false;
+        let (name, flags) = match (found, &functions) {
+            (Some(digest), _) => {
+                let text = (*which == ScriptCommand::Eval).then(|| &args[1]);
+                let source = self.known_script(digest, text)?;
+                (ScriptName::Script(digest), source.flags)
+            }
+            (None, functions) => {
+                let functions = functions.as_ref().expect("FCALL has read the libraries");
+                let (info, library) = functions.find(&args[1]).ok_or(NO_FUNCTION)?;
+                is_stateful = library.is_stateful;
+                (ScriptName::Function(info.name.clone()), Some(info.flags))
+            }
+        };
+        let (keys, rest) = split(*which, args)?;
+        let slot = keys.get(0).map(slot_of);
+        if self.is_clustered() {
+            let mut caller = context.caller;
+            // A script whose flags allow writes cannot run on a replica of the slot.
+            caller.reads_copies &=
+                reads_only || flags.is_none_or(|flags| flags.contains(FunctionFlags::NO_WRITES));
+            self.check_keys(std::iter::once(*command), context.database, caller)?;
+        }
+        let out_of_memory = self.admit_script(flags, reads_only, *context, *out_of_memory)?;
+        if is_stateful && *stripes != all_stripes() {
+            return Ok(None);
+        }
+        let call = ScriptInvocation {
+            name: name.clone(),
+            keys,
+            args: rest,
+            protocol: context.protocol,
+            reply_bytes_max: self.keyspace().settings.reply_bytes_max,
+        };
+        let (machine, borrowed) = match (&name, functions) {
+            (ScriptName::Function(name), Some(all)) if is_stateful => {
+                self.begin_stateful_function(name, &all, call)?
+            }
+            (ScriptName::Function(name), Some(all)) => {
+                (self.scripts_mut().begin_function(name, &all, call).ok_or(NO_FUNCTION)?, None)
+            }
+            _ => {
+                let mut machine = self.scripts_mut().take_machine();
+                let compiled = found.and_then(|digest| self.scripts().script(&digest));
+                machine.begin(&compiled.expect("the script was compiled above").1, call);
+                (machine, None)
+            }
+        };
+        let has = |flag| flags.is_some_and(|flags| flags.intersects(flag));
+        let progress = ScriptState {
+            context: *context,
+            user: user.cloned(),
+            was_denied: false,
+            flags,
+            reads_only: reads_only || has(FunctionFlags::NO_WRITES),
+            has_written: false,
+            is_replicated: true,
+            out_of_memory,
+            slot,
+            turn_began: started,
+            undo: (*stripes != all_stripes()).then(Undo::default),
+            needs_all_stripes: false,
+            asked: None,
+            answer: Vec::new(),
+            running: None,
+            propagated: PropagatedCommands::default(),
+            events: Vec::new(),
+            effects: Effects::default(),
+        };
+        // This worker's earlier writes are not part of the script's transaction.
+        self.publish_propagated();
+        Ok(Some(ScriptRun { machine, borrowed, progress, name, started, stripes: *stripes }))
+    }
+
+    /// Borrows the interpreter of the stateful libraries, and prepares the call in it.
+    fn begin_stateful_function(
+        &mut self,
+        name: &str,
+        all: &Version<Functions>,
+        call: ScriptInvocation,
+    ) -> Result<(Interpreter, Option<Borrowed>), Error> {
+        let (mut machine, mut libraries, counted_bytes) = self.shared().stateful_libraries.take();
+        libraries.update(&mut machine, all.number, all, true);
+        let begun = libraries.function(name).map(|(_, function)| machine.begin(function, call));
+        let mut borrowed = Borrowed { libraries, counted_bytes };
+        if begun.is_none() {
+            self.count_interpreter(&machine, Some(&mut borrowed));
+            self.shared().stateful_libraries.give_back(machine, borrowed.libraries);
+            return Err(NO_FUNCTION);
+        }
+        Ok((machine, Some(borrowed)))
+    }
+
+    /// Frees the interpreter of the stateful libraries once they have all been deleted. Called
+    /// periodically on one worker.
+    pub fn free_deleted_libraries(&mut self) {
+        let bytes = self.shared().stateful_libraries.free_if_unused(&self.shared().functions);
+        self.memory_use_mut().stateful_libraries_bytes -= bytes as isize;
+    }
+
+    /// Updates the memory of Lua, which does not count against `maxmemory`, after `machine` has
+    /// run.
+    fn count_interpreter(&mut self, machine: &Interpreter, borrowed: Option<&mut Borrowed>) {
+        let bytes = machine.used_bytes();
+        match borrowed {
+            None => self.memory_use_mut().scripts_bytes = bytes,
+            Some(Borrowed { counted_bytes, .. }) => {
+                let before = std::mem::replace(counted_bytes, bytes);
+                self.memory_use_mut().stateful_libraries_bytes += bytes as isize - before as isize;
+            }
+        }
+    }
+
+    /// Looks up the script with this digest and compiles it if necessary. `text` is the source from
+    /// EVAL, which is added to the cache if new.
+    fn known_script(&mut self, digest: Digest, text: Option<&[u8]>) -> Result<Arc<Source>, Error> {
+        if let Some((source, _)) = self.scripts().script(&digest) {
+            let source = Arc::clone(source);
+            self.shared().scripts.use_again(&source);
+            return Ok(source);
+        }
+        let known = self.shared().scripts.get(&digest);
+        let source = match (known, text) {
+            (Some(source), _) => source,
+            (None, Some(text)) => {
+                let source =
+                    Source::new(text).map_err(|text| Error::text(format!("ERR {text}")))?;
+                Arc::new(source)
+            }
+            (None, None) => return Err(NO_SCRIPT),
+        };
+        self.scripts_mut().compile(digest, Arc::clone(&source))?;
+        if text.is_some() {
+            for evicted in self.shared().scripts.add(digest, Arc::clone(&source), false) {
+                self.post_all(move |worker| worker.scripts_mut().forget(&evicted));
+            }
+        }
+        Ok(source)
+    }
+
+    /// Fails if a script with these declared flags may not run now. `reads_only` marks an `_RO`
+    /// command, and `out_of_memory` a node over `maxmemory`. Otherwise returns true if the script's
+    /// allocating commands must be rejected for lack of memory.
+    fn admit_script(
+        &self,
+        flags: Option<FunctionFlags>,
+        reads_only: bool,
+        context: Context,
+        out_of_memory: bool,
+    ) -> Result<bool, Error> {
+        let Some(flags) = flags else {
+            // A script without flags is checked again when it first writes.
+            N::Replication::check_restrictions_of_script(
+                self,
+                FunctionFlags::NO_WRITES,
+                context.caller,
+            )?;
+            return Ok(out_of_memory);
+        };
+        if self.is_clustered() && flags.contains(FunctionFlags::NO_CLUSTER) {
+            return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
+        }
+        N::Replication::check_restrictions_of_script(self, flags, context.caller)?;
+        if flags.contains(FunctionFlags::NO_WRITES) {
+            return Ok(false);
+        }
+        if reads_only {
+            return Err(Error::new(
+                "ERR Can not execute a script with write flag using *_ro command.",
+            ));
+        }
+        if flags.contains(FunctionFlags::ALLOW_OOM) {
+            return Ok(false);
+        }
+        if out_of_memory {
+            return Err(Error::new(
+                "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
+            ));
+        }
+        Ok(false)
+    }
+
+    /// Runs a script until it ends or yields. Rolls it back if it needs more locks.
+    pub fn step(&mut self, run: &mut ScriptRun) -> SliceOutcome {
+        run.progress.turn_began = Ticks::now();
+        let outcome = self.as_part_of_unit(|worker| worker.run_slice(run));
+        let progress = &mut run.progress;
+        match outcome {
+            None => SliceOutcome::Yielded,
+            Some(_) if progress.needs_all_stripes => {
+                self.take_back(progress);
+                SliceOutcome::NeedsAllStripes
+            }
+            Some(outcome) => SliceOutcome::Ended(outcome),
+        }
+    }
+
+    /// Resumes a script, and collects what it has written and published. Returns `None` if it yields.
+    fn run_slice(&mut self, run: &mut ScriptRun) -> Option<ScriptOutcome> {
+        let (mut outcome, counters) = (None, self.key_counters());
+        let events = self.collect_key_events(|worker| {
+            outcome = run.machine.go_on(&mut ScriptHost { worker, progress: &mut run.progress });
+        });
+        self.count_interpreter(&run.machine, run.borrowed.as_mut());
+        let progress = &mut run.progress;
+        self.hold_key_counters(counters, &mut progress.effects);
+        if !progress.needs_all_stripes {
+            self.publish_effects(progress);
+        }
+        progress.events.extend(events);
+        if !self.keyspace().propagated.is_empty() {
+            progress.propagated.append_all(self.take_propagated());
+        }
+        outcome
+    }
+
+    /// Registers a script that has run for longer than a time slice, so that SCRIPT KILL finds it.
+    /// Once it has run for `busy-reply-threshold`, clients that wait for its stripes get BUSY.
+    pub fn announce(&mut self, run: &mut ScriptRun, args: &Args) {
+        let elapsed_ms = Ticks::now().since_ns(run.started) / 1_000_000;
+        let running = run.progress.running.get_or_insert_with(|| {
+            let running = Arc::new(RunningScript {
+                name: run.name.to_string(),
+                is_function: matches!(run.name, ScriptName::Function(_)),
+                command: OwnedArgs::from(*args),
+                started_ms: (self.server().now().mono_us / 1000).saturating_sub(elapsed_ms),
+                stripes: run.stripes,
+                by_primary: run.progress.context.caller.is_primary,
+                is_busy: false.into(),
+                fate: KillState::new(run.progress.has_written),
+            });
+            self.note_running(Arc::clone(&running));
+            running
+        });
+        let running = Arc::clone(running);
+        self.refuse_waiters_of(&running, elapsed_ms);
+    }
+
+    /// Ends a script and gives its interpreter back. The result holds the writes and
+    /// events that are yet to be published.
+    pub fn finish_script(&mut self, run: ScriptRun) -> ScriptState {
+        match run.borrowed {
+            None => self.scripts_mut().give_back(run.machine),
+            Some(it) => self.shared().stateful_libraries.give_back(run.machine, it.libraries),
+        }
+        let mut progress = run.progress;
+        self.end_running(progress.running.take());
+        progress
+    }
+
+    /// Records a finished script in the command and error statistics. Also disconnects the client
+    /// if the reply was truncated at the output limit, and reports the failure of a script from the
+    /// primary.
+    pub fn count_script(&mut self, run: &ScriptRun, command: &Command, outcome: &ScriptOutcome) {
+        let context = run.progress.context;
+        if outcome.is_cut {
+            self.close_on_output_limit(context);
+        }
+        let error = outcome.reply.strip_prefix(b"-").and_then(|text| text.strip_suffix(b"\r\n"));
+        if let Some(text) = error.filter(|_| !outcome.is_counted) {
+            self.server_mut().command_stats_mut().error(text);
+        }
+        if let Some(text) = error.filter(|_| context.caller.is_primary) {
+            self.note_primary_error(command.spec, text);
+        }
+        self.server_mut().clock_mut().time_since(run.started);
+        self.count_command(command, context.client, error.is_some());
+    }
+
+    /// Logs a script's writes as one transaction, then publishes its keyspace events.
+    pub fn publish_script(&mut self, mut progress: ScriptState) {
+        self.publish_transaction(&mut progress.propagated);
+        self.publish_events(progress.events);
+    }
+}

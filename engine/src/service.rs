@@ -1,0 +1,175 @@
+//! The engine's implementation of [`Service`], through which the event loop calls it.
+
+use std::io;
+
+use ringfort_core::clients::pubsub::Subscribers;
+use ringfort_core::clients::session::Session;
+use ringfort_core::command_table::{Command, Spec};
+use ringfort_core::resp::Batch;
+use ringfort_core::store::{epoch, garbage};
+use ringfort_core::tracking::Tracking;
+use ringfort_script::FunctionFlags;
+use ringfort_server::http::{Description, Observer};
+use ringfort_server::tasks::Tasks;
+use ringfort_server::{ConnectionId, Flow, Server, Service, ServiceEvent, Wait};
+
+use crate::admission::restriction;
+use crate::node::Node;
+use crate::prepare::Prepared;
+use crate::worker::{Connection, Worker};
+
+impl<N: Node> Service for Worker<N> {
+    type Prepared = Prepared;
+
+    #[inline]
+    fn server(&self) -> &Server<Self> {
+        Worker::server(self)
+    }
+
+    #[inline]
+    fn server_mut(&mut self) -> &mut Server<Self> {
+        Worker::server_mut(self)
+    }
+
+    #[inline]
+    fn prepare(
+        &self,
+        session: &Session,
+        batch: &Batch,
+        buffer: &[u8],
+        prepared: &mut Vec<Prepared>,
+    ) {
+        self.prepare_batch(session, batch, buffer, prepared);
+    }
+
+    #[inline]
+    fn route(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        command: &Command,
+        prepared: &Prepared,
+    ) -> Flow {
+        self.run_or_wait(index, connection, command, prepared)
+    }
+
+    #[inline]
+    fn may_refuse(&self, spec: &'static Spec) -> bool {
+        self.shared().restrictions.may_refuse(spec)
+    }
+
+    fn refuse(&mut self, connection: &mut Connection<N>, command: &Command) -> Option<Flow> {
+        self.refuse_restricted(connection, command)
+    }
+
+    fn may_write(&self, command: &Command) -> bool {
+        let is_read_only = |flags: FunctionFlags| flags.contains(FunctionFlags::NO_WRITES);
+        command.spec.may_write() && !self.declared_flags(command).is_some_and(is_read_only)
+    }
+
+    fn queue(&mut self, connection: &mut Connection<N>, command: &Command) -> Flow {
+        self.queue_command(connection, command)
+    }
+
+    #[inline(always)]
+    fn handle(&mut self, mut event: ServiceEvent<Self>) {
+        match &mut event {
+            ServiceEvent::InputRan => self.unlock_kept(),
+            ServiceEvent::PeriodicWork => self.run_periodic_cron(),
+            ServiceEvent::Work { is_mailbox_empty } => self.work(*is_mailbox_empty),
+            ServiceEvent::BeforeFlush => {
+                self.publish_propagated();
+                self.notify_log_readers();
+            }
+            ServiceEvent::AfterFlush => {
+                self.end_backlog_waits();
+                N::handle(self, event);
+                return self.publish_memory_use();
+            }
+            ServiceEvent::Sending => self.publish_propagated(),
+            ServiceEvent::TrimBuffers => self.trim_buffers(),
+            ServiceEvent::PauseChanged { is_active } => {
+                self.keyspace_mut().settings.writes_held = *is_active
+            }
+            ServiceEvent::UsersChanged => self.refuse_forbidden_waiters(),
+            ServiceEvent::TransactionDiscarded(connection) => self.unwatch(connection),
+            ServiceEvent::ConnectionClosed(index, connection) => {
+                if connection.wait() == Wait::Stripes {
+                    self.stop_waiting_for_stripes(*index);
+                }
+            }
+            ServiceEvent::SessionEnded(connection) => self.forget_session(connection),
+            ServiceEvent::Frozen { .. } | ServiceEvent::PrimaryCommandFailed { .. } => {}
+        }
+        N::handle(self, event);
+    }
+
+    #[inline]
+    fn keep_output(&mut self, connection: &mut Connection<N>, output: Vec<u8>) -> Option<Vec<u8>> {
+        N::keep_output(self, connection, output)
+    }
+
+    fn has_work(&self) -> bool {
+        self.cron().has_work()
+            || self.has_locks_to_retry()
+            || garbage::pending() > 0
+            || self.pubsub().has_events()
+            || N::has_work(self)
+    }
+
+    fn sleep(&mut self, until_us: u64, tasks: &Tasks) -> io::Result<()> {
+        N::sleep(self, until_us, tasks)
+    }
+
+    fn mode(&self) -> (&'static str, Option<&'static str>) {
+        let mode = if self.is_clustered() { "cluster" } else { "standalone" };
+        let is_replica = self.shared().restrictions.has(restriction::REPLICA);
+        (mode, Some(if is_replica { "replica" } else { "master" }))
+    }
+
+    async fn describe(observer: &impl Observer<Self>) -> Description {
+        N::describe(observer).await
+    }
+
+    fn subscribers(&self) -> Option<&Subscribers> {
+        Some(&self.pubsub().subscribers)
+    }
+
+    #[inline]
+    fn tracking(&mut self) -> Option<&mut Tracking> {
+        Some(&mut self.keyspace_mut().tracking)
+    }
+}
+
+impl<N: Node> Worker<N> {
+    /// Tells the node that a command from its primary or its AOF has failed with `error`.
+    pub(crate) fn note_primary_error(&mut self, spec: &Spec, error: &[u8]) {
+        N::handle(self, ServiceEvent::PrimaryCommandFailed { spec, error });
+    }
+
+    fn work(&mut self, is_mailbox_empty: bool) {
+        /// The maximum number of allocations of deleted large values that are freed per event loop
+        /// iteration. This takes well under a millisecond.
+        const FREED_PER_ITERATION: usize = 2000;
+        if self.pubsub().has_events() {
+            self.publish_stamped_events(is_mailbox_empty);
+        }
+        self.run_cron();
+        self.retry_locks_if_due();
+        garbage::free_some(FREED_PER_ITERATION);
+    }
+
+    fn trim_buffers(&mut self) {
+        epoch::collect();
+        self.keyspace_mut().propagated.shrink_to_fit();
+        self.keyspace_mut().events.list.shrink_to_fit();
+        self.pubsub_mut().trim_buffers();
+    }
+
+    fn forget_session(&mut self, connection: &mut Connection<N>) {
+        if !connection.session().watched.is_empty() {
+            self.unwatch(connection);
+        }
+        self.forget_subscriptions(connection);
+    }
+}

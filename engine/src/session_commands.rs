@@ -1,0 +1,144 @@
+//! The data role's session commands, which need only their own connection: MULTI, WATCH, SELECT and
+//! others.
+
+use ringfort_core::clients::session::Transaction;
+use ringfort_core::clients::watch::Watcher;
+use ringfort_core::command_table::{Command, SessionCommand};
+use ringfort_core::error::Error;
+use ringfort_core::resp::Reply;
+use ringfort_core::text::number;
+use ringfort_server::commands::run_session_command;
+use ringfort_server::{ConnectionId, Flow, Role};
+
+use crate::node::{Node, ReplicationHooks};
+use crate::worker::{Connection, Worker};
+
+impl<N: Node> Worker<N> {
+    /// Runs a connection-level command, such as SELECT or MULTI ([`Worker::session_command`]),
+    /// writes any error as the reply, and records the command in the statistics.
+    pub fn session_command_timed(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        which: SessionCommand,
+        command: &Command,
+    ) -> Flow {
+        let result = self.session_command(index, connection, which, command);
+        let failed = result.is_err();
+        let flow = match result {
+            Ok(flow) => flow,
+            Err(error) => {
+                self.server_mut().command_stats_mut().error(error.0.as_bytes());
+                if connection.session().caller.is_primary {
+                    self.note_primary_error(command.spec, error.0.as_bytes());
+                }
+                let protocol = connection.session().protocol;
+                Reply::new(connection.reply_buffer(), protocol).error(&error);
+                Flow::Next
+            }
+        };
+        if !matches!(flow, Flow::Wait(_)) {
+            self.count_command(command, connection.id(), failed);
+        }
+        flow
+    }
+
+    fn session_command(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        which: SessionCommand,
+        command: &Command,
+    ) -> Result<Flow, Error> {
+        use SessionCommand::*;
+        if let Some(result) = run_session_command(self, connection, which, command) {
+            return result;
+        }
+        let args = &command.args;
+        match which {
+            Watch => return self.watch(index, connection, command),
+            Replconf | Psync | Sync => {
+                return N::Replication::run_command(self, index, connection, which, args);
+            }
+            Unwatch => {
+                self.unwatch(connection);
+                connection.reply().ok();
+            }
+            Multi => {
+                if connection.session().in_transaction() {
+                    return Err(Error::NESTED_MULTI);
+                }
+                connection.session_mut().transaction = Some(Transaction::default());
+                connection.reply().ok();
+            }
+            Discard => {
+                if connection.session_mut().transaction.take().is_none() {
+                    return Err(Error::DISCARD_WITHOUT_MULTI);
+                }
+                self.unwatch(connection);
+                connection.reply().ok();
+            }
+            Select => {
+                connection.session_mut().database = self.database_named(&args[1])?;
+                connection.reply().ok();
+            }
+            Readonly | Readwrite | Asking => {
+                if self.slot_map().is_none() {
+                    return Err(Error::NO_CLUSTER);
+                }
+                match which {
+                    Asking => connection.session_mut().caller.asking = true,
+                    _ => connection.session_mut().caller.reads_copies = which == Readonly,
+                }
+                connection.reply().ok();
+            }
+            _ => unreachable!("dispatched separately or handled by the server crate"),
+        }
+        Ok(Flow::Next)
+    }
+
+    /// Parses SELECT's argument into a valid database index.
+    pub fn database_named(&self, name: &[u8]) -> Result<usize, Error> {
+        let database = usize::try_from(number::int32(name)?).ok();
+        // With a single database, return the same error as Redis Cluster.
+        if self.is_clustered() && self.settings().databases == 1 && database != Some(0) {
+            return Err(Error::new("ERR SELECT is not allowed in cluster mode"));
+        }
+        database
+            .filter(|database| *database < self.settings().databases)
+            .ok_or(Error::DB_OUT_OF_RANGE)
+    }
+
+    fn watch(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        command: &Command,
+    ) -> Result<Flow, Error> {
+        if connection.session().in_transaction() {
+            return Err(Error::WATCH_INSIDE_MULTI);
+        }
+        self.check_slots(std::iter::once(*command), connection.session().caller)?;
+        let stripes = self.stripes_of(command);
+        let Some(mut worker) = self.lock(&stripes) else {
+            return Ok(self.wait_for_stripes(index, &stripes));
+        };
+        let (database, watcher) = (connection.session().database, Watcher(connection.id()));
+        for bytes in command.args.from(1).iter() {
+            if connection.session_mut().watched.insert(database, bytes) {
+                worker.watch_key(watcher, database, bytes);
+            }
+        }
+        connection.reply().ok();
+        Ok(Flow::Next)
+    }
+
+    /// Registers a WATCH of the key `bytes` for `watcher`, noting whether the key has already
+    /// expired. Its stripe must be locked.
+    pub fn watch_key(&mut self, watcher: Watcher, database: usize, bytes: &[u8]) {
+        let (key, now) = (self.keyspace().hasher.key(bytes), self.server().now().wall_ms);
+        let entry = self.keyspace().databases[database].get(&key);
+        let is_expired = entry.and_then(|entry| entry.expire_at()).is_some_and(|at| now > at);
+        self.keyspace().followers.watch(watcher, database, &key, is_expired);
+    }
+}

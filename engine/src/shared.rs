@@ -1,0 +1,82 @@
+//! The state of the engine that all workers share. Everything else is exchanged by message.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex};
+
+use crossbeam_utils::CachePadded;
+use ringfort_core::store::Databases;
+use ringfort_replication::log::Log;
+use ringfort_server::facts::Fact;
+
+use crate::admission::Restrictions;
+use crate::key_wait::KeyWaits;
+use crate::memory_use::PublishedUse;
+use crate::scripts;
+
+/// The counters that one worker publishes and all workers read. Aligned to avoid false sharing.
+#[repr(align(128))]
+#[derive(Debug, Default)]
+pub struct KeyspaceCounters {
+    /// The number of keys in the worker's stripes, over all databases.
+    pub keys: AtomicU64,
+    /// The number of changes to the dataset that this worker has made since startup.
+    pub changes: AtomicU64,
+    /// The size of the old values that a snapshot has copied from this worker's stripes and not yet
+    /// sent.
+    pub handed_over_bytes: AtomicUsize,
+    pub memory: PublishedUse,
+}
+
+pub struct Shared {
+    pub server: Arc<ringfort_server::Shared>,
+    pub workers: Vec<KeyspaceCounters>,
+    /// The replication log, to which the workers append their writes.
+    pub log: Arc<Log>,
+    pub restrictions: Arc<Restrictions>,
+    pub scripts: scripts::Cache,
+    pub functions: Arc<Fact<scripts::Functions>>,
+    pub stateful_libraries: scripts::StatefulLibraries,
+    /// The long-running scripts.
+    pub running: Mutex<scripts::Running>,
+    /// The peak of the node's allocated memory.
+    pub peak_memory_bytes: AtomicI64,
+    /// Whether some worker is evicting keys in the background.
+    pub(crate) is_evicting: CachePadded<AtomicBool>,
+    /// The number of channel and pattern subscriptions of all clients. While it is zero, keyspace
+    /// events need not be published.
+    pub subscriptions: AtomicUsize,
+    /// The sequence number of the next keyspace event.
+    pub(crate) event_stamps: AtomicU64,
+    /// The seeds of the key hash, which are the same on every worker.
+    pub(crate) hash_seeds: [u64; 4],
+    /// The databases that all workers share. Empty with a single worker, which keeps its own.
+    pub(crate) databases: Databases,
+    pub key_waits: KeyWaits,
+}
+
+impl Shared {
+    pub fn new(
+        server: Arc<ringfort_server::Shared>,
+        workers: usize,
+        databases: usize,
+        hash_seeds: [u64; 4],
+    ) -> Self {
+        Shared {
+            server,
+            workers: (0..workers).map(|_| KeyspaceCounters::default()).collect(),
+            log: Arc::new(Log::new()),
+            restrictions: Arc::default(),
+            scripts: scripts::Cache::default(),
+            functions: Arc::new(Fact::new(scripts::Functions::default())),
+            stateful_libraries: scripts::StatefulLibraries::default(),
+            running: Mutex::default(),
+            peak_memory_bytes: AtomicI64::new(0),
+            is_evicting: CachePadded::default(),
+            subscriptions: AtomicUsize::new(0),
+            event_stamps: AtomicU64::new(0),
+            hash_seeds,
+            databases: Databases::new(if workers > 1 { databases } else { 0 }),
+            key_waits: KeyWaits::default(),
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Records the keys that commands read, for client-side caching.
+//!
+//! Key changes are reported through [`ringfort_core::keyspace::keys::Keys`].
+
+use ringfort_core::command_table::Flags;
+
+use crate::admission::Admitted;
+use crate::node::Node;
+use crate::worker::Worker;
+
+impl<N: Node> Worker<N> {
+    /// Records the keys that a read-only command has read for a CLIENT TRACKING client that may
+    /// cache them. Call this after the command, because a read may delete an expired key, which
+    /// clears its trackers.
+    #[inline(never)]
+    pub fn remember_keys(&mut self, Admitted { command, context, first, .. }: &Admitted) {
+        let caches = context.caller.caches && command.spec.flags.contains(Flags::READONLY);
+        let Some(id) = context.caller.tracker.filter(|_| caches) else { return };
+        match first.filter(|_| command.spec.only_key().is_some()) {
+            Some(key) => self.keyspace_mut().tracking.remember(&key, id),
+            None => command.keys().for_each(|name| {
+                let key = self.keyspace().hasher.key(name);
+                self.keyspace_mut().tracking.remember(&key, id)
+            }),
+        }
+    }
+}

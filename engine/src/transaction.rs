@@ -1,0 +1,501 @@
+//! EXEC: locks all stripes that the transaction needs, then runs its commands in order.
+//!
+//! Key and session commands run synchronously. If a command involves other workers or may take
+//! long, the transaction becomes a task that locks all stripes.
+//!
+//! Permissions are checked again for each command. They may have changed since it was queued, even
+//! through an earlier command of the same transaction.
+
+use ringfort_core::clients::session::Transaction;
+use ringfort_core::clients::watch::Watcher;
+use ringfort_core::command_table::spec::KeysHandler;
+use ringfort_core::command_table::{
+    Command, Flags, Handler, NodeCommand, OwnedCommand, SessionCommand, Spec,
+};
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::notify::KeyEvent;
+use ringfort_core::resp::Reply;
+use ringfort_core::resp::args::OwnedArgs;
+use ringfort_core::slot::slot_of;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::text::number;
+use ringfort_net::Ticks;
+use ringfort_server::access::{Context, Sender, changes_users};
+use ringfort_server::{ConnectionId, Flow, Role, Service, monitor};
+
+use crate::admission::Permit;
+use crate::client::Client;
+use crate::locks::{TaskGuard, all_stripes, lock_all};
+use crate::node::Node;
+use crate::worker::{Connection, Worker};
+use crate::{execute, node_commands, scripts};
+
+/// Handles EXEC: runs the connection's queued transaction.
+pub fn exec<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    command: &Command,
+) -> Flow {
+    let spec = command.spec;
+    let Some(transaction) = connection.session_mut().transaction.take() else {
+        worker.server_mut().feed_monitors(connection, command);
+        return worker.fail(connection, command, Error::EXEC_WITHOUT_MULTI);
+    };
+    if transaction.failed {
+        worker.unwatch(connection);
+        worker.server_mut().feed_monitors(connection, command);
+        return worker.fail(connection, command, Error::EXEC_ABORT);
+    }
+    // The transaction is all-or-nothing, so check memory once, up front.
+    let wants_memory = transaction.queued.iter().any(|it| it.spec.flags.contains(Flags::DENYOOM));
+    let has_script =
+        transaction.queued.iter().any(|it| matches!(it.spec.handler, Handler::Script(_)));
+    let room = match wants_memory || has_script {
+        true => worker.make_room_for(connection.session().caller),
+        false => Ok(()),
+    };
+    if wants_memory && let Err(error) = &room {
+        worker.unwatch(connection);
+        worker.server_mut().feed_monitors(connection, command);
+        let text = format!("EXECABORT Transaction discarded because of: {}", error.0);
+        return worker.reject(connection, spec, Error::text(text));
+    }
+    if worker.is_clustered()
+        && let Err(error) =
+            worker.check_slots(commands_of(&transaction), connection.session().caller)
+    {
+        worker.unwatch(connection);
+        return worker.reject(connection, spec, error);
+    }
+    let is_task = |spec: &Spec| matches!(spec.handler, Handler::Node(_) | Handler::Script(_));
+    if transaction.queued.iter().any(|it| is_task(it.spec)) {
+        return start(worker, index, connection, command, transaction, room.is_err());
+    }
+    let watched = watched_stripes(connection);
+    let mut stripes = watched;
+    for queued in commands_of(&transaction) {
+        if matches!(queued.spec.handler, Handler::Keys(_)) {
+            stripes = stripes.union(worker.stripes_of(&queued));
+        }
+    }
+    let Some(mut locked) = worker.lock(&stripes) else {
+        connection.session_mut().transaction = Some(transaction);
+        return worker.wait_for_stripes(index, &stripes);
+    };
+    connection.invalidate_before_reply();
+    let (database, caller) = (connection.session().database, connection.session().caller);
+    let permit = match locked.admit_all(commands_of(&transaction), database, caller) {
+        Ok(permit) => permit,
+        Err(error) => {
+            locked.unwatch(connection);
+            return locked.reject(connection, spec, error);
+        }
+    };
+    locked.server_mut().clock_mut().start_timing();
+    let started = locked.server().clock().timed_since();
+    connection.note_writes(true, writes(&transaction.queued));
+    locked.run_whole(|worker| run(worker, index, connection, transaction.queued, permit, &watched));
+    drop(locked);
+    worker.server_mut().clock_mut().time_since(started);
+    worker.count_command(command, connection.id(), false);
+    worker.server_mut().feed_monitors(connection, command);
+    Flow::Next
+}
+
+fn commands_of(transaction: &Transaction) -> impl Iterator<Item = Command<'_>> + Clone {
+    transaction.queued.iter().map(OwnedCommand::get)
+}
+
+fn writes(queue: &[OwnedCommand]) -> bool {
+    queue.iter().any(|it| it.spec.flags.contains(Flags::WRITE))
+}
+
+/// Returns the stripes of the keys that a connection watches.
+fn watched_stripes<N: Node>(connection: &Connection<N>) -> NumberSet {
+    connection.session().watched.keys().map(|key| slot_of(key).stripe()).collect()
+}
+
+/// Runs the commands of a transaction synchronously, or replies with null if a watched key has
+/// changed. `watched` holds the stripes of the watched keys. They and the commands' stripes must be
+/// locked.
+fn run<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    queue: Vec<OwnedCommand>,
+    permit: Permit,
+    watched: &NumberSet,
+) {
+    connection.session_mut().watched.clear();
+    let protocol = connection.session().protocol;
+    let now = worker.server().now().wall_ms;
+    if !watched.is_empty() && !worker.end_watch(Watcher(connection.id()), watched, now) {
+        Reply::new(connection.reply_buffer(), protocol).null_array();
+        return;
+    }
+    let mut limit = ReplyLimit::new(
+        worker.server().settings().reply_bytes_max(connection),
+        connection.reply_buffer(),
+    );
+    Reply::new(connection.reply_buffer(), protocol).array(queue.len());
+    for command in &queue {
+        let command = command.get();
+        if let Err(error) =
+            worker.server_mut().enforce_permissions(connection, &command, Context::Exec)
+        {
+            worker.server_mut().command_stats_mut().error(error.0.as_bytes());
+            Reply::new(connection.reply_buffer(), protocol).error(&error);
+            continue;
+        }
+        match command.spec.handler {
+            Handler::Keys(handler) => {
+                let context = execute::Context { now, ..worker.context_of(connection) };
+                let admitted = permit.admit(command, handler, context);
+                worker.run_admitted(&admitted, connection.reply_buffer());
+            }
+            Handler::Session(which) => {
+                worker.session_command_timed(index, connection, which, &command);
+            }
+            Handler::Node(_) | Handler::Script(_) | Handler::Container => {
+                unreachable!("checked by the caller")
+            }
+        }
+        limit.enforce(worker, worker.context_of(connection), connection.reply_buffer());
+        worker.server_mut().feed_monitors(connection, &command);
+    }
+}
+
+/// Applies the output limit to the reply of EXEC as a whole. When the reply exceeds it, the
+/// transaction still runs to its end, but the reply is discarded and the client is disconnected.
+struct ReplyLimit {
+    /// The offset at which the reply to EXEC starts in the output buffer.
+    start: usize,
+    bytes_max: usize,
+    is_exceeded: bool,
+}
+
+impl ReplyLimit {
+    fn new(bytes_max: usize, buffer: &[u8]) -> ReplyLimit {
+        ReplyLimit { start: buffer.len(), bytes_max, is_exceeded: false }
+    }
+
+    /// Discards the reply to EXEC and disconnects the client once the reply exceeds the output
+    /// buffer limit. Call this after each command's reply.
+    fn enforce<N: Node>(
+        &mut self,
+        worker: &mut Worker<N>,
+        context: execute::Context,
+        buffer: &mut Vec<u8>,
+    ) {
+        if !self.is_exceeded && buffer.len().saturating_sub(self.start) > self.bytes_max {
+            self.is_exceeded = true;
+            worker.close_on_output_limit(context);
+        }
+        if self.is_exceeded {
+            buffer.truncate(self.start);
+        }
+    }
+}
+
+/// Starts a task for a transaction whose commands may take long or involve other workers.
+/// `out_of_memory` tells its scripts that the node is over `maxmemory`.
+fn start<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    exec: &Command,
+    transaction: Transaction,
+    out_of_memory: bool,
+) -> Flow {
+    let watched = watched_stripes(connection);
+    connection.note_writes(true, writes(&transaction.queued));
+    connection.session_mut().watched.clear();
+    // Messages that the transaction publishes to its own client follow its reply.
+    connection.hold_pushes();
+    let exec = OwnedCommand::from(*exec);
+    let label = worker.server().monitor_label(connection);
+    let feed = MonitorFeed { label, lines: Vec::new(), exec: exec.clone() };
+    worker.stats_mut().transactions += 1;
+    worker.start_task(index, connection, move |client| async move {
+        let (worker, id, started) = (client.worker.clone(), client.id, Ticks::now());
+        let queue = transaction.queued;
+        let may_write = |worker: &Worker<N>| queue.iter().any(|it| worker.may_write(&it.get()));
+        let reply = match client.enter_late_if(all_stripes(), may_write).await {
+            Ok(locked) => {
+                run_task(client.clone(), queue, locked, watched, feed, out_of_memory).await
+            }
+            Err(error) => {
+                worker.borrow().keyspace().followers.unwatch(Watcher(id), &watched);
+                client.error(Error::text(format!(
+                    "EXECABORT Transaction discarded because of: {}",
+                    error.0
+                )))
+            }
+        };
+        let mut worker = worker.borrow_mut();
+        worker.server_mut().clock_mut().time_since(started);
+        worker.count_command(&exec.get(), id, false);
+        reply
+    })
+}
+
+/// The MONITOR output of a transaction, in command order.
+struct MonitorFeed {
+    /// The client's label in MONITOR lines. `None` if there were no monitors when the transaction
+    /// began.
+    label: Option<Box<str>>,
+    lines: Vec<u8>,
+    exec: OwnedCommand,
+}
+
+impl MonitorFeed {
+    fn add(&mut self, database: usize, command: &Command) {
+        if let Some(label) = &self.label {
+            monitor::write_line(&mut self.lines, database, label, command);
+        }
+    }
+
+    /// Appends the line for EXEC to the transaction's MONITOR lines and sends them all to the
+    /// monitors. Call this before unlocking the stripes.
+    async fn tell<N: Node>(mut self, client: &Client<N>) {
+        if let Some(label) = &self.label {
+            monitor::write_line(&mut self.lines, client.database, label, &self.exec.get());
+            let workers = client.worker.borrow().server().workers();
+            monitor::feed_alone(&client.worker, 0..workers, &self.lines).await;
+        }
+    }
+}
+
+async fn run_task<N: Node>(
+    mut client: Client<N>,
+    queue: Vec<OwnedCommand>,
+    mut locked: TaskGuard,
+    watched: NumberSet,
+    mut feed: MonitorFeed,
+    out_of_memory: bool,
+) -> Vec<u8> {
+    let worker = client.worker.clone();
+    client.run_inside(&locked);
+    client.propagated = Default::default();
+    // Other commands ran while the transaction waited, and its time must not be earlier than
+    // theirs.
+    client.now = worker.borrow().server().now().wall_ms;
+    client.renew_user();
+    client.hold_invalidations();
+    let (watcher, now) = (Watcher(client.id), client.now);
+    if !locked.with(&worker, |worker| worker.end_watch(watcher, &watched, now)) {
+        feed.tell(&client).await;
+        locked.release(&worker);
+        return client.reply(|reply| reply.null_array());
+    }
+    let commands = || queue.iter().map(OwnedCommand::get);
+    let (database, caller) = (client.database, client.caller);
+    let admitted = client.check_role(writes(&queue)).and_then(|()| {
+        locked.with(&worker, |worker| worker.admit_all(commands(), database, caller))
+    });
+    let mut permit = match admitted {
+        Ok(permit) => Some(permit),
+        Err(error) => {
+            locked.release(&worker);
+            return client.error(error);
+        }
+    };
+    // A client that has disconnected needs no reply.
+    let bytes_max =
+        client.with_connection(|worker, it| worker.server().settings().reply_bytes_max(it));
+    let mut limit = ReplyLimit::new(bytes_max.unwrap_or(0), &[]);
+    let mut reply = client.reply(|reply| reply.array(queue.len()));
+    for command in queue {
+        if let Err(error) = enforce_permissions(&client, &command.get()) {
+            reply.extend(client.error(error));
+            continue;
+        }
+        let spec = command.spec;
+        if !matches!(command.spec.handler, Handler::Session(_)) {
+            feed.add(client.database, &command.get());
+        }
+        let answer = match command.spec.handler {
+            Handler::Keys(handler) => run_on_keys(&client, &locked, command.get(), handler, permit),
+            Handler::Session(which) => {
+                let answer = run_session_command(&client, which, &command.get());
+                client.database = database_after(&client, which, &command.args);
+                feed.add(client.database, &command.get());
+                answer
+            }
+            Handler::Node(
+                which @ (NodeCommand::Replicaof | NodeCommand::Failover | NodeCommand::Cluster),
+            ) => {
+                // A role change waits for in-flight work of the link and the other workers, which
+                // needs the locks; cluster orders may too. So split the transaction in two, before
+                // and after the change. As in Redis, later writes still run even if the node is now
+                // a replica.
+                locked.release_with(&worker, &mut client.propagated.borrow_mut());
+                client.run_outside();
+                let answer = run_for_node(&client, which, command).await;
+                locked = lock_all(&worker).await;
+                client.run_inside(&locked);
+                // The slots may belong to another node by now.
+                permit = None;
+                client.now = worker.borrow().server().now().wall_ms;
+                answer
+            }
+            Handler::Node(which) => run_for_node(&client, which, command).await,
+            Handler::Script(which) => {
+                scripts::run_inside(&client, &locked, which, &command.get(), out_of_memory).await
+            }
+            Handler::Container => unreachable!("a container command is never queued"),
+        };
+        reply.extend_from_slice(&answer);
+        limit.enforce(&mut worker.borrow_mut(), client.context(), &mut reply);
+        // Reload the user only after such a command: concurrent ACL changes must not abort the
+        // transaction halfway.
+        if may_change_permissions(spec) {
+            client.renew_user();
+        }
+        if matches!(
+            spec.handler,
+            Handler::Session(SessionCommand::ClientCaching)
+                | Handler::Node(NodeCommand::ClientTracking)
+        ) {
+            renew_tracking(&mut client);
+        }
+    }
+    feed.tell(&client).await;
+    locked.release_with(&worker, &mut client.propagated.borrow_mut());
+    reply
+}
+
+fn enforce_permissions<N: Node>(client: &Client<N>, command: &Command) -> Result<(), Error> {
+    let Some(user) = client.restricted_user() else { return Ok(()) };
+    let mut worker = client.worker.borrow_mut();
+    let server = worker.server_mut();
+    server.enforce(Sender::Client(client.id), user, command, client.database, Context::Exec)
+}
+
+/// Copies the connection's current CLIENT TRACKING and CLIENT CACHING state to `client`, for the
+/// rest of its transaction. CLIENT CACHING expires with the transaction.
+fn renew_tracking<N: Node>(client: &mut Client<N>) {
+    let of_session = client.with_connection(|_, connection| {
+        let caller = connection.session().caller;
+        connection.session_mut().set_opted(false);
+        (caller.tracker, caller.caches)
+    });
+    (client.caller.tracker, client.caller.caches) = of_session.unwrap_or_default();
+}
+
+fn may_change_permissions(spec: &Spec) -> bool {
+    match spec.handler {
+        Handler::Session(which) => matches!(which, SessionCommand::Auth | SessionCommand::Hello),
+        Handler::Node(which) => changes_users(which),
+        Handler::Keys(_) | Handler::Script(_) | Handler::Container => false,
+    }
+}
+
+/// Runs a node-wide command, such as INFO or FLUSHALL, inside a transaction or script and returns
+/// its encoded reply.
+pub async fn run_for_node<N: Node>(
+    client: &Client<N>,
+    which: NodeCommand,
+    command: OwnedCommand,
+) -> Vec<u8> {
+    node_commands::run(client.clone(), which, command).await
+}
+
+/// Returns the client's selected database after a session command such as SELECT.
+fn database_after<N: Node>(client: &Client<N>, which: SessionCommand, args: &OwnedArgs) -> usize {
+    if let Some(database) = client.with_connection(|_, connection| connection.session().database) {
+        return database;
+    }
+    // The client has disconnected, but the remaining commands must still use the database it
+    // selected.
+    let chosen = (which == SessionCommand::Select).then(|| number::int32(&args.args()[1]).ok());
+    let chosen = chosen.flatten().and_then(|database| usize::try_from(database).ok());
+    let databases = client.worker.borrow().settings().databases;
+    chosen.filter(|database| *database < databases).unwrap_or(client.database)
+}
+
+/// Runs one key command of a transaction that runs as a task and holds its locks, and returns the
+/// encoded reply. Without the transaction's `permit`, the cluster checks are repeated first.
+fn run_on_keys<N: Node>(
+    client: &Client<N>,
+    locked: &TaskGuard,
+    command: Command,
+    handler: KeysHandler,
+    permit: Option<Permit>,
+) -> Vec<u8> {
+    let context = client.context();
+    let mut reply = Vec::new();
+    let propagated = locked.with(&client.worker, |worker| {
+        worker.server_mut().clock_mut().start_timing();
+        let admitted = match permit {
+            Some(permit) => Ok(permit.admit(command, handler, context)),
+            None => worker.admit(command, handler, context, None),
+        };
+        match admitted {
+            Ok(admitted) => worker.run_admitted(&admitted, &mut reply),
+            Err(error) => reply = client.error(error),
+        }
+        worker.take_propagated()
+    });
+    client.add_all_propagated(propagated);
+    reply
+}
+
+/// Runs a connection-level command, such as SELECT or PING, and returns its reply instead of
+/// writing it to the connection's output. The reply is empty if the client has disconnected.
+pub fn run_session_command<N: Node>(
+    client: &Client<N>,
+    which: SessionCommand,
+    command: &Command,
+) -> Vec<u8> {
+    client
+        .with_connection(|worker, connection| {
+            let output = std::mem::take(connection.output_mut());
+            worker.server_mut().clock_mut().start_timing();
+            worker.session_command_timed(client.index, connection, which, command);
+            std::mem::replace(connection.output_mut(), output)
+        })
+        .unwrap_or_default()
+}
+
+impl<N: Node> Worker<N> {
+    /// Calls `run`, which executes a transaction whose stripes are locked. Its writes are logged
+    /// atomically, and its keyspace events are published afterwards.
+    fn run_whole(&mut self, run: impl FnOnce(&mut Worker<N>)) {
+        self.publish_propagated();
+        // Otherwise a message to another worker would log the first half of the transaction.
+        let events = self.as_part_of_unit(|worker| worker.collect_key_events(run));
+        let mut propagated = self.take_propagated();
+        self.publish_transaction(&mut propagated);
+        self.publish_events(events);
+    }
+
+    /// Publishes the keyspace notifications of a finished transaction or script, as returned by
+    /// [`Worker::collect_key_events`].
+    pub fn publish_events(&mut self, events: Vec<KeyEvent>) {
+        if !events.is_empty() {
+            self.keyspace_mut().events.list = events;
+            self.publish_key_events();
+        }
+    }
+
+    /// Removes the watches of `watcher` in `stripes`, which must be locked. Returns true if no
+    /// watched key has changed or expired.
+    pub fn end_watch(&mut self, watcher: Watcher, stripes: &NumberSet, now: i64) -> bool {
+        let (databases, hasher) = (&self.keyspace().databases, &self.keyspace().hasher);
+        let is_clean = self.keyspace().followers.is_clean(watcher, stripes, |database, key| {
+            let entry = databases[database].get(&hasher.key(key));
+            entry.and_then(|entry| entry.expire_at()).is_some_and(|at| now > at)
+        });
+        self.keyspace().followers.unwatch(watcher, stripes);
+        is_clean
+    }
+
+    /// Removes all of the connection's watched keys, as UNWATCH does.
+    pub fn unwatch(&mut self, connection: &mut Connection<N>) {
+        let stripes = watched_stripes(connection);
+        connection.session_mut().watched.clear();
+        self.keyspace().followers.unwatch(Watcher(connection.id()), &stripes);
+    }
+}

@@ -1,0 +1,280 @@
+//! A worker of the data role: its view of the key space and its pending work. Client handling is in
+//! its [`Server`], and replication, persistence and cluster state in its [`Node`].
+//!
+//! The state belongs to one thread. The event loop borrows it for an iteration, and tasks borrow it
+//! between awaits, never across one.
+
+use std::sync::Arc;
+
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::store::{Hasher, LockSet, OwnedStripes};
+use ringfort_server::{Server, tasks};
+
+use crate::admission::restriction;
+use crate::background::QueuedWork;
+use crate::cron::CronState;
+use crate::defrag::DefragSchedule;
+use crate::locks::StripeWaits;
+use crate::memory_use::MemoryUse;
+use crate::node::Node;
+use crate::pubsub::PubSub;
+use crate::scripts::Scripts;
+use crate::settings::Settings;
+use crate::shared::Shared;
+
+/// A handle to the worker that a task runs on.
+pub type WorkerHandle<N> = tasks::Handle<Worker<N>>;
+
+pub type Connection<N> = ringfort_server::Connection<Worker<N>>;
+
+/// One worker's counters for INFO.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WorkerStats {
+    /// The number of commands that had to wait for a stripe lock.
+    pub lock_waits: u64,
+    /// The number of transactions and scripts that held their locks as a task.
+    pub transactions: u64,
+    pub pubsub_messages: u64,
+}
+
+pub struct Worker<N: Node> {
+    server: Server<Worker<N>>,
+    node: N,
+    shared: Arc<Shared>,
+    settings: Settings,
+    stats: WorkerStats,
+    keyspace: Keyspace,
+    is_inside: bool,
+    /// Whether commands have appended to the replication log in this event loop iteration.
+    has_appended: bool,
+    stripe_waits: StripeWaits,
+    queued_work: QueuedWork,
+    pubsub: PubSub,
+    cron: CronState,
+    memory_use: MemoryUse,
+    defrag: DefragSchedule,
+    scripts: Scripts,
+}
+
+impl<N: Node> Worker<N> {
+    pub fn new(server: Server<Self>, shared: Arc<Shared>, settings: Settings, node: N) -> Self {
+        let (id, workers) = (server.id(), server.workers());
+        let hasher = Hasher::new(shared.hash_seeds);
+        let seed = shared.hash_seeds[0] ^ (id as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let mut keyspace = match workers {
+            1 => Keyspace::new(hasher, settings.databases, seed),
+            _ => Keyspace::of_worker(
+                hasher,
+                &shared.databases,
+                OwnedStripes::of_worker(id, workers),
+                seed,
+            ),
+        };
+        keyspace.settings = settings.keyspace.clone();
+        keyspace.settings.is_replica = shared.restrictions.has(restriction::REPLICA);
+        keyspace.tracking.set_limit(settings.tracked_keys_max);
+        Worker {
+            server,
+            node,
+            shared,
+            settings,
+            stats: WorkerStats::default(),
+            keyspace,
+            is_inside: false,
+            has_appended: false,
+            stripe_waits: StripeWaits::default(),
+            queued_work: QueuedWork::default(),
+            pubsub: PubSub::default(),
+            cron: CronState::default(),
+            memory_use: MemoryUse::default(),
+            defrag: DefragSchedule::default(),
+            scripts: Scripts::default(),
+        }
+    }
+
+    /// Applies a changed configuration.
+    pub fn apply_settings(&mut self, of_server: ringfort_server::Settings, settings: Settings) {
+        self.server.configure(of_server);
+        self.settings = settings;
+        let old = std::mem::replace(&mut self.keyspace.settings, self.settings.keyspace.clone());
+        // These settings come from DEBUG, the role and CLIENT PAUSE, not from the configuration.
+        self.keyspace.settings.active_expire = old.active_expire;
+        self.keyspace.settings.is_replica = old.is_replica;
+        self.keyspace.settings.writes_held = old.writes_held;
+        self.keyspace.tracking.set_limit(self.settings.tracked_keys_max);
+        (self.cron.eviction_is_due, self.cron.unevicted_bytes) = (true, None);
+    }
+
+    /// Performs CONFIG RESETSTAT on this worker.
+    pub fn reset_statistics(&mut self) {
+        self.server.reset_statistics();
+        self.stats = WorkerStats::default();
+        self.keyspace.stats = ringfort_core::keyspace::view::KeyspaceStats {
+            dirty: self.keyspace.stats.dirty,
+            ..Default::default()
+        };
+    }
+
+    /// Returns the bytes allocated by the node, including the replication log. Only this worker's
+    /// share is exactly current.
+    pub fn memory_bytes(&self) -> u64 {
+        self.server.memory_bytes() + self.shared.log.memory_bytes()
+    }
+
+    /// Returns whether the running code is part of an unfinished atomic unit, such as a transaction
+    /// or script.
+    #[inline]
+    pub(crate) fn is_inside(&self) -> bool {
+        self.is_inside
+    }
+
+    /// Runs `work` as part of an atomic unit: it serves no blocked clients and logs no writes.
+    pub(crate) fn as_part_of_unit<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let was_inside = std::mem::replace(&mut self.is_inside, true);
+        let result = work(self);
+        self.is_inside = was_inside;
+        result
+    }
+
+    pub(crate) fn note_appended(&mut self) {
+        self.has_appended = true;
+    }
+
+    /// Returns whether commands have appended to the replication log since the last call.
+    #[inline]
+    pub(crate) fn take_appended(&mut self) -> bool {
+        std::mem::take(&mut self.has_appended)
+    }
+}
+
+/// The parts of a worker.
+impl<N: Node> Worker<N> {
+    #[inline]
+    pub fn server(&self) -> &Server<Self> {
+        &self.server
+    }
+
+    #[inline]
+    pub fn server_mut(&mut self) -> &mut Server<Self> {
+        &mut self.server
+    }
+
+    #[inline]
+    pub fn node(&self) -> &N {
+        &self.node
+    }
+
+    #[inline]
+    pub fn node_mut(&mut self) -> &mut N {
+        &mut self.node
+    }
+
+    #[inline]
+    pub fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    #[inline]
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    #[inline]
+    pub fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
+    }
+
+    #[inline]
+    pub fn keyspace_mut(&mut self) -> &mut Keyspace {
+        &mut self.keyspace
+    }
+
+    #[inline]
+    pub fn stats(&self) -> &WorkerStats {
+        &self.stats
+    }
+
+    #[inline]
+    pub(crate) fn stats_mut(&mut self) -> &mut WorkerStats {
+        &mut self.stats
+    }
+
+    #[inline]
+    pub fn pubsub(&self) -> &PubSub {
+        &self.pubsub
+    }
+
+    #[inline]
+    pub fn pubsub_mut(&mut self) -> &mut PubSub {
+        &mut self.pubsub
+    }
+
+    #[inline]
+    pub fn scripts(&self) -> &Scripts {
+        &self.scripts
+    }
+
+    #[inline]
+    pub fn scripts_mut(&mut self) -> &mut Scripts {
+        &mut self.scripts
+    }
+
+    #[inline]
+    pub fn defrag(&self) -> &DefragSchedule {
+        &self.defrag
+    }
+
+    #[inline]
+    pub(crate) fn defrag_mut(&mut self) -> &mut DefragSchedule {
+        &mut self.defrag
+    }
+
+    #[inline]
+    pub(crate) fn cron(&self) -> &CronState {
+        &self.cron
+    }
+
+    #[inline]
+    pub(crate) fn cron_mut(&mut self) -> &mut CronState {
+        &mut self.cron
+    }
+
+    #[inline]
+    pub(crate) fn memory_use(&self) -> &MemoryUse {
+        &self.memory_use
+    }
+
+    #[inline]
+    pub(crate) fn memory_use_mut(&mut self) -> &mut MemoryUse {
+        &mut self.memory_use
+    }
+
+    #[inline]
+    pub(crate) fn stripe_waits(&self) -> &StripeWaits {
+        &self.stripe_waits
+    }
+
+    #[inline]
+    pub(crate) fn stripe_waits_mut(&mut self) -> &mut StripeWaits {
+        &mut self.stripe_waits
+    }
+
+    #[inline]
+    pub(crate) fn queued_work_mut(&mut self) -> &mut QueuedWork {
+        &mut self.queued_work
+    }
+
+    /// Returns the parts that the node's code needs at the same time.
+    #[inline]
+    pub fn parts(&mut self) -> (&mut N, &mut Server<Self>, &mut Keyspace) {
+        (&mut self.node, &mut self.server, &mut self.keyspace)
+    }
+
+    pub fn pubsub_and_server(&mut self) -> (&mut PubSub, &mut Server<Self>) {
+        (&mut self.pubsub, &mut self.server)
+    }
+
+    pub(crate) fn stripe_waits_and_locks(&mut self) -> (&mut StripeWaits, &LockSet) {
+        (&mut self.stripe_waits, self.keyspace.lock_set())
+    }
+}

@@ -1,0 +1,128 @@
+//! The calls from the engine into replication, persistence and the cluster.
+
+use ringfort_core::command_table::{Command, SessionCommand, Spec};
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::resp::args::Args;
+use ringfort_engine::{AccountedMemory, ClusterHooks, Context, ReplicationHooks};
+use ringfort_script::FunctionFlags;
+use ringfort_server::{ConnectionId, Flow};
+
+use super::cluster::WorkerCluster;
+use super::replication::WorkerReplication;
+use super::worker::{Connection, DataNode, Worker};
+use crate::cluster::SlotMap;
+use crate::data::replication::buffer_limits::limit_buffers_to_container;
+use crate::data::replication::eviction::{may_evict_as_replica, note_replica_eviction};
+use crate::data::replication::link::errors::note_primary_key_error;
+use crate::data::replication::load::is_data_partial;
+use crate::data::replication::publish::log_grew;
+use crate::data::replication::serve::{psync, replconf};
+use crate::data::restrictions::{check_restrictions, check_restrictions_of_script, check_role};
+use crate::data::slot_moves::throttle::throttle_for_export;
+use crate::data::slot_moves::{follow_propagated, follow_undone, gives_slots};
+
+impl ReplicationHooks<DataNode> for WorkerReplication {
+    fn run_command(
+        worker: &mut Worker,
+        index: ConnectionId,
+        connection: &mut Connection,
+        which: SessionCommand,
+        args: &Args,
+    ) -> Result<Flow, Error> {
+        match which {
+            SessionCommand::Replconf => {
+                replconf(worker, index, connection, args).map(|()| Flow::Next)
+            }
+            _ => psync(worker, index, connection, args),
+        }
+    }
+
+    fn check_restrictions<'s>(
+        worker: &Worker,
+        caller: Caller,
+        spec: &'s Spec,
+        others: impl Iterator<Item = &'s Spec> + Clone,
+    ) -> Result<(), Error> {
+        check_restrictions(worker, caller, spec, others)
+    }
+
+    fn check_restrictions_of_script(
+        worker: &Worker,
+        flags: FunctionFlags,
+        caller: Caller,
+    ) -> Result<(), Error> {
+        check_restrictions_of_script(worker, flags, caller)
+    }
+
+    fn check_role(worker: &Worker, caller: Caller, writes: bool) -> Result<(), Error> {
+        check_role(worker, caller, writes)
+    }
+
+    fn is_data_partial(worker: &Worker) -> bool {
+        is_data_partial(worker)
+    }
+
+    #[inline]
+    fn is_snapshot_running(worker: &Worker) -> bool {
+        worker.node().replication.snapshot.is_running()
+    }
+
+    fn may_evict_as_replica(worker: &Worker) -> bool {
+        may_evict_as_replica(worker)
+    }
+
+    fn on_replica_eviction(worker: &Worker) {
+        note_replica_eviction(worker);
+    }
+
+    fn on_primary_key_error(
+        worker: &mut Worker,
+        command: &Command,
+        context: &Context,
+        error: &[u8],
+    ) {
+        note_primary_key_error(worker, command, context, error);
+    }
+
+    fn on_log_grown(worker: &mut Worker) {
+        log_grew(worker);
+    }
+
+    fn on_memory_accounted(worker: &mut Worker, memory: AccountedMemory) {
+        limit_buffers_to_container(worker, memory);
+    }
+}
+
+impl ClusterHooks<DataNode> for WorkerCluster {
+    type SlotMap = SlotMap;
+
+    #[inline]
+    fn slot_map(worker: &Worker) -> Option<&SlotMap> {
+        worker.node().cluster.as_ref().map(|cluster| &*cluster.map)
+    }
+
+    #[inline]
+    fn is_exporting(worker: &Worker) -> bool {
+        gives_slots(worker)
+    }
+
+    #[inline]
+    fn throttle(
+        worker: &mut Worker,
+        index: ConnectionId,
+        connection: &Connection,
+        command: &Command,
+    ) -> Option<Flow> {
+        throttle_for_export(worker, index, connection, command)
+    }
+
+    #[inline]
+    fn on_propagated(worker: &mut Worker) {
+        follow_propagated(worker);
+    }
+
+    fn on_rolled_back(worker: &mut Worker, database: usize, key: &[u8]) {
+        follow_undone(worker, database, key);
+    }
+}

@@ -1,0 +1,99 @@
+//! The errors for the node states that reject commands ([`restriction`]).
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_core::command_table::{Flags, Handler, SessionCommand, Spec};
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_engine::restriction;
+use ringfort_script::FunctionFlags;
+
+use crate::data::replication::load::check_loading;
+use crate::data::worker::Worker;
+
+/// Fails if the node's state, such as loading or read-only, forbids the command. The checks run
+/// in the same order as in Redis, and commands from the primary always pass. `others` are the
+/// commands that it would run (the queue of an EXEC). Also records that a writable replica has
+/// accepted a write.
+pub fn check_restrictions<'s>(
+    worker: &Worker,
+    caller: Caller,
+    spec: &'s Spec,
+    others: impl Iterator<Item = &'s Spec> + Clone,
+) -> Result<(), Error> {
+    let restrictions = worker.node().shared.replication.restrictions.bits();
+    if restrictions == 0 || caller.is_primary {
+        return Ok(());
+    }
+    let has = |bit| restrictions & bit != 0;
+    let all = || std::iter::once(spec).chain(others.clone());
+    let writes = all().any(|spec| spec.flags.contains(Flags::WRITE));
+    let is_ping = matches!(spec.handler, Handler::Session(SessionCommand::Ping));
+    let follows = worker.node().shared.replication.is_replica();
+    if has(restriction::UNSAVED) && !follows && (writes || is_ping) {
+        return Err(Error::UNSAVED);
+    }
+    if has(restriction::UNWRITTEN) && !follows && (writes || is_ping) {
+        return Err(worker.node().shared.replication.append_only.error());
+    }
+    if has(restriction::FEW_REPLICAS) && writes {
+        return Err(Error::NO_REPLICAS);
+    }
+    if has(restriction::READ_ONLY) && writes {
+        return Err(Error::READ_ONLY);
+    }
+    if has(restriction::STALE) && !all().all(|spec| spec.flags.contains(Flags::STALE)) {
+        return Err(Error::PRIMARY_DOWN);
+    }
+    if has(restriction::LOADING) {
+        all().try_for_each(|spec| check_loading(worker, spec))?;
+    }
+    if follows && writes {
+        worker.node().shared.replication.has_local_writes.store(true, Relaxed);
+    }
+    Ok(())
+}
+
+/// Fails if the node's state, such as read-only or stale, forbids a script with these declared
+/// flags. Scripts from the primary always pass.
+pub fn check_restrictions_of_script(
+    worker: &Worker,
+    flags: FunctionFlags,
+    caller: Caller,
+) -> Result<(), Error> {
+    let restrictions = worker.node().shared.replication.restrictions.bits();
+    if restrictions == 0 || caller.is_primary {
+        return Ok(());
+    }
+    let has = |bit| restrictions & bit != 0;
+    let writes = !flags.contains(FunctionFlags::NO_WRITES);
+    if has(restriction::STALE) && !flags.contains(FunctionFlags::ALLOW_STALE) {
+        return Err(Error::PRIMARY_DOWN);
+    }
+    if has(restriction::READ_ONLY) && writes {
+        return Err(Error::READ_ONLY);
+    }
+    if has(restriction::UNSAVED) && writes {
+        return Err(Error::UNSAVED);
+    }
+    if has(restriction::UNWRITTEN) && writes {
+        return Err(worker.node().shared.replication.append_only.error());
+    }
+    if has(restriction::FEW_REPLICAS) && writes {
+        return Err(Error::NO_REPLICAS);
+    }
+    Ok(())
+}
+
+/// Rejects a client write if the node is a read-only replica; a writable replica records that
+/// it has local writes. Tasks call this after locking their stripes: the node may have become a
+/// replica while the command waited, and the write would not be logged.
+pub fn check_role(worker: &Worker, caller: Caller, writes: bool) -> Result<(), Error> {
+    if writes && !caller.is_primary && worker.node().shared.replication.is_replica() {
+        if worker.node().config.replication.replica_read_only {
+            return Err(Error::READ_ONLY);
+        }
+        worker.node().shared.replication.has_local_writes.store(true, Relaxed);
+    }
+    Ok(())
+}
