@@ -92,7 +92,7 @@ async fn load<R: Reconfigure>(client: &Client<R>) -> Answer {
     let change = begin_change(client).await;
     let config = Some(change.current()).filter(|config| config.has_acl_file()).ok_or(NO_FILE)?;
     let read = blocking_io(&client.worker, move || Ok(config.read_acl_file())).await;
-    let users = read.and_then(|read| read).map_err(|faults| {
+    let users = read.unwrap_or_else(|error| Err(error.to_string())).map_err(|faults| {
         Error::text(format!("ERR {faults} WARNING: ACL errors detected, no change to the previously active ACL rules was performed"))
     })?;
     put_users(client, change, users).await;

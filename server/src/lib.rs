@@ -33,6 +33,7 @@ mod state;
 mod stats;
 mod support;
 
+pub use commands::subscribe;
 pub use connection::id::ConnectionId;
 pub use connection::kind::ConnectionKind;
 pub use connection::peer_handler::{PeerHandler, PendingReplies};
@@ -43,7 +44,7 @@ pub use event_loop::command_source::CommandSource;
 pub use event_loop::output::close_on_output_limit;
 pub use event_loop::{input, launch, reactor};
 pub use features::eviction::enforce_client_limit;
-pub use features::{info, memory, monitor, outgoing, pause, subscribe};
+pub use features::{info, memory, monitor, outgoing, pause};
 pub use role::client::{Client, start_task};
 pub use role::errors::{abort_exec, discard_transaction, lookup_error};
 pub use role::operations::Role;
@@ -61,7 +62,7 @@ pub use stats::counters::{METERS, ServerStats};
 pub use support::clock::{Clock, Now};
 pub use support::message::{BACKLOG_MESSAGES_MAX, Message, WorkerId};
 pub use support::mutex::lock;
-pub use support::os_error::os_error_text;
+pub use support::os_error::{OsError, os_error_text};
 pub use support::{calls, listeners, log, process};
 
 /// The Redis version that is reported to clients and whose behaviour is implemented. redis-py

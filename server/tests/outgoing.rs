@@ -37,7 +37,7 @@ fn on_a_worker_with<T: Future<Output = ()> + 'static>(
     });
     let ended = through.recv();
     shared.shutting_down.store(true, Relaxed);
-    assert_eq!((running.join(), ended), (Vec::new(), Ok(())));
+    assert_eq!((running.join().len(), ended), (0, Ok(())));
 }
 
 /// Starts a mock server thread that handles each successive connection with the next function in

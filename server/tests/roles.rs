@@ -89,7 +89,7 @@ fn a_role_without_data_serves_clients_on_the_same_loop() {
 
     shared.shutting_down.store(true, Relaxed);
     running.waker()();
-    assert_eq!(running.join(), []);
+    assert!(running.join().is_empty());
 }
 
 /// A test role for a worker that has no clients or commands, only a counter that a task increments.
@@ -167,7 +167,7 @@ fn worker_without_clients_runs_while_another_is_busy() {
     assert_eq!(outcome.recv(), Ok((true, true)));
     shared.shutting_down.store(true, Relaxed);
     running.waker()();
-    assert_eq!(running.join(), []);
+    assert!(running.join().is_empty());
 }
 
 /// Regression: resources such as pinned CPUs must be released before connections close, so that a
@@ -190,5 +190,5 @@ fn kept_resource_is_released_before_connections_close() {
     shared.shutting_down.store(true, Relaxed);
     running.waker()();
     assert_eq!(outcome.recv(), Ok(Err(mpsc::TryRecvError::Disconnected)));
-    assert_eq!(running.join(), []);
+    assert!(running.join().is_empty());
 }

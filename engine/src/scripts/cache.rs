@@ -12,6 +12,8 @@ use ringfort_script::{FunctionFlags, ScriptName, read_script};
 use ringfort_server::lock;
 use sha1::Sha1;
 
+use super::error::SourceError;
+
 pub type Digest = [u8; 20];
 
 /// A script's source text. Each worker compiles it separately.
@@ -144,8 +146,8 @@ impl Cache {
 
 impl Source {
     /// Creates a source from a script's text. Fails if its shebang line is invalid.
-    pub fn new(text: &[u8]) -> Result<Source, String> {
-        let flags = read_script(text)?.flags;
+    pub fn new(text: &[u8]) -> Result<Source, SourceError> {
+        let flags = read_script(text).map_err(SourceError::Invalid)?.flags;
         Ok(Source { text: text.into(), flags, used: AtomicU64::new(0) })
     }
 

@@ -7,6 +7,7 @@ use ringfort_core::rdb::{opcode, string};
 use ringfort_script::{FunctionFlags, is_name};
 use rpds::RedBlackTreeMapSync;
 
+use super::error::SourceError;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -60,22 +61,18 @@ pub fn library_of(
     source: &[u8],
     functions: Vec<FunctionInfo>,
     is_stateful: bool,
-) -> Result<Library, String> {
+) -> Result<Library, SourceError> {
     let mut names = HashSet::new();
     for function in &functions {
         if !is_name(&function.name) {
-            return Err(
-                "Function names can only contain letters, numbers, or underscores(_) and must be at least one \
-                 character long"
-                    .to_owned(),
-            );
+            return Err(SourceError::FunctionName);
         }
         if !names.insert(&function.name) {
-            return Err("Function already exists in the library".to_owned());
+            return Err(SourceError::RepeatedFunction);
         }
     }
     if functions.is_empty() {
-        return Err("No functions registered".to_owned());
+        return Err(SourceError::NoFunctions);
     }
     Ok(Library { name, source: source.into(), functions, is_stateful })
 }
@@ -83,12 +80,16 @@ pub fn library_of(
 impl Functions {
     /// Returns a copy with the libraries in `added` merged in according to `policy`. Fails on a
     /// name conflict.
-    pub fn with(&self, added: Vec<Library>, policy: LibraryPolicy) -> Result<Functions, String> {
+    pub fn with(
+        &self,
+        added: Vec<Library>,
+        policy: LibraryPolicy,
+    ) -> Result<Functions, SourceError> {
         let mut all =
             if policy == LibraryPolicy::Flush { Functions::default() } else { self.clone() };
         for library in &added {
             if all.remove(&library.name) && policy == LibraryPolicy::Append {
-                return Err(format!("Library {} already exists", library.name));
+                return Err(SourceError::RestoredLibraryExists(library.name.clone()));
             }
         }
         for library in added {
@@ -96,7 +97,7 @@ impl Functions {
             if let Some(known) =
                 functions.find(|function| all.by_name.contains_key(&function.key()))
             {
-                return Err(format!("Function {} already exists", known.name));
+                return Err(SourceError::FunctionExists(known.name.clone()));
             }
             let library = Arc::new(library);
             for (index, function) in library.functions.iter().enumerate() {
@@ -128,9 +129,9 @@ impl Functions {
     }
 
     /// Fails if a library with this name exists and `policy` does not allow replacing it.
-    pub fn check_name(&self, name: &str, policy: LibraryPolicy) -> Result<(), String> {
+    pub fn check_name(&self, name: &str, policy: LibraryPolicy) -> Result<(), SourceError> {
         match policy == LibraryPolicy::Append && self.libraries.contains_key(name) {
-            true => Err(format!("Library '{name}' already exists")),
+            true => Err(SourceError::LibraryExists(name.to_owned())),
             false => Ok(()),
         }
     }
@@ -163,7 +164,7 @@ impl<N: Node> Worker<N> {
 mod tests {
     use super::*;
 
-    fn library(name: &str, functions: &[&str]) -> Result<Library, String> {
+    fn library(name: &str, functions: &[&str]) -> Result<Library, SourceError> {
         let info = |name: &&str| FunctionInfo {
             name: name.to_string(),
             description: None,
@@ -176,13 +177,13 @@ mod tests {
     fn library_and_function_names_must_be_unique() {
         let own = |name, functions: &[&str]| vec![library(name, functions).unwrap()];
         let all = Functions::default().with(own("a", &["f", "g"]), LibraryPolicy::Append).unwrap();
-        let error = |library, policy| all.with(library, policy).unwrap_err();
+        let error = |library, policy| all.with(library, policy).unwrap_err().to_string();
         assert_eq!(error(own("a", &["h"]), LibraryPolicy::Append), "Library a already exists");
         assert_eq!(error(own("b", &["F"]), LibraryPolicy::Replace), "Function F already exists");
         assert_eq!(all.with(own("a", &["f"]), LibraryPolicy::Replace).unwrap().function_count(), 1);
         assert_eq!(all.with(own("b", &["f"]), LibraryPolicy::Flush).unwrap().libraries.size(), 1);
         assert!(library("a", &["f", "f"]).is_err() && library("a", &["f-"]).is_err());
-        assert_eq!(library("a", &[]).unwrap_err(), "No functions registered");
+        assert_eq!(library("a", &[]).unwrap_err().to_string(), "No functions registered");
     }
 
     /// Regression: checking a function library for duplicate function names must not take quadratic
@@ -194,7 +195,7 @@ mod tests {
         let all = Functions::default();
         let all = all.with(vec![library("a", &names).unwrap()], LibraryPolicy::Append).unwrap();
         let other = library("b", &["g", "F199999"]).unwrap();
-        let error = all.with(vec![other], LibraryPolicy::Append).unwrap_err();
+        let error = all.with(vec![other], LibraryPolicy::Append).unwrap_err().to_string();
         assert_eq!(error, "Function F199999 already exists");
     }
 }

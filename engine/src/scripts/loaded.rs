@@ -16,6 +16,7 @@ use ringfort_script::{
 use ringfort_server::facts::Fact;
 use ringfort_server::{REDIS_VERSION, lock};
 
+use super::error::SourceError;
 use super::libraries::{FunctionInfo, Functions, Library, library_of};
 
 /// The libraries in one interpreter.
@@ -114,8 +115,8 @@ impl StatefulLibraries {
 
 /// Validates a function library by running its code in a fresh interpreter. `is_new` means that it
 /// has never been loaded and might not terminate, so a timeout applies.
-pub fn check_library(source: &[u8], is_new: bool) -> Result<Library, String> {
-    let (name, _) = ringfort_script::read_library(source)?;
+pub fn check_library(source: &[u8], is_new: bool) -> Result<Library, SourceError> {
+    let (name, _) = ringfort_script::read_library(source).map_err(SourceError::Invalid)?;
     let loading =
         if is_new { LibraryLoadHost::of_new() } else { LibraryLoadHost::without_timeout() };
     let mut interpreter = Interpreter::new(REDIS_VERSION);
@@ -129,9 +130,9 @@ fn load(
     machine: &mut Interpreter,
     source: &[u8],
     mut loading: LibraryLoadHost,
-) -> Result<Vec<(FunctionInfo, Reference)>, String> {
-    let (_, code) = ringfort_script::read_library(source)?;
-    let registered = machine.load_library(code, &mut loading)?;
+) -> Result<Vec<(FunctionInfo, Reference)>, SourceError> {
+    let (_, code) = ringfort_script::read_library(source).map_err(SourceError::Invalid)?;
+    let registered = machine.load_library(code, &mut loading).map_err(SourceError::Invalid)?;
     let split = |one: ringfort_script::RegisteredFunction| {
         let (name, description, flags) = (one.name, one.description, one.flags);
         (FunctionInfo { name, description, flags }, one.function)
@@ -210,6 +211,7 @@ mod tests {
         assert!(
             load(LibraryLoadHost { until_us: Some(0), logs: false })
                 .unwrap_err()
+                .to_string()
                 .contains("FUNCTION LOAD timeout")
         );
         assert_eq!(load(LibraryLoadHost::without_timeout()).unwrap().len(), 1);

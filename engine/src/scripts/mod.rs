@@ -15,6 +15,7 @@
 mod cache;
 mod compiled;
 mod effects;
+mod error;
 mod host;
 mod libraries;
 mod loaded;
@@ -26,6 +27,7 @@ mod undo;
 pub use cache::{Cache, Source, digest, read_digest, write_digest};
 pub use compiled::{Scripts, check_script};
 pub use effects::Effects;
+pub use error::SourceError;
 pub use libraries::{Functions, Library, LibraryPolicy};
 pub use loaded::{StatefulLibraries, check_library};
 pub use run::{run_inside, start};

@@ -250,11 +250,7 @@ impl<N: Node> Worker<N> {
         let known = self.shared().scripts.get(&digest);
         let source = match (known, text) {
             (Some(source), _) => source,
-            (None, Some(text)) => {
-                let source =
-                    Source::new(text).map_err(|text| Error::text(format!("ERR {text}")))?;
-                Arc::new(source)
-            }
+            (None, Some(text)) => Arc::new(Source::new(text)?),
             (None, None) => return Err(NO_SCRIPT),
         };
         self.scripts_mut().compile(digest, Arc::clone(&source))?;

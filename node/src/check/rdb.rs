@@ -119,7 +119,8 @@ impl Rdb {
                 }
                 RdbItem::Function { source } => {
                     let library = check_library(&source, false);
-                    self.libraries.push(library.map_err(|error| self.bad_functions(&error))?);
+                    self.libraries
+                        .push(library.map_err(|error| self.bad_functions(&error.to_string()))?);
                 }
                 RdbItem::Entry(entry) => self.note_key(&entry, reading)?,
                 RdbItem::Empty { .. } => self.empty_keys += 1,
@@ -128,7 +129,7 @@ impl Rdb {
                     let all = self
                         .functions
                         .with(std::mem::take(&mut self.libraries), LibraryPolicy::Flush);
-                    self.functions = all.map_err(|error| self.bad_functions(&error))?;
+                    self.functions = all.map_err(|error| self.bad_functions(&error.to_string()))?;
                 }
             }
             if is_key {

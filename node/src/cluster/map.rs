@@ -14,7 +14,6 @@ use ringfort_cluster::view::{Address, View};
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::slot::{SLOTS, Slot};
-use ringfort_engine::SlotMap as _;
 
 #[derive(Clone, Debug)]
 pub struct SlotMap {

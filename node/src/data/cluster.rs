@@ -30,18 +30,18 @@ use ringfort_server::pause::{self, Pause, PauseBy, PauseMode};
 use ringfort_server::tasks::{next_iteration, on_all_workers};
 use ringfort_server::{Message, Role, Service, WorkerId};
 
-use super::commands::leave_channels;
-use super::replication::{become_primary, follow, forget_data, writes_settled};
-use super::shared::Shared;
-use super::slot_moves::{Export, SlotMoves, drop_received, give};
-use super::worker::{Worker, WorkerHandle};
 use crate::cluster::{self, Data, Order, SlotMap};
-use crate::data::replication::load::is_data_partial;
+use crate::data::commands::leave_channels;
+use crate::data::persistence::load::is_data_partial;
+use crate::data::replication::{become_primary, follow, forget_data, writes_settled};
+use crate::data::shared::Shared;
 use crate::data::slot_moves::source::{begin_export, end_export};
 use crate::data::slot_moves::target::{
     announce_export_cancelled, announce_slots_left, forget_moves_at_primary, settle_arrived,
     slots_arriving, stripes_arrived, tell_replicas_of_arrived,
 };
+use crate::data::slot_moves::{Export, SlotMoves, drop_received, give};
+use crate::data::worker::{Worker, WorkerHandle};
 
 pub type Control = cluster::Control<NodeData>;
 
@@ -72,12 +72,12 @@ pub struct NodeData(pub Arc<Shared>);
 
 impl Data for NodeData {
     fn facts(&self) -> DataFacts {
-        let replication = &self.0.replication;
-        let in_step_ms = replication.in_step_ms.load(Relaxed);
+        let shared = &self.0;
+        let in_step_ms = shared.replication.in_step_ms.load(Relaxed);
         DataFacts {
-            offset: replication.log.end(),
+            offset: shared.history.log.end(),
             in_step_ms: (in_step_ms > 0).then_some(in_step_ms),
-            is_whole: replication.is_whole.load(Relaxed),
+            is_whole: shared.history.is_whole.load(Relaxed),
         }
     }
 
@@ -346,7 +346,7 @@ async fn execute_orders(worker: WorkerHandle) {
                 tell_control(&mut worker.borrow_mut(), Control::follows);
             }
             Order::BecomePrimary => {
-                let was_replica = worker.borrow().node().shared.replication.is_replica();
+                let was_replica = worker.borrow().node().shared.history.is_replica();
                 become_primary(&worker).await;
                 if was_replica {
                     // Slot migrations from or to the former primary may have left keys in other
@@ -362,7 +362,7 @@ async fn execute_orders(worker: WorkerHandle) {
                 };
                 on_all_workers(&worker, start).await;
                 writes_settled(&worker).await;
-                let offset = worker.borrow().node().shared.replication.log.end();
+                let offset = worker.borrow().node().shared.history.log.end();
                 tell_control(&mut worker.borrow_mut(), move |control| {
                     control.writes_paused(offset)
                 });
@@ -428,11 +428,10 @@ fn remove_lost(worker: &WorkerHandle, slots: SlotSet) {
         // Wait for the load to finish. Deletions are not logged during it, so the AOF would restore
         // the keys.
         until(&worker, |worker| {
-            !is_data_partial(worker) || worker.node().shared.replication.is_replica()
+            !is_data_partial(worker) || worker.node().shared.history.is_replica()
         })
         .await;
-        drop_keys_while(&worker, &slots, |worker| !worker.node().shared.replication.is_replica())
-            .await;
+        drop_keys_while(&worker, &slots, |worker| !worker.node().shared.history.is_replica()).await;
         announce_slots_left(&mut worker.borrow_mut(), &slots);
         on_all_workers(&worker, move |worker| show_slots(worker, &slots)).await;
     });

@@ -1,26 +1,33 @@
-//! The calls from the engine into replication, persistence and the cluster.
+//! The calls from the engine and from persistence into the code that is built on them.
 
+use bytes::Bytes;
 use ringfort_core::command_table::{Command, SessionCommand, Spec};
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::resp::args::Args;
 use ringfort_engine::{AccountedMemory, ClusterHooks, Context, ReplicationHooks};
 use ringfort_script::FunctionFlags;
 use ringfort_server::{ConnectionId, Flow};
 
-use super::cluster::WorkerCluster;
-use super::replication::WorkerReplication;
-use super::worker::{Connection, DataNode, Worker};
 use crate::cluster::SlotMap;
+use crate::data::cluster::WorkerCluster;
+use crate::data::persistence::load::is_data_partial;
+use crate::data::persistence::{Dependents, ReplicaAddress};
+use crate::data::replication::ack::wake_ack_waiters;
 use crate::data::replication::buffer_limits::limit_buffers_to_container;
 use crate::data::replication::eviction::{may_evict_as_replica, note_replica_eviction};
+use crate::data::replication::full_sync::start_sync_if_due;
 use crate::data::replication::link::errors::note_primary_key_error;
-use crate::data::replication::load::is_data_partial;
+use crate::data::replication::link::receive::load_settled;
 use crate::data::replication::publish::log_grew;
-use crate::data::replication::serve::{psync, replconf};
+use crate::data::replication::serve::{add_payload, fail_payload, psync, replconf};
+use crate::data::replication::{WorkerReplication, link};
 use crate::data::restrictions::{check_restrictions, check_restrictions_of_script, check_role};
+use crate::data::slot_moves::target::arriving_keyspaces;
 use crate::data::slot_moves::throttle::throttle_for_export;
 use crate::data::slot_moves::{follow_propagated, follow_undone, gives_slots};
+use crate::data::worker::{Connection, DataNode, Worker, WorkerHandle};
 
 impl ReplicationHooks<DataNode> for WorkerReplication {
     fn run_command(
@@ -65,7 +72,7 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
 
     #[inline]
     fn is_snapshot_running(worker: &Worker) -> bool {
-        worker.node().replication.snapshot.is_running()
+        worker.node().persistence.snapshot().is_running()
     }
 
     fn may_evict_as_replica(worker: &Worker) -> bool {
@@ -124,5 +131,56 @@ impl ClusterHooks<DataNode> for WorkerCluster {
 
     fn on_rolled_back(worker: &mut Worker, database: usize, key: &[u8]) {
         follow_undone(worker, database, key);
+    }
+}
+
+impl Dependents for DataNode {
+    type Replay = link::Replay;
+
+    async fn hold_link(worker: &WorkerHandle) {
+        link::hold(worker).await;
+    }
+
+    fn begin_link_hold(worker: &mut Worker) {
+        link::begin_hold(worker);
+    }
+
+    fn end_link_hold(worker: &mut Worker) {
+        link::end_hold(worker);
+    }
+
+    fn send_snapshot(
+        worker: &mut Worker,
+        replica: ReplicaAddress,
+        pieces: Vec<Bytes>,
+        is_last: bool,
+        streamer: usize,
+    ) {
+        add_payload(worker, replica, pieces, is_last, streamer);
+    }
+
+    fn fail_snapshot(worker: &mut Worker, replica: ReplicaAddress) {
+        fail_payload(worker, replica);
+    }
+
+    fn on_snapshot_released(worker: &mut Worker) {
+        start_sync_if_due(worker);
+    }
+
+    fn on_aof_synced(worker: &mut Worker) {
+        wake_ack_waiters(worker);
+        link::acknowledge_sync(worker);
+    }
+
+    fn on_aof_disabled(worker: &mut Worker) {
+        wake_ack_waiters(worker);
+    }
+
+    fn on_streamed_batch_inserted(worker: &mut Worker, number: u64, bytes: usize) {
+        load_settled(worker, number, bytes);
+    }
+
+    fn imported_keys(worker: &mut Worker) -> impl Iterator<Item = &mut Keyspace> {
+        arriving_keyspaces(worker)
     }
 }

@@ -2,8 +2,8 @@
 
 use ringfort_server::tasks::tasks_on_all_workers;
 
-use super::worker::{Worker, WorkerHandle};
 use crate::cgroup;
+use crate::data::worker::{Worker, WorkerHandle};
 
 /// The fixed part of the margin that a container or machine must have above `maxmemory`: resident
 /// memory may reach 1.1 times `maxmemory` plus this much.
@@ -72,7 +72,7 @@ fn backlog_bytes(worker: &Worker) -> u64 {
     let config = &worker.node().config;
     let keeps_log = config.persistence.appendonly
         || config.replication.replicaof.0.is_some()
-        || worker.node().shared.replication.log.memory_bytes() > 0;
+        || worker.node().shared.history.log.memory_bytes() > 0;
     if keeps_log { config.replication.repl_backlog_size_bytes as u64 } else { 0 }
 }
 

@@ -6,11 +6,12 @@
 
 mod cluster;
 mod commands;
-mod file_sink;
-mod file_source;
+mod cron;
+mod history;
 mod hooks;
 mod maxmemory_warnings;
 mod peers;
+mod persistence;
 mod replication;
 mod restrictions;
 mod settings;

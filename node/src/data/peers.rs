@@ -8,10 +8,7 @@ use ringfort_net::{Stream, Token};
 use ringfort_server::input::{self, INPUT_PAUSE_BYTES};
 use ringfort_server::{CommandSource, ConnectionId, Flow, Wait, lookup_error};
 
-use super::replication::{PrimaryLink, ReplicaSession, take_link_output};
-use super::start::OWN_PORT;
-use super::worker::{Connection, DataNode, Worker};
-use crate::data::replication::append_only::replies::store_log;
+use crate::data::persistence::append_only::replies::store_log;
 use crate::data::replication::buffer_limits::snapshot_bytes_for;
 use crate::data::replication::link::stream::refuse_streamed;
 use crate::data::replication::link::{
@@ -19,6 +16,9 @@ use crate::data::replication::link::{
     settle_link,
 };
 use crate::data::replication::serve::{replica_send_completed, send_to_replica};
+use crate::data::replication::{PrimaryLink, ReplicaSession, take_link_output};
+use crate::data::start::OWN_PORT;
+use crate::data::worker::{Connection, DataNode, Worker};
 
 pub struct Peers;
 
@@ -92,7 +92,7 @@ impl PeerHooks<DataNode> for Peers {
     }
 
     fn replica_bytes(worker: &Worker, connection: &Connection) -> usize {
-        let end = worker.node().shared.replication.log.end();
+        let end = worker.node().shared.history.log.end();
         let Some(replica) = connection.kind().replica() else { return 0 };
         let log_bytes = replica.limited_bytes(end) as usize;
         log_bytes + snapshot_bytes_for(worker, replica.stage(), log_bytes)

@@ -8,7 +8,7 @@ use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::restriction;
 use ringfort_script::FunctionFlags;
 
-use crate::data::replication::load::check_loading;
+use crate::data::persistence::load::check_loading;
 use crate::data::worker::Worker;
 
 /// Fails if the node's state, such as loading or read-only, forbids the command. The checks run
@@ -21,7 +21,7 @@ pub fn check_restrictions<'s>(
     spec: &'s Spec,
     others: impl Iterator<Item = &'s Spec> + Clone,
 ) -> Result<(), Error> {
-    let restrictions = worker.node().shared.replication.restrictions.bits();
+    let restrictions = worker.node().shared.history.restrictions.bits();
     if restrictions == 0 || caller.is_primary {
         return Ok(());
     }
@@ -29,12 +29,12 @@ pub fn check_restrictions<'s>(
     let all = || std::iter::once(spec).chain(others.clone());
     let writes = all().any(|spec| spec.flags.contains(Flags::WRITE));
     let is_ping = matches!(spec.handler, Handler::Session(SessionCommand::Ping));
-    let follows = worker.node().shared.replication.is_replica();
+    let follows = worker.node().shared.history.is_replica();
     if has(restriction::UNSAVED) && !follows && (writes || is_ping) {
         return Err(Error::UNSAVED);
     }
     if has(restriction::UNWRITTEN) && !follows && (writes || is_ping) {
-        return Err(worker.node().shared.replication.append_only.error());
+        return Err(worker.node().shared.persistence.append_only.error());
     }
     if has(restriction::FEW_REPLICAS) && writes {
         return Err(Error::NO_REPLICAS);
@@ -49,7 +49,7 @@ pub fn check_restrictions<'s>(
         all().try_for_each(|spec| check_loading(worker, spec))?;
     }
     if follows && writes {
-        worker.node().shared.replication.has_local_writes.store(true, Relaxed);
+        worker.node().shared.history.has_local_writes.store(true, Relaxed);
     }
     Ok(())
 }
@@ -61,7 +61,7 @@ pub fn check_restrictions_of_script(
     flags: FunctionFlags,
     caller: Caller,
 ) -> Result<(), Error> {
-    let restrictions = worker.node().shared.replication.restrictions.bits();
+    let restrictions = worker.node().shared.history.restrictions.bits();
     if restrictions == 0 || caller.is_primary {
         return Ok(());
     }
@@ -77,7 +77,7 @@ pub fn check_restrictions_of_script(
         return Err(Error::UNSAVED);
     }
     if has(restriction::UNWRITTEN) && writes {
-        return Err(worker.node().shared.replication.append_only.error());
+        return Err(worker.node().shared.persistence.append_only.error());
     }
     if has(restriction::FEW_REPLICAS) && writes {
         return Err(Error::NO_REPLICAS);
@@ -89,11 +89,11 @@ pub fn check_restrictions_of_script(
 /// it has local writes. Tasks call this after locking their stripes: the node may have become a
 /// replica while the command waited, and the write would not be logged.
 pub fn check_role(worker: &Worker, caller: Caller, writes: bool) -> Result<(), Error> {
-    if writes && !caller.is_primary && worker.node().shared.replication.is_replica() {
+    if writes && !caller.is_primary && worker.node().shared.history.is_replica() {
         if worker.node().config.replication.replica_read_only {
             return Err(Error::READ_ONLY);
         }
-        worker.node().shared.replication.has_local_writes.store(true, Relaxed);
+        worker.node().shared.history.has_local_writes.store(true, Relaxed);
     }
     Ok(())
 }

@@ -12,13 +12,13 @@ use ringfort_server::facts::{Change, Fact, Version};
 use ringfort_server::tasks::blocking_io;
 use ringfort_server::{Client, OUTPUT_UNLIMITED_BYTES};
 
-use super::maxmemory_warnings;
-use super::worker::Worker;
 use crate::config::{self, Config, Directive, EvictionPolicy, RdbCompat, SetError};
 use crate::data::cluster::configure_cluster;
-use crate::data::replication::append_only::maintenance::configure_appender;
+use crate::data::maxmemory_warnings;
+use crate::data::persistence::append_only::maintenance::configure_appender;
+use crate::data::persistence::{Loading, append_only};
 use crate::data::replication::role::update_restrictions;
-use crate::data::replication::{Loading, append_only};
+use crate::data::worker::Worker;
 use crate::reconfigure::{Reconfigure, could_not_apply};
 
 pub fn engine_settings(config: &Config) -> Settings {
@@ -72,7 +72,7 @@ impl Reconfigure for Worker {
     }
 
     fn is_loading(&self) -> bool {
-        self.node().shared.replication.loading.mode.load(Relaxed) != Loading::NO
+        self.node().shared.persistence.loading.mode.load(Relaxed) != Loading::NO
     }
 
     async fn validate(

@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex};
 use ringfort_net::files::FileExecutor;
 use ringfort_server::facts::Fact;
 
-use super::replication::Replication;
-use super::shutdown::Shutdown;
 use crate::config::Config;
+use crate::data::history::History;
+use crate::data::persistence::Persistence;
+use crate::data::replication::Replication;
+use crate::data::shutdown::Shutdown;
 use crate::startup::Signals;
 
 pub struct Shared {
@@ -20,9 +22,9 @@ pub struct Shared {
     pub signals: Signals,
     /// The background executor that writes files, such as RDB snapshots, for the workers.
     pub files: FileExecutor,
-    /// The node's replication state. In its own `Arc`, so that it can outlive a borrow of the
-    /// worker.
-    pub replication: Arc<Replication>,
+    pub history: History,
+    pub replication: Replication,
+    pub persistence: Persistence,
 }
 
 impl Shared {
@@ -43,7 +45,9 @@ impl Shared {
         );
         Shared {
             server,
-            replication: Arc::new(Replication::new(replid, &engine)),
+            history: History::new(replid, &engine),
+            replication: Replication::new(workers),
+            persistence: Persistence::new(&engine.restrictions),
             engine: Arc::new(engine),
             config: Arc::new(Fact::new(config)),
             shutdown: Mutex::default(),

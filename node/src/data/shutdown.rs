@@ -11,15 +11,16 @@ use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_engine::locks::{all_stripes, lock_unless_busy};
-use ringfort_server::Role;
 use ringfort_server::calls::Answer;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
+use ringfort_server::{Role, lock};
 
 use crate::config::{NO_SHUTDOWN, ShutdownOn};
+use crate::data::persistence::load::is_data_partial;
+use crate::data::persistence::{append_only, snapshot};
 use crate::data::replication::ack::{request_last_acks, wake_ack_waiters};
-use crate::data::replication::load::is_data_partial;
-use crate::data::replication::{self, lock, next_ack};
+use crate::data::replication::{self, next_ack};
 use crate::data::shared::Shared;
 use crate::data::worker::{Client, Worker, WorkerHandle};
 use crate::startup::ShutdownSignal;
@@ -169,7 +170,7 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         }
         crate::warning!("{text} Exit anyway.");
     }
-    if replication::append_only::is_awaiting_base(worker, how.force).await {
+    if append_only::is_awaiting_base(worker, how.force).await {
         if !how.force {
             crate::warning!("Writing initial AOF, can't exit.");
             return false;
@@ -183,7 +184,7 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         crate::notice!("Saving the final RDB snapshot before exiting.");
         // Later writes would not be in any file.
         hold_writes(worker).await;
-        if let Err(error) = replication::save_before_all(worker).await {
+        if let Err(error) = snapshot::save_before_all(worker).await {
             if !how.force {
                 crate::warning!("Error trying to save the DB, can't exit: {error}");
                 return false;
@@ -195,9 +196,9 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         hold_writes(worker).await;
         replication::name_successor(worker).await;
     }
-    if shared.replication.append_only.appender().is_some() {
+    if shared.persistence.append_only.appender().is_some() {
         hold_writes(worker).await;
-        replication::append_only::end(worker).await;
+        append_only::end(worker).await;
     }
     // Stop accepting first, so that a client that sees its connection close cannot connect again.
     on_worker(worker, 0, |worker| worker.server_mut().sockets_mut().unlisten_all()).await;
@@ -225,29 +226,30 @@ async fn hold_writes(worker: &WorkerHandle) {
 /// `shutdown-timeout` expires, or the shutdown is hurried or aborted.
 async fn wait_for_replicas(worker: &WorkerHandle) {
     let shared = Arc::clone(&worker.borrow().node().shared);
-    let replication = &shared.replication;
+    let state = &shared;
     let timeout_s = worker.borrow().node().config.process.shutdown_timeout_seconds;
     let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + u64::from(timeout_s) * 1000;
     {
         let mut shutdown = lock(&shared.shutdown);
         if shutdown.now
             || timeout_s == 0
-            || replication.is_replica()
-            || replication.replicas().is_empty()
+            || state.history.is_replica()
+            || state.replication.replicas().is_empty()
         {
             return;
         }
         shutdown.deadline_ms = Some(deadline_ms);
     }
     hold_writes(worker).await;
-    let end = replication.log.end();
+    let end = state.history.log.end();
     // Do not append a GETACK if this node has become a replica meanwhile, or if a failover needs
     // this exact offset. Replicas also acknowledge unprompted, only later.
-    if !replication.is_replica() && !worker.borrow().server().pause().is_by(PauseBy::Failover) {
+    if !state.history.is_replica() && !worker.borrow().server().pause().is_by(PauseBy::Failover) {
         request_last_acks(&mut worker.borrow_mut());
     }
-    let behind =
-        || replication.online().iter().filter(|replica| replica.ack.load(Relaxed) < end).count();
+    let behind = || {
+        state.replication.online().iter().filter(|replica| replica.ack.load(Relaxed) < end).count()
+    };
     let waits = || {
         let shutdown = lock(&shared.shutdown);
         shutdown.stage == ShutdownStage::Waiting && !shutdown.now

@@ -13,15 +13,15 @@ use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::{self, CannotListen, Listen, Listeners};
 use ringfort_server::{Message, Role, Server, Settings, WorkerId, reactor};
 
-use super::cluster::{Control, NodeData, WorkerCluster, report_slots_with_keys};
-use super::maxmemory_warnings;
-use super::replication::{self, Loading};
-use super::settings::engine_settings;
-use super::shared::Shared;
-use super::worker::{DataNode, Worker, WorkerHandle};
 use crate::cluster::{self, SlotMap};
 use crate::config::{Config, LoadedConfig};
-use crate::data::replication::role::update_restrictions;
+use crate::data::cluster::{Control, NodeData, WorkerCluster, report_slots_with_keys};
+use crate::data::persistence::{Loading, PersistenceError, stored};
+use crate::data::replication::role::{begin_as_replica, update_restrictions};
+use crate::data::settings::engine_settings;
+use crate::data::shared::Shared;
+use crate::data::worker::{DataNode, Worker, WorkerHandle};
+use crate::data::{maxmemory_warnings, replication};
 use crate::{random, startup};
 
 /// The listener ID of the port that each worker has for itself with `cluster-shard-ports`.
@@ -139,7 +139,7 @@ fn start(
     listeners: Option<Listeners>,
     own_port: Vec<OwnedFd>,
     map: Option<Arc<SlotMap>>,
-    loaded: mpsc::Sender<Result<(), String>>,
+    loaded: mpsc::Sender<Result<(), PersistenceError>>,
 ) -> Start {
     Box::new(move |mut sockets, mailbox| {
         let is_first = listeners.is_some();
@@ -154,11 +154,11 @@ fn start(
 pub(super) fn restrict_until_loaded(shared: &Shared) {
     let config = shared.config.current();
     if let Some((host, port)) = &config.replication.replicaof.0 {
-        shared.replication.begin_as_replica(host.to_string(), *port);
+        begin_as_replica(shared, host.to_string(), *port);
     }
     if config.persistence.appendonly {
-        shared.replication.loading.begin(Loading::REFUSING, 0, shared.server.started_ms / 1000);
-        shared.replication.update_loading();
+        shared.persistence.loading.begin(Loading::REFUSING, 0, shared.server.started_ms / 1000);
+        shared.persistence.update_loading();
     }
 }
 
@@ -169,14 +169,21 @@ pub(super) fn create_worker(
     sockets: Sockets,
     mailbox: Mailbox<Message>,
     map: Option<Arc<SlotMap>>,
-    loaded: Option<mpsc::Sender<Result<(), String>>>,
+    loaded: Option<mpsc::Sender<Result<(), PersistenceError>>>,
 ) -> WorkerHandle {
     let config = shared.config.current();
     let (workers, settings) = (shared.engine.workers.len(), config.server_settings());
     let server = Server::new(workers, Arc::clone(&shared.server), settings, sockets, mailbox);
     let (engine, settings) = (Arc::clone(&shared.engine), engine_settings(&config));
     let cluster = map.map(|map| WorkerCluster::new(WorkerId::new(workers), map));
-    let node = DataNode { shared, config, replication: Default::default(), cluster };
+    let node = DataNode {
+        shared,
+        config,
+        replication: Default::default(),
+        persistence: Default::default(),
+        stream_database: 0,
+        cluster,
+    };
     let worker = Worker::new(server, engine, settings, node);
     let worker = Rc::new(RefCell::new(worker));
     if let Some(loaded) = loaded {
@@ -199,9 +206,9 @@ fn start_control(shared: Arc<Shared>, member: cluster::Member) -> Start {
 }
 
 /// Worker 0's startup task: loads the saved data, then connects to the configured primary, if any.
-async fn begin(worker: WorkerHandle, loaded: mpsc::Sender<Result<(), String>>) {
+async fn begin(worker: WorkerHandle, loaded: mpsc::Sender<Result<(), PersistenceError>>) {
     update_restrictions(&worker.borrow());
-    let result = replication::load_at_start(&worker).await;
+    let result = stored::load_at_start(&worker).await;
     if result.is_err() {
         worker.borrow().shared().server.shutting_down.store(true, Relaxed);
         worker.borrow_mut().post_all(|worker| worker.server_mut().stop());

@@ -15,20 +15,20 @@ use ringfort_server::facts::Version;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;
 
-use super::cluster::WorkerCluster;
-use super::commands;
-use super::peers::Peers;
-use super::replication::WorkerReplication;
-use super::shared::Shared;
 use crate::config::Config;
-use crate::data::cluster::{distrust_map_after_freeze, publish_on_bus};
-use crate::data::replication::append_only::replies::{keep_replies, serve_append_only};
-use crate::data::replication::cron::run_replication_cron;
+use crate::data::cluster::{WorkerCluster, distrust_map_after_freeze, publish_on_bus};
+use crate::data::commands;
+use crate::data::cron::run_replication_cron;
+use crate::data::peers::Peers;
+use crate::data::persistence::WorkerPersistence;
+use crate::data::persistence::append_only::replies::{keep_replies, serve_append_only};
+use crate::data::persistence::snapshot::produce_chunk;
+use crate::data::replication::WorkerReplication;
 use crate::data::replication::link::errors::note_primary_error;
 use crate::data::replication::link::forget_link;
 use crate::data::replication::publish::{append_held, replicate_keyless};
 use crate::data::replication::serve::{forget_replica, has_log_to_send, list_readers};
-use crate::data::replication::snapshot::produce_chunk;
+use crate::data::shared::Shared;
 use crate::data::shutdown::signalled;
 
 pub type Worker = ringfort_engine::Worker<DataNode>;
@@ -45,6 +45,9 @@ pub struct DataNode {
     pub shared: Arc<Shared>,
     pub config: Arc<Version<Config>>,
     pub replication: WorkerReplication,
+    pub persistence: WorkerPersistence,
+    /// The database currently selected in the primary's stream. Used only on worker 0.
+    pub stream_database: usize,
     /// `None` if cluster mode is off.
     pub cluster: Option<WorkerCluster>,
 }
@@ -89,7 +92,7 @@ impl ringfort_engine::Node for DataNode {
                 list_readers(worker);
                 serve_append_only(worker);
             }
-            ServiceEvent::AfterFlush if worker.node().replication.snapshot.has_work() => {
+            ServiceEvent::AfterFlush if worker.node().persistence.snapshot().has_work() => {
                 // Submit the replies now, so that they do not wait for the next snapshot chunk.
                 // If the driver is broken, the next iteration reports that.
                 let _ = worker.server_mut().sockets_mut().iterate();
@@ -118,19 +121,21 @@ impl ringfort_engine::Node for DataNode {
 
     #[inline]
     fn has_work(worker: &Worker) -> bool {
-        let DataNode { shared, replication, .. } = worker.node();
-        replication.snapshot.has_work()
+        let DataNode { shared, persistence, .. } = worker.node();
+        persistence.snapshot().has_work()
             || has_log_to_send(worker)
-            || replication.kept.has_news(&shared.replication.append_only)
+            || persistence.held_replies().has_news(&shared.persistence.append_only)
     }
 
     fn sleep(worker: &mut Worker, until_us: u64, tasks: &Tasks) -> io::Result<()> {
         let (node, server, _) = worker.parts();
-        let (shared, replication) = (&node.shared.replication, &node.replication);
+        let (shared, replication) = (&node.shared, &node.replication);
         let (reads, seen) = (!replication.readers.is_empty(), replication.log_end_seen);
-        let (kept, id) = (&replication.kept, server.id());
-        let is_woken =
-            || reads && shared.log.end() != seen || kept.has_news_or_waits(&shared.append_only, id);
+        let (kept, id) = (node.persistence.held_replies(), server.id());
+        let is_woken = || {
+            reads && shared.history.log.end() != seen
+                || kept.has_news_or_waits(&shared.persistence.append_only, id)
+        };
         server.sleep(until_us, tasks, is_woken)
     }
 
@@ -141,7 +146,7 @@ impl ringfort_engine::Node for DataNode {
 
 /// Publishes how many bytes of old values this worker holds for a running snapshot.
 fn publish_handed_over_bytes(worker: &Worker) {
-    let is_running = worker.node().replication.snapshot.is_running();
+    let is_running = worker.node().persistence.snapshot().is_running();
     let bytes = if is_running { handed_over_bytes(worker.keyspace()) } else { 0 };
     worker.shared().workers[worker.server().id()].handed_over_bytes.store(bytes, Relaxed);
 }

@@ -180,7 +180,7 @@ async fn random_key(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
     let size = OwnedArgs::new([&b"DBSIZE"[..]]);
     let sizes = join_all(nodes.iter().map(|node| ask_node(client, node, &size))).await;
     let sizes: Vec<i64> =
-        sizes.into_iter().map(|size| Ok(integer(&size?))).collect::<Result<_, _>>()?;
+        sizes.into_iter().map(|size| Ok(integer(&size?))).collect::<Result<_, Error>>()?;
     let all = sizes.iter().sum::<i64>() as u64;
     for _ in 0..ATTEMPTS {
         let drawn = u64::from_ne_bytes(crate::random::bytes()).checked_rem(all);

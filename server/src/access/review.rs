@@ -11,7 +11,7 @@ use ringfort_core::resp::args::OwnedArgs;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::state::{Connection, Unblock};
-use crate::features::subscribe::{Change, word};
+use crate::connection::subscription::{Change, word};
 use crate::features::tracking;
 use crate::role::close::kill;
 use crate::role::operations::Role;

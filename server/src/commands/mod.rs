@@ -6,6 +6,7 @@ mod latency;
 mod lolwut;
 mod session;
 mod slowlog;
+pub mod subscribe;
 
 use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;

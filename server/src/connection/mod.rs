@@ -9,4 +9,5 @@ pub mod outgoing_peer;
 pub mod peer_handler;
 pub mod push;
 pub mod state;
+pub mod subscription;
 pub mod table;

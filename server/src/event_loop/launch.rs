@@ -18,24 +18,42 @@ const WINDOW_MESSAGES: u32 = 1024;
 /// ([`reactor::run`](crate::reactor::run)).
 pub type Start = Box<dyn FnOnce(Sockets, Mailbox<Message>) -> io::Result<()> + Send>;
 
+#[derive(Debug, thiserror::Error)]
+pub enum LaunchError {
+    #[error("Can't create the mailboxes of the workers: {0}")]
+    Mailboxes(io::Error),
+    #[error("Can't create the worker threads: {0}")]
+    Threads(io::Error),
+}
+
+/// The reason why a worker has stopped before the shutdown.
+#[derive(Debug, thiserror::Error)]
+pub enum WorkerError {
+    /// Its driver could not be created, or has failed.
+    #[error(transparent)]
+    Driver(io::Error),
+    #[error("the thread panicked")]
+    Panicked,
+}
+
 /// A handle to the running workers of the process.
 pub struct Running {
-    workers: cpu::Workers<Result<(), String>>,
+    workers: cpu::Workers<Result<(), WorkerError>>,
     wakers: Arc<[Waker]>,
 }
 
 /// Starts one worker per entry of `starts`, numbered in that order. The threads are named after
 /// `name` and pinned to `cpus`, as far as that list goes. Returns once each has its driver, or
-/// the process is shutting down because one could not get it. The error is a message for the log.
+/// the process is shutting down because one could not get it.
 pub fn launch(
     name: &str,
     cpus: &[usize],
     shared: &Arc<Shared>,
     starts: Vec<Start>,
-) -> Result<Running, String> {
+) -> Result<Running, LaunchError> {
     assert_eq!(starts.len(), shared.workers.len(), "the drivers wait for every worker");
-    let mailboxes = mesh::<Message>(starts.len(), WINDOW_MESSAGES)
-        .map_err(|error| format!("Can't create the mailboxes of the workers: {error}"))?;
+    let mailboxes =
+        mesh::<Message>(starts.len(), WINDOW_MESSAGES).map_err(LaunchError::Mailboxes)?;
     let wakers: Arc<[Waker]> = mailboxes.iter().map(|mailbox| mailbox.waker().clone()).collect();
     shared.base_memory_bytes.store(ringfort_heap::bytes_of_other_threads() as i64, Relaxed);
     // Each worker drops its sender once it has created its driver or failed to.
@@ -54,17 +72,16 @@ pub fn launch(
                 Ok(sockets) => sockets,
                 // Another worker has already failed, for the same reason, so report it only once.
                 Err(_) if stop_all() => return Ok(()),
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(WorkerError::Driver(error)),
             };
             drop(begins);
             start(sockets, mailbox).map_err(|error| {
                 stop_all();
-                error.to_string()
+                WorkerError::Driver(error)
             })
         }
     });
-    let workers = cpu::spawn_workers(name, cpus, starts.collect())
-        .map_err(|error| format!("Can't create the worker threads: {error}"))?;
+    let workers = cpu::spawn_workers(name, cpus, starts.collect()).map_err(LaunchError::Threads)?;
     drop(begins);
     let _ = begun.recv();
     if let Some(notice) = shared.drivers.fallback_notice() {
@@ -81,13 +98,13 @@ impl Running {
     }
 
     /// Waits for all workers to stop. Returns the number and error of each one that failed.
-    pub fn join(self) -> Vec<(usize, String)> {
+    pub fn join(self) -> Vec<(usize, WorkerError)> {
         let results = self.workers.join().into_iter().enumerate();
         results
             .filter_map(|(worker, result)| match result {
                 Some(Ok(())) => None,
                 Some(Err(error)) => Some((worker, error)),
-                None => Some((worker, "the thread panicked".to_owned())),
+                None => Some((worker, WorkerError::Panicked)),
             })
             .collect()
     }

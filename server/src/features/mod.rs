@@ -6,5 +6,4 @@ pub mod memory;
 pub mod monitor;
 pub mod outgoing;
 pub mod pause;
-pub mod subscribe;
 pub mod tracking;

@@ -19,7 +19,7 @@ use crate::connection::id::ConnectionId;
 use crate::connection::state::Connection;
 use crate::role::operations::Role;
 use crate::support::message::{Message, WorkerId};
-use crate::support::os_error::os_error_text;
+use crate::support::os_error::OsError;
 
 pub use crate::support::executor::{Tasks, next_iteration};
 
@@ -104,14 +104,12 @@ pub async fn blocking<R: Role, T: Send + 'static>(
     Ok(ringfort_net::blocking::run(&waker, "ringfort-blocks", work)?.await)
 }
 
-/// Runs blocking I/O on a separate thread. An error is returned as the operating system's message,
-/// without its number, as Redis shows it.
+/// Runs blocking I/O on a separate thread.
 pub async fn blocking_io<R: Role, T: Send + 'static>(
     worker: &Handle<R>,
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
-) -> Result<T, String> {
-    let done = blocking(worker, work).await.and_then(|done| done);
-    done.map_err(|error| os_error_text(&error))
+) -> Result<T, OsError> {
+    Ok(blocking(worker, work).await??)
 }
 
 /// The sending end of a reply to a task, which may be on another worker.

@@ -11,9 +11,9 @@ use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::text::number;
 use ringfort_server::tasks::{call_on, on_all_workers, task_at};
 
-use super::slot_stats;
 use crate::cluster::{self, KeyCounts};
 use crate::data::cluster::{Control, close_slot, drop_keys, parse_slot, tell_control};
+use crate::data::commands::slot_stats;
 use crate::data::replication::publish::replicate_set_slot;
 use crate::data::slot_moves::sync_slots;
 use crate::data::slot_moves::target::arriving_keyspaces;

@@ -12,6 +12,7 @@ use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
 
 use crate::cluster;
 use crate::data::cluster::is_gone;
+use crate::data::persistence::{append_only, stored};
 use crate::data::replication::publish::replicate_keyless;
 use crate::data::worker::{Client, Worker};
 
@@ -99,7 +100,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         if client.inside {
             return Err(Error::new("ERR DEBUG LOADAOF inside MULTI is not supported by this node"));
         }
-        let loaded = crate::data::replication::append_only::reload(&client.worker).await;
+        let loaded = append_only::reload(&client.worker).await;
         return match loaded {
             Ok(()) => ok(),
             Err(error) => {
@@ -129,7 +130,7 @@ async fn reload(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
             return Err(Error::new("ERR DEBUG RELOAD only supports the NOSAVE option."));
         }
     }
-    crate::data::replication::reload(&client.worker, saves).await?;
+    stored::reload(&client.worker, saves).await?;
     Ok(client.reply(|reply| reply.ok()))
 }
 

@@ -14,8 +14,8 @@ use ringfort_server::conditions::until;
 use ringfort_server::tasks::{call_on, on_all_workers, tasks_on_all_workers};
 
 use crate::data::cluster::{count_keys, count_keys_unlocked, is_gone};
-use crate::data::replication;
-use crate::data::replication::load::is_data_partial;
+use crate::data::persistence::load::is_data_partial;
+use crate::data::persistence::snapshot;
 use crate::data::replication::publish::publish_apart;
 use crate::data::worker::{Client, Worker};
 
@@ -209,7 +209,7 @@ async fn flush(
         return Err(error);
     }
     if database.is_none() {
-        replication::give_up_background_save(&mut client.worker.borrow_mut());
+        snapshot::give_up_background_save(&mut client.worker.borrow_mut());
     }
     let flush = move |worker: &mut Worker| {
         let detached: Vec<DetachedTables> = match database {
@@ -243,7 +243,7 @@ async fn replace_file(client: &Client) {
     let worker = client.worker.clone();
     let save = async move {
         // A failure has already been logged, and the flush itself succeeded.
-        let _ = replication::save_before_all(&worker).await;
+        let _ = snapshot::save_before_all(&worker).await;
     };
     if client.inside || client.caller.is_primary {
         client.worker.borrow_mut().server_mut().spawn(save);

@@ -83,7 +83,7 @@ async fn stats(client: &Client) -> Vec<u8> {
         int(reply, "clients.slaves", 0);
         int(reply, "clients.normal", clients_bytes as u64);
         int(reply, "cluster.links", 0);
-        int(reply, "aof.buffer", worker.node().shared.replication.append_only.unwritten_bytes());
+        int(reply, "aof.buffer", worker.node().shared.persistence.append_only.unwritten_bytes());
         int(reply, "lua.caches", 0);
         int(reply, "functions.caches", 0);
         for (at, database) in &filled {

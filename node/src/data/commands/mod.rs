@@ -20,8 +20,8 @@ use ringfort_engine::locks::all_stripes;
 use ringfort_server::access::changes_users;
 use ringfort_server::commands::run as run_on_clients;
 
-use super::replication::writes_settled;
-use super::shutdown;
+use crate::data::replication::writes_settled;
+use crate::data::shutdown;
 use crate::data::worker::Client;
 use crate::{acl, reconfigure};
 

@@ -9,14 +9,15 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::text::number;
 use ringfort_replication::failover::REPLICAOF_REFUSED;
-use ringfort_server::Unblock;
+use ringfort_server::{Unblock, lock};
 
+use crate::data::persistence::append_only::replies::await_sync;
+use crate::data::persistence::append_only::rewrite::start_rewrite;
+use crate::data::persistence::snapshot;
+use crate::data::persistence::snapshot::save::start_save;
 use crate::data::replication::ack::{replicas_at, replicas_synced_at, request_acks};
-use crate::data::replication::append_only::replies::await_sync;
-use crate::data::replication::append_only::rewrite::start_rewrite;
 use crate::data::replication::failover::is_failing_over;
-use crate::data::replication::snapshot::save::start_save;
-use crate::data::replication::{self, NextAck, lock, next_ack};
+use crate::data::replication::{self, NextAck, next_ack};
 use crate::data::worker::{Client, Connection, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -38,7 +39,7 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
 /// promotes it.
 async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
-    let replication = Arc::clone(&client.worker.borrow().node().shared.replication);
+    let shared = Arc::clone(&client.worker.borrow().node().shared);
     if is_failing_over(&client.worker.borrow()) {
         return Err(REPLICAOF_REFUSED);
     }
@@ -47,7 +48,7 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
     };
     let user = client.with_connection(describe).unwrap_or_default();
     if args.is(1, "no") && args.is(2, "one") {
-        let was_replica = replication.is_replica();
+        let was_replica = shared.history.is_replica();
         replication::become_primary(&client.worker).await;
         if was_replica {
             crate::notice!("MASTER MODE enabled (user request from '{user}')");
@@ -61,10 +62,10 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
     let port = port.ok_or(Error::new("ERR Invalid master port"))?;
     let host = String::from_utf8_lossy(args.at(1)).into_owned();
     {
-        let link = replication.link();
+        let link = shared.replication.link();
         let is_same = link.host.eq_ignore_ascii_case(&host) && link.port == port;
         // Repeating the command on a replica that has given up makes it retry.
-        if replication.is_replica() && is_same && link.refused.is_none() {
+        if shared.history.is_replica() && is_same && link.refused.is_none() {
             crate::notice!(
                 "REPLICAOF would result into synchronization with the master we are already connected with. No operation performed."
             );
@@ -85,7 +86,7 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
 async fn wait(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
     let worker = &client.worker;
-    if worker.borrow().node().shared.replication.is_replica() {
+    if worker.borrow().node().shared.history.is_replica() {
         return Err(Error::new(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is \
              configured to be writable (which is not the default) writes to replicas are just local and are not \
@@ -115,8 +116,8 @@ async fn wait_for_disks(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         return Err(Error::new("ERR value is out of range, must be positive"));
     }
     let timeout_ms = timeout_ms(args.at(3), client.now)?;
-    let replication = Arc::clone(&client.worker.borrow().node().shared.replication);
-    if replication.is_replica() {
+    let shared = Arc::clone(&client.worker.borrow().node().shared);
+    if shared.history.is_replica() {
         return Err(Error::new(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local \
              and are not propagated.",
@@ -130,9 +131,9 @@ async fn wait_for_disks(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
     }
     let (is_synced, count) = acknowledged(client, timeout_ms, |worker, offset| {
         await_sync(worker);
-        let is_synced = replication.append_only.synced() >= Some(offset);
+        let is_synced = shared.persistence.append_only.synced() >= Some(offset);
         if local > 0 && !is_synced {
-            replication.append_only.appender().inspect(|appender| appender.hurry());
+            shared.persistence.append_only.appender().inspect(|appender| appender.hurry());
         }
         let count = replicas_synced_at(worker, offset);
         let gives_up = local > 0 && !worker.node().config.persistence.appendonly;
@@ -174,7 +175,7 @@ async fn acknowledged<T>(
         let mut worker = worker.borrow_mut();
         worker.publish_propagated();
         // All of this connection's writes have been answered, so they are in the log.
-        if wrote { worker.node().shared.replication.log.end() } else { 0 }
+        if wrote { worker.node().shared.history.log.end() } else { 0 }
     };
     let (found, is_enough) = look(&mut worker.borrow_mut(), target);
     if is_enough || client.inside {
@@ -190,7 +191,7 @@ async fn acknowledged<T>(
         let ended = client.with_connection(|worker, connection| {
             connection.end_blocking();
             call.into_iter().for_each(|call| connection.block_on(call));
-            let is_replica = worker.node().shared.replication.is_replica();
+            let is_replica = worker.node().shared.history.is_replica();
             if is_replica {
                 connection.close_after_reply();
             }
@@ -218,10 +219,10 @@ async fn acknowledged<T>(
 
 fn role(client: &Client) -> Vec<u8> {
     let worker = client.worker.borrow();
-    let replication = &worker.node().shared.replication;
-    let offset = replication.log.end() as i64;
-    if replication.is_replica() {
-        let link = replication.link();
+    let shared = &worker.node().shared;
+    let offset = shared.history.log.end() as i64;
+    if shared.history.is_replica() {
+        let link = shared.replication.link();
         return client.reply(|reply| {
             reply.array(5);
             reply.text("slave");
@@ -231,7 +232,7 @@ fn role(client: &Client) -> Vec<u8> {
             reply.int(if link.is_up() { offset } else { -1 });
         });
     }
-    let replicas = replication.online();
+    let replicas = shared.replication.online();
     client.reply(|reply| {
         reply.array(3);
         reply.text("master");
@@ -250,11 +251,11 @@ const SAVE_UNDER_WAY: Error = Error::new("ERR Background save already in progres
 
 async fn save(client: &Client) -> Result<Vec<u8>, Error> {
     let saving =
-        lock(&client.worker.borrow().node().shared.replication.snapshot).saving_since_ms.is_some();
+        lock(&client.worker.borrow().node().shared.persistence.snapshot).saving_since_ms.is_some();
     if saving {
         return Err(SAVE_UNDER_WAY);
     }
-    match replication::save(&client.worker).await {
+    match snapshot::save(&client.worker).await {
         Ok(()) => Ok(client.reply(|reply| reply.ok())),
         Err(error) => Err(Error::text(format!("ERR {error}"))),
     }
@@ -268,7 +269,7 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
         _ => return Err(Error::SYNTAX),
     };
     let mut worker = client.worker.borrow_mut();
-    if lock(&worker.node().shared.replication.snapshot).saving_since_ms.is_some() {
+    if lock(&worker.node().shared.persistence.snapshot).saving_since_ms.is_some() {
         return Err(SAVE_UNDER_WAY);
     }
     if client.inside || !start_save(&mut worker) {
@@ -280,7 +281,7 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
                  schedule a BGSAVE whenever possible.",
             ));
         }
-        lock(&worker.node().shared.replication.snapshot).scheduled = true;
+        lock(&worker.node().shared.persistence.snapshot).scheduled = true;
         return Ok(client.reply(|reply| reply.simple("Background saving scheduled")));
     }
     Ok(client.reply(|reply| reply.simple("Background saving started")))
@@ -288,12 +289,12 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
 
 fn background_rewrite(client: &Client) -> Result<Vec<u8>, Error> {
     let mut worker = client.worker.borrow_mut();
-    let replication = Arc::clone(&worker.node().shared.replication);
-    if lock(&replication.append_only.report).since_ms.is_some() {
+    let shared = Arc::clone(&worker.node().shared);
+    if lock(&shared.persistence.append_only.report).since_ms.is_some() {
         return Err(Error::new("ERR Background append only file rewriting already in progress"));
     }
     if client.inside || !start_rewrite(&mut worker) {
-        lock(&replication.append_only.report).schedule(true);
+        lock(&shared.persistence.append_only.report).schedule(true);
         return Ok(client.reply(|reply| {
             reply.simple("Background append only file rewriting scheduled");
         }));
@@ -304,7 +305,7 @@ fn background_rewrite(client: &Client) -> Result<Vec<u8>, Error> {
 /// LASTSAVE: the Unix time of the last save or, as in Redis, of startup if there has been none.
 fn last_save(client: &Client) -> Vec<u8> {
     let worker = client.worker.borrow();
-    let saved_s = lock(&worker.node().shared.replication.snapshot).last_save_s;
+    let saved_s = lock(&worker.node().shared.persistence.snapshot).last_save_s;
     let started_s = worker.shared().server.started_ms / 1000;
     client.reply(|reply| reply.int(if saved_s > 0 { saved_s } else { started_s }))
 }

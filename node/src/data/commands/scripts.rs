@@ -9,14 +9,14 @@ use ringfort_core::resp::Reply;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::text::glob::{self, Case};
 use ringfort_engine::scripts::{
-    BUSY_EVAL, Functions, Library, LibraryPolicy, Source, check_library, check_script, digest,
-    read_digest, write_digest,
+    BUSY_EVAL, Functions, Library, LibraryPolicy, Source, SourceError, check_library, check_script,
+    digest, read_digest, write_digest,
 };
 use ringfort_server::tasks::on_all_workers;
 use ringfort_server::{facts, lock};
 
+use crate::data::persistence::snapshot::rdb_version;
 use crate::data::replication::publish::replicate_keyless;
-use crate::data::replication::snapshot::rdb_version;
 use crate::data::worker::{Client, Worker};
 
 pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -97,11 +97,11 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
             let policy =
                 if parts.len() > 3 { LibraryPolicy::Replace } else { LibraryPolicy::Append };
             let source = parts.at(parts.len() - 1);
-            let (name, _) = ringfort_script::read_library(source).map_err(failure)?;
+            let (name, _) = ringfort_script::read_library(source).map_err(SourceError::Invalid)?;
             // Check the name before running the library's code too, so that this error takes
             // precedence.
-            all.check_name(&name, policy).map_err(failure)?;
-            let library = check_library(source, is_new).map_err(failure)?;
+            all.check_name(&name, policy)?;
+            let library = check_library(source, is_new)?;
             let add = |all: &Functions| {
                 all.check_name(&name, policy)?;
                 all.with(vec![library], policy)
@@ -113,7 +113,7 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
             let name = String::from_utf8_lossy(&parts[2]).into_owned();
             let remove = |all: &Functions| {
                 let mut all = all.clone();
-                all.remove(&name).then_some(all).ok_or("Library not found".to_owned())
+                all.remove(&name).then_some(all).ok_or(SourceError::UnknownLibrary)
             };
             change(&client, args, remove).await?;
             Ok(client.reply(|reply| reply.ok()))
@@ -148,29 +148,25 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
 
 fn libraries_of_dump(dump: &[u8], is_new: bool) -> Result<Vec<Library>, Error> {
     let (payload, _) = dump::unsealed(dump).map_err(|_| Error::BAD_PAYLOAD)?;
-    read_libraries(payload, is_new).map_err(failure)
+    read_libraries(payload, is_new).map_err(Error::from)
 }
 
 /// Checks that the library code in a FUNCTION LOAD or FUNCTION RESTORE read from an AOF would load,
 /// without installing it. Other subcommands pass.
 pub(super) fn check_stored_libraries(args: &Args) -> Result<(), Error> {
     if args.is(1, "load") {
-        check_library(args.at(args.len() - 1), false).map_err(failure)?;
+        check_library(args.at(args.len() - 1), false)?;
     } else if args.is(1, "restore") {
         libraries_of_dump(args.at(2), false)?;
     }
     Ok(())
 }
 
-fn failure(text: String) -> Error {
-    Error::text(format!("ERR {text}"))
-}
-
 /// Applies a change to the function libraries and propagates it to replicas.
 async fn change(
     client: &Client,
     args: &OwnedArgs,
-    change: impl FnOnce(&Functions) -> Result<Functions, String>,
+    change: impl FnOnce(&Functions) -> Result<Functions, SourceError>,
 ) -> Result<(), Error> {
     let fact = Arc::clone(&client.worker.borrow().shared().functions);
     let mut change_of = facts::begin(&fact).await;
@@ -181,7 +177,7 @@ async fn change(
         change_of = facts::begin(&fact).await;
     }
     client.check_role(true)?;
-    let changed = change(&change_of.current()).map_err(failure)?;
+    let changed = change(&change_of.current())?;
     // No notification is needed: each worker reads the current libraries when it runs a function.
     change_of.put(&client.worker, changed, |_: &mut Worker, _| {}).await;
     client.worker.borrow_mut().keyspace_mut().stats.dirty += 1;
@@ -193,19 +189,20 @@ async fn change(
     Ok(())
 }
 
-fn read_libraries(payload: &[u8], is_new: bool) -> Result<Vec<Library>, String> {
+fn read_libraries(payload: &[u8], is_new: bool) -> Result<Vec<Library>, Error> {
     let mut input = Input::new(payload);
     let mut libraries = Vec::new();
     while input.position() < payload.len() {
         match input.byte() {
             Ok(opcode::FUNCTION) => {}
             Ok(opcode::FUNCTION_PRE_GA) => {
-                return Err("Pre-GA function format not supported".to_owned());
+                return Err(Error::new("ERR Pre-GA function format not supported"));
             }
-            _ => return Err("given type is not a function".to_owned()),
+            _ => return Err(Error::new("ERR given type is not a function")),
         }
         let source = string::parse_bytes(&mut input);
-        let source = source.map_err(|_| "failed loading the given functions payload".to_owned())?;
+        let source =
+            source.map_err(|_| Error::new("ERR failed loading the given functions payload"))?;
         libraries.push(check_library(&source, is_new)?);
     }
     Ok(libraries)

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
-use ringfort_server::Role;
 use ringfort_server::calls::Answer;
+use ringfort_server::{Role, lock};
 
-use super::{ReplicaStage, Replication, lock};
+use crate::data::replication::ReplicaStage;
 use crate::data::replication::publish::{append_keyless, log_grew};
+use crate::data::shared::Shared;
 use crate::data::worker::{Worker, WorkerHandle};
 
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
@@ -60,14 +61,14 @@ pub fn request_acks(worker: &mut Worker) {
 /// stream itself. The request advances the log's end, which the caller must account for.
 pub fn request_last_acks(worker: &mut Worker) {
     worker.publish_propagated();
-    worker.node().shared.replication.log.append_keyless(GETACK);
+    worker.node().shared.history.log.append_keyless(GETACK);
     log_grew(worker);
 }
 
 /// A wait for the next acknowledgement from any replica; see [`next_ack`].
 pub struct NextAck {
     worker: WorkerHandle,
-    replication: Arc<Replication>,
+    shared: Arc<Shared>,
     /// The index of the worker that waits for a replica's acknowledgement, and the ID of its
     /// one-shot wait.
     call: (usize, u64),
@@ -87,10 +88,10 @@ pub fn next_ack(worker: &WorkerHandle, deadline_ms: Option<u64>) -> Option<NextA
     if let Some(deadline_ms) = deadline_ms {
         borrowed.server_mut().calls_mut().limit(number, deadline_ms.saturating_mul(1000));
     }
-    let replication = Arc::clone(&borrowed.node().shared.replication);
+    let shared = Arc::clone(&borrowed.node().shared);
     let call = (borrowed.server().id(), number);
-    lock(&replication.acks.0).insert(call);
-    Some(NextAck { worker: worker.clone(), replication, call, answer })
+    lock(&shared.replication.acks.0).insert(call);
+    Some(NextAck { worker: worker.clone(), shared, call, answer })
 }
 
 impl NextAck {
@@ -109,7 +110,7 @@ impl NextAck {
 /// without replicas nothing else would ever remove them.
 impl Drop for NextAck {
     fn drop(&mut self) {
-        lock(&self.replication.acks.0).remove(&self.call);
+        lock(&self.shared.replication.acks.0).remove(&self.call);
         self.worker.borrow_mut().server_mut().calls_mut().forget(self.call.1);
     }
 }

@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_engine::AccountedMemory;
 use ringfort_server::Role;
 
-use super::session::ReplicaStage;
-use super::snapshot;
 use crate::cgroup;
+use crate::data::persistence::snapshot;
+use crate::data::replication::session::ReplicaStage;
 use crate::data::worker::Worker;
 
 /// The part of a container's memory limit that is set aside for resident memory outside
@@ -74,7 +74,7 @@ pub fn limit_buffers_to_container(worker: &mut Worker, accounted: AccountedMemor
 }
 
 fn close_lagging_replicas(worker: &mut Worker, bytes_max: u64) {
-    let log_end = worker.node().shared.replication.log.end();
+    let log_end = worker.node().shared.history.log.end();
     let lagging = worker.server().connections().iter().filter_map(|(index, connection)| {
         let replica = connection.kind().replica()?;
         let (bytes, name) = (replica.limited_bytes(log_end), replica.shared.as_ref()?.name());

@@ -14,19 +14,19 @@ use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_engine::Context;
 
-use super::Loading;
+use crate::data::persistence::Loading;
 use crate::data::worker::Worker;
 
 /// Whether this node is a replica that may evict now. It may not during a load: the new data
 /// counts as used memory, and with `swapdb` it would push out the data that is still served.
 pub fn may_evict_as_replica(worker: &Worker) -> bool {
     is_evicting_replica(worker)
-        && worker.node().shared.replication.loading.mode.load(Relaxed) == Loading::NO
+        && worker.node().shared.persistence.loading.mode.load(Relaxed) == Loading::NO
 }
 
 /// Records that this replica has evicted keys. Call this before their stripes are unlocked.
 pub fn note_replica_eviction(worker: &Worker) {
-    let has_evicted = &worker.node().shared.replication.has_evicted;
+    let has_evicted = &worker.node().shared.history.has_evicted;
     if !has_evicted.load(Relaxed) && !has_evicted.swap(true, Relaxed) {
         crate::notice!(
             "This replica is over maxmemory and evicts keys that its primary still has \
@@ -38,7 +38,7 @@ pub fn note_replica_eviction(worker: &Worker) {
 /// Whether eviction may have removed keys that the primary has. The configuration counts too,
 /// because an earlier process may have evicted them and then written the RDB or AOF base.
 pub(super) fn may_lack_keys(worker: &Worker) -> bool {
-    is_evicting_replica(worker) || worker.node().shared.replication.has_evicted.load(Relaxed)
+    is_evicting_replica(worker) || worker.node().shared.history.has_evicted.load(Relaxed)
 }
 
 /// Evicts the keys of a replicated write that has failed, while their stripes are still locked
@@ -60,7 +60,7 @@ pub(super) fn drop_keys_of_failed(worker: &mut Worker, command: &Command, contex
         }
     }
     if has_removed {
-        worker.node().shared.replication.has_evicted.store(true, Relaxed);
+        worker.node().shared.history.has_evicted.store(true, Relaxed);
     }
 }
 

@@ -8,11 +8,13 @@ use ringfort_core::error::Error;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_engine::locks::lock_all;
 use ringfort_replication::failover::{Command, FailoverAction, FailoverStage, Replica};
+use ringfort_server::lock;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::on_all_workers;
 
-use super::{Replication, lock, next_ack};
 use crate::data::replication::ack::request_last_acks;
+use crate::data::replication::next_ack;
+use crate::data::shared::Shared;
 use crate::data::worker::{Client, Worker, WorkerHandle};
 
 /// Returns the value of INFO's `master_failover_state`.
@@ -21,8 +23,8 @@ pub fn failover_word(worker: &Worker) -> &'static str {
 }
 
 /// Returns the connected replicas in the form that the state machine of the FAILOVER command takes.
-fn replicas(replication: &Replication) -> Vec<Replica> {
-    let all = replication.replicas();
+fn replicas(shared: &Shared) -> Vec<Replica> {
+    let all = shared.replication.replicas();
     all.iter()
         .map(|replica| Replica {
             host: lock(&replica.address).clone(),
@@ -38,14 +40,14 @@ fn replicas(replication: &Replication) -> Vec<Replica> {
 pub async fn command(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let worker = &client.worker;
     let command = Command::parse(&args.args())?;
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    let shared = Arc::clone(&worker.borrow().node().shared);
     let now_ms = ringfort_net::clock::monotonic_us() / 1000;
-    let known = replicas(&replication);
-    let follows = replication.is_replica();
-    lock(&replication.failover).handle_command(command, follows, &known, now_ms)?;
+    let known = replicas(&shared);
+    let follows = shared.history.is_replica();
+    lock(&shared.replication.failover).handle_command(command, follows, &known, now_ms)?;
     run_actions(worker).await;
-    if lock(&replication.failover).stage() == FailoverStage::WaitingForSync {
-        let handle = Arc::clone(&replication);
+    if lock(&shared.replication.failover).stage() == FailoverStage::WaitingForSync {
+        let handle = Arc::clone(&shared);
         let mut borrowed = worker.borrow_mut();
         let watched = borrowed.server().handle();
         borrowed.server_mut().spawn(watch(watched, handle));
@@ -55,20 +57,20 @@ pub async fn command(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
 
 /// Feeds replica acknowledgements and timeouts to the state machine of the FAILOVER command, until
 /// it stops waiting for a replica to catch up.
-async fn watch(worker: WorkerHandle, replication: Arc<Replication>) {
+async fn watch(worker: WorkerHandle, shared: Arc<Shared>) {
     request_last_acks(&mut worker.borrow_mut());
     loop {
-        let deadline_ms = lock(&replication.failover).next_timeout_ms();
+        let deadline_ms = lock(&shared.replication.failover).next_timeout_ms();
         let acked = next_ack(&worker, deadline_ms);
-        let known = replicas(&replication);
+        let known = replicas(&shared);
         let now_ms = ringfort_net::clock::monotonic_us() / 1000;
         {
-            let mut failover = lock(&replication.failover);
-            failover.handle_acks(&known, replication.log.end());
+            let mut failover = lock(&shared.replication.failover);
+            failover.handle_acks(&known, shared.history.log.end());
             failover.tick(now_ms);
         }
         run_actions(&worker).await;
-        if lock(&replication.failover).stage() != FailoverStage::WaitingForSync {
+        if lock(&shared.replication.failover).stage() != FailoverStage::WaitingForSync {
             return;
         }
         if let Some(acked) = acked {
@@ -80,9 +82,9 @@ async fn watch(worker: WorkerHandle, replication: Arc<Replication>) {
 /// Handles the target replica's answer to this primary's request to take over during a FAILOVER.
 /// `granted` means that it has accepted.
 pub fn answered(worker: &mut Worker, granted: bool) {
-    let replication = Arc::clone(&worker.node().shared.replication);
+    let shared = Arc::clone(&worker.node().shared);
     {
-        let mut failover = lock(&replication.failover);
+        let mut failover = lock(&shared.replication.failover);
         if granted {
             failover.handle_granted();
         } else {
@@ -96,10 +98,10 @@ pub fn answered(worker: &mut Worker, granted: bool) {
 /// Executes the pending actions of the FAILOVER command's state machine until none is left. They
 /// are serialized across workers, so that the end of a pause cannot overtake its start.
 async fn run_actions(worker: &WorkerHandle) {
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
-    let _alone = replication.failover_steps.lock().await;
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let _alone = shared.replication.failover_steps.lock().await;
     loop {
-        let action = lock(&replication.failover).poll_action();
+        let action = lock(&shared.replication.failover).poll_action();
         match action {
             None => return,
             Some(FailoverAction::Log(text)) => crate::notice!("{text}"),
@@ -109,8 +111,9 @@ async fn run_actions(worker: &WorkerHandle) {
                 };
                 on_all_workers(worker, pause).await;
                 writes_settled(worker).await;
-                let known = replicas(&replication);
-                lock(&replication.failover).handle_writes_paused(&known, replication.log.end());
+                let known = replicas(&shared);
+                lock(&shared.replication.failover)
+                    .handle_writes_paused(&known, shared.history.log.end());
             }
             Some(FailoverAction::ResumeWrites) => {
                 on_all_workers(worker, |worker| pause::end(worker, PauseBy::Failover)).await;

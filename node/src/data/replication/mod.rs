@@ -3,72 +3,50 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `publish` | appends propagated commands to the replication log |
+//! | `publish`, `upkeep` | the node's own commands in the replication log, and trimming it |
 //! | `serve`, `session` | this node's replicas, from PSYNC to the live stream |
-//! | `snapshot` | full syncs, SAVE and BGSAVE |
+//! | `full_sync`, `buffer_limits` | snapshots for replicas, and the memory that they may take |
 //! | `link` | this node as a replica |
-//! | `load` | loads an RDB into the databases |
-//! | `stored` | selects the files to load at startup |
-//! | `append_only` | the AOF |
+//! | `eviction` | eviction on a replica |
 //! | `role` | REPLICAOF, promotion, and the resulting restrictions |
 //! | `failover`, `successor` | FAILOVER, SHUTDOWN FAILOVER |
 //! | `ack` | waits for acknowledgements from replicas |
-//! | `cron`, `pace` | periodic work and artificial delays |
 
 pub mod ack;
-pub mod append_only;
 pub mod buffer_limits;
-pub mod cron;
 pub mod eviction;
 pub mod failover;
+pub mod full_sync;
 pub mod link;
-pub mod load;
-pub mod pace;
 pub mod publish;
 pub mod role;
 pub mod serve;
 pub mod session;
-pub mod snapshot;
-pub mod stored;
 pub mod successor;
+pub mod upkeep;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use ringfort_cluster::id::NodeId;
-use ringfort_engine::Restrictions;
-use ringfort_engine::scripts::Library;
 use ringfort_replication::failover::Failover;
-use ringfort_replication::identity::{Identity, Replid};
-use ringfort_replication::log::Log;
 use ringfort_server::ConnectionId;
 use ringfort_server::tasks::AsyncMutex;
-
-use append_only::{AppendOnly, HeldReplies};
 
 pub use ack::{AckWaiters, NextAck, next_ack};
 pub use failover::{command as failover, failover_word, writes_settled};
 pub use link::{
     Following, LinkReport, LinkState, PrimaryLink, take_output as take_link_output, validate_stored,
 };
-pub use load::{LoadTarget, Loader};
 pub use ringfort_server::lock;
 pub use role::{become_primary, follow, forget_data};
 pub use session::{ReplicaSession, ReplicaStage};
-pub use snapshot::{
-    SnapshotReport, WorkerSnapshot, begin_log, give_up_background_save, save, save_before_all,
-};
-pub use stored::{load_at_start, reload};
 pub use successor::name_successor;
 
 /// The replication state that all workers share: the log, and rarely changing state behind briefly
 /// held locks.
 pub struct Replication {
-    pub log: Arc<Log>,
-    identity: Mutex<Identity>,
-    /// Whether this node is a replica.
-    pub is_replica: AtomicBool,
     /// A lock that serializes changes between the primary and replica roles.
     role_changes: AsyncMutex,
     /// A lock that serializes the actions of the FAILOVER command across workers.
@@ -80,29 +58,16 @@ pub struct Replication {
     /// The number of replicas whose last acknowledgement is within `min-replicas-max-lag`.
     pub good_replicas: AtomicUsize,
     pub acks: AckWaiters,
-    pub append_only: AppendOnly,
     pub link: Mutex<LinkReport>,
     /// When the primary last sent anything, in monotonic milliseconds.
     pub link_io_ms: AtomicU64,
     /// When the primary last sent data on the live stream, in monotonic milliseconds. 0 if the
     /// current primary has sent none.
     pub in_step_ms: AtomicU64,
-    /// The data is a complete copy of a primary's dataset at some point: from a finished sync, from
-    /// a file with a replication offset, or from this node's own time as a primary. False while the
-    /// data is being replaced.
-    pub is_whole: AtomicBool,
-    /// A client has written to this node since it became a replica (`replica-read-only no`). Such
-    /// writes are in neither the log nor the AOF. Only a promotion clears this.
-    pub has_local_writes: AtomicBool,
-    /// This replica has evicted keys since its last full sync; see [`eviction`].
-    pub has_evicted: AtomicBool,
-    pub restrictions: Arc<Restrictions>,
     /// The value of `replica-serve-stale-data`.
     serves_stale: AtomicBool,
-    pub snapshot: Mutex<SnapshotReport>,
     /// Replicas that wait for a full sync, in the order of their requests.
     pub waiting: Mutex<Vec<serve::WaitingReplica>>,
-    pub loading: Loading,
     pub counters: Counters,
     /// Since when the replication backlog has been unneeded, in monotonic milliseconds, for
     /// `repl-backlog-ttl`. 0 while it is needed.
@@ -115,7 +80,6 @@ pub struct Replication {
 /// One worker's replication state.
 #[derive(Default)]
 pub struct WorkerReplication {
-    pub snapshot: WorkerSnapshot,
     /// The indexes of this worker's replica connections that receive the replication log.
     /// `log_end_seen` is the log's end when they were last served.
     pub readers: Vec<ConnectionId>,
@@ -127,14 +91,9 @@ pub struct WorkerReplication {
     /// When this worker last found the snapshot and replica buffers too large for the container's
     /// memory limit, in monotonic milliseconds.
     buffers_limited_ms: u64,
-    /// This worker's replies that are held back until the AOF has stored their writes.
-    pub kept: HeldReplies,
     /// Encoded keyless commands, such as PING, that are appended to the replication log once its
     /// pause ends; see [`append_keyless`](crate::data::worker::Worker).
     held: Vec<u8>,
-    /// This worker's part of the databases that a load is filling. `None` if there is no load.
-    load: Option<LoadTarget>,
-    file_loader: Option<Loader>,
     /// The primary that this node replicates from. This and the link fields below are used only on
     /// worker 0.
     following: Option<Following>,
@@ -143,12 +102,7 @@ pub struct WorkerReplication {
     /// The number of active requests to suspend the link to the primary. While there are any, no
     /// new commands from it start.
     pub link_holds: u32,
-    /// Whether the link to the primary is suspended because the AOF is failing or far behind. This
-    /// counts as one of `link_holds`.
-    is_held_for_file: bool,
     finishing_sync: bool,
-    /// The database currently selected in the primary's stream.
-    stream_database: usize,
     errors: link::StreamErrors,
 }
 
@@ -181,49 +135,6 @@ impl Counters {
         let counters = [sync_full, sync_partial_ok, sync_partial_err, input_bytes, output_bytes];
         counters.into_iter().for_each(|counter| counter.store(0, Relaxed));
         unexpected_errors.store(0, Relaxed);
-    }
-}
-
-/// The state and progress of loading a dataset.
-#[derive(Debug, Default)]
-pub struct Loading {
-    /// Whether a load from a file or a primary is in progress; see [`load::LoadGuard`].
-    locked: AtomicBool,
-    /// The number of dataset loads, from a file or a primary, begun so far. It is also the ID of
-    /// the latest one.
-    loads: AtomicU64,
-    /// 0: not loading; 1: loading, and clients are rejected; 2: loading, and the old data is still
-    /// served.
-    pub mode: AtomicU8,
-    pub started_s: AtomicI64,
-    pub total_bytes: AtomicU64,
-    pub loaded_bytes: AtomicU64,
-    /// The number of keys read by the last load, excluding those that `keys_expired` counts.
-    pub keys_loaded: AtomicU64,
-    pub keys_expired: AtomicU64,
-    /// The number of keys that a load skipped because their collections were empty.
-    pub keys_empty: AtomicU64,
-    /// The function libraries read so far by the current load.
-    pub libraries: Mutex<Vec<Library>>,
-}
-
-impl Loading {
-    pub const NO: u8 = 0;
-    pub const REFUSING: u8 = 1;
-    pub const SERVING: u8 = 2;
-
-    pub fn begin(&self, mode: u8, total_bytes: u64, now_s: i64) {
-        self.started_s.store(now_s, Relaxed);
-        self.total_bytes.store(total_bytes, Relaxed);
-        self.loaded_bytes.store(0, Relaxed);
-        self.keys_loaded.store(0, Relaxed);
-        self.keys_expired.store(0, Relaxed);
-        self.keys_empty.store(0, Relaxed);
-        self.mode.store(mode, Relaxed);
-    }
-
-    pub fn end(&self) {
-        self.mode.store(Self::NO, Relaxed);
     }
 }
 
@@ -262,31 +173,19 @@ impl Replica {
 }
 
 impl Replication {
-    pub fn new(replid: &str, engine: &ringfort_engine::Shared) -> Replication {
-        let replid =
-            Replid::parse(replid.as_bytes()).expect("a replication ID has 40 hexadecimal digits");
+    pub fn new(workers: usize) -> Replication {
         Replication {
-            log: Arc::clone(&engine.log),
-            identity: Mutex::new(Identity::new(replid)),
-            is_replica: AtomicBool::new(false),
             role_changes: AsyncMutex::default(),
             failover_steps: AsyncMutex::default(),
             replicas: Mutex::default(),
-            readers: (0..engine.workers.len()).map(|_| AtomicUsize::new(0)).collect(),
+            readers: (0..workers).map(|_| AtomicUsize::new(0)).collect(),
             good_replicas: AtomicUsize::new(0),
             acks: AckWaiters::default(),
-            append_only: AppendOnly::default(),
             link: Mutex::default(),
             link_io_ms: AtomicU64::new(0),
             in_step_ms: AtomicU64::new(0),
-            is_whole: AtomicBool::new(false),
-            has_local_writes: AtomicBool::new(false),
-            has_evicted: AtomicBool::new(false),
-            restrictions: Arc::clone(&engine.restrictions),
             serves_stale: AtomicBool::new(true),
-            snapshot: Mutex::default(),
             waiting: Mutex::default(),
-            loading: Loading::default(),
             counters: Counters::default(),
             idle_since_ms: AtomicU64::new(0),
             // Start the PING period now, so that the first replica does not find a PING right after
@@ -296,20 +195,12 @@ impl Replication {
         }
     }
 
-    pub fn identity(&self) -> MutexGuard<'_, Identity> {
-        lock(&self.identity)
-    }
-
     pub fn replicas(&self) -> MutexGuard<'_, Vec<Arc<Replica>>> {
         lock(&self.replicas)
     }
 
     pub fn link(&self) -> MutexGuard<'_, LinkReport> {
         lock(&self.link)
-    }
-
-    pub fn is_replica(&self) -> bool {
-        self.is_replica.load(Relaxed)
     }
 
     /// Returns the replicas that receive the live stream.

@@ -18,7 +18,7 @@ use crate::data::worker::Worker;
 /// replica meanwhile, because the log then belongs to the primary.
 pub fn publish_apart(worker: &mut Worker, propagated: &PropagatedCommands) {
     if !propagated.is_empty() && worker.keyspace().propagated.enabled {
-        worker.node().shared.replication.log.append_propagated(propagated.runs());
+        worker.node().shared.history.log.append_propagated(propagated.runs());
         log_grew(worker);
     }
 }
@@ -29,7 +29,7 @@ pub fn log_grew(worker: &mut Worker) {
     /// The backlog may exceed its configured size by this many bytes.
     const TRIM_BYTES: u64 = 256 << 10;
     wake_readers(worker);
-    let end = worker.node().shared.replication.log.end();
+    let end = worker.node().shared.history.log.end();
     worker.node_mut().replication.log_written_to = end;
     if end.wrapping_sub(worker.node().replication.log_trimmed_at) > TRIM_BYTES {
         worker.node_mut().replication.log_trimmed_at = end;
@@ -40,12 +40,12 @@ pub fn log_grew(worker: &mut Worker) {
 /// Trims the backlog to its configured size. Data that the slowest replica retains anyway stays
 /// available, since it may spare another replica a full sync.
 pub fn trim_backlog(worker: &Worker) {
-    let replication = &worker.node().shared.replication;
-    let slowest = replication.replicas().iter().map(|it| it.position.load(Relaxed)).min();
+    let shared = &worker.node().shared;
+    let slowest = shared.replication.replicas().iter().map(|it| it.position.load(Relaxed)).min();
     let backlog_bytes = worker.node().config.replication.repl_backlog_size_bytes as u64;
     match slowest {
-        Some(slowest) => replication.log.trim_before(slowest, backlog_bytes),
-        None => replication.log.trim(backlog_bytes),
+        Some(slowest) => shared.history.log.trim_before(slowest, backlog_bytes),
+        None => shared.history.log.trim(backlog_bytes),
     }
 }
 
@@ -80,7 +80,7 @@ pub fn replicate_set_slot(worker: &mut Worker, args: &Args) {
 /// replica that has just finished a full sync does not know these states.
 pub fn repeat_open_slots(worker: &mut Worker) {
     let control = worker.node().cluster.as_ref().map(|cluster| cluster.control);
-    let Some(control) = control.filter(|_| !worker.node().shared.replication.is_replica()) else {
+    let Some(control) = control.filter(|_| !worker.node().shared.history.is_replica()) else {
         return;
     };
     let handle = worker.server().handle();
@@ -107,7 +107,7 @@ pub fn append_keyless(worker: &mut Worker, command: &[u8]) {
         worker.node_mut().replication.held.extend_from_slice(command);
         return;
     }
-    worker.node().shared.replication.log.append_keyless(command);
+    worker.node().shared.history.log.append_keyless(command);
     log_grew(worker);
 }
 
@@ -119,7 +119,7 @@ pub fn append_held(worker: &mut Worker) {
     }
     let held = std::mem::take(&mut worker.node_mut().replication.held);
     // A replica never appends its own commands.
-    if !worker.node().shared.replication.is_replica() {
+    if !worker.node().shared.history.is_replica() {
         append_keyless(worker, &held);
     }
 }

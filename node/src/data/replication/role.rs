@@ -6,111 +6,81 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::keyspace::flush;
 use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::store::Database;
 use ringfort_engine::locks::lock_all;
 use ringfort_engine::restriction;
 use ringfort_server::conditions::until_on;
+use ringfort_server::facts;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{on_all_workers, on_worker};
-use ringfort_server::{facts, log};
 
-use super::link::{self, Following};
-use super::{Loading, Replication};
 use crate::config::Config;
+use crate::data::persistence::append_only;
+use crate::data::persistence::load::empty_data;
+use crate::data::persistence::snapshot::save::update_save_restriction;
 use crate::data::replication::ack::wake_ack_waiters;
-use crate::data::replication::link::{close_link, has_link};
+use crate::data::replication::link::{self, Following, close_link, has_link};
 use crate::data::replication::publish::replicate_keyless;
 use crate::data::replication::serve::close_replicas;
 use crate::data::settings;
+use crate::data::shared::Shared;
 use crate::data::worker::{Worker, WorkerHandle};
 
-impl Replication {
-    /// Whether this replica has accepted client writes or evicted keys, so that its data differs
-    /// from what its replication log describes.
-    pub fn has_diverged(&self) -> bool {
-        self.has_local_writes.load(Relaxed) || self.has_evicted.load(Relaxed)
-    }
+/// Makes the node a replica before the workers start, so that it neither accepts writes nor
+/// expires keys while it loads.
+pub fn begin_as_replica(shared: &Shared, host: String, port: u16) {
+    shared.history.set_replica(true);
+    shared.replication.link().begin(host, port);
+}
 
-    pub fn update_loading(&self) {
-        self.restrictions.set(restriction::LOADING, self.loading.mode.load(Relaxed) != Loading::NO);
-    }
-
-    /// Makes the node a replica before the workers start, so that it neither accepts writes nor
-    /// expires keys while it loads.
-    pub fn begin_as_replica(&self, host: String, port: u16) {
-        self.set_replica(true);
-        self.link().begin(host, port);
-    }
-
-    fn set_replica(&self, is_replica: bool) {
-        self.restrictions.set(restriction::REPLICA, is_replica);
-        self.is_replica.store(is_replica, Relaxed);
-        log::set_role(if is_replica { log::Role::Replica } else { log::Role::Primary });
-    }
-
-    /// Updates whether this node refuses to serve stale data (`replica-serve-stale-data no`).
-    /// `is_up` is the new state of the link to its primary.
-    pub fn update_stale(&self, is_up: bool) {
-        let serves = self.serves_stale.load(Relaxed);
-        self.restrictions.set(restriction::STALE, self.is_replica() && !is_up && !serves);
-    }
+/// Updates whether this node refuses to serve stale data (`replica-serve-stale-data no`).
+/// `is_up` is the new state of the link to its primary.
+pub fn update_stale(shared: &Shared, is_up: bool) {
+    let serves = shared.replication.serves_stale.load(Relaxed);
+    shared
+        .history
+        .restrictions
+        .set(restriction::STALE, shared.history.is_replica() && !is_up && !serves);
 }
 
 /// Recomputes the flags that make the node reject commands (stale, read-only, too few replicas,
 /// failed save) after a change of configuration or role.
 pub fn update_restrictions(worker: &Worker) {
-    let replication = &worker.node().shared.replication;
+    let shared = &worker.node().shared;
     let config = &worker.node().config.replication;
-    replication.serves_stale.store(config.replica_serve_stale_data, Relaxed);
-    let is_up = replication.link().is_up();
-    replication.update_stale(is_up);
-    let is_replica = replication.is_replica();
-    replication.restrictions.set(restriction::READ_ONLY, is_replica && config.replica_read_only);
+    shared.replication.serves_stale.store(config.replica_serve_stale_data, Relaxed);
+    let is_up = shared.replication.link().is_up();
+    update_stale(&worker.node().shared, is_up);
+    let is_replica = shared.history.is_replica();
+    shared.history.restrictions.set(restriction::READ_ONLY, is_replica && config.replica_read_only);
     count_good_replicas(worker);
-    let report = super::lock(&replication.snapshot);
-    let persistence = &worker.node().config.persistence;
-    let unsaved = persistence.stop_writes_on_bgsave_error
-        && !persistence.save.0.is_empty()
-        && report.last_save_failed;
-    replication.restrictions.set(restriction::UNSAVED, unsaved);
+    update_save_restriction(worker);
 }
 
 /// Recounts the replicas within the allowed lag, and updates the `min-replicas-to-write`
 /// restriction.
 pub fn count_good_replicas(worker: &Worker) {
-    let replication = &worker.node().shared.replication;
+    let shared = &worker.node().shared;
     let config = &worker.node().config.replication;
     let lag_ms = u64::from(config.min_replicas_max_lag_seconds) * 1000;
     let wanted = config.min_replicas_to_write as usize;
     let now_ms = worker.server().now().mono_ms();
-    let good = replication
+    let good = shared
+        .replication
         .online()
         .iter()
         .filter(|replica| now_ms.saturating_sub(replica.ack_ms.load(Relaxed)) <= lag_ms)
         .count();
-    replication.good_replicas.store(good, Relaxed);
-    let few = !replication.is_replica() && wanted > 0 && lag_ms > 0 && good < wanted;
-    replication.restrictions.set(restriction::FEW_REPLICAS, few);
+    shared.replication.good_replicas.store(good, Relaxed);
+    let few = !shared.history.is_replica() && wanted > 0 && lag_ms > 0 && good < wanted;
+    shared.history.restrictions.set(restriction::FEW_REPLICAS, few);
 }
 
 /// Flushes all databases and, on a primary, propagates FLUSHALL.
 pub async fn forget_data(worker: &WorkerHandle) {
     empty_data(worker).await;
     replicate_keyless(&mut worker.borrow_mut(), &OwnedArgs::new([&b"FLUSHALL"[..]]).args());
-}
-
-/// Flushes all databases without propagating anything.
-pub async fn empty_data(worker: &WorkerHandle) {
-    let locked = lock_all(worker).await;
-    let flush = |worker: &mut Worker| {
-        let now = worker.server().now().wall_ms;
-        let detached = flush::flush_all(worker.keyspace_mut(), now);
-        worker.free_later(detached);
-    };
-    locked.on_all_workers(worker, flush).await;
-    locked.release(worker);
 }
 
 /// Stops replicating. Returns once the link has closed and its started commands have been applied.
@@ -148,9 +118,9 @@ async fn remember_primary(worker: &WorkerHandle, primary: Option<(String, u16)>)
 /// never described. It rewrites its AOF first, and drops the old replid, so that other nodes get
 /// that data by a full sync.
 pub async fn become_primary(worker: &WorkerHandle) {
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
-    let _alone = replication.role_changes.lock().await;
-    if !replication.is_replica() {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let _alone = shared.replication.role_changes.lock().await;
+    if !shared.history.is_replica() {
         return;
     }
     stop_following(worker).await;
@@ -158,26 +128,26 @@ pub async fn become_primary(worker: &WorkerHandle) {
         |worker: &mut Worker| pause::start(worker, PauseBy::Promotion, u64::MAX, PauseMode::Write);
     on_all_workers(worker, pause_writes).await;
     super::failover::writes_settled(worker).await;
-    if replication.has_diverged() {
-        super::append_only::store_local_writes(worker).await;
+    if shared.history.has_diverged() {
+        append_only::store_local_writes(worker).await;
     }
-    super::append_only::wait_for_base(worker).await;
+    append_only::wait_for_base(worker).await;
     let locked = lock_all(worker).await;
     // Read the offset before the role changes: afterwards this node appends its own PINGs and
     // messages.
     let replid = crate::random::replid();
-    let end = replication.log.end();
-    let old = replication.identity().replid();
-    let has_diverged = replication.has_diverged();
-    replication.has_local_writes.store(false, Relaxed);
-    replication.has_evicted.store(false, Relaxed);
+    let end = shared.history.log.end();
+    let old = shared.history.identity().replid();
+    let has_diverged = shared.history.has_diverged();
+    shared.history.has_local_writes.store(false, Relaxed);
+    shared.history.has_evicted.store(false, Relaxed);
     match has_diverged {
-        true => replication.identity().replace(replid),
-        false => replication.identity().shift(replid, end),
+        true => shared.history.identity().replace(replid),
+        false => shared.history.identity().shift(replid, end),
     }
-    replication.log.forget_database();
-    replication.set_replica(false);
-    let logged = replication.log.is_active();
+    shared.history.log.forget_database();
+    shared.history.set_replica(false);
+    let logged = shared.history.log.is_active();
     let begin = move |worker: &mut Worker| {
         worker.keyspace_mut().settings.is_replica = false;
         worker.keyspace_mut().databases.iter_mut().for_each(Database::forget_own_expiries);
@@ -209,9 +179,9 @@ pub async fn become_primary(worker: &WorkerHandle) {
 /// primary. A former primary stops logging its writes while all stripes are locked, and keeps its
 /// log so that it can request a partial resynchronization.
 pub async fn follow(worker: &WorkerHandle, host: String, port: u16, failover: bool) {
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
-    let _alone = replication.role_changes.lock().await;
-    let was_replica = replication.is_replica();
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let _alone = shared.replication.role_changes.lock().await;
+    let was_replica = shared.history.is_replica();
     if was_replica {
         stop_following(worker).await;
     } else {
@@ -223,8 +193,8 @@ pub async fn follow(worker: &WorkerHandle, host: String, port: u16, failover: bo
         // primary's log.
         let has_keys =
             |worker: &Worker| worker.shared().workers.iter().any(|it| it.keys.load(Relaxed) > 0);
-        replication.is_whole.fetch_or(has_keys(&worker.borrow()), Relaxed);
-        replication.set_replica(true);
+        shared.history.is_whole.fetch_or(has_keys(&worker.borrow()), Relaxed);
+        shared.history.set_replica(true);
         update_restrictions(&worker.borrow());
         // Otherwise clients in WAIT would block forever.
         wake_ack_waiters(&mut worker.borrow_mut());
@@ -238,7 +208,7 @@ pub async fn follow(worker: &WorkerHandle, host: String, port: u16, failover: bo
         locked.on_all_workers(worker, end).await;
         locked.release(worker);
     }
-    replication.link().begin(host.clone(), port);
+    shared.replication.link().begin(host.clone(), port);
     remember_primary(worker, Some((host.clone(), port))).await;
     update_restrictions(&worker.borrow());
     // A replica keeps its sub-replicas until its data or replid changes: the new primary may never

@@ -29,25 +29,25 @@ use ringfort_replication::handshake::{ReplconfOption, parse_replconf};
 use ringfort_replication::identity::{PsyncDecision, PsyncRequest, Replid};
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
-use ringfort_server::{ConnectionId, Flow, Role};
+use ringfort_server::{ConnectionId, Flow, Role, lock};
 
-use super::session::{PAYLOAD_BYTES_MAX, ReplicaSession, ReplicaStage};
-use super::{Replica, lock};
 use crate::data::cluster::feeds_replicas;
-use crate::data::file_source::FileSource;
+use crate::data::persistence::ReplicaAddress;
+use crate::data::persistence::file_source::FileSource;
+use crate::data::persistence::snapshot::{self, payload_sent, rdb_version};
+use crate::data::replication::Replica;
 use crate::data::replication::ack::wake_ack_waiters;
 use crate::data::replication::failover::is_failing_over;
+use crate::data::replication::full_sync::start_sync_if_due;
 use crate::data::replication::link::acknowledge;
 use crate::data::replication::publish::{repeat_open_slots, trim_backlog};
-use crate::data::replication::snapshot::{payload_sent, rdb_version, start_sync_if_due};
+use crate::data::replication::session::{PAYLOAD_BYTES_MAX, ReplicaSession, ReplicaStage};
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 /// A replica that waits for a full sync.
 #[derive(Clone, Debug)]
 pub struct WaitingReplica {
-    pub worker: usize,
-    pub index: ConnectionId,
-    pub generation: u32,
+    pub address: ReplicaAddress,
     pub replica: Arc<Replica>,
     /// The replica accepts a payload with an end mark instead of a length prefix.
     pub eof: bool,
@@ -65,6 +65,11 @@ const READS_OPEN_SLOTS: [u8; 3] = [8, 0, 0];
 /// Replicas that announce at least this version accept the command that names the successor of a
 /// primary that is shutting down.
 const TAKES_SUCCESSORS: [u8; 3] = [9, 0, 0];
+
+fn address_of(worker: &Worker, index: ConnectionId) -> ReplicaAddress {
+    let server = worker.server();
+    ReplicaAddress { worker: server.id(), index, generation: server.generation(index) }
+}
 
 /// Handles `REPLCONF option value ...`: stores what a replica announces, processes its ACK, or
 /// records a GETACK from the primary.
@@ -133,17 +138,17 @@ pub fn psync(
     if worker.shared().server.shutting_down.load(Relaxed) {
         return Err(Error::new("ERR Can't SYNC while the server is shutting down"));
     }
-    let replication = Arc::clone(&worker.node().shared.replication);
+    let state = Arc::clone(&worker.node().shared);
     if is_failing_over(worker) {
         return Err(PSYNC_REFUSED);
     }
     let takes_over = args.len() == 4 && args.is(3, "failover");
     if takes_over {
         let request = PsyncRequest::parse(args)?;
-        may_take_over(&request, replication.is_replica(), &replication.identity().replid())?;
+        may_take_over(&request, state.history.is_replica(), &state.history.identity().replid())?;
         return Ok(take_over(worker, index, connection, args));
     }
-    if replication.is_replica() && !replication.link().is_up() {
+    if state.history.is_replica() && !state.replication.link().is_up() {
         return Err(Error::new("NOMASTERLINK Can't SYNC while not connected with my master"));
     }
     if !feeds_replicas(worker) {
@@ -191,18 +196,21 @@ pub fn psync(
         // Trim first, so that the decision does not depend on when the backlog was last
         // trimmed.
         trim_backlog(worker);
-        let log = &replication.log;
+        let log = &state.history.log;
         let log = log.is_active().then(|| log.first()..=log.end());
-        let identity = replication.identity();
+        let identity = state.history.identity();
         match identity.decide(&asked, log) {
             PsyncDecision::Continue { from } => {
-                continued =
-                    replication.log.reader_at(from).map(|reader| (from, reader, identity.replid()));
+                continued = state
+                    .history
+                    .log
+                    .reader_at(from)
+                    .map(|reader| (from, reader, identity.replid()));
             }
             PsyncDecision::Full(reason) => {
                 crate::notice!("{}", reason.in_words(&name));
                 if !asked.is_fresh() {
-                    replication.counters.sync_partial_err.fetch_add(1, Relaxed);
+                    state.replication.counters.sync_partial_err.fetch_add(1, Relaxed);
                 }
             }
         }
@@ -217,11 +225,11 @@ pub fn psync(
     connection.session_mut().reply_mode = ReplyMode::Off;
     let Some(replica) = connection.kind_mut().replica_mut() else { return Ok(Flow::Next) };
     if let Some((from, reader, replid)) = continued {
-        replication.counters.sync_partial_ok.fetch_add(1, Relaxed);
+        state.replication.counters.sync_partial_ok.fetch_add(1, Relaxed);
         crate::notice!(
             "Partial resynchronization request from {name} accepted. Sending {} bytes of backlog starting from \
              offset {}.",
-            replication.log.end() - from,
+            state.history.log.end() - from,
             from + 1
         );
         let announces = replica.capabilities.psync2;
@@ -231,7 +239,7 @@ pub fn psync(
         let line =
             if announces { format!("+CONTINUE {replid}\r\n") } else { "+CONTINUE\r\n".to_owned() };
         connection.output_mut().extend_from_slice(line.as_bytes());
-        replication.replicas().push(shared);
+        state.replication.replicas().push(shared);
         add_reader(worker, index);
         worker.server_mut().mark_dirty(index, connection);
         wake_ack_waiters(worker);
@@ -239,19 +247,17 @@ pub fn psync(
     }
     let eof = replica.capabilities.eof;
     let waiting = WaitingReplica {
-        worker: worker.server().id(),
-        index,
-        generation: worker.server().generation(index),
+        address: address_of(worker, index),
         replica: Arc::clone(&shared),
         eof,
         field_times: replica.version >= READS_FIELD_TIMES,
         by_sync: !is_psync,
         since_ms: worker.server().now().mono_ms(),
     };
-    replication.replicas().push(shared);
-    lock(&replication.waiting).push(waiting);
+    state.replication.replicas().push(shared);
+    lock(&state.replication.waiting).push(waiting);
     let config = &worker.node().config.replication;
-    if lock(&replication.snapshot).busy {
+    if lock(&state.persistence.snapshot).busy {
         crate::notice!(
             "Can't attach the replica to the current BGSAVE. Waiting for next BGSAVE for SYNC"
         );
@@ -272,8 +278,8 @@ fn send_functions(worker: &Worker, connection: &mut Connection, is_psync: bool) 
     writer::write_end(&mut payload, Some(checksum));
     let output = connection.reply_buffer();
     if is_psync {
-        let replication = &worker.node().shared.replication;
-        let line = full_resync_line(&replication.identity().replid(), replication.log.end());
+        let history = &worker.node().shared.history;
+        let line = full_resync_line(&history.identity().replid(), history.log.end());
         output.extend_from_slice(line.as_bytes());
     }
     output.extend_from_slice(format!("${}\r\n", payload.len()).as_bytes());
@@ -325,7 +331,7 @@ fn acknowledged(
 ) {
     let Some(replica) = connection.kind_mut().replica_mut() else { return };
     let Some(shared) = &replica.shared else { return };
-    let end = worker.node().shared.replication.log.end();
+    let end = worker.node().shared.history.log.end();
     if offset > end {
         // The replica has a different history, so its acknowledgement must not count for WAIT.
         crate::warning!(
@@ -365,7 +371,8 @@ pub fn begin_payload(
     by_file: bool,
 ) {
     let now_ms = worker.server().now().mono_ms();
-    let Some(connection) = worker.server_mut().connection_of(waiting.index, waiting.generation)
+    let Some(connection) =
+        worker.server_mut().connection_of(waiting.address.index, waiting.address.generation)
     else {
         return;
     };
@@ -382,7 +389,7 @@ pub fn begin_payload(
         replica.set_stage(ReplicaStage::Receiving);
     }
     connection.output_mut().extend_from_slice(&first);
-    let index = waiting.index;
+    let index = waiting.address.index;
     add_reader(worker, index);
     worker.server_mut().list_dirty(index);
 }
@@ -391,20 +398,19 @@ pub fn begin_payload(
 /// the worker that assembles the snapshot, if the replica has disconnected.
 pub fn add_payload(
     worker: &mut Worker,
-    waiting: &WaitingReplica,
+    address: ReplicaAddress,
     pieces: Vec<Bytes>,
     ended: bool,
     streamer: usize,
 ) {
-    let (here, index, generation) = (worker.server().id(), waiting.index, waiting.generation);
-    let connection = worker.server_mut().connection_of(index, generation);
+    let connection = worker.server_mut().connection_of(address.index, address.generation);
     let Some(replica) = connection.and_then(|connection| connection.kind_mut().replica_mut())
     else {
         // Defer this: the streamer may be this worker, and still be handing over this part.
         let handle = worker.server().handle();
         worker.server_mut().spawn(async move {
             handle.borrow_mut().post(streamer, move |streamer| {
-                payload_sent(streamer, here, index, generation, usize::MAX);
+                payload_sent(streamer, address, usize::MAX);
             });
         });
         return;
@@ -412,13 +418,14 @@ pub fn add_payload(
     replica.payload_bytes += pieces.iter().map(Bytes::len).sum::<usize>();
     replica.payload.extend(pieces);
     replica.payload_ended |= ended;
-    worker.server_mut().list_dirty(waiting.index);
+    worker.server_mut().list_dirty(address.index);
 }
 
 /// Starts sending a finished snapshot file to a replica.
 pub fn send_file(worker: &mut Worker, waiting: &WaitingReplica, file: Arc<std::fs::File>) {
     let now_ms = worker.server().now().mono_ms();
-    let Some(connection) = worker.server_mut().connection_of(waiting.index, waiting.generation)
+    let Some(connection) =
+        worker.server_mut().connection_of(waiting.address.index, waiting.address.generation)
     else {
         return;
     };
@@ -430,7 +437,7 @@ pub fn send_file(worker: &mut Worker, waiting: &WaitingReplica, file: Arc<std::f
                 "SYNC failed. Can't open/stat DB after BGSAVE: {}",
                 ringfort_server::os_error_text(&error)
             );
-            return worker.close_connection(waiting.index);
+            return worker.close_connection(waiting.address.index);
         }
     };
     if let Some(shared) = &replica.shared {
@@ -441,9 +448,9 @@ pub fn send_file(worker: &mut Worker, waiting: &WaitingReplica, file: Arc<std::f
     replica.starts_on_ack = false;
     replica.set_stage(ReplicaStage::Receiving);
     connection.output_mut().extend_from_slice(format!("${bytes}\r\n").as_bytes());
-    worker.server_mut().list_dirty(waiting.index);
+    worker.server_mut().list_dirty(waiting.address.index);
     let handle = worker.server().handle();
-    let (index, generation) = (waiting.index, waiting.generation);
+    let (index, generation) = (waiting.address.index, waiting.address.generation);
     worker.server_mut().spawn(async move {
         if let Err(error) = feed_file(&handle, index, generation, file, bytes).await {
             crate::warning!(
@@ -459,9 +466,9 @@ pub fn send_file(worker: &mut Worker, waiting: &WaitingReplica, file: Arc<std::f
 }
 
 /// Disconnects a replica whose snapshot has failed, so that it retries.
-pub fn fail_payload(worker: &mut Worker, waiting: &WaitingReplica) {
-    if worker.server_mut().connection_of(waiting.index, waiting.generation).is_some() {
-        worker.close_connection(waiting.index);
+pub fn fail_payload(worker: &mut Worker, address: ReplicaAddress) {
+    if worker.server_mut().connection_of(address.index, address.generation).is_some() {
+        worker.close_connection(address.index);
     }
 }
 
@@ -471,7 +478,7 @@ pub fn fail_payload(worker: &mut Worker, waiting: &WaitingReplica) {
 /// replicas. False if it has none.
 pub fn has_log_to_send(worker: &Worker) -> bool {
     !worker.node().replication.readers.is_empty()
-        && worker.node().shared.replication.log.end() != worker.node().replication.log_end_seen
+        && worker.node().shared.history.log.end() != worker.node().replication.log_end_seen
 }
 
 /// Schedules a send to this worker's replicas if the log has grown. Runs at the end of each
@@ -480,7 +487,7 @@ pub fn list_readers(worker: &mut Worker) {
     if !has_log_to_send(worker) {
         return;
     }
-    worker.node_mut().replication.log_end_seen = worker.node().shared.replication.log.end();
+    worker.node_mut().replication.log_end_seen = worker.node().shared.history.log.end();
     for at in 0..worker.node().replication.readers.len() {
         let index = worker.node().replication.readers[at];
         worker.server_mut().list_dirty(index);
@@ -490,7 +497,7 @@ pub fn list_readers(worker: &mut Worker) {
 /// Sends the next snapshot or replication log bytes to a replica, unless a send to it is
 /// already in flight.
 pub fn send_to_replica(worker: &mut Worker, connection: &mut Connection) {
-    let log_end = worker.node().shared.replication.log.end();
+    let log_end = worker.node().shared.history.log.end();
     let now_ms = worker.server().now().mono_ms();
     // Send nothing more to a closing replica, or the stream might keep it open forever.
     let must_wait =
@@ -571,17 +578,11 @@ pub fn replica_send_completed(
     }
     let payload_bytes = std::mem::take(&mut replica.sending_payload_bytes);
     let taken = replica.payload_taken.take_if(|_| replica.payload.is_empty());
-    let (streamer, generation) = (replica.streamer, worker.server().generation(index));
+    let (streamer, address) = (replica.streamer, address_of(worker, index));
     if payload_bytes > 0 {
-        let (here, ok) = (worker.server().id(), result.is_ok());
+        let ok = result.is_ok();
         worker.post(streamer, move |streamer| {
-            payload_sent(
-                streamer,
-                here,
-                index,
-                generation,
-                if ok { payload_bytes } else { usize::MAX },
-            );
+            payload_sent(streamer, address, if ok { payload_bytes } else { usize::MAX });
         });
     }
     if let Some(call) = taken {
@@ -600,7 +601,7 @@ pub fn watch_replicas(worker: &mut Worker) {
     const NEWLINE_MS: u64 = 1000;
     let now_ms = worker.server().now().mono_ms();
     let timeout_ms = u64::from(worker.node().config.replication.repl_timeout_seconds) * 1000;
-    let log_end = worker.node().shared.replication.log.end();
+    let log_end = worker.node().shared.history.log.end();
     let replicas: Vec<ConnectionId> = worker
         .server()
         .connections()
@@ -662,14 +663,13 @@ pub fn forget_replica(worker: &mut Worker, index: ConnectionId, connection: &mut
         .store(worker.node().replication.readers.len(), Relaxed);
     replication.replicas().retain(|other| other.id != shared.id);
     lock(&replication.waiting).retain(|waiting| waiting.replica.id != shared.id);
-    let (here, generation, streamer) =
-        (worker.server().id(), worker.server().generation(index), replica.streamer);
+    let (address, streamer) = (address_of(worker, index), replica.streamer);
     if shared.stage() == ReplicaStage::Receiving {
         worker.post(streamer, move |streamer| {
-            payload_sent(streamer, here, index, generation, usize::MAX);
+            payload_sent(streamer, address, usize::MAX);
         });
     }
-    super::snapshot::forget_sink(worker, shared.id);
+    snapshot::forget_sink(worker, shared.id);
     trim_backlog(worker);
     wake_ack_waiters(worker);
 }

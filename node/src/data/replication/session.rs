@@ -12,7 +12,7 @@ use ringfort_cluster::id::NodeId;
 use ringfort_replication::handshake::ReplicaCapabilities;
 use ringfort_replication::log::Reader;
 
-use super::Replica;
+use crate::data::replication::Replica;
 
 /// The synchronization stage of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::propagation::commands::write_command;
 
-use super::{Replica, next_ack};
 use crate::data::replication::ack::request_last_acks;
+use crate::data::replication::{Replica, next_ack};
 use crate::data::worker::WorkerHandle;
 
 /// The milliseconds that SHUTDOWN FAILOVER allows for replicas to acknowledge the end of the
@@ -20,17 +20,17 @@ const ANSWER_MS: u64 = 1_000;
 /// take over. Gives up if none catches up in time or any is too old a version. Writes must stay
 /// paused from before this call until the process exits.
 pub async fn name_successor(worker: &WorkerHandle) {
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
-    if replication.is_replica() {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    if shared.history.is_replica() {
         return;
     }
-    if replication.online().iter().any(|replica| !replica.takes_successors) {
+    if shared.replication.online().iter().any(|replica| !replica.takes_successors) {
         crate::notice!(
             "Unable to perform auto failover on shutdown since there are legacy replicas."
         );
         return;
     }
-    let end = replication.log.end();
+    let end = shared.history.log.end();
     request_last_acks(&mut worker.borrow_mut());
     let has_all = |replica: &Replica| replica.member.is_some() && replica.ack.load(Relaxed) >= end;
     let Some(successor) = wait_for_replica(worker, has_all).await else {
@@ -43,8 +43,8 @@ pub async fn name_successor(worker: &WorkerHandle) {
     let words = [&b"CLUSTER"[..], b"FAILOVER", b"FORCE", b"REPLICAID", member.as_bytes()];
     write_command(&mut order, words.into_iter());
     // Append directly, because the stream is paused and will never resume.
-    replication.log.append_keyless(&order);
-    let told = replication.log.end();
+    shared.history.log.append_keyless(&order);
+    let told = shared.history.log.end();
     request_last_acks(&mut worker.borrow_mut());
     let knows = |replica: &Replica| replica.id == successor.id && replica.ack.load(Relaxed) >= told;
     wait_for_replica(worker, knows).await;
@@ -54,13 +54,13 @@ async fn wait_for_replica(
     worker: &WorkerHandle,
     is_wanted: impl Fn(&Replica) -> bool,
 ) -> Option<Arc<Replica>> {
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    let shared = Arc::clone(&worker.borrow().node().shared);
     let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + ANSWER_MS;
     loop {
         // Register the wait first, so that an acknowledgement between the check and the await is
         // not missed.
         let acked = next_ack(worker, Some(deadline_ms));
-        let found = replication.online().into_iter().find(|replica| is_wanted(replica));
+        let found = shared.replication.online().into_iter().find(|replica| is_wanted(replica));
         if found.is_some() {
             return found;
         }

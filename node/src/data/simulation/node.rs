@@ -11,6 +11,7 @@ use std::task::{Context, Waker};
 
 use ringfort_core::store::swap_thread_dataset_bytes;
 use ringfort_core::tracking::InFlightBytes;
+use ringfort_engine::locks::all_stripes;
 use ringfort_net::files::FileExecutor;
 use ringfort_net::simulation::{self, Network};
 use ringfort_net::{Backend, mesh};
@@ -21,10 +22,10 @@ use super::model::Model;
 use super::random::Random;
 use super::stored;
 use crate::config::{ConfigSource, Loader};
+use crate::data::persistence::PersistenceError;
 use crate::data::shared::Shared;
 use crate::data::start::{create_worker, restrict_until_loaded};
 use crate::data::worker::{Worker, WorkerHandle};
-use ringfort_engine::locks::all_stripes;
 
 /// The counters that a worker keeps in thread-local storage.
 #[derive(Clone, Copy, Default)]
@@ -68,7 +69,7 @@ pub struct Node {
     workers: Vec<SimulatedWorker>,
     /// The work of the thread that writes files.
     files: RefCell<Pin<Box<dyn Future<Output = ()>>>>,
-    loaded: mpsc::Receiver<Result<(), String>>,
+    loaded: mpsc::Receiver<Result<(), PersistenceError>>,
     random: RefCell<Random>,
     preemption_percent: usize,
 }
@@ -162,13 +163,13 @@ impl Node {
 
     fn run_disk(&self) {
         let _ = self.files.borrow_mut().as_mut().poll(&mut Context::from_waker(Waker::noop()));
-        if let Some(appender) = self.shared.replication.append_only.appender() {
+        if let Some(appender) = self.shared.persistence.append_only.appender() {
             appender.flush().expect("the AOF can be written");
         }
     }
 
     pub fn log_end(&self) -> u64 {
-        self.shared.replication.log.end()
+        self.shared.history.log.end()
     }
 
     pub fn dataset_bytes(&self) -> u64 {

@@ -11,11 +11,37 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use ringfort_core::propagation::migration::SlotExporter;
 use ringfort_server::lock;
+use ringfort_server::outgoing::OutgoingError;
 
-use super::HELD_BYTES_MIN;
+use crate::data::slot_moves::HELD_BYTES_MIN;
 
 /// The target of a slot migration counts as stalled if it has not answered for this long.
 const STALL_MS: u64 = 500;
+
+/// The reason why a slot export has failed, as CLUSTER GETSLOTMIGRATIONS shows it.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum ExportError {
+    #[error("The migration was cancelled")]
+    Cancelled,
+    #[error("Unable to connect to target node: {0}")]
+    Unreachable(String),
+    #[error("Timed out after too long with no interaction")]
+    Silent,
+    #[error("Connection lost to target: {0}")]
+    Lost(OutgoingError),
+    /// The target's error reply.
+    #[error("{0}")]
+    Refused(String),
+    #[error("The target does not support this slot migration protocol")]
+    Unsupported,
+    #[error("Timed out before streaming completed")]
+    PauseExpired,
+    #[error(
+        "The writes queued for the target exceeded the {kind} limit of \
+         client-output-buffer-limit replica ({limit_bytes} bytes)"
+    )]
+    OverLimit { kind: &'static str, limit_bytes: usize },
+}
 
 pub struct Export {
     /// The outgoing queues of a slot migration, one per worker. Each worker scans the slots that it
@@ -23,7 +49,7 @@ pub struct Export {
     pub(super) departures: Box<[Mutex<SlotExporter>]>,
     /// When the target of the slot migration last answered, in monotonic milliseconds.
     answered_ms: AtomicU64,
-    failure: OnceLock<String>,
+    failure: OnceLock<ExportError>,
 }
 
 impl Export {
@@ -51,25 +77,22 @@ impl Export {
 
     /// Fails the outgoing slot migration: frees its queues and stops recording writes. The first
     /// reason is kept.
-    pub(super) fn fail(&self, reason: String) {
+    pub(super) fn fail(&self, reason: ExportError) {
         if self.failure.set(reason).is_ok() {
             self.departures.iter().for_each(|departure| lock(departure).end());
         }
     }
 
     #[cold]
-    pub(super) fn fail_at_limit(&self, kind: &str, limit_bytes: usize) {
-        self.fail(format!(
-            "The writes queued for the target exceeded the {kind} limit of \
-             client-output-buffer-limit replica ({limit_bytes} bytes)"
-        ));
+    pub(super) fn fail_at_limit(&self, kind: &'static str, limit_bytes: usize) {
+        self.fail(ExportError::OverLimit { kind, limit_bytes });
     }
 
     /// Returns the reason as an error if the outgoing slot migration has failed.
     ///
     /// The queues of a failed migration look as if everything had been sent, so call this after
     /// reading one and before trusting the result.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), ExportError> {
         self.failure.get().cloned().map_or(Ok(()), Err)
     }
 }

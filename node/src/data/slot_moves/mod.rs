@@ -41,7 +41,7 @@ use ringfort_core::propagation::migration::SlotExporter;
 use ringfort_core::slot::Slot;
 use ringfort_server::{ConnectionId, lock};
 
-use super::worker::Worker;
+use crate::data::worker::Worker;
 
 pub use export::Export;
 pub use source::give;

@@ -22,13 +22,14 @@ use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, sleep_ms, task_at};
 use ringfort_server::{WorkerId, lock};
 
-use super::super::replication::{begin_log, writes_settled};
-use super::super::worker::{Worker, WorkerHandle};
-use super::{Export, HELD_BYTES_MIN, Halts, OutgoingMigration};
+use super::export::ExportError;
 use crate::data::cluster::tell_control;
-use crate::data::slot_moves::own_slots;
+use crate::data::persistence::snapshot::begin_log;
+use crate::data::replication::writes_settled;
 use crate::data::slot_moves::target::tell_replicas_of_leave;
 use crate::data::slot_moves::throttle::is_export_behind;
+use crate::data::slot_moves::{Export, HELD_BYTES_MIN, Halts, OutgoingMigration, own_slots};
+use crate::data::worker::{Worker, WorkerHandle};
 
 /// The number of entries that a slot migration scans per event loop iteration, during which clients
 /// wait.
@@ -104,7 +105,7 @@ impl Destination {
             }
             if let Err(why) = self.export.check() {
                 tell_control(&mut worker.borrow_mut(), move |control| {
-                    control.copy_failed(name, &why)
+                    control.copy_failed(name, &why.to_string())
                 });
                 return;
             }
@@ -112,7 +113,7 @@ impl Destination {
         }
     }
 
-    async fn send_all(&self, worker: &WorkerHandle, slots: SlotSet) -> Result<(), String> {
+    async fn send_all(&self, worker: &WorkerHandle, slots: SlotSet) -> Result<(), ExportError> {
         let name = self.name;
         let queues = self.establish(worker, &slots).await?;
         // The migration tracks changes through propagated commands, so the log must be active.
@@ -145,7 +146,7 @@ impl Destination {
         let held =
             on_all_workers(worker, move |worker| hold_writes_for_grant(worker, name, until_ms));
         if held.await.contains(&false) {
-            return Err("Timed out before streaming completed".to_owned());
+            return Err(ExportError::PauseExpired);
         }
         self.export.check()?;
         tell_control(&mut worker.borrow_mut(), move |control| control.slots_copied(name));
@@ -167,7 +168,7 @@ impl Destination {
     /// Waits briefly because another slot migration goes first or a test has halted this one. Then
     /// sends the target the queued changes and a keepalive, and reports `stage` to the control
     /// thread.
-    async fn halt(&self, worker: &WorkerHandle, stage: MigrationStage) -> Result<(), String> {
+    async fn halt(&self, worker: &WorkerHandle, stage: MigrationStage) -> Result<(), ExportError> {
         sleep_ms(worker, HALT_MS).await;
         self.catch_up(worker).await?;
         self.ask(worker, &[b"RUN", self.name.as_bytes(), b"0", b""]).await?;
@@ -183,7 +184,11 @@ impl Destination {
     }
 
     /// Opens the slot migration on the target node. Returns the target's number of workers.
-    async fn establish(&self, worker: &WorkerHandle, slots: &SlotSet) -> Result<usize, String> {
+    async fn establish(
+        &self,
+        worker: &WorkerHandle,
+        slots: &SlotSet,
+    ) -> Result<usize, ExportError> {
         let control = worker
             .borrow()
             .node()
@@ -200,32 +205,30 @@ impl Destination {
         words.extend(ranges.iter().map(String::as_bytes));
         match self.ask(worker, &words).await? {
             Value::Integer(queues) if (1..=1024).contains(&queues) => Ok(queues as usize),
-            _ => Err("The target does not support this slot migration protocol".to_owned()),
+            _ => Err(ExportError::Unsupported),
         }
     }
 
-    async fn ask(&self, worker: &WorkerHandle, words: &[&[u8]]) -> Result<Value, String> {
+    async fn ask(&self, worker: &WorkerHandle, words: &[&[u8]]) -> Result<Value, ExportError> {
         let words = [&b"CLUSTER"[..], b"SYNCSLOTS"].into_iter().chain(words.iter().copied());
         match ask(worker, &self.target, words, self.timeout_ms).await {
-            Ok(Value::Error(text)) => Err(String::from_utf8_lossy(&text).into_owned()),
+            Ok(Value::Error(text)) => {
+                Err(ExportError::Refused(String::from_utf8_lossy(&text).into_owned()))
+            }
             Ok(value) => {
                 self.export.note_answer(worker.borrow().server().now().mono_ms());
                 Ok(value)
             }
-            Err(OutgoingError::Unreachable(reason)) => {
-                Err(format!("Unable to connect to target node: {reason}"))
-            }
-            Err(OutgoingError::TimedOut) => {
-                Err("Timed out after too long with no interaction".to_owned())
-            }
-            Err(error) => Err(format!("Connection lost to target: {error}")),
+            Err(OutgoingError::Unreachable(reason)) => Err(ExportError::Unreachable(reason)),
+            Err(OutgoingError::TimedOut) => Err(ExportError::Silent),
+            Err(error) => Err(ExportError::Lost(error)),
         }
     }
 
     /// Returns when the target of a slot migration has applied the initial copy of the keys and all
     /// changes made before the call, and few later changes are queued. While writes are paused for
     /// the migration, none are queued.
-    async fn catch_up(&self, worker: &WorkerHandle) -> Result<(), String> {
+    async fn catch_up(&self, worker: &WorkerHandle) -> Result<(), ExportError> {
         let (here, workers) = (worker.borrow().server().id(), worker.borrow().server().workers());
         let behind = Arc::new(AtomicUsize::new(workers));
         let sent = (0..workers).map(async |id| {
@@ -249,8 +252,12 @@ impl Destination {
     ///
     /// `behind` counts the workers that have not caught up. Those that have keep sending, or their
     /// queues would grow meanwhile.
-    async fn send_queues(&self, worker: &WorkerHandle, behind: &AtomicUsize) -> Result<(), String> {
-        type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, String>> + 'a>>;
+    async fn send_queues(
+        &self,
+        worker: &WorkerHandle,
+        behind: &AtomicUsize,
+    ) -> Result<(), ExportError> {
+        type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, ExportError>> + 'a>>;
         let mut away: VecDeque<Answer<'_>> = VecDeque::new();
         let name = self.name;
         let (mut mark, mut has_caught_up) = (None, false);
@@ -327,10 +334,10 @@ fn next_export_part(
     worker: &mut Worker,
     name: NodeId,
     mark: &mut Option<QueueMark>,
-) -> Result<(ExportStep, bool), String> {
+) -> Result<(ExportStep, bool), ExportError> {
     // Report this iteration's changes to the departure before reading from it.
     worker.publish_propagated();
-    let leaving = leaving(worker, name).ok_or("The migration was cancelled")?;
+    let leaving = leaving(worker, name).ok_or(ExportError::Cancelled)?;
     let (export, holds_writes) = (Arc::clone(&leaving.export), leaving.holds_writes);
     let mut departure = lock(&export.departures[worker.server().id()]);
     if mark.is_none() {
@@ -391,7 +398,7 @@ pub fn end_export(worker: &mut Worker, name: NodeId) {
     let ended = cluster.moves.leaving.extract_if(.., |leaving| leaving.name == name);
     let Some(ended) = ended.last() else { return };
     // A sender that waits for a stalled target keeps the export alive, so free its queues now.
-    ended.export.fail("The migration was cancelled".to_owned());
+    ended.export.fail(ExportError::Cancelled);
     // End the pause only if this export started it; other exports continue.
     if ended.holds_writes {
         pause::end(worker, PauseBy::SlotMove);

@@ -9,7 +9,7 @@ use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_core::command_table;
 use ringfort_core::error::Error;
-use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
+use ringfort_core::keyspace::snapshot;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::propagation::migration::SlotImporter;
 use ringfort_core::resp::args::{Args, OwnedArgs};
@@ -21,15 +21,16 @@ use ringfort_engine::locks::{lock_all, write_importing_slots};
 use ringfort_server::conditions::until_on;
 use ringfort_server::tasks::{call_on, next_iteration, on_all_workers};
 
-use super::super::cluster::{drop_keys, parse_slot, stops_key_removal};
-use super::super::replication::{append_only, next_ack};
-use super::super::worker::{Worker, WorkerHandle};
 use crate::cluster::SlotMap;
-use crate::data::cluster::{hide_slots, keeps, show_slots, tell_control};
+use crate::data::cluster::{
+    drop_keys, hide_slots, keeps, parse_slot, show_slots, stops_key_removal, tell_control,
+};
+use crate::data::persistence::append_only;
+use crate::data::persistence::snapshot::bring;
 use crate::data::replication::ack::{replicas_at, request_acks};
+use crate::data::replication::next_ack;
 use crate::data::replication::publish::{publish_apart, replicate_keyless};
-use crate::data::replication::snapshot::bring;
-use crate::data::worker::Client;
+use crate::data::worker::{Client, Worker, WorkerHandle};
 
 pub struct IncomingMigration {
     name: NodeId,
@@ -211,8 +212,8 @@ async fn finish(worker: &WorkerHandle, name: NodeId) -> Result<(), Error> {
     let (end, online) = {
         let mut worker = worker.borrow_mut();
         worker.publish_propagated();
-        let replication = &worker.node().shared.replication;
-        (replication.log.end(), replication.online().len())
+        let shared = &worker.node().shared;
+        (shared.history.log.end(), shared.replication.online().len())
     };
     let mut has_asked = false;
     while replicas_at(&worker.borrow(), end) < online {
@@ -403,39 +404,6 @@ fn tell_replicas_of_end(worker: &mut Worker, name: NodeId, is_success: bool) {
 }
 
 // --- Snapshots -------------------------------------------------------------------------------
-
-/// Starts a snapshot of the keys imported by slot migrations. With `is_for_replicas` (for
-/// replicas or the AOF) it includes them and adds their counts to `sizes`, because the log
-/// continues from it. A plain save does not: after a restart the migration never happened.
-/// `is_logged` turns on the propagation of later imports.
-pub fn begin_arrivals_capture(
-    worker: &mut Worker,
-    options: snapshot::Options,
-    is_for_replicas: bool,
-    sizes: &mut [DatabaseSize],
-    is_logged: bool,
-) {
-    let Some(cluster) = &mut worker.node_mut().cluster else { return };
-    for arriving in &mut cluster.moves.arriving {
-        let keyspace = arriving.arrival.keyspace();
-        keyspace.propagated.enabled |= is_logged;
-        let own = snapshot::begin(keyspace, options);
-        if !is_for_replicas {
-            snapshot::give_up(keyspace);
-            continue;
-        }
-        for (size, own) in sizes.iter_mut().zip(own) {
-            size.keys += own.keys;
-            size.expiring += own.expiring;
-        }
-    }
-}
-
-/// Returns the keys imported by a slot migration that the running snapshot has not finished
-/// writing, if any. Imported keys come first in a snapshot.
-pub fn captured_arrival(worker: &mut Worker) -> Option<&mut Keyspace> {
-    arriving_keyspaces(worker).find(|keyspace| snapshot::is_under_way(keyspace))
-}
 
 /// Adds the remaining keys of the incoming slot migration `arrival` to the running snapshot, if
 /// any, because they are about to be merged into the key space.

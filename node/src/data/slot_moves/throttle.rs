@@ -11,7 +11,7 @@ use ringfort_core::slot::{Slot, slot_of};
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{ConnectionId, Flow, Service, Wait, lock};
 
-use super::super::worker::{Connection, Worker};
+use crate::data::worker::{Connection, Worker};
 
 /// The unsent bytes of a slot migration, over all workers, at which client writes are delayed. This
 /// absorbs bursts.

@@ -15,10 +15,9 @@ use ringfort_core::resp::args::OwnedArgs;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::{Steps, call_on};
-use ringfort_server::{RINGFORT_VERSION, Service, fields, process};
+use ringfort_server::{RINGFORT_VERSION, Service, fields, lock, process};
 
 use crate::config::{Config, Percentiles};
-use crate::data::replication::lock;
 use crate::data::worker::{Client, Worker, WorkerHandle};
 use gather::Summary;
 
@@ -240,7 +239,7 @@ impl Info<'_> {
         let limit = self.config.memory.maxmemory.bytes();
         // Replicas and the backlog share the log's memory. Anything beyond the backlog size is
         // retained for lagging replicas.
-        let log = &shared.replication.log;
+        let log = &shared.history.log;
         let log_bytes = log.memory_bytes();
         let backlog = if shared.replication.replicas().is_empty() {
             log_bytes
@@ -306,7 +305,7 @@ impl Info<'_> {
             "mem_clients_slaves": log_bytes.saturating_sub(backlog),
             "mem_clients_normal": self.summary.clients_bytes,
             "mem_cluster_links": 0,
-            "mem_aof_buffer": shared.replication.append_only.unwritten_bytes(),
+            "mem_aof_buffer": shared.persistence.append_only.unwritten_bytes(),
             "mem_allocator": "mimalloc",
             "active_defrag_running": self.summary.defrag_cpu_percent,
             "lazyfree_pending_objects": self.summary.detached_tables,

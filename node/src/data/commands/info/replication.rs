@@ -4,25 +4,26 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_replication::identity::Replid;
-use ringfort_server::fields;
+use ringfort_server::{fields, lock};
 
-use super::Info;
-use crate::data::replication::{LinkState, Loading, ReplicaStage, lock};
+use crate::data::commands::info::Info;
+use crate::data::persistence::Loading;
+use crate::data::replication::{LinkState, ReplicaStage};
 
 impl Info<'_> {
     pub(super) fn replication(&self, text: &mut String) {
-        let replication = &self.worker.node().shared.replication;
+        let shared = &self.worker.node().shared;
         let config = &self.config.replication;
         let now_ms = self.worker.server().now().mono_ms();
-        let log = &replication.log;
-        let follows = replication.is_replica();
+        let log = &shared.history.log;
+        let follows = shared.history.is_replica();
         fields!(text, "role": if follows { "slave" } else { "master" });
         if follows {
-            let link = replication.link().clone();
+            let link = shared.replication.link().clone();
             let is_up = link.is_up();
             let syncs = link.state == LinkState::Sync;
             let seconds_since = |ms: u64| (now_ms.saturating_sub(ms) / 1000) as i64;
-            let silent = seconds_since(replication.link_io_ms.load(Relaxed));
+            let silent = seconds_since(shared.replication.link_io_ms.load(Relaxed));
             fields!(text,
                 "master_host": link.host,
                 "master_port": link.port,
@@ -52,7 +53,8 @@ impl Info<'_> {
                 "replica_announced": u8::from(config.replica_announced),
             );
         }
-        let replicas: Vec<_> = replication
+        let replicas: Vec<_> = shared
+            .replication
             .replicas()
             .iter()
             .filter(|replica| replica.stage() != ReplicaStage::Announced)
@@ -60,7 +62,7 @@ impl Info<'_> {
             .collect();
         fields!(text, "connected_slaves": replicas.len());
         if config.min_replicas_to_write > 0 && config.min_replicas_max_lag_seconds > 0 {
-            fields!(text, "min_slaves_good_slaves": replication.good_replicas.load(Relaxed));
+            fields!(text, "min_slaves_good_slaves": shared.replication.good_replicas.load(Relaxed));
         }
         for (number, replica) in replicas.iter().enumerate() {
             let stage = replica.stage();
@@ -77,7 +79,7 @@ impl Info<'_> {
                 replica.ack.load(Relaxed),
             );
         }
-        let identity = replication.identity().clone();
+        let identity = shared.history.identity().clone();
         let (replid2, second_offset) = match identity.replid2() {
             Some((replid2, offset)) => (replid2, offset as i64),
             None => (Replid::NONE, -1),
@@ -97,16 +99,16 @@ impl Info<'_> {
     }
 
     pub(super) fn persistence(&self, text: &mut String) {
-        let replication = &self.worker.node().shared.replication;
-        let loading = &replication.loading;
+        let persistence = &self.worker.node().shared.persistence;
+        let loading = &persistence.loading;
         let mode = loading.mode.load(Relaxed);
-        let rewrite = *lock(&replication.append_only.report);
-        let report = lock(&replication.snapshot);
+        let rewrite = *lock(&persistence.append_only.report);
+        let report = lock(&persistence.snapshot);
         let now_ms = self.worker.server().now().mono_ms();
         let started_s = self.worker.shared().server.started_ms / 1000;
         let seconds = |seconds: Option<u64>| seconds.map_or(-1, |seconds| seconds as i64);
         let saving_s = report.saving_since_ms.map(|since| now_ms.saturating_sub(since) / 1000);
-        let file = &replication.append_only;
+        let file = &persistence.append_only;
         let is_kept = self.config.persistence.appendonly;
         let appender = file.appender();
         let figures = appender.as_ref().map(|appender| &appender.figures);
@@ -176,16 +178,16 @@ impl Info<'_> {
     /// Writes Ringfort's own replication fields: snapshot statistics and the last error on the link
     /// to the primary.
     pub(super) fn replication_of_our_own(&self, text: &mut String) {
-        let replication = &self.worker.node().shared.replication;
-        let report = lock(&replication.snapshot);
+        let shared = &self.worker.node().shared;
+        let report = lock(&shared.persistence.snapshot);
         fields!(text,
             "snapshot_cuts": report.cuts,
             "snapshot_last_cut_usec": report.cut_us,
             "snapshot_handed_over_bytes": self.summary.handed_over_bytes,
-            "replication_log_bytes": replication.log.memory_bytes(),
+            "replication_log_bytes": shared.history.log.memory_bytes(),
             "primary_link_broken_by_unknown_command":
-                replication.counters.unknown_commands.load(Relaxed),
-            "primary_link_last_fault": replication.link().last_fault.replace(['\r', '\n'], " "),
+                shared.replication.counters.unknown_commands.load(Relaxed),
+            "primary_link_last_fault": shared.replication.link().last_fault.replace(['\r', '\n'], " "),
         );
         report.timeline.iter().for_each(|timeline| timeline.write_info(text));
     }

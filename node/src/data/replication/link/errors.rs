@@ -19,8 +19,8 @@ use ringfort_core::commands::dry_run::{DryRun, has_options_or_payload};
 use ringfort_core::error::Error;
 use ringfort_engine::Context;
 
-use super::super::Loading;
 use crate::config::PropagationError;
+use crate::data::persistence::Loading;
 use crate::data::replication::eviction::{drop_keys_of_failed, may_lack_keys};
 use crate::data::replication::link::break_link;
 use crate::data::worker::{Connection, Worker};
@@ -94,10 +94,10 @@ pub fn note_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8]) {
 
 fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupported: bool) {
     let (name, text) = (spec.name, String::from_utf8_lossy(text));
-    let replication = &worker.node().shared.replication;
-    let is_file = replication.loading.mode.load(Relaxed) != Loading::NO;
+    let shared = &worker.node().shared;
+    let is_file = shared.persistence.loading.mode.load(Relaxed) != Loading::NO;
     if !is_file {
-        replication.counters.unexpected_errors.fetch_add(1, Relaxed);
+        shared.replication.counters.unexpected_errors.fetch_add(1, Relaxed);
     }
     if is_unsupported {
         let reason = unsupported(spec, &text);
@@ -141,8 +141,8 @@ pub(super) fn break_link_after_error(worker: &mut Worker, connection: &mut Conne
     break_link(worker, connection.index(), connection, &reason);
     if is_half_applied {
         crate::warning!("A transaction was applied only in part. A full sync is required.");
-        worker.node().shared.replication.identity().replace(crate::random::replid());
-        worker.node().shared.replication.is_whole.store(false, Relaxed);
+        worker.node().shared.history.identity().replace(crate::random::replid());
+        worker.node().shared.history.is_whole.store(false, Relaxed);
     }
     true
 }

@@ -43,13 +43,15 @@ use ringfort_server::outgoing::{self, Backoff};
 use ringfort_server::tasks::{call_on, on_worker, sleep_ms};
 use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait};
 
-use super::load::Loader;
-use super::{Loading, Replication};
-use crate::data::replication::append_only::replies::await_sync;
+use crate::data::persistence::Loading;
+use crate::data::persistence::append_only::replies::await_sync;
+use crate::data::persistence::load::Loader;
 use crate::data::replication::link::errors::break_link_after_error;
 use crate::data::replication::link::receive::{begin_receive, fail_sync, receive_snapshot};
 use crate::data::replication::publish::log_grew;
+use crate::data::replication::role::update_stale;
 use crate::data::replication::serve::close_replicas;
+use crate::data::shared::Shared;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 use receive::{Receive, Sink};
 use replay::FileReplayState;
@@ -259,12 +261,8 @@ fn is_drained(connection: &Connection) -> bool {
 /// The data then matches the end of the replication log. This also applies to a link that is
 /// established later.
 pub async fn hold(worker: &WorkerHandle) {
-    on_worker(worker, 0, |worker| worker.node_mut().replication.link_holds += 1).await;
+    on_worker(worker, 0, begin_hold).await;
     until_on(worker, 0, link_is_drained).await;
-}
-
-pub async fn release(worker: &WorkerHandle) {
-    on_worker(worker, 0, end_hold).await;
 }
 
 /// Keeps a link to the primary until `attempt` is superseded. Runs on worker 0. A lost link is
@@ -281,7 +279,7 @@ pub async fn follow(worker: WorkerHandle, attempt: u64) {
             ended.await;
         }
         let Some(following) = current(&worker, attempt) else { return };
-        set_state(&worker.borrow().node().shared.replication, LinkState::Connect);
+        set_state(&worker.borrow().node().shared, LinkState::Connect);
         if !following.linked || following.at_fault {
             sleep_ms(&worker, following.backoff.pause_ms()).await;
         }
@@ -307,22 +305,22 @@ fn current(worker: &WorkerHandle, attempt: u64) -> Option<Following> {
         .filter(|following| following.attempt == attempt)
 }
 
-fn set_state(replication: &Replication, state: LinkState) {
-    let mut link = replication.link();
+fn set_state(shared: &Shared, state: LinkState) {
+    let mut link = shared.replication.link();
     let was_up = link.is_up();
     link.state = state;
     if was_up && state != LinkState::Connected {
         link.down_since_ms = ringfort_net::clock::monotonic_us() / 1000;
     }
     drop(link);
-    replication.update_stale(state == LinkState::Connected);
+    update_stale(shared, state == LinkState::Connected);
 }
 
 /// Connects to the primary and starts the handshake. Returns a future that completes when the link
 /// ends, or `None` if no link was made.
 async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<Answer> {
     let config = worker.borrow().node().config.clone();
-    set_state(&worker.borrow().node().shared.replication, LinkState::Connecting);
+    set_state(&worker.borrow().node().shared, LinkState::Connecting);
     crate::notice!("Connecting to MASTER {}:{}", following.host, following.port);
     crate::notice!("MASTER <-> REPLICA sync started");
     let timeout = Duration::from_secs(config.replication.repl_timeout_seconds.into());
@@ -356,9 +354,9 @@ async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<An
     };
     current(worker, following.attempt)?;
     let mut worker = worker.borrow_mut();
-    let replication = Arc::clone(&worker.node().shared.replication);
-    set_state(&replication, LinkState::Handshake);
-    let (replid, offset) = (replication.identity().replid(), replication.log.end());
+    let shared = Arc::clone(&worker.node().shared);
+    set_state(&shared, LinkState::Handshake);
+    let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
     crate::notice!("Trying a partial resynchronization (request {replid}:{}).", offset + 1);
     let settings = &config.replication;
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
@@ -476,18 +474,18 @@ fn advance_handshake(
     {
         super::failover::answered(worker, true);
     }
-    let replication = Arc::clone(&worker.node().shared.replication);
+    let shared = Arc::clone(&worker.node().shared);
     match outcome {
         None => {}
         Some(HandshakeOutcome::Continue { replid }) => {
             crate::notice!("Successful partial resynchronization with master.");
-            if !replication.log.is_active() {
-                replication.log.start(replication.log.end());
+            if !shared.history.log.is_active() {
+                shared.history.log.start(shared.history.log.end());
             }
-            let end = replication.log.end();
-            replication.is_whole.store(true, Relaxed);
+            let end = shared.history.log.end();
+            shared.history.is_whole.store(true, Relaxed);
             if let Some(replid) = replid
-                && replication.identity().adopt(replid, end)
+                && shared.history.identity().adopt(replid, end)
             {
                 crate::notice!("Master replication ID changed to {replid}");
                 worker.post_all(close_replicas);
@@ -520,9 +518,8 @@ fn become_streaming(worker: &mut Worker, index: ConnectionId, connection: &mut C
     if let Some(following) = &mut worker.node_mut().replication.following {
         following.linked = true;
     }
-    set_state(&worker.node().shared.replication, LinkState::Connected);
-    let (database, databases) =
-        (worker.node().replication.stream_database, worker.settings().databases);
+    set_state(&worker.node().shared, LinkState::Connected);
+    let (database, databases) = (worker.node().stream_database, worker.settings().databases);
     if database < databases {
         connection.session_mut().database = database;
     } else {
@@ -575,10 +572,10 @@ pub fn settle_link(worker: &mut Worker, connection: &mut Connection) -> bool {
     let applied = if is_logged { link.whole_bytes } else { link.logged_bytes };
     if applied > link.logged_bytes {
         let bytes = (applied - link.logged_bytes) as usize;
-        worker.node().shared.replication.log.append_raw(&link.unapplied[..bytes]);
+        worker.node().shared.history.log.append_raw(&link.unapplied[..bytes]);
         link.unapplied.drain(..bytes);
         link.logged_bytes = applied;
-        worker.node_mut().replication.stream_database = database;
+        worker.node_mut().stream_database = database;
         if let Some(following) = &mut worker.node_mut().replication.following {
             following.backoff.succeeded();
         }
@@ -587,7 +584,7 @@ pub fn settle_link(worker: &mut Worker, connection: &mut Connection) -> bool {
     if link.ack_asked_at.is_some_and(|at| applied >= at) {
         link.ack_asked_at = None;
         link.sent_ms = worker.server().now().mono_ms();
-        push_ack(&mut link.output, &worker.node().shared.replication);
+        push_ack(&mut link.output, &worker.node().shared);
         // The primary may be asking on behalf of WAITAOF.
         await_sync(worker);
     }
@@ -608,7 +605,7 @@ pub fn acknowledge_sync(worker: &mut Worker) {
     let (node, server, _) = worker.parts();
     let link = server.connection(index).and_then(|it| it.kind_mut().link_mut());
     if let Some(link) = link.filter(|link| link.is_streaming()) {
-        push_ack(&mut link.output, &node.shared.replication);
+        push_ack(&mut link.output, &node.shared);
         server.list_dirty(index);
     }
 }
@@ -628,9 +625,9 @@ pub fn break_link(
     crate::warning!(
         "== CRITICAL == This replica cannot follow its master's replication stream: {reason}"
     );
-    let replication = Arc::clone(&worker.node().shared.replication);
-    replication.counters.unknown_commands.fetch_add(1, Relaxed);
-    replication.link().last_fault = reason.to_owned();
+    let shared = Arc::clone(&worker.node().shared);
+    shared.replication.counters.unknown_commands.fetch_add(1, Relaxed);
+    shared.replication.link().last_fault = reason.to_owned();
     if let Some(following) = &mut worker.node_mut().replication.following {
         following.at_fault = true;
     }
@@ -673,14 +670,18 @@ pub fn forget_link(worker: &mut Worker, connection: &mut Connection) {
     }
     worker.node_mut().replication.link_index = None;
     if let LinkPhase::Receive(receive) = &link.phase
-        && worker.node().shared.replication.loading.mode.load(Relaxed) != Loading::NO
+        && worker.node().shared.persistence.loading.mode.load(Relaxed) != Loading::NO
     {
         let fault = "the link to the primary was lost during the snapshot transfer";
         fail_sync(worker, receive.load_guard.number, fault);
     }
     crate::warning!("Connection with master lost.");
-    set_state(&worker.node().shared.replication, LinkState::Connect);
+    set_state(&worker.node().shared, LinkState::Connect);
     worker.server_mut().calls_mut().finish(link.ended, ());
+}
+
+pub fn begin_hold(worker: &mut Worker) {
+    worker.node_mut().replication.link_holds += 1;
 }
 
 pub fn end_hold(worker: &mut Worker) {
@@ -720,7 +721,7 @@ pub fn has_link(worker: &Worker) -> bool {
 pub fn watch_link(worker: &mut Worker) {
     const ACK_MS: u64 = 1000;
     const UNAPPLIED_BYTES_KEPT: usize = 64 << 10;
-    let replication = Arc::clone(&worker.node().shared.replication);
+    let shared = Arc::clone(&worker.node().shared);
     let now_ms = worker.server().now().mono_ms();
     let timeout_ms = u64::from(worker.node().config.replication.repl_timeout_seconds) * 1000;
     let Some(index) = worker.node().replication.link_index else { return };
@@ -742,16 +743,16 @@ pub fn watch_link(worker: &mut Worker) {
         match link.phase {
             LinkPhase::Handshake(_) => {}
             LinkPhase::Receive(_) | LinkPhase::Finishing => link.output.push(b'\n'),
-            LinkPhase::Stream => push_ack(&mut link.output, &replication),
+            LinkPhase::Stream => push_ack(&mut link.output, &shared),
         }
         worker.server_mut().list_dirty(index);
     }
 }
 
 /// Appends a REPLCONF ACK to `output`, with the synced offset (FACK) if there is an AOF.
-fn push_ack(output: &mut Vec<u8>, replication: &Replication) {
-    let applied = replication.log.end().to_string();
-    let synced = replication.append_only.synced().map(|synced| synced.to_string());
+fn push_ack(output: &mut Vec<u8>, shared: &Shared) {
+    let applied = shared.history.log.end().to_string();
+    let synced = shared.persistence.append_only.synced().map(|synced| synced.to_string());
     let mut words = vec!["REPLCONF", "ACK", &applied];
     words.extend(synced.iter().flat_map(|synced| ["FACK", synced]));
     write_command(output, words.into_iter().map(str::as_bytes));

@@ -24,14 +24,14 @@ use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{Reply, ReplyTo, blocking, on_all_workers, sleep_ms};
 use ringfort_server::{ConnectionId, Role};
 
-use super::super::load::{self, Duplicates, LoadFailure, Loader, StreamPosition};
-use super::super::{Loading, role, snapshot, stored};
-use super::{LinkPhase, LinkState, set_state};
 use crate::config::DisklessLoad;
-use crate::data::file_sink::{FileResult, FileSink};
-use crate::data::replication::append_only::rewrite::rewrite_if_due;
-use crate::data::replication::link::become_streaming;
-use crate::data::replication::load::{drop_load, try_begin_load};
+use crate::data::persistence::append_only::rewrite::rewrite_if_due;
+use crate::data::persistence::file_sink::{FileResult, FileSink};
+use crate::data::persistence::load::{
+    self, Duplicates, Loader, StreamPosition, drop_load, try_begin_load,
+};
+use crate::data::persistence::{Loading, PersistenceError, snapshot, stored};
+use crate::data::replication::link::{LinkPhase, LinkState, become_streaming, set_state};
 use crate::data::replication::serve::close_replicas;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 use crate::startup::temporary_files;
@@ -78,14 +78,14 @@ pub(super) fn begin_receive(
     replid: Replid,
     offset: u64,
 ) -> Option<()> {
-    let replication = Arc::clone(&worker.node().shared.replication);
+    let shared = Arc::clone(&worker.node().shared);
     let Some(load_guard) = try_begin_load(worker) else {
         let fault = "another load is in progress";
         crate::warning!("Cannot accept the MASTER synchronization DB: {fault}");
-        replication.link().last_fault = fault.to_owned();
+        shared.replication.link().last_fault = fault.to_owned();
         return None;
     };
-    set_state(&replication, LinkState::Sync);
+    set_state(&shared, LinkState::Sync);
     let is_empty = worker.shared().workers.iter().all(|worker| worker.keys.load(Relaxed) == 0)
         && worker.keyspace().is_empty();
     let by_file = match worker.node().config.replication.repl_diskless_load {
@@ -109,8 +109,8 @@ pub(super) fn begin_receive(
         Sink::File { sink, done, path }
     } else {
         let mode = if is_empty { Loading::REFUSING } else { Loading::SERVING };
-        replication.loading.begin(mode, 0, now_s);
-        replication.update_loading();
+        shared.persistence.loading.begin(mode, 0, now_s);
+        shared.persistence.update_loading();
         Sink::Workers(Box::new(Loader::new(worker, &load_guard, false, false)))
     };
     let link = connection.kind_mut().link_mut()?;
@@ -157,7 +157,7 @@ pub(super) fn receive_snapshot(
     drop(report);
     let progress = match (fault, pushed) {
         (Some(fault), _) => Err(fault),
-        (None, Err(error)) => Err(error.to_string().into()),
+        (None, Err(error)) => Err(error.into()),
         (None, Ok(progress)) => Ok(progress),
     };
     match progress {
@@ -182,9 +182,9 @@ pub(super) fn receive_snapshot(
 /// Fails a full sync from the primary with ID `replid`, and discards the data of load number
 /// `load`. If the primary's data can never be loaded here, the sync is not retried, because
 /// each attempt costs the primary a snapshot.
-fn refuse_sync(worker: &mut Worker, load: u64, replid: Replid, fault: &LoadFailure) {
+fn refuse_sync(worker: &mut Worker, load: u64, replid: Replid, fault: &PersistenceError) {
     fail_sync(worker, load, &fault.to_string());
-    if fault.is_permanent {
+    if fault.is_permanent() {
         worker.node().shared.replication.link().refused = Some(replid);
         crate::warning!(
             "This node cannot load the data of its MASTER. It will retry when the MASTER's \
@@ -195,10 +195,10 @@ fn refuse_sync(worker: &mut Worker, load: u64, replid: Replid, fault: &LoadFailu
 
 pub(super) fn fail_sync(worker: &mut Worker, load: u64, fault: &str) {
     crate::warning!("Failed trying to load the MASTER synchronization DB: {fault}");
-    let replication = Arc::clone(&worker.node().shared.replication);
-    replication.link().last_fault = fault.to_owned();
-    replication.loading.end();
-    replication.update_loading();
+    let shared = Arc::clone(&worker.node().shared);
+    shared.replication.link().last_fault = fault.to_owned();
+    shared.persistence.loading.end();
+    shared.persistence.update_loading();
     drop_load(worker, load);
     if let Some(following) = &mut worker.node_mut().replication.following {
         following.at_fault = true;
@@ -206,15 +206,8 @@ pub(super) fn fail_sync(worker: &mut Worker, load: u64, fault: &str) {
 }
 
 /// Records that another worker has inserted a batch of parsed keys of size `bytes` for load
-/// `number`, and resumes reading the RDB, from a file or the primary, if possible.
+/// `number`, and resumes receiving the RDB from the primary if possible.
 pub fn load_settled(worker: &mut Worker, number: u64, bytes: usize) {
-    if let Some(loader) = &mut worker.node_mut().replication.file_loader {
-        loader.settled(number, bytes);
-        if let Some(call) = loader.take_waited_for() {
-            worker.server_mut().calls_mut().finish(call, ());
-        }
-        return;
-    }
     let Some(index) = worker.node().replication.link_index else { return };
     let Some(connection) = worker.server_mut().connection(index) else { return };
     let Some(loader) = connection.kind_mut().link_mut().and_then(|link| link.loader()) else {
@@ -234,7 +227,7 @@ fn file_ended(worker: &mut Worker, load: u64, done: &FileResult) {
         && let LinkPhase::Receive(receive) = &link.phase
         && receive.load_guard.number == load
     {
-        fail_sync(worker, load, error);
+        fail_sync(worker, load, &error.to_string());
         worker.close_connection(index);
     }
 }
@@ -275,12 +268,12 @@ async fn finish_sync(worker: WorkerHandle, index: ConnectionId, generation: u32,
         sleep_ms(&worker, 10).await;
         loader.keep_pace(worker.borrow().node().config.persistence.key_load_delay);
     }
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    let shared = Arc::clone(&worker.borrow().node().shared);
     let result = put_in_place(&worker, &load_guard, sink, replid, offset).await;
     let mut worker = worker.borrow_mut();
     worker.node_mut().replication.finishing_sync = false;
-    replication.loading.end();
-    replication.update_loading();
+    shared.persistence.loading.end();
+    shared.persistence.update_loading();
     worker.post_all(|worker| pause::end(worker, PauseBy::Loading));
     rewrite_if_due(&mut worker);
     if worker.server_mut().connection_of(index, generation).is_none() {
@@ -315,7 +308,7 @@ async fn put_in_place(
     sink: Sink,
     replid: Replid,
     offset: u64,
-) -> Result<(), LoadFailure> {
+) -> Result<(), PersistenceError> {
     match sink {
         Sink::Workers(mut loader) => {
             loader.finish(&mut worker.borrow_mut())?;
@@ -324,7 +317,7 @@ async fn put_in_place(
             let result =
                 take_over(worker, load_guard, Duplicates::Refuse, position, replid, offset).await;
             snapshot::release(worker);
-            Ok(result?)
+            result
         }
         Sink::File { sink, done, path } => {
             sink.finish();
@@ -346,7 +339,7 @@ async fn load_received(
     path: &Path,
     replid: Replid,
     offset: u64,
-) -> Result<(), LoadFailure> {
+) -> Result<(), PersistenceError> {
     let file = load::open(worker, path).await?;
     // Verify the whole file before flushing the old data.
     load::read_file(worker, &file, load_guard, false, true).await?;
@@ -385,7 +378,7 @@ async fn replace_data(
     file: &Arc<std::fs::File>,
     replid: Replid,
     offset: u64,
-) -> Result<(), LoadFailure> {
+) -> Result<(), PersistenceError> {
     /// How long clients are paused while a replica loads a full sync, before they get LOADING
     /// errors instead. A small dataset loads within this time.
     const PATIENCE_MS: u64 = 50;
@@ -396,22 +389,21 @@ async fn replace_data(
         pause::start(worker, PauseBy::Loading, until_ms, PauseMode::Write);
     };
     on_all_workers(worker, hold).await;
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    let shared = Arc::clone(&worker.borrow().node().shared);
     let now_s = worker.borrow().server().now().wall_ms / 1000;
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
-    replication.loading.begin(Loading::REFUSING, bytes, now_s);
-    replication.update_loading();
-    replication.is_whole.store(false, Relaxed);
-    role::empty_data(worker).await;
+    shared.persistence.loading.begin(Loading::REFUSING, bytes, now_s);
+    shared.persistence.update_loading();
+    shared.history.is_whole.store(false, Relaxed);
+    load::empty_data(worker).await;
     match load::read_file(worker, file, load_guard, false, false).await {
         Ok((position, _)) => {
-            Ok(take_over(worker, load_guard, Duplicates::KeepLast, position, replid, offset)
-                .await?)
+            take_over(worker, load_guard, Duplicates::KeepLast, position, replid, offset).await
         }
         Err(error) => {
             // The old data is gone, so a partial resynchronization must not be attempted.
-            replication.identity().replace(crate::random::replid());
-            replication.append_only.close(&replication);
+            shared.history.identity().replace(crate::random::replid());
+            shared.persistence.append_only.close();
             Err(error)
         }
     }
@@ -426,15 +418,15 @@ async fn take_over(
     position: StreamPosition,
     replid: Replid,
     offset: u64,
-) -> Result<(), String> {
+) -> Result<(), PersistenceError> {
     load::commit(worker, load_guard, duplicates, |worker| {
-        let replication = Arc::clone(&worker.node().shared.replication);
-        replication.identity().replace(replid);
-        replication.append_only.close(&replication);
-        replication.log.start(offset);
-        replication.is_whole.store(true, Relaxed);
-        replication.has_evicted.store(false, Relaxed);
-        worker.node_mut().replication.stream_database = position.database.unwrap_or(0) as usize;
+        let shared = Arc::clone(&worker.node().shared);
+        shared.history.identity().replace(replid);
+        shared.persistence.append_only.close();
+        shared.history.log.start(offset);
+        shared.history.is_whole.store(true, Relaxed);
+        shared.history.has_evicted.store(false, Relaxed);
+        worker.node_mut().stream_database = position.database.unwrap_or(0) as usize;
         worker.post_all(close_replicas);
     })
     .await

@@ -14,7 +14,7 @@ use ringfort_replication::identity::Replid;
 use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::tasks::sleep_ms;
 
-use super::{Following, current};
+use crate::data::replication::link::{Following, current};
 use crate::data::worker::WorkerHandle;
 
 /// The milliseconds between requests for the replication ID of a primary whose data this node

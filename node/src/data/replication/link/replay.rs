@@ -11,8 +11,9 @@ use ringfort_core::clients::session::Session;
 use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait, input};
 
-use super::{LinkPhase, PrimaryLink};
+use crate::data::persistence::{CommandReplay, ReplayError};
 use crate::data::replication::link::errors::break_link_after_error;
+use crate::data::replication::link::{LinkPhase, PrimaryLink};
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 pub struct Replay {
@@ -24,14 +25,6 @@ pub struct Replay {
     _peer: UnixStream,
 }
 
-/// An error that stops the replay of an AOF.
-#[derive(Debug)]
-pub struct ReplayError {
-    pub reason: String,
-    /// The number of AOF bytes replayed before the rejected command, or before its transaction.
-    pub run_bytes: u64,
-}
-
 /// The additional state of a link that replays an AOF.
 #[derive(Debug, Default)]
 pub(super) struct FileReplayState {
@@ -39,7 +32,19 @@ pub(super) struct FileReplayState {
 }
 
 impl Replay {
-    pub fn begin(worker: &WorkerHandle) -> std::io::Result<Replay> {
+    fn with_connection<T>(&self, work: impl FnOnce(&mut Worker, &mut Connection) -> T) -> T {
+        let mut worker = self.worker.borrow_mut();
+        let is_open = worker.server_mut().connection_of(self.index, self.generation).is_some();
+        let connection = worker.server_mut().take_connection(self.index).filter(|_| is_open);
+        let mut connection = connection.expect("only Replay::end closes the connection");
+        let result = work(&mut worker, &mut connection);
+        worker.server_mut().put_connection(self.index, connection);
+        result
+    }
+}
+
+impl CommandReplay for Replay {
+    fn begin(worker: &WorkerHandle) -> std::io::Result<Replay> {
         let (socket, peer) = UnixStream::pair()?;
         let mut borrowed = worker.borrow_mut();
         let mut session = Session::own();
@@ -54,9 +59,7 @@ impl Replay {
         Ok(Replay { worker: Rc::clone(worker), index, generation, _peer: peer })
     }
 
-    /// Replays the commands in the next bytes of the AOF. An incomplete command waits for more
-    /// input.
-    pub async fn run(&mut self, bytes: &[u8]) -> Result<(), ReplayError> {
+    async fn run(&mut self, bytes: &[u8]) -> Result<(), ReplayError> {
         input::received(&mut *self.worker.borrow_mut(), self.index, bytes);
         loop {
             next_iteration().await;
@@ -82,17 +85,7 @@ impl Replay {
         }
     }
 
-    fn with_connection<T>(&self, work: impl FnOnce(&mut Worker, &mut Connection) -> T) -> T {
-        let mut worker = self.worker.borrow_mut();
-        let is_open = worker.server_mut().connection_of(self.index, self.generation).is_some();
-        let connection = worker.server_mut().take_connection(self.index).filter(|_| is_open);
-        let mut connection = connection.expect("only Replay::end closes the connection");
-        let result = work(&mut worker, &mut connection);
-        worker.server_mut().put_connection(self.index, connection);
-        result
-    }
-
-    pub fn end(self) {
+    fn end(self) {
         self.worker.borrow_mut().close_connection(self.index);
     }
 }

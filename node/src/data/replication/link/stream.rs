@@ -30,10 +30,9 @@ use ringfort_core::slot::Slot;
 use ringfort_engine::Prepared;
 use ringfort_server::{ConnectionId, Flow, Wait};
 
-use super::PrimaryLink;
 use crate::data::cluster::{drop_keys, parse_slot};
-use crate::data::replication::link::break_link;
 use crate::data::replication::link::errors::break_link_after_error;
+use crate::data::replication::link::{PrimaryLink, break_link};
 use crate::data::worker::{Connection, Worker};
 
 /// Commands of newer Redis versions that are skipped, because they set metadata that this node does

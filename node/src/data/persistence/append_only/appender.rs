@@ -28,9 +28,9 @@ use ringfort_net::{Waker, blocking};
 use ringfort_replication::log::Log;
 use ringfort_server::{lock, os_error_text};
 
-use super::group_commit::GroupCommit;
-use super::output::IncrementWriter;
 use crate::config::AppendFsync;
+use crate::data::persistence::append_only::group_commit::GroupCommit;
+use crate::data::persistence::append_only::output::IncrementWriter;
 
 /// The interval between the starts of two AOF fsyncs with `appendfsync everysec`.
 const SYNC_EVERY: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! Takes snapshots for full syncs, SAVE and BGSAVE, one at a time and without forking.
 //!
-//! 1. **Wait.** Replicas that need a full sync are collected ([`start_sync_if_due`]), and
+//! 1. **Wait.** Replicas that need a full sync are collected, and
 //!    all of them get the same snapshot.
 //! 2. **Snapshot point.** One worker, the *streamer*, briefly locks all stripes. Each worker starts
 //!    its part ([`ringfort_core::keyspace::snapshot`]), and the log's end is read as the offset for
@@ -42,25 +42,16 @@ use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
 use ringfort_server::conditions::{self, until};
-use ringfort_server::tasks::{Reply, ReplyTo, blocking, next_iteration, on_all_workers, on_worker};
-use ringfort_server::{ConnectionId, Role};
+use ringfort_server::tasks::{Reply, ReplyTo, next_iteration, on_all_workers, on_worker};
+use ringfort_server::{Role, lock};
 
-use self::gather::{Chunk, ChunkMerger, SinkKind};
-use self::timeline::{SnapshotPurpose, Timeline};
-use super::pace::Pace;
-use super::serve::{WaitingReplica, full_resync_line};
-use super::{Replication, link, load, lock};
-use crate::data::file_sink::{FileResult, FileSink};
-use crate::data::replication::append_only::maintenance::configure_appender;
-use crate::data::replication::append_only::rewrite::rewrite_if_due;
-use crate::data::replication::load::{is_data_partial, log_own_writes};
-use crate::data::replication::serve::{begin_payload, fail_payload, send_file};
-use crate::data::replication::snapshot::save::start_scheduled_save;
-use crate::data::slot_moves::target::{
-    arriving_keyspaces, begin_arrivals_capture, captured_arrival,
-};
-use crate::data::worker::{Worker, WorkerHandle};
-use crate::startup::temporary_files;
+use crate::data::history::log_own_writes;
+use crate::data::persistence::file_sink::{FileResult, FileSink};
+use crate::data::persistence::pace::Pace;
+use crate::data::persistence::snapshot::gather::{Chunk, ChunkMerger, SinkKind};
+use crate::data::persistence::snapshot::timeline::{SnapshotPurpose, Timeline};
+use crate::data::persistence::{Dependents, ReplicaAddress, schedule};
+use crate::data::worker::{DataNode, Worker, WorkerHandle};
 
 pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
 
@@ -87,7 +78,7 @@ const HELD_BYTES_MIN: usize = 64 << 10;
 pub struct SnapshotReport {
     /// A snapshot is in progress, or the workers are still finishing their scan of the keys for it.
     pub busy: bool,
-    wanted_by: WantedBy,
+    pub wanted_by: WantedBy,
     /// The current snapshot was cancelled, and its output is discarded.
     pub is_unwanted: bool,
     /// The snapshot was cancelled for lack of memory, which counts as a failure.
@@ -121,14 +112,14 @@ impl SnapshotReport {
         self.is_unwanted && !self.is_out_of_memory
     }
 
-    fn since_snapshot_point(&mut self) -> &mut Timeline {
+    pub fn since_snapshot_point(&mut self) -> &mut Timeline {
         self.timeline.as_mut().expect("the timeline is created at the snapshot point")
     }
 }
 
 /// The requester of the running snapshot.
 #[derive(Debug, Default)]
-enum WantedBy {
+pub enum WantedBy {
     /// The snapshot was requested by a task that waits for the result.
     #[default]
     Task,
@@ -162,9 +153,9 @@ struct Producer {
 }
 
 /// A snapshot point: its position in the replication stream and the dataset's size at that time.
-struct SnapshotPoint {
-    offset: u64,
-    replid: Replid,
+pub struct SnapshotPoint {
+    pub offset: u64,
+    pub replid: Replid,
     /// The database selected in a replica's stream at the snapshot point. `None` on a primary,
     /// which emits SELECT afterwards.
     database: Option<u32>,
@@ -177,7 +168,7 @@ struct SnapshotPoint {
     dirty: u64,
     /// The requested readers of the replication log, for replicas or the AOF, positioned at the
     /// snapshot point.
-    readers: Vec<Option<Reader>>,
+    pub readers: Vec<Option<Reader>>,
 }
 
 impl WorkerSnapshot {
@@ -218,7 +209,7 @@ pub struct FrozenDataset {
 
 impl FrozenDataset {
     pub async fn begin(worker: &WorkerHandle) -> FrozenDataset {
-        link::hold(worker).await;
+        DataNode::hold_link(worker).await;
         let since_us = ringfort_net::clock::monotonic_us();
         let locked = lock_all(worker).await;
         FrozenDataset { locked, since_us }
@@ -233,7 +224,7 @@ impl FrozenDataset {
         let loan = is_lent.then(|| self.locked.loan());
         let lend = move |worker: &mut Worker| {
             let own = worker.keyspace().own;
-            worker.node_mut().replication.snapshot.loan =
+            worker.node_mut().persistence.snapshot.loan =
                 loan.as_ref().map(|it| it.filter(|stripe| own.has(stripe)));
         };
         on_all_workers(worker, lend).await;
@@ -241,12 +232,12 @@ impl FrozenDataset {
 
     pub async fn end(self, worker: &WorkerHandle) {
         self.locked.release(worker);
-        link::release(worker).await;
+        on_worker(worker, 0, DataNode::end_link_hold).await;
     }
 }
 
 /// Options for starting a snapshot.
-struct SnapshotOptions {
+pub struct SnapshotOptions {
     purpose: SnapshotPurpose,
     options: snapshot::Options,
     /// The snapshot's recipients support hash field expiry times, so the newer RDB version is used
@@ -259,9 +250,33 @@ struct SnapshotOptions {
     readers: usize,
 }
 
+impl SnapshotOptions {
+    /// Returns the options for a full sync of this many `replicas`. `field_times` says whether they
+    /// all support hash field expiry times.
+    pub fn for_replicas(worker: &Worker, replicas: usize, field_times: bool) -> SnapshotOptions {
+        SnapshotOptions {
+            purpose: SnapshotPurpose::Sync,
+            options: capture_options(worker, false),
+            field_times: field_times && !is_rdb_compat_9(worker),
+            log_it: true,
+            readers: replicas,
+        }
+    }
+}
+
+fn capture_options(worker: &Worker, compress: bool) -> snapshot::Options {
+    snapshot::Options {
+        format: Format { version: rdb_version(worker), compress },
+        reference_bytes_min: REFERENCE_BYTES_MIN,
+        held_bytes_min: HELD_BYTES_MIN,
+        part_bytes: CHUNK_BYTES,
+        now: worker.server().now().wall_ms,
+    }
+}
+
 /// Starts a snapshot: briefly locks all stripes, begins the snapshot on each worker, and returns
 /// its snapshot point with the replication offset.
-async fn cut(worker: &WorkerHandle, snapshot_options: SnapshotOptions) -> SnapshotPoint {
+pub async fn cut(worker: &WorkerHandle, snapshot_options: SnapshotOptions) -> SnapshotPoint {
     let still = FrozenDataset::begin(worker).await;
     let cut = snapshot_frozen(worker, &still, snapshot_options).await;
     still.end(worker).await;
@@ -280,19 +295,19 @@ async fn snapshot_frozen(
         options.format.version = writer::FIELD_TIMES_VERSION;
     }
     let version = options.format.version;
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    let shared = Arc::clone(&worker.borrow().node().shared);
     // Do not use the node's role, which changes earlier. The log is this node's own until a role
     // change has locked all stripes.
     let primary = !worker.borrow().keyspace().settings.is_replica;
     if log_it {
-        start_log(&replication);
+        shared.history.start_log();
     }
-    let logged = replication.log.is_active();
+    let logged = shared.history.log.is_active();
     let is_for_replicas = readers > 0;
     let begin = move |worker: &mut Worker| {
         // Only a role change disables propagation.
         worker.keyspace_mut().propagated.enabled |= primary && logged;
-        worker.node_mut().replication.snapshot.is_starting = true;
+        worker.node_mut().persistence.snapshot.is_starting = true;
         worker.publish_memory_use();
         let mut sizes = snapshot::begin(worker.keyspace_mut(), options);
         begin_arrivals_capture(worker, options, is_for_replicas, &mut sizes, primary && logged);
@@ -301,16 +316,15 @@ async fn snapshot_frozen(
     let parts = still.locked.on_all_workers(worker, begin).await;
     // A primary emits SELECT after the snapshot point. A replica's stream continues in its current
     // database.
-    let stream_database =
-        on_worker(worker, 0, |worker| worker.node().replication.stream_database as u32).await;
+    let stream_database = on_worker(worker, 0, |worker| worker.node().stream_database as u32).await;
     let database = (!primary).then_some(stream_database);
     if primary {
-        replication.log.forget_database();
+        shared.history.log.forget_database();
     }
-    let offset = replication.log.end();
-    let replid = replication.identity().replid();
+    let offset = shared.history.log.end();
+    let replid = shared.history.identity().replid();
     // Create the readers now, before the log can be trimmed past this offset.
-    let readers = (0..readers).map(|_| replication.log.reader_at(offset)).collect();
+    let readers = (0..readers).map(|_| shared.history.log.reader_at(offset)).collect();
     let cut_us = ringfort_net::clock::monotonic_us() - still.since_us;
     let mut sizes = vec![DatabaseSize::default(); parts[0].0.len()];
     let mut dirty = 0;
@@ -321,7 +335,7 @@ async fn snapshot_frozen(
             sum.expiring += size.expiring;
         }
     }
-    let mut report = lock(&replication.snapshot);
+    let mut report = lock(&shared.persistence.snapshot);
     report.cut_us = cut_us;
     report.cuts += 1;
     report.timeline =
@@ -329,7 +343,7 @@ async fn snapshot_frozen(
     report.keys_done = 0;
     report.keys_total = sizes.iter().map(|size| size.keys).sum();
     // A replica that has evicted keys no longer has the data of its offset.
-    let is_resumable = logged && (is_for_replicas || !replication.has_evicted.load(Relaxed));
+    let is_resumable = logged && (is_for_replicas || !shared.history.has_evicted.load(Relaxed));
     SnapshotPoint { offset, replid, database, is_resumable, sizes, version, dirty, readers }
 }
 
@@ -338,45 +352,32 @@ async fn snapshot_frozen(
 fn has_field_times(worker: &mut Worker) -> bool {
     let has_some =
         |keyspace: &Keyspace| keyspace.databases.iter().any(|it| it.field_expiries() > 0);
-    has_some(worker.keyspace()) || arriving_keyspaces(worker).any(|keyspace| has_some(keyspace))
-}
-
-pub fn start_log(replication: &Replication) {
-    if !replication.log.is_active() {
-        // Earlier writes were not logged, so this is a new history and needs a new replid.
-        replication.identity().replace(crate::random::replid());
-        replication.log.start(replication.log.end());
-        let identity = replication.identity();
-        let replid2 = identity.replid2().map_or(Replid::NONE, |(replid2, _)| replid2);
-        crate::notice!(
-            "Replication backlog created, my new replication IDs are '{}' and '{replid2}'",
-            identity.replid()
-        );
-    }
+    has_some(worker.keyspace())
+        || DataNode::imported_keys(worker).any(|keyspace| has_some(keyspace))
 }
 
 /// Starts the replication log on this primary, if it is not active.
 pub async fn begin_log(worker: &WorkerHandle) {
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
-    if replication.log.is_active() {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    if shared.history.log.is_active() {
         return;
     }
     let still = FrozenDataset::begin(worker).await;
-    start_log(&replication);
+    shared.history.start_log();
     on_all_workers(worker, log_own_writes).await;
     still.end(worker).await;
 }
 
 /// Takes the exclusive right to take a snapshot. Returns false if a snapshot is in progress.
 pub fn try_reserve(worker: &Worker) -> bool {
-    let mut report = lock(&worker.node().shared.replication.snapshot);
+    let mut report = lock(&worker.node().shared.persistence.snapshot);
     if report.busy {
         return false;
     }
     (report.busy, report.is_unwanted, report.wanted_by) = (true, false, WantedBy::Task);
     report.is_out_of_memory = false;
     drop(report);
-    configure_appender(worker);
+    schedule::snapshot_changed(worker);
     true
 }
 
@@ -388,7 +389,7 @@ pub fn give_up(worker: &mut Worker) {
 /// Aborts the running snapshot for lack of memory, which counts as a failure. Returns whether there
 /// was one.
 pub fn abort_for_memory(worker: &mut Worker) -> bool {
-    let mut report = lock(&worker.node().shared.replication.snapshot);
+    let mut report = lock(&worker.node().shared.persistence.snapshot);
     let is_running = report.busy && !report.is_unwanted;
     report.is_out_of_memory |= is_running;
     drop(report);
@@ -415,7 +416,7 @@ pub fn forget_sink(worker: &mut Worker, id: u64) {
 }
 
 fn give_up_if(worker: &mut Worker, is_unwanted: impl FnOnce(&mut WantedBy) -> bool) {
-    let mut report = lock(&worker.node().shared.replication.snapshot);
+    let mut report = lock(&worker.node().shared.persistence.snapshot);
     if report.busy && !report.is_unwanted && is_unwanted(&mut report.wanted_by) {
         report.is_unwanted = true;
         drop(report);
@@ -426,11 +427,11 @@ fn give_up_if(worker: &mut Worker, is_unwanted: impl FnOnce(&mut WantedBy) -> bo
 }
 
 fn abandon_if_unwanted(worker: &mut Worker) {
-    let is_unwanted = lock(&worker.node().shared.replication.snapshot).is_unwanted;
-    if let Some(mut gather) = worker.node_mut().replication.snapshot.gather.take_if(|_| is_unwanted)
+    let is_unwanted = lock(&worker.node().shared.persistence.snapshot).is_unwanted;
+    if let Some(mut gather) = worker.node_mut().persistence.snapshot.gather.take_if(|_| is_unwanted)
     {
         gather.abandon(worker);
-        worker.node_mut().replication.snapshot.gather = Some(gather);
+        worker.node_mut().persistence.snapshot.gather = Some(gather);
     }
 }
 
@@ -443,7 +444,7 @@ pub async fn interrupt(worker: &WorkerHandle) {
         next_iteration().await;
         // Another snapshot may begin as soon as this one has ended, and must be cancelled too.
         until(worker, |worker| {
-            let report = lock(&worker.node().shared.replication.snapshot);
+            let report = lock(&worker.node().shared.persistence.snapshot);
             !report.busy || !report.is_unwanted
         })
         .await;
@@ -454,17 +455,10 @@ pub async fn interrupt(worker: &WorkerHandle) {
 /// rewrite. Call this once all workers have finished scanning their keys.
 pub fn release(worker: &WorkerHandle) {
     let mut worker = worker.borrow_mut();
-    lock(&worker.node().shared.replication.snapshot).busy = false;
+    lock(&worker.node().shared.persistence.snapshot).busy = false;
     conditions::wake_all(&mut *worker);
-    configure_appender(&worker);
-    worker.post(0, |worker| {
-        start_sync_if_due(worker);
-        start_scheduled_save(worker);
-        // Do not start a rewrite after a cancellation, or it would starve the task that cancelled.
-        if !lock(&worker.node().shared.replication.snapshot).is_unwanted {
-            rewrite_if_due(worker);
-        }
-    });
+    schedule::snapshot_changed(&worker);
+    worker.post(0, schedule::start_pending);
 }
 
 impl SnapshotPoint {
@@ -490,7 +484,12 @@ impl SnapshotPoint {
 
 /// Streams the snapshot that began at `cut` to the replicas and the file in `sinks`. `mark` is the
 /// end mark that follows the RDB for replicas. Returns when every worker has delivered its part.
-async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>, mark: [u8; 40]) {
+pub async fn stream(
+    worker: &WorkerHandle,
+    cut: SnapshotPoint,
+    sinks: Vec<SinkKind>,
+    mark: [u8; 40],
+) {
     let answer = {
         let mut worker = worker.borrow_mut();
         let header = cut.header(&worker);
@@ -499,19 +498,19 @@ async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>,
         let workers = worker.server().workers();
         let mut gather = ChunkMerger::new(sinks, workers, cut.sizes, checksum, mark, done);
         gather.write(&mut worker, header);
-        worker.node_mut().replication.snapshot.gather = Some(gather);
+        worker.node_mut().persistence.snapshot.gather = Some(gather);
         let (streamer, credit) = (worker.server().id(), CREDIT_BYTES / workers as i64);
         worker.post_all(move |worker| {
             let pace = Pace::begin();
-            worker.node_mut().replication.snapshot.is_starting = false;
-            worker.node_mut().replication.snapshot.producer =
+            worker.node_mut().persistence.snapshot.is_starting = false;
+            worker.node_mut().persistence.snapshot.producer =
                 Some(Producer { streamer, credit, pace, rests: false, hurries: false });
         });
         abandon_if_unwanted(&mut worker);
         answer
     };
     answer.await;
-    worker.borrow_mut().node_mut().replication.snapshot.gather = None;
+    worker.borrow_mut().node_mut().persistence.snapshot.gather = None;
 }
 
 /// Serializes the next chunk of this worker's keys for the running snapshot and sends it to the
@@ -521,10 +520,10 @@ async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>,
 pub fn produce_chunk(worker: &mut Worker) {
     /// The chunks per turn in the lock queue. They take about a millisecond.
     const CHUNKS_PER_TURN: usize = 64;
-    produce_chunk_with(worker, worker.node().replication.snapshot.loan.clone().as_ref());
+    produce_chunk_with(worker, worker.node().persistence.snapshot.loan.clone().as_ref());
     worker.queue_for_missed_stripes(BackgroundWork::Snapshot, |worker, loan| {
         for _ in 0..CHUNKS_PER_TURN {
-            if worker.node().replication.snapshot.has_work() {
+            if worker.node().persistence.snapshot.has_work() {
                 produce_chunk_with(worker, Some(loan));
             }
         }
@@ -544,9 +543,9 @@ fn produce_chunk_with(worker: &mut Worker, loan: Option<&Loan>) {
     match captured {
         Some(captured) => bring(worker, captured),
         None => {
-            let producer = worker.node_mut().replication.snapshot.producer.take();
+            let producer = worker.node_mut().persistence.snapshot.producer.take();
             let streamer = producer.expect("the caller checked that there is a producer").streamer;
-            lock(&worker.node().shared.replication.snapshot)
+            lock(&worker.node().shared.persistence.snapshot)
                 .since_snapshot_point()
                 .swept(worker.server().id());
             worker.post(streamer, take_end);
@@ -557,7 +556,7 @@ fn produce_chunk_with(worker: &mut Worker, loan: Option<&Loan>) {
 /// Sends a chunk of the running snapshot to the worker that merges the chunks into one RDB.
 pub fn bring(worker: &mut Worker, captured: SnapshotPart) {
     let (node, server, _) = worker.parts();
-    let Some(producer) = &mut node.replication.snapshot.producer else { return };
+    let Some(producer) = &mut node.persistence.snapshot.producer else { return };
     if captured.bytes.is_empty() && captured.entries == 0 {
         return;
     }
@@ -565,14 +564,14 @@ pub fn bring(worker: &mut Worker, captured: SnapshotPart) {
     producer.credit -= captured.bytes.len() as i64;
     // Scale the count, because all workers produce keys in parallel.
     producer.pace.count(captured.entries * server.workers() as u64);
-    node.replication.snapshot.keep_pace(node.config.persistence.rdb_key_save_delay);
+    node.persistence.snapshot.keep_pace(node.config.persistence.rdb_key_save_delay);
     let wants_crc = node.config.persistence.rdbchecksum;
     let crc = if wants_crc { captured.bytes.checksum(0) } else { 0 };
     worker.post(streamer, move |worker| take_chunk(worker, Chunk { worker_id, captured, crc }));
 }
 
 fn take_chunk(worker: &mut Worker, chunk: Chunk) {
-    let mut report = lock(&worker.node().shared.replication.snapshot);
+    let mut report = lock(&worker.node().shared.persistence.snapshot);
     report.keys_done += chunk.captured.entries;
     report.since_snapshot_point().brought(
         chunk.worker_id,
@@ -580,70 +579,28 @@ fn take_chunk(worker: &mut Worker, chunk: Chunk) {
         chunk.captured.bytes.len(),
     );
     drop(report);
-    let Some(mut gather) = worker.node_mut().replication.snapshot.gather.take() else { return };
+    let Some(mut gather) = worker.node_mut().persistence.snapshot.gather.take() else { return };
     gather.chunk(worker, chunk);
-    worker.node_mut().replication.snapshot.gather = Some(gather);
+    worker.node_mut().persistence.snapshot.gather = Some(gather);
 }
 
 /// Records that one worker has delivered its whole part of the running snapshot.
 fn take_end(worker: &mut Worker) {
-    let Some(mut gather) = worker.node_mut().replication.snapshot.gather.take() else { return };
+    let Some(mut gather) = worker.node_mut().persistence.snapshot.gather.take() else { return };
     gather.worker_ended(worker);
-    worker.node_mut().replication.snapshot.gather = Some(gather);
+    worker.node_mut().persistence.snapshot.gather = Some(gather);
 }
 
-/// Records that `bytes` more of the snapshot were sent to the replica whose connection is
-/// `index` and `generation` on worker `home`. `usize::MAX` means that it has disconnected.
-pub fn payload_sent(
-    worker: &mut Worker,
-    home: usize,
-    index: ConnectionId,
-    generation: u32,
-    bytes: usize,
-) {
-    sink_sent(worker, bytes, |kind| {
-        matches!(kind, SinkKind::Replica(waiting)
-            if (waiting.worker, waiting.index, waiting.generation) == (home, index, generation))
-    });
+/// Records that `bytes` more of the snapshot were sent to `replica`. `usize::MAX` means that it has
+/// disconnected.
+pub fn payload_sent(worker: &mut Worker, replica: ReplicaAddress, bytes: usize) {
+    sink_sent(worker, bytes, |kind| matches!(kind, SinkKind::Replica(own) if *own == replica));
 }
 
 fn sink_sent(worker: &mut Worker, bytes: usize, is_it: impl Fn(&SinkKind) -> bool) {
-    let Some(mut gather) = worker.node_mut().replication.snapshot.gather.take() else { return };
+    let Some(mut gather) = worker.node_mut().persistence.snapshot.gather.take() else { return };
     gather.sink_sent(worker, bytes, is_it);
-    worker.node_mut().replication.snapshot.gather = Some(gather);
-}
-
-// --- Full syncs ------------------------------------------------------------------------------
-
-/// Starts a full sync once the first waiting replica has waited for `repl-diskless-sync-delay`,
-/// or `repl-diskless-sync-max-replicas` are waiting. With `repl-diskless-sync no` it starts
-/// immediately. Runs on worker 0.
-pub fn start_sync_if_due(worker: &mut Worker) {
-    let config = &worker.node().config.replication;
-    let delay_ms = u64::from(config.repl_diskless_sync_delay_seconds) * 1000;
-    let enough = config.repl_diskless_sync_max_replicas as usize;
-    let diskless = config.repl_diskless_sync;
-    let waiters = {
-        let mut waiting = lock(&worker.node().shared.replication.waiting);
-        let Some(first) = waiting.first() else { return };
-        let waited = worker.server().now().mono_ms().saturating_sub(first.since_ms);
-        if is_data_partial(worker) {
-            return;
-        }
-        let is_due = !diskless || waited >= delay_ms || enough > 0 && waiting.len() >= enough;
-        if !is_due || !try_reserve(worker) {
-            return;
-        }
-        let ids = waiting.iter().map(|waiting| waiting.replica.id).collect();
-        lock(&worker.node().shared.replication.snapshot).wanted_by = WantedBy::Replicas(ids);
-        std::mem::take(&mut *waiting)
-    };
-    // The first replica's worker is the streamer, which saves one message per chunk.
-    let streamer = waiters[0].worker;
-    worker.post(streamer, move |worker| {
-        let handle = worker.server().handle();
-        worker.server_mut().spawn(sync(handle, waiters, diskless));
-    });
+    worker.node_mut().persistence.snapshot.gather = Some(gather);
 }
 
 /// Returns the RDB version to write unless hash fields have expiry times. Nothing else needs a
@@ -656,97 +613,8 @@ fn is_rdb_compat_9(worker: &Worker) -> bool {
     worker.node().config.persistence.rdb_compat == crate::config::RdbCompat::Nine
 }
 
-/// Performs one full sync: takes a snapshot and sends it to all `waiters`. With `diskless` it is
-/// streamed to the replicas that support this; all others are served from a temporary file.
-async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool) {
-    let (streamed, filed): (Vec<_>, Vec<_>) =
-        waiters.into_iter().partition(|waiting| diskless && waiting.eof);
-    let version = rdb_version(&worker.borrow());
-    let count = streamed.len() + filed.len();
-    let field_times = !is_rdb_compat_9(&worker.borrow())
-        && streamed.iter().chain(&filed).all(|waiting| waiting.field_times);
-    let options = {
-        let worker = worker.borrow();
-        let target = if streamed.is_empty() { "disk" } else { "replicas sockets" };
-        crate::notice!("Starting BGSAVE for SYNC with target: {target}");
-        snapshot::Options {
-            format: Format { version, compress: false },
-            reference_bytes_min: REFERENCE_BYTES_MIN,
-            held_bytes_min: HELD_BYTES_MIN,
-            part_bytes: CHUNK_BYTES,
-            now: worker.server().now().wall_ms,
-        }
-    };
-    let options = SnapshotOptions {
-        purpose: SnapshotPurpose::Sync,
-        options,
-        field_times,
-        log_it: true,
-        readers: count,
-    };
-    let mut cut = cut(&worker, options).await;
-    let mut readers = std::mem::take(&mut cut.readers).into_iter();
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
-    let mark = crate::random::hex();
-    let mark: [u8; 40] = mark.as_bytes().try_into().expect("the end mark has 40 digits");
-    let line = full_resync_line(&cut.replid, cut.offset);
-    let mut sinks = Vec::new();
-    let streamer = worker.borrow().server().id();
-    for waiting in streamed.iter().chain(&filed) {
-        replication.counters.sync_full.fetch_add(1, Relaxed);
-        let mut first = if waiting.by_sync { Vec::new() } else { line.clone().into_bytes() };
-        let by_file = !(diskless && waiting.eof);
-        if !by_file {
-            first.extend_from_slice(b"$EOF:");
-            first.extend_from_slice(&mark);
-            first.extend_from_slice(b"\r\n");
-            sinks.push(SinkKind::Replica(waiting.clone()));
-        }
-        let reader = readers.next().flatten();
-        let waiting = waiting.clone();
-        worker.borrow_mut().post(waiting.worker, move |worker| {
-            begin_payload(worker, &waiting, reader, first, streamer, by_file);
-        });
-    }
-    // Replicas that need a length prefix are served from a temporary file.
-    let mut file = None;
-    if !filed.is_empty() {
-        let (sink, answer, path) = {
-            let mut worker = worker.borrow_mut();
-            let path = temporary_files::name_for_sync();
-            let (sink, answer) = file_sink(&mut worker, path.clone());
-            (sink, answer, path)
-        };
-        sinks.push(SinkKind::File(Some(sink)));
-        file = Some((answer, path));
-    }
-    stream(&worker, cut, sinks, mark).await;
-    let mut is_taken = !lock(&replication.snapshot).is_unwanted;
-    if let Some((answer, path)) = file {
-        let done = answer.await;
-        let opened = match done {
-            Ok(_) => load::open(&worker, &path).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = &opened {
-            crate::warning!("BGSAVE for replication failed: {error}");
-            is_taken &= !streamed.is_empty();
-        }
-        for waiting in filed {
-            let file = opened.as_ref().ok().cloned();
-            worker.borrow_mut().post(waiting.worker, move |worker| match file {
-                Some(file) => send_file(worker, &waiting, file),
-                None => fail_payload(worker, &waiting),
-            });
-        }
-        let _ = blocking(&worker, move || std::fs::remove_file(&path)).await;
-    }
-    lock(&replication.snapshot).since_snapshot_point().end(is_taken);
-    release(&worker);
-}
-
 /// Creates a file sink for a snapshot. Also returns a future for the result of writing the file.
-fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, Reply<FileResult>) {
+pub fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, Reply<FileResult>) {
     let (reply_to, answer) = ReplyTo::new(worker.server().id());
     let sink = FileSink::create(
         worker,
@@ -760,4 +628,35 @@ fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, Reply<FileResult>
         },
     );
     (sink, answer)
+}
+
+/// Starts a snapshot of the keys imported by slot migrations. With `is_for_replicas` (for
+/// replicas or the AOF) it includes them and adds their counts to `sizes`, because the log
+/// continues from it. A plain save does not: after a restart the migration never happened.
+/// `is_logged` turns on the propagation of later imports.
+fn begin_arrivals_capture(
+    worker: &mut Worker,
+    options: snapshot::Options,
+    is_for_replicas: bool,
+    sizes: &mut [DatabaseSize],
+    is_logged: bool,
+) {
+    for keyspace in DataNode::imported_keys(worker) {
+        keyspace.propagated.enabled |= is_logged;
+        let own = snapshot::begin(keyspace, options);
+        if !is_for_replicas {
+            snapshot::give_up(keyspace);
+            continue;
+        }
+        for (size, own) in sizes.iter_mut().zip(own) {
+            size.keys += own.keys;
+            size.expiring += own.expiring;
+        }
+    }
+}
+
+/// Returns the keys imported by a slot migration that the running snapshot has not finished
+/// writing, if any. Imported keys come first in a snapshot.
+fn captured_arrival(worker: &mut Worker) -> Option<&mut Keyspace> {
+    DataNode::imported_keys(worker).find(|keyspace| snapshot::is_under_way(keyspace))
 }

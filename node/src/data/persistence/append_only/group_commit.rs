@@ -13,8 +13,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use ringfort_net::clock::monotonic_us;
-
-use super::super::lock;
+use ringfort_server::lock;
 
 #[derive(Default)]
 pub struct GroupCommit {

@@ -33,10 +33,11 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex};
 
 use ringfort_core::error::Error;
-use ringfort_engine::restriction;
+use ringfort_engine::{Restrictions, restriction};
+use ringfort_server::lock;
 
-use super::{Replication, lock};
-use crate::data::replication::append_only::maintenance::configure_appender;
+use crate::data::persistence::PersistenceError;
+use crate::data::persistence::append_only::maintenance::configure_appender;
 use crate::data::worker::Worker;
 use output::IncrementWriter;
 
@@ -50,15 +51,15 @@ pub use replies::HeldReplies;
 pub use rewrite::{RewriteReport, begin_with};
 
 /// The AOF state that all workers share.
-#[derive(Default)]
 pub struct AppendOnly {
+    restrictions: Arc<Restrictions>,
     appender: Mutex<Option<Arc<Appender>>>,
     /// A counter incremented, under the lock of `appender`, whenever the AOF appender changes. Each
     /// worker caches both.
     generation: AtomicU64,
     /// The last AOF error because of which writes were refused.
     failure: Mutex<String>,
-    /// The status of AOF rewrites. Lock order: lock this before [`Replication::snapshot`].
+    /// The status of AOF rewrites. Lock order: lock this before [`Persistence::snapshot`](super::Persistence).
     pub report: Mutex<RewriteReport>,
     /// The absolute paths of the AOF files that this process has loaded or written. A rewrite makes
     /// only these obsolete: the data of any other file was never in memory.
@@ -66,6 +67,17 @@ pub struct AppendOnly {
 }
 
 impl AppendOnly {
+    pub(super) fn new(restrictions: Arc<Restrictions>) -> AppendOnly {
+        AppendOnly {
+            restrictions,
+            appender: Mutex::default(),
+            generation: AtomicU64::new(0),
+            failure: Mutex::default(),
+            report: Mutex::default(),
+            known_files: Arc::default(),
+        }
+    }
+
     /// Returns the current appender, or `None` if no AOF is being written.
     pub fn appender(&self) -> Option<Arc<Appender>> {
         lock(&self.appender).clone()
@@ -90,10 +102,10 @@ impl AppendOnly {
     /// Stops the AOF: detaches and returns its appender, if any, and stops rejecting writes for AOF
     /// errors. The appender still writes the log up to its current end, but replies no longer wait
     /// for it.
-    pub fn close(&self, replication: &Replication) -> Option<Arc<Appender>> {
+    pub fn close(&self) -> Option<Arc<Appender>> {
         let mut appender = lock(&self.appender);
         self.generation.fetch_add(1, Release);
-        replication.restrictions.set(restriction::UNWRITTEN, false);
+        self.restrictions.set(restriction::UNWRITTEN, false);
         appender.take().inspect(|appender| appender.close())
     }
 
@@ -102,13 +114,13 @@ impl AppendOnly {
     }
 
     /// Rejects or allows client writes, depending on whether the AOF is currently failing.
-    fn update_restriction(&self, replication: &Replication) {
+    fn update_restriction(&self) {
         let appender = lock(&self.appender);
         let failure = appender.as_ref().and_then(|appender| appender.failure());
         if let Some(failure) = &failure {
             lock(&self.failure).clone_from(failure);
         }
-        replication.restrictions.set(restriction::UNWRITTEN, failure.is_some());
+        self.restrictions.set(restriction::UNWRITTEN, failure.is_some());
     }
 }
 
@@ -119,20 +131,19 @@ fn open_append_only(
     worker: &Worker,
     output: IncrementWriter,
     generation: u64,
-) -> Result<Arc<Appender>, String> {
-    let replication = Arc::clone(&worker.node().shared.replication);
-    let file = &worker.node().shared.replication.append_only;
+) -> Result<Arc<Appender>, PersistenceError> {
+    let shared = Arc::clone(&worker.node().shared);
+    let file = &worker.node().shared.persistence.append_only;
     let mut current = lock(&file.appender);
     if file.generation() != generation {
-        return Err("cancelled".to_owned());
+        return Err(PersistenceError::Cancelled);
     }
     let mailbox = worker.server().mailbox();
     let workers =
         (0..worker.server().workers()).map(|worker| mailbox.waker_of(worker).clone()).collect();
-    let log = Arc::clone(&replication.log);
-    let tell = move || replication.append_only.update_restriction(&replication);
-    let appender = Appender::start(log, output, workers, Box::new(tell));
-    let appender = appender.map_err(|error| ringfort_server::os_error_text(&error))?;
+    let log = Arc::clone(&shared.history.log);
+    let tell = move || shared.persistence.append_only.update_restriction();
+    let appender = Appender::start(log, output, workers, Box::new(tell))?;
     *current = Some(Arc::clone(&appender));
     file.generation.fetch_add(1, Release);
     drop(current);

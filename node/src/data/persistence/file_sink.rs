@@ -5,7 +5,6 @@
 //! that allocated them.
 
 use std::cell::Cell;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -14,6 +13,7 @@ use futures_channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures_util::StreamExt;
 use ringfort_net::files::FileSystem;
 
+use crate::data::persistence::PersistenceError;
 use crate::data::worker::Worker;
 use crate::disk::rename;
 use crate::startup::temporary_files;
@@ -31,8 +31,8 @@ enum WriterEvent {
     Done(FileResult),
 }
 
-/// The result of writing a file: its size in bytes, or an error message.
-pub type FileResult = Result<u64, String>;
+/// The result of writing a file: its size in bytes.
+pub type FileResult = Result<u64, PersistenceError>;
 
 /// A handle for streaming bytes to a file. Dropping it without [`FileSink::finish`] removes the
 /// file.
@@ -65,7 +65,7 @@ impl FileSink {
                         progress(&mut handle.borrow_mut(), bytes);
                     }
                     Some(WriterEvent::Done(outcome)) => break outcome,
-                    None => break Err("the file writer thread has stopped".to_owned()),
+                    None => break Err(PersistenceError::WriterStopped),
                 }
             };
             done(&mut handle.borrow_mut(), outcome);
@@ -104,7 +104,6 @@ async fn write(
     if result.is_err() {
         let _ = std::fs::remove_file(&temporary);
     }
-    let result = result.map_err(|error| ringfort_server::os_error_text(&error));
     let _ = tell.unbounded_send(WriterEvent::Done(result));
 }
 
@@ -117,7 +116,7 @@ async fn write_whole(
     tell: &UnboundedSender<WriterEvent>,
     temporary: &Path,
     path: &Path,
-) -> io::Result<u64> {
+) -> FileResult {
     /// The maximum number of buffers written to the file between two progress reports to the
     /// worker.
     const PIECES_MAX: usize = 32;
@@ -144,5 +143,5 @@ async fn write_whole(
             return Ok(written_bytes);
         }
     }
-    Err(io::Error::other("cancelled"))
+    Err(PersistenceError::Cancelled)
 }

@@ -53,7 +53,7 @@ impl Timeline {
         self.sweeps[worker].ended_us = Some(monotonic_us());
     }
 
-    pub(super) fn end(&mut self, is_taken: bool) {
+    pub fn end(&mut self, is_taken: bool) {
         self.end = Some((monotonic_us(), is_taken));
     }
 

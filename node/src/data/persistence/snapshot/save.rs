@@ -4,30 +4,28 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::keyspace::snapshot;
-use ringfort_core::rdb::Format;
+use ringfort_engine::restriction;
 use ringfort_replication::log::Reader;
 use ringfort_server::lock;
 
-use super::gather::SinkKind;
-use super::timeline::SnapshotPurpose;
-use super::{
-    CHUNK_BYTES, FrozenDataset, HELD_BYTES_MIN, REFERENCE_BYTES_MIN, SnapshotOptions, WantedBy,
-    cut, file_sink, give_up, interrupt, release, snapshot_frozen, stream, try_reserve,
+use crate::data::persistence::PersistenceError;
+use crate::data::persistence::load::is_data_partial;
+use crate::data::persistence::snapshot::gather::SinkKind;
+use crate::data::persistence::snapshot::timeline::SnapshotPurpose;
+use crate::data::persistence::snapshot::{
+    FrozenDataset, SnapshotOptions, WantedBy, capture_options, cut, file_sink, give_up, interrupt,
+    is_rdb_compat_9, release, snapshot_frozen, stream, try_reserve,
 };
-use crate::data::replication::load::is_data_partial;
-use crate::data::replication::role::update_restrictions;
-use crate::data::replication::snapshot::{is_rdb_compat_9, rdb_version};
 use crate::data::worker::{Worker, WorkerHandle};
 
 /// Saves the dataset to the configured RDB file. Fails if a load or another snapshot is in
 /// progress.
-pub async fn save(worker: &WorkerHandle) -> Result<(), String> {
+pub async fn save(worker: &WorkerHandle) -> Result<(), PersistenceError> {
     if is_data_partial(&worker.borrow()) {
-        return Err("the data is being loaded".to_owned());
+        return Err(PersistenceError::Loading);
     }
     if !try_reserve(&worker.borrow()) {
-        return Err("another snapshot is in progress".to_owned());
+        return Err(PersistenceError::OtherSnapshot);
     }
     let result = save_locked(worker, None).await;
     release(worker);
@@ -36,7 +34,7 @@ pub async fn save(worker: &WorkerHandle) -> Result<(), String> {
 
 /// Saves the RDB file immediately, cancelling any running snapshot. That snapshot's replicas must
 /// request a new sync.
-pub async fn save_before_all(worker: &WorkerHandle) -> Result<(), String> {
+pub async fn save_before_all(worker: &WorkerHandle) -> Result<(), PersistenceError> {
     interrupt(worker).await;
     let result = save_locked(worker, None).await;
     release(worker);
@@ -48,12 +46,12 @@ pub async fn save_before_all(worker: &WorkerHandle) -> Result<(), String> {
 pub async fn save_locked(
     worker: &WorkerHandle,
     still: Option<&FrozenDataset>,
-) -> Result<(), String> {
+) -> Result<(), PersistenceError> {
     let (snapshot_options, path, started_ms) = {
         let worker = worker.borrow();
         let persistence = &worker.node().config.persistence;
         let path = PathBuf::from(std::ffi::OsStr::new(&*persistence.dbfilename.to_string()));
-        let mut report = lock(&worker.node().shared.replication.snapshot);
+        let mut report = lock(&worker.node().shared.persistence.snapshot);
         report.saving_since_ms = Some(worker.server().now().mono_ms());
         report.last_try_s = worker.server().now().wall_ms / 1000;
         (
@@ -77,8 +75,8 @@ pub async fn save_locked(
     }
     let done = answer.await;
     let worker = worker.borrow();
-    let replication = Arc::clone(&worker.node().shared.replication);
-    let mut report = lock(&replication.snapshot);
+    let shared = Arc::clone(&worker.node().shared);
+    let mut report = lock(&shared.persistence.snapshot);
     report.saving_since_ms = None;
     report.since_snapshot_point().end(done.is_ok());
     report.last_save_took_s = Some((worker.server().now().mono_ms() - started_ms) / 1000);
@@ -98,18 +96,21 @@ pub async fn save_locked(
         }
     };
     drop(report);
-    update_restrictions(&worker);
+    update_save_restriction(&worker);
     result
 }
 
 /// A callback that runs at the snapshot point of an AOF base, while the data is frozen. It receives
 /// a log reader at that point and the database selected in a replica's stream.
 pub trait AtSnapshotPoint:
-    FnOnce(&Worker, Option<Reader>, Option<u32>) -> Result<(), String>
+    FnOnce(&Worker, Option<Reader>, Option<u32>) -> Result<(), PersistenceError>
 {
 }
 
-impl<F: FnOnce(&Worker, Option<Reader>, Option<u32>) -> Result<(), String>> AtSnapshotPoint for F {}
+impl<F: FnOnce(&Worker, Option<Reader>, Option<u32>) -> Result<(), PersistenceError>>
+    AtSnapshotPoint for F
+{
+}
 
 /// Writes a snapshot to `path` as an AOF base. The caller must hold the exclusive right to take a
 /// snapshot. `is_logged` says whether later writes are appended after it.
@@ -118,7 +119,7 @@ pub async fn write_base(
     path: PathBuf,
     is_logged: bool,
     at_snapshot_point: impl AtSnapshotPoint,
-) -> Result<(), String> {
+) -> Result<(), PersistenceError> {
     let snapshot_options =
         snapshot_options_for_file(&worker.borrow(), SnapshotPurpose::Rewrite, is_logged);
     let still = FrozenDataset::begin(worker).await;
@@ -131,7 +132,7 @@ pub async fn write_base(
     let (sink, answer) = file_sink(&mut worker.borrow_mut(), path);
     stream(worker, cut, vec![SinkKind::File(Some(sink))], [0; 40]).await;
     let done = answer.await;
-    lock(&worker.borrow().node().shared.replication.snapshot)
+    lock(&worker.borrow().node().shared.persistence.snapshot)
         .since_snapshot_point()
         .end(done.is_ok());
     begun.and(done.map(drop))
@@ -144,14 +145,7 @@ fn snapshot_options_for_file(
     purpose: SnapshotPurpose,
     is_logged: bool,
 ) -> SnapshotOptions {
-    let compress = worker.node().config.persistence.rdbcompression;
-    let options = snapshot::Options {
-        format: Format { version: rdb_version(worker), compress },
-        reference_bytes_min: REFERENCE_BYTES_MIN,
-        held_bytes_min: HELD_BYTES_MIN,
-        part_bytes: CHUNK_BYTES,
-        now: worker.server().now().wall_ms,
-    };
+    let options = capture_options(worker, worker.node().config.persistence.rdbcompression);
     let field_times = !is_rdb_compat_9(worker);
     SnapshotOptions {
         purpose,
@@ -171,7 +165,7 @@ pub fn start_save(worker: &mut Worker) -> bool {
     crate::notice!("Background saving started");
     {
         let keys = worker.shared().workers.iter().map(|worker| worker.keys.load(Relaxed));
-        let mut report = lock(&worker.node().shared.replication.snapshot);
+        let mut report = lock(&worker.node().shared.persistence.snapshot);
         report.saving_since_ms = Some(worker.server().now().mono_ms());
         report.wanted_by = WantedBy::BackgroundSave;
         // This is an estimate until the snapshot point gives the exact count.
@@ -182,13 +176,13 @@ pub fn start_save(worker: &mut Worker) -> bool {
         // through rejected writes.
         if save_locked(&handle, None).await.is_ok() {
             crate::notice!("Background saving terminated with success");
-        } else if lock(&handle.borrow().node().shared.replication.snapshot).was_preempted() {
+        } else if lock(&handle.borrow().node().shared.persistence.snapshot).was_preempted() {
             crate::notice!("Background saving was cancelled");
         } else {
             crate::warning!("Background saving error");
             let worker = handle.borrow();
-            lock(&worker.node().shared.replication.snapshot).last_save_failed = true;
-            update_restrictions(&worker);
+            lock(&worker.node().shared.persistence.snapshot).last_save_failed = true;
+            update_save_restriction(&worker);
         }
         release(&handle);
     });
@@ -197,8 +191,45 @@ pub fn start_save(worker: &mut Worker) -> bool {
 
 /// Starts a scheduled BGSAVE, which could not start earlier because of EXEC or a full sync.
 pub fn start_scheduled_save(worker: &mut Worker) {
-    let scheduled = std::mem::take(&mut lock(&worker.node().shared.replication.snapshot).scheduled);
+    let scheduled = std::mem::take(&mut lock(&worker.node().shared.persistence.snapshot).scheduled);
     if scheduled && !start_save(worker) {
-        lock(&worker.node().shared.replication.snapshot).scheduled = true;
+        lock(&worker.node().shared.persistence.snapshot).scheduled = true;
+    }
+}
+
+/// Rejects writes while the last BGSAVE has failed (`stop-writes-on-bgsave-error`).
+pub fn update_save_restriction(worker: &Worker) {
+    let report = lock(&worker.node().shared.persistence.snapshot);
+    let persistence = &worker.node().config.persistence;
+    let unsaved = persistence.stop_writes_on_bgsave_error
+        && !persistence.save.0.is_empty()
+        && report.last_save_failed;
+    worker.shared().restrictions.set(restriction::UNSAVED, unsaved);
+}
+
+/// Starts a background save if one of the `save` points has been reached.
+pub fn save_if_due(worker: &mut Worker) {
+    const RETRY_S: i64 = 5;
+    let points = &worker.node().config.persistence.save.0;
+    if points.is_empty() || is_data_partial(worker) {
+        return;
+    }
+    let changes: u64 =
+        worker.shared().workers.iter().map(|worker| worker.changes.load(Relaxed)).sum();
+    let now_s = worker.server().now().wall_ms / 1000;
+    let due = {
+        let report = lock(&worker.node().shared.persistence.snapshot);
+        let changes = changes.saturating_sub(report.dirty_saved);
+        let last_s = report.last_save_s.max(worker.shared().server.started_ms / 1000);
+        let rests = report.last_save_failed && now_s - report.last_try_s <= RETRY_S;
+        points
+            .iter()
+            .find(|point| changes >= point.changes as u64 && now_s - last_s > point.seconds)
+            .filter(|_| !report.busy && !rests)
+            .cloned()
+    };
+    if let Some(point) = due {
+        crate::notice!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
+        start_save(worker);
     }
 }

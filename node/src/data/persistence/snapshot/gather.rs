@@ -16,9 +16,9 @@ use ringfort_core::store::SnapshotPart;
 use ringfort_replication::rdb::writer;
 use ringfort_server::Role;
 
-use crate::data::file_sink::FileSink;
-use crate::data::replication::serve::{WaitingReplica, add_payload, fail_payload};
-use crate::data::worker::Worker;
+use crate::data::persistence::file_sink::FileSink;
+use crate::data::persistence::{Dependents, ReplicaAddress};
+use crate::data::worker::{DataNode, Worker};
 
 /// Merges the chunks of all workers into one RDB stream.
 pub(super) struct ChunkMerger {
@@ -59,8 +59,8 @@ struct Sink {
     failed: bool,
 }
 
-pub(super) enum SinkKind {
-    Replica(WaitingReplica),
+pub enum SinkKind {
+    Replica(ReplicaAddress),
     File(Option<FileSink>),
 }
 
@@ -104,14 +104,14 @@ impl ChunkMerger {
         self.total_bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
         for sink in self.sinks.iter_mut().filter(|sink| !sink.failed) {
             match &sink.kind {
-                SinkKind::Replica(waiting) => {
-                    let (waiting, mut pieces, streamer) =
-                        (waiting.clone(), pieces.clone(), worker.server().id());
+                SinkKind::Replica(replica) => {
+                    let (replica, mut pieces, streamer) =
+                        (*replica, pieces.clone(), worker.server().id());
                     if ended {
                         pieces.push(self.mark.to_vec().into());
                     }
-                    worker.post(waiting.worker, move |worker| {
-                        add_payload(worker, &waiting, pieces, ended, streamer);
+                    worker.post(replica.worker, move |worker| {
+                        DataNode::send_snapshot(worker, replica, pieces, ended, streamer);
                     });
                 }
                 SinkKind::File(Some(file)) => file.write(pieces.iter().cloned()),
@@ -183,7 +183,7 @@ impl ChunkMerger {
         {
             self.owed.pop_front();
             worker.post(worker_id, move |worker| {
-                if let Some(producer) = &mut worker.node_mut().replication.snapshot.producer {
+                if let Some(producer) = &mut worker.node_mut().persistence.snapshot.producer {
                     producer.credit += bytes;
                 }
             });
@@ -196,9 +196,11 @@ impl ChunkMerger {
         for sink in self.sinks.iter_mut().filter(|sink| !sink.failed) {
             sink.failed = true;
             match &mut sink.kind {
-                SinkKind::Replica(waiting) => {
-                    let waiting = waiting.clone();
-                    worker.post(waiting.worker, move |worker| fail_payload(worker, &waiting));
+                SinkKind::Replica(replica) => {
+                    let replica = *replica;
+                    worker.post(replica.worker, move |worker| {
+                        DataNode::fail_snapshot(worker, replica)
+                    });
                 }
                 SinkKind::File(file) => drop(file.take()),
             }
@@ -211,7 +213,7 @@ impl ChunkMerger {
     fn discard_output(&mut self, worker: &mut Worker) {
         worker.post_all(|worker| {
             snapshot::give_up(worker.keyspace_mut());
-            worker.node_mut().replication.snapshot.hurry();
+            worker.node_mut().persistence.snapshot.hurry();
         });
         self.write_waiting(worker);
     }

@@ -9,12 +9,12 @@ use ringfort_core::error::Error;
 use ringfort_engine::locks::lock_all;
 use ringfort_server::tasks::blocking_io;
 
-use super::load::{Duplicates, LoadFailure, LoadGuard, commit, commit_with, open, read_file};
-use super::snapshot::{self, FrozenDataset};
-use super::{Loading, append_only};
-use crate::data::replication::load::{
-    drop_load, log_own_writes, resume_replication_at, try_begin_load,
+use crate::data::history::{log_own_writes, resume_replication_at};
+use crate::data::persistence::load::{
+    Duplicates, LoadGuard, commit, commit_with, drop_load, open, read_file, try_begin_load,
 };
+use crate::data::persistence::snapshot::{self, FrozenDataset};
+use crate::data::persistence::{Loading, PersistenceError, append_only};
 use crate::data::worker::{Worker, WorkerHandle};
 use crate::disk;
 use crate::startup::temporary_files;
@@ -60,23 +60,23 @@ async fn reload_still(
         let saved = snapshot::save_locked(worker, Some(still)).await;
         saved.map_err(|error| Error::text(format!("ERR {error}")))?;
     }
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    let shared = Arc::clone(&worker.borrow().node().shared);
     let path = PathBuf::from(worker.borrow().node().config.persistence.dbfilename.to_string());
     let loaded = async {
         let file = open(worker, &path).await?;
         // This only resets the load counters. Clients wait for the locks, so they need not be
         // rejected.
-        replication.loading.begin(Loading::NO, 0, 0);
+        shared.persistence.loading.begin(Loading::NO, 0, 0);
         read_file(worker, &file, load_guard, false, false).await?;
         let anew = |_: &mut Worker| {
             if !saves {
                 // The AOF does not contain this data, so it must start afresh.
-                replication.append_only.close(&replication);
+                shared.persistence.append_only.close();
             }
         };
-        Ok(commit_with(worker, still.locked(), load_guard, Duplicates::Refuse, anew).await?)
+        commit_with(worker, still.locked(), load_guard, Duplicates::Refuse, anew).await
     };
-    let loaded: Result<(), LoadFailure> = loaded.await;
+    let loaded: Result<(), PersistenceError> = loaded.await;
     loaded.map_err(|error| {
         crate::warning!("DEBUG RELOAD: {error}");
         drop_load(&mut worker.borrow_mut(), load_guard.number);
@@ -85,17 +85,17 @@ async fn reload_still(
 }
 
 /// Loads the AOF or the RDB file at startup. After an error the node must not start.
-pub async fn load_at_start(worker: &WorkerHandle) -> Result<(), String> {
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+pub async fn load_at_start(worker: &WorkerHandle) -> Result<(), PersistenceError> {
+    let shared = Arc::clone(&worker.borrow().node().shared);
     // The cluster may make this node a replica meanwhile; its full sync has to wait for this load.
-    let load_guard = try_begin_load(&worker.borrow()).ok_or("Another load is in progress")?;
+    let load_guard = try_begin_load(&worker.borrow()).ok_or(PersistenceError::OtherLoad)?;
     load_files(worker, &load_guard).await?;
-    replication.loading.end();
-    replication.update_loading();
+    shared.persistence.loading.end();
+    shared.persistence.update_loading();
     Ok(())
 }
 
-async fn load_files(worker: &WorkerHandle, load_guard: &LoadGuard) -> Result<(), String> {
+async fn load_files(worker: &WorkerHandle, load_guard: &LoadGuard) -> Result<(), PersistenceError> {
     temporary_files::warn_of_leftovers();
     if worker.borrow().node().config.persistence.appendonly {
         return append_only::begin(worker, load_guard).await;
@@ -113,23 +113,26 @@ async fn load_files(worker: &WorkerHandle, load_guard: &LoadGuard) -> Result<(),
 /// Loads the configured RDB file, if it exists. A replid and offset in the file avoid full syncs: a
 /// replica asks its primary to continue from there, and a primary keeps them as its secondary
 /// replid. After an error the node must not start.
-pub async fn load_snapshot(worker: &WorkerHandle, load_guard: &LoadGuard) -> Result<(), String> {
+pub async fn load_snapshot(
+    worker: &WorkerHandle,
+    load_guard: &LoadGuard,
+) -> Result<(), PersistenceError> {
     let path = PathBuf::from(worker.borrow().node().config.persistence.dbfilename.to_string());
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
-    let follows = replication.is_replica();
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let follows = shared.history.is_replica();
     let metadata = match std::fs::metadata(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         // After any other error the file may exist, and the next save would replace it.
-        metadata => metadata.map_err(|error| format!("{}: {error}", path.display()))?,
+        metadata => metadata.map_err(|error| PersistenceError::in_file(&path, error))?,
     };
-    let at_fault = |fault: LoadFailure| format!("{}: {fault}", path.display());
+    let at_fault = |error: PersistenceError| PersistenceError::in_file(&path, error);
     let started = std::time::Instant::now();
     crate::notice!("Loading RDB file {}, {} bytes", path.display(), metadata.len());
     let now_s = worker.borrow().server().now().wall_ms / 1000;
     // Do this before the first await, so that no client sees an empty node or starts another load.
-    replication.loading.begin(Loading::REFUSING, metadata.len(), now_s);
-    replication.update_loading();
-    let file = open(worker, &path).await.map_err(|error| at_fault(error.into()))?;
+    shared.persistence.loading.begin(Loading::REFUSING, metadata.len(), now_s);
+    shared.persistence.update_loading();
+    let file = open(worker, &path).await.map_err(at_fault)?;
     let (position, end) =
         read_file(worker, &file, load_guard, !follows, false).await.map_err(at_fault)?;
     let stored =
@@ -141,21 +144,21 @@ pub async fn load_snapshot(worker: &WorkerHandle, load_guard: &LoadGuard) -> Res
         if has_checksum {
             return resume_replication_at(worker, replid, offset, position.database.unwrap_or(0));
         }
-        replication.is_whole.store(true, Relaxed);
+        shared.history.is_whole.store(true, Relaxed);
         crate::notice!(
             "The RDB has no checksum, so an edit would go unnoticed. Its replication offset is \
              ignored, and replication resumes with a full sync"
         );
     })
     .await
-    .map_err(|error| at_fault(error.into()))?;
+    .map_err(at_fault)?;
     // Enable logging before clients are served and before any key expires.
     let locked = lock_all(worker).await;
     locked.on_all_workers(worker, log_own_writes).await;
     locked.release(worker);
-    let keys = replication.loading.keys_loaded.load(Relaxed);
-    let expired = replication.loading.keys_expired.load(Relaxed);
-    let empty = replication.loading.keys_empty.load(Relaxed);
+    let keys = shared.persistence.loading.keys_loaded.load(Relaxed);
+    let expired = shared.persistence.loading.keys_expired.load(Relaxed);
+    let empty = shared.persistence.loading.keys_empty.load(Relaxed);
     crate::notice!(
         "Done loading RDB, keys loaded: {keys}, keys expired: {expired}, empty keys skipped: {empty}."
     );

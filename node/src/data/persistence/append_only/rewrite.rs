@@ -16,15 +16,15 @@ use ringfort_core::propagation::commands::write_command;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::{Manifest, ManifestEntry};
 use ringfort_replication::log::Reader;
+use ringfort_server::lock;
 use ringfort_server::tasks::{blocking, blocking_io};
 
-use super::super::lock;
-use super::super::snapshot::{self, AtSnapshotPoint};
-use super::directory::Temporary;
-use super::output::{self, IncrementWriter};
-use super::{AofDirectory, Appender, checksum};
-use crate::data::replication::append_only::open_append_only;
-use crate::data::replication::load::is_data_partial;
+use crate::data::persistence::PersistenceError;
+use crate::data::persistence::append_only::directory::Temporary;
+use crate::data::persistence::append_only::output::{self, IncrementWriter};
+use crate::data::persistence::append_only::{AofDirectory, Appender, checksum, open_append_only};
+use crate::data::persistence::load::is_data_partial;
+use crate::data::persistence::snapshot::{self, AtSnapshotPoint};
 use crate::data::worker::{Worker, WorkerHandle};
 use crate::disk::rename;
 
@@ -68,7 +68,7 @@ pub fn start_rewrite(worker: &mut Worker) -> bool {
 /// or the AOF is enabled but not yet started. Does nothing during the backoff after a failed
 /// rewrite.
 pub fn rewrite_if_due(worker: &mut Worker) {
-    let file = &worker.node().shared.replication.append_only;
+    let file = &worker.node().shared.persistence.append_only;
     let persistence = &worker.node().config.persistence;
     let appender = file.appender();
     let RewriteReport { is_scheduled, rests_until_ms, base_bytes, .. } = *lock(&file.report);
@@ -93,18 +93,18 @@ pub async fn begin_with(worker: &WorkerHandle, received: &Path) -> bool {
     if !config.persistence.appendonly || !config.persistence.aof_use_rdb_preamble {
         return false;
     }
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    let shared = Arc::clone(&worker.borrow().node().shared);
     let mut rewrite = Rewrite::new(&worker.borrow());
     match rewrite.write(worker, Some(received)).await {
         Ok(bytes) => {
-            let mut report = lock(&replication.append_only.report);
+            let mut report = lock(&shared.persistence.append_only.report);
             report.is_scheduled = false;
             rewrite.succeed(&mut report, bytes);
             crate::notice!("Reused RDB file from primary sync as AOF base file");
             true
         }
         Err(error) => {
-            replication.append_only.close(&replication);
+            shared.persistence.append_only.close();
             crate::warning!("Cannot use the RDB file from the primary as the AOF base: {error}");
             false
         }
@@ -132,14 +132,14 @@ pub(super) struct Rewrite {
 impl Rewrite {
     pub(super) fn begin(worker: &Worker) -> Rewrite {
         let rewrite = Rewrite::new(worker);
-        let mut report = lock(&worker.node().shared.replication.append_only.report);
+        let mut report = lock(&worker.node().shared.persistence.append_only.report);
         (report.since_ms, report.is_scheduled) = (Some(worker.server().now().mono_ms()), false);
         report.rewrites += 1;
         rewrite
     }
 
     fn new(worker: &Worker) -> Rewrite {
-        let file = &worker.node().shared.replication.append_only;
+        let file = &worker.node().shared.persistence.append_only;
         let (generation, appender) = (file.generation(), file.appender());
         Rewrite {
             directory: AofDirectory::of(worker),
@@ -153,16 +153,16 @@ impl Rewrite {
 
     /// Runs the AOF rewrite, records its outcome, and releases the exclusive right to take a
     /// snapshot.
-    pub(super) async fn run(mut self, worker: &WorkerHandle) -> Result<(), String> {
+    pub(super) async fn run(mut self, worker: &WorkerHandle) -> Result<(), PersistenceError> {
         crate::notice!("Background append only file rewriting started");
         let result = self.write(worker, None).await;
-        let replication = Arc::clone(&worker.borrow().node().shared.replication);
-        let file = &replication.append_only;
+        let shared = Arc::clone(&worker.borrow().node().shared);
+        let file = &shared.persistence.append_only;
         if result.is_err() && self.is_first {
             // The new incremental file is useless without a base.
-            file.close(&replication);
+            file.close();
         }
-        let was_given_up = lock(&replication.snapshot).was_preempted();
+        let was_given_up = lock(&shared.persistence.snapshot).was_preempted();
         let now_ms = monotonic_us() / 1000;
         let mut report = lock(&file.report);
         report.last_took_s = report.since_ms.take().map(|since_ms| (now_ms - since_ms) / 1000);
@@ -198,7 +198,7 @@ impl Rewrite {
         &mut self,
         worker: &WorkerHandle,
         received: Option<&Path>,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, PersistenceError> {
         let result = self.write_files(worker, received).await;
         if result.is_err() {
             let directory = self.directory.clone();
@@ -211,7 +211,7 @@ impl Rewrite {
         &mut self,
         worker: &WorkerHandle,
         received: Option<&Path>,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, PersistenceError> {
         let config = Arc::clone(&worker.borrow().node().config);
         let is_rdb = config.persistence.aof_use_rdb_preamble;
         let (directory, is_logged, appender) =
@@ -261,7 +261,7 @@ impl Rewrite {
             }
             Ok(bytes)
         };
-        blocking_io(worker, finish).await
+        Ok(blocking_io(worker, finish).await?)
     }
 
     /// Makes `file` the incremental AOF file for the writes after a rewrite's snapshot point.
@@ -273,8 +273,8 @@ impl Rewrite {
         reader: Option<Reader>,
         database: Option<u32>,
         file: File,
-    ) -> Result<(), String> {
-        let reader = reader.ok_or("the replication log has ended")?;
+    ) -> Result<(), PersistenceError> {
+        let reader = reader.ok_or(PersistenceError::LogEnded)?;
         let mut output = IncrementWriter::new(file, 0, reader);
         // A primary's log emits SELECT by itself. A replica's stream continues in its current
         // database.
@@ -301,15 +301,11 @@ async fn take_received(
     received: PathBuf,
     base: PathBuf,
     at_snapshot_point: impl AtSnapshotPoint,
-) -> Result<(), String> {
+) -> Result<(), PersistenceError> {
     blocking_io(worker, move || rename(&received, &base)).await?;
     let worker = worker.borrow();
-    let log = &worker.node().shared.replication.log;
-    at_snapshot_point(
-        &worker,
-        log.reader_at(log.end()),
-        Some(worker.node().replication.stream_database as u32),
-    )
+    let log = &worker.node().shared.history.log;
+    at_snapshot_point(&worker, log.reader_at(log.end()), Some(worker.node().stream_database as u32))
 }
 
 /// Writes an AOF base in command format by converting a temporary RDB snapshot, so that clients are
@@ -321,19 +317,19 @@ async fn write_commands(
     base: &ManifestEntry,
     is_logged: bool,
     at_snapshot_point: impl AtSnapshotPoint,
-) -> Result<(), String> {
+) -> Result<(), PersistenceError> {
     let snapshot = Temporary::new();
     let is_stamped = worker.borrow().node().config.persistence.aof_timestamp_enabled;
     let now_s = is_stamped.then(|| worker.borrow().server().now().wall_ms / 1000);
     snapshot::write_base(worker, snapshot.path().to_owned(), is_logged, at_snapshot_point).await?;
     let builder = worker.borrow().keyspace().builder();
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    let shared = Arc::clone(&worker.borrow().node().shared);
     let (directory, base) = (directory.clone(), base.clone());
     let write = move || {
-        let is_unwanted = || lock(&replication.snapshot).is_unwanted;
+        let is_unwanted = || lock(&shared.persistence.snapshot).is_unwanted;
         directory.write_commands(&base, &snapshot, builder, now_s, is_unwanted)
     };
-    blocking_io(worker, write).await
+    Ok(blocking_io(worker, write).await?)
 }
 
 struct RewriteFiles {

@@ -10,7 +10,6 @@
 //! data after verifying the file: the data is lost if the file then cannot be read again.
 
 use std::borrow::Cow;
-use std::fmt;
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
@@ -28,38 +27,38 @@ use ringfort_engine::scripts::{Functions, LibraryPolicy, check_library};
 use ringfort_heap::Scope;
 use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
-use ringfort_replication::rdb::{Entry, RdbError, RdbItem, Reader};
+use ringfort_replication::rdb::{Entry, RdbItem, Reader};
 use ringfort_server::calls::Answer;
 use ringfort_server::tasks::{blocking, next_iteration, on_all_workers};
 use ringfort_server::{Role, facts, lock};
 
-use super::pace::Pace;
-use super::{Loading, Replication};
-use crate::data::file_source::FileSource;
-use crate::data::replication::link::receive::load_settled;
-use crate::data::worker::{Worker, WorkerHandle};
+use crate::data::persistence::file_source::FileSource;
+use crate::data::persistence::pace::Pace;
+use crate::data::persistence::{Dependents, Loading, PersistenceError};
+use crate::data::shared::Shared;
+use crate::data::worker::{DataNode, Worker, WorkerHandle};
 
 /// The exclusive right to load data, released on drop. It is needed because each worker has only
 /// one [`LoadTarget`]. Its number identifies stale messages from earlier loads.
 pub struct LoadGuard {
-    replication: Arc<Replication>,
-    pub(super) number: u64,
+    shared: Arc<Shared>,
+    pub number: u64,
 }
 
 /// Takes the exclusive right to load. Returns `None` if a load from a file or a primary is in
 /// progress.
 pub fn try_begin_load(worker: &Worker) -> Option<LoadGuard> {
-    let replication = Arc::clone(&worker.node().shared.replication);
-    if replication.loading.locked.swap(true, Relaxed) {
+    let state = Arc::clone(&worker.node().shared);
+    if state.persistence.loading.locked.swap(true, Relaxed) {
         return None;
     }
-    let number = replication.loading.loads.fetch_add(1, Relaxed) + 1;
-    Some(LoadGuard { replication, number })
+    let number = state.persistence.loading.loads.fetch_add(1, Relaxed) + 1;
+    Some(LoadGuard { shared: state, number })
 }
 
 impl Drop for LoadGuard {
     fn drop(&mut self) {
-        self.replication.loading.locked.store(false, Relaxed);
+        self.shared.persistence.loading.locked.store(false, Relaxed);
     }
 }
 
@@ -141,38 +140,6 @@ pub struct Loader {
     rests: bool,
 }
 
-/// An error that prevents an RDB from being loaded.
-#[derive(Clone, Debug)]
-pub struct LoadFailure {
-    text: String,
-    /// Whether the RDB's data itself is unsupported, so that loading it again would fail too.
-    pub is_permanent: bool,
-}
-
-impl fmt::Display for LoadFailure {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.text)
-    }
-}
-
-impl From<String> for LoadFailure {
-    fn from(text: String) -> LoadFailure {
-        LoadFailure { text, is_permanent: false }
-    }
-}
-
-impl From<RdbError> for LoadFailure {
-    fn from(error: RdbError) -> LoadFailure {
-        LoadFailure { text: error.to_string(), is_permanent: error.is_permanent() }
-    }
-}
-
-impl LoadFailure {
-    fn lasting(text: String) -> LoadFailure {
-        LoadFailure { text, is_permanent: true }
-    }
-}
-
 impl StreamPosition {
     /// Returns whether the RDB has a replication ID and offset, from which replication may resume.
     fn is_known(&self) -> bool {
@@ -188,12 +155,12 @@ impl Loader {
         verifies_only: bool,
     ) -> Loader {
         let number = load_guard.number;
-        lock(&worker.node().shared.replication.loading.libraries).clear();
+        lock(&worker.node().shared.persistence.loading.libraries).clear();
         if !verifies_only {
             worker.post_all(move |worker| {
                 let databases = worker.keyspace().databases.len();
                 let hasher = worker.keyspace().hasher.clone();
-                worker.node_mut().replication.load = Some(LoadTarget {
+                worker.node_mut().persistence.load = Some(LoadTarget {
                     number,
                     databases: (0..databases).map(|_| Database::new(hasher.clone())).collect(),
                     duplicates: 0,
@@ -253,13 +220,13 @@ impl Loader {
 
     /// Parses the next bytes of the RDB and passes its keys to the workers that own them. The error
     /// says what is invalid and where.
-    pub fn feed(&mut self, worker: &mut Worker, bytes: &[u8]) -> Result<(), LoadFailure> {
+    pub fn feed(&mut self, worker: &mut Worker, bytes: &[u8]) -> Result<(), PersistenceError> {
         let mut reader = self.reader.take().expect("the reader is put back after each feed");
         reader.push(bytes);
         worker
             .node()
             .shared
-            .replication
+            .persistence
             .loading
             .loaded_bytes
             .fetch_add(bytes.len() as u64, Relaxed);
@@ -271,25 +238,26 @@ impl Loader {
         result
     }
 
-    fn take_items(&mut self, worker: &mut Worker, reader: &mut Reader) -> Result<(), LoadFailure> {
+    fn take_items(
+        &mut self,
+        worker: &mut Worker,
+        reader: &mut Reader,
+    ) -> Result<(), PersistenceError> {
         let mut ended = false;
         while let Some(item) = reader.next()? {
             match item {
                 RdbItem::Select { database } => {
                     self.database = database as usize;
                     if self.database >= worker.settings().databases {
-                        return Err(LoadFailure::lasting(format!(
-                            "the data uses database {database}, but this node has only {} databases",
-                            worker.settings().databases
-                        )));
+                        let databases = worker.settings().databases;
+                        return Err(PersistenceError::MissingDatabase { database, databases });
                     }
                 }
                 RdbItem::Aux { name, value } => self.note_aux(&name, &value),
                 RdbItem::Function { source } => {
-                    let library = check_library(&source, false).map_err(|error| {
-                        LoadFailure::lasting(format!("cannot load a function library: {error}"))
-                    })?;
-                    lock(&worker.node().shared.replication.loading.libraries).push(library);
+                    let library =
+                        check_library(&source, false).map_err(PersistenceError::Library)?;
+                    lock(&worker.node().shared.persistence.loading.libraries).push(library);
                 }
                 RdbItem::Entry(entry) => self.deal(worker, entry),
                 RdbItem::Empty { key } => self.pass_over(worker, &key),
@@ -305,7 +273,7 @@ impl Loader {
 
     /// Sends the remaining batches of parsed keys to their workers at the end of the input. Fails
     /// if the RDB is incomplete.
-    pub fn finish(&mut self, worker: &mut Worker) -> Result<(), LoadFailure> {
+    pub fn finish(&mut self, worker: &mut Worker) -> Result<(), PersistenceError> {
         let reader = self.reader.as_ref().expect("the reader is put back after each feed");
         reader.finish()?;
         for owner in 0..self.batches.len() {
@@ -347,13 +315,13 @@ impl Loader {
         if self.verifies_only {
             return;
         }
-        if worker.node().shared.replication.loading.keys_empty.fetch_add(1, Relaxed) < NAMED {
+        if worker.node().shared.persistence.loading.keys_empty.fetch_add(1, Relaxed) < NAMED {
             crate::notice!("rdbLoadObject skipping empty key: {}", String::from_utf8_lossy(key));
         }
     }
 
     fn deal(&mut self, worker: &mut Worker, entry: Entry) {
-        let loading = &worker.node().shared.replication.loading;
+        let loading = &worker.node().shared.persistence.loading;
         if self.verifies_only {
             return;
         }
@@ -377,7 +345,7 @@ impl Loader {
         };
         if owner == worker.server().id() {
             let target =
-                worker.node_mut().replication.load.as_mut().expect("a load is in progress");
+                worker.node_mut().persistence.load.as_mut().expect("a load is in progress");
             target.insert(self.database, &entry.key, entry.value, entry.expire_at, access);
             return;
         }
@@ -420,13 +388,26 @@ impl Loader {
         let (reader, number) = (worker.server().id(), self.number);
         worker.post(owner, move |worker| {
             if let Some(target) =
-                worker.node_mut().replication.load.as_mut().filter(|target| target.number == number)
+                worker.node_mut().persistence.load.as_mut().filter(|target| target.number == number)
             {
                 target.insert_all(batch);
             }
-            worker.post(reader, move |worker| load_settled(worker, number, bytes));
+            worker.post(reader, move |worker| batch_inserted(worker, number, bytes));
         });
     }
+}
+
+/// Records that another worker has inserted `bytes` of load `number`, and resumes reading the RDB if
+/// possible.
+fn batch_inserted(worker: &mut Worker, number: u64, bytes: usize) {
+    if let Some(loader) = &mut worker.node_mut().persistence.file_loader {
+        loader.settled(number, bytes);
+        if let Some(call) = loader.take_waited_for() {
+            worker.server_mut().calls_mut().finish(call, ());
+        }
+        return;
+    }
+    DataNode::on_streamed_batch_inserted(worker, number, bytes);
 }
 
 impl LoadTarget {
@@ -497,7 +478,7 @@ pub async fn commit(
     load_guard: &LoadGuard,
     duplicates: Duplicates,
     inside: impl FnOnce(&mut Worker),
-) -> Result<(), String> {
+) -> Result<(), PersistenceError> {
     let locked = lock_all(worker).await;
     let result = commit_with(worker, &locked, load_guard, duplicates, inside).await;
     locked.release(worker);
@@ -512,9 +493,9 @@ pub(super) async fn commit_with(
     load_guard: &LoadGuard,
     duplicates: Duplicates,
     inside: impl FnOnce(&mut Worker),
-) -> Result<(), String> {
+) -> Result<(), PersistenceError> {
     let twice = on_all_workers(worker, |worker| {
-        worker.node().replication.load.as_ref().map_or(0, |target| target.duplicates)
+        worker.node().persistence.load.as_ref().map_or(0, |target| target.duplicates)
     })
     .await;
     let twice = twice.iter().sum::<u64>();
@@ -523,12 +504,12 @@ pub(super) async fn commit_with(
     }
     if duplicates == Duplicates::Refuse && twice > 0 {
         drop_load(&mut worker.borrow_mut(), load_guard.number);
-        return Err("the data contains a duplicate key".to_owned());
+        return Err(PersistenceError::DuplicateKey);
     }
     let replace = |worker: &mut Worker| {
         let target = worker
             .node_mut()
-            .replication
+            .persistence
             .load
             .take()
             .expect("the running load has a target on every worker");
@@ -541,50 +522,35 @@ pub(super) async fn commit_with(
     let (functions, libraries) = {
         let borrowed = worker.borrow();
         let shared = &borrowed.node().shared;
-        let libraries = std::mem::take(&mut *lock(&shared.replication.loading.libraries));
+        let libraries = std::mem::take(&mut *lock(&shared.persistence.loading.libraries));
         (Arc::clone(&shared.engine.functions), libraries)
     };
-    let loaded = Functions::default().with(libraries, LibraryPolicy::Flush)?;
+    let loaded = Functions::default()
+        .with(libraries, LibraryPolicy::Flush)
+        .map_err(PersistenceError::LibraryConflict)?;
     let change = facts::begin(&functions).await;
     change.put(worker, loaded, |_: &mut Worker, _| {}).await;
     inside(&mut worker.borrow_mut());
     Ok(())
 }
 
-/// Restarts the replication log at startup from the replication ID, offset and database stored
-/// with the data, to allow partial resynchronization. A replica adopts the ID; a primary keeps
-/// it as its secondary ID.
-pub fn resume_replication_at(worker: &mut Worker, replid: Replid, offset: u64, database: u32) {
-    let replication = Arc::clone(&worker.node().shared.replication);
-    // The cluster may have made this node a replica meanwhile.
-    let follows = replication.is_replica();
-    let mut identity = replication.identity();
-    replication.log.start(offset);
-    replication.is_whole.store(true, Relaxed);
-    if follows {
-        identity.replace(replid);
-        worker.node_mut().replication.stream_database = database as usize;
-    } else {
-        let own = identity.replid();
-        identity.replace(replid);
-        identity.shift(own, offset);
-    }
-}
-
-/// Enables propagation of this worker's writes to the replication log if the node is a primary
-/// with an active log, and disables it otherwise. All stripes must be locked, to exclude a role
-/// change.
-pub fn log_own_writes(worker: &mut Worker) {
-    let is_logged = worker.node().shared.replication.log.is_active();
-    worker.keyspace_mut().propagated.enabled =
-        is_logged && !worker.keyspace_mut().settings.is_replica;
+/// Flushes all databases without propagating anything.
+pub async fn empty_data(worker: &WorkerHandle) {
+    let locked = lock_all(worker).await;
+    let flush = |worker: &mut Worker| {
+        let now = worker.server().now().wall_ms;
+        let detached = flush::flush_all(worker.keyspace_mut(), now);
+        worker.free_later(detached);
+    };
+    locked.on_all_workers(worker, flush).await;
+    locked.release(worker);
 }
 
 /// Discards, on all workers, the not yet installed databases of the RDB load with ID `number`.
 pub fn drop_load(worker: &mut Worker, number: u64) {
     worker.post_all(move |worker| {
         if let Some(mut target) =
-            worker.node_mut().replication.load.take_if(|target| target.number == number)
+            worker.node_mut().persistence.load.take_if(|target| target.number == number)
         {
             let databases = target.databases.iter_mut().map(|database| database.clear().1);
             worker.free_later(databases);
@@ -595,13 +561,13 @@ pub fn drop_load(worker: &mut Worker, number: u64) {
 /// Returns whether a blocking load is in progress, so that the databases do not hold the
 /// complete dataset.
 pub fn is_data_partial(worker: &Worker) -> bool {
-    worker.node().shared.replication.loading.mode.load(Relaxed) == Loading::REFUSING
+    worker.node().shared.persistence.loading.mode.load(Relaxed) == Loading::REFUSING
 }
 
 /// Fails with LOADING if the command is not allowed during the current load.
 pub fn check_loading(worker: &Worker, spec: &Spec) -> Result<(), Error> {
     use ringfort_core::command_table::Flags;
-    let refused = match worker.node().shared.replication.loading.mode.load(Relaxed) {
+    let refused = match worker.node().shared.persistence.loading.mode.load(Relaxed) {
         Loading::REFUSING => !spec.flags.contains(Flags::LOADING),
         Loading::SERVING => spec.flags.contains(Flags::NO_ASYNC_LOADING),
         _ => false,
@@ -610,10 +576,9 @@ pub fn check_loading(worker: &Worker, spec: &Spec) -> Result<(), Error> {
 }
 
 /// Opens a file on a background thread.
-pub async fn open(worker: &WorkerHandle, path: &Path) -> Result<Arc<File>, String> {
+pub async fn open(worker: &WorkerHandle, path: &Path) -> Result<Arc<File>, PersistenceError> {
     let path = path.to_owned();
-    let opened = blocking(worker, move || File::open(path)).await.and_then(|opened| opened);
-    opened.map(Arc::new).map_err(|error| error.to_string())
+    Ok(Arc::new(blocking(worker, move || File::open(path)).await??))
 }
 
 /// Reads an RDB file into new databases that are not served yet or, with `verifies_only`, only
@@ -626,18 +591,18 @@ pub async fn read_file(
     load_guard: &LoadGuard,
     drops_expired: bool,
     verifies_only: bool,
-) -> Result<(StreamPosition, u64), LoadFailure> {
+) -> Result<(StreamPosition, u64), PersistenceError> {
     /// The number of bytes of an RDB file parsed per event loop iteration.
     const FED_BYTES: usize = 256 << 10;
     let mut source =
         FileSource::new(Arc::clone(file), 0, worker.borrow().server().mailbox().waker().clone());
     let loader = Loader::new(&mut worker.borrow_mut(), load_guard, drops_expired, verifies_only);
-    worker.borrow_mut().node_mut().replication.file_loader = Some(loader);
+    worker.borrow_mut().node_mut().persistence.file_loader = Some(loader);
     let mut end = None;
     let result = 'read: loop {
         let read = match source.next().await {
             Ok(read) => read,
-            Err(error) => break Err(error.to_string().into()),
+            Err(error) => break Err(error.into()),
         };
         if read.is_empty() || end.is_some() {
             break with_loader(worker, |loader, worker| loader.finish(worker));
@@ -656,7 +621,7 @@ pub async fn read_file(
     let loader = worker
         .borrow_mut()
         .node_mut()
-        .replication
+        .persistence
         .file_loader
         .take()
         .expect("the loader was stored above");
@@ -668,9 +633,9 @@ fn with_loader<R>(worker: &WorkerHandle, work: impl FnOnce(&mut Loader, &mut Wor
     let mut worker = worker.borrow_mut();
     worker.server_mut().tick();
     let mut loader =
-        worker.node_mut().replication.file_loader.take().expect("a file is being read");
+        worker.node_mut().persistence.file_loader.take().expect("a file is being read");
     let result = work(&mut loader, &mut worker);
-    worker.node_mut().replication.file_loader = Some(loader);
+    worker.node_mut().persistence.file_loader = Some(loader);
     result
 }
 
@@ -679,7 +644,7 @@ fn with_loader<R>(worker: &WorkerHandle, work: impl FnOnce(&mut Loader, &mut Wor
 fn wait_if_ahead(worker: &WorkerHandle) -> Option<Answer> {
     let mut worker = worker.borrow_mut();
     let (node, server, _) = worker.parts();
-    let loader = node.replication.file_loader.as_mut().filter(|loader| loader.is_ahead())?;
+    let loader = node.persistence.file_loader.as_mut().filter(|loader| loader.is_ahead())?;
     let (number, answer) = server.calls_mut().expect();
     loader.waited_for = Some(number);
     Some(answer)

@@ -7,16 +7,14 @@ use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::AofPosition;
 use ringfort_server::conditions::{until, until_or_deadline};
 use ringfort_server::facts::Change;
+use ringfort_server::lock;
 use ringfort_server::tasks::{blocking_io, on_worker};
 
-use super::super::{link, lock, snapshot};
-use super::rewrite::Rewrite;
 use crate::config::{AppendFsync, Config};
-use crate::data::replication::ack::wake_ack_waiters;
-use crate::data::replication::append_only::rewrite::rewrite_if_due;
-use crate::data::replication::link::end_hold;
-use crate::data::replication::load::is_data_partial;
-use crate::data::worker::{Worker, WorkerHandle};
+use crate::data::persistence::append_only::rewrite::{Rewrite, rewrite_if_due};
+use crate::data::persistence::load::is_data_partial;
+use crate::data::persistence::{Dependents, PersistenceError, snapshot};
+use crate::data::worker::{DataNode, Worker, WorkerHandle};
 
 /// A replica stops applying its primary's stream while its AOF is more than this many bytes behind.
 const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
@@ -24,10 +22,10 @@ const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
 /// Passes the current fsync and timestamp settings, and whether a snapshot is running, to the
 /// AOF appender. Call this when the configuration changes and when a snapshot starts or ends.
 pub fn configure_appender(worker: &Worker) {
-    let replication = &worker.node().shared.replication;
-    let Some(appender) = replication.append_only.appender() else { return };
+    let persistence_state = &worker.node().shared.persistence;
+    let Some(appender) = persistence_state.append_only.appender() else { return };
     // Read the settings under the lock, so that the later of two workers wins.
-    let snapshot = lock(&replication.snapshot);
+    let snapshot = lock(&persistence_state.snapshot);
     let persistence = &worker.node().shared.config.current().persistence;
     let rests = snapshot.busy && persistence.no_appendfsync_on_rewrite;
     let policy = if rests { AppendFsync::No } else { persistence.appendfsync };
@@ -37,7 +35,7 @@ pub fn configure_appender(worker: &Worker) {
 /// Records AOF latencies, and suspends applying the primary's stream while the AOF fails or
 /// lags. Runs periodically on worker 0.
 pub fn watch_append_only(worker: &mut Worker) {
-    let appender = worker.node().shared.replication.append_only.appender();
+    let appender = worker.node().shared.persistence.append_only.appender();
     if let Some(figures) = appender.as_ref().map(|appender| &appender.figures) {
         worker.server_mut().note_latency("aof-write", figures.slowest_write_us.swap(0, Relaxed));
         worker
@@ -49,9 +47,9 @@ pub fn watch_append_only(worker: &mut Worker) {
         true => !worker.node().config.replication.replica_ignore_disk_write_errors,
         false => appender.unwritten_bytes() > UNWRITTEN_BYTES_MAX,
     });
-    match (std::mem::replace(&mut worker.node_mut().replication.is_held_for_file, holds), holds) {
-        (false, true) => worker.node_mut().replication.link_holds += 1,
-        (true, false) => end_hold(worker),
+    match (std::mem::replace(&mut worker.node_mut().persistence.is_held_for_file, holds), holds) {
+        (false, true) => DataNode::begin_link_hold(worker),
+        (true, false) => DataNode::end_link_hold(worker),
         _ => {}
     }
 }
@@ -60,8 +58,8 @@ pub fn watch_append_only(worker: &mut Worker) {
 /// transaction, which a rewrite has to wait for. `turn` is the lock on configuration changes; it is
 /// released before any wait.
 pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Config>) {
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
-    let file = &replication.append_only;
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let file = &shared.persistence.append_only;
     let is_wanted = worker.borrow().node().config.persistence.appendonly;
     lock(&file.report).schedule(is_wanted && file.appender().is_none());
     if is_wanted {
@@ -73,8 +71,8 @@ pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Confi
         }
         return;
     }
-    let closed = file.close(&replication);
-    wake_ack_waiters(&mut worker.borrow_mut());
+    let closed = file.close();
+    DataNode::on_aof_disabled(&mut worker.borrow_mut());
     let under_way = {
         let report = lock(&file.report);
         report.since_ms.inspect(|_| {
@@ -93,16 +91,17 @@ pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Confi
         let _ = blocking_io(worker, move || closed.flush()).await;
     }
     if under_way.is_some() {
-        until(worker, move |_| lock(&replication.append_only.report).since_ms != under_way).await;
+        until(worker, move |_| lock(&shared.persistence.append_only.report).since_ms != under_way)
+            .await;
     }
 }
 
 /// Writes the replication log to the AOF, up to its current end, and fsyncs it. Does nothing
 /// without an AOF.
-pub async fn sync(worker: &WorkerHandle) -> Result<(), String> {
-    let appender = worker.borrow().node().shared.replication.append_only.appender();
+pub async fn sync(worker: &WorkerHandle) -> Result<(), PersistenceError> {
+    let appender = worker.borrow().node().shared.persistence.append_only.appender();
     let Some(appender) = appender else { return Ok(()) };
-    blocking_io(worker, move || appender.flush()).await
+    Ok(blocking_io(worker, move || appender.flush()).await?)
 }
 
 /// Returns whether the first AOF rewrite is still running after a short wait. Used at shutdown:
@@ -112,8 +111,8 @@ pub async fn sync(worker: &WorkerHandle) -> Result<(), String> {
 /// FORCE). If that fails too, waiting would not help, and the node may exit.
 pub async fn is_awaiting_base(worker: &WorkerHandle, is_forced: bool) -> bool {
     const PATIENCE_US: u64 = 2_000_000;
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
-    let report = &replication.append_only.report;
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let report = &shared.persistence.append_only.report;
     if !lacks_base(&worker.borrow()) {
         return false;
     }
@@ -127,7 +126,7 @@ pub async fn is_awaiting_base(worker: &WorkerHandle, is_forced: bool) -> bool {
     rewrite_if_due(&mut worker.borrow_mut());
     let has_ended = move |worker: &mut Worker| {
         !lacks_base(worker)
-            || lock(&worker.node().shared.replication.append_only.report).failures_in_a_row
+            || lock(&worker.node().shared.persistence.append_only.report).failures_in_a_row
                 > failures
     };
     if failures > 0 && !is_forced {
@@ -154,8 +153,8 @@ pub async fn store_local_writes(worker: &WorkerHandle) {
         // Commands appended to the old files would be replayed on the wrong data. The rewrite is
         // retried in the background.
         let borrowed = worker.borrow();
-        let replication = &borrowed.node().shared.replication;
-        replication.append_only.close(replication);
+        let persistence = &borrowed.node().shared.persistence;
+        persistence.append_only.close();
     }
 }
 
@@ -165,7 +164,7 @@ pub async fn store_local_writes(worker: &WorkerHandle) {
 pub async fn wait_for_base(worker: &WorkerHandle) {
     let is_coming = |worker: &Worker| {
         lacks_base(worker)
-            && lock(&worker.node().shared.replication.append_only.report).failures_in_a_row == 0
+            && lock(&worker.node().shared.persistence.append_only.report).failures_in_a_row == 0
     };
     if is_coming(&worker.borrow()) {
         crate::notice!("The promotion waits until the AOF has the current data");
@@ -176,22 +175,22 @@ pub async fn wait_for_base(worker: &WorkerHandle) {
 fn lacks_base(worker: &Worker) -> bool {
     worker.node().config.persistence.appendonly
         && !is_data_partial(worker)
-        && worker.node().shared.replication.append_only.synced().is_none()
+        && worker.node().shared.persistence.append_only.synced().is_none()
 }
 
 /// Flushes the AOF at shutdown and appends the replication position, unless this is a replica whose
 /// data has diverged. Client writes must have stopped.
 pub async fn end(worker: &WorkerHandle) {
-    link::hold(worker).await;
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+    DataNode::hold_link(worker).await;
+    let shared = Arc::clone(&worker.borrow().node().shared);
     // Read these on the link's worker, so that a full sync cannot change them halfway.
     let last = on_worker(worker, 0, move |worker| {
-        let (replid, offset) = (replication.identity().replid(), replication.log.end());
-        let database = worker.node().replication.stream_database as u32;
+        let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
+        let database = worker.node().stream_database as u32;
         // After its own writes or evictions, a replica's data matches no offset in the stream.
-        let is_exact = !replication.has_diverged();
+        let is_exact = !shared.history.has_diverged();
         let line = move |checksum| AofPosition { replid, offset, database, checksum }.line();
-        Some((replication.append_only.appender()?, is_exact.then_some(line)))
+        Some((shared.persistence.append_only.appender()?, is_exact.then_some(line)))
     });
     let Some((appender, line)) = last.await else { return };
     crate::notice!("Calling fsync() on the AOF file.");

@@ -16,6 +16,7 @@ use ringfort_replication::append_only::{Manifest, ManifestEntry, RdbToCommands, 
 use ringfort_server::lock;
 
 use crate::aof::layout::AofLayout;
+use crate::data::persistence::PersistenceError;
 use crate::data::worker::Worker;
 use crate::disk::{self, rename};
 use crate::startup::temporary_files;
@@ -35,7 +36,7 @@ impl AofDirectory {
         let directory = persistence.appenddirname.as_path().to_owned();
         AofDirectory {
             layout: AofLayout { directory, legacy_path: PathBuf::from(&file), file },
-            known_files: Arc::clone(&worker.node().shared.replication.append_only.known_files),
+            known_files: Arc::clone(&worker.node().shared.persistence.append_only.known_files),
         }
     }
 
@@ -50,7 +51,7 @@ impl AofDirectory {
     }
 
     /// Reads the AOF manifest. Returns an empty one if the file does not exist.
-    pub fn read(&self) -> Result<Manifest, String> {
+    pub fn read(&self) -> Result<Manifest, PersistenceError> {
         let path = self.layout.manifest_path();
         match fs::read(&path) {
             Ok(text) => Manifest::parse(&text).map_err(|error| {
@@ -59,18 +60,18 @@ impl AofDirectory {
                     crate::warning!("Reading the manifest file, at line {}", error.line);
                     crate::warning!(">>> '{}'", error.text);
                 }
-                format!("{}: {error}", path.display())
+                PersistenceError::in_file(&path, PersistenceError::Manifest(error))
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Manifest::default()),
-            Err(error) => Err(format!("{}: {error}", path.display())),
+            Err(error) => Err(PersistenceError::in_file(&path, error)),
         }
     }
 
     /// Reads the manifest for a load and validates it against the directory. A legacy single-file
     /// AOF is migrated first.
-    pub fn read_for_loading(&self) -> Result<Manifest, String> {
+    pub fn read_for_loading(&self) -> Result<Manifest, PersistenceError> {
         let manifest = self.read()?;
-        self.layout.require_manifest(&manifest)?;
+        self.layout.require_manifest(&manifest).map_err(PersistenceError::Layout)?;
         match self.layout.awaits_legacy_file(&manifest) {
             true => self.migrate_legacy_file(),
             false => Ok(manifest),
@@ -79,11 +80,11 @@ impl AofDirectory {
 
     /// Moves a legacy single-file AOF into a new directory as its base. After a crash, startup
     /// repeats this.
-    fn migrate_legacy_file(&self) -> Result<Manifest, String> {
+    fn migrate_legacy_file(&self) -> Result<Manifest, PersistenceError> {
         let AofLayout { directory, file, legacy_path } = &self.layout;
         let manifest = Manifest::of_single_file(file);
         let moved = self.write(&manifest).and_then(|()| rename(legacy_path, &self.path(file)));
-        moved.map_err(|error| format!("Error trying to move the old AOF file {file}: {error}"))?;
+        moved.map_err(|error| PersistenceError::MovingLegacyAof { name: file.clone(), error })?;
         crate::notice!(
             "Successfully migrated an old-style AOF file ({file}) into the AOF directory ({}).",
             directory.display()

@@ -4,7 +4,6 @@
 //! Redis sleeps after each key. A worker must keep serving clients, so it counts the keys instead
 //! and pauses the work while it is ahead of schedule. `run_pace_cron` ends the pause.
 
-use crate::data::replication::link::receive::throttle_link_load;
 use crate::data::worker::Worker;
 
 /// The progress of a throttled save or load: the number of keys processed since a start time on the
@@ -46,15 +45,14 @@ impl Pace {
 /// Resumes a throttled save or load once its time has come or the delay has been changed.
 pub fn run_pace_cron(worker: &mut Worker) {
     let node = worker.node_mut();
-    node.replication.snapshot.keep_pace(node.config.persistence.rdb_key_save_delay);
+    node.persistence.snapshot.keep_pace(node.config.persistence.rdb_key_save_delay);
     let delay = node.config.persistence.key_load_delay;
-    if let Some(loader) = &mut worker.node_mut().replication.file_loader {
+    if let Some(loader) = &mut worker.node_mut().persistence.file_loader {
         loader.keep_pace(delay);
         if let Some(call) = loader.take_waited_for() {
             worker.server_mut().calls_mut().finish(call, ());
         }
     }
-    throttle_link_load(worker, delay);
 }
 
 #[cfg(test)]

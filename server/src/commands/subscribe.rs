@@ -8,14 +8,11 @@ use ringfort_net::Token;
 use crate::access::may_listen;
 use crate::connection::push::Push;
 use crate::connection::state::Connection;
+use crate::connection::subscription::word;
 use crate::role::operations::Role;
 use crate::role::server::Server;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
-    Join,
-    Leave,
-}
+pub use crate::connection::subscription::Change;
 
 /// Subscribes the connection to the channels or patterns in `names`, or unsubscribes it, on this
 /// worker. Returns the encoded confirmations and the names whose subscription actually changed.
@@ -80,17 +77,6 @@ pub fn names<'a>(
     }
     let own = subscribers.names_of(subscriber, kind);
     own.iter().map(|name| (**name).into()).collect()
-}
-
-pub(crate) fn word(kind: SubscriptionKind, change: Change) -> &'static str {
-    match (kind, change) {
-        (SubscriptionKind::Channel, Change::Join) => "subscribe",
-        (SubscriptionKind::Channel, Change::Leave) => "unsubscribe",
-        (SubscriptionKind::Pattern, Change::Join) => "psubscribe",
-        (SubscriptionKind::Pattern, Change::Leave) => "punsubscribe",
-        (SubscriptionKind::ShardChannel, Change::Join) => "ssubscribe",
-        (SubscriptionKind::ShardChannel, Change::Leave) => "sunsubscribe",
-    }
 }
 
 fn count<R: Role>(

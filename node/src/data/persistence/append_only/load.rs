@@ -1,7 +1,7 @@
 //! Loads the AOF, at startup and for DEBUG LOADAOF.
 //!
 //! An RDB base is loaded like any other RDB file. Commands are replayed like a primary's stream
-//! ([`super::super::link`]), sequentially on one worker, while clients get LOADING errors.
+//! ([`CommandReplay`]), sequentially on one worker, while clients get LOADING errors.
 //!
 //! **Corruption.** An incomplete write at the end of the last file is saved to a side file and
 //! truncated. Any other damage stops the load and leaves the files unchanged.
@@ -18,27 +18,30 @@ use ringfort_replication::append_only::damage::{self, TailDamage};
 use ringfort_replication::append_only::{
     AofFileKind, AofPosition, Manifest, ScannedBytes, Scanner, scan,
 };
-use ringfort_server::tasks::{blocking_io, on_all_workers};
+use ringfort_server::lock;
+use ringfort_server::tasks::{blocking_io, on_all_workers, on_worker};
 
-use super::super::link::{self, Replay};
-use super::super::load::{self, Duplicates};
-use super::super::snapshot::{self, start_log};
-use super::super::{Loading, lock, role, stored};
-use super::output::IncrementWriter;
-use super::rewrite::Rewrite;
-use super::{AofDirectory, checksum};
 use crate::aof::layout::ListedFile;
 use crate::aof::tail;
-use crate::data::file_source::FileSource;
-use crate::data::replication::append_only::open_append_only;
-use crate::data::replication::load::{log_own_writes, resume_replication_at, try_begin_load};
-use crate::data::worker::{Worker, WorkerHandle};
+use crate::data::history::{log_own_writes, resume_replication_at};
+use crate::data::persistence::append_only::output::IncrementWriter;
+use crate::data::persistence::append_only::rewrite::Rewrite;
+use crate::data::persistence::append_only::{AofDirectory, checksum, open_append_only};
+use crate::data::persistence::file_source::FileSource;
+use crate::data::persistence::load::{self, Duplicates, try_begin_load};
+use crate::data::persistence::{
+    CommandReplay, Dependents, Loading, PersistenceError, snapshot, stored,
+};
+use crate::data::worker::{DataNode, Worker, WorkerHandle};
 
 /// Loads the AOF at startup with `appendonly yes`, then continues appending to its last file. If
 /// there is no AOF, the RDB file is loaded and written as the first base. After an error the node
 /// must not start.
-pub async fn begin(worker: &WorkerHandle, load_guard: &load::LoadGuard) -> Result<(), String> {
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
+pub async fn begin(
+    worker: &WorkerHandle,
+    load_guard: &load::LoadGuard,
+) -> Result<(), PersistenceError> {
+    let shared = Arc::clone(&worker.borrow().node().shared);
     let directory = AofDirectory::of(&worker.borrow());
     let manifest = read_manifest(worker, &directory).await?;
     if manifest.is_empty() {
@@ -47,7 +50,7 @@ pub async fn begin(worker: &WorkerHandle, load_guard: &load::LoadGuard) -> Resul
         let first = Rewrite::begin(&worker.borrow());
         let written = first.run(worker).await;
         // Do not count the initial rewrite, which no user requested.
-        let mut report = lock(&replication.append_only.report);
+        let mut report = lock(&shared.persistence.append_only.report);
         (report.rewrites, report.last_took_s) = (0, None);
         return written.map_err(unwritable);
     }
@@ -63,33 +66,33 @@ pub async fn begin(worker: &WorkerHandle, load_guard: &load::LoadGuard) -> Resul
 async fn read_manifest(
     worker: &WorkerHandle,
     directory: &AofDirectory,
-) -> Result<Manifest, String> {
+) -> Result<Manifest, PersistenceError> {
     let directory = directory.clone();
     blocking_io(worker, move || Ok(directory.read_for_loading())).await?
 }
 
 /// DEBUG LOADAOF: replaces the dataset with the contents of the AOF. Clients get LOADING errors
 /// meanwhile.
-pub async fn reload(worker: &WorkerHandle) -> Result<(), String> {
+pub async fn reload(worker: &WorkerHandle) -> Result<(), PersistenceError> {
     let directory = AofDirectory::of(&worker.borrow());
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
-    let load_guard = try_begin_load(&worker.borrow()).ok_or("another load is in progress")?;
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let load_guard = try_begin_load(&worker.borrow()).ok_or(PersistenceError::OtherLoad)?;
     snapshot::interrupt(worker).await;
-    link::hold(worker).await;
+    DataNode::hold_link(worker).await;
     // Locking all stripes waits for running writes; after that, clients get LOADING errors.
     let locked = lock_all(worker).await;
     let now_s = worker.borrow().server().now().wall_ms / 1000;
-    replication.loading.begin(Loading::REFUSING, 0, now_s);
-    replication.update_loading();
+    shared.persistence.loading.begin(Loading::REFUSING, 0, now_s);
+    shared.persistence.update_loading();
     locked.on_all_workers(worker, |worker| worker.keyspace_mut().propagated.enabled = false).await;
     locked.release(worker);
     let result = reload_files(worker, &load_guard, &directory).await;
     let locked = lock_all(worker).await;
     locked.on_all_workers(worker, log_own_writes).await;
     locked.release(worker);
-    replication.loading.end();
-    replication.update_loading();
-    link::release(worker).await;
+    shared.persistence.loading.end();
+    shared.persistence.update_loading();
+    on_worker(worker, 0, DataNode::end_link_hold).await;
     snapshot::release(worker);
     result
 }
@@ -98,11 +101,11 @@ async fn reload_files(
     worker: &WorkerHandle,
     load_guard: &load::LoadGuard,
     directory: &AofDirectory,
-) -> Result<(), String> {
-    let appender = worker.borrow().node().shared.replication.append_only.appender();
+) -> Result<(), PersistenceError> {
+    let appender = worker.borrow().node().shared.persistence.append_only.appender();
     blocking_io(worker, move || appender.map_or(Ok(()), |appender| appender.write_all())).await?;
     let manifest = read_manifest(worker, directory).await?;
-    role::empty_data(worker).await;
+    load::empty_data(worker).await;
     load_all(worker, load_guard, directory, &manifest).await.map(drop)
 }
 
@@ -120,20 +123,21 @@ async fn load_all(
     load_guard: &load::LoadGuard,
     directory: &AofDirectory,
     manifest: &Manifest,
-) -> Result<LoadedFiles, String> {
+) -> Result<LoadedFiles, PersistenceError> {
     let files = {
         let (layout, manifest) = (directory.layout.clone(), manifest.clone());
         blocking_io(worker, move || Ok(layout.listed_files(&manifest))).await?
     };
-    let total_bytes = files.iter().map(|file| file.bytes.clone()).sum::<Result<u64, String>>();
-    let total_bytes = total_bytes
-        .map_err(|error| format!("cannot read a file listed in the manifest: {error}"))?;
-    worker.borrow().node().shared.replication.loading.total_bytes.store(total_bytes, Relaxed);
+    let total_bytes = files.iter().map(|file| file.bytes.clone()).sum::<Result<u64, _>>();
+    let total_bytes = total_bytes.map_err(|error: String| {
+        PersistenceError::Layout(format!("cannot read a file listed in the manifest: {error}"))
+    })?;
+    worker.borrow().node().shared.persistence.loading.total_bytes.store(total_bytes, Relaxed);
     let mut loaded = LoadedFiles::default();
     for file in &files {
         let (started, entry) = (Instant::now(), &file.entry);
         let one = load_one(worker, load_guard, file, loaded.checksum).await;
-        loaded = one.map_err(|error| format!("{}: {error}", file.path.display()))?;
+        loaded = one.map_err(|error| PersistenceError::in_file(&file.path, error))?;
         let took_s = started.elapsed().as_secs_f64();
         let kind = if entry.kind == AofFileKind::Base { "base" } else { "incr" };
         crate::notice!("DB loaded from {kind} file {}: {took_s:.3} seconds", entry.name);
@@ -150,7 +154,7 @@ async fn load_one(
     load_guard: &load::LoadGuard,
     listed: &ListedFile,
     checksum_before: u64,
-) -> Result<LoadedFiles, String> {
+) -> Result<LoadedFiles, PersistenceError> {
     let file = load::open(worker, &listed.path).await?;
     let head = {
         let file = Arc::clone(&file);
@@ -170,7 +174,7 @@ async fn load_one(
     if scan::begins_with_rdb(&head) {
         crate::notice!("Reading RDB base file on AOF loading...");
         let read = load::read_file(worker, &file, load_guard, false, false).await;
-        (_, from) = read.map_err(|error| error.to_string())?;
+        (_, from) = read?;
         load::commit(worker, load_guard, Duplicates::Refuse, |_| ()).await?;
     }
     let run = run_commands(worker, &file, from).await?;
@@ -189,7 +193,7 @@ async fn load_one(
             damage => return Err(diagnosed(run.whole_bytes, damage)),
         }
     }
-    blocking_io(worker, move || verify_place(&file, from, &run, checksum_before)).await
+    Ok(blocking_io(worker, move || verify_place(&file, from, &run, checksum_before)).await?)
 }
 
 /// Extends `checksum_before`, that of the earlier AOF files, over a file whose commands begin at
@@ -238,26 +242,26 @@ async fn run_commands(
     worker: &WorkerHandle,
     file: &Arc<File>,
     from: u64,
-) -> Result<ReplayResult, String> {
+) -> Result<ReplayResult, PersistenceError> {
     /// The number of AOF bytes replayed per event loop iteration.
     const FED_BYTES: usize = 128 << 10;
     let waker = worker.borrow().server().mailbox().waker().clone();
     let mut source = FileSource::new(Arc::clone(file), from, waker);
     let mut scanner = Scanner::new(from);
-    let mut replay = Replay::begin(worker).map_err(|error| error.to_string())?;
+    let mut replay = <DataNode as Dependents>::Replay::begin(worker)?;
     let mut place = None;
     let mut annotation_bytes = 0;
     let mut fault = None;
     let result = 'file: loop {
         let read = match source.next().await {
             Ok(read) => read,
-            Err(error) => break Err(error.to_string()),
+            Err(error) => break Err(error.into()),
         };
         if read.is_empty() {
             break Ok(());
         }
-        let replication = Arc::clone(&worker.borrow().node().shared.replication);
-        replication.loading.loaded_bytes.fetch_add(read.len() as u64, Relaxed);
+        let shared = Arc::clone(&worker.borrow().node().shared);
+        shared.persistence.loading.loaded_bytes.fetch_add(read.len() as u64, Relaxed);
         let mut rest = &read[..];
         while !rest.is_empty() {
             let next = &rest[..rest.len().min(FED_BYTES)];
@@ -295,21 +299,19 @@ async fn run_commands(
     })
 }
 
-fn diagnosed(offset: u64, damage: TailDamage) -> String {
+fn diagnosed(offset: u64, damage: TailDamage) -> PersistenceError {
     match damage.remedy() {
-        Some(remedy) => bad_format(offset, &damage.to_string(), remedy),
+        Some(remedy) => {
+            PersistenceError::DamagedAof { offset, reason: damage.to_string(), advice: remedy }
+        }
         None => damaged(offset, &damage.to_string()),
     }
 }
 
-fn damaged(offset: u64, reason: &str) -> String {
+fn damaged(offset: u64, reason: &str) -> PersistenceError {
     let advice = "Restore a backup, or run 'ringfort check --fix' on the AOF directory to start \
                   with the data before that offset";
-    bad_format(offset, reason, advice)
-}
-
-fn bad_format(offset: u64, reason: &str, advice: &str) -> String {
-    format!("Bad file format reading the append only file at offset {offset}: {reason}. {advice}")
+    PersistenceError::DamagedAof { offset, reason: reason.to_owned(), advice }
 }
 
 /// Truncates the incomplete write that a crash left at the end of the last AOF file, whose size is
@@ -319,7 +321,7 @@ async fn cut_off(
     path: &Path,
     run: &ReplayResult,
     bytes: u64,
-) -> Result<(), String> {
+) -> Result<(), PersistenceError> {
     let whole = run.whole_bytes;
     let name = path.file_name().unwrap_or_default().display();
     if run.in_transaction {
@@ -327,11 +329,10 @@ async fn cut_off(
     }
     crate::warning!("!!! Warning: short read while loading the AOF file {name}!!!");
     if !worker.borrow().node().config.persistence.aof_load_truncated {
-        return Err(format!(
-            "Unexpected end of file reading the append only file {name}: its last {} bytes are an \
-             incomplete command. Set 'aof-load-truncated' to yes to start without them",
-            bytes - whole
-        ));
+        return Err(PersistenceError::TruncatedAof {
+            name: name.to_string(),
+            bytes: bytes - whole,
+        });
     }
     crate::warning!(
         "!!! Truncating the AOF {name} at offset {whole}: removing {} bytes !!!",
@@ -339,7 +340,7 @@ async fn cut_off(
     );
     let path = path.to_owned();
     let cut = blocking_io(worker, move || tail::cut(&path, whole..bytes)).await;
-    let saved = cut.map_err(|error| format!("Error truncating the AOF file: {error}"))?;
+    let saved = cut.map_err(PersistenceError::Truncating)?;
     crate::warning!("The removed bytes are saved in {}", saved.display());
     crate::warning!("AOF {name} loaded anyway because aof-load-truncated is enabled");
     Ok(())
@@ -353,7 +354,7 @@ async fn go_on(
     directory: AofDirectory,
     mut manifest: Manifest,
     loaded: LoadedFiles,
-) -> Result<(), String> {
+) -> Result<(), PersistenceError> {
     let keeps_history = worker.borrow().node().config.persistence.aof_disable_auto_gc;
     let open = move || {
         directory.close_journal();
@@ -382,8 +383,8 @@ async fn go_on(
     };
     let ((file, open_bytes), (base_bytes, bytes)) =
         blocking_io(worker, open).await.map_err(unwritable)?;
-    let replication = Arc::clone(&worker.borrow().node().shared.replication);
-    lock(&replication.append_only.report).base_bytes = base_bytes;
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    lock(&shared.persistence.append_only.report).base_bytes = base_bytes;
     // Locking all stripes also excludes a concurrent role change.
     let locked = lock_all(worker).await;
     match loaded.place {
@@ -393,13 +394,17 @@ async fn go_on(
             place.offset,
             place.database,
         ),
-        None => start_log(&replication),
+        None => shared.history.start_log(),
     }
-    let reader =
-        replication.log.reader_at(replication.log.end()).expect("the log has just been started");
+    let reader = shared
+        .history
+        .log
+        .reader_at(shared.history.log.end())
+        .expect("the log has just been started");
     let mut output = IncrementWriter::new(file, open_bytes, reader);
     output.checksum_before = loaded.checksum;
-    let opened = open_append_only(&worker.borrow(), output, replication.append_only.generation());
+    let opened =
+        open_append_only(&worker.borrow(), output, shared.persistence.append_only.generation());
     locked.on_all_workers(worker, log_own_writes).await;
     locked.release(worker);
     let appender = opened.map_err(unwritable)?;
@@ -408,6 +413,6 @@ async fn go_on(
     Ok(())
 }
 
-fn unwritable(error: String) -> String {
-    format!("the append-only file, which cannot be written: {error}")
+fn unwritable(error: impl Into<PersistenceError>) -> PersistenceError {
+    PersistenceError::UnwritableAof(Box::new(error.into()))
 }

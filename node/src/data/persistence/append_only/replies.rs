@@ -12,12 +12,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ringfort_net::Token;
+use ringfort_server::lock;
 
-use super::super::lock;
-use super::{AppendOnly, Appender};
-use crate::data::replication::ack::wake_ack_waiters;
-use crate::data::replication::link::acknowledge_sync;
-use crate::data::worker::{Connection, Worker};
+use crate::data::persistence::Dependents;
+use crate::data::persistence::append_only::{AppendOnly, Appender};
+use crate::data::worker::{Connection, DataNode, Worker};
 
 #[derive(Default)]
 pub struct HeldReplies {
@@ -73,13 +72,13 @@ impl HeldReplies {
 /// of fsyncs. Runs at the end of each event loop iteration.
 #[inline]
 pub fn serve_append_only(worker: &mut Worker) {
-    if worker.node().replication.kept.generation
-        != worker.node().shared.replication.append_only.generation()
+    if worker.node().persistence.kept.generation
+        != worker.node().shared.persistence.append_only.generation()
     {
         change_appender(worker);
     }
     store_log(worker);
-    if worker.node().replication.kept.has_news(&worker.node().shared.replication.append_only) {
+    if worker.node().persistence.kept.has_news(&worker.node().shared.persistence.append_only) {
         send_stored_replies(worker);
         notify_synced(worker);
     }
@@ -88,9 +87,9 @@ pub fn serve_append_only(worker: &mut Worker) {
 #[inline]
 pub fn store_log(worker: &mut Worker) {
     let node = worker.node_mut();
-    let kept = &mut node.replication.kept;
+    let kept = &mut node.persistence.kept;
     if let Some(appender) = &kept.appender {
-        kept.log_end = node.shared.replication.log.end();
+        kept.log_end = node.shared.history.log.end();
         appender.store(kept.log_end);
     }
 }
@@ -103,7 +102,7 @@ pub fn keep_replies(
     connection: &Connection,
     bytes: Vec<u8>,
 ) -> Option<Vec<u8>> {
-    let kept = &mut worker.node_mut().replication.kept;
+    let kept = &mut worker.node_mut().persistence.kept;
     let Some(appender) = kept.appender.as_ref().filter(|it| it.stored() < kept.log_end) else {
         return Some(bytes);
     };
@@ -115,13 +114,13 @@ pub fn keep_replies(
 /// Arranges for WAITAOF clients and the primary to be notified of each AOF fsync, until the
 /// current end of the replication log is synced.
 pub fn await_sync(worker: &mut Worker) {
-    worker.node_mut().replication.kept.awaited = Some(worker.node().shared.replication.log.end());
+    worker.node_mut().persistence.kept.awaited = Some(worker.node().shared.history.log.end());
 }
 
 #[cold]
 fn change_appender(worker: &mut Worker) {
     let (node, server, _) = worker.parts();
-    let (file, kept) = (&node.shared.replication.append_only, &mut node.replication.kept);
+    let (file, kept) = (&node.shared.persistence.append_only, &mut node.persistence.kept);
     let appender = lock(&file.appender);
     (kept.appender, kept.generation) = (appender.clone(), file.generation());
     drop(appender);
@@ -131,7 +130,7 @@ fn change_appender(worker: &mut Worker) {
 
 fn send_stored_replies(worker: &mut Worker) {
     let (node, server, _) = worker.parts();
-    let HeldReplies { appender: Some(appender), replies, .. } = &mut node.replication.kept else {
+    let HeldReplies { appender: Some(appender), replies, .. } = &mut node.persistence.kept else {
         return;
     };
     let failure = appender.failure().filter(|_| appender.is_stuck());
@@ -157,11 +156,10 @@ fn send_stored_replies(worker: &mut Worker) {
 }
 
 fn notify_synced(worker: &mut Worker) {
-    let kept = &mut worker.node_mut().replication.kept;
+    let kept = &mut worker.node_mut().persistence.kept;
     let synced = kept.appender.as_ref().and_then(|appender| appender.synced());
     if kept.awaited.is_some() && std::mem::replace(&mut kept.synced_seen, synced) != synced {
         kept.awaited.take_if(|awaited| synced >= Some(*awaited));
-        wake_ack_waiters(worker);
-        acknowledge_sync(worker);
+        DataNode::on_aof_synced(worker);
     }
 }

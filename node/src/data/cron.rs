@@ -1,0 +1,32 @@
+//! Periodic replication and persistence work, ten times per second. Each worker checks its own
+//! replicas; worker 0 also does the node-wide work.
+
+use crate::data::persistence::append_only::maintenance::watch_append_only;
+use crate::data::persistence::append_only::rewrite::rewrite_if_due;
+use crate::data::persistence::pace::run_pace_cron;
+use crate::data::persistence::snapshot::save::{save_if_due, start_scheduled_save};
+use crate::data::replication::full_sync::start_sync_if_due;
+use crate::data::replication::link::receive::throttle_link_load;
+use crate::data::replication::link::watch_link;
+use crate::data::replication::role::update_restrictions;
+use crate::data::replication::serve::watch_replicas;
+use crate::data::replication::upkeep::{ping_replicas, trim_log};
+use crate::data::slot_moves::gives_slots;
+use crate::data::worker::Worker;
+
+pub fn run_replication_cron(worker: &mut Worker) {
+    watch_replicas(worker);
+    run_pace_cron(worker);
+    throttle_link_load(worker, worker.node().config.persistence.key_load_delay);
+    if worker.server().id() == 0 {
+        watch_link(worker);
+        start_sync_if_due(worker);
+        update_restrictions(worker);
+        ping_replicas(worker);
+        trim_log(worker, gives_slots(worker));
+        start_scheduled_save(worker);
+        save_if_due(worker);
+        watch_append_only(worker);
+        rewrite_if_due(worker);
+    }
+}

@@ -1,0 +1,86 @@
+//! The reasons why a snapshot, a rewrite or a load fails.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use ringfort_engine::scripts::SourceError;
+use ringfort_replication::append_only::ManifestError;
+use ringfort_replication::bulk::BulkError;
+use ringfort_replication::rdb::RdbError;
+use ringfort_server::OsError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum PersistenceError {
+    #[error(transparent)]
+    Os(#[from] OsError),
+    #[error("the file writer thread has stopped")]
+    WriterStopped,
+    #[error("cancelled")]
+    Cancelled,
+    #[error("the data is being loaded")]
+    Loading,
+    #[error("another load is in progress")]
+    OtherLoad,
+    #[error("another snapshot is in progress")]
+    OtherSnapshot,
+    #[error("the replication log has ended")]
+    LogEnded,
+
+    #[error(transparent)]
+    Rdb(#[from] RdbError),
+    /// The framing of a full sync's RDB is invalid.
+    #[error(transparent)]
+    Payload(#[from] BulkError),
+    #[error("the data uses database {database}, but this node has only {databases} databases")]
+    MissingDatabase { database: u32, databases: usize },
+    #[error("the data contains a duplicate key")]
+    DuplicateKey,
+    #[error("cannot load a function library: {0}")]
+    Library(SourceError),
+    /// Two loaded libraries or functions have the same name.
+    #[error(transparent)]
+    LibraryConflict(SourceError),
+
+    #[error("{0}")]
+    Manifest(ManifestError),
+    /// The AOF directory does not match its manifest, in the words of `ringfort check`.
+    #[error("{0}")]
+    Layout(String),
+    #[error("Bad file format reading the append only file at offset {offset}: {reason}. {advice}")]
+    DamagedAof { offset: u64, reason: String, advice: &'static str },
+    #[error(
+        "Unexpected end of file reading the append only file {name}: its last {bytes} bytes are an \
+         incomplete command. Set 'aof-load-truncated' to yes to start without them"
+    )]
+    TruncatedAof { name: String, bytes: u64 },
+    #[error("Error truncating the AOF file: {0}")]
+    Truncating(OsError),
+    #[error("Error trying to move the old AOF file {name}: {error}")]
+    MovingLegacyAof { name: String, error: io::Error },
+    #[error("the append-only file, which cannot be written: {0}")]
+    UnwritableAof(Box<PersistenceError>),
+
+    #[error("{}: {error}", path.display())]
+    InFile { path: PathBuf, error: Box<PersistenceError> },
+}
+
+impl From<io::Error> for PersistenceError {
+    fn from(error: io::Error) -> Self {
+        PersistenceError::Os(error.into())
+    }
+}
+
+impl PersistenceError {
+    pub fn in_file(path: &Path, error: impl Into<PersistenceError>) -> Self {
+        PersistenceError::InFile { path: path.to_owned(), error: Box::new(error.into()) }
+    }
+
+    /// Returns whether the data itself is unsupported, so that loading it again would fail too.
+    pub fn is_permanent(&self) -> bool {
+        match self {
+            PersistenceError::Rdb(error) => error.is_permanent(),
+            PersistenceError::MissingDatabase { .. } | PersistenceError::Library(_) => true,
+            _ => false,
+        }
+    }
+}
