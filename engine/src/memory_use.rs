@@ -116,7 +116,7 @@ impl<N: Node> Worker<N> {
     #[inline]
     pub fn publish_memory_use(&self) {
         let (state, now_ms) = (self.memory_use(), self.server().now().mono_ms());
-        if N::Replication::is_snapshot_running(self) || N::Cluster::is_exporting(self) {
+        if N::Replication::holds_snapshot_data(self) || N::Cluster::is_exporting(self) {
             state.transfers_until_ms.set(now_ms + LINGER_MS);
         }
         let dataset_bytes = thread_dataset_bytes();

@@ -89,7 +89,8 @@ pub trait ReplicationHooks<N: Node> {
     /// Returns whether a load has filled only a part of the databases so far.
     fn is_data_partial(worker: &Worker<N>) -> bool;
 
-    fn is_snapshot_running(worker: &Worker<N>) -> bool;
+    /// Returns whether a snapshot is running, or its output is yet to be sent or written.
+    fn holds_snapshot_data(worker: &Worker<N>) -> bool;
 
     /// Returns whether this node is a replica that may evict keys now.
     fn may_evict_as_replica(worker: &Worker<N>) -> bool;

@@ -71,8 +71,9 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
     }
 
     #[inline]
-    fn is_snapshot_running(worker: &Worker) -> bool {
-        worker.node().persistence.snapshot().is_running()
+    fn holds_snapshot_data(worker: &Worker) -> bool {
+        worker.node().persistence.snapshot().holds_data()
+            || worker.node().replication.holds_payload()
     }
 
     fn may_evict_as_replica(worker: &Worker) -> bool {

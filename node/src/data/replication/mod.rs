@@ -80,6 +80,8 @@ pub struct Replication {
 /// One worker's replication state.
 #[derive(Default)]
 pub struct WorkerReplication {
+    /// Whether a replica of this worker had unsent snapshot data at the last periodic check.
+    holds_payload: bool,
     /// The indexes of this worker's replica connections that receive the replication log.
     /// `log_end_seen` is the log's end when they were last served.
     pub readers: Vec<ConnectionId>,
@@ -104,6 +106,15 @@ pub struct WorkerReplication {
     pub link_holds: u32,
     finishing_sync: bool,
     errors: link::StreamErrors,
+}
+
+impl WorkerReplication {
+    /// Returns whether a replica has yet to receive snapshot data. A slow one does so long after the
+    /// snapshot has ended.
+    #[inline]
+    pub fn holds_payload(&self) -> bool {
+        self.holds_payload
+    }
 }
 
 /// Replication counters for INFO.

@@ -609,12 +609,14 @@ pub fn watch_replicas(worker: &mut Worker) {
         .filter(|(_, connection)| connection.kind().is_replica())
         .map(|(index, _)| index)
         .collect();
+    let mut holds_payload = false;
     for index in replicas {
         let Some(connection) = worker.server_mut().connection(index) else { continue };
         let (heard_ms, is_sending) = (connection.active_ms(), connection.is_sending());
         let Some(replica) = connection.kind_mut().replica_mut() else { continue };
         let Some(shared) = replica.shared.clone() else { continue };
         shared.pending_bytes.store(replica.pending_bytes(log_end), Relaxed);
+        holds_payload |= replica.payload_bytes + replica.sending_payload_bytes > 0;
         let ack_ms = shared.ack_ms.load(Relaxed);
         let last_ms = match replica.stage() {
             // Only reading the snapshot counts as progress. A replica that sends newlines but
@@ -644,6 +646,7 @@ pub fn watch_replicas(worker: &mut Worker) {
             _ => worker.server_mut().list_dirty(index),
         }
     }
+    worker.node_mut().replication.holds_payload = holds_payload;
 }
 
 /// Unregisters a replica whose connection is closing.

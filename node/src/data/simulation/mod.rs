@@ -93,6 +93,15 @@ fn every_seed_passes_3() {
     run_part(3);
 }
 
+/// Regression: the output of a finished snapshot counted against `maxmemory` while a slow replica
+/// was still receiving it.
+#[test]
+fn a_slow_replica_evicts_no_keys_after_its_snapshot() {
+    for seed in [945, 1876] {
+        run_in_child(seed, false).unwrap();
+    }
+}
+
 #[test]
 fn a_seed_gives_the_same_run_each_time() {
     for seed in 0..12 {

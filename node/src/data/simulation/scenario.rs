@@ -28,7 +28,8 @@ const CACHE_BYTES: u64 = 2 << 20;
 /// the clients can have under way.
 const EXCESS_BYTES_MAX: u64 = 512 << 10;
 
-const RUN_US_MAX: u64 = 120_000_000;
+/// The longest time in which no checked client may finish an operation.
+const STANDSTILL_US_MAX: u64 = 60_000_000;
 
 const POLICIES: [&str; 8] = [
     "noeviction",
@@ -191,7 +192,7 @@ impl Run {
             Node::start(scenario.workers, &scenario.configuration(&directory), random.fork());
         while !node.has_loaded() {
             node.step(true);
-            assert!(now_us() < RUN_US_MAX, "the node does not start");
+            assert!(now_us() < STANDSTILL_US_MAX, "the node does not start");
         }
         Run {
             administrator: Client::connect(&node, MAIN, random.fork()),
@@ -279,9 +280,14 @@ impl Run {
     }
 
     fn run_until(&mut self, goal: &str, is_reached: impl Fn(&Run) -> bool) {
+        let (mut finished, mut since_us) = (0, now_us());
         while !is_reached(self) {
-            assert!(now_us() < RUN_US_MAX, "{goal} does not finish");
             self.step();
+            let count = self.clients.iter().map(|client| client.finished.len()).sum();
+            if std::mem::replace(&mut finished, count) != count {
+                since_us = now_us();
+            }
+            assert!(now_us() < since_us + STANDSTILL_US_MAX, "{goal} does not finish");
         }
     }
 

@@ -140,6 +140,8 @@ pub struct WorkerSnapshot {
     loan: Option<Loan>,
     /// The worker has passed the snapshot point, but has not yet been set up to serialize its keys.
     is_starting: bool,
+    /// The number of snapshot files that are being written for this worker.
+    open_files: usize,
 }
 
 struct Producer {
@@ -175,6 +177,12 @@ impl WorkerSnapshot {
     /// Whether this worker takes part in a snapshot.
     pub fn is_running(&self) -> bool {
         self.is_starting || self.producer.is_some() || self.gather.is_some()
+    }
+
+    /// Whether this worker takes part in a snapshot, or has yet to write the end of one.
+    #[inline]
+    pub fn holds_data(&self) -> bool {
+        self.is_running() || self.open_files > 0
     }
 
     /// Returns whether this worker can serialize a chunk of the running snapshot now.
@@ -616,11 +624,13 @@ fn is_rdb_compat_9(worker: &Worker) -> bool {
 /// Creates a file sink for a snapshot. Also returns a future for the result of writing the file.
 pub fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, Reply<FileResult>) {
     let (reply_to, answer) = ReplyTo::new(worker.server().id());
+    worker.node_mut().persistence.snapshot.open_files += 1;
     let sink = FileSink::create(
         worker,
         path,
         |worker, bytes| sink_sent(worker, bytes, |kind| matches!(kind, SinkKind::File(_))),
         move |worker, done| {
+            worker.node_mut().persistence.snapshot.open_files -= 1;
             if done.is_err() {
                 sink_sent(worker, usize::MAX, |kind| matches!(kind, SinkKind::File(_)));
             }
