@@ -74,6 +74,8 @@ pub struct SlotMoves {
     leaving: Vec<OutgoingMigration>,
     /// Connections whose next write is delayed until an outgoing slot migration catches up.
     throttled: Vec<ConnectionId>,
+    /// Whether a timer will retry those connections.
+    has_stall_timer: bool,
     arriving: Vec<target::IncomingMigration>,
     /// Worker 0 only: the slots of the outgoing migrations whose end has not been announced to the
     /// replicas, by migration name.

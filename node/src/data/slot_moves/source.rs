@@ -17,17 +17,18 @@ use ringfort_cluster::slots::SlotSet;
 use ringfort_core::propagation::migration::{ExportStep, QueueMark, SlotExporter};
 use ringfort_core::resp::Value;
 use ringfort_engine::BackgroundWork;
+use ringfort_server::conditions::{until_or_deadline, wake_all};
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, sleep_ms, task_at};
-use ringfort_server::{WorkerId, lock};
+use ringfort_server::{Role, WorkerId, lock};
 
 use super::export::ExportError;
 use crate::data::cluster::tell_control;
 use crate::data::persistence::snapshot::begin_log;
 use crate::data::replication::writes_settled;
 use crate::data::slot_moves::target::tell_replicas_of_leave;
-use crate::data::slot_moves::throttle::is_export_behind;
+use crate::data::slot_moves::throttle::{is_export_behind, retry_throttled};
 use crate::data::slot_moves::{Export, HELD_BYTES_MIN, Halts, OutgoingMigration, own_slots};
 use crate::data::worker::{Worker, WorkerHandle};
 
@@ -46,9 +47,9 @@ const HELD_MS: u64 = 5_000;
 /// The milliseconds between checks of whether a halted slot migration may continue.
 const HALT_MS: u64 = 10;
 
-/// How often an outgoing slot migration is checked for a failure and against the replicas' soft
-/// output buffer limit.
-const WATCH_MS: u64 = 10;
+/// How often an outgoing slot migration reports its progress, and is checked against the replicas'
+/// soft output buffer limit.
+const PERIOD_MS: u64 = 100;
 
 #[derive(Clone)]
 struct Destination {
@@ -109,7 +110,11 @@ impl Destination {
                 });
                 return;
             }
-            sleep_ms(worker, WATCH_MS).await;
+            let export = Arc::clone(&self.export);
+            let has_ended = move |worker: &mut Worker| {
+                export.check().is_err() || leaving(worker, name).is_none()
+            };
+            until_or_deadline(worker, (now_ms + PERIOD_MS) * 1000, has_ended).await;
         }
     }
 
@@ -236,6 +241,7 @@ impl Destination {
             let send = async move |worker: WorkerHandle| {
                 if let Err(why) = destination.send_queues(&worker, &behind).await {
                     destination.export.fail(why);
+                    wake_all(&mut *worker.borrow_mut());
                 }
             };
             if id == here {
@@ -255,7 +261,7 @@ impl Destination {
     async fn send_queues(
         &self,
         worker: &WorkerHandle,
-        behind: &AtomicUsize,
+        behind: &Arc<AtomicUsize>,
     ) -> Result<(), ExportError> {
         type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, ExportError>> + 'a>>;
         let mut away: VecDeque<Answer<'_>> = VecDeque::new();
@@ -266,6 +272,7 @@ impl Destination {
             let (next, is_close) = next_export_part(&mut worker.borrow_mut(), name, &mut mark)?;
             if is_close && !std::mem::replace(&mut has_caught_up, true) {
                 behind.fetch_sub(1, Relaxed);
+                wake_all(&mut *worker.borrow_mut());
             }
             let (is_idle, is_part) =
                 (next == ExportStep::Nothing, matches!(next, ExportStep::Part(..)));
@@ -289,7 +296,7 @@ impl Destination {
                 return Ok(());
             }
             let now_ms = worker.borrow().server().now().mono_ms();
-            if now_ms >= told_ms + 100 {
+            if now_ms >= told_ms + PERIOD_MS {
                 told_ms = now_ms;
                 self.tell(worker, MigrationStage::Copying, self.export.backlog_bytes());
             }
@@ -299,10 +306,15 @@ impl Destination {
                 continue;
             }
             parts_in_a_row = 0;
+            next_iteration().await;
             if is_idle {
-                sleep_ms(worker, 1).await;
-            } else {
-                next_iteration().await;
+                let (export, behind) = (Arc::clone(&self.export), Arc::clone(behind));
+                let has_work = move |worker: &mut Worker| {
+                    let has_batch =
+                        lock(&export.departures[worker.server().id()]).backlog_bytes() > 0;
+                    has_batch || behind.load(Relaxed) == 0 || export.check().is_err()
+                };
+                until_or_deadline(worker, (now_ms + PERIOD_MS) * 1000, has_work).await;
             }
         }
     }
@@ -343,15 +355,20 @@ fn next_export_part(
     if mark.is_none() {
         *mark = departure.mark();
     }
+    let was_behind = is_export_behind(worker, &departure);
     let locked = worker.guard();
     let next = departure.next(locked.keyspace(), ENTRIES_PER_ITERATION);
+    let is_behind = is_export_behind(&locked, &departure);
     let is_close = next == ExportStep::Nothing
         || !holds_writes
             && mark.as_ref().is_some_and(|mark| departure.has_passed(mark))
-            && !is_export_behind(&locked, &departure);
+            && !is_behind;
     // Before the guard, which reports writes to the departure.
     drop(departure);
     drop(locked);
+    if was_behind && !is_behind {
+        worker.post_all(retry_throttled);
+    }
     worker.queue_for_missed_stripes(BackgroundWork::Export, move |worker, loan| {
         let Some(export) = export_named(worker, name) else { return };
         worker.background_step(Some(loan), |worker| {
@@ -399,6 +416,7 @@ pub fn end_export(worker: &mut Worker, name: NodeId) {
     let Some(ended) = ended.last() else { return };
     // A sender that waits for a stalled target keeps the export alive, so free its queues now.
     ended.export.fail(ExportError::Cancelled);
+    retry_throttled(worker);
     // End the pause only if this export started it; other exports continue.
     if ended.holds_writes {
         pause::end(worker, PauseBy::SlotMove);

@@ -8,6 +8,7 @@
 use ringfort_core::command_table::{Command, Handler, OwnedCommand, SessionCommand};
 use ringfort_core::propagation::migration::SlotExporter;
 use ringfort_core::slot::{Slot, slot_of};
+use ringfort_server::conditions::wake_all;
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{ConnectionId, Flow, Service, Wait, lock};
 
@@ -22,8 +23,9 @@ const BACKLOG_BYTES_MAX: usize = 4 << 20;
 /// the handover.
 const SWEPT_BACKLOG_BYTES_MAX: usize = 256 << 10;
 
-/// Writes that are delayed by a lagging slot migration are retried after this time.
-const RETRY_MS: u64 = 1;
+/// Delayed writes are retried when an export has caught up or ended. This timer covers a target
+/// that has stalled, which sends nothing.
+const STALL_CHECK_MS: u64 = 100;
 
 /// Makes the connection wait if its command writes to a slot whose outgoing migration has too
 /// much unsent data. Returns `None` if it may proceed.
@@ -45,14 +47,21 @@ pub fn throttle_for_export(
     if !must_wait || connection.session().caller.is_primary {
         return None;
     }
-    let throttled = &mut worker.node_mut().cluster.as_mut()?.moves.throttled;
-    throttled.push(index);
-    if throttled.len() == 1 {
+    let moves = &mut worker.node_mut().cluster.as_mut()?.moves;
+    moves.throttled.push(index);
+    let is_first = moves.throttled.len() == 1;
+    if !std::mem::replace(&mut moves.has_stall_timer, true) {
         let handle = worker.server().handle();
         worker.server_mut().spawn(async move {
-            sleep_ms(&handle, RETRY_MS).await;
-            retry_throttled(&mut handle.borrow_mut());
+            sleep_ms(&handle, STALL_CHECK_MS).await;
+            let mut worker = handle.borrow_mut();
+            worker.node_mut().cluster.iter_mut().for_each(|it| it.moves.has_stall_timer = false);
+            retry_throttled(&mut worker);
         });
+    }
+    if is_first {
+        // The worker that sends the full queue may be idle.
+        wake_all(worker);
     }
     Some(Flow::Wait(Wait::Backlog))
 }
@@ -92,7 +101,8 @@ fn must_wait(worker: &Worker, command: &Command) -> bool {
         .any(|departure| is_behind(&lock(departure), slot))
 }
 
-fn retry_throttled(worker: &mut Worker) {
+/// Resumes this worker's delayed writers, which wait again if their export is still behind.
+pub(super) fn retry_throttled(worker: &mut Worker) {
     let Some(cluster) = &mut worker.node_mut().cluster else { return };
     for index in std::mem::take(&mut cluster.moves.throttled) {
         worker.server_mut().end_wait(index, Wait::Backlog);
