@@ -28,7 +28,8 @@ fn worker(databases: &Databases, id: usize) -> Keyspace {
     Keyspace::of_worker(hasher(), databases, OwnedStripes::of_worker(id, 3), 1)
 }
 
-/// Gives both keys a value that consists of one repeated byte, by replacing or resizing the old one.
+/// Gives both keys a value that consists of one repeated byte, by replacing or resizing the old
+/// one.
 fn write_pair(database: &mut Database, random: &mut u64) {
     let lengths = [1, 40, 40, 200, 1500, 3000, 20_000, 200_000];
     let len = lengths[next_random(random) as usize % lengths.len()];

@@ -1,4 +1,5 @@
-//! Stripe locks for a worker's background work: expiry, and the scans of snapshots and slot exports.
+//! Stripe locks for a worker's background work: expiry, and the scans of snapshots and slot
+//! exports.
 //!
 //! Such work takes whichever stripes are free. Slow scripts can pass a stripe on to each other
 //! without it ever being free, so work that has missed a stripe also queues for it, as a task.

@@ -48,7 +48,7 @@ impl<N: Node> Worker<N> {
     /// Continues unfinished expiry, eviction and freeing of flushed
     /// tables. Runs in every event loop iteration.
     #[inline]
-    pub fn run_cron(&mut self) {
+    pub(crate) fn run_cron(&mut self) {
         if !self.cron().detached.is_empty() {
             self.free_detached();
         }
@@ -61,7 +61,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Runs the timer-driven work: expiry, eviction, defragmentation and statistics.
-    pub fn run_periodic_cron(&mut self) {
+    pub(crate) fn run_periodic_cron(&mut self) {
         self.run_active_expiry(None);
         self.evict_if_over_memory();
         self.shared().peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);

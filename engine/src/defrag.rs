@@ -108,7 +108,7 @@ fn wanted_cpu_percent(settings: &DefragSettings, maxmemory: u64, heap: Usage) ->
 
 impl<N: Node> Worker<N> {
     /// Starts a defragmentation pass if one is needed. Called periodically.
-    pub fn defragment_if_due(&mut self) {
+    pub(crate) fn defragment_if_due(&mut self) {
         if !self.may_defragment() {
             return;
         }

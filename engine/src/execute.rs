@@ -45,7 +45,7 @@ impl Context {
 impl<N: Node> Worker<N> {
     /// Returns the context for a command that `connection` runs now.
     #[inline]
-    pub fn context_of(&self, connection: &Connection<N>) -> Context {
+    pub(crate) fn context_of(&self, connection: &Connection<N>) -> Context {
         Context {
             database: connection.session().database,
             protocol: connection.session().protocol,
@@ -68,7 +68,7 @@ impl<N: Node> Worker<N> {
 
     /// Runs a script's command like [`Worker::run_admitted`], but records it in `effects` instead
     /// of the statistics.
-    pub fn run_for_script(
+    pub(crate) fn run_for_script(
         &mut self,
         admitted: &Admitted,
         out: &mut Vec<u8>,
@@ -145,7 +145,7 @@ impl<N: Node> Worker<N> {
     /// Disconnects the client whose reply was truncated at the output buffer limit. Does nothing if
     /// the reply was for the primary or a script.
     #[cold]
-    pub fn close_on_output_limit(&mut self, context: Context) {
+    pub(crate) fn close_on_output_limit(&mut self, context: Context) {
         // Replies to the primary are discarded, and a script detects the truncation itself.
         if !context.caller.is_primary && !context.caller.is_script {
             ringfort_server::close_on_output_limit(self, context.client);

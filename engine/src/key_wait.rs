@@ -9,7 +9,8 @@
 //!    before unlocking, its worker runs the commands of the waiters that can be served, in FIFO
 //!    order ([`Worker::serve_waiters`]). Each is propagated in its non-blocking form, such as LPOP
 //!    for BLPOP. The reply is sent to the home worker. If a waiter needs another stripe that is
-//!    locked, its stripes stay reserved until it is served, so that no later command takes its data.
+//!    locked, its stripes stay reserved until it is served, so that no later command takes its
+//!    data.
 //! 4. **End.** The wait ends without data on a timeout, CLIENT UNBLOCK, a change of role or
 //!    permissions, the loss of the slot, or a disconnect.
 //!
@@ -248,7 +249,7 @@ impl<N: Node> Worker<N> {
     /// This runs only after a command, transaction or script has completed. So a list that is
     /// pushed to and emptied in one transaction serves no client.
     #[inline]
-    pub fn serve_waiters(&mut self) {
+    pub(crate) fn serve_waiters(&mut self) {
         if self.keyspace().has_touched() && !self.is_inside() {
             self.serve_touched();
         }
@@ -333,7 +334,7 @@ impl<N: Node> Worker<N> {
 
     /// Unblocks clients that have lost the permission for their command, with an error. Call this
     /// after ACL users change.
-    pub fn refuse_forbidden_waiters(&mut self) {
+    pub(crate) fn refuse_forbidden_waiters(&mut self) {
         self.refuse_waiters(|worker, command, context| {
             let server = worker.server_mut();
             let user = server

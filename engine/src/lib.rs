@@ -1,8 +1,8 @@
 //! The engine of a data node: it runs commands on the key space that its workers share.
 //!
-//! The event loop passes a command through `service` to `route`, which locks the stripes of its keys
-//! ([`locks`]), checks it (`admission`) and runs it (`execute`). Transactions, blocked clients,
-//! pub/sub, scripts, expiry and eviction are here too.
+//! The event loop passes a command through `service` to `route`, which locks the stripes of its
+//! keys ([`locks`]), checks it (`admission`) and runs it (`execute`). Transactions, blocked
+//! clients, pub/sub, scripts, expiry and eviction are here too.
 //!
 //! Replication, persistence and the cluster are not. The engine calls them through [`Node`], and
 //! they use a [`Worker`] in these ways:

@@ -1,9 +1,9 @@
 //! Stripe locking, for single commands and for tasks that span several event loop iterations.
 //!
 //! A command locks the stripes of its keys and runs under their guard ([`Worker::lock`]). If a lock
-//! is not available after a short spin, the connection waits and the worker serves the next one; see
-//! [`LockQueue`]. A task holds a [`TaskGuard`]: its stripes stay locked across awaits, and it can
-//! lend each stripe to its owner worker. Parking all stripes stops all key access on the node.
+//! is not available after a short spin, the connection waits and the worker serves the next one;
+//! see [`LockQueue`]. A task holds a [`TaskGuard`]: its stripes stay locked across awaits, and it
+//! can lend each stripe to its owner worker. Parking all stripes stops all key access on the node.
 
 use futures_channel::oneshot;
 use ringfort_core::command_table::Command;
@@ -104,7 +104,7 @@ pub fn all_stripes() -> NumberSet {
 impl<N: Node> Worker<N> {
     /// Returns the stripes that contain a command's keys, or all stripes for SORT with BY or GET
     /// patterns.
-    pub fn stripes_of(&self, command: &Command) -> NumberSet {
+    pub(crate) fn stripes_of(&self, command: &Command) -> NumberSet {
         if command.has_pattern_keys() {
             return all_stripes();
         }
@@ -129,7 +129,7 @@ impl<N: Node> Worker<N> {
 
     /// Tries to lock a single stripe. Returns `None` if it is locked or reserved.
     #[inline]
-    pub fn lock_one(&mut self, stripe: usize) -> Option<Locked<'_, N>> {
+    pub(crate) fn lock_one(&mut self, stripe: usize) -> Option<Locked<'_, N>> {
         if self.has_kept_locks() {
             let worker = self.guard();
             if worker.keyspace().lock_set().try_lock_once(stripe) {
@@ -150,20 +150,20 @@ impl<N: Node> Worker<N> {
 
     /// Logs the pipelined writes that [`end_command`] has held back, and unlocks their stripes.
     #[inline]
-    pub fn unlock_kept(&mut self) {
+    pub(crate) fn unlock_kept(&mut self) {
         if self.has_kept_locks() {
             drop(self.guard());
         }
     }
 
     /// Whether [`Worker::retry_locks_if_due`] has something to do.
-    pub fn has_locks_to_retry(&self) -> bool {
+    pub(crate) fn has_locks_to_retry(&self) -> bool {
         self.stripe_waits().queue.is_due() || self.keyspace().has_abandoned()
     }
 
     /// Suspends a connection until the stripes that its next command needs may be free.
     #[cold]
-    pub fn wait_for_stripes(&mut self, index: ConnectionId, stripes: &NumberSet) -> Flow {
+    pub(crate) fn wait_for_stripes(&mut self, index: ConnectionId, stripes: &NumberSet) -> Flow {
         self.stats_mut().lock_waits += 1;
         self.enqueue(Request::Connection(index), *stripes);
         Flow::Wait(Wait::Stripes)
@@ -171,7 +171,7 @@ impl<N: Node> Worker<N> {
 
     /// Removes a closing connection from the lock queue, so that its reservation ends and a new
     /// connection with the same index does not inherit its place.
-    pub fn stop_waiting_for_stripes(&mut self, index: ConnectionId) {
+    pub(crate) fn stop_waiting_for_stripes(&mut self, index: ConnectionId) {
         if self.stripe_waits_mut().queue.cancel(|request| request.is_of_connection(index)) {
             self.post_all(Worker::wake_lock_queue);
         }
@@ -185,7 +185,7 @@ impl<N: Node> Worker<N> {
 
     /// Keeps other commands away from `stripes` until the ready blocked clients that need them have
     /// been served. An empty set ends that.
-    pub fn reserve_for_blocked_clients(&mut self, stripes: NumberSet) {
+    pub(crate) fn reserve_for_blocked_clients(&mut self, stripes: NumberSet) {
         // A busy script may never end, and must not stop the commands on other stripes.
         let is_hopeless = !stripes.is_empty() && self.busy_error_for(&stripes).is_some();
         let reserved = if is_hopeless { NumberSet::default() } else { stripes };
@@ -196,21 +196,21 @@ impl<N: Node> Worker<N> {
     }
 
     /// Schedules another attempt to serve blocked clients, for when `stripes` may be free.
-    pub fn retry_when_free(&mut self, stripes: &NumberSet) {
+    pub(crate) fn retry_when_free(&mut self, stripes: &NumberSet) {
         let (waits, locks) = self.stripe_waits_and_locks();
         waits.queue.wake_for(stripes, locks);
     }
 
     /// Makes the waiting connections, tasks and blocked clients retry their locks in the next event
     /// loop iteration.
-    pub fn wake_lock_queue(&mut self) {
+    pub(crate) fn wake_lock_queue(&mut self) {
         self.stripe_waits_mut().queue.wake();
     }
 
     /// Serves the blocked clients that could not be served earlier, unlocks abandoned stripes, and
     /// retries the waiting requests if that is due. Runs in every event loop iteration.
     #[inline]
-    pub fn retry_locks_if_due(&mut self) {
+    pub(crate) fn retry_locks_if_due(&mut self) {
         // Taken first, because a blocked client that cannot be served makes the queue due again.
         let is_due = self.stripe_waits_mut().queue.take_due();
         if self.keyspace().has_touched() {
@@ -416,7 +416,8 @@ impl TaskGuard {
         TaskGuard { loan: parked.loan(), parked: Some(parked) }
     }
 
-    /// Borrows `stripes` from the enclosing transaction or script. Releasing the guard does nothing.
+    /// Borrows `stripes` from the enclosing transaction or script. Releasing the guard does
+    /// nothing.
     pub fn of_transaction(enclosing: &Loan, stripes: NumberSet) -> TaskGuard {
         TaskGuard { loan: enclosing.filter(|stripe| stripes.contains(stripe)), parked: None }
     }

@@ -26,7 +26,7 @@ const TRANSIENT_BYTES: u64 = 32 << 10;
 impl<N: Node> Worker<N> {
     /// Evicts keys if the node is over `maxmemory`. Runs periodically, and after each event loop
     /// iteration with writes.
-    pub fn evict_if_over_memory(&mut self) {
+    pub(crate) fn evict_if_over_memory(&mut self) {
         let is_due = std::mem::take(&mut self.cron_mut().eviction_is_due);
         if self.settings().maxmemory == 0 || N::Replication::is_data_partial(self) {
             return;
@@ -62,7 +62,7 @@ impl<N: Node> Worker<N> {
     /// Evicts keys to get under `maxmemory` before a command of `caller`, or fails with OOM; see
     /// [`Worker::make_room`]. Writes from this node's primary are never refused, but a replica with
     /// its own limit evicts for them.
-    pub fn make_room_for(&mut self, caller: Caller) -> Result<(), Error> {
+    pub(crate) fn make_room_for(&mut self, caller: Caller) -> Result<(), Error> {
         if self.settings().maxmemory == 0 {
             return Ok(());
         }

@@ -26,7 +26,8 @@ pub trait Node: Sized + 'static {
     type Cluster: ClusterHooks<Self>;
     type Peers: PeerHooks<Self>;
 
-    /// Runs a command that concerns the whole node, such as INFO or FLUSHALL, and returns its reply.
+    /// Runs a command that concerns the whole node, such as INFO or FLUSHALL, and returns its
+    /// reply.
     fn run_command(
         client: Client<Self>,
         which: NodeCommand,
@@ -106,8 +107,8 @@ pub trait ReplicationHooks<N: Node> {
         error: &[u8],
     );
 
-    /// Called after this worker has appended to the replication log, at the latest before its replies
-    /// leave.
+    /// Called after this worker has appended to the replication log, at the latest before its
+    /// replies leave.
     fn on_log_grown(worker: &mut Worker<N>);
 
     /// Called with the node's memory, whenever background eviction has compared it to `maxmemory`.
@@ -145,7 +146,8 @@ pub trait SlotMap {
     /// Returns whether commands on keys in this slot run here without further checks.
     fn serves(&self, slot: Slot) -> bool;
 
-    /// Returns whether the slot is migrating or importing, so that some of its keys may be elsewhere.
+    /// Returns whether the slot is migrating or importing, so that some of its keys may be
+    /// elsewhere.
     fn is_open(&self, slot: Slot) -> bool;
 
     /// Returns the error, such as MOVED or CLUSTERDOWN, for a command on `slot`, if it may not run.

@@ -35,7 +35,7 @@ impl<N: Node> Worker<N> {
     /// Runs a client's command without locks, if it is a point read and nothing conflicts. Returns
     /// whether it did. The command must have passed [`Worker::check_slots`].
     #[inline]
-    pub fn run_unlocked(
+    pub(crate) fn run_unlocked(
         &mut self,
         connection: &mut Connection<N>,
         command: &Command,
@@ -87,8 +87,8 @@ impl<N: Node> Worker<N> {
     }
 
     /// Whether a read has an effect that its lock must order against the writes of its key: client
-    /// tracking, a MONITOR line or a `keymiss` event. A slot that is being migrated key by key needs
-    /// the lock for its redirections.
+    /// tracking, a MONITOR line or a `keymiss` event. A slot that is being migrated key by key
+    /// needs the lock for its redirections.
     #[inline]
     fn needs_lock_to_read(&self, connection: &Connection<N>, prepared: &Prepared) -> bool {
         connection.session().caller.tracker.is_some()

@@ -67,7 +67,7 @@ impl<N: Node> Worker<N> {
     }
 
     #[inline]
-    pub fn prepare_batch(
+    pub(crate) fn prepare_batch(
         &self,
         session: &Session,
         batch: &Batch,

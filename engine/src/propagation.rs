@@ -41,7 +41,7 @@ impl<N: Node> Worker<N> {
     /// provided commands have appended to the log since the last call. Call this once per event
     /// loop iteration.
     #[inline]
-    pub fn notify_log_readers(&mut self) {
+    pub(crate) fn notify_log_readers(&mut self) {
         if self.take_appended() {
             N::Replication::on_log_grown(self);
         }
@@ -49,7 +49,7 @@ impl<N: Node> Worker<N> {
 
     /// Moves the writes of a transaction from `propagated` to the replication log, wrapped in MULTI
     /// and EXEC if there is more than one.
-    pub fn publish_transaction(&mut self, propagated: &mut PropagatedCommands) {
+    pub(crate) fn publish_transaction(&mut self, propagated: &mut PropagatedCommands) {
         if propagated.is_empty() {
             return;
         }

@@ -16,7 +16,7 @@ use crate::{key_wait, node_commands, scripts, transaction};
 
 impl<N: Node> Worker<N> {
     #[inline]
-    pub fn run_or_wait(
+    pub(crate) fn run_or_wait(
         &mut self,
         index: ConnectionId,
         connection: &mut Connection<N>,

@@ -16,7 +16,7 @@ use crate::worker::{Connection, Worker};
 impl<N: Node> Worker<N> {
     /// Runs a connection-level command, such as SELECT or MULTI ([`Worker::session_command`]),
     /// writes any error as the reply, and records the command in the statistics.
-    pub fn session_command_timed(
+    pub(crate) fn session_command_timed(
         &mut self,
         index: ConnectionId,
         connection: &mut Connection<N>,
@@ -135,7 +135,7 @@ impl<N: Node> Worker<N> {
 
     /// Registers a WATCH of the key `bytes` for `watcher`, noting whether the key has already
     /// expired. Its stripe must be locked.
-    pub fn watch_key(&mut self, watcher: Watcher, database: usize, bytes: &[u8]) {
+    pub(crate) fn watch_key(&mut self, watcher: Watcher, database: usize, bytes: &[u8]) {
         let (key, now) = (self.keyspace().hasher.key(bytes), self.server().now().wall_ms);
         let entry = self.keyspace().databases[database].get(&key);
         let is_expired = entry.and_then(|entry| entry.expire_at()).is_some_and(|at| now > at);

@@ -29,7 +29,8 @@ pub struct Settings {
 #[derive(Clone, Copy, Debug)]
 pub struct DefragSettings {
     pub is_enabled: bool,
-    /// The percentages of waste at which a pass gets `cycle_min` and `cycle_max` percent of the time.
+    /// The percentages of waste at which a pass gets `cycle_min` and `cycle_max` percent of the
+    /// time.
     pub threshold_lower: u32,
     pub threshold_upper: u32,
     pub cycle_min: u32,

@@ -13,7 +13,7 @@ impl<N: Node> Worker<N> {
     /// cache them. Call this after the command, because a read may delete an expired key, which
     /// clears its trackers.
     #[inline(never)]
-    pub fn remember_keys(&mut self, Admitted { command, context, first, .. }: &Admitted) {
+    pub(crate) fn remember_keys(&mut self, Admitted { command, context, first, .. }: &Admitted) {
         let caches = context.caller.caches && command.spec.flags.contains(Flags::READONLY);
         let Some(id) = context.caller.tracker.filter(|_| caches) else { return };
         match first.filter(|_| command.spec.only_key().is_some()) {

@@ -473,7 +473,7 @@ impl<N: Node> Worker<N> {
 
     /// Publishes the keyspace notifications of a finished transaction or script, as returned by
     /// [`Worker::collect_key_events`].
-    pub fn publish_events(&mut self, events: Vec<KeyEvent>) {
+    pub(crate) fn publish_events(&mut self, events: Vec<KeyEvent>) {
         if !events.is_empty() {
             self.keyspace_mut().events.list = events;
             self.publish_key_events();
@@ -482,7 +482,7 @@ impl<N: Node> Worker<N> {
 
     /// Removes the watches of `watcher` in `stripes`, which must be locked. Returns true if no
     /// watched key has changed or expired.
-    pub fn end_watch(&mut self, watcher: Watcher, stripes: &NumberSet, now: i64) -> bool {
+    pub(crate) fn end_watch(&mut self, watcher: Watcher, stripes: &NumberSet, now: i64) -> bool {
         let (databases, hasher) = (&self.keyspace().databases, &self.keyspace().hasher);
         let is_clean = self.keyspace().followers.is_clean(watcher, stripes, |database, key| {
             let entry = databases[database].get(&hasher.key(key));
@@ -493,7 +493,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Removes all of the connection's watched keys, as UNWATCH does.
-    pub fn unwatch(&mut self, connection: &mut Connection<N>) {
+    pub(crate) fn unwatch(&mut self, connection: &mut Connection<N>) {
         let stripes = watched_stripes(connection);
         connection.session_mut().watched.clear();
         self.keyspace().followers.unwatch(Watcher(connection.id()), &stripes);

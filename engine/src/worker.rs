@@ -270,7 +270,7 @@ impl<N: Node> Worker<N> {
         (&mut self.node, &mut self.server, &mut self.keyspace)
     }
 
-    pub fn pubsub_and_server(&mut self) -> (&mut PubSub, &mut Server<Self>) {
+    pub(crate) fn pubsub_and_server(&mut self) -> (&mut PubSub, &mut Server<Self>) {
         (&mut self.pubsub, &mut self.server)
     }
 

@@ -187,8 +187,9 @@ impl Database {
         self.stripes.used().iter().map(with_len).filter(|(_, len)| *len > 0)
     }
 
-    /// Returns the number of keys in all stripes at an instant when no atomic unit was changing any.
-    /// Returns `None` if there was no such instant during the call, or the database is not shared.
+    /// Returns the number of keys in all stripes at an instant when no atomic unit was changing
+    /// any. Returns `None` if there was no such instant during the call, or the database is not
+    /// shared.
     pub fn consistent_len(&self) -> Option<usize> {
         let locks = self.stripes.lock_set();
         let read = |stripe| {

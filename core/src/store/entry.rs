@@ -343,8 +343,8 @@ impl<'a> EntryRef<'a> {
     pub(super) fn footprint(&self) -> Footprint {
         let shape = self.shape();
         let outside_bytes = match shape.kind {
-            // SAFETY: the entry holds a strong reference to the string, which keeps it alive.
             StorageKind::Large => {
+                // SAFETY: the entry holds a strong reference to the string, which keeps it alive.
                 large_string::OVERHEAD_BYTES + unsafe { (*self.large(shape)).capacity() }
             }
             kind if kind.is_boxed() => self.value().outside_bytes(),

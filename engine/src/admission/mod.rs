@@ -92,7 +92,7 @@ impl<N: Node> Worker<N> {
     /// redirection for their keys. Always succeeds outside cluster mode. The first command runs in
     /// `database`.
     #[inline]
-    pub fn admit_all<'a>(
+    pub(crate) fn admit_all<'a>(
         &self,
         commands: impl Iterator<Item = Command<'a>> + Clone,
         database: usize,
@@ -121,7 +121,11 @@ impl<N: Node> Worker<N> {
     }
 
     /// Rejects DEBUG unless `enable-debug-command` allows it for this connection.
-    pub fn check_protected(&self, connection: &Connection<N>, spec: &Spec) -> Result<(), Error> {
+    pub(crate) fn check_protected(
+        &self,
+        connection: &Connection<N>,
+        spec: &Spec,
+    ) -> Result<(), Error> {
         if !matches!(spec.handler, Handler::Node(NodeCommand::Debug))
             || self.settings().allows_debug_remotely
             || self.settings().allows_debug_locally && connection.is_local()
@@ -154,7 +158,7 @@ impl<N: Node> Worker<N> {
     /// command, which also aborts an EXEC. Closes a replica's connection if replicas may not send
     /// it. Returns `None` if the command may proceed.
     #[cold]
-    pub fn refuse_restricted(
+    pub(crate) fn refuse_restricted(
         &mut self,
         connection: &mut Connection<N>,
         command: &Command,

@@ -62,7 +62,7 @@ impl<N: Node> Worker<N> {
     /// Returns true if the slot checks can be skipped: cluster mode is off, or the command has a
     /// single key in a slot that this node serves. `slot` is that of the first key, if known.
     #[inline]
-    pub fn serves_only_key(&self, command: &Command, slot: Option<Slot>) -> bool {
+    pub(crate) fn serves_only_key(&self, command: &Command, slot: Option<Slot>) -> bool {
         let Some(map) = self.slot_map() else { return true };
         command.spec.only_key().is_some() && slot.is_some_and(|slot| map.serves(slot))
     }
@@ -71,7 +71,7 @@ impl<N: Node> Worker<N> {
     /// databases only EXEC checks whether the keys are present, as in Valkey, because the database
     /// is unknown until then.
     #[cold]
-    pub fn check_queued(&mut self, command: &Command, caller: Caller) -> Result<(), Error> {
+    pub(crate) fn check_queued(&mut self, command: &Command, caller: Caller) -> Result<(), Error> {
         self.check_slots(std::iter::once(*command), caller)?;
         let is_open = |slot| self.slot_map().is_some_and(|it| it.is_open(slot));
         if self.settings().databases > 1 || !command.keys().next().map(slot_of).is_some_and(is_open)
@@ -86,7 +86,7 @@ impl<N: Node> Worker<N> {
     /// Fails with a cluster error or redirection unless this node can serve the keys of `commands`:
     /// runs [`Worker::check_slots`], then [`Worker::check_open_slot`].
     #[cold]
-    pub fn check_keys<'a>(
+    pub(crate) fn check_keys<'a>(
         &self,
         commands: impl Iterator<Item = Command<'a>> + Clone,
         database: usize,

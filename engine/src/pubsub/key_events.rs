@@ -33,7 +33,7 @@ const EVENTS_MAX: usize = 10_000;
 impl<N: Node> Worker<N> {
     /// Publishes this worker's pending keyspace events, oldest first. Leaves them pending while a
     /// transaction or script collects them, and drops them if the node has no subscribers.
-    pub fn publish_key_events(&mut self) {
+    pub(crate) fn publish_key_events(&mut self) {
         if self.pubsub().collects_events {
             return;
         }
@@ -60,7 +60,10 @@ impl<N: Node> Worker<N> {
 
     /// Runs `work`, a part of a transaction or script, and returns its keyspace events instead of
     /// publishing them. The caller publishes them when the whole unit is complete.
-    pub fn collect_key_events(&mut self, work: impl FnOnce(&mut Worker<N>)) -> Vec<KeyEvent> {
+    pub(crate) fn collect_key_events(
+        &mut self,
+        work: impl FnOnce(&mut Worker<N>),
+    ) -> Vec<KeyEvent> {
         self.pubsub_mut().collects_events = true;
         work(self);
         self.pubsub_mut().collects_events = false;
@@ -82,7 +85,7 @@ impl<N: Node> Worker<N> {
     /// sequence order. Does nothing if the mailbox was not `drained` and only few are pending,
     /// because earlier events may still be in it.
     #[cold]
-    pub fn publish_stamped_events(&mut self, drained: bool) {
+    pub(crate) fn publish_stamped_events(&mut self, drained: bool) {
         if !drained && self.pubsub().events.len() < EVENTS_MAX {
             return;
         }

@@ -2,8 +2,8 @@
 //!
 //! A message goes from the publisher's worker to the channel's *home* worker, and from there once
 //! to every worker with subscribers, which encodes it once per protocol. The registries and
-//! ordering rules are in [`ringfort_core::clients::pubsub`]; SUBSCRIBE and related commands belong to
-//! the node.
+//! ordering rules are in [`ringfort_core::clients::pubsub`]; SUBSCRIBE and related commands belong
+//! to the node.
 
 mod home;
 mod key_events;
@@ -97,7 +97,7 @@ impl<N: Node> Worker<N> {
     /// Runs PUBLISH or SPUBLISH (`which`) on this worker and replies, or makes the connection wait
     /// under backpressure. Returns `None`, without running it, if another worker routes the
     /// channel's messages.
-    pub fn publish_here(
+    pub(crate) fn publish_here(
         &mut self,
         index: ConnectionId,
         connection: &mut Connection<N>,
@@ -136,7 +136,7 @@ impl<N: Node> Worker<N> {
     /// workers have room. Until then they are not scheduled at all: retrying in every iteration
     /// would keep this worker spinning.
     #[inline]
-    pub fn end_backlog_waits(&mut self) {
+    pub(crate) fn end_backlog_waits(&mut self) {
         if !self.pubsub().backlogged.is_empty() && !self.is_publishing_backlogged() {
             for index in std::mem::take(&mut self.pubsub_mut().backlogged) {
                 self.server_mut().end_wait(index, Wait::Backlog);
@@ -203,7 +203,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Ends all subscriptions of a connection that is closed or reset.
-    pub fn forget_subscriptions(&mut self, connection: &mut Connection<N>) {
+    pub(crate) fn forget_subscriptions(&mut self, connection: &mut Connection<N>) {
         let session = connection.session_mut();
         if session.subscriptions + session.shard_subscriptions == 0 {
             return;

@@ -103,8 +103,9 @@ impl Scripts {
         }
     }
 
-    /// Prepares the call of a stateless function of `all`, and takes the interpreter for it. Returns
-    /// `None` if the function's library could not be loaded, for example for lack of memory.
+    /// Prepares the call of a stateless function of `all`, and takes the interpreter for it.
+    /// Returns `None` if the function's library could not be loaded, for example for lack of
+    /// memory.
     pub fn begin_function(
         &mut self,
         name: &str,

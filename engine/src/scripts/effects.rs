@@ -1,10 +1,10 @@
 //! A script's side effects apart from its writes: log lines, MONITOR lines, statistics, and entries
 //! of the slow log and ACL LOG.
 //!
-//! A script that restarts must be seen to run once. Its effects are held back until the end of a time
-//! slice, and dropped if it is rolled back first. Holding them longer would hide what a stuck script
-//! is doing. A script that restarts after several slices therefore skips as many effects of each kind
-//! as its first attempt has published.
+//! A script that restarts must be seen to run once. Its effects are held back until the end of a
+//! time slice, and dropped if it is rolled back first. Holding them longer would hide what a stuck
+//! script is doing. A script that restarts after several slices therefore skips as many effects of
+//! each kind as its first attempt has published.
 
 use ringfort_core::command_table::{Command, OwnedCommand, Spec};
 use ringfort_script::LogLevel;
@@ -135,12 +135,12 @@ impl<N: Node> Worker<N> {
         [&mut stats.keyspace_hits, &mut stats.keyspace_misses, &mut stats.dirty]
     }
 
-    pub fn key_counters(&mut self) -> KeyCounters {
+    pub(crate) fn key_counters(&mut self) -> KeyCounters {
         KeyCounters(self.key_counters_mut().map(|counter| *counter))
     }
 
     /// Moves the increase of the key counters since they were `before` into `effects`.
-    pub fn hold_key_counters(&mut self, before: KeyCounters, effects: &mut Effects) {
+    pub(crate) fn hold_key_counters(&mut self, before: KeyCounters, effects: &mut Effects) {
         let counters = self.key_counters_mut().into_iter().zip(before.0);
         for ((counter, before), held) in counters.zip(&mut effects.counters.0) {
             *held += std::mem::replace(counter, before) - before;
@@ -149,7 +149,7 @@ impl<N: Node> Worker<N> {
 
     /// Publishes the effects that a script has held back. Its stripes must still be locked, which
     /// orders its MONITOR lines.
-    pub fn publish_effects(&mut self, script: &mut ScriptState) {
+    pub(crate) fn publish_effects(&mut self, script: &mut ScriptState) {
         let Effects { held, held_bytes, counters, published, skipped } = &mut script.effects;
         *held_bytes = 0;
         for (at, sum) in self.key_counters_mut().into_iter().enumerate() {

@@ -103,12 +103,12 @@ impl RunningScript {
 }
 
 impl<N: Node> Worker<N> {
-    pub fn note_running(&self, running: Arc<RunningScript>) {
+    pub(crate) fn note_running(&self, running: Arc<RunningScript>) {
         lock(&self.shared().running).push(running);
     }
 
     /// Unregisters a script that has ended. `ended` is `None` if it was never registered.
-    pub fn end_running(&self, ended: Option<Arc<RunningScript>>) {
+    pub(crate) fn end_running(&self, ended: Option<Arc<RunningScript>>) {
         let Some(ended) = ended else { return };
         let mut all = lock(&self.shared().running);
         all.retain(|running| !Arc::ptr_eq(running, &ended));
@@ -119,7 +119,7 @@ impl<N: Node> Worker<N> {
     /// Returns a BUSY error if the command needs stripes held by a script that has exceeded
     /// `busy-reply-threshold`.
     #[cold]
-    pub fn busy_with_script(&self, command: &Command) -> Option<Error> {
+    pub(crate) fn busy_with_script(&self, command: &Command) -> Option<Error> {
         if command.spec.flags.contains(Flags::ALLOW_BUSY)
             || !self.shared().restrictions.has(restriction::BUSY)
         {
@@ -134,7 +134,7 @@ impl<N: Node> Worker<N> {
 
     /// Returns a BUSY error if a script that has exceeded `busy-reply-threshold` holds any of
     /// `needs`. An empty set matches every such script.
-    pub fn busy_error_for(&self, needs: &NumberSet) -> Option<Error> {
+    pub(crate) fn busy_error_for(&self, needs: &NumberSet) -> Option<Error> {
         if !self.shared().restrictions.has(restriction::BUSY) {
             return None;
         }
@@ -146,7 +146,7 @@ impl<N: Node> Worker<N> {
 
     /// Marks a script as busy once it has run for `busy-reply-threshold`. Clients that wait for its
     /// stripes, now or later, get BUSY.
-    pub fn refuse_waiters_of(&mut self, running: &RunningScript, elapsed_ms: u64) {
+    pub(crate) fn refuse_waiters_of(&mut self, running: &RunningScript, elapsed_ms: u64) {
         let threshold_ms = self.settings().busy_threshold_ms;
         if threshold_ms == 0 || elapsed_ms < threshold_ms || running.is_busy.swap(true, Relaxed) {
             return;

@@ -96,7 +96,7 @@ fn split<'a>(which: ScriptCommand, args: &Args<'a>) -> Result<(Args<'a>, Args<'a
 
 impl<N: Node> Worker<N> {
     /// Returns the declared flags of the script or function that a command would run, if any.
-    pub fn declared_flags(&self, command: &Command) -> Option<FunctionFlags> {
+    pub(crate) fn declared_flags(&self, command: &Command) -> Option<FunctionFlags> {
         let Handler::Script(which) = command.spec.handler else { return None };
         let name = &command.args[1];
         match which {
@@ -109,7 +109,7 @@ impl<N: Node> Worker<N> {
     /// Finds the requested script or function, compiles it if necessary, and returns it ready to
     /// run. Fails if it is missing or invalid, or if its flags, its keys or the node's state forbid
     /// running it. Returns `None` if it can run only with all stripes locked.
-    pub fn begin_script(&mut self, request: &Request) -> Result<Option<ScriptRun>, Error> {
+    pub(crate) fn begin_script(&mut self, request: &Request) -> Result<Option<ScriptRun>, Error> {
         let Request { which, command, context, user, stripes, out_of_memory } = request;
         let args = &command.args;
         let started = Ticks::now();
@@ -221,7 +221,7 @@ impl<N: Node> Worker<N> {
 
     /// Frees the interpreter of the stateful libraries once they have all been deleted. Called
     /// periodically on one worker.
-    pub fn free_deleted_libraries(&mut self) {
+    pub(crate) fn free_deleted_libraries(&mut self) {
         let bytes = self.shared().stateful_libraries.free_if_unused(&self.shared().functions);
         self.memory_use_mut().stateful_libraries_bytes -= bytes as isize;
     }
@@ -319,7 +319,8 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Resumes a script, and collects what it has written and published. Returns `None` if it yields.
+    /// Resumes a script, and collects what it has written and published. Returns `None` if it
+    /// yields.
     fn run_slice(&mut self, run: &mut ScriptRun) -> Option<ScriptOutcome> {
         let (mut outcome, counters) = (None, self.key_counters());
         let events = self.collect_key_events(|worker| {
@@ -362,7 +363,7 @@ impl<N: Node> Worker<N> {
 
     /// Ends a script and gives its interpreter back. The result holds the writes and
     /// events that are yet to be published.
-    pub fn finish_script(&mut self, run: ScriptRun) -> ScriptState {
+    pub(crate) fn finish_script(&mut self, run: ScriptRun) -> ScriptState {
         match run.borrowed {
             None => self.scripts_mut().give_back(run.machine),
             Some(it) => self.shared().stateful_libraries.give_back(run.machine, it.libraries),
@@ -375,7 +376,12 @@ impl<N: Node> Worker<N> {
     /// Records a finished script in the command and error statistics. Also disconnects the client
     /// if the reply was truncated at the output limit, and reports the failure of a script from the
     /// primary.
-    pub fn count_script(&mut self, run: &ScriptRun, command: &Command, outcome: &ScriptOutcome) {
+    pub(crate) fn count_script(
+        &mut self,
+        run: &ScriptRun,
+        command: &Command,
+        outcome: &ScriptOutcome,
+    ) {
         let context = run.progress.context;
         if outcome.is_cut {
             self.close_on_output_limit(context);
@@ -392,7 +398,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Logs a script's writes as one transaction, then publishes its keyspace events.
-    pub fn publish_script(&mut self, mut progress: ScriptState) {
+    pub(crate) fn publish_script(&mut self, mut progress: ScriptState) {
         self.publish_transaction(&mut progress.propagated);
         self.publish_events(progress.events);
     }

@@ -111,7 +111,8 @@ impl Network {
         self.0.borrow_mut().pipes[pipe.0].input.extend(bytes);
     }
 
-    /// Appends up to `bytes_max` bytes of the connection's output to `to`, and returns their number.
+    /// Appends up to `bytes_max` bytes of the connection's output to `to`, and returns their
+    /// number.
     pub fn read(&self, pipe: PipeId, bytes_max: usize, to: &mut Vec<u8>) -> usize {
         let pipe = &mut self.0.borrow_mut().pipes[pipe.0];
         let Some(output) = &mut pipe.output else { return 0 };

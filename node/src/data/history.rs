@@ -24,7 +24,8 @@ pub struct History {
     /// A client has written to this node since it became a replica (`replica-read-only no`). Such
     /// writes are in neither the log nor the AOF. Only a promotion clears this.
     pub has_local_writes: AtomicBool,
-    /// This replica has evicted keys since its last full sync; see [`eviction`].
+    /// This replica has evicted keys since its last full sync; see
+    /// [`super::replication::eviction`].
     pub has_evicted: AtomicBool,
     pub restrictions: Arc<Restrictions>,
 }

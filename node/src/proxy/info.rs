@@ -76,8 +76,9 @@ impl WorkerInfo {
     }
 }
 
-/// Returns the INFO text for an HTTP client (see [`Role::describe`]). It omits the keyspace
-/// section, because the nodes export their own metrics and sums would count keys twice.
+/// Returns the INFO text for an HTTP client (see [`ringfort_server::Service::describe`]. It omits
+/// the keyspace section, because the nodes export their own metrics and sums would count keys
+/// twice.
 pub async fn for_http_client(client: &Client) -> String {
     let words = ["INFO"].into_iter().chain(SECTIONS).filter(|word| *word != "keyspace");
     text(client, &OwnedArgs::new(words.map(str::as_bytes))).await

@@ -17,7 +17,7 @@ pub fn text(sentinel: &Sentinel, args: &Args) -> String {
 }
 
 /// Returns a sentinel's INFO text for an HTTP client, followed by per-primary metrics if its user
-/// may run SENTINEL MASTERS. See [`Role::describe`].
+/// may run SENTINEL MASTERS. See [`ringfort_server::Service::describe`].
 pub async fn for_http_client(observer: &impl Observer<Sentinel>) -> String {
     let (worker, mut steps, mut clients) = (&observer.client().worker, Steps::begin(), 0);
     steps.each_connection(worker, |it| clients += usize::from(it.kind().is_client())).await;

@@ -1,4 +1,5 @@
-//! The client's side of an outgoing connection: its setup commands, and matching replies to requests.
+//! The client's side of an outgoing connection: its setup commands, and matching replies to
+//! requests.
 //!
 //! A request is an encoded command with the number of the one-shot wait that its reply completes.
 
@@ -200,8 +201,8 @@ impl Peer {
         }
     }
 
-    /// Handles the timeout of `call`. Fails the connection, and returns true, if the server has sent
-    /// nothing since the request. A server that is merely slow keeps its connection.
+    /// Handles the timeout of `call`. Fails the connection, and returns true, if the server has
+    /// sent nothing since the request. A server that is merely slow keeps its connection.
     pub(crate) fn time_out(&mut self, call: u64) -> bool {
         // A held command is waiting for the first outstanding reply.
         let is_held = self.held.iter().any(|(_, held)| *held == call);

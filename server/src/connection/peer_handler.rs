@@ -9,8 +9,8 @@ use crate::connection::id::ConnectionId;
 use crate::connection::state::Connection;
 use crate::support::listeners;
 
-/// A [`Role`](crate::Role)'s connections to other nodes: links, whose bytes it reads and writes itself, and
-/// replicas. The server owns their sockets, but knows nothing about their protocols.
+/// A [`Role`](crate::Role)'s connections to other nodes: links, whose bytes it reads and writes
+/// itself, and replicas. The server owns their sockets, but knows nothing about their protocols.
 pub trait PeerHandler: Sized + 'static {
     /// The state of a link, such as one to the primary, to a backend or on the cluster bus.
     type Link: 'static;
@@ -30,7 +30,8 @@ pub trait PeerHandler: Sized + 'static {
         (listener == listeners::TLS).then_some(PeerKind::Clients)
     }
 
-    /// Takes a new connection, or returns it to be served as a client of the worker with the fewest.
+    /// Takes a new connection, or returns it to be served as a client of the worker with the
+    /// fewest.
     fn accepted(&mut self, _listener: usize, stream: Stream) -> Option<Stream> {
         Some(stream)
     }

@@ -34,7 +34,8 @@ pub trait CommandSource<R: Role> {
         None
     }
 
-    /// Called after a trusted command has run or started. It ends `end` bytes into the current input.
+    /// Called after a trusted command has run or started. It ends `end` bytes into the current
+    /// input.
     #[inline]
     fn on_command(_role: &mut R, _connection: &mut Connection<R>, _end: usize) {}
 

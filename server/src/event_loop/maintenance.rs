@@ -72,8 +72,8 @@ impl Maintenance {
     /// Applies the memory limit on the worker's receive buffers and spare output buffers, and
     /// periodically frees those that the load no longer needs.
     fn size_buffers<R: Role>(&mut self, role: &mut R) {
-        /// The interval at which a worker frees unneeded network buffers. Growing again takes only a
-        /// few event loop iterations, so it can be short.
+        /// The interval at which a worker frees unneeded network buffers. Growing again takes only
+        /// a few event loop iterations, so it can be short.
         const TRIM_PERIOD_US: u64 = 2_000_000;
         let server = role.server_mut();
         let limit_bytes =

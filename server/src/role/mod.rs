@@ -1,5 +1,5 @@
-//! What a role is made of and can use: its [`Server`](crate::Server), the traits that it implements,
-//! tasks, and error replies.
+//! What a role is made of and can use: its [`Server`](crate::Server), the traits that it
+//! implements, tasks, and error replies.
 
 pub mod client;
 pub mod close;

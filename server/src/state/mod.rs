@@ -1,5 +1,5 @@
-//! The parts of a [`Server`](crate::Server) and the state that its workers share. None of them calls
-//! the role.
+//! The parts of a [`Server`](crate::Server) and the state that its workers share. None of them
+//! calls the role.
 
 pub mod certificates;
 pub mod handshakes;

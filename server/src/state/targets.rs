@@ -1,4 +1,5 @@
-//! The servers to which one worker has outgoing connections, each with its connection or its backoff.
+//! The servers to which one worker has outgoing connections, each with its connection or its
+//! backoff.
 
 use std::collections::HashMap;
 
@@ -102,8 +103,8 @@ impl Targets {
         &mut self.calls
     }
 
-    /// Sends or queues the encoded command `bytes` for `target`. Its reply completes `call`. Returns
-    /// true if the caller must start connecting.
+    /// Sends or queues the encoded command `bytes` for `target`. Its reply completes `call`.
+    /// Returns true if the caller must start connecting.
     pub(crate) fn send<R: PeerHandler>(
         &mut self,
         connections: &mut Connections<R>,

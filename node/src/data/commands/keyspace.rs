@@ -32,8 +32,8 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
     }
 }
 
-/// DBSIZE must see no partial transaction. If keys are changing, it therefore locks all stripes, but
-/// only to add up their counters.
+/// DBSIZE must see no partial transaction. If keys are changing, it therefore locks all stripes,
+/// but only to add up their counters.
 async fn dbsize(client: &Client) -> Result<Vec<u8>, Error> {
     if let Some(keys) = count_keys_unlocked(&client.worker.borrow(), client.database) {
         return Ok(client.reply(|reply| reply.int(keys as i64)));

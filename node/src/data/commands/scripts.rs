@@ -148,7 +148,7 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
 
 fn libraries_of_dump(dump: &[u8], is_new: bool) -> Result<Vec<Library>, Error> {
     let (payload, _) = dump::unsealed(dump).map_err(|_| Error::BAD_PAYLOAD)?;
-    read_libraries(payload, is_new).map_err(Error::from)
+    read_libraries(payload, is_new)
 }
 
 /// Checks that the library code in a FUNCTION LOAD or FUNCTION RESTORE read from an AOF would load,

@@ -50,7 +50,8 @@ pub trait Dependents {
     /// Called when another worker has inserted `bytes` of load `number`, which is not of a file.
     fn on_streamed_batch_inserted(worker: &mut Worker, number: u64, bytes: usize);
 
-    /// Returns this worker's keys of the slots that are being imported, one key space per migration.
+    /// Returns this worker's keys of the slots that are being imported, one key space per
+    /// migration.
     fn imported_keys(worker: &mut Worker) -> impl Iterator<Item = &mut Keyspace>;
 }
 

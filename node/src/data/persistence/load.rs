@@ -397,8 +397,8 @@ impl Loader {
     }
 }
 
-/// Records that another worker has inserted `bytes` of load `number`, and resumes reading the RDB if
-/// possible.
+/// Records that another worker has inserted `bytes` of load `number`, and resumes reading the RDB
+/// if possible.
 fn batch_inserted(worker: &mut Worker, number: u64, bytes: usize) {
     if let Some(loader) = &mut worker.node_mut().persistence.file_loader {
         loader.settled(number, bytes);

@@ -109,8 +109,8 @@ pub struct WorkerReplication {
 }
 
 impl WorkerReplication {
-    /// Returns whether a replica has yet to receive snapshot data. A slow one does so long after the
-    /// snapshot has ended.
+    /// Returns whether a replica has yet to receive snapshot data. A slow one does so long after
+    /// the snapshot has ended.
     #[inline]
     pub fn holds_payload(&self) -> bool {
         self.holds_payload

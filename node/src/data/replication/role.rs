@@ -1,7 +1,7 @@
 //! The node's replication role: REPLICAOF, promotion, and the resulting restrictions on commands.
 //!
-//! Sentinels send REPLICAOF inside MULTI … EXEC; `data/exec.rs` explains how such a transaction
-//! runs.
+//! Sentinels send REPLICAOF inside MULTI … EXEC; `engine/src/transaction.rs` explains how such a
+//! transaction runs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

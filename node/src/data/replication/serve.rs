@@ -5,7 +5,7 @@
 //! replication log instead of from replies. At the end of an iteration in which the log has grown,
 //! the new data is sent directly from the log's memory in one send.
 //!
-//! **A full sync** ([`snapshot`](super::snapshot)). The replica has a position in the log from the
+//! **A full sync** ([`snapshot`](super::full_sync)). The replica has a position in the log from the
 //! snapshot point on, so the log retains everything after it.
 //!
 //! | replica | payload framing | the live stream begins |
@@ -264,7 +264,7 @@ pub fn psync(
     } else if config.repl_diskless_sync && config.repl_diskless_sync_delay_seconds > 0 {
         crate::notice!("Delay next BGSAVE for diskless SYNC");
     }
-    worker.post(0, |worker| start_sync_if_due(worker));
+    worker.post(0, start_sync_if_due);
     Ok(Flow::Next)
 }
 

@@ -1,14 +1,16 @@
-//! A simulation of a whole data node: real workers in one thread, with a simulated driver and clock.
+//! A simulation of a whole data node: real workers in one thread, with a simulated driver and
+//! clock.
 //!
 //! A seed picks a combination of features ([`scenario`]), the clients' commands ([`workload`]), and
 //! the order in which workers and clients run ([`node`]). After the run:
 //!
 //! - The replication log is replayed on a sequential [`model`]. Each reply must fit a point of the
-//!   log between its request and its reply, and each write must be logged exactly once ([`history`]).
+//!   log between its request and its reply, and each write must be logged exactly once
+//!   ([`history`]).
 //! - The final data, every snapshot and the AOF must equal the model at their points ([`stored`]).
 //!
-//! During the run, memory must stay within its limit, a full cache must stay full, and every command
-//! must finish. Clusters, replicas of other nodes and failing disks are not simulated here.
+//! During the run, memory must stay within its limit, a full cache must stay full, and every
+//! command must finish. Clusters, replicas of other nodes and failing disks are not simulated here.
 //!
 //! `make sim-node SEEDS=…` runs more seeds, and `make sim-node SEED=…` traces one.
 

@@ -440,8 +440,8 @@ impl Run {
         self.scenario.policy.is_some() && self.scenario.evictable() != Evictable::All
     }
 
-    /// Returns whether the user `limited` had the permission to write during an operation, or `None`
-    /// if that was being changed.
+    /// Returns whether the user `limited` had the permission to write during an operation, or
+    /// `None` if that was being changed.
     fn write_permission(&self, record: &Record) -> Option<bool> {
         let mut is_allowed = true;
         for change in &self.administrator.finished {

@@ -79,7 +79,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 }
 
 /// Collects a data node's status, such as its INFO text, for metrics and the dashboard; see
-/// [`Role::describe`].
+/// [`ringfort_server::Service::describe`].
 pub async fn describe(observer: &impl Observer<Worker>) -> Description {
     let used_bytes = used_memory::before_task(observer.client()).await;
     let worker = &observer.client().worker;

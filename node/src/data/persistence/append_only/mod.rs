@@ -59,7 +59,8 @@ pub struct AppendOnly {
     generation: AtomicU64,
     /// The last AOF error because of which writes were refused.
     failure: Mutex<String>,
-    /// The status of AOF rewrites. Lock order: lock this before [`Persistence::snapshot`](super::Persistence).
+    /// The status of AOF rewrites. Lock order: lock this before
+    /// [`Persistence::snapshot`](super::Persistence).
     pub report: Mutex<RewriteReport>,
     /// The absolute paths of the AOF files that this process has loaded or written. A rewrite makes
     /// only these obsolete: the data of any other file was never in memory.

@@ -257,7 +257,7 @@ fn is_drained(connection: &Connection) -> bool {
     connection.wait() != Wait::Task
 }
 
-/// Suspends the link to the primary until [`release`], after its started commands have finished.
+/// Suspends the link to the primary until [`end_hold`], after its started commands have finished.
 /// The data then matches the end of the replication log. This also applies to a link that is
 /// established later.
 pub async fn hold(worker: &WorkerHandle) {
