@@ -59,7 +59,7 @@ impl<N: Node> Worker<N> {
     /// had timed out.
     #[inline(always)]
     pub fn run_admitted(&mut self, admitted: &Admitted, out: &mut Vec<u8>) {
-        if let Some(wait) = self.attempt(admitted, out) {
+        if let Some(wait) = self.attempt_recording(admitted, out, None) {
             let context = &admitted.context;
             wait.timeout_reply.write(&mut Reply::new(out, context.protocol));
             self.count_command(&admitted.command, context.client, false);

@@ -146,7 +146,7 @@ const PREFETCH_WINDOW: usize = 2 * APART;
 
 /// Advances the prefetch window by one command: requests the table of command `at`, the bucket of
 /// an earlier command, and `bytes` of the entry of a still earlier one.
-#[inline]
+#[inline(always)]
 fn prefetch(
     database: &Database,
     prepared: &[Prepared],

@@ -15,7 +15,7 @@ use crate::worker::{Connection, Worker};
 use crate::{key_wait, node_commands, scripts, transaction};
 
 impl<N: Node> Worker<N> {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn run_or_wait(
         &mut self,
         index: ConnectionId,
