@@ -64,6 +64,7 @@ unit: ## run the unit, property, model and integration tests; ARGS='filter'
 	$(NEXTEST) $(ARGS)
 	$(if $(ARGS)$(RINGFORT_IO_BACKEND),,RINGFORT_IO_BACKEND=epoll $(NEXTEST) --profile epoll)
 	$(if $(ARGS),,$(CARGO) test --workspace --bench '*')
+	$(if $(ARGS),,$(CARGO) test --workspace --doc)
 	@cat "$$RINGFORT_SKIP_LOG" 2>/dev/null || true
 
 # The crates are internal, so their documentation includes private items and may link to them.
