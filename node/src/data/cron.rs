@@ -14,7 +14,7 @@ use crate::data::replication::upkeep::{ping_replicas, trim_log};
 use crate::data::slot_moves::gives_slots;
 use crate::data::worker::Worker;
 
-pub fn run_replication_cron(worker: &mut Worker) {
+pub fn run_periodic_work(worker: &mut Worker) {
     watch_replicas(worker);
     run_pace_cron(worker);
     throttle_link_load(worker, worker.node().config.persistence.key_load_delay);

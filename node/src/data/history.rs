@@ -106,6 +106,5 @@ pub fn resume_replication_at(worker: &mut Worker, replid: Replid, offset: u64, d
 /// change.
 pub fn log_own_writes(worker: &mut Worker) {
     let is_logged = worker.node().shared.history.log.is_active();
-    worker.keyspace_mut().propagated.enabled =
-        is_logged && !worker.keyspace_mut().settings.is_replica;
+    worker.keyspace_mut().propagated.enabled = is_logged && !worker.keyspace().settings.is_replica;
 }

@@ -18,7 +18,7 @@ use ringfort_server::tasks::Tasks;
 use crate::config::Config;
 use crate::data::cluster::{WorkerCluster, distrust_map_after_freeze, publish_on_bus};
 use crate::data::commands;
-use crate::data::cron::run_replication_cron;
+use crate::data::cron::run_periodic_work;
 use crate::data::peers::Peers;
 use crate::data::persistence::WorkerPersistence;
 use crate::data::persistence::append_only::replies::{keep_replies, serve_append_only};
@@ -78,7 +78,7 @@ impl ringfort_engine::Node for DataNode {
         match event {
             ServiceEvent::Frozen { ms } => distrust_map_after_freeze(worker, ms),
             ServiceEvent::PeriodicWork => {
-                run_replication_cron(worker);
+                run_periodic_work(worker);
                 publish_handed_over_bytes(worker);
             }
             ServiceEvent::Work { .. } => {

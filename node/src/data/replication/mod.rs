@@ -44,8 +44,7 @@ pub use role::{become_primary, follow, forget_data};
 pub use session::{ReplicaSession, ReplicaStage};
 pub use successor::name_successor;
 
-/// The replication state that all workers share: the log, and rarely changing state behind briefly
-/// held locks.
+/// The replication state that all workers share. It changes rarely, and its locks are held briefly.
 pub struct Replication {
     /// A lock that serializes changes between the primary and replica roles.
     role_changes: AsyncMutex,
@@ -94,7 +93,7 @@ pub struct WorkerReplication {
     /// memory limit, in monotonic milliseconds.
     buffers_limited_ms: u64,
     /// Encoded keyless commands, such as PING, that are appended to the replication log once its
-    /// pause ends; see [`append_keyless`](crate::data::worker::Worker).
+    /// pause ends; see [`publish::append_keyless`].
     held: Vec<u8>,
     /// The primary that this node replicates from. This and the link fields below are used only on
     /// worker 0.
