@@ -12,9 +12,8 @@
 //!   read holds an epoch guard.
 //! - No pointer or length is used before the version has been checked again.
 //!
-//! The bytes themselves are read with volatile loads, and may race with a writer. Rust has no
-//! per-byte atomic copy yet, so this is how seqlocks are written; crossbeam's `AtomicCell` does the
-//! same.
+//! The copy itself may race with a writer. Rust has no per-byte atomic copy yet, so this is how
+//! seqlocks are written; crossbeam's `AtomicCell` does the same.
 
 use std::cell::Cell;
 use std::mem::MaybeUninit;
@@ -266,10 +265,17 @@ impl Copies {
             return Err(NeedsLock);
         }
         let start = self.words.len();
-        self.words.extend((0..bytes.div_ceil(8)).map(|index| {
-            // SAFETY: the shape was validated, and an allocation keeps its size, a multiple of 8.
-            Cell::new(unsafe { original.cast().add(index).read_volatile() })
-        }));
+        let words = bytes.div_ceil(8);
+        self.words.reserve(words);
+        // SAFETY: the shape was validated, and an allocation keeps its size, a multiple of 8. The
+        // words may be uninitialised, and are not used before the next validation.
+        unsafe {
+            original
+                .cast::<CopiedWord>()
+                .as_ptr()
+                .copy_to_nonoverlapping(self.words.as_mut_ptr().add(start), words);
+            self.words.set_len(start + words);
+        }
         stripe.validate()?;
         if is_value_unused || shape.kind.is_outside() {
             // SAFETY: the copy was validated, and has the pointer if its value is used.
