@@ -3,6 +3,7 @@
 use ringfort_core::command_table::Flags;
 use ringfort_core::commands::context::{Cx, Wait};
 use ringfort_core::keyspace::keys::{Caller, Keys};
+use ringfort_core::keyspace::omission;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::resp::{Protocol, Reply};
 use ringfort_core::store::Key;
@@ -98,13 +99,21 @@ impl<N: Node> Worker<N> {
     ) -> Option<Wait> {
         let Admitted { command, handler, context, first, .. } = admitted;
         let (_, server, keyspace) = self.parts();
+        let writes = command.spec.flags.contains(Flags::WRITE);
+        let may_omit = writes && keyspace.snapshot_omits;
+        if may_omit {
+            omission::begin_write(keyspace, context.database, command, context.caller);
+        }
         let keys = context.keys(keyspace, *first);
         let mut cx = Cx::new(keys, Reply::new(out, context.protocol));
-        let scope = Scope::data_if(command.spec.flags.contains(Flags::WRITE));
+        let scope = Scope::data_if(writes);
         if let Err(error) = handler(&mut cx, &command.args) {
             cx.reply.error(&error);
         }
         drop(scope);
+        if may_omit {
+            omission::end_write(cx.keys.keyspace, context.database, command);
+        }
         if cx.wait.is_some() {
             return cx.wait;
         }

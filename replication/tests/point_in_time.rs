@@ -1,17 +1,18 @@
 //! Tests that a snapshot equals the state at its snapshot point, whatever happens while it is
 //! taken. Random commands run on random workers between random snapshot steps. Loading the snapshot
 //! must give the state at the snapshot point, and replaying the commands propagated since then must
-//! give the final state.
+//! give the final state. The latter must also hold for a snapshot that omits overwritten keys.
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use ringfort_core::command_table::{Command, Handler};
+use ringfort_core::command_table::{Command, Flags, Handler};
 use ringfort_core::commands::context::Cx;
 use ringfort_core::keyspace::digest;
 use ringfort_core::keyspace::flush;
 use ringfort_core::keyspace::guards::StripeGuard;
 use ringfort_core::keyspace::keys::{Caller, Keys};
+use ringfort_core::keyspace::omission;
 use ringfort_core::keyspace::snapshot;
 use ringfort_core::keyspace::view::{Keyspace, MaxmemoryPolicy};
 use ringfort_core::maintenance::active_expiry;
@@ -19,7 +20,7 @@ use ringfort_core::maintenance::eviction;
 use ringfort_core::rdb::{Format, StoredValue, crc64, value};
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::resp::{Protocol, Reply};
-use ringfort_core::slot::slot_of;
+use ringfort_core::slot::{STRIPES, slot_of};
 use ringfort_core::store::{Databases, Hasher, OwnedEntry, OwnedStripes, SnapshotPart, Value};
 use ringfort_replication::rdb::{RdbItem, Reader, writer};
 
@@ -117,13 +118,22 @@ impl Node {
         let Handler::Keys(handler) = spec.handler else { panic!("{}: no keys", spec.name) };
         self.next += 1;
         let worker = self.next % self.keyspaces.len();
-        let stripes = command.keys().map(|key| slot_of(key).stripe());
-        let mut locked =
-            StripeGuard::try_lock(&mut self.keyspaces[worker], &stripes.collect()).unwrap();
+        let stripes = match command.has_pattern_keys() {
+            true => (0..STRIPES).collect(),
+            false => command.keys().map(|key| slot_of(key).stripe()).collect(),
+        };
+        let mut locked = StripeGuard::try_lock(&mut self.keyspaces[worker], &stripes).unwrap();
+        let may_omit = locked.snapshot_omits && spec.flags.contains(Flags::WRITE);
+        if may_omit {
+            omission::begin_write(&mut locked, database, &command, caller);
+        }
         let keys = Keys { keyspace: &mut locked, database, now: self.now, caller, first: None };
         let mut out = Vec::new();
         let mut cx = Cx::new(keys, Reply::new(&mut out, Protocol::Resp2));
         let _ = handler(&mut cx, args);
+        if may_omit {
+            omission::end_write(&mut locked, database, &command);
+        }
         drop(locked);
         self.collect(worker);
     }
@@ -219,7 +229,7 @@ fn value() -> impl Strategy<Value = String> {
 
 fn step() -> impl Strategy<Value = Step> {
     let database = || 0..DATABASES;
-    let command = (database(), key(), value(), 0u32..13, database(), 1i64..5000).prop_map(
+    let command = (database(), key(), value(), 0u32..24, database(), 1i64..5000).prop_map(
         |(database, key, value, kind, other, ms)| {
             let line = match kind {
                 0..4 => format!("SET {key} {value}"),
@@ -231,6 +241,16 @@ fn step() -> impl Strategy<Value = Step> {
                 9 => format!("RENAME {key} {key}r"),
                 10 => format!("COPY {key} {key}c DB {other} REPLACE"),
                 11 => format!("MOVE {key} {other}"),
+                12 => format!("SET {key} {value} XX"),
+                13 => format!("SET {key} {value} KEEPTTL"),
+                14 => format!("SET {key} {value} PX 0"),
+                15 => format!("SET {key} {value} PXAT {ms}"),
+                16 => format!("PSETEX {key} {ms} {value}"),
+                17 => format!("MSET {key} {value} k:{} {ms}", ms % 40),
+                18 => format!("BITOP OR {key} k:{} k:{}", ms % 40, ms % 39),
+                19 => format!("SUNIONSTORE {key} s:k:{} s:k:{}", ms % 4, ms % 3),
+                20 => format!("UNLINK {key} s:k:{}", ms % 4),
+                21 if ms % 4 == 0 => format!("SORT l:k:{other} GET k:* STORE {key}"),
                 _ => format!("SETRANGE {key} {} {value}", ms % 50),
             };
             Step::Command { database, line }
@@ -537,6 +557,45 @@ fn check(
     }
 }
 
+/// Returns the number of keys that the snapshot has omitted.
+fn check_omitting(workers: usize, before: &[Step], during: &[Step]) -> usize {
+    let mut node = Node::new(workers);
+    before.iter().for_each(|step| take_step(&mut node, step, &mut None));
+    let at_snapshot_point = node.contents();
+    let mut stream = Some(cut(&mut node, 100, 500, false));
+    node.keyspaces.iter_mut().for_each(|keyspace| keyspace.snapshot_omits = true);
+    during.iter().for_each(|step| take_step(&mut node, step, &mut stream));
+    let bytes = finish(&mut node, stream.expect("the snapshot was started above"));
+    let mut loaded = load(&bytes, 3, node.now);
+    let contents = loaded.contents();
+    assert!(contents.iter().all(|(key, value)| at_snapshot_point.get(key) == Some(value)));
+    replay(&mut loaded, &node.log);
+    assert_eq!(loaded.contents(), node.contents(), "the log does not restore the omitted keys");
+    at_snapshot_point.len() - contents.len()
+}
+
+#[test]
+fn only_keys_that_the_log_never_reads_are_omitted() {
+    let steps = |lines: &str| -> Vec<Step> {
+        let step = |line: &str| match line {
+            "FLUSHALL" => Step::FlushAll,
+            _ => Step::Command { database: 0, line: line.to_owned() },
+        };
+        lines.split("; ").map(step).collect()
+    };
+    for (during, omitted) in [
+        ("SET a new; DEL b", 2),
+        ("FLUSHALL", 3),
+        ("COPY a c; SET a new", 0),
+        ("SET a new XX; APPEND b more", 0),
+        ("SET a new PX 0", 0),
+        ("SORT list BY nosort GET * STORE c; SET a new", 0),
+    ] {
+        let before = steps("SET a 1; SET b 2; RPUSH list a b");
+        assert_eq!(check_omitting(2, &before, &steps(during)), omitted, "{during}");
+    }
+}
+
 #[test]
 fn aborted_snapshot_does_not_affect_the_next_one() {
     let mut node = Node::new(2);
@@ -589,5 +648,14 @@ proptest! {
         compress: bool,
     ) {
         check(workers, &before, &during, reference, part_bytes, compress);
+    }
+
+    #[test]
+    fn the_log_restores_the_keys_that_a_snapshot_omits(
+        workers in 1usize..5,
+        before in prop::collection::vec(step(), 0..200),
+        during in prop::collection::vec(step(), 0..120),
+    ) {
+        check_omitting(workers, &before, &during);
     }
 }

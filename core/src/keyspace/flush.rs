@@ -6,6 +6,7 @@
 use crate::clients::waiters::WaitedKey;
 use crate::clients::watch::Presence;
 use crate::keyspace::keys::presence;
+use crate::keyspace::omission::may_omit;
 use crate::keyspace::view::Keyspace;
 use crate::store::{Cursor, Database, DetachedTables};
 
@@ -23,7 +24,8 @@ fn empty(keyspace: &mut Keyspace, database: usize, now: i64) -> DetachedTables {
     let change =
         |key: &[u8]| (presence(&databases[database], &hasher.key(key), now), Presence::Absent);
     let waited = notify_followers(keyspace, database, change);
-    let (removed, detached) = keyspace.databases[database].clear();
+    let omits = may_omit(keyspace);
+    let (removed, detached) = keyspace.databases[database].clear_omitting(omits);
     touch(keyspace, waited);
     keyspace.stats.dirty += removed as u64;
     detached

@@ -6,6 +6,7 @@ pub mod flush;
 pub mod guards;
 pub mod keys;
 pub mod notify;
+pub mod omission;
 pub mod scan;
 pub mod snapshot;
 pub mod view;

@@ -212,6 +212,9 @@ pub struct Keyspace {
     /// The keys whose access the running command has already counted for LFU. Cleared at the start
     /// of each command.
     pub counted_uses: CountedUses,
+    /// The running snapshot may omit keys that the log overwrites ([`super::omission`]). It must be
+    /// set on all workers from the snapshot point until all have finished their scans.
+    pub snapshot_omits: bool,
 }
 
 impl Keyspace {
@@ -260,6 +263,7 @@ impl Keyspace {
             settings: KeyspaceSettings::default(),
             propagated: PropagatedCommands::default(),
             events: KeyEvents::default(),
+            snapshot_omits: false,
             stats: KeyspaceStats::default(),
             followers,
             tracking: Tracking::new(tracking, own.at(0)),

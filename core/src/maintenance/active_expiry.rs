@@ -7,6 +7,7 @@
 
 use crate::commands::hashes::fields_expired;
 use crate::keyspace::keys::{Caller, Keys};
+use crate::keyspace::omission::may_omit;
 use crate::keyspace::view::Keyspace;
 use crate::store::{Cursor, OwnedEntry, ValueMut};
 
@@ -52,10 +53,12 @@ pub fn step(keyspace: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProg
             step.finished_pass = true;
             break;
         }
-        step.looked_at += keyspace.databases[database].expire_step(
+        let omits = may_omit(keyspace);
+        step.looked_at += keyspace.databases[database].expire_step_omitting(
             &mut cursor,
             now,
             entries_max - step.looked_at,
+            omits,
             |entry| due.push(entry),
         );
         keyspace.expire_cursor =

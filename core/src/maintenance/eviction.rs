@@ -14,6 +14,7 @@ mod sampling_tests;
 
 use crate::keyspace::keys::{Caller, Keys};
 use crate::keyspace::notify::EventClasses;
+use crate::keyspace::omission::may_omit;
 use crate::keyspace::view::{Keyspace, KeyspaceSettings, MaxmemoryPolicy, below, next_random};
 use crate::rdb::AccessHint;
 use crate::store::{EntryRef, Key};
@@ -204,7 +205,12 @@ pub fn evict_some(
         let Some(database) = evictor.choose_victim(keyspace, now) else { break };
         let mut keys = Keys { keyspace, database, now, caller: Caller::default(), first: None };
         let key = keys.key(&evictor.key);
-        let Some(entry) = keys.keyspace.databases[database].remove(&key) else { break };
+        let omits = may_omit(keys.keyspace);
+        let database = &mut keys.keyspace.databases[database];
+        database.set_omitting(key.slot.stripe(), omits);
+        let removed = database.remove(&key);
+        database.set_omitting(key.slot.stripe(), false);
+        let Some(entry) = removed else { break };
         keys.keyspace.stats.evicted_keys += 1;
         keys.touch(&key);
         keys.notify(&key, EventClasses::EVICTED, "evicted");

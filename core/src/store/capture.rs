@@ -20,6 +20,8 @@
 //! written in slices. Its bytes must be contiguous: until its last slice is fetched,
 //! [`SnapshotPart::is_open`] is set and other buffered entries wait.
 //!
+//! A snapshot for Ringfort replicas may *omit* an entry in step 3 ([`crate::keyspace::omission`]).
+//!
 //! After a FLUSHALL during a snapshot, the removed tables are kept until they have been swept.
 //! SWAPDB swaps the captures along with the databases; each capture remembers its database number
 //! at the snapshot point.
@@ -31,6 +33,7 @@ use super::database::Database;
 use super::detached::DetachedTables;
 use super::entry::EntryRef;
 use super::garbage;
+use super::key::Key;
 use super::stripe_data::StripeData;
 use super::stripe_tables::StripeTables;
 use crate::keyspace::view::KeyspaceSettings;
@@ -106,6 +109,20 @@ pub(super) struct Capture {
     /// Large entries that the snapshot serializes in slices. Once the first has started, its output
     /// is fetched before the buffers in `parts`.
     held: VecDeque<SlicedEntry>,
+    omission: Omission,
+    /// The number of entries of the snapshot point that are neither serialized nor omitted.
+    left: u64,
+    /// The number of entries omitted since the last part was fetched.
+    omitted: u64,
+}
+
+/// Whether an entry that changes now is left out of the snapshot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Omission {
+    Off,
+    On,
+    /// Off until the snapshot ends.
+    Forbidden,
 }
 
 struct FlushedTables {
@@ -162,6 +179,8 @@ pub struct SnapshotPart {
     pub database: usize,
     /// The number of entries (keys) whose encoding ends in this part of the snapshot.
     pub entries: u64,
+    /// The number of entries that were left out since the previous part.
+    pub omitted: u64,
     pub bytes: Pieces,
     /// Whether this snapshot part ends in the middle of an entry. The database's next part must
     /// then directly follow this one.
@@ -176,6 +195,11 @@ impl Capture {
     pub(super) fn take(&mut self, entry: EntryRef<'_>, phase: bool) {
         entry.set_phase(phase);
         if self.progress.is_aborted.load(Relaxed) {
+            return;
+        }
+        self.left -= 1;
+        if self.omission == Omission::On {
+            self.omitted += 1;
             return;
         }
         let CaptureOptions { format, reference_bytes_min, held_bytes_min, now, .. } = self.options;
@@ -270,16 +294,22 @@ impl Capture {
         }
     }
 
-    fn captured(&self, part: CapturePart) -> SnapshotPart {
+    fn captured(&mut self, part: CapturePart) -> SnapshotPart {
         let CapturePart { bytes, entries } = part;
-        SnapshotPart { database: self.number, entries, bytes, is_open: self.is_open() }
+        let omitted = std::mem::take(&mut self.omitted);
+        SnapshotPart { database: self.number, entries, omitted, bytes, is_open: self.is_open() }
     }
 
     /// Takes over the hash tables that a flush removed from a stripe, and keeps them until the
-    /// running snapshot has serialized their entries.
-    pub(super) fn keep(&mut self, stripe: StripeTables) {
+    /// running snapshot has serialized their entries. Returns them if it `omits` those instead.
+    pub(super) fn keep(&mut self, stripe: StripeTables, omits: bool) -> Option<StripeTables> {
+        if omits && self.omission != Omission::Forbidden && self.emptied.is_empty() {
+            self.omitted += std::mem::take(&mut self.left);
+            return Some(stripe);
+        }
         // Entries before the sweep's position are already serialized.
         self.emptied.push(FlushedTables { stripe, table: self.table, position: self.position });
+        None
     }
 
     /// Restarts a snapshot's scan of a stripe after its entries moved to new hash tables. The scan
@@ -301,7 +331,7 @@ impl Capture {
 
 impl StripeData {
     /// Starts the snapshot of one stripe of database `number`: see [`Database::begin_capture`].
-    /// Returns its shared progress, or `None` if the stripe is empty (`has_entries` is false).
+    /// Returns its shared progress, or `None` if the stripe is empty (`len` is 0).
     /// Flips the phase bit, which marks all entries as not yet serialized, even if the stripe is
     /// empty, so that stripes that are merged later have the same phase.
     fn begin_capture(
@@ -309,11 +339,11 @@ impl StripeData {
         number: usize,
         options: CaptureOptions,
         settings: &KeyspaceSettings,
-        has_entries: bool,
+        len: usize,
     ) -> Option<Arc<CaptureProgress>> {
         assert!(self.capture.is_none(), "a snapshot is already in progress");
         self.phase = !self.phase;
-        if !has_entries {
+        if len == 0 {
             return None;
         }
         let progress: Arc<CaptureProgress> = Arc::default();
@@ -328,6 +358,9 @@ impl StripeData {
             full_bytes: 0,
             progress: Arc::clone(&progress),
             held: VecDeque::new(),
+            omission: Omission::Off,
+            left: len as u64,
+            omitted: 0,
         }));
         Some(progress)
     }
@@ -414,10 +447,39 @@ impl Database {
         self.stripes.phase = !self.stripes.phase;
         for stripe in self.stripes.own_used() {
             let (data, sums) = self.stripes.get_or_create(stripe);
-            let has_entries = sums.len.get() > 0;
-            if let Some(progress) = data.begin_capture(number, options, settings, has_entries) {
+            if let Some(progress) = data.begin_capture(number, options, settings, sums.len.get()) {
                 self.captured.push(CapturedStripe { stripe, progress, is_open: false });
             }
+        }
+    }
+
+    /// Serializes the key for a running snapshot that has not reached it.
+    pub(crate) fn capture_key(&mut self, key: &Key<'_>) {
+        if let Some(data) = self.stripes.get_for_snapshot(key.slot.stripe())
+            && data.capture.is_some()
+            && let Some(place) = data.place_of(key)
+        {
+            data.hand_over(key.slot, place);
+        }
+    }
+
+    /// Sets whether a running snapshot omits the entries of a locked stripe that change. Reset it
+    /// before unlocking.
+    pub(crate) fn set_omitting(&mut self, stripe: usize, omits: bool) {
+        self.set_omission(stripe, if omits { Omission::On } else { Omission::Off });
+    }
+
+    /// Makes a running snapshot serialize all remaining entries. All stripes must be locked.
+    pub(crate) fn forbid_omission(&mut self) {
+        for stripe in self.stripes.used().iter() {
+            self.set_omission(stripe, Omission::Forbidden);
+        }
+    }
+
+    fn set_omission(&mut self, stripe: usize, omission: Omission) {
+        let capture = self.stripes.get_for_snapshot(stripe).and_then(|it| it.capture.as_mut());
+        if let Some(capture) = capture.filter(|it| it.omission != Omission::Forbidden) {
+            capture.omission = omission;
         }
     }
 
@@ -479,7 +541,7 @@ impl Database {
             if is_over {
                 self.captured.retain(|captured| captured.stripe != stripe);
             }
-            if let Some(part) = part.filter(|part| part.entries > 0 || !is_over) {
+            if let Some(part) = part.filter(|part| part.entries + part.omitted > 0 || !is_over) {
                 return Some(part);
             }
         }

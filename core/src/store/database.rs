@@ -523,6 +523,11 @@ impl Database {
     /// entries, and the old contents so that they can be freed later. A running snapshot keeps
     /// those that it still needs instead.
     pub fn clear(&mut self) -> (usize, DetachedTables) {
+        self.clear_omitting(false)
+    }
+
+    /// Like [`Self::clear`]. With `omits`, a running snapshot leaves out the removed entries.
+    pub(crate) fn clear_omitting(&mut self, omits: bool) -> (usize, DetachedTables) {
         let (mut all, mut detached) = (0, DetachedTables::default());
         for number in self.stripes.own_used() {
             let (data, sums) = self.stripes.get_or_create(number);
@@ -532,9 +537,12 @@ impl Database {
             }
             all += len;
             let stripe = std::mem::take(&mut data.stripe);
-            match &mut data.capture {
-                Some(capture) => capture.keep(stripe),
-                None => detached.add(stripe, len, sums.memory_bytes()),
+            let unneeded = match &mut data.capture {
+                Some(capture) => capture.keep(stripe, omits),
+                None => Some(stripe),
+            };
+            if let Some(stripe) = unneeded {
+                detached.add(stripe, len, sums.memory_bytes());
             }
             sums.copy_counts_from(&StripeCounters::default());
             self.stripes.publish_stripe_buckets(number);

@@ -194,6 +194,18 @@ impl Database {
         cursor: &mut Cursor,
         now: i64,
         limit: usize,
+        f: impl FnMut(OwnedEntry),
+    ) -> usize {
+        self.expire_step_omitting(cursor, now, limit, false, f)
+    }
+
+    /// Like [`Self::expire_step`]. With `omits`, a running snapshot leaves out the removed entries.
+    pub(crate) fn expire_step_omitting(
+        &mut self,
+        cursor: &mut Cursor,
+        now: i64,
+        limit: usize,
+        omits: bool,
         mut f: impl FnMut(OwnedEntry),
     ) -> usize {
         let first = std::mem::replace(cursor, Cursor::END).slot_number() / STRIPE_SLOTS;
@@ -204,8 +216,10 @@ impl Database {
             if !is_due || !self.stripes.lock_set().try_lock_in_background(stripe) {
                 continue;
             }
+            self.set_omitting(stripe, omits);
             let (data, sums) = self.stripes.get_or_create(stripe);
             let is_done = data.expire(StripeContext { hasher: &self.hasher, sums }, &mut step);
+            self.set_omitting(stripe, false);
             self.stripes.publish_stripe_buckets(stripe);
             step.removed.drain(..).for_each(&mut f);
             if step.is_over() {
