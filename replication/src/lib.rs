@@ -11,5 +11,7 @@ pub mod bulk;
 pub mod failover;
 pub mod handshake;
 pub mod identity;
+pub mod interleaved;
 pub mod log;
 pub mod rdb;
+pub mod throttle;
