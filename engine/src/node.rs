@@ -93,6 +93,14 @@ pub trait ReplicationHooks<N: Node> {
     /// Returns whether a snapshot is running, or its output is yet to be sent or written.
     fn holds_snapshot_data(worker: &Worker<N>) -> bool;
 
+    /// Makes the connection wait if its command writes while a replica is too far behind.
+    fn throttle(
+        worker: &mut Worker<N>,
+        index: ConnectionId,
+        connection: &Connection<N>,
+        command: &Command,
+    ) -> Option<Flow>;
+
     /// Returns whether this node is a replica that may evict keys now.
     fn may_evict_as_replica(worker: &Worker<N>) -> bool;
 

@@ -8,7 +8,7 @@ use ringfort_core::error::Error;
 use ringfort_server::{ConnectionId, Flow, Role};
 
 use crate::locks::{Locked, end_command};
-use crate::node::{ClusterHooks, Node};
+use crate::node::{ClusterHooks, Node, ReplicationHooks};
 use crate::point_read::Attempt;
 use crate::prepare::Prepared;
 use crate::worker::{Connection, Worker};
@@ -27,6 +27,9 @@ impl<N: Node> Worker<N> {
         if N::Cluster::is_exporting(self)
             && let Some(flow) = N::Cluster::throttle(self, index, connection, command)
         {
+            return flow;
+        }
+        if let Some(flow) = N::Replication::throttle(self, index, connection, command) {
             return flow;
         }
         if let Handler::Keys(handler) = spec.handler {

@@ -1,25 +1,36 @@
 //! Periodic replication and persistence work, ten times per second. Each worker checks its own
 //! replicas; worker 0 also does the node-wide work.
 
+use ringfort_server::lock;
+
 use crate::data::persistence::append_only::maintenance::watch_append_only;
 use crate::data::persistence::append_only::rewrite::rewrite_if_due;
 use crate::data::persistence::pace::run_pace_cron;
+use crate::data::persistence::snapshot::drop_stalled_replicas;
 use crate::data::persistence::snapshot::save::{save_if_due, start_scheduled_save};
+use crate::data::replication::channels::watch_channels;
 use crate::data::replication::full_sync::start_sync_if_due;
-use crate::data::replication::link::receive::throttle_link_load;
+use crate::data::replication::link::incoming::throttle_link_load;
 use crate::data::replication::link::watch_link;
+use crate::data::replication::progress::measure_rate;
 use crate::data::replication::role::update_restrictions;
 use crate::data::replication::serve::watch_replicas;
+use crate::data::replication::transfers::watch_suspended;
 use crate::data::replication::upkeep::{ping_replicas, trim_log};
 use crate::data::slot_moves::gives_slots;
 use crate::data::worker::Worker;
 
 pub fn run_periodic_work(worker: &mut Worker) {
     watch_replicas(worker);
+    let has_waiting_replicas = !lock(&worker.node().shared.replication.waiting).is_empty();
+    drop_stalled_replicas(worker, has_waiting_replicas);
     run_pace_cron(worker);
     throttle_link_load(worker, worker.node().config.persistence.key_load_delay);
     if worker.server().id() == 0 {
         watch_link(worker);
+        watch_suspended(worker);
+        watch_channels(worker);
+        measure_rate(worker);
         start_sync_if_due(worker);
         update_restrictions(worker);
         ping_replicas(worker);

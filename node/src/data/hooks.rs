@@ -1,6 +1,5 @@
 //! The calls from the engine and from persistence into the code that is built on them.
 
-use bytes::Bytes;
 use ringfort_core::command_table::{Command, SessionCommand, Spec};
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
@@ -13,15 +12,17 @@ use ringfort_server::{ConnectionId, Flow};
 use crate::cluster::SlotMap;
 use crate::data::cluster::WorkerCluster;
 use crate::data::persistence::load::is_data_partial;
-use crate::data::persistence::{Dependents, ReplicaAddress};
+use crate::data::persistence::{Dependents, ReplicaAddress, SnapshotOutput};
 use crate::data::replication::ack::wake_ack_waiters;
 use crate::data::replication::buffer_limits::limit_buffers_to_container;
 use crate::data::replication::eviction::{may_evict_as_replica, note_replica_eviction};
 use crate::data::replication::full_sync::start_sync_if_due;
 use crate::data::replication::link::errors::note_primary_key_error;
-use crate::data::replication::link::receive::load_settled;
+use crate::data::replication::link::incoming::load_settled;
+use crate::data::replication::payload::{add_payload, fail_payload};
 use crate::data::replication::publish::log_grew;
-use crate::data::replication::serve::{add_payload, fail_payload, psync, replconf};
+use crate::data::replication::requests::{psync, replconf};
+use crate::data::replication::throttle::delay_write;
 use crate::data::replication::{WorkerReplication, link};
 use crate::data::restrictions::{check_restrictions, check_restrictions_of_script, check_role};
 use crate::data::slot_moves::target::arriving_keyspaces;
@@ -74,6 +75,17 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
     fn holds_snapshot_data(worker: &Worker) -> bool {
         worker.node().persistence.snapshot().holds_data()
             || worker.node().replication.holds_payload()
+    }
+
+    #[inline]
+    fn throttle(
+        worker: &mut Worker,
+        index: ConnectionId,
+        connection: &Connection,
+        command: &Command,
+    ) -> Option<Flow> {
+        let must_check = worker.node().replication.writers.must_check();
+        must_check.then(|| delay_write(worker, index, connection, command)).flatten()
     }
 
     fn may_evict_as_replica(worker: &Worker) -> bool {
@@ -153,11 +165,10 @@ impl Dependents for DataNode {
     fn send_snapshot(
         worker: &mut Worker,
         replica: ReplicaAddress,
-        pieces: Vec<Bytes>,
-        is_last: bool,
+        output: SnapshotOutput,
         streamer: usize,
     ) {
-        add_payload(worker, replica, pieces, is_last, streamer);
+        add_payload(worker, replica, output, streamer);
     }
 
     fn fail_snapshot(worker: &mut Worker, replica: ReplicaAddress) {

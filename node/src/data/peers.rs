@@ -10,6 +10,7 @@ use ringfort_server::{CommandSource, ConnectionId, Flow, Wait, lookup_error};
 
 use crate::data::persistence::append_only::replies::store_log;
 use crate::data::replication::buffer_limits::snapshot_bytes_for;
+use crate::data::replication::link::incoming::is_ahead;
 use crate::data::replication::link::stream::refuse_streamed;
 use crate::data::replication::link::{
     break_link, may_close_link, note_begun, note_link_input, note_ran, receive_from_primary,
@@ -27,7 +28,7 @@ impl PeerHooks<DataNode> for Peers {
     type Replica = ReplicaSession;
 
     fn is_listed(link: &PrimaryLink) -> bool {
-        !link.is_file()
+        !link.is_replay()
     }
 
     fn accepted(worker: &mut Worker, listener: usize, stream: Stream) -> Option<Stream> {
@@ -62,7 +63,7 @@ impl PeerHooks<DataNode> for Peers {
     fn is_link_ahead(worker: &Worker, connection: &Connection) -> bool {
         let waits = connection.wait() != Wait::None || FromPrimary::is_held(worker, connection);
         waits && connection.input().len() > INPUT_PAUSE_BYTES
-            || connection.kind().link().is_some_and(|link| link.is_ahead())
+            || connection.kind().link().is_some_and(|link| is_ahead(worker, link))
     }
 
     /// Moves replicas to the end of the connections to be flushed, because their sends are large
@@ -112,7 +113,7 @@ impl CommandSource<Worker> for FromPrimary {
 
     fn is_held(worker: &Worker, connection: &Connection) -> bool {
         let holds = worker.node().replication.link_holds > 0;
-        connection.kind().link().is_some_and(|link| holds && !link.is_file() || link.is_held())
+        connection.kind().link().is_some_and(|link| holds && !link.is_replay() || link.is_held())
     }
 
     #[inline]

@@ -3,12 +3,10 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
-use ringfort_core::keyspace::snapshot::handed_over_bytes;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_server::ServiceEvent;
 use ringfort_server::facts::Version;
@@ -22,7 +20,7 @@ use crate::data::cron::run_periodic_work;
 use crate::data::peers::Peers;
 use crate::data::persistence::WorkerPersistence;
 use crate::data::persistence::append_only::replies::{keep_replies, serve_append_only};
-use crate::data::persistence::snapshot::produce_chunk;
+use crate::data::persistence::snapshot::{produce_chunk, publish_handed_over_bytes};
 use crate::data::replication::WorkerReplication;
 use crate::data::replication::link::errors::note_primary_error;
 use crate::data::replication::link::forget_link;
@@ -142,11 +140,4 @@ impl ringfort_engine::Node for DataNode {
     async fn describe(observer: &impl Observer<Worker>) -> Description {
         commands::info::describe(observer).await
     }
-}
-
-/// Publishes how many bytes of old values this worker holds for a running snapshot.
-fn publish_handed_over_bytes(worker: &Worker) {
-    let is_running = worker.node().persistence.snapshot().is_running();
-    let bytes = if is_running { handed_over_bytes(worker.keyspace()) } else { 0 };
-    worker.shared().workers[worker.server().id()].handed_over_bytes.store(bytes, Relaxed);
 }

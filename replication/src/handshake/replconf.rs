@@ -12,6 +12,9 @@ use ringfort_core::resp::args::Args;
 use ringfort_core::text::number;
 use ringfort_core::text::plain::is_plain;
 
+use crate::identity::Replid;
+use crate::interleaved::{ResumePoint, Token};
+
 /// The value of `REPLCONF ip-address` must be shorter than this many bytes, as in Redis.
 const ADDRESS_BYTES_LIMIT: usize = 256;
 
@@ -27,6 +30,8 @@ pub struct ReplicaCapabilities {
     /// The replica supports Redis 8's full sync over a second connection. This also implies that it
     /// reads Redis 8's RDB format.
     pub rdb_channel_repl: bool,
+    /// The replica supports Ringfort's [interleaved sync](crate::interleaved).
+    pub interleaved: bool,
 }
 
 impl ReplicaCapabilities {
@@ -37,6 +42,7 @@ impl ReplicaCapabilities {
             psync2: self.psync2 || other.psync2,
             dual_channel: self.dual_channel || other.dual_channel,
             rdb_channel_repl: self.rdb_channel_repl || other.rdb_channel_repl,
+            interleaved: self.interleaved || other.interleaved,
         }
     }
 
@@ -47,7 +53,13 @@ impl ReplicaCapabilities {
             psync2: is("psync2"),
             dual_channel: is("dual-channel"),
             rdb_channel_repl: is("rdb-channel-repl"),
+            interleaved: is("ringfort-interleaved"),
         }
+    }
+
+    pub(super) fn names(self) -> impl Iterator<Item = &'static str> {
+        let all = ["eof", "psync2", "dual-channel", "rdb-channel-repl", "ringfort-interleaved"];
+        all.into_iter().filter(move |name| self.with(Self::named(name.as_bytes())) == self)
     }
 }
 
@@ -81,6 +93,12 @@ pub enum ReplconfOption {
     SetRdbClientId(i64),
     /// Sent on a Redis 8 replica's snapshot connection: the client ID of its main connection.
     MainChannelClientId(i64),
+    /// The replica has received this many bytes of its interleaved sync.
+    Received(u64),
+    /// The following PSYNC resumes an interleaved sync.
+    Resume(ResumePoint),
+    /// The replica gives up its interleaved sync, and will not resume it.
+    Cancel,
 }
 
 /// A parsed REPLCONF command.
@@ -114,6 +132,13 @@ pub fn parse_replconf(args: &Args<'_>) -> Result<ReplconfRequest, Error> {
         } else if args.is(at, "getack") {
             options.push(ReplconfOption::GetAck);
             return Ok(ReplconfRequest { options, answered: false });
+        } else if args.is(at, "ringfort-received") {
+            options.extend(position(value).map(ReplconfOption::Received));
+            return Ok(ReplconfRequest { options, answered: false });
+        } else if args.is(at, "ringfort-resume") {
+            ReplconfOption::Resume(resume_point(value).ok_or(Error::SYNTAX)?)
+        } else if args.is(at, "ringfort-cancel") {
+            ReplconfOption::Cancel
         } else if args.is(at, "rdb-only") {
             ReplconfOption::RdbOnly(flag(value)?)
         } else if args.is(at, "rdb-filter-only") {
@@ -140,12 +165,18 @@ pub fn parse_replconf(args: &Args<'_>) -> Result<ReplconfRequest, Error> {
 }
 
 fn ack(args: &Args<'_>, at: usize) -> Option<ReplconfOption> {
-    let offset = |at: usize| {
-        let offset = number::parse_integer(args.get(at)?)?;
-        u64::try_from(offset).ok()
-    };
+    let offset = |at: usize| position(args.get(at)?);
     let fsynced = if args.is(at + 2, "fack") { offset(at + 3) } else { None };
     Some(ReplconfOption::Ack { offset: offset(at + 1)?, fsynced })
+}
+
+fn position(value: &[u8]) -> Option<u64> {
+    u64::try_from(number::parse_integer(value)?).ok()
+}
+
+fn resume_point(value: &[u8]) -> Option<ResumePoint> {
+    let (token, rest) = value.split_at(value.iter().position(|byte| *byte == b':')?);
+    Some(ResumePoint { token: Token(Replid::parse(token)?), position: position(&rest[1..])? })
 }
 
 fn address(value: &[u8]) -> Result<String, Error> {

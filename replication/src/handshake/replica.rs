@@ -8,6 +8,15 @@
 //! Like Redis, the replica falls back to SYNC if the primary does not know PSYNC. If the primary is
 //! temporarily unable to sync, the caller should retry later ([`HandshakeError::TryLater`]).
 //!
+//! The replica may offer three ways to receive the log during a full sync. The primary picks one in
+//! its reply to PSYNC:
+//!
+//! | reply | what follows |
+//! | --- | --- |
+//! | `+INTERLEAVED` | Ringfort's [interleaved sync](crate::interleaved) |
+//! | `+RDBCHANNELSYNC` (Redis 8) | a second connection asks for the RDB; the log arrives on the first |
+//! | `+DUALCHANNELSYNC` (Valkey) | the same, but the first must ask for the log ([`Handshake::join`]) |
+//!
 //! The socket, timeouts and acting on the outcome are up to the caller.
 //!
 //! Source: captured handshakes of Redis 7.0, 8.0 and Valkey 9.1 replicas; their `src/replication.c`
@@ -18,7 +27,9 @@ use std::fmt;
 
 use ringfort_core::text::number::parse_integer;
 
+use super::ReplicaCapabilities;
 use crate::identity::Replid;
+use crate::interleaved::{ResumePoint, Token};
 
 /// The maximum length in bytes of a primary's reply line in the replication handshake.
 const LINE_BYTES_MAX: usize = 1024;
@@ -39,6 +50,8 @@ pub struct ReplicaHandshakeConfig {
     /// This node's cluster node ID, to announce to its primary. A Valkey 9.1 or later primary uses
     /// it to name the replica that takes over when it shuts down.
     pub cluster_node_id: Option<String>,
+    /// The capabilities to announce in addition to `eof` and `psync2`.
+    pub offers: ReplicaCapabilities,
     pub ask: SyncRequest,
     /// Send PSYNC FAILOVER: the peer is a replica that should replace this node as primary.
     pub failover: bool,
@@ -51,6 +64,12 @@ pub enum SyncRequest {
     Fresh,
     /// A partial resync, after the first `offset` bytes of the history `replid`.
     Continue { replid: Replid, offset: u64 },
+    /// The rest of an interleaved sync.
+    Resume(ResumePoint),
+    /// Only the RDB, for the Redis 8 connection with this client ID.
+    RdbChannel { main_client_id: u64 },
+    /// Only the RDB, from Valkey.
+    DualChannel,
 }
 
 /// The result of a successful handshake.
@@ -64,6 +83,17 @@ pub enum HandshakeOutcome {
     /// A full sync follows in reply to SYNC. The primary sends no replication ID or offset, so a
     /// later partial resync is impossible.
     Sync,
+    /// An interleaved sync follows, with the data of the history `replid` at `offset`.
+    Interleaved { replid: Replid, offset: u64, token: Token },
+    /// The interleaved sync continues at the requested point.
+    Resumed(ResumePoint),
+    /// The primary no longer has that sync.
+    ResumeRefused,
+    /// The caller must open a second connection with this request. This one carries the log.
+    SecondChannel(SyncRequest),
+    /// Valkey's RDB follows on this connection. The caller must pass the details to
+    /// [`Handshake::join`] of the main connection.
+    DualChannelSnapshot { replid: Replid, offset: u64, client_id: u64 },
 }
 
 /// The reason why a replica's handshake with its primary failed. The link is unusable afterwards.
@@ -129,6 +159,8 @@ enum Command {
     Auth,
     /// A REPLCONF that awaits the primary's reply. Holds the command and option name, for messages.
     Replconf(&'static str),
+    /// A REPLCONF without which the request makes no sense.
+    Required(&'static str),
     Psync,
 }
 
@@ -137,7 +169,7 @@ impl Command {
         match self {
             Command::Ping => "PING",
             Command::Auth => "AUTH",
-            Command::Replconf(name) => name,
+            Command::Replconf(name) | Command::Required(name) => name,
             Command::Psync => "PSYNC",
         }
     }
@@ -166,6 +198,14 @@ impl Handshake {
         };
         handshake.command(Command::Ping, &["PING"]);
         handshake
+    }
+
+    /// Asks Valkey for the log from the snapshot point, on the main connection of a dual-channel
+    /// sync. `client_id` identifies the other connection. The outcome is
+    /// [`HandshakeOutcome::Continue`].
+    pub fn join(&mut self, replid: Replid, offset: u64, client_id: u64) {
+        (self.config.ask, self.config.failover) = (SyncRequest::Continue { replid, offset }, false);
+        self.require("REPLCONF set-rdb-client-id", &["set-rdb-client-id", &client_id.to_string()]);
     }
 
     /// Takes the replication handshake bytes to send to the primary, if any. Call it after `new`
@@ -221,6 +261,7 @@ impl Handshake {
         let text = || String::from_utf8_lossy(line).escape_debug().to_string();
         let unexpected = || HandshakeError::Unexpected { to: to.name(), answer: text() };
         let is_error = match line.first() {
+            Some(b'$') if self.config.ask == SyncRequest::DualChannel => false,
             Some(b'+') => false,
             Some(b'-') => true,
             _ => return Err(unexpected()),
@@ -237,7 +278,14 @@ impl Handshake {
             }
             Command::Auth if is_error => return Err(HandshakeError::Auth(text())),
             Command::Auth => {}
-            Command::Replconf(name) => {
+            Command::Required(_) | Command::Psync
+                if is_error && matches!(self.config.ask, SyncRequest::Resume(_)) =>
+            {
+                self.awaited.clear();
+                self.outcome = Some(HandshakeOutcome::ResumeRefused);
+            }
+            Command::Required(_) if is_error => return Err(unexpected()),
+            Command::Replconf(name) | Command::Required(name) => {
                 if is_error {
                     self.ignored.push_back(IgnoredAnswer { to: name, answer: text() });
                 }
@@ -247,17 +295,28 @@ impl Handshake {
             }
             Command::Psync if is_error => self.handle_refusal(line, text())?,
             Command::Psync => {
-                let outcome = parse_outcome(line).ok_or_else(unexpected)?;
-                // A replica without data has nothing to continue from.
-                if self.config.ask == SyncRequest::Fresh
-                    && matches!(outcome, HandshakeOutcome::Continue { .. })
-                {
-                    return Err(unexpected());
-                }
-                self.outcome = Some(outcome);
+                let outcome = parse_outcome(line).filter(|outcome| self.is_expected(*outcome));
+                self.outcome = Some(outcome.ok_or_else(unexpected)?);
             }
         }
         Ok(())
+    }
+
+    /// Returns whether `outcome` answers the request, and uses only what the replica has offered.
+    fn is_expected(&self, outcome: HandshakeOutcome) -> bool {
+        use {HandshakeOutcome as Outcome, SyncRequest as Request};
+        let offers = self.config.offers;
+        match (self.config.ask, outcome) {
+            (Request::Resume(point), _) => outcome == Outcome::Resumed(point),
+            (Request::RdbChannel { .. }, _) => matches!(outcome, Outcome::FullResync { .. }),
+            (Request::DualChannel, _) => matches!(outcome, Outcome::DualChannelSnapshot { .. }),
+            (Request::Continue { .. }, Outcome::Continue { .. }) => true,
+            (_, Outcome::FullResync { .. }) => true,
+            (_, Outcome::Interleaved { .. }) => offers.interleaved,
+            (_, Outcome::SecondChannel(Request::DualChannel)) => offers.dual_channel,
+            (_, Outcome::SecondChannel(_)) => offers.rdb_channel_repl,
+            _ => false,
+        }
     }
 
     /// Queues the replication handshake's AUTH, if there is a password, and all its REPLCONF
@@ -284,16 +343,34 @@ impl Handshake {
         if let Some(ip) = &announce_ip {
             self.replconf("REPLCONF ip-address", &["ip-address", ip]);
         }
-        self.replconf("REPLCONF capa", &["capa", "eof", "capa", "psync2"]);
+        let offers = ReplicaCapabilities { eof: true, psync2: true, ..self.config.offers };
+        let words: Vec<_> = offers.names().flat_map(|name| ["capa", name]).collect();
+        self.replconf("REPLCONF capa", &words);
         self.replconf("REPLCONF version", &["version", version]);
         if let Some(id) = &cluster_node_id {
             self.replconf("REPLCONF set-cluster-node-id", &["set-cluster-node-id", id]);
+        }
+        let channel = ["rdb-only", "1", "rdb-channel", "1"];
+        match self.config.ask {
+            SyncRequest::Fresh | SyncRequest::Continue { .. } => {}
+            SyncRequest::Resume(ResumePoint { token, position }) => {
+                let point = format!("{token}:{position}");
+                self.require("REPLCONF ringfort-resume", &["ringfort-resume", &point]);
+            }
+            SyncRequest::RdbChannel { main_client_id } => {
+                let main = ["main-ch-client-id", &main_client_id.to_string()];
+                self.require("REPLCONF rdb-channel", &[&channel[..], &main].concat());
+            }
+            SyncRequest::DualChannel => self.require("REPLCONF rdb-channel", &channel),
         }
     }
 
     fn ask(&mut self) {
         let (replid, next) = match self.config.ask {
-            SyncRequest::Fresh => ("?".to_string(), "-1".to_string()),
+            SyncRequest::DualChannel => return self.command(Command::Psync, &["SYNC"]),
+            SyncRequest::Fresh | SyncRequest::Resume(_) | SyncRequest::RdbChannel { .. } => {
+                ("?".to_string(), "-1".to_string())
+            }
             // PSYNC names the next byte wanted, whereas `offset` counts the bytes received.
             SyncRequest::Continue { replid, offset } => {
                 (replid.to_string(), (offset + 1).to_string())
@@ -316,7 +393,8 @@ impl Handshake {
             return Err(HandshakeError::TryLater(text));
         }
         // SYNC would be denied as well.
-        if says(&["NOAUTH", "NOPERM"]) {
+        let is_main = matches!(self.config.ask, SyncRequest::Fresh | SyncRequest::Continue { .. });
+        if says(&["NOAUTH", "NOPERM"]) || !is_main {
             return Err(HandshakeError::Refused(text));
         }
         self.ignored.push_back(IgnoredAnswer { to: Command::Psync.name(), answer: text });
@@ -326,8 +404,11 @@ impl Handshake {
     }
 
     fn replconf(&mut self, name: &'static str, words: &[&str]) {
-        let words: Vec<_> = std::iter::once("REPLCONF").chain(words.iter().copied()).collect();
-        self.command(Command::Replconf(name), &words);
+        self.command(Command::Replconf(name), &[&["REPLCONF"], words].concat());
+    }
+
+    fn require(&mut self, name: &'static str, words: &[&str]) {
+        self.command(Command::Required(name), &[&["REPLCONF"], words].concat());
     }
 
     fn command(&mut self, command: Command, words: &[impl AsRef<[u8]>]) {
@@ -339,27 +420,39 @@ impl Handshake {
     }
 }
 
-/// Parses `+FULLRESYNC <replid> <offset>` or `+CONTINUE[ <replid>]`.
+/// Parses a positive reply to PSYNC, or the line with which Valkey answers SYNC on its RDB channel.
 fn parse_outcome(line: &[u8]) -> Option<HandshakeOutcome> {
-    let mut words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
-    let outcome = match words.next()? {
-        b"+FULLRESYNC" => {
-            let replid = Replid::parse(words.next()?)?;
-            let offset = u64::try_from(parse_integer(words.next()?)?).ok()?;
-            HandshakeOutcome::FullResync { replid, offset }
+    let words: Vec<_> = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).collect();
+    let number = |word| u64::try_from(parse_integer(word)?).ok();
+    let token = |word| Replid::parse(word).map(Token);
+    Some(match words[..] {
+        [b"+FULLRESYNC", replid, offset] => {
+            HandshakeOutcome::FullResync { replid: Replid::parse(replid)?, offset: number(offset)? }
         }
-        b"+CONTINUE" => {
-            let replid = words.next().map(Replid::parse);
-            HandshakeOutcome::Continue {
-                replid: match replid {
-                    Some(replid) => Some(replid?),
-                    None => None,
-                },
-            }
+        [b"+CONTINUE"] => HandshakeOutcome::Continue { replid: None },
+        [b"+CONTINUE", replid] => {
+            HandshakeOutcome::Continue { replid: Some(Replid::parse(replid)?) }
         }
+        [b"+INTERLEAVED", replid, offset, name] => HandshakeOutcome::Interleaved {
+            replid: Replid::parse(replid)?,
+            offset: number(offset)?,
+            token: token(name)?,
+        },
+        [b"+RESUME", name, position] => HandshakeOutcome::Resumed(ResumePoint {
+            token: token(name)?,
+            position: number(position)?,
+        }),
+        [b"+RDBCHANNELSYNC", id] => {
+            HandshakeOutcome::SecondChannel(SyncRequest::RdbChannel { main_client_id: number(id)? })
+        }
+        [b"+DUALCHANNELSYNC"] => HandshakeOutcome::SecondChannel(SyncRequest::DualChannel),
+        [first, replid, _database, id] => HandshakeOutcome::DualChannelSnapshot {
+            replid: Replid::parse(replid)?,
+            offset: number(first.strip_prefix(b"$ENDOFF:")?)?,
+            client_id: number(id)?,
+        },
         _ => return None,
-    };
-    words.next().is_none().then_some(outcome)
+    })
 }
 
 #[cfg(test)]
@@ -377,6 +470,7 @@ mod tests {
             announce_ip: None,
             version: "9.1.2",
             cluster_node_id: None,
+            offers: ReplicaCapabilities::default(),
             ask: SyncRequest::Fresh,
             failover: false,
         }
@@ -459,6 +553,67 @@ mod tests {
         assert_eq!(handshake.receive(b"+CONTINUE\r\n*1\r\n"), Ok(11));
         assert_eq!(handshake.poll_outcome(), Some(HandshakeOutcome::Continue { replid: None }));
         assert_eq!(handshake.receive(b"*1\r\n"), Ok(0));
+    }
+
+    /// Returns the request that follows `count` accepted REPLCONFs, and the outcome of `answer`.
+    fn outcome_of(
+        config: ReplicaHandshakeConfig,
+        count: usize,
+        answer: &str,
+    ) -> (String, Option<HandshakeOutcome>) {
+        let (mut handshake, request) = introduced(config, &"+OK\r\n".repeat(count));
+        let result = handshake.receive(format!("{answer}\r\n").as_bytes());
+        (request, result.ok().and_then(|_| handshake.poll_outcome()))
+    }
+
+    #[test]
+    fn a_primary_may_choose_only_what_the_replica_has_offered() {
+        let none = ReplicaCapabilities::default();
+        for (offers, answer) in [
+            (
+                ReplicaCapabilities { interleaved: true, ..none },
+                &*format!("+INTERLEAVED {ID} 5 {ID}"),
+            ),
+            (ReplicaCapabilities { rdb_channel_repl: true, ..none }, "+RDBCHANNELSYNC 7"),
+            (ReplicaCapabilities { dual_channel: true, ..none }, "+DUALCHANNELSYNC"),
+        ] {
+            assert!(
+                outcome_of(ReplicaHandshakeConfig { offers, ..config() }, 3, answer).1.is_some()
+            );
+            assert_eq!(outcome_of(config(), 3, answer).1, None, "{answer}");
+        }
+    }
+
+    #[test]
+    fn a_resumed_sync_must_continue_at_the_requested_point() {
+        let point = ResumePoint { token: Token(replid()), position: 9 };
+        let config = || ReplicaHandshakeConfig { ask: SyncRequest::Resume(point), ..config() };
+        let outcome = |answer: &str| outcome_of(config(), 4, answer).1;
+        assert_eq!(outcome(&format!("+RESUME {ID} 9")), Some(HandshakeOutcome::Resumed(point)));
+        assert_eq!(outcome(&format!("+RESUME {ID} 8")), None);
+        assert_eq!(outcome(&format!("+FULLRESYNC {ID} 9")), None);
+        assert_eq!(outcome("-ERR too late"), Some(HandshakeOutcome::ResumeRefused));
+        let (mut handshake, request) = introduced(config(), "+OK\r\n+OK\r\n+OK\r\n-ERR no\r\n");
+        assert_eq!(request, "", "a PSYNC would start another snapshot");
+        assert_eq!(handshake.poll_outcome(), Some(HandshakeOutcome::ResumeRefused));
+    }
+
+    #[test]
+    fn the_main_connection_joins_the_snapshot_of_a_dual_channel() {
+        let channel = ReplicaHandshakeConfig { ask: SyncRequest::DualChannel, ..config() };
+        let snapshot =
+            HandshakeOutcome::DualChannelSnapshot { replid: replid(), offset: 5, client_id: 7 };
+        let answer = format!("\n$ENDOFF:5 {ID} 0 7");
+        assert_eq!(outcome_of(channel, 4, &answer), ("SYNC".to_owned(), Some(snapshot)));
+
+        let offers = ReplicaCapabilities { dual_channel: true, ..Default::default() };
+        let main = ReplicaHandshakeConfig { offers, ..config() };
+        let (mut main, _) = introduced(main, "+OK\r\n+OK\r\n+OK\r\n");
+        main.receive(b"+DUALCHANNELSYNC\r\n").unwrap();
+        main.join(replid(), 5, 7);
+        assert_eq!(sent(&mut main), "REPLCONF set-rdb-client-id 7");
+        main.receive(b"+OK\r\n").unwrap();
+        assert_eq!(sent(&mut main), format!("PSYNC {ID} 6"));
     }
 
     #[test]

@@ -7,7 +7,10 @@ use crate::config::setting::{Text, check};
 directives! {
     /// Directives that Redis 7.2 does not have. `CONFIG GET *` omits them.
     pub struct Valkey in valkey {
-        dual_channel_replication: bool = "dual-channel-replication-enabled", ValueSyntax::Own, HIDDEN | INERT, "no";
+        /// Use a second connection for a full sync with Valkey, which must enable this too.
+        dual_channel_replication: bool = "dual-channel-replication-enabled", ValueSyntax::Own, HIDDEN, "no";
+        /// Slow writers down to the rate of a lagging replica, instead of disconnecting it.
+        repl_throttling_enabled: bool = "repl-throttling-enabled", ValueSyntax::Own, HIDDEN, "no";
         rdb_version_check: Text = "rdb-version-check", TEXT, HIDDEN | INERT, "strict";
         /// Disable expiry and eviction while a tool imports data; see CLIENT IMPORT-SOURCE.
         import_mode: bool = "import-mode", ValueSyntax::Own, HIDDEN, "no";

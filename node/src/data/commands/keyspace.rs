@@ -10,7 +10,7 @@ use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::store::{Cursor, DetachedTables};
 use ringfort_core::text::number;
 use ringfort_engine::locks::{TaskGuard, all_stripes};
-use ringfort_server::conditions::until;
+use ringfort_server::conditions::{until, until_or_deadline};
 use ringfort_server::tasks::{call_on, on_all_workers, tasks_on_all_workers};
 
 use crate::data::cluster::{count_keys, count_keys_unlocked, is_gone};
@@ -242,6 +242,9 @@ async fn flush(
 async fn replace_file(client: &Client) {
     let worker = client.worker.clone();
     let save = async move {
+        // A full sync that omits the flushed keys is about to end, so it need not be cancelled.
+        let deadline_us = ringfort_net::clock::monotonic_us() + snapshot::PATIENCE_MS * 1000;
+        until_or_deadline(&worker, deadline_us, |it| !it.keyspace().snapshot_omits).await;
         // A failure has already been logged, and the flush itself succeeded.
         let _ = snapshot::save_before_all(&worker).await;
     };

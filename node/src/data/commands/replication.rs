@@ -21,6 +21,11 @@ use crate::data::replication::{self, NextAck, next_ack};
 use crate::data::worker::{Client, Connection, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let takes_snapshot =
+        matches!(which, NodeCommand::Save | NodeCommand::Bgsave | NodeCommand::Bgrewriteaof);
+    if takes_snapshot && !client.inside {
+        crate::data::replication::transfers::yield_snapshot(&client.worker).await;
+    }
     match which {
         NodeCommand::Replicaof => replica_of(&client, args).await,
         NodeCommand::Failover => replication::failover(&client, args).await,

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_server::ConnectionId;
+use ringfort_replication::interleaved::Progress;
+use ringfort_server::{ConnectionId, Role};
 
 use crate::data::worker::{Worker, WorkerHandle};
 
@@ -12,6 +13,27 @@ pub struct ReplicaAddress {
     pub worker: usize,
     pub index: ConnectionId,
     pub generation: u32,
+}
+
+impl ReplicaAddress {
+    /// Closes the connection on its worker, if it is still open.
+    pub fn close(self, worker: &mut Worker) {
+        worker.post(self.worker, move |worker| {
+            if worker.server_mut().connection_of(self.index, self.generation).is_some() {
+                worker.close_connection(self.index);
+            }
+        });
+    }
+}
+
+/// The next bytes of a snapshot's RDB.
+#[derive(Clone)]
+pub struct SnapshotOutput {
+    pub pieces: Vec<Bytes>,
+    pub progress: Progress,
+    /// Set with the last bytes: the offset up to which the log must be applied to make the data
+    /// consistent. That is the snapshot point, unless keys were omitted.
+    pub consistent_at: Option<u64>,
 }
 
 pub trait Dependents {
@@ -31,8 +53,7 @@ pub trait Dependents {
     fn send_snapshot(
         worker: &mut Worker,
         replica: ReplicaAddress,
-        pieces: Vec<Bytes>,
-        is_last: bool,
+        output: SnapshotOutput,
         streamer: usize,
     );
 

@@ -13,6 +13,10 @@ use ringfort_server::OsError;
 pub enum PersistenceError {
     #[error(transparent)]
     Os(#[from] OsError),
+    #[error("the log that arrived with the snapshot cannot be applied: {0}")]
+    BufferedLog(String),
+    #[error(transparent)]
+    Interleaved(#[from] ringfort_replication::interleaved::StreamError),
     #[error("the file writer thread has stopped")]
     WriterStopped,
     #[error("cancelled")]

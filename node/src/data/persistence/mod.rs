@@ -34,7 +34,7 @@ use append_only::{AppendOnly, HeldReplies};
 use load::{LoadTarget, Loader};
 use snapshot::{SnapshotReport, WorkerSnapshot};
 
-pub use dependents::{CommandReplay, Dependents, ReplayError, ReplicaAddress};
+pub use dependents::{CommandReplay, Dependents, ReplayError, ReplicaAddress, SnapshotOutput};
 pub use error::PersistenceError;
 pub use loading::Loading;
 

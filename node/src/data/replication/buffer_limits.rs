@@ -11,7 +11,9 @@ use ringfort_server::Role;
 
 use crate::cgroup;
 use crate::data::persistence::snapshot;
+use crate::data::replication::serve::drop_replica;
 use crate::data::replication::session::ReplicaStage;
+use crate::data::replication::transfers;
 use crate::data::worker::Worker;
 
 /// The part of a container's memory limit that is set aside for resident memory outside
@@ -61,6 +63,12 @@ pub fn limit_buffers_to_container(worker: &mut Worker, accounted: AccountedMemor
     worker.node_mut().replication.buffers_limited_ms = now_ms;
     if lagging_log_bytes >= room / 2 {
         worker.post_all(move |worker| close_lagging_replicas(worker, room / 2));
+        let log_end = worker.node().shared.history.log.end();
+        for transfer in transfers::suspended(worker) {
+            if transfer.held_bytes(log_end).0 >= room / 2 {
+                transfers::cancel_suspended(worker, &transfer, "the container is short of memory");
+            }
+        }
     }
     // While writes are paused, as for the save of a shutdown, a snapshot's buffers cannot grow.
     let is_growing = retained_bytes >= room / 2 && !worker.server().pause().holds_writes();
@@ -85,7 +93,7 @@ fn close_lagging_replicas(worker: &mut Worker, bytes_max: u64) {
             "Disconnecting replica {name}: its {bytes} bytes of lag no longer fit the container's \
              memory limit. Lower maxmemory or raise the limit."
         );
-        worker.close_connection(index);
+        drop_replica(worker, index);
     }
 }
 

@@ -12,8 +12,8 @@ use crate::data::persistence::snapshot::gather::SinkKind;
 use crate::data::persistence::snapshot::{
     SnapshotOptions, WantedBy, cut, file_sink, release, stream, try_reserve,
 };
-use crate::data::replication::serve::{
-    WaitingReplica, begin_payload, fail_payload, full_resync_line, send_file,
+use crate::data::replication::payload::{
+    Framing, PayloadSource, WaitingReplica, begin_payload, fail_payload, send_file,
 };
 use crate::data::worker::{Worker, WorkerHandle};
 use crate::startup::temporary_files;
@@ -51,38 +51,30 @@ pub fn start_sync_if_due(worker: &mut Worker) {
 
 /// Performs one full sync: takes a snapshot and sends it to all `waiters`. With `diskless` it is
 /// streamed to the replicas that support this; all others are served from a temporary file.
-async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool) {
-    let (streamed, filed): (Vec<_>, Vec<_>) =
-        waiters.into_iter().partition(|waiting| diskless && waiting.eof);
+async fn sync(worker: WorkerHandle, mut waiters: Vec<WaitingReplica>, diskless: bool) {
+    for waiting in waiters.iter_mut().filter(|_| !diskless) {
+        waiting.framing = Framing::Length;
+    }
+    let field_times = waiters.iter().all(|waiting| waiting.field_times);
+    let omits = waiters.iter().all(|waiting| waiting.framing == Framing::Interleaved);
+    let options =
+        SnapshotOptions::for_replicas(&worker.borrow(), waiters.len(), field_times, omits);
+    let (filed, streamed): (Vec<_>, Vec<_>) =
+        waiters.into_iter().partition(|waiting| waiting.framing == Framing::Length);
     let target = if streamed.is_empty() { "disk" } else { "replicas sockets" };
     crate::notice!("Starting BGSAVE for SYNC with target: {target}");
-    let field_times = streamed.iter().chain(&filed).all(|waiting| waiting.field_times);
-    let options =
-        SnapshotOptions::for_replicas(&worker.borrow(), streamed.len() + filed.len(), field_times);
     let mut cut = cut(&worker, options).await;
-    let mut readers = std::mem::take(&mut cut.readers).into_iter();
     let shared = Arc::clone(&worker.borrow().node().shared);
-    let mark = crate::random::hex();
-    let mark: [u8; 40] = mark.as_bytes().try_into().expect("the end mark has 40 digits");
-    let line = full_resync_line(&cut.replid, cut.offset);
-    let mut sinks = Vec::new();
     let streamer = worker.borrow().server().id();
-    for waiting in streamed.iter().chain(&filed) {
+    for (waiting, reader) in streamed.iter().chain(&filed).cloned().zip(cut.readers.drain(..)) {
         shared.replication.counters.sync_full.fetch_add(1, Relaxed);
-        let mut first = if waiting.by_sync { Vec::new() } else { line.clone().into_bytes() };
-        let by_file = !(diskless && waiting.eof);
-        if !by_file {
-            first.extend_from_slice(b"$EOF:");
-            first.extend_from_slice(&mark);
-            first.extend_from_slice(b"\r\n");
-            sinks.push(SinkKind::Replica(waiting.address));
-        }
-        let reader = readers.next().flatten();
-        let waiting = waiting.clone();
-        worker.borrow_mut().post(waiting.address.worker, move |worker| {
-            begin_payload(worker, &waiting, reader, first, streamer, by_file);
+        let source = reader.map(|reader| PayloadSource { replid: cut.replid, reader, streamer });
+        worker.borrow_mut().post(waiting.address.worker, move |worker| match source {
+            Some(source) => begin_payload(worker, &waiting, source),
+            None => fail_payload(worker, waiting.address),
         });
     }
+    let mut sinks: Vec<_> = streamed.iter().map(|it| SinkKind::Replica(it.address)).collect();
     // Replicas that need a length prefix are served from a temporary file.
     let mut file = None;
     if !filed.is_empty() {
@@ -95,7 +87,7 @@ async fn sync(worker: WorkerHandle, waiters: Vec<WaitingReplica>, diskless: bool
         sinks.push(SinkKind::File(Some(sink)));
         file = Some((answer, path));
     }
-    stream(&worker, cut, sinks, mark).await;
+    stream(&worker, cut, sinks).await;
     let mut is_taken = !lock(&shared.persistence.snapshot).is_unwanted;
     if let Some((answer, path)) = file {
         let done = answer.await;

@@ -4,8 +4,12 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | `publish`, `upkeep` | the node's own commands in the replication log, and trimming it |
-//! | `serve`, `session` | this node's replicas, from PSYNC to the live stream |
-//! | `full_sync`, `buffer_limits` | snapshots for replicas, and the memory that they may take |
+//! | `requests` | REPLCONF and PSYNC from this node's replicas |
+//! | `serve`, `session` | their connections: sending, timeouts, closing |
+//! | `full_sync`, `payload` | a snapshot for replicas, and its way to each of them |
+//! | `transfers`, `channels` | interleaved syncs, and syncs over two connections |
+//! | `buffer_limits`, `throttle` | bounds on what this node holds for its replicas |
+//! | `progress` | INFO fields about full syncs |
 //! | `link` | this node as a replica |
 //! | `eviction` | eviction on a replica |
 //! | `role` | REPLICAOF, promotion, and the resulting restrictions |
@@ -14,15 +18,21 @@
 
 pub mod ack;
 pub mod buffer_limits;
+pub mod channels;
 pub mod eviction;
 pub mod failover;
 pub mod full_sync;
 pub mod link;
+pub mod payload;
+pub mod progress;
 pub mod publish;
+pub mod requests;
 pub mod role;
 pub mod serve;
 pub mod session;
 pub mod successor;
+pub mod throttle;
+pub mod transfers;
 pub mod upkeep;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,13 +41,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use ringfort_cluster::id::NodeId;
 use ringfort_replication::failover::Failover;
+use ringfort_replication::throttle::Throttle;
 use ringfort_server::ConnectionId;
 use ringfort_server::tasks::AsyncMutex;
 
 pub use ack::{AckWaiters, NextAck, next_ack};
 pub use failover::{command as failover, failover_word, writes_settled};
 pub use link::{
-    Following, LinkReport, LinkState, PrimaryLink, take_output as take_link_output, validate_stored,
+    Following, LinkReport, PrimaryLink, take_output as take_link_output, validate_stored,
 };
 pub use ringfort_server::lock;
 pub use role::{become_primary, follow, forget_data};
@@ -66,7 +77,14 @@ pub struct Replication {
     /// The value of `replica-serve-stale-data`.
     serves_stale: AtomicBool,
     /// Replicas that wait for a full sync, in the order of their requests.
-    pub waiting: Mutex<Vec<serve::WaitingReplica>>,
+    pub waiting: Mutex<Vec<payload::WaitingReplica>>,
+    transfers: Mutex<Vec<Arc<transfers::Transfer>>>,
+    channels: Mutex<channels::Channels>,
+    /// Whether any replica may have a throttle with limits.
+    may_throttle: AtomicBool,
+    /// The number of workers that are delaying writes.
+    throttled_workers: AtomicUsize,
+    sync_rate: Mutex<progress::RateMeter>,
     pub counters: Counters,
     /// Since when the replication backlog has been unneeded, in monotonic milliseconds, for
     /// `repl-backlog-ttl`. 0 while it is needed.
@@ -95,15 +113,18 @@ pub struct WorkerReplication {
     /// Encoded keyless commands, such as PING, that are appended to the replication log once its
     /// pause ends; see [`publish::append_keyless`].
     held: Vec<u8>,
+    pub writers: throttle::Writers,
     /// The primary that this node replicates from. This and the link fields below are used only on
     /// worker 0.
     following: Option<Following>,
     next_attempt: u64,
     link_index: Option<ConnectionId>,
+    /// The second connection to the primary, which receives only a snapshot.
+    channel_index: Option<ConnectionId>,
+    incoming: Option<Box<link::IncomingSync>>,
     /// The number of active requests to suspend the link to the primary. While there are any, no
     /// new commands from it start.
     pub link_holds: u32,
-    finishing_sync: bool,
     errors: link::StreamErrors,
 }
 
@@ -122,6 +143,12 @@ pub struct Counters {
     pub sync_full: AtomicU64,
     pub sync_partial_ok: AtomicU64,
     pub sync_partial_err: AtomicU64,
+    /// The number of interleaved syncs that were resumed, as primary or as replica.
+    pub sync_resumed: AtomicU64,
+    /// The bytes sent and received in full syncs.
+    pub sync_bytes: AtomicU64,
+    /// How often a write had to wait for a replica.
+    pub throttled_writes: AtomicU64,
     pub input_bytes: AtomicU64,
     pub output_bytes: AtomicU64,
     /// The number of commands from the primary that failed on this node.
@@ -131,20 +158,23 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Resets the replication counters for CONFIG RESETSTAT, except `unknown_commands`.
+    /// Resets the replication counters for CONFIG RESETSTAT, except `unknown_commands` and `sync_bytes`.
     pub fn reset(&self) {
         let Counters {
             sync_full,
             sync_partial_ok,
             sync_partial_err,
+            sync_resumed,
+            sync_bytes: _,
+            throttled_writes,
             input_bytes,
             output_bytes,
             unexpected_errors,
             unknown_commands: _,
         } = self;
         let counters = [sync_full, sync_partial_ok, sync_partial_err, input_bytes, output_bytes];
-        counters.into_iter().for_each(|counter| counter.store(0, Relaxed));
-        unexpected_errors.store(0, Relaxed);
+        let others = [sync_resumed, throttled_writes, unexpected_errors];
+        counters.into_iter().chain(others).for_each(|counter| counter.store(0, Relaxed));
     }
 }
 
@@ -152,7 +182,7 @@ impl Counters {
 /// updates it.
 #[derive(Debug)]
 pub struct Replica {
-    /// The client ID of the replica's connection.
+    /// The client ID of the connection on which the replica asked for the sync.
     pub id: u64,
     pub address: Mutex<String>,
     pub port: AtomicU16,
@@ -173,6 +203,7 @@ pub struct Replica {
     pub takes_successors: bool,
     /// The replica's cluster node ID, if it announced one.
     pub member: Option<NodeId>,
+    pub throttle: Mutex<Throttle>,
 }
 
 impl Replica {
@@ -196,6 +227,11 @@ impl Replication {
             in_step_ms: AtomicU64::new(0),
             serves_stale: AtomicBool::new(true),
             waiting: Mutex::default(),
+            transfers: Mutex::default(),
+            channels: Mutex::default(),
+            may_throttle: AtomicBool::new(false),
+            throttled_workers: AtomicUsize::new(0),
+            sync_rate: Mutex::default(),
             counters: Counters::default(),
             idle_since_ms: AtomicU64::new(0),
             // Start the PING period now, so that the first replica does not find a PING right after

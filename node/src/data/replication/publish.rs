@@ -9,8 +9,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_server::lock;
 use ringfort_server::tasks::call_on;
 
+use crate::data::replication::throttle;
 use crate::data::worker::Worker;
 
 /// Appends `propagated` to the replication log without MULTI and EXEC: writes that need not be
@@ -29,6 +31,7 @@ pub fn log_grew(worker: &mut Worker) {
     /// The backlog may exceed its configured size by this many bytes.
     const TRIM_BYTES: u64 = 256 << 10;
     wake_readers(worker);
+    throttle::check_after_writes(worker);
     let end = worker.node().shared.history.log.end();
     worker.node_mut().replication.log_written_to = end;
     if end.wrapping_sub(worker.node().replication.log_trimmed_at) > TRIM_BYTES {
@@ -42,6 +45,9 @@ pub fn log_grew(worker: &mut Worker) {
 pub fn trim_backlog(worker: &Worker) {
     let shared = &worker.node().shared;
     let slowest = shared.replication.replicas().iter().map(|it| it.position.load(Relaxed)).min();
+    let transfers = lock(&shared.replication.transfers);
+    let slowest = transfers.iter().map(|it| it.replica.position.load(Relaxed)).chain(slowest).min();
+    drop(transfers);
     let backlog_bytes = worker.node().config.replication.repl_backlog_size_bytes as u64;
     match slowest {
         Some(slowest) => shared.history.log.trim_before(slowest, backlog_bytes),

@@ -88,11 +88,12 @@ async fn stop_following(worker: &WorkerHandle) {
     on_worker(worker, 0, |worker| {
         worker.node_mut().replication.following = None;
         worker.node_mut().replication.next_attempt += 1;
+        link::cancel_sync(worker);
         close_link(worker);
     })
     .await;
     // Wait for a snapshot that is being installed, too.
-    until_on(worker, 0, |worker| !has_link(worker) && !worker.node().replication.finishing_sync)
+    until_on(worker, 0, |worker| !has_link(worker) && worker.node().replication.incoming.is_none())
         .await;
     // Reset this here, not whenever a link ends: the cluster may not have read it yet, and would
     // conclude that a replica that has just finished its first sync has no data.

@@ -10,9 +10,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use ringfort_cluster::id::NodeId;
 use ringfort_replication::handshake::ReplicaCapabilities;
+use ringfort_replication::interleaved::ResumePoint;
 use ringfort_replication::log::Reader;
 
 use crate::data::replication::Replica;
+use crate::data::replication::channels::Channel;
+use crate::data::replication::transfers::Transfer;
 
 /// The synchronization stage of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +67,13 @@ pub struct ReplicaSession {
     pub rdb_only: bool,
     /// The replica wants a snapshot without keys, containing at most the functions.
     pub(super) without_keys: bool,
+    /// The interleaved sync that the replica's PSYNC is to resume.
+    pub(super) resume: Option<ResumePoint>,
+    /// The running interleaved sync. It supplies the output in place of `reader` and `payload`.
+    pub(super) transfer: Option<Arc<Transfer>>,
+    pub(super) channel: Channel,
+    /// The bytes that follow a streamed RDB.
+    pub(super) end_mark: Option<Bytes>,
     /// The replica's state that is shared with the other workers. `None` before its PSYNC.
     pub shared: Option<Arc<Replica>>,
     /// The replica's read position in the replication log. `None` if it has none yet.
@@ -93,7 +103,7 @@ pub struct ReplicaSession {
 /// The maximum bytes of the replication stream per send to a replica. The kernel copies them inside
 /// the system call, and over loopback also receives them there. With a megabyte, that stalled other
 /// clients for more than two milliseconds.
-const SEND_BYTES_MAX: usize = 1 << 16;
+pub(super) const SEND_BYTES_MAX: usize = 1 << 16;
 
 /// The maximum bytes of snapshot data per send to a replica. It is smaller than for the live stream
 /// because clients have priority.
@@ -116,19 +126,26 @@ impl ReplicaSession {
     /// Returns the bytes that the node retains for this replica: unsent snapshot data, and the log
     /// after its position.
     pub fn pending_bytes(&self, log_end: u64) -> u64 {
-        self.limited_bytes(log_end) + (self.payload_bytes + self.sending_payload_bytes) as u64
+        let unconfirmed_bytes = self.transfer.as_ref().map_or(0, |it| it.held_bytes(log_end).1);
+        self.limited_bytes(log_end)
+            + unconfirmed_bytes
+            + (self.payload_bytes + self.sending_payload_bytes) as u64
     }
 
     /// Returns the bytes that count against `client-output-buffer-limit replica`: the unsent part
     /// of the log. Snapshot data does not count. It is bounded anyway, and a replica disconnected
     /// because of it would restart the sync and never finish.
     pub fn limited_bytes(&self, log_end: u64) -> u64 {
+        if let Some(transfer) = &self.transfer {
+            return transfer.held_bytes(log_end).0;
+        }
         let log = self.reader.as_ref().map_or(0, |reader| log_end.saturating_sub(reader.offset()));
         log + (self.sending_bytes - self.sending_payload_bytes) as u64
     }
 
     pub(super) fn wants_log(&self) -> bool {
-        self.stage() == ReplicaStage::Online && !self.starts_on_ack && !self.rdb_only
+        let is_online = self.stage() == ReplicaStage::Online && !self.starts_on_ack;
+        (is_online || self.channel.is_main()) && !self.rdb_only
     }
 
     /// Returns whether the whole snapshot has been submitted for sending.

@@ -8,7 +8,7 @@ use ringfort_server::{fields, lock};
 
 use crate::data::commands::info::Info;
 use crate::data::persistence::Loading;
-use crate::data::replication::{LinkState, ReplicaStage};
+use crate::data::replication::{ReplicaStage, progress};
 
 impl Info<'_> {
     pub(super) fn replication(&self, text: &mut String) {
@@ -21,7 +21,7 @@ impl Info<'_> {
         if follows {
             let link = shared.replication.link().clone();
             let is_up = link.is_up();
-            let syncs = link.state == LinkState::Sync;
+            let syncs = link.sync.is_some();
             let seconds_since = |ms: u64| (now_ms.saturating_sub(ms) / 1000) as i64;
             let silent = seconds_since(shared.replication.link_io_ms.load(Relaxed));
             fields!(text,
@@ -33,9 +33,9 @@ impl Info<'_> {
                 "slave_read_repl_offset": log.end(),
                 "slave_repl_offset": log.end(),
             );
-            if syncs {
-                let (total, read) = (link.sync_total_bytes as i64, link.sync_read_bytes as i64);
-                let percent = if total > 0 { read as f64 * 100.0 / total as f64 } else { 0.0 };
+            if let Some(sync) = link.sync {
+                let (total, read) = (sync.total_bytes as i64, sync.read_bytes as i64);
+                let percent = sync.progress.percent();
                 fields!(text,
                     "master_sync_total_bytes": if total > 0 { total } else { -1 },
                     "master_sync_read_bytes": read,
@@ -179,6 +179,7 @@ impl Info<'_> {
     /// to the primary.
     pub(super) fn replication_of_our_own(&self, text: &mut String) {
         let shared = &self.worker.node().shared;
+        progress::write_info(self.worker, text);
         let report = lock(&shared.persistence.snapshot);
         fields!(text,
             "snapshot_cuts": report.cuts,

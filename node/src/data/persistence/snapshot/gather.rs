@@ -13,11 +13,13 @@ use bytes::Bytes;
 use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
 use ringfort_core::rdb::crc64;
 use ringfort_core::store::SnapshotPart;
+use ringfort_replication::interleaved::Progress;
 use ringfort_replication::rdb::writer;
 use ringfort_server::Role;
 
 use crate::data::persistence::file_sink::FileSink;
-use crate::data::persistence::{Dependents, ReplicaAddress};
+use crate::data::persistence::snapshot::PATIENCE_MS;
+use crate::data::persistence::{Dependents, ReplicaAddress, SnapshotOutput};
 use crate::data::worker::{DataNode, Worker};
 
 /// Merges the chunks of all workers into one RDB stream.
@@ -39,7 +41,12 @@ pub(super) struct ChunkMerger {
     /// For each snapshot chunk that still counts against its worker's limit of bytes in flight: its
     /// end offset in the RDB, its worker, and its size.
     owed: VecDeque<(u64, usize, i64)>,
-    mark: [u8; 40],
+    /// The offset of the snapshot point.
+    offset: u64,
+    keys_total: u64,
+    /// The keys that were written or omitted so far.
+    keys_done: u64,
+    has_omitted: bool,
     /// The ID of the one-shot wait to complete when all workers have delivered their part of the
     /// snapshot.
     done: u64,
@@ -56,6 +63,8 @@ pub(super) struct Chunk {
 struct Sink {
     kind: SinkKind,
     sent_bytes: u64,
+    /// When the sink last took bytes or had none to take, in monotonic milliseconds.
+    active_ms: u64,
     failed: bool,
 }
 
@@ -64,19 +73,26 @@ pub enum SinkKind {
     File(Option<FileSink>),
 }
 
+impl SinkKind {
+    pub(super) fn is_replica(&self, replica: ReplicaAddress) -> bool {
+        matches!(self, SinkKind::Replica(own) if *own == replica)
+    }
+}
+
 impl ChunkMerger {
     /// Creates a merger of snapshot chunks into one RDB for `sinks`. It completes the one-shot wait
     /// with ID `done` when all `workers` have finished. `checksum` is the initial CRC, or `None` to
-    /// disable checksums. `mark` is the end mark that follows the RDB for replicas.
+    /// disable checksums. `offset` is that of the snapshot point.
     pub(super) fn new(
         sinks: Vec<SinkKind>,
         workers: usize,
         sizes: Vec<DatabaseSize>,
         checksum: Option<u64>,
-        mark: [u8; 40],
+        offset: u64,
         done: u64,
+        now_ms: u64,
     ) -> ChunkMerger {
-        let sink = |kind| Sink { kind, sent_bytes: 0, failed: false };
+        let sink = |kind| Sink { kind, sent_bytes: 0, active_ms: now_ms, failed: false };
         ChunkMerger {
             sinks: sinks.into_iter().map(sink).collect(),
             workers_left: workers,
@@ -84,11 +100,14 @@ impl ChunkMerger {
             waiting: VecDeque::new(),
             database: None,
             sized: vec![false; sizes.len()],
+            keys_total: sizes.iter().map(|size| size.keys).sum(),
+            keys_done: 0,
+            has_omitted: false,
             sizes,
             checksum,
             total_bytes: 0,
             owed: VecDeque::new(),
-            mark,
+            offset,
             done,
         }
     }
@@ -97,28 +116,26 @@ impl ChunkMerger {
     /// snapshot, and adds them to the checksum.
     pub(super) fn write(&mut self, worker: &mut Worker, bytes: Vec<u8>) {
         self.checksum = self.checksum.map(|crc| crc64::checksum(crc, &bytes));
-        self.hand_over(worker, vec![bytes.into()], false);
+        self.hand_over(worker, vec![bytes.into()], None);
     }
 
-    fn hand_over(&mut self, worker: &mut Worker, pieces: Vec<Bytes>, ended: bool) {
+    fn hand_over(&mut self, worker: &mut Worker, pieces: Vec<Bytes>, consistent_at: Option<u64>) {
+        let progress = Progress::of(self.keys_done, self.keys_total);
         self.total_bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
         for sink in self.sinks.iter_mut().filter(|sink| !sink.failed) {
             match &sink.kind {
                 SinkKind::Replica(replica) => {
-                    let (replica, mut pieces, streamer) =
-                        (*replica, pieces.clone(), worker.server().id());
-                    if ended {
-                        pieces.push(self.mark.to_vec().into());
-                    }
+                    let (replica, streamer) = (*replica, worker.server().id());
+                    let output = SnapshotOutput { pieces: pieces.clone(), progress, consistent_at };
                     worker.post(replica.worker, move |worker| {
-                        DataNode::send_snapshot(worker, replica, pieces, ended, streamer);
+                        DataNode::send_snapshot(worker, replica, output, streamer);
                     });
                 }
                 SinkKind::File(Some(file)) => file.write(pieces.iter().cloned()),
                 SinkKind::File(None) => {}
             }
         }
-        if ended {
+        if consistent_at.is_some() {
             for sink in &mut self.sinks {
                 if let SinkKind::File(file) = &mut sink.kind
                     && let Some(file) = file.take()
@@ -156,7 +173,10 @@ impl ChunkMerger {
     }
 
     fn write_chunk(&mut self, worker: &mut Worker, chunk: Chunk) {
-        let Chunk { worker_id, captured: SnapshotPart { database, bytes, .. }, crc } = chunk;
+        let Chunk { worker_id, captured, crc } = chunk;
+        let SnapshotPart { database, bytes, entries, omitted, .. } = captured;
+        self.keys_done += entries + omitted;
+        self.has_omitted |= omitted > 0;
         let length = bytes.len();
         if self.database != Some(database) {
             self.database = Some(database);
@@ -169,7 +189,7 @@ impl ChunkMerger {
             self.write(worker, frame);
         }
         self.checksum = self.checksum.map(|sum| crc64::combine(sum, crc, length as u64));
-        self.hand_over(worker, bytes.into_list(), false);
+        self.hand_over(worker, bytes.into_list(), None);
         self.owed.push_back((self.total_bytes, worker_id, length as i64));
     }
 
@@ -208,6 +228,29 @@ impl ChunkMerger {
         self.discard_output(worker);
     }
 
+    /// Disconnects the replicas that have taken nothing for [`PATIENCE_MS`], if another sink is
+    /// waiting for them, or if `has_waiting_replicas` for the next snapshot.
+    pub(super) fn drop_stalled(&mut self, worker: &mut Worker, has_waiting_replicas: bool) {
+        let now_ms = worker.server().now().mono_ms();
+        let mut is_awaited = has_waiting_replicas;
+        for sink in self.sinks.iter_mut().filter(|it| !it.failed) {
+            if sink.sent_bytes >= self.total_bytes {
+                (sink.active_ms, is_awaited) = (now_ms, true);
+            }
+        }
+        let is_stalled = |sink: &&Sink| !sink.failed && now_ms - sink.active_ms > PATIENCE_MS;
+        let stalled = self.sinks.iter().filter(|_| is_awaited).filter(is_stalled);
+        let replicas = stalled.filter_map(|sink| match sink.kind {
+            SinkKind::Replica(replica) => Some(replica),
+            SinkKind::File(_) => None,
+        });
+        for replica in replicas.collect::<Vec<_>>() {
+            crate::warning!("Disconnecting a stalled replica, because it delays other replicas");
+            worker.post(replica.worker, move |worker| DataNode::fail_snapshot(worker, replica));
+            self.sink_sent(worker, usize::MAX, |kind| kind.is_replica(replica));
+        }
+    }
+
     /// Tells all workers to discard their snapshot output, because the last replica or file that
     /// received it has failed.
     fn discard_output(&mut self, worker: &mut Worker) {
@@ -231,6 +274,7 @@ impl ChunkMerger {
             sink.failed = true;
         } else {
             sink.sent_bytes += bytes as u64;
+            sink.active_ms = worker.server().now().mono_ms();
         }
         if self.is_wanted() {
             self.give_back(worker);
@@ -252,6 +296,11 @@ impl ChunkMerger {
     fn end(&mut self, worker: &mut Worker) {
         let mut frame = Vec::new();
         writer::write_end(&mut frame, self.checksum);
-        self.hand_over(worker, vec![frame.into()], true);
+        // Each omitting write was logged before its stripe's scan could end. Only a single worker
+        // keeps writes after unlocking.
+        worker.publish_propagated();
+        let log_end = worker.node().shared.history.log.end();
+        let consistent_at = if self.has_omitted { log_end } else { self.offset };
+        self.hand_over(worker, vec![frame.into()], Some(consistent_at));
     }
 }

@@ -16,7 +16,7 @@
 //! the slowest sink has sent the bytes.
 //!
 //! **Memory.** A snapshot costs that credit, the overwritten entries that `core::store::capture`
-//! retains and, for a replica, the log since the snapshot point.
+//! retains and, for a replica, the part of the log since the snapshot point that it has not received.
 //!
 //! **Failure.** A failed sink is dropped. When none is left, the workers still finish the sweep
 //! without producing output, so that all entries have the same mark at the next snapshot point.
@@ -73,6 +73,9 @@ const REFERENCE_BYTES_MIN: usize = 2 << 10;
 /// smaller one takes less than 0.1 ms.
 const HELD_BYTES_MIN: usize = 64 << 10;
 
+/// How long a stalled or disconnected replica may delay other users of snapshots.
+pub const PATIENCE_MS: u64 = 5000;
+
 /// The state and statistics of snapshots, as reported by INFO and LASTSAVE.
 #[derive(Debug, Default)]
 pub struct SnapshotReport {
@@ -81,6 +84,8 @@ pub struct SnapshotReport {
     pub wanted_by: WantedBy,
     /// The current snapshot was cancelled, and its output is discarded.
     pub is_unwanted: bool,
+    /// Another snapshot is due, and waits for the current one.
+    pub is_awaited: bool,
     /// The snapshot was cancelled for lack of memory, which counts as a failure.
     is_out_of_memory: bool,
     /// When the running SAVE or BGSAVE started, in monotonic milliseconds. `None` if there is none.
@@ -256,18 +261,27 @@ pub struct SnapshotOptions {
     /// The number of replication log readers to create at the snapshot point: one per replica, or
     /// one for the AOF.
     readers: usize,
+    /// Whether keys that the log overwrites may be left out
+    /// ([`ringfort_core::keyspace::omission`]).
+    omits: bool,
 }
 
 impl SnapshotOptions {
     /// Returns the options for a full sync of this many `replicas`. `field_times` says whether they
-    /// all support hash field expiry times.
-    pub fn for_replicas(worker: &Worker, replicas: usize, field_times: bool) -> SnapshotOptions {
+    /// all support hash field expiry times, and `omits` whether all use an interleaved sync.
+    pub fn for_replicas(
+        worker: &Worker,
+        replicas: usize,
+        field_times: bool,
+        omits: bool,
+    ) -> SnapshotOptions {
         SnapshotOptions {
             purpose: SnapshotPurpose::Sync,
             options: capture_options(worker, false),
             field_times: field_times && !is_rdb_compat_9(worker),
             log_it: true,
             readers: replicas,
+            omits,
         }
     }
 }
@@ -298,7 +312,8 @@ async fn snapshot_frozen(
     still: &FrozenDataset,
     snapshot_options: SnapshotOptions,
 ) -> SnapshotPoint {
-    let SnapshotOptions { purpose, mut options, field_times, log_it, readers } = snapshot_options;
+    let SnapshotOptions { purpose, mut options, field_times, log_it, readers, omits } =
+        snapshot_options;
     if field_times && on_all_workers(worker, has_field_times).await.contains(&true) {
         options.format.version = writer::FIELD_TIMES_VERSION;
     }
@@ -315,6 +330,7 @@ async fn snapshot_frozen(
     let begin = move |worker: &mut Worker| {
         // Only a role change disables propagation.
         worker.keyspace_mut().propagated.enabled |= primary && logged;
+        worker.keyspace_mut().snapshot_omits = omits;
         worker.node_mut().persistence.snapshot.is_starting = true;
         worker.publish_memory_use();
         let mut sizes = snapshot::begin(worker.keyspace_mut(), options);
@@ -379,6 +395,7 @@ pub async fn begin_log(worker: &WorkerHandle) {
 /// Takes the exclusive right to take a snapshot. Returns false if a snapshot is in progress.
 pub fn try_reserve(worker: &Worker) -> bool {
     let mut report = lock(&worker.node().shared.persistence.snapshot);
+    report.is_awaited = report.busy;
     if report.busy {
         return false;
     }
@@ -490,21 +507,17 @@ impl SnapshotPoint {
     }
 }
 
-/// Streams the snapshot that began at `cut` to the replicas and the file in `sinks`. `mark` is the
-/// end mark that follows the RDB for replicas. Returns when every worker has delivered its part.
-pub async fn stream(
-    worker: &WorkerHandle,
-    cut: SnapshotPoint,
-    sinks: Vec<SinkKind>,
-    mark: [u8; 40],
-) {
+/// Streams the snapshot that began at `cut` to the replicas and the file in `sinks`. Returns when every worker has delivered its part.
+pub async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>) {
     let answer = {
         let mut worker = worker.borrow_mut();
         let header = cut.header(&worker);
         let checksum = worker.node().config.persistence.rdbchecksum.then_some(0);
         let (done, answer) = worker.server_mut().calls_mut().expect();
         let workers = worker.server().workers();
-        let mut gather = ChunkMerger::new(sinks, workers, cut.sizes, checksum, mark, done);
+        let now_ms = worker.server().now().mono_ms();
+        let mut gather =
+            ChunkMerger::new(sinks, workers, cut.sizes, checksum, cut.offset, done, now_ms);
         gather.write(&mut worker, header);
         worker.node_mut().persistence.snapshot.gather = Some(gather);
         let (streamer, credit) = (worker.server().id(), CREDIT_BYTES / workers as i64);
@@ -519,6 +532,9 @@ pub async fn stream(
     };
     answer.await;
     worker.borrow_mut().node_mut().persistence.snapshot.gather = None;
+    if worker.borrow().keyspace().snapshot_omits {
+        on_all_workers(worker, |worker| worker.keyspace_mut().snapshot_omits = false).await;
+    }
 }
 
 /// Serializes the next chunk of this worker's keys for the running snapshot and sends it to the
@@ -548,6 +564,7 @@ fn produce_chunk_with(worker: &mut Worker, loan: Option<&Loan>) {
         })
     });
     worker.free_later(freed);
+    publish_handed_over_bytes(worker);
     match captured {
         Some(captured) => bring(worker, captured),
         None => {
@@ -561,11 +578,18 @@ fn produce_chunk_with(worker: &mut Worker, loan: Option<&Loan>) {
     }
 }
 
+/// Publishes how many bytes of old values this worker holds for a running snapshot.
+pub fn publish_handed_over_bytes(worker: &Worker) {
+    let is_running = worker.node().persistence.snapshot.is_running();
+    let bytes = if is_running { snapshot::handed_over_bytes(worker.keyspace()) } else { 0 };
+    worker.shared().workers[worker.server().id()].handed_over_bytes.store(bytes, Relaxed);
+}
+
 /// Sends a chunk of the running snapshot to the worker that merges the chunks into one RDB.
 pub fn bring(worker: &mut Worker, captured: SnapshotPart) {
     let (node, server, _) = worker.parts();
     let Some(producer) = &mut node.persistence.snapshot.producer else { return };
-    if captured.bytes.is_empty() && captured.entries == 0 {
+    if captured.bytes.is_empty() && captured.entries + captured.omitted == 0 {
         return;
     }
     let (streamer, worker_id) = (producer.streamer, server.id());
@@ -580,7 +604,7 @@ pub fn bring(worker: &mut Worker, captured: SnapshotPart) {
 
 fn take_chunk(worker: &mut Worker, chunk: Chunk) {
     let mut report = lock(&worker.node().shared.persistence.snapshot);
-    report.keys_done += chunk.captured.entries;
+    report.keys_done += chunk.captured.entries + chunk.captured.omitted;
     report.since_snapshot_point().brought(
         chunk.worker_id,
         chunk.captured.entries,
@@ -602,7 +626,15 @@ fn take_end(worker: &mut Worker) {
 /// Records that `bytes` more of the snapshot were sent to `replica`. `usize::MAX` means that it has
 /// disconnected.
 pub fn payload_sent(worker: &mut Worker, replica: ReplicaAddress, bytes: usize) {
-    sink_sent(worker, bytes, |kind| matches!(kind, SinkKind::Replica(own) if *own == replica));
+    sink_sent(worker, bytes, |kind| kind.is_replica(replica));
+}
+
+/// Disconnects stalled replicas that delay others, if this worker assembles a snapshot. Call it
+/// periodically.
+pub fn drop_stalled_replicas(worker: &mut Worker, has_waiting_replicas: bool) {
+    let Some(mut gather) = worker.node_mut().persistence.snapshot.gather.take() else { return };
+    gather.drop_stalled(worker, has_waiting_replicas);
+    worker.node_mut().persistence.snapshot.gather = Some(gather);
 }
 
 fn sink_sent(worker: &mut Worker, bytes: usize, is_it: impl Fn(&SinkKind) -> bool) {

@@ -69,7 +69,7 @@ pub async fn save_locked(
     if let Some(still) = still {
         still.lend(worker, true).await;
     }
-    stream(worker, cut, vec![SinkKind::File(Some(sink))], [0; 40]).await;
+    stream(worker, cut, vec![SinkKind::File(Some(sink))]).await;
     if let Some(still) = still {
         still.lend(worker, false).await;
     }
@@ -130,7 +130,7 @@ pub async fn write_base(
     }
     still.end(worker).await;
     let (sink, answer) = file_sink(&mut worker.borrow_mut(), path);
-    stream(worker, cut, vec![SinkKind::File(Some(sink))], [0; 40]).await;
+    stream(worker, cut, vec![SinkKind::File(Some(sink))]).await;
     let done = answer.await;
     lock(&worker.borrow().node().shared.persistence.snapshot)
         .since_snapshot_point()
@@ -153,6 +153,7 @@ fn snapshot_options_for_file(
         field_times,
         log_it: is_logged,
         readers: usize::from(is_logged),
+        omits: false,
     }
 }
 
@@ -218,15 +219,16 @@ pub fn save_if_due(worker: &mut Worker) {
         worker.shared().workers.iter().map(|worker| worker.changes.load(Relaxed)).sum();
     let now_s = worker.server().now().wall_ms / 1000;
     let due = {
-        let report = lock(&worker.node().shared.persistence.snapshot);
+        let mut report = lock(&worker.node().shared.persistence.snapshot);
         let changes = changes.saturating_sub(report.dirty_saved);
         let last_s = report.last_save_s.max(worker.shared().server.started_ms / 1000);
         let rests = report.last_save_failed && now_s - report.last_try_s <= RETRY_S;
-        points
+        let due = points
             .iter()
             .find(|point| changes >= point.changes as u64 && now_s - last_s > point.seconds)
-            .filter(|_| !report.busy && !rests)
-            .cloned()
+            .filter(|_| !rests);
+        report.is_awaited |= report.busy && due.is_some();
+        due.filter(|_| !report.busy).cloned()
     };
     if let Some(point) = due {
         crate::notice!("{} changes in {} seconds. Saving...", point.changes, point.seconds);

@@ -95,7 +95,8 @@ pub fn note_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8]) {
 fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupported: bool) {
     let (name, text) = (spec.name, String::from_utf8_lossy(text));
     let shared = &worker.node().shared;
-    let is_file = shared.persistence.loading.mode.load(Relaxed) != Loading::NO;
+    let is_loading = shared.persistence.loading.mode.load(Relaxed) != Loading::NO;
+    let is_file = is_loading && worker.node().replication.incoming.is_none();
     if !is_file {
         shared.replication.counters.unexpected_errors.fetch_add(1, Relaxed);
     }
@@ -132,7 +133,8 @@ fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupp
 /// half-applied transaction it also discards the replication ID, which forces a full sync.
 #[inline]
 pub(super) fn break_link_after_error(worker: &mut Worker, connection: &mut Connection) -> bool {
-    let Some(link) = connection.kind_mut().link_mut() else { return false };
+    let link = connection.kind_mut().link_mut().filter(|link| link.is_streaming());
+    let Some(link) = link else { return false };
     let error =
         worker.node_mut().replication.errors.pending.take_if(|it| it.is_file == link.is_file());
     let Some(FatalError { reason, is_file }) = error else { return false };

@@ -1,47 +1,72 @@
-//! Receives the payload of a full sync on the replica. `repl-diskless-load` selects how it is
-//! loaded:
+//! Receives a full sync on the replica. `repl-diskless-load` selects where its RDB goes:
 //!
-//! | value | payload | old data |
+//! | value | RDB | old data |
 //! | --- | --- | --- |
 //! | `disabled` | written to a temporary file, verified, then loaded | served until verification ends, then flushed |
 //! | `swapdb` | parsed as it arrives | served until the new data is complete |
 //! | `on-empty-db` | like `swapdb` on a node without keys, otherwise like `disabled` | |
 //!
-//! With `swapdb`, memory must hold both datasets, and an incomplete payload leaves the old data
-//! intact.
+//! With `swapdb`, memory must hold both datasets, and an incomplete RDB leaves the old data intact.
 //!
-//! Once the new data is installed, the node adopts the primary's replid, starts its log at the
-//! primary's offset, and disconnects its own replicas ([`take_over`]). A temporary file then
-//! becomes the AOF base or is renamed to `dbfilename`.
+//! The sync belongs to worker 0, not to a connection. It may be fed by two connections, or, if it is
+//! interleaved, by one after another. It lasts until [`install`](super::install) has finished.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_replication::bulk::{BulkReader, PayloadProgress};
 use ringfort_replication::identity::Replid;
-use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::{Reply, ReplyTo, blocking, on_all_workers, sleep_ms};
-use ringfort_server::{ConnectionId, Role};
+use ringfort_replication::interleaved::{Part, Progress, Receiver, ResumePoint};
+use ringfort_server::tasks::{Reply, ReplyTo};
 
 use crate::config::DisklessLoad;
-use crate::data::persistence::append_only::rewrite::rewrite_if_due;
 use crate::data::persistence::file_sink::{FileResult, FileSink};
-use crate::data::persistence::load::{
-    self, Duplicates, Loader, StreamPosition, drop_load, try_begin_load,
+use crate::data::persistence::load::{LoadGuard, Loader, drop_load, try_begin_load};
+use crate::data::persistence::{Loading, PersistenceError};
+use crate::data::replication::link::buffer::{BufferLimits, StreamBuffer};
+use crate::data::replication::link::install::{SyncPoint, finish_sync};
+use crate::data::replication::link::{
+    LinkPhase, LinkState, PrimaryLink, close_channel, close_link, send_cancel, set_state,
 };
-use crate::data::persistence::{Loading, PersistenceError, snapshot, stored};
-use crate::data::replication::link::{LinkPhase, LinkState, become_streaming, set_state};
-use crate::data::replication::serve::close_replicas;
-use crate::data::worker::{Connection, Worker, WorkerHandle};
+use crate::data::worker::Worker;
 use crate::startup::temporary_files;
 
-pub(super) struct Receive {
-    pub(super) load_guard: load::LoadGuard,
-    bulk: BulkReader,
-    pub(super) sink: Sink,
+/// Backpressure: a replica stops receiving a full sync while more than this many bytes wait to be
+/// written to the RDB file.
+const FILE_QUEUE_BYTES_MAX: usize = 8 << 20;
+
+/// The memory for the buffered log with `replica-full-sync-buffer-limit 0`.
+const DEFAULT_BUFFER_BYTES: usize = 32 << 20;
+
+pub struct IncomingSync {
+    /// The number of its load.
+    load: u64,
     replid: Replid,
     offset: u64,
+    framing: Framing,
+    /// `None` once the whole RDB has arrived.
+    receive: Option<Receive>,
+    /// The value of [`Loading::mode`] while the RDB arrives.
+    loading_mode: u8,
+    snapshot_bytes: u64,
+    /// `None` if the log follows the RDB on the link.
+    buffer: Option<StreamBuffer>,
+    /// Since when an interleaved sync has had no connection, in monotonic milliseconds.
+    suspended_since_ms: Option<u64>,
+    is_resumable: bool,
+    /// Commands from the buffer have started, and are not yet in this node's log.
+    is_replaying: bool,
+}
+
+pub(super) enum Framing {
+    Bulk(BulkReader),
+    Interleaved(Receiver),
+}
+
+pub(super) struct Receive {
+    pub load_guard: LoadGuard,
+    pub sink: Sink,
 }
 
 pub(super) enum Sink {
@@ -55,29 +80,202 @@ pub(super) enum Sink {
     },
 }
 
-/// Backpressure: a replica stops receiving a full sync while more than this many bytes wait to be
-/// written to the RDB file.
-const FILE_QUEUE_BYTES_MAX: usize = 8 << 20;
+/// The state of a full sync from the primary, for INFO.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SyncReport {
+    /// The RDB's length, or 0 if it is unknown.
+    pub total_bytes: u64,
+    pub read_bytes: u64,
+    pub progress: Progress,
+    pub buffered_bytes: u64,
+    pub is_suspended: bool,
+}
 
-impl Receive {
-    /// Returns whether the RDB of a full sync arrives faster than it can be loaded or written to
-    /// disk.
-    pub(super) fn is_ahead(&self) -> bool {
-        match &self.sink {
+impl Sink {
+    fn write(&mut self, worker: &mut Worker, bytes: &[u8]) -> Result<(), PersistenceError> {
+        match self {
+            Sink::Workers(loader) => return loader.feed(worker, bytes),
+            Sink::File { sink, .. } => sink.write([bytes::Bytes::copy_from_slice(bytes)]),
+        }
+        Ok(())
+    }
+
+    fn is_ahead(&self) -> bool {
+        match self {
             Sink::Workers(loader) => loader.is_ahead(),
             Sink::File { sink, .. } => sink.queued_bytes() > FILE_QUEUE_BYTES_MAX,
         }
     }
+
+    fn log_start(&self, announced_bytes: Option<u64>) {
+        let is_parsed = matches!(self, Sink::Workers(_));
+        let to = if is_parsed { "parser" } else { "disk" };
+        match announced_bytes {
+            Some(bytes) => {
+                crate::notice!(
+                    "MASTER <-> REPLICA sync: receiving {bytes} bytes from master to {to}"
+                )
+            }
+            None => crate::notice!(
+                "MASTER <-> REPLICA sync: receiving streamed RDB from master with EOF to {to}"
+            ),
+        }
+        if is_parsed {
+            crate::notice!("MASTER <-> REPLICA sync: Loading DB in memory");
+        }
+    }
 }
 
-/// Prepares to receive the RDB of a full sync, which corresponds to the primary's `replid` and
-/// `offset`. Returns `None` if another load is in progress.
-pub(super) fn begin_receive(
+impl IncomingSync {
+    /// Consumes bytes that carry the RDB. Returns how many, which is all of them unless a log that
+    /// is not buffered follows.
+    fn receive(&mut self, worker: &mut Worker, mut data: &[u8]) -> Result<usize, PersistenceError> {
+        let length = data.len();
+        if matches!(self.framing, Framing::Bulk(_)) {
+            return self.receive_bulk(worker, data);
+        }
+        while let Framing::Interleaved(receiver) = &mut self.framing
+            && let Some(part) = receiver.next(&mut data)?
+        {
+            match (part, &mut self.receive) {
+                (Part::Log(bytes), _) => self.buffer_log(worker, bytes)?,
+                (Part::Snapshot(bytes), Some(receive)) => {
+                    self.snapshot_bytes += bytes.len() as u64;
+                    receive.sink.write(worker, bytes)?;
+                }
+                (Part::Snapshot(_), None) => unreachable!("only the log follows the end"),
+                (Part::End { consistent_at }, _) => self.install(worker, consistent_at),
+            }
+        }
+        Ok(length)
+    }
+
+    fn receive_bulk(
+        &mut self,
+        worker: &mut Worker,
+        data: &[u8],
+    ) -> Result<usize, PersistenceError> {
+        let (Framing::Bulk(bulk), Some(Receive { sink, .. })) =
+            (&mut self.framing, &mut self.receive)
+        else {
+            return Ok(data.len());
+        };
+        let (had_begun, mut written) = (bulk.has_begun(), Ok(()));
+        let pushed = bulk.push(data, &mut |payload| {
+            if written.is_ok() {
+                written = sink.write(worker, payload);
+            }
+        });
+        if !had_begun && bulk.has_begun() {
+            sink.log_start(bulk.announced_bytes());
+        }
+        self.snapshot_bytes = bulk.passed_bytes();
+        written?;
+        let progress = pushed?;
+        if let Sink::Workers(loader) = sink
+            && let Some(ended) = loader.take_end()
+        {
+            bulk.payload_ended(ended)?;
+        }
+        let PayloadProgress::Done { consumed } = progress else { return Ok(data.len()) };
+        self.install(worker, self.offset);
+        Ok(consumed)
+    }
+
+    fn buffer_log(&mut self, worker: &mut Worker, bytes: &[u8]) -> Result<(), PersistenceError> {
+        let Some(buffer) = &self.buffer else { return Ok(()) };
+        buffer.push(worker, bytes, resume_receiving);
+        // Pausing the link would also stop the RDB, without which the buffer is never read.
+        let blocks_rdb = self.receive.is_some() && matches!(self.framing, Framing::Interleaved(_));
+        match buffer.overflow().filter(|_| blocks_rdb) {
+            Some(error) => {
+                Err(PersistenceError::BufferedLog(format!("it cannot be stored: {error}")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn install(&mut self, worker: &mut Worker, consistent_at: u64) {
+        let Some(receive) = self.receive.take() else { return };
+        let point = SyncPoint { replid: self.replid, offset: self.offset, consistent_at };
+        let task = finish_sync(worker.server().handle(), receive, point, self.buffer.clone());
+        worker.server_mut().spawn(task);
+    }
+
+    fn report(&self) -> SyncReport {
+        let (total_bytes, progress) = match &self.framing {
+            Framing::Interleaved(receiver) => (0, receiver.progress()),
+            Framing::Bulk(bulk) => {
+                let total_bytes = bulk.announced_bytes().unwrap_or(0);
+                (total_bytes, Progress::of(self.snapshot_bytes, total_bytes))
+            }
+        };
+        SyncReport {
+            total_bytes,
+            read_bytes: self.snapshot_bytes,
+            progress: if self.receive.is_some() { progress } else { Progress::COMPLETE },
+            buffered_bytes: self.buffer.as_ref().map_or(0, StreamBuffer::len),
+            is_suspended: self.suspended_since_ms.is_some(),
+        }
+    }
+
+    pub(super) fn replid(&self) -> Replid {
+        self.replid
+    }
+
+    pub(super) fn is_installing(&self) -> bool {
+        self.receive.is_none()
+    }
+
+    pub(super) fn is_replaying(&self) -> bool {
+        self.is_replaying
+    }
+
+    /// Returns where the next link should resume this sync, if it can.
+    pub(super) fn resume_point(&self) -> Option<ResumePoint> {
+        let Framing::Interleaved(receiver) = &self.framing else { return None };
+        self.is_resumable.then(|| receiver.resume_point())
+    }
+
+    /// Returns the position to confirm to the primary: always if `is_due`, otherwise once enough has
+    /// arrived.
+    pub(super) fn poll_confirmation(&mut self, is_due: bool) -> Option<u64> {
+        let Framing::Interleaved(receiver) = &mut self.framing else { return None };
+        if is_due { Some(receiver.confirm()) } else { receiver.poll_confirmation() }
+    }
+
+    fn loader(&mut self) -> Option<&mut Loader> {
+        match &mut self.receive.as_mut()?.sink {
+            Sink::Workers(loader) => Some(loader),
+            Sink::File { .. } => None,
+        }
+    }
+}
+
+pub(super) fn incoming(worker: &mut Worker) -> Option<&mut IncomingSync> {
+    worker.node_mut().replication.incoming.as_deref_mut()
+}
+
+fn publish_report(worker: &Worker) {
+    let report = worker.node().replication.incoming.as_ref().map(|sync| sync.report());
+    worker.node().shared.replication.link().sync = report;
+}
+
+fn set_loading(worker: &Worker, mode: u8) {
+    let persistence = &worker.node().shared.persistence;
+    persistence.loading.mode.store(mode, Relaxed);
+    persistence.update_loading();
+}
+
+/// Prepares to receive an RDB that corresponds to the primary's `replid` and `offset`. With
+/// `buffers_log`, the log arrives at the same time. Returns `None` if another load is in progress.
+pub(super) fn begin_sync(
     worker: &mut Worker,
-    connection: &mut Connection,
-    replid: Replid,
-    offset: u64,
+    (replid, offset): (Replid, u64),
+    framing: Framing,
+    buffers_log: bool,
 ) -> Option<()> {
+    crate::notice!("Full resync from master: {replid}:{offset}");
     let shared = Arc::clone(&worker.node().shared);
     let Some(load_guard) = try_begin_load(worker) else {
         let fault = "another load is in progress";
@@ -88,102 +286,174 @@ pub(super) fn begin_receive(
     set_state(&shared, LinkState::Sync);
     let is_empty = worker.shared().workers.iter().all(|worker| worker.keys.load(Relaxed) == 0)
         && worker.keyspace().is_empty();
-    let by_file = match worker.node().config.replication.repl_diskless_load {
-        DisklessLoad::Disabled => true,
-        DisklessLoad::OnEmptyDb => !is_empty,
-        _ => false,
+    let loading_mode = match (worker.node().config.replication.repl_diskless_load, is_empty) {
+        (DisklessLoad::Disabled, _) | (DisklessLoad::OnEmptyDb, false) => Loading::NO,
+        (_, true) => Loading::REFUSING,
+        (_, false) => Loading::SERVING,
     };
-    let now_s = worker.server().now().wall_ms / 1000;
-    let sink = if by_file {
-        let path = temporary_files::name_for_sync();
-        let ((reply_to, done), load) = (ReplyTo::new(worker.server().id()), load_guard.number);
-        let sink = FileSink::create(
-            worker,
-            path.clone(),
-            |worker, _| resume_link_if_taken(worker),
-            move |worker, done| {
-                file_ended(worker, load, &done);
-                reply_to.send(worker, done);
-            },
-        );
-        Sink::File { sink, done, path }
+    let sink = if loading_mode == Loading::NO {
+        file_sink(worker, load_guard.number)
     } else {
-        let mode = if is_empty { Loading::REFUSING } else { Loading::SERVING };
-        shared.persistence.loading.begin(mode, 0, now_s);
+        shared.persistence.loading.begin(loading_mode, 0, worker.server().now().wall_ms / 1000);
         shared.persistence.update_loading();
         Sink::Workers(Box::new(Loader::new(worker, &load_guard, false, false)))
     };
-    let link = connection.kind_mut().link_mut()?;
-    let bulk = BulkReader::new();
-    link.phase = LinkPhase::Receive(Box::new(Receive { load_guard, bulk, sink, replid, offset }));
+    if matches!(framing, Framing::Interleaved(_)) {
+        sink.log_start(None);
+    }
+    let buffer = buffers_log.then(|| new_buffer(worker));
+    worker.node_mut().replication.incoming = Some(Box::new(IncomingSync {
+        load: load_guard.number,
+        replid,
+        offset,
+        framing,
+        receive: Some(Receive { load_guard, sink }),
+        loading_mode,
+        snapshot_bytes: 0,
+        buffer,
+        suspended_since_ms: None,
+        is_resumable: true,
+        is_replaying: false,
+    }));
+    publish_report(worker);
     Some(())
 }
 
-/// Passes bytes of a full sync's RDB to the loader or the temporary file, and starts installing
-/// the data once it is complete. Returns the number of bytes consumed, or `None` if the RDB is
-/// invalid.
-pub(super) fn receive_snapshot(
-    worker: &mut Worker,
-    index: ConnectionId,
-    connection: &mut Connection,
-    data: &[u8],
-) -> Option<usize> {
-    let link = connection.kind_mut().link_mut()?;
-    let LinkPhase::Receive(receive) = &mut link.phase else { return Some(0) };
-    let Receive { load_guard, bulk, sink, replid, .. } = &mut **receive;
-    let had_begun = bulk.has_begun();
-    let mut fault = None;
-    let mut pushed = bulk.push(data, &mut |payload| match sink {
-        Sink::Workers(loader) => {
-            if fault.is_none() {
-                fault = loader.feed(worker, payload).err();
-            }
-        }
-        Sink::File { sink, .. } => sink.write([bytes::Bytes::copy_from_slice(payload)]),
-    });
-    if let Sink::Workers(loader) = sink
-        && let Some(ended) = loader.take_end()
-        && pushed.is_ok()
-        && let Err(error) = bulk.payload_ended(ended)
-    {
-        pushed = Err(error);
-    }
-    if !had_begun && bulk.has_begun() {
-        log_payload_start(bulk, sink);
-    }
-    let mut report = worker.node().shared.replication.link();
-    report.sync_total_bytes = bulk.announced_bytes().unwrap_or(0);
-    report.sync_read_bytes = bulk.passed_bytes();
-    drop(report);
-    let progress = match (fault, pushed) {
-        (Some(fault), _) => Err(fault),
-        (None, Err(error)) => Err(error.into()),
-        (None, Ok(progress)) => Ok(progress),
+fn file_sink(worker: &mut Worker, load: u64) -> Sink {
+    let (path, (reply_to, done)) =
+        (temporary_files::name_for_sync(), ReplyTo::new(worker.server().id()));
+    let sink = FileSink::create(
+        worker,
+        path.clone(),
+        |worker, _| resume_receiving(worker),
+        move |worker, done| {
+            file_ended(worker, load, &done);
+            reply_to.send(worker, done);
+        },
+    );
+    Sink::File { sink, done, path }
+}
+
+fn new_buffer(worker: &Worker) -> StreamBuffer {
+    let memory_bytes = match worker.node().config.replication.replica_full_sync_buffer_limit_bytes {
+        0 => DEFAULT_BUFFER_BYTES,
+        bytes => bytes as usize,
     };
-    match progress {
-        Err(fault) => {
-            refuse_sync(worker, load_guard.number, *replid, &fault);
-            None
-        }
-        Ok(PayloadProgress::More) => Some(data.len()),
-        Ok(PayloadProgress::Done { consumed }) => {
-            let phase = std::mem::replace(&mut link.phase, LinkPhase::Finishing);
-            // Set this now, because other code may check it before the task below runs.
-            worker.node_mut().replication.finishing_sync = true;
-            let LinkPhase::Receive(receive) = phase else { unreachable!("matched above") };
-            let handle = worker.server().handle();
-            let generation = worker.server().generation(index);
-            worker.server_mut().spawn(finish_sync(handle, index, generation, *receive));
-            Some(consumed)
-        }
+    // Without a disk, hold as much as a primary with this node's settings would have held.
+    let memory_bytes_without_file = match worker.server().settings().output_replica.hard_bytes {
+        0 => usize::MAX,
+        bytes => bytes.max(memory_bytes),
+    };
+    StreamBuffer::new(BufferLimits { memory_bytes, memory_bytes_without_file })
+}
+
+/// Passes bytes to the sync: the plain log if `is_log`, otherwise the framed RDB. Returns the number consumed, or `None`
+/// if the sync has failed or is gone.
+pub(super) fn receive_sync(worker: &mut Worker, is_log: bool, data: &[u8]) -> Option<usize> {
+    let mut sync = worker.node_mut().replication.incoming.take()?;
+    let result = match is_log {
+        true => sync.buffer_log(worker, data).map(|()| data.len()),
+        false => sync.receive(worker, data),
+    };
+    let replid = sync.replid;
+    worker.node_mut().replication.incoming = Some(sync);
+    worker.node().shared.replication.counters.sync_bytes.fetch_add(data.len() as u64, Relaxed);
+    publish_report(worker);
+    result.map_err(|fault| refuse_sync(worker, replid, &fault)).ok()
+}
+
+/// Returns whether `link` should stop receiving, because the sync cannot take more for now.
+pub fn is_ahead(worker: &Worker, link: &PrimaryLink) -> bool {
+    let Some(sync) = &worker.node().replication.incoming else {
+        return !link.early_log.is_empty();
+    };
+    let is_sink_ahead = || sync.receive.as_ref().is_some_and(|it| it.sink.is_ahead());
+    let is_buffer_full = || sync.buffer.as_ref().is_some_and(StreamBuffer::is_full);
+    match link.phase {
+        LinkPhase::Snapshot => is_sink_ahead(),
+        LinkPhase::Buffering => is_buffer_full(),
+        LinkPhase::Interleaved => is_sink_ahead() || is_buffer_full(),
+        _ => false,
     }
 }
 
-/// Fails a full sync from the primary with ID `replid`, and discards the data of load number
-/// `load`. If the primary's data can never be loaded here, the sync is not retried, because
-/// each attempt costs the primary a snapshot.
-fn refuse_sync(worker: &mut Worker, load: u64, replid: Replid, fault: &PersistenceError) {
-    fail_sync(worker, load, &fault.to_string());
+/// Resumes receiving on the sync's connections, where there is room again.
+pub(super) fn resume_receiving(worker: &mut Worker) {
+    let replication = &worker.node().replication;
+    for index in [replication.link_index, replication.channel_index].into_iter().flatten() {
+        let Some(mut connection) = worker.server_mut().take_connection(index) else { continue };
+        let link = connection.kind().link();
+        if link.is_some_and(|link| link.feeds_sync() && !is_ahead(worker, link)) {
+            connection.pause_receiving(worker.server_mut().sockets_mut(), false);
+        }
+        worker.server_mut().put_connection(index, connection);
+    }
+}
+
+pub(super) fn set_replaying(worker: &mut Worker, is_replaying: bool) {
+    incoming(worker).into_iter().for_each(|sync| sync.is_replaying = is_replaying);
+    publish_report(worker);
+}
+
+/// Handles the loss of the main connection. An interleaved sync waits for the next one, and a sync
+/// that is being installed continues. Any other fails.
+pub(super) fn link_lost(worker: &mut Worker) {
+    let now_ms = worker.server().now().mono_ms();
+    let Some(sync) = incoming(worker) else { return };
+    if sync.resume_point().is_none() {
+        // A parser may be waiting for bytes that a corrupt length has announced.
+        let may_be_corrupt = sync.loader().is_some();
+        let following = worker.node_mut().replication.following.iter_mut();
+        following.for_each(|following| following.at_fault |= may_be_corrupt);
+        return abort_sync(worker, "the link to the primary was lost during the snapshot transfer");
+    }
+    sync.suspended_since_ms.get_or_insert(now_ms);
+    if !sync.is_installing() {
+        // The old data is intact, and a loading node would refuse REPLICAOF.
+        set_loading(worker, Loading::NO);
+    }
+    publish_report(worker);
+}
+
+/// Continues a suspended sync on a new link. Returns `None` if it has ended meanwhile.
+pub(super) fn link_resumed(worker: &mut Worker, point: ResumePoint) -> Option<()> {
+    let sync = incoming(worker).filter(|sync| sync.resume_point() == Some(point))?;
+    sync.suspended_since_ms = None;
+    if let (false, mode) = (sync.is_installing(), sync.loading_mode) {
+        set_loading(worker, mode);
+    }
+    crate::notice!("MASTER <-> REPLICA sync: Resuming at byte {}", point.position);
+    set_state(&worker.node().shared, LinkState::Sync);
+    worker.node().shared.replication.counters.sync_resumed.fetch_add(1, Relaxed);
+    publish_report(worker);
+    Some(())
+}
+
+/// Gives up a sync whose RDB is incomplete, through no fault of the primary's data. A sync that is
+/// being installed continues, but is no longer resumed.
+pub(super) fn abort_sync(worker: &mut Worker, reason: &str) {
+    let Some(sync) = incoming(worker) else { return };
+    sync.is_resumable = false;
+    if !sync.is_installing() {
+        discard_sync(worker, reason);
+    }
+}
+
+/// Gives up the sync because this node no longer follows its primary. Tells the primary, which
+/// would otherwise wait for this node to resume.
+pub fn cancel_sync(worker: &mut Worker) {
+    send_cancel(worker);
+    abort_sync(worker, "the node no longer follows this primary");
+}
+
+/// Fails the sync from the primary with ID `replid`. If the primary's data can never be loaded
+/// here, the sync is not retried, because each attempt costs the primary a snapshot.
+pub(super) fn refuse_sync(worker: &mut Worker, replid: Replid, fault: &PersistenceError) {
+    send_cancel(worker);
+    discard_sync(worker, &fault.to_string());
+    if let Some(following) = &mut worker.node_mut().replication.following {
+        following.at_fault = true;
+    }
     if fault.is_permanent() {
         worker.node().shared.replication.link().refused = Some(replid);
         crate::warning!(
@@ -193,241 +463,54 @@ fn refuse_sync(worker: &mut Worker, load: u64, replid: Replid, fault: &Persisten
     }
 }
 
-pub(super) fn fail_sync(worker: &mut Worker, load: u64, fault: &str) {
-    crate::warning!("Failed trying to load the MASTER synchronization DB: {fault}");
-    let shared = Arc::clone(&worker.node().shared);
-    shared.replication.link().last_fault = fault.to_owned();
-    shared.persistence.loading.end();
-    shared.persistence.update_loading();
+fn discard_sync(worker: &mut Worker, reason: &str) {
+    let Some(load) = incoming(worker).map(|sync| sync.load) else { return };
+    crate::warning!("Failed trying to load the MASTER synchronization DB: {reason}");
+    worker.node().shared.replication.link().last_fault = reason.to_owned();
+    set_loading(worker, Loading::NO);
     drop_load(worker, load);
-    if let Some(following) = &mut worker.node_mut().replication.following {
-        following.at_fault = true;
+    end_incoming(worker);
+}
+
+pub(super) fn end_incoming(worker: &mut Worker) {
+    worker.node_mut().replication.incoming = None;
+    publish_report(worker);
+    close_channel(worker);
+}
+
+/// Gives up a sync that has been suspended for longer than `timeout_ms`.
+pub(super) fn watch_suspended(worker: &mut Worker, timeout_ms: u64) {
+    let now_ms = worker.server().now().mono_ms();
+    let since_ms = incoming(worker).and_then(|sync| sync.suspended_since_ms);
+    if since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) > timeout_ms) {
+        abort_sync(worker, "the link to the primary was not restored within repl-timeout");
     }
 }
 
 /// Records that another worker has inserted a batch of parsed keys of size `bytes` for load
 /// `number`, and resumes receiving the RDB from the primary if possible.
 pub fn load_settled(worker: &mut Worker, number: u64, bytes: usize) {
-    let Some(index) = worker.node().replication.link_index else { return };
-    let Some(connection) = worker.server_mut().connection(index) else { return };
-    let Some(loader) = connection.kind_mut().link_mut().and_then(|link| link.loader()) else {
-        return;
-    };
-    loader.settled(number, bytes);
-    resume_link_if_taken(worker);
-}
-
-/// Handles `done`, the result of writing the RDB file of full sync number `load`. A write error
-/// closes the link immediately, without waiting for the rest of the payload.
-fn file_ended(worker: &mut Worker, load: u64, done: &FileResult) {
-    if let Err(error) = done
-        && let Some(index) = worker.node().replication.link_index
-        && let Some(link) =
-            worker.server_mut().connection(index).and_then(|connection| connection.kind().link())
-        && let LinkPhase::Receive(receive) = &link.phase
-        && receive.load_guard.number == load
-    {
-        fail_sync(worker, load, &error.to_string());
-        worker.close_connection(index);
+    if let Some(loader) = incoming(worker).and_then(IncomingSync::loader) {
+        loader.settled(number, bytes);
+        resume_receiving(worker);
     }
 }
 
 /// Throttles or resumes the diskless load of a full sync according to `delay`, the value of
 /// `key-load-delay`.
 pub fn throttle_link_load(worker: &mut Worker, delay: i32) {
-    let Some(index) = worker.node().replication.link_index else { return };
-    let Some(connection) = worker.server_mut().connection(index) else { return };
-    let Some(loader) = connection.kind_mut().link_mut().and_then(|link| link.loader()) else {
-        return;
-    };
-    loader.keep_pace(delay);
-    resume_link_if_taken(worker);
-}
-
-/// Resumes receiving a full sync from the primary, if that was paused and enough of the RDB has
-/// been loaded or written to disk.
-fn resume_link_if_taken(worker: &mut Worker) {
-    let Some(index) = worker.node().replication.link_index else { return };
-    let Some(mut connection) = worker.server_mut().take_connection(index) else { return };
-    if connection.kind().link().is_some_and(|link| !link.is_ahead()) {
-        connection.pause_receiving(worker.server_mut().sockets_mut(), false);
-    }
-    worker.server_mut().put_connection(index, connection);
-}
-
-/// Installs the completely received RDB of a full sync as the dataset, then starts applying the
-/// primary's stream on the connection identified by `index` and `generation`. A failure closes that
-/// connection.
-async fn finish_sync(worker: WorkerHandle, index: ConnectionId, generation: u32, receive: Receive) {
-    let Receive { load_guard, mut sink, replid, offset, .. } = receive;
-    // A small snapshot arrives in one read, but must still honour `key-load-delay`.
-    while let Sink::Workers(loader) = &mut sink
-        && loader.rests()
-        && worker.borrow_mut().server_mut().connection_of(index, generation).is_some()
-    {
-        sleep_ms(&worker, 10).await;
-        loader.keep_pace(worker.borrow().node().config.persistence.key_load_delay);
-    }
-    let shared = Arc::clone(&worker.borrow().node().shared);
-    let result = put_in_place(&worker, &load_guard, sink, replid, offset).await;
-    let mut worker = worker.borrow_mut();
-    worker.node_mut().replication.finishing_sync = false;
-    shared.persistence.loading.end();
-    shared.persistence.update_loading();
-    worker.post_all(|worker| pause::end(worker, PauseBy::Loading));
-    rewrite_if_due(&mut worker);
-    if worker.server_mut().connection_of(index, generation).is_none() {
-        // The link has closed. The next one resumes from the data's current offset.
-        if let Err(fault) = result {
-            refuse_sync(&mut worker, load_guard.number, replid, &fault);
-        }
-        return;
-    }
-    match result {
-        Err(fault) => {
-            refuse_sync(&mut worker, load_guard.number, replid, &fault);
-            worker.close_connection(index);
-        }
-        Ok(()) => {
-            crate::notice!("MASTER <-> REPLICA sync: Finished with success");
-            let Some(mut connection) = worker.server_mut().take_connection(index) else { return };
-            become_streaming(&mut worker, index, &mut connection);
-            if let Some(following) = &mut worker.node_mut().replication.following {
-                following.backoff.succeeded();
-            }
-            worker.server_mut().put_connection(index, connection);
-            worker.server_mut().list_dirty(index);
-            worker.server_mut().connections_mut().resume(index);
-        }
+    if let Some(loader) = incoming(worker).and_then(IncomingSync::loader) {
+        loader.keep_pace(delay);
+        resume_receiving(worker);
     }
 }
 
-async fn put_in_place(
-    worker: &WorkerHandle,
-    load_guard: &load::LoadGuard,
-    sink: Sink,
-    replid: Replid,
-    offset: u64,
-) -> Result<(), PersistenceError> {
-    match sink {
-        Sink::Workers(mut loader) => {
-            loader.finish(&mut worker.borrow_mut())?;
-            snapshot::interrupt(worker).await;
-            let position = loader.position;
-            let result =
-                take_over(worker, load_guard, Duplicates::Refuse, position, replid, offset).await;
-            snapshot::release(worker);
-            result
-        }
-        Sink::File { sink, done, path } => {
-            sink.finish();
-            done.await?;
-            let result = load_received(worker, load_guard, &path, replid, offset).await;
-            if result.is_err() {
-                let _ = blocking(worker, move || std::fs::remove_file(&path)).await;
-            }
-            result
-        }
+/// Handles `done`, the result of writing the RDB file of load number `load`. A write error closes
+/// the link immediately, without waiting for the rest of the RDB.
+fn file_ended(worker: &mut Worker, load: u64, done: &FileResult) {
+    let sync = incoming(worker).filter(|sync| sync.load == load && !sync.is_installing());
+    if let (Err(error), Some(replid)) = (done, sync.map(|sync| sync.replid)) {
+        refuse_sync(worker, replid, error);
+        close_link(worker);
     }
-}
-
-/// Verifies the RDB file of a full sync and replaces the dataset with it, adopting the primary's
-/// `replid` and `offset`. Then keeps the file as the AOF base or as `dbfilename`.
-async fn load_received(
-    worker: &WorkerHandle,
-    load_guard: &load::LoadGuard,
-    path: &Path,
-    replid: Replid,
-    offset: u64,
-) -> Result<(), PersistenceError> {
-    let file = load::open(worker, path).await?;
-    // Verify the whole file before flushing the old data.
-    load::read_file(worker, &file, load_guard, false, true).await?;
-    // A snapshot taken before the new data is installed would be empty but carry the old
-    // replication offset.
-    snapshot::interrupt(worker).await;
-    let result = replace_data(worker, load_guard, &file, replid, offset).await;
-    if result.is_ok() {
-        stored::keep_received(worker, path).await;
-    }
-    snapshot::release(worker);
-    result
-}
-
-fn log_payload_start(bulk: &BulkReader, sink: &Sink) {
-    let is_parsed = matches!(sink, Sink::Workers(_));
-    let to = if is_parsed { "parser" } else { "disk" };
-    match bulk.announced_bytes() {
-        Some(bytes) => {
-            crate::notice!("MASTER <-> REPLICA sync: receiving {bytes} bytes from master to {to}")
-        }
-        None => crate::notice!(
-            "MASTER <-> REPLICA sync: receiving streamed RDB from master with EOF to {to}"
-        ),
-    }
-    if is_parsed {
-        crate::notice!("MASTER <-> REPLICA sync: Loading DB in memory");
-    }
-}
-
-/// Flushes the databases and loads the already verified RDB file of a full sync, adopting the
-/// primary's `replid` and `offset`. After a failure the old data is gone.
-async fn replace_data(
-    worker: &WorkerHandle,
-    load_guard: &load::LoadGuard,
-    file: &Arc<std::fs::File>,
-    replid: Replid,
-    offset: u64,
-) -> Result<(), PersistenceError> {
-    /// How long clients are paused while a replica loads a full sync, before they get LOADING
-    /// errors instead. A small dataset loads within this time.
-    const PATIENCE_MS: u64 = 50;
-    crate::notice!("MASTER <-> REPLICA sync: Flushing old data");
-    crate::notice!("MASTER <-> REPLICA sync: Loading DB in memory");
-    let until_ms = ringfort_net::clock::monotonic_us() / 1000 + PATIENCE_MS;
-    let hold = move |worker: &mut Worker| {
-        pause::start(worker, PauseBy::Loading, until_ms, PauseMode::Write);
-    };
-    on_all_workers(worker, hold).await;
-    let shared = Arc::clone(&worker.borrow().node().shared);
-    let now_s = worker.borrow().server().now().wall_ms / 1000;
-    let bytes = file.metadata().map_or(0, |metadata| metadata.len());
-    shared.persistence.loading.begin(Loading::REFUSING, bytes, now_s);
-    shared.persistence.update_loading();
-    shared.history.is_whole.store(false, Relaxed);
-    load::empty_data(worker).await;
-    match load::read_file(worker, file, load_guard, false, false).await {
-        Ok((position, _)) => {
-            take_over(worker, load_guard, Duplicates::KeepLast, position, replid, offset).await
-        }
-        Err(error) => {
-            // The old data is gone, so a partial resynchronization must not be attempted.
-            shared.history.identity().replace(crate::random::replid());
-            shared.persistence.append_only.close();
-            Err(error)
-        }
-    }
-}
-
-/// Installs the data loaded in a full sync and adopts the primary's replication ID and offset. Also
-/// closes the AOF and disconnects this node's own replicas.
-async fn take_over(
-    worker: &WorkerHandle,
-    load_guard: &load::LoadGuard,
-    duplicates: Duplicates,
-    position: StreamPosition,
-    replid: Replid,
-    offset: u64,
-) -> Result<(), PersistenceError> {
-    load::commit(worker, load_guard, duplicates, |worker| {
-        let shared = Arc::clone(&worker.node().shared);
-        shared.history.identity().replace(replid);
-        shared.persistence.append_only.close();
-        shared.history.log.start(offset);
-        shared.history.is_whole.store(true, Relaxed);
-        shared.history.has_evicted.store(false, Relaxed);
-        worker.node_mut().stream_database = position.database.unwrap_or(0) as usize;
-        worker.post_all(close_replicas);
-    })
-    .await
 }

@@ -19,57 +19,43 @@
 //! its connection remains, without a socket. Input that was received but not started, including a
 //! partial transaction, is dropped and requested again by the next link.
 
+mod buffer;
+mod connect;
 pub mod errors;
-pub mod receive;
+pub mod incoming;
+mod install;
 pub mod refused;
 pub mod replay;
 pub mod stream;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
-use ringfort_core::clients::session::Session;
 use ringfort_core::propagation::commands::write_command;
-use ringfort_net::Stream;
-use ringfort_replication::handshake::{
-    Handshake, HandshakeError, HandshakeOutcome, ReplicaHandshakeConfig as HandshakeConfig,
-    SyncRequest,
-};
 use ringfort_replication::identity::Replid;
-use ringfort_server::calls::Answer;
-use ringfort_server::conditions::{until, until_on};
-use ringfort_server::outgoing::{self, Backoff};
-use ringfort_server::tasks::{call_on, on_worker, sleep_ms};
+use ringfort_server::conditions::until_on;
+use ringfort_server::outgoing::Backoff;
+use ringfort_server::tasks::on_worker;
 use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait};
 
-use crate::data::persistence::Loading;
 use crate::data::persistence::append_only::replies::await_sync;
-use crate::data::persistence::load::Loader;
-use crate::data::replication::link::errors::break_link_after_error;
-use crate::data::replication::link::receive::{begin_receive, fail_sync, receive_snapshot};
 use crate::data::replication::publish::log_grew;
 use crate::data::replication::role::update_stale;
-use crate::data::replication::serve::close_replicas;
 use crate::data::shared::Shared;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
-use receive::{Receive, Sink};
-use replay::FileReplayState;
+use connect::{PendingHandshake, advance_handshake, current};
+use errors::break_link_after_error;
+use incoming::{SyncReport, abort_sync, incoming, receive_sync};
+use replay::ReplayState;
 
-/// The version announced to the primary: the newest release whose RDB format this node reads.
-/// Valkey checks it, and so does Ringfort ([`super::serve::READS_FIELD_TIMES`]). Given an older
-/// version, Valkey would abort a snapshot at the first newer type, without telling the replica why.
-const ANNOUNCED_VERSION: &str = "9.2.0";
-
+pub use connect::{backoff, follow};
 pub use errors::StreamErrors;
+pub use incoming::{IncomingSync, cancel_sync};
 pub use replay::Replay;
 pub use stream::validate_stored;
 
-/// Creates the backoff between attempts to connect to the primary, from 1 to 30 seconds. It grows
-/// after each attempt that fails because of invalid data from the primary.
-pub fn backoff() -> Backoff {
-    Backoff::new(1000, 30_000)
-}
+/// Tells a Ringfort primary not to wait for this node to resume its sync.
+const CANCEL: [&str; 3] = ["REPLCONF", "ringfort-cancel", "1"];
 
 /// The primary that this node replicates from. Kept on worker 0.
 #[derive(Clone, Debug)]
@@ -98,8 +84,8 @@ pub struct LinkReport {
     pub state: LinkState,
     /// When the link to the primary went down, in monotonic milliseconds.
     pub down_since_ms: u64,
-    pub sync_total_bytes: u64,
-    pub sync_read_bytes: u64,
+    /// The full sync in progress, which may outlast a link.
+    pub sync: Option<SyncReport>,
     /// The last error that the primary caused on the replication link, or an empty string.
     pub last_fault: String,
     /// The replication ID of a primary whose data this node cannot load; see [`refused`].
@@ -173,17 +159,26 @@ pub struct PrimaryLink {
     /// The socket to the primary is closed. The connection is removed once its started commands
     /// have been applied.
     closing: bool,
+    /// The link sends its output before it closes.
+    has_farewell: bool,
     sent_ms: u64,
     last_io_ms: u64,
+    /// The start of the log, if it has overtaken the snapshot on the second connection.
+    early_log: Vec<u8>,
     /// Bytes waiting to be sent to the primary.
     output: Vec<u8>,
-    /// Set if this link replays an AOF instead of a primary's stream.
-    file: Option<FileReplayState>,
+    /// Set if this link replays commands instead of receiving them.
+    replay: Option<ReplayState>,
 }
 
 enum LinkPhase {
-    Handshake(Box<Handshake>),
-    Receive(Box<Receive>),
+    Handshake(Box<PendingHandshake>),
+    /// The input is an RDB with a length or an end mark.
+    Snapshot,
+    /// The input is an interleaved sync.
+    Interleaved,
+    /// The input is the log, while a second connection receives the RDB.
+    Buffering,
     /// The snapshot received in a full sync is being installed. Further input from the primary
     /// waits.
     Finishing,
@@ -205,10 +200,12 @@ impl PrimaryLink {
             has_skipped: false,
             held: false,
             closing: false,
+            has_farewell: false,
             sent_ms: now_ms,
             last_io_ms: now_ms,
+            early_log: Vec::new(),
             output: Vec::new(),
-            file: None,
+            replay: None,
         }
     }
 
@@ -220,23 +217,16 @@ impl PrimaryLink {
         self.held || !self.is_streaming()
     }
 
-    /// Returns whether the RDB of a full sync is arriving from the primary faster than it can be
-    /// loaded or written to disk.
-    pub fn is_ahead(&self) -> bool {
-        match &self.phase {
-            LinkPhase::Receive(receive) => receive.is_ahead(),
-            _ => false,
-        }
+    fn feeds_sync(&self) -> bool {
+        matches!(self.phase, LinkPhase::Snapshot | LinkPhase::Interleaved | LinkPhase::Buffering)
     }
 
-    fn loader(&mut self) -> Option<&mut Loader> {
-        match &mut self.phase {
-            LinkPhase::Receive(receive) => match &mut receive.sink {
-                Sink::Workers(loader) => Some(loader),
-                Sink::File { .. } => None,
-            },
-            _ => None,
-        }
+    fn send(&mut self, words: &[&str]) {
+        write_command(&mut self.output, words.iter().map(|word| word.as_bytes()));
+    }
+
+    fn confirm(&mut self, position: u64) {
+        self.send(&["REPLCONF", "ringfort-received", &position.to_string()]);
     }
 }
 
@@ -265,46 +255,6 @@ pub async fn hold(worker: &WorkerHandle) {
     until_on(worker, 0, link_is_drained).await;
 }
 
-/// Keeps a link to the primary until `attempt` is superseded. Runs on worker 0. A lost link is
-/// reconnected immediately, before the backlog is overwritten. After a failed attempt, or an error
-/// caused by the primary, it waits first ([`backoff`]).
-pub async fn follow(worker: WorkerHandle, attempt: u64) {
-    loop {
-        // The previous link's snapshot must be installed before a new link receives anything.
-        until(&worker, |worker| !worker.node().replication.finishing_sync).await;
-        refused::wait_for_new_replid(&worker, attempt).await;
-        let Some(following) = current(&worker, attempt) else { return };
-        let ended = connect_once(&worker, &following).await;
-        if let Some(ended) = ended {
-            ended.await;
-        }
-        let Some(following) = current(&worker, attempt) else { return };
-        set_state(&worker.borrow().node().shared, LinkState::Connect);
-        if !following.linked || following.at_fault {
-            sleep_ms(&worker, following.backoff.pause_ms()).await;
-        }
-        let mut borrowed = worker.borrow_mut();
-        let following = &mut borrowed.node_mut().replication.following;
-        // The primary may have changed meanwhile.
-        if let Some(following) = following.as_mut().filter(|now| now.attempt == attempt) {
-            following.linked = false;
-            if std::mem::take(&mut following.at_fault) {
-                following.backoff.failed();
-            }
-        }
-    }
-}
-
-fn current(worker: &WorkerHandle, attempt: u64) -> Option<Following> {
-    worker
-        .borrow()
-        .node()
-        .replication
-        .following
-        .clone()
-        .filter(|following| following.attempt == attempt)
-}
-
 fn set_state(shared: &Shared, state: LinkState) {
     let mut link = shared.replication.link();
     let was_up = link.is_up();
@@ -316,84 +266,8 @@ fn set_state(shared: &Shared, state: LinkState) {
     update_stale(shared, state == LinkState::Connected);
 }
 
-/// Connects to the primary and starts the handshake. Returns a future that completes when the link
-/// ends, or `None` if no link was made.
-async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<Answer> {
-    let config = worker.borrow().node().config.clone();
-    set_state(&worker.borrow().node().shared, LinkState::Connecting);
-    crate::notice!("Connecting to MASTER {}:{}", following.host, following.port);
-    crate::notice!("MASTER <-> REPLICA sync started");
-    let timeout = Duration::from_secs(config.replication.repl_timeout_seconds.into());
-    let source = config.network.bind_source_addr.to_string().parse().ok();
-    let is_tls = config.tls.tls_replication;
-    let socket = match outgoing::open(
-        worker,
-        &following.host,
-        following.port,
-        is_tls,
-        source,
-        timeout,
-    )
-    .await
-    {
-        Ok(socket) => socket,
-        Err(error) => {
-            crate::warning!(
-                "Error condition on socket for SYNC: {}",
-                ringfort_server::os_error_text(&error)
-            );
-            return None;
-        }
-    };
-    let control = worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
-    let cluster_node_id = match control {
-        Some(control) => {
-            Some(call_on(worker, control, |control| control.my_id()).await.to_string())
-        }
-        None => None,
-    };
-    current(worker, following.attempt)?;
-    let mut worker = worker.borrow_mut();
-    let shared = Arc::clone(&worker.node().shared);
-    set_state(&shared, LinkState::Handshake);
-    let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
-    crate::notice!("Trying a partial resynchronization (request {replid}:{}).", offset + 1);
-    let settings = &config.replication;
-    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    let announced_port = match settings.replica_announce_port {
-        0 => config.port_or_other(is_tls),
-        port => port,
-    };
-    let handshake = Handshake::new(HandshakeConfig {
-        user: text(&settings.masteruser.to_string()),
-        password: settings.masterauth.as_option().map(<[u8]>::to_vec),
-        listening_port: announced_port,
-        announce_ip: text(&settings.replica_announce_ip.to_string()),
-        version: ANNOUNCED_VERSION,
-        cluster_node_id,
-        ask: SyncRequest::Continue { replid, offset },
-        failover: following.failover,
-    });
-    let (ended, answer) = worker.server_mut().calls_mut().expect();
-    attach_link(&mut worker, socket, handshake, ended);
-    Some(answer)
-}
-
-fn attach_link(worker: &mut Worker, socket: Stream, handshake: Handshake, ended: u64) {
-    let mut session = Session::own();
-    session.caller.is_primary = true;
-    let phase = LinkPhase::Handshake(Box::new(handshake));
-    let link = PrimaryLink::new(phase, ended, worker.server().now().mono_ms());
-    let (index, mut connection) =
-        worker.server_mut().attach_own(socket, session, ConnectionKind::Link(Box::new(link)));
-    worker.node_mut().replication.link_index = Some(index);
-    advance_handshake(worker, index, &mut connection, &[]);
-    worker.server_mut().insert_connection(index, connection);
-    worker.server_mut().list_dirty(index);
-}
-
 pub fn note_link_input(worker: &mut Worker, connection: &mut Connection, bytes: usize) {
-    if connection.kind().link().is_some_and(PrimaryLink::is_file) {
+    if connection.kind().link().is_some_and(PrimaryLink::is_replay) {
         return;
     }
     let now_ms = worker.server().now().mono_ms();
@@ -408,102 +282,58 @@ pub fn note_link_input(worker: &mut Worker, connection: &mut Connection, bytes: 
     }
 }
 
-/// Processes handshake and snapshot bytes from the primary. Returns how many bytes at the end
-/// of `data` belong to the command stream.
+/// Processes handshake and full sync bytes from the primary. Returns how many bytes at the end of
+/// `data` belong to the command stream.
 pub fn receive_from_primary(
     worker: &mut Worker,
     index: ConnectionId,
     connection: &mut Connection,
-    data: &[u8],
+    mut data: &[u8],
 ) -> usize {
-    let mut rest = data;
-    loop {
-        let Some(link) = connection.kind_mut().link_mut() else { return 0 };
-        if link.closing {
-            return 0;
-        }
-        let used = match &mut link.phase {
-            LinkPhase::Stream | LinkPhase::Finishing => return rest.len(),
-            LinkPhase::Handshake(_) => advance_handshake(worker, index, connection, rest),
-            LinkPhase::Receive(_) => receive_snapshot(worker, index, connection, rest),
-        };
-        match used {
-            Some(used) => rest = &rest[used..],
-            None => {
-                connection.close_after_reply();
-                worker.server_mut().mark_dirty(index, connection);
-                return 0;
+    while let Some(link) = connection.kind_mut().link_mut().filter(|link| !link.closing)
+        && !data.is_empty()
+    {
+        let used = match link.phase {
+            LinkPhase::Stream | LinkPhase::Finishing => return data.len(),
+            LinkPhase::Handshake(_) => advance_handshake(worker, index, connection, data),
+            LinkPhase::Buffering if incoming(worker).is_none() => {
+                link.early_log.extend_from_slice(data);
+                Some(data.len())
             }
-        }
+            LinkPhase::Buffering => receive_sync(worker, true, data),
+            LinkPhase::Snapshot | LinkPhase::Interleaved => receive_snapshot(worker, link, data),
+        };
         worker.server_mut().mark_dirty(index, connection);
-        if rest.is_empty() {
-            return 0;
-        }
+        let Some(used) = used else {
+            connection.close_after_reply();
+            break;
+        };
+        data = &data[used..];
     }
+    0
 }
 
-/// Feeds `data` to the replication handshake with the primary and queues its next requests.
-/// Once that completes, starts applying the stream or receiving a full sync. Returns the number
-/// of bytes consumed, or `None` on failure.
-fn advance_handshake(
-    worker: &mut Worker,
-    index: ConnectionId,
-    connection: &mut Connection,
-    data: &[u8],
-) -> Option<usize> {
-    let link = connection.kind_mut().link_mut()?;
-    let LinkPhase::Handshake(handshake) = &mut link.phase else { return Some(0) };
-    let used = match handshake.receive(data) {
-        Ok(used) => used,
-        Err(error) => {
-            if matches!(error, HandshakeError::FailoverRefused(_)) {
-                super::failover::answered(worker, false);
-            }
-            crate::warning!("{error}");
-            worker.node().shared.replication.link().last_fault = error.to_string();
-            return None;
-        }
-    };
-    while let Some(bytes) = handshake.poll_send() {
-        link.output.extend_from_slice(&bytes);
+fn receive_snapshot(worker: &mut Worker, link: &mut PrimaryLink, data: &[u8]) -> Option<usize> {
+    let used = receive_sync(worker, false, data);
+    if used.is_none() && matches!(link.phase, LinkPhase::Interleaved) {
+        link.send(&CANCEL);
     }
-    let outcome = handshake.poll_outcome();
-    if outcome.is_some()
-        && let Some(following) = &mut worker.node_mut().replication.following
-        && std::mem::take(&mut following.failover)
-    {
-        super::failover::answered(worker, true);
+    let sync = incoming(worker)?;
+    if matches!(link.phase, LinkPhase::Snapshot) && sync.is_installing() {
+        link.phase = LinkPhase::Finishing;
     }
-    let shared = Arc::clone(&worker.node().shared);
-    match outcome {
-        None => {}
-        Some(HandshakeOutcome::Continue { replid }) => {
-            crate::notice!("Successful partial resynchronization with master.");
-            if !shared.history.log.is_active() {
-                shared.history.log.start(shared.history.log.end());
-            }
-            let end = shared.history.log.end();
-            shared.history.is_whole.store(true, Relaxed);
-            if let Some(replid) = replid
-                && shared.history.identity().adopt(replid, end)
-            {
-                crate::notice!("Master replication ID changed to {replid}");
-                worker.post_all(close_replicas);
-            }
-            crate::notice!("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.");
-            become_streaming(worker, index, connection);
-        }
-        // A primary without PSYNC has no replication ID either.
-        Some(HandshakeOutcome::Sync) => {
-            crate::notice!("Master does not support PSYNC. Retrying with SYNC...");
-            begin_receive(worker, connection, crate::random::replid(), 0)?;
-        }
-        Some(HandshakeOutcome::FullResync { replid, offset }) => {
-            crate::notice!("Full resync from master: {replid}:{offset}");
-            begin_receive(worker, connection, replid, offset)?;
-        }
-    }
-    Some(used)
+    sync.poll_confirmation(false).into_iter().for_each(|position| link.confirm(position));
+    used
+}
+
+/// Returns the database that the primary's stream has selected, or an error if this node lacks it.
+fn stream_database(worker: &Worker) -> Result<usize, String> {
+    let (database, databases) = (worker.node().stream_database, worker.settings().databases);
+    (database < databases).then_some(database).ok_or_else(|| {
+        format!(
+            "its stream has selected database {database}, but this node has {databases} databases"
+        )
+    })
 }
 
 fn become_streaming(worker: &mut Worker, index: ConnectionId, connection: &mut Connection) {
@@ -519,14 +349,9 @@ fn become_streaming(worker: &mut Worker, index: ConnectionId, connection: &mut C
         following.linked = true;
     }
     set_state(&worker.node().shared, LinkState::Connected);
-    let (database, databases) = (worker.node().stream_database, worker.settings().databases);
-    if database < databases {
-        connection.session_mut().database = database;
-    } else {
-        let fault = format!(
-            "its stream has selected database {database}, but this node has {databases} databases"
-        );
-        break_link(worker, index, connection, &fault);
+    match stream_database(worker) {
+        Ok(database) => connection.session_mut().database = database,
+        Err(fault) => break_link(worker, index, connection, &fault),
     }
 }
 
@@ -551,7 +376,7 @@ pub fn note_begun(connection: &mut Connection, bytes: &[u8]) {
         return link.note_run(bytes.len());
     }
     link.unapplied.extend_from_slice(bytes);
-    if std::mem::take(&mut link.ack_asked) {
+    if std::mem::take(&mut link.ack_asked) && !link.is_replay() {
         link.ack_asked_at = Some(link.whole_bytes);
     }
     link.begun_bytes += bytes.len() as u64;
@@ -611,7 +436,7 @@ pub fn acknowledge_sync(worker: &mut Worker) {
 }
 
 /// Closes the link to the primary, and logs `reason`, because its stream cannot be applied. The
-/// data and the replication offset stay unchanged. If the link replays an AOF, stops the replay
+/// data and the replication offset stay unchanged. If the link is a replay, stops that
 /// instead.
 pub fn break_link(
     worker: &mut Worker,
@@ -619,9 +444,18 @@ pub fn break_link(
     connection: &mut Connection,
     reason: &str,
 ) {
-    if connection.kind_mut().link_mut().is_some_and(|link| link.refuse_file(reason)) {
+    if connection.kind_mut().link_mut().is_some_and(|link| link.refuse_replay(reason)) {
         return;
     }
+    note_broken_stream(worker, reason);
+    if let Some(link) = connection.kind_mut().link_mut() {
+        link.held = true;
+    }
+    connection.close_after_reply();
+    worker.server_mut().mark_dirty(index, connection);
+}
+
+fn note_broken_stream(worker: &mut Worker, reason: &str) {
     crate::warning!(
         "== CRITICAL == This replica cannot follow its master's replication stream: {reason}"
     );
@@ -631,11 +465,6 @@ pub fn break_link(
     if let Some(following) = &mut worker.node_mut().replication.following {
         following.at_fault = true;
     }
-    if let Some(link) = connection.kind_mut().link_mut() {
-        link.held = true;
-    }
-    connection.close_after_reply();
-    worker.server_mut().mark_dirty(index, connection);
 }
 
 /// Returns whether a connection can be removed now. If it is the link to the primary and one of
@@ -659,25 +488,59 @@ pub fn may_close_link(
     false
 }
 
-/// Cleans up after the connection to the primary has closed: logs the applied commands, fails
-/// an unfinished full sync, marks the link as down and wakes the task that reconnects.
+/// Cleans up after the connection to the primary has closed: logs the applied commands, suspends or
+/// fails an unfinished full sync, marks the link as down and wakes the task that reconnects.
 pub fn forget_link(worker: &mut Worker, connection: &mut Connection) {
     settle_link(worker, connection);
     let Some(link) = connection.kind_mut().take_link() else { return };
     connection.session_mut().transaction = None;
-    if link.is_file() {
+    if link.is_replay() {
         return;
     }
-    worker.node_mut().replication.link_index = None;
-    if let LinkPhase::Receive(receive) = &link.phase
-        && worker.node().shared.persistence.loading.mode.load(Relaxed) != Loading::NO
-    {
-        let fault = "the link to the primary was lost during the snapshot transfer";
-        fail_sync(worker, receive.load_guard.number, fault);
+    if worker.node().replication.link_index != Some(connection.index()) {
+        return forget_channel(worker, connection.index());
     }
+    worker.node_mut().replication.link_index = None;
+    incoming::link_lost(worker);
+    close_channel(worker);
     crate::warning!("Connection with master lost.");
     set_state(&worker.node().shared, LinkState::Connect);
     worker.server_mut().calls_mut().finish(link.ended, ());
+}
+
+/// Handles the end of the second connection. That is expected once the RDB has arrived.
+fn forget_channel(worker: &mut Worker, index: ConnectionId) {
+    let was_current = worker.node_mut().replication.channel_index.take_if(|it| *it == index);
+    if was_current.is_some() && !incoming(worker).is_some_and(|sync| sync.is_installing()) {
+        abort_sync(worker, "the connection for the snapshot was lost");
+        close_link(worker);
+    }
+}
+
+/// Closes the second connection, unless it is being served now.
+fn close_channel(worker: &mut Worker) {
+    if let Some(index) = worker.node().replication.channel_index
+        && worker.server_mut().connection(index).is_some()
+    {
+        worker.node_mut().replication.channel_index = None;
+        worker.close_connection(index);
+    }
+}
+
+/// Returns the main connection's link, unless it is being served now.
+fn main_link(worker: &mut Worker) -> Option<&mut PrimaryLink> {
+    let index = worker.node().replication.link_index?;
+    worker.server_mut().connection(index)?.kind_mut().link_mut()
+}
+
+/// Has an interleaved link tell the primary that its sync is cancelled, before it closes.
+fn send_cancel(worker: &mut Worker) {
+    if let Some(link) =
+        main_link(worker).filter(|link| matches!(link.phase, LinkPhase::Interleaved))
+    {
+        link.send(&CANCEL);
+        link.has_farewell = true;
+    }
 }
 
 pub fn begin_hold(worker: &mut Worker) {
@@ -694,6 +557,9 @@ pub fn end_hold(worker: &mut Worker) {
 }
 
 fn link_is_drained(worker: &mut Worker) -> bool {
+    if incoming(worker).is_some_and(|sync| sync.is_replaying()) {
+        return false;
+    }
     let Some(index) = worker.node().replication.link_index else { return true };
     let Some(mut connection) = worker.server_mut().take_connection(index) else { return true };
     let drained = is_drained(&connection);
@@ -707,7 +573,12 @@ fn link_is_drained(worker: &mut Worker) -> bool {
 /// Starts closing the link to the primary, if there is one. It has ended once
 /// [`has_link`] returns false.
 pub fn close_link(worker: &mut Worker) {
-    if let Some(index) = worker.node().replication.link_index {
+    let Some(index) = worker.node().replication.link_index else { return };
+    let Some(connection) = worker.server_mut().connection(index) else { return };
+    if connection.kind().link().is_some_and(|link| link.has_farewell) {
+        connection.close_after_reply();
+        worker.server_mut().list_dirty(index);
+    } else {
         worker.close_connection(index);
     }
 }
@@ -719,34 +590,53 @@ pub fn has_link(worker: &Worker) -> bool {
 /// Periodically sends acknowledgements or keepalives to the primary, and closes a link that has
 /// timed out.
 pub fn watch_link(worker: &mut Worker) {
+    let timeout_ms = u64::from(worker.node().config.replication.repl_timeout_seconds) * 1000;
+    incoming::watch_suspended(worker, timeout_ms);
+    let replication = &worker.node().replication;
+    for index in [replication.channel_index, replication.link_index].into_iter().flatten() {
+        let Some(mut connection) = worker.server_mut().take_connection(index) else { continue };
+        let is_alive = watch_connection(worker, &mut connection, timeout_ms);
+        worker.server_mut().mark_dirty(index, &mut connection);
+        worker.server_mut().put_connection(index, connection);
+        if !is_alive {
+            crate::warning!("MASTER timeout: no data nor PING received...");
+            worker.close_connection(index);
+        }
+    }
+}
+
+/// Returns false if the connection has timed out.
+fn watch_connection(worker: &mut Worker, connection: &mut Connection, timeout_ms: u64) -> bool {
     const ACK_MS: u64 = 1000;
     const UNAPPLIED_BYTES_KEPT: usize = 64 << 10;
-    let shared = Arc::clone(&worker.node().shared);
-    let now_ms = worker.server().now().mono_ms();
-    let timeout_ms = u64::from(worker.node().config.replication.repl_timeout_seconds) * 1000;
-    let Some(index) = worker.node().replication.link_index else { return };
-    let Some(connection) = worker.server_mut().connection(index) else { return };
-    let Some(link) = connection.kind_mut().link_mut() else { return };
-    if link.closing {
-        return;
-    }
+    let (now_ms, is_paused) = (worker.server().now().mono_ms(), connection.is_receiving_paused());
+    let is_main = worker.node().replication.link_index == Some(connection.index());
+    let Some(link) = connection.kind_mut().link_mut().filter(|it| !it.closing) else { return true };
     // The buffer counts against `maxmemory`, so it must not stay as large as the largest burst.
     link.unapplied.shrink_to(UNAPPLIED_BYTES_KEPT.max(2 * link.unapplied.len()));
-    let is_finishing = matches!(link.phase, LinkPhase::Finishing);
-    if !is_finishing && now_ms.saturating_sub(link.last_io_ms) > timeout_ms {
-        crate::warning!("MASTER timeout: no data nor PING received...");
-        worker.close_connection(index);
-        return;
+    let is_installing = incoming(worker).is_some_and(|sync| sync.is_installing());
+    // The other connection's timeout covers a main connection that waits for it.
+    let is_excused = matches!(link.phase, LinkPhase::Finishing)
+        || is_installing && is_paused
+        || is_main && !is_installing && worker.node().replication.channel_index.is_some();
+    if is_excused {
+        link.last_io_ms = now_ms;
     }
     if now_ms.saturating_sub(link.sent_ms) >= ACK_MS {
         link.sent_ms = now_ms;
         match link.phase {
             LinkPhase::Handshake(_) => {}
-            LinkPhase::Receive(_) | LinkPhase::Finishing => link.output.push(b'\n'),
-            LinkPhase::Stream => push_ack(&mut link.output, &shared),
+            LinkPhase::Snapshot | LinkPhase::Buffering | LinkPhase::Finishing => {
+                link.output.push(b'\n');
+            }
+            LinkPhase::Interleaved => {
+                let position = incoming(worker).and_then(|sync| sync.poll_confirmation(true));
+                position.into_iter().for_each(|position| link.confirm(position));
+            }
+            LinkPhase::Stream => push_ack(&mut link.output, &worker.node().shared),
         }
-        worker.server_mut().list_dirty(index);
     }
+    now_ms.saturating_sub(link.last_io_ms) <= timeout_ms
 }
 
 /// Appends a REPLCONF ACK to `output`, with the synced offset (FACK) if there is an AOF.

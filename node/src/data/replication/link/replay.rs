@@ -1,5 +1,5 @@
-//! Replays an AOF as if a primary had sent it: in order, without expiring keys, and without
-//! replies.
+//! Replays an AOF, or the log that was buffered during a full sync, as if a primary had sent it: in
+//! order, without expiring keys, and without replies. The buffered log also enters this node's log.
 //!
 //! The replay has its own connection, whose socket is unused: the bytes are fed directly to the
 //! event loop.
@@ -12,26 +12,58 @@ use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait, input};
 
 use crate::data::persistence::{CommandReplay, ReplayError};
-use crate::data::replication::link::errors::break_link_after_error;
-use crate::data::replication::link::{LinkPhase, PrimaryLink};
+use crate::data::replication::link::{LinkPhase, PrimaryLink, settle_link};
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 pub struct Replay {
     worker: WorkerHandle,
     index: ConnectionId,
     generation: u32,
-    /// The unused end of the socket pair behind the connection that replays an AOF. It keeps that
+    /// The unused end of the socket pair behind the connection. It keeps that
     /// connection open.
     _peer: UnixStream,
 }
 
-/// The additional state of a link that replays an AOF.
-#[derive(Debug, Default)]
-pub(super) struct FileReplayState {
+/// The additional state of a link that replays commands.
+#[derive(Debug)]
+pub(super) struct ReplayState {
+    is_file: bool,
     refused: Option<String>,
 }
 
 impl Replay {
+    /// Starts replaying the primary's log from the end of this node's log.
+    pub(super) fn of_log(worker: &WorkerHandle, database: usize) -> std::io::Result<Replay> {
+        Replay::open(worker, false, database)
+    }
+
+    fn open(worker: &WorkerHandle, is_file: bool, database: usize) -> std::io::Result<Replay> {
+        let (socket, peer) = UnixStream::pair()?;
+        let mut borrowed = worker.borrow_mut();
+        let mut session = Session::own();
+        session.caller.is_primary = true;
+        session.database = database;
+        let mut link = PrimaryLink::new(LinkPhase::Stream, 0, borrowed.server().now().mono_ms());
+        link.replay = Some(ReplayState { is_file, refused: None });
+        let server = borrowed.server_mut();
+        let (index, connection) =
+            server.attach_own(socket.into(), session, ConnectionKind::Link(Box::new(link)));
+        server.insert_connection(index, connection);
+        let generation = server.generation(index);
+        Ok(Replay { worker: Rc::clone(worker), index, generation, _peer: peer })
+    }
+
+    /// Ends a replay of the log. Returns the bytes that were passed to it but are not in this node's
+    /// log: an incomplete command or transaction.
+    pub(super) fn into_unapplied(self) -> Vec<u8> {
+        let bytes = self.with_connection(|_, connection| {
+            let link = connection.kind().link().expect("the connection was created as a link");
+            [&link.unapplied[..], connection.input()].concat()
+        });
+        self.end();
+        bytes
+    }
+
     fn with_connection<T>(&self, work: impl FnOnce(&mut Worker, &mut Connection) -> T) -> T {
         let mut worker = self.worker.borrow_mut();
         let is_open = worker.server_mut().connection_of(self.index, self.generation).is_some();
@@ -45,18 +77,7 @@ impl Replay {
 
 impl CommandReplay for Replay {
     fn begin(worker: &WorkerHandle) -> std::io::Result<Replay> {
-        let (socket, peer) = UnixStream::pair()?;
-        let mut borrowed = worker.borrow_mut();
-        let mut session = Session::own();
-        session.caller.is_primary = true;
-        let mut link = PrimaryLink::new(LinkPhase::Stream, 0, borrowed.server().now().mono_ms());
-        link.file = Some(FileReplayState::default());
-        let server = borrowed.server_mut();
-        let (index, connection) =
-            server.attach_own(socket.into(), session, ConnectionKind::Link(Box::new(link)));
-        server.insert_connection(index, connection);
-        let generation = server.generation(index);
-        Ok(Replay { worker: Rc::clone(worker), index, generation, _peer: peer })
+        Replay::open(worker, true, 0)
     }
 
     async fn run(&mut self, bytes: &[u8]) -> Result<(), ReplayError> {
@@ -69,12 +90,12 @@ impl CommandReplay for Replay {
             }
             let is_through = self.with_connection(|worker, connection| {
                 if connection.wait() == Wait::None {
-                    break_link_after_error(worker, connection);
+                    settle_link(worker, connection);
                 }
                 let link =
                     connection.kind_mut().link_mut().expect("the connection was created as a link");
                 let run_bytes = link.whole_bytes;
-                match link.file.as_mut().and_then(|file| file.refused.take()) {
+                match link.replay.as_mut().and_then(|replay| replay.refused.take()) {
                     Some(reason) => Err(ReplayError { reason, run_bytes }),
                     None => Ok(connection.wait() == Wait::None),
                 }
@@ -93,7 +114,12 @@ impl CommandReplay for Replay {
 impl PrimaryLink {
     /// Returns whether this link replays an AOF.
     pub fn is_file(&self) -> bool {
-        self.file.is_some()
+        self.replay.as_ref().is_some_and(|replay| replay.is_file)
+    }
+
+    /// Returns whether this link replays commands instead of receiving them.
+    pub fn is_replay(&self) -> bool {
+        self.replay.is_some()
     }
 
     /// Records that `bytes` more bytes of the AOF have been replayed. They are neither appended to
@@ -103,10 +129,10 @@ impl PrimaryLink {
         self.ack_asked = false;
     }
 
-    /// Stops an AOF replay with `reason`. Returns false if this link is not a replay.
-    pub(super) fn refuse_file(&mut self, reason: &str) -> bool {
-        let Some(file) = &mut self.file else { return false };
-        file.refused = Some(reason.to_owned());
+    /// Stops a replay with `reason`. Returns false if this link is not a replay.
+    pub(super) fn refuse_replay(&mut self, reason: &str) -> bool {
+        let Some(replay) = &mut self.replay else { return false };
+        replay.refused = Some(reason.to_owned());
         self.held = true;
         true
     }

@@ -1,0 +1,350 @@
+//! Connects this replica to its primary: reconnecting, the handshake, and acting on its outcome.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use ringfort_core::clients::session::Session;
+use ringfort_net::Stream;
+use ringfort_replication::bulk::BulkReader;
+use ringfort_replication::handshake::{
+    Handshake, HandshakeError, HandshakeOutcome, ReplicaCapabilities, ReplicaHandshakeConfig,
+    SyncRequest,
+};
+use ringfort_replication::identity::Replid;
+use ringfort_replication::interleaved::Receiver;
+use ringfort_server::calls::Answer;
+use ringfort_server::conditions::until;
+use ringfort_server::outgoing::{self, Backoff};
+use ringfort_server::tasks::{call_on, sleep_ms};
+use ringfort_server::{ConnectionId, ConnectionKind, Role};
+
+use crate::data::replication::failover;
+use crate::data::replication::link::incoming::{
+    Framing, abort_sync, begin_sync, incoming, link_resumed, receive_sync, resume_receiving,
+};
+use crate::data::replication::link::{
+    Following, LinkPhase, LinkState, PrimaryLink, become_streaming, close_link, main_link, refused,
+    set_state,
+};
+use crate::data::replication::serve::close_replicas;
+use crate::data::worker::{Connection, Worker, WorkerHandle};
+
+/// The version announced to the primary: the newest release whose RDB format this node reads.
+/// Valkey checks it, and so does Ringfort ([`super::super::requests::READS_FIELD_TIMES`]). Given an older
+/// version, Valkey would abort a snapshot at the first newer type, without telling the replica why.
+const ANNOUNCED_VERSION: &str = "9.2.0";
+
+/// Creates the backoff between attempts to connect to the primary, from 1 to 30 seconds. It grows
+/// after each attempt that fails because of invalid data from the primary.
+pub fn backoff() -> Backoff {
+    Backoff::new(1000, 30_000)
+}
+
+/// A handshake, with the start of a reply line whose end has not arrived.
+pub(super) struct PendingHandshake {
+    handshake: Handshake,
+    partial: Vec<u8>,
+    /// The primary has asked for a second connection, and this is one of the two.
+    has_two_channels: bool,
+}
+
+impl PendingHandshake {
+    /// Returns how many bytes of `data` belong to the handshake.
+    fn receive(&mut self, data: &[u8]) -> Result<usize, HandshakeError> {
+        let end = data.iter().position(|byte| *byte == b'\n').map_or(data.len(), |at| at + 1);
+        self.partial.extend_from_slice(&data[..end]);
+        let used = self.handshake.receive(&self.partial)?;
+        self.partial.drain(..used);
+        Ok(end)
+    }
+}
+
+/// Keeps a link to the primary until `attempt` is superseded. Runs on worker 0. A lost link is
+/// reconnected immediately, before the backlog is overwritten. After a failed attempt, or an error
+/// caused by the primary, it waits first ([`backoff`]).
+pub async fn follow(worker: WorkerHandle, attempt: u64) {
+    loop {
+        // Unless the new link resumes the previous one's sync, that must be installed first.
+        until(&worker, |it| incoming(it).is_none_or(|sync| sync.resume_point().is_some())).await;
+        refused::wait_for_new_replid(&worker, attempt).await;
+        let Some(following) = current(&worker, attempt) else { return };
+        let ended = connect_once(&worker, &following).await;
+        if let Some(ended) = ended {
+            ended.await;
+        }
+        let Some(following) = current(&worker, attempt) else { return };
+        set_state(&worker.borrow().node().shared, LinkState::Connect);
+        if !following.linked || following.at_fault {
+            sleep_ms(&worker, following.backoff.pause_ms()).await;
+        }
+        let mut borrowed = worker.borrow_mut();
+        let following = &mut borrowed.node_mut().replication.following;
+        // The primary may have changed meanwhile.
+        if let Some(following) = following.as_mut().filter(|now| now.attempt == attempt) {
+            following.linked = false;
+            if std::mem::take(&mut following.at_fault) {
+                following.backoff.failed();
+            }
+        }
+    }
+}
+
+pub(super) fn current(worker: &WorkerHandle, attempt: u64) -> Option<Following> {
+    worker
+        .borrow()
+        .node()
+        .replication
+        .following
+        .clone()
+        .filter(|following| following.attempt == attempt)
+}
+
+async fn open_socket(worker: &WorkerHandle, following: &Following) -> Option<Stream> {
+    let config = worker.borrow().node().config.clone();
+    let timeout = Duration::from_secs(config.replication.repl_timeout_seconds.into());
+    let source = config.network.bind_source_addr.to_string().parse().ok();
+    let (Following { host, port, .. }, is_tls) = (following, config.tls.tls_replication);
+    let socket = outgoing::open(worker, host, *port, is_tls, source, timeout).await;
+    let text = ringfort_server::os_error_text;
+    socket
+        .map_err(|error| crate::warning!("Error condition on socket for SYNC: {}", text(&error)))
+        .ok()
+}
+
+/// Returns the configuration of a handshake that asks for `ask`, and offers nothing optional.
+fn handshake_config(worker: &Worker, ask: SyncRequest) -> ReplicaHandshakeConfig {
+    let config = &worker.node().config;
+    let settings = &config.replication;
+    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    ReplicaHandshakeConfig {
+        user: text(&settings.masteruser.to_string()),
+        password: settings.masterauth.as_option().map(<[u8]>::to_vec),
+        listening_port: match settings.replica_announce_port {
+            0 => config.port_or_other(config.tls.tls_replication),
+            port => port,
+        },
+        announce_ip: text(&settings.replica_announce_ip.to_string()),
+        version: ANNOUNCED_VERSION,
+        cluster_node_id: None,
+        offers: ReplicaCapabilities::default(),
+        ask,
+        failover: false,
+    }
+}
+
+/// Connects to the primary and starts the handshake. Returns a future that completes when the link
+/// ends, or `None` if no link was made.
+async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<Answer> {
+    set_state(&worker.borrow().node().shared, LinkState::Connecting);
+    crate::notice!("Connecting to MASTER {}:{}", following.host, following.port);
+    crate::notice!("MASTER <-> REPLICA sync started");
+    let socket = open_socket(worker, following).await?;
+    let control = worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
+    let cluster_node_id = match control {
+        Some(control) => {
+            Some(call_on(worker, control, |control| control.my_id()).await.to_string())
+        }
+        None => None,
+    };
+    current(worker, following.attempt)?;
+    let mut worker = worker.borrow_mut();
+    let shared = Arc::clone(&worker.node().shared);
+    let ask = match incoming(&mut worker) {
+        Some(sync) => SyncRequest::Resume(sync.resume_point()?),
+        None => {
+            let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
+            crate::notice!("Trying a partial resynchronization (request {replid}:{}).", offset + 1);
+            SyncRequest::Continue { replid, offset }
+        }
+    };
+    set_state(&shared, LinkState::Handshake);
+    let config = &worker.node().config;
+    let offers = ReplicaCapabilities {
+        interleaved: config.replication.repl_interleaved_sync,
+        rdb_channel_repl: config.replication.repl_rdb_channel,
+        dual_channel: config.valkey.dual_channel_replication,
+        ..ReplicaCapabilities::default()
+    };
+    let (failover, rest) = (following.failover, handshake_config(&worker, ask));
+    let config = ReplicaHandshakeConfig { cluster_node_id, offers, failover, ..rest };
+    let (ended, answer) = worker.server_mut().calls_mut().expect();
+    let index = attach(&mut worker, socket, config, Some(ended));
+    worker.node_mut().replication.link_index = Some(index);
+    Some(answer)
+}
+
+/// Opens the connection for the snapshot, on behalf of the main connection `main` with this
+/// `generation`.
+async fn open_channel(worker: WorkerHandle, main: ConnectionId, generation: u32, ask: SyncRequest) {
+    let Some(following) = worker.borrow().node().replication.following.clone() else { return };
+    let socket = open_socket(&worker, &following).await;
+    let mut worker = worker.borrow_mut();
+    if worker.server_mut().connection_of(main, generation).is_none() {
+        return;
+    }
+    let Some(socket) = socket else { return close_link(&mut worker) };
+    let config = handshake_config(&worker, ask);
+    let index = attach(&mut worker, socket, config, None);
+    worker.node_mut().replication.channel_index = Some(index);
+}
+
+/// Starts a handshake on `socket`. Only the main connection has a wait that its end completes.
+fn attach(
+    worker: &mut Worker,
+    socket: Stream,
+    config: ReplicaHandshakeConfig,
+    ended: Option<u64>,
+) -> ConnectionId {
+    let mut session = Session::own();
+    session.caller.is_primary = true;
+    let mut handshake = Handshake::new(config);
+    let output = handshake.poll_send().unwrap_or_default();
+    let pending =
+        PendingHandshake { handshake, partial: Vec::new(), has_two_channels: ended.is_none() };
+    let (phase, now_ms) =
+        (LinkPhase::Handshake(Box::new(pending)), worker.server().now().mono_ms());
+    let link = PrimaryLink { output, ..PrimaryLink::new(phase, ended.unwrap_or(0), now_ms) };
+    let server = worker.server_mut();
+    let (index, connection) = server.attach_own(socket, session, ConnectionKind::Link(link.into()));
+    server.insert_connection(index, connection);
+    server.list_dirty(index);
+    index
+}
+
+/// Feeds up to one line of `data` to the handshake, queues its next requests, and acts on its
+/// outcome. Returns the number of bytes consumed, or `None` if the connection must close.
+pub(super) fn advance_handshake(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    data: &[u8],
+) -> Option<usize> {
+    let link = connection.kind_mut().link_mut()?;
+    let LinkPhase::Handshake(pending) = &mut link.phase else { return Some(0) };
+    if pending.handshake.awaits().is_none() {
+        crate::warning!("The primary has sent a reply that this replica did not ask for");
+        return None;
+    }
+    let used = pending.receive(data).map_err(|error| note_failure(worker, &error)).ok()?;
+    link.output.extend(pending.handshake.poll_send().unwrap_or_default());
+    let Some(outcome) = pending.handshake.poll_outcome() else { return Some(used) };
+    if let Some(following) = &mut worker.node_mut().replication.following
+        && std::mem::take(&mut following.failover)
+    {
+        failover::answered(worker, true);
+    }
+    let bulk = || Framing::Bulk(BulkReader::new());
+    link.phase = match outcome {
+        // A small snapshot may have been installed already.
+        HandshakeOutcome::Continue { replid } if incoming(worker).is_some() => {
+            incoming(worker).filter(|sync| replid.is_none_or(|it| it == sync.replid()))?;
+            LinkPhase::Buffering
+        }
+        HandshakeOutcome::Continue { replid } => {
+            continue_history(worker, replid);
+            become_streaming(worker, index, connection);
+            return Some(used);
+        }
+        // A primary without PSYNC has no replication ID either.
+        HandshakeOutcome::Sync if !pending.has_two_channels => {
+            crate::notice!("Master does not support PSYNC. Retrying with SYNC...");
+            begin_sync(worker, (crate::random::replid(), 0), bulk(), false)?;
+            LinkPhase::Snapshot
+        }
+        HandshakeOutcome::FullResync { replid, offset } if !pending.has_two_channels => {
+            begin_sync(worker, (replid, offset), bulk(), false)?;
+            LinkPhase::Snapshot
+        }
+        HandshakeOutcome::Interleaved { replid, offset, token } if !pending.has_two_channels => {
+            let framing = Framing::Interleaved(Receiver::new(token, offset));
+            begin_sync(worker, (replid, offset), framing, true)?;
+            reconnect_at_once(worker);
+            LinkPhase::Interleaved
+        }
+        HandshakeOutcome::Resumed(point) => {
+            reconnect_at_once(worker);
+            link_resumed(worker, point)?;
+            LinkPhase::Interleaved
+        }
+        HandshakeOutcome::ResumeRefused => {
+            reconnect_at_once(worker);
+            abort_sync(worker, "the primary cannot resume the transfer");
+            return None;
+        }
+        HandshakeOutcome::SecondChannel(ask) if !pending.has_two_channels => {
+            crate::notice!("MASTER <-> REPLICA sync: Opening a second connection for the snapshot");
+            pending.has_two_channels = true;
+            let (handle, generation) =
+                (worker.server().handle(), worker.server().generation(index));
+            worker.server_mut().spawn(open_channel(handle, index, generation, ask));
+            if ask == SyncRequest::DualChannel {
+                return Some(used);
+            }
+            LinkPhase::Buffering
+        }
+        HandshakeOutcome::FullResync { replid, offset } if is_channel(worker, index) => {
+            begin_sync(worker, (replid, offset), bulk(), true)?;
+            let early = std::mem::take(&mut main_link(worker)?.early_log);
+            receive_sync(worker, true, &early)?;
+            resume_receiving(worker);
+            LinkPhase::Snapshot
+        }
+        HandshakeOutcome::DualChannelSnapshot { replid, offset, client_id } => {
+            begin_sync(worker, (replid, offset), bulk(), true)?;
+            join_main(worker, replid, offset, client_id)?;
+            LinkPhase::Snapshot
+        }
+        _ => {
+            crate::warning!("The primary does not continue the log from the snapshot point");
+            return None;
+        }
+    };
+    Some(used)
+}
+
+fn is_channel(worker: &Worker, index: ConnectionId) -> bool {
+    worker.node().replication.channel_index == Some(index)
+}
+
+fn note_failure(worker: &mut Worker, error: &HandshakeError) {
+    if matches!(error, HandshakeError::FailoverRefused(_)) {
+        failover::answered(worker, false);
+    }
+    crate::warning!("{error}");
+    worker.node().shared.replication.link().last_fault = error.to_string();
+}
+
+/// Skips the backoff after this link, because the primary holds data for this node meanwhile.
+fn reconnect_at_once(worker: &mut Worker) {
+    worker.node_mut().replication.following.iter_mut().for_each(|it| it.linked = true);
+}
+
+/// Has the main connection of a dual-channel sync ask for the log from the snapshot point.
+fn join_main(worker: &mut Worker, replid: Replid, offset: u64, client_id: u64) -> Option<()> {
+    let index = worker.node().replication.link_index?;
+    let link = main_link(worker)?;
+    let LinkPhase::Handshake(pending) = &mut link.phase else { return None };
+    pending.handshake.join(replid, offset, client_id);
+    link.output.extend(pending.handshake.poll_send()?);
+    worker.server_mut().list_dirty(index);
+    Some(())
+}
+
+/// Handles an accepted partial resynchronization. `replid` is the primary's current ID.
+fn continue_history(worker: &mut Worker, replid: Option<Replid>) {
+    crate::notice!("Successful partial resynchronization with master.");
+    let shared = Arc::clone(&worker.node().shared);
+    if !shared.history.log.is_active() {
+        shared.history.log.start(shared.history.log.end());
+    }
+    let end = shared.history.log.end();
+    shared.history.is_whole.store(true, Relaxed);
+    if let Some(replid) = replid
+        && shared.history.identity().adopt(replid, end)
+    {
+        crate::notice!("Master replication ID changed to {replid}");
+        worker.post_all(close_replicas);
+    }
+    crate::notice!("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.");
+}

@@ -1,0 +1,480 @@
+//! Handles REPLCONF, PSYNC and SYNC from this node's replicas, each on the worker of its connection.
+//!
+//! A replica that cannot continue from the backlog gets the first kind of full sync that both ends
+//! support:
+//!
+//! | kind | needs | the log is sent |
+//! | --- | --- | --- |
+//! | [interleaved](super::transfers) | `capa ringfort-interleaved` | with the snapshot |
+//! | [two connections](super::channels) | `capa rdb-channel-repl` or `dual-channel` | on the first connection |
+//! | streamed, with an end mark | `capa eof` | after the first acknowledgement |
+//! | from a file, with a length | the only kind with `repl-diskless-sync no` | after the file |
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64};
+use std::sync::{Arc, Mutex};
+
+use ringfort_cluster::id::NodeId;
+use ringfort_core::clients::session::ReplyMode;
+use ringfort_core::error::Error;
+use ringfort_core::rdb::crc64;
+use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_replication::failover::{PSYNC_REFUSED, may_take_over};
+use ringfort_replication::handshake::{ReplconfOption, parse_replconf};
+use ringfort_replication::identity::{PsyncDecision, PsyncRequest, Replid};
+use ringfort_replication::interleaved::ResumePoint;
+use ringfort_replication::log::Reader;
+use ringfort_replication::rdb::writer;
+use ringfort_server::{ConnectionId, Flow, Role, lock};
+
+use crate::data::cluster::feeds_replicas;
+use crate::data::persistence::snapshot::rdb_version;
+use crate::data::replication::ack::wake_ack_waiters;
+use crate::data::replication::channels::{self, Channel};
+use crate::data::replication::failover::is_failing_over;
+use crate::data::replication::full_sync::start_sync_if_due;
+use crate::data::replication::link::acknowledge;
+use crate::data::replication::payload::{Framing, WaitingReplica, full_resync_line};
+use crate::data::replication::publish::{repeat_open_slots, trim_backlog};
+use crate::data::replication::serve::{add_reader, address_of};
+use crate::data::replication::session::{ReplicaSession, ReplicaStage};
+use crate::data::replication::{Replica, transfers};
+use crate::data::worker::{Connection, Worker};
+
+/// Replicas that announce at least this version can read the RDB format of Valkey 9.
+pub const READS_FIELD_TIMES: [u8; 3] = [9, 0, 0];
+/// Replicas that announce at least this version accept CLUSTER SETSLOT in the stream.
+const READS_OPEN_SLOTS: [u8; 3] = [8, 0, 0];
+/// Replicas that announce at least this version accept the command that names the successor of a
+/// primary that is shutting down.
+const TAKES_SUCCESSORS: [u8; 3] = [9, 0, 0];
+
+/// The maximum bytes of unsent replies, to earlier pipelined commands, that a connection may have
+/// when it becomes a replica.
+const OUTPUT_MAX: usize = 1 << 16;
+
+/// Handles `REPLCONF option value ...`: stores what a replica announces, processes its ACK, or
+/// records a GETACK from the primary.
+pub fn replconf(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    args: &Args,
+) -> Result<(), Error> {
+    if connection.kind().link().is_some() {
+        // GETACK from the primary requests this node's offset.
+        if args.is(1, "getack") {
+            acknowledge(connection);
+        }
+        return Ok(());
+    }
+    let request = parse_replconf(args)?;
+    for option in request.options {
+        match option {
+            ReplconfOption::Ack { offset, fsynced } => {
+                acknowledged(worker, index, connection, offset, fsynced.unwrap_or(0));
+            }
+            ReplconfOption::Received(_) | ReplconfOption::Cancel => {
+                control_transfer(worker, index, connection, option);
+            }
+            _ if connection.kind().is_replica() => {}
+            _ => {
+                if let Some(replica) = connection.kind_mut().announced() {
+                    announce(worker, replica, option)?;
+                }
+            }
+        }
+    }
+    if request.answered {
+        connection.reply().ok();
+    }
+    Ok(())
+}
+
+fn announce(
+    worker: &Worker,
+    replica: &mut ReplicaSession,
+    option: ReplconfOption,
+) -> Result<(), Error> {
+    match option {
+        ReplconfOption::ListeningPort(port) => replica.port = port,
+        ReplconfOption::IpAddress(ip) => replica.announced_ip = Some(ip),
+        ReplconfOption::Capabilities(more) => {
+            replica.capabilities = replica.capabilities.with(more)
+        }
+        ReplconfOption::Version(version) => replica.version = version,
+        ReplconfOption::ClusterNodeId(id) => replica.member = NodeId::parse(&id),
+        ReplconfOption::RdbOnly(only) => replica.rdb_only = only,
+        ReplconfOption::RdbFilter { .. } => replica.without_keys = true,
+        ReplconfOption::Resume(point) => {
+            transfers::named(worker, point.token)?;
+            replica.resume = Some(point);
+        }
+        option => channels::announce(worker, &mut replica.channel, option)?,
+    }
+    Ok(())
+}
+
+/// Handles a replica's confirmation or cancellation of its interleaved sync.
+fn control_transfer(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    option: ReplconfOption,
+) {
+    let Some(transfer) = connection.kind().replica().and_then(|it| it.transfer.clone()) else {
+        return;
+    };
+    let ReplconfOption::Received(position) = option else { return transfer.cancel(worker) };
+    if let Err(error) = transfer.confirm(worker, address_of(worker, index), position) {
+        let name = transfer.replica.name();
+        crate::warning!("Replica {name} confirmed bytes that it cannot have: {error}");
+        transfer.cancel(worker);
+    }
+    worker.server_mut().mark_dirty(index, connection);
+}
+
+/// Handles `PSYNC replid offset [FAILOVER]` and `SYNC`: turns the connection into a replica,
+/// and either continues from the backlog or queues it for a full sync. With FAILOVER, this node
+/// is promoted first.
+pub fn psync(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    args: &Args,
+) -> Result<Flow, Error> {
+    if connection.kind().is_replica() || connection.kind().link().is_some() {
+        return Ok(Flow::Next);
+    }
+    let session = connection.session();
+    if session.subscriptions + session.shard_subscriptions > 0 || session.monitor {
+        return Err(Error::new(
+            "ERR A client with subscriptions, or in MONITOR, can't be a replica",
+        ));
+    }
+    if worker.shared().server.shutting_down.load(Relaxed) {
+        return Err(Error::new("ERR Can't SYNC while the server is shutting down"));
+    }
+    let state = Arc::clone(&worker.node().shared);
+    if is_failing_over(worker) {
+        return Err(PSYNC_REFUSED);
+    }
+    let takes_over = args.len() == 4 && args.is(3, "failover");
+    if takes_over {
+        let request = PsyncRequest::parse(args)?;
+        may_take_over(&request, state.history.is_replica(), &state.history.identity().replid())?;
+        return Ok(take_over(worker, index, connection, args));
+    }
+    if state.history.is_replica() && !state.replication.link().is_up() {
+        return Err(Error::new("NOMASTERLINK Can't SYNC while not connected with my master"));
+    }
+    if !feeds_replicas(worker) {
+        // Replicas retry later after this error code.
+        return Err(Error::new(
+            "NOMASTERLINK Can't SYNC while the cluster has not confirmed that this is still a primary",
+        ));
+    }
+    if !connection.output().is_empty() && connection.waiting_output_bytes() > OUTPUT_MAX {
+        return Err(Error::new("ERR SYNC and PSYNC are invalid with pending output"));
+    }
+    worker.publish_propagated();
+    let asked = if args.len() == 3 { Some(PsyncRequest::parse(args)?) } else { None };
+    let Some(session) = connection.kind_mut().announced() else { return Ok(Flow::Next) };
+    // A snapshot that is followed by a stream (`redis-cli --replica`) must contain all keys, so
+    // the filter applies only with `rdb-only`.
+    if session.without_keys && session.rdb_only {
+        send_functions(worker, connection, asked.is_some());
+    } else if let Some(point) = session.resume.take() {
+        resume_transfer(worker, index, connection, point)?;
+    } else {
+        synchronize(worker, index, connection, asked)?;
+    }
+    Ok(Flow::Next)
+}
+
+/// Starts a partial resynchronization or a full sync. `asked` is `None` for SYNC.
+fn synchronize(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    asked: Option<PsyncRequest>,
+) -> Result<(), Error> {
+    let Some(replica) = describe_replica(worker, connection) else { return Ok(()) };
+    let Some(session) = connection.kind_mut().announced() else { return Ok(()) };
+    let (name, channel) = (replica.name(), session.channel);
+    crate::notice!("Replica {name} asks for synchronization");
+    let reader = match (&asked, channel) {
+        (Some(asked), Channel::Joining { snapshot_id }) => {
+            Some(channels::join(worker, snapshot_id, asked)?)
+        }
+        (Some(asked), Channel::Only) => find_in_backlog(worker, asked, &name),
+        _ => None,
+    };
+    for transfer in transfers::suspended(worker).iter().filter(|it| it.replica.name() == name) {
+        transfers::cancel_suspended(worker, transfer, "the replica has asked for another sync");
+    }
+    if let Some(reader) = reader {
+        continue_from(worker, index, connection, replica, reader);
+        return Ok(());
+    }
+    let (config, offers) = (&worker.node().config, session.capabilities);
+    let is_streamed = config.replication.repl_diskless_sync && offers.eof;
+    let may_choose =
+        is_streamed && asked.is_some() && !session.rdb_only && channel == Channel::Only;
+    let framing = if may_choose && offers.interleaved && config.replication.repl_interleaved_sync {
+        Framing::Interleaved
+    } else if may_choose && offers.rdb_channel_repl && config.replication.repl_rdb_channel {
+        let line = format!("+RDBCHANNELSYNC {}\r\n", replica.id);
+        channels::await_snapshot_channel(worker, &replica, address_of(worker, index), session);
+        attach(worker, connection, replica, true, &line);
+        return Ok(());
+    } else if may_choose && offers.dual_channel && config.valkey.dual_channel_replication {
+        connection.reply().simple("DUALCHANNELSYNC");
+        return Ok(());
+    } else if offers.eof {
+        Framing::EndMark
+    } else {
+        Framing::Length
+    };
+    let waiting = WaitingReplica {
+        address: address_of(worker, index),
+        replica: Arc::clone(&replica),
+        framing,
+        channel,
+        field_times: session.version >= READS_FIELD_TIMES,
+        by_sync: asked.is_none(),
+        since_ms: worker.server().now().mono_ms(),
+    };
+    attach(worker, connection, replica, asked.is_some(), "");
+    wait_for_snapshot(worker, waiting);
+    Ok(())
+}
+
+fn describe_replica(worker: &Worker, connection: &mut Connection) -> Option<Arc<Replica>> {
+    let (id, peer) = (connection.id(), connection.peer());
+    let host = peer.rsplit_once(':').map_or(peer, |(ip, _)| ip);
+    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    let session = connection.kind_mut().announced()?;
+    Some(Arc::new(Replica {
+        id,
+        address: Mutex::new(session.announced_ip.clone().unwrap_or(host)),
+        port: AtomicU16::new(session.port),
+        stage: AtomicU8::new(ReplicaStage::Waiting as u8),
+        ack: AtomicU64::new(0),
+        synced: AtomicU64::new(0),
+        ack_ms: AtomicU64::new(worker.server().now().mono_ms()),
+        pending_bytes: AtomicU64::new(0),
+        position: AtomicU64::new(u64::MAX),
+        reads_open_slots: session.version >= READS_OPEN_SLOTS,
+        takes_successors: session.version >= TAKES_SUCCESSORS,
+        member: session.member,
+        throttle: Mutex::default(),
+    }))
+}
+
+/// Turns the connection into that of `replica`. After the reply `line`, it gets no more replies.
+fn attach(
+    worker: &mut Worker,
+    connection: &mut Connection,
+    replica: Arc<Replica>,
+    is_psync: bool,
+    line: &str,
+) {
+    connection.become_replica(if is_psync { "psync" } else { "sync" });
+    connection.session_mut().reply_mode = ReplyMode::Off;
+    connection.output_mut().extend_from_slice(line.as_bytes());
+    if worker.node().config.replication.repl_disable_tcp_nodelay
+        && let Err(error) = ringfort_net::connect::set_nodelay(connection.file(), false)
+    {
+        crate::verbose!("Could not set socket options of a replica: {error}");
+    }
+    worker.server_mut().mark_dirty(connection.index(), connection);
+    let Some(session) = connection.kind_mut().replica_mut() else { return };
+    let mut replicas = worker.node().shared.replication.replicas();
+    // A replica with two connections is listed once. So is one that resumes before this node has
+    // noticed the loss of its old connection.
+    if !session.channel.is_snapshot() && replicas.iter().all(|it| it.id != replica.id) {
+        replicas.push(Arc::clone(&replica));
+    }
+    session.shared = Some(replica);
+}
+
+/// Returns a reader at the requested offset, if the backlog has it.
+fn find_in_backlog(worker: &Worker, asked: &PsyncRequest, name: &str) -> Option<(Reader, Replid)> {
+    // Trim first, so that the decision does not depend on when the backlog was last trimmed.
+    trim_backlog(worker);
+    let shared = &worker.node().shared;
+    let log = &shared.history.log;
+    let identity = shared.history.identity();
+    match identity.decide(asked, log.is_active().then(|| log.first()..=log.end())) {
+        PsyncDecision::Continue { from } => Some((log.reader_at(from)?, identity.replid())),
+        PsyncDecision::Full(reason) => {
+            crate::notice!("{}", reason.in_words(name));
+            if !asked.is_fresh() {
+                shared.replication.counters.sync_partial_err.fetch_add(1, Relaxed);
+            }
+            None
+        }
+    }
+}
+
+/// Accepts a partial resynchronization of the history `replid` from the position of `reader`.
+fn continue_from(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    replica: Arc<Replica>,
+    (reader, replid): (Reader, Replid),
+) {
+    let Some(session) = connection.kind_mut().announced() else { return };
+    let (shared, from) = (&worker.node().shared, reader.offset());
+    shared.replication.counters.sync_partial_ok.fetch_add(1, Relaxed);
+    crate::notice!(
+        "Partial resynchronization request from {} accepted. Sending {} bytes of backlog starting \
+         from offset {}.",
+        replica.name(),
+        shared.history.log.end() - from,
+        from + 1
+    );
+    if session.channel == Channel::Only {
+        replica.ack.store(from, Relaxed);
+        replica.stage.store(ReplicaStage::Online as u8, Relaxed);
+    } else {
+        // The replica has none of the data until it has loaded the other connection's snapshot.
+        session.channel = Channel::Main;
+        replica.stage.store(ReplicaStage::Receiving as u8, Relaxed);
+    }
+    session.reader = Some(reader);
+    let line = match session.capabilities.psync2 {
+        true => format!("+CONTINUE {replid}\r\n"),
+        false => "+CONTINUE\r\n".to_owned(),
+    };
+    attach(worker, connection, replica, true, &line);
+    add_reader(worker, index);
+    wake_ack_waiters(worker);
+}
+
+fn wait_for_snapshot(worker: &mut Worker, waiting: WaitingReplica) {
+    let shared = &worker.node().shared;
+    lock(&shared.replication.waiting).push(waiting);
+    let config = &worker.node().config.replication;
+    if lock(&shared.persistence.snapshot).busy {
+        crate::notice!(
+            "Can't attach the replica to the current BGSAVE. Waiting for next BGSAVE for SYNC"
+        );
+    } else if config.repl_diskless_sync && config.repl_diskless_sync_delay_seconds > 0 {
+        crate::notice!("Delay next BGSAVE for diskless SYNC");
+    }
+    worker.post(0, start_sync_if_due);
+}
+
+fn resume_transfer(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    point: ResumePoint,
+) -> Result<(), Error> {
+    let transfer = transfers::resume(worker, point, address_of(worker, index))?;
+    let (ResumePoint { token, position }, replica) = (point, Arc::clone(&transfer.replica));
+    crate::notice!("Resuming the full sync of replica {} at byte {position}", replica.name());
+    attach(worker, connection, replica, true, &format!("+RESUME {token} {position}\r\n"));
+    if let Some(session) = connection.kind_mut().replica_mut() {
+        session.transfer = Some(transfer);
+    }
+    add_reader(worker, index);
+    Ok(())
+}
+
+/// Sends an RDB that contains only the functions, to a client such as
+/// `redis-cli --functions-rdb`.
+fn send_functions(worker: &Worker, connection: &mut Connection, is_psync: bool) {
+    let mut payload = Vec::new();
+    writer::write_header(&mut payload, rdb_version(worker));
+    worker.write_functions(&mut payload, rdb_version(worker));
+    let checksum = crc64::checksum(0, &payload);
+    writer::write_end(&mut payload, Some(checksum));
+    let output = connection.reply_buffer();
+    if is_psync {
+        let history = &worker.node().shared.history;
+        let line = full_resync_line(&history.identity().replid(), history.log.end());
+        output.extend_from_slice(line.as_bytes());
+    }
+    output.extend_from_slice(format!("${}\r\n", payload.len()).as_bytes());
+    output.extend_from_slice(&payload);
+    connection.close_after_reply();
+}
+
+/// Handles PSYNC ... FAILOVER from this node's primary: promotes this node, then serves the
+/// former primary as a replica.
+fn take_over(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    args: &Args,
+) -> Flow {
+    let replid = String::from_utf8_lossy(args.at(1)).escape_debug().to_string();
+    crate::notice!("Failover request received for replid {replid}.");
+    let own = OwnedArgs::new(args.iter().take(3));
+    worker.start_task(index, connection, move |client| async move {
+        super::become_primary(&client.worker).await;
+        let answered = client.with_connection(|worker, connection| {
+            let sender = connection.describe(worker.server().now(), 0);
+            crate::notice!("MASTER MODE enabled (failover request from '{sender}')");
+            psync(worker, client.index, connection, &own.args())
+        });
+        match answered {
+            Some(Err(error)) => client.error(error),
+            _ => Vec::new(),
+        }
+    })
+}
+
+/// Handles a REPLCONF ACK from a replica: records its applied and fsynced offsets, ends its full
+/// sync, and wakes waiters such as WAIT. Closes the link if `offset` is past the end of the log.
+fn acknowledged(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    offset: u64,
+    synced: u64,
+) {
+    let Some(session) = connection.kind_mut().replica_mut() else { return };
+    let Some(replica) = session.shared.clone() else { return };
+    let end = worker.node().shared.history.log.end();
+    if offset > end {
+        // The replica has a different history, so its acknowledgement must not count for WAIT.
+        crate::warning!(
+            "Replica acknowledged offset {offset}, but this node is only at {end}: closing the link."
+        );
+        connection.close_after_reply();
+        worker.server_mut().mark_dirty(index, connection);
+        return;
+    }
+    replica.ack.fetch_max(offset, Relaxed);
+    replica.synced.fetch_max(synced, Relaxed);
+    replica.ack_ms.store(worker.server().now().mono_ms(), Relaxed);
+    if replica.stage() == ReplicaStage::Receiving && end_full_sync(worker, index, connection) {
+        replica.stage.store(ReplicaStage::Online as u8, Relaxed);
+        crate::notice!("Synchronization with replica {} succeeded", replica.name());
+        worker.server_mut().mark_dirty(index, connection);
+        repeat_open_slots(worker);
+    }
+    wake_ack_waiters(worker);
+}
+
+/// Switches a connection to the live stream, if its replica can have loaded the snapshot. Returns
+/// whether it did.
+fn end_full_sync(worker: &Worker, index: ConnectionId, connection: &mut Connection) -> bool {
+    let Some(session) = connection.kind_mut().replica_mut() else { return false };
+    let Some(transfer) = &session.transfer else {
+        // The acknowledgement may arrive before the completion of the last send.
+        let has_payload = session.has_whole_payload() && !session.rdb_only;
+        return session.channel.is_main()
+            || has_payload && std::mem::take(&mut session.starts_on_ack);
+    };
+    let Some(sender) = transfer.finish(worker, address_of(worker, index)) else { return false };
+    let (unsent, reader) = sender.finish();
+    (session.transfer, session.reader, session.sending_bytes) = (None, Some(reader), 0);
+    unsent.iter().for_each(|piece| connection.output_mut().extend_from_slice(piece));
+    true
+}
