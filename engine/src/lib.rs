@@ -14,6 +14,7 @@
 //! | read the log | [`Shared::log`] |
 
 mod admission;
+mod apply;
 mod background;
 mod client;
 mod cron;

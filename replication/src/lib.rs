@@ -7,6 +7,7 @@
 #![deny(unsafe_code)]
 
 pub mod append_only;
+pub mod apply;
 pub mod bulk;
 pub mod failover;
 pub mod handshake;

@@ -59,8 +59,19 @@ pub fn step(
     entries_max: usize,
     freed: &mut Vec<DetachedTables>,
 ) -> Option<SnapshotPart> {
+    step_scaled(keyspace, entries_max, 1, freed)
+}
+
+/// Like [`step`], but does `scale` times as much.
+pub fn step_scaled(
+    keyspace: &mut Keyspace,
+    entries_max: usize,
+    scale: usize,
+    freed: &mut Vec<DetachedTables>,
+) -> Option<SnapshotPart> {
     while let Some(next) = next_database(keyspace) {
-        let captured = keyspace.databases[next].capture_some(entries_max, freed);
+        let entries_max = entries_max.saturating_mul(scale);
+        let captured = keyspace.databases[next].capture_scaled(entries_max, scale, freed);
         if captured.is_some() {
             return captured;
         }

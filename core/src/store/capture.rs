@@ -516,6 +516,16 @@ impl Database {
         entries_max: usize,
         freed: &mut Vec<DetachedTables>,
     ) -> Option<SnapshotPart> {
+        self.capture_scaled(entries_max, 1, freed)
+    }
+
+    /// Like [`Self::capture_some`], but the part may be `scale` times the usual size.
+    pub(crate) fn capture_scaled(
+        &mut self,
+        entries_max: usize,
+        scale: usize,
+        freed: &mut Vec<DetachedTables>,
+    ) -> Option<SnapshotPart> {
         loop {
             // Prefer the stripe with the most buffered bytes, because only those cost extra memory.
             let fullest = |captured: &&mut CapturedStripe| {
@@ -535,7 +545,10 @@ impl Database {
             };
             let Some(next) = next else { return Some(SnapshotPart::default()) };
             let data = stripes.get_for_snapshot(next.stripe).expect("a captured stripe exists");
+            // Writers keep the usual size, because every stripe may have a buffer of theirs.
+            data.capture.iter_mut().for_each(|it| it.options.part_bytes *= scale);
             let part = data.capture_some(entries_max, freed);
+            data.capture.iter_mut().for_each(|it| it.options.part_bytes /= scale);
             next.is_open = part.as_ref().is_some_and(|part| part.is_open);
             let (stripe, is_over) = (next.stripe, data.capture.is_none());
             if is_over {

@@ -4,13 +4,16 @@ use std::io;
 
 use ringfort_core::resp::args::Args;
 use ringfort_engine::{PeerHooks, Prepared};
+use ringfort_net::clock::monotonic_us;
 use ringfort_net::{Stream, Token};
+use ringfort_replication::apply::PLAN_BYTES_MAX;
 use ringfort_server::input::{self, INPUT_PAUSE_BYTES};
 use ringfort_server::{CommandSource, ConnectionId, Flow, Wait, lookup_error};
 
 use crate::data::persistence::append_only::replies::store_log;
 use crate::data::replication::buffer_limits::snapshot_bytes_for;
 use crate::data::replication::link::incoming::is_ahead;
+use crate::data::replication::link::parallel::{PLAN_BYTES_MIN, plan_ahead, start_plan};
 use crate::data::replication::link::stream::refuse_streamed;
 use crate::data::replication::link::{
     break_link, may_close_link, note_begun, note_link_input, note_ran, receive_from_primary,
@@ -49,20 +52,35 @@ impl PeerHooks<DataNode> for Peers {
         if connection.is_ready_for_input() {
             let command_bytes = receive_from_primary(worker, index, connection, data);
             let commands = &data[data.len() - command_bytes..];
-            input::run_received::<_, FromPrimary>(worker, index, connection, commands);
+            let is_short = commands.len() < PLAN_BYTES_MIN && !is_planning(connection);
+            if is_short || worker.server().workers() == 1 {
+                return input::run_received::<_, FromPrimary>(worker, index, connection, commands);
+            }
+            connection.keep_input(commands);
         } else {
             connection.keep_input(data);
-            Self::link_resumed(worker, index, connection);
         }
+        Self::link_resumed(worker, index, connection);
     }
 
     fn link_resumed(worker: &mut Worker, index: ConnectionId, connection: &mut Connection) {
+        if connection.wait() != Wait::None {
+            return plan_ahead(connection);
+        }
+        if start_plan(worker, index, connection, FromPrimary::is_held) {
+            return;
+        }
+        let start_us = monotonic_us();
         input::run_kept::<_, FromPrimary>(worker, index, connection);
+        if let Some(link) = connection.kind_mut().link_mut() {
+            link.parallel.note_busy(start_us, monotonic_us());
+        }
     }
 
     fn is_link_ahead(worker: &Worker, connection: &Connection) -> bool {
         let waits = connection.wait() != Wait::None || FromPrimary::is_held(worker, connection);
-        waits && connection.input().len() > INPUT_PAUSE_BYTES
+        let bytes_max = if is_planning(connection) { PLAN_BYTES_MAX } else { INPUT_PAUSE_BYTES };
+        waits && connection.input().len() > bytes_max
             || connection.kind().link().is_some_and(|link| is_ahead(worker, link))
     }
 
@@ -102,6 +120,10 @@ impl PeerHooks<DataNode> for Peers {
     fn may_close(worker: &mut Worker, index: ConnectionId, connection: &mut Connection) -> bool {
         may_close_link(worker, index, connection)
     }
+}
+
+fn is_planning(connection: &Connection) -> bool {
+    connection.kind().link().is_some_and(|link| link.parallel.is_active())
 }
 
 /// The commands of the primary's stream or of an AOF. They are trusted: a replica must keep up with

@@ -21,7 +21,7 @@ use ringfort_core::keyspace::flush;
 use ringfort_core::maintenance::eviction;
 use ringfort_core::rdb::value::StoredValue;
 use ringfort_core::slot;
-use ringfort_core::store::{Collection, Database, OwnedEntry};
+use ringfort_core::store::{Collection, Database, Key, OwnedEntry};
 use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_engine::scripts::{Functions, LibraryPolicy, check_library};
 use ringfort_heap::Scope;
@@ -102,6 +102,9 @@ enum BatchValue {
 
 /// A batch of keys parsed from an RDB is sent to its worker once it reaches this many bytes.
 const BATCH_BYTES: usize = 64 << 10;
+
+/// Up to this size, copying a string into a batch costs less than a cache miss.
+const SMALL_VALUE_BYTES: usize = 256;
 
 /// Reading an RDB pauses while more than this many bytes of parsed keys are in flight to other
 /// workers.
@@ -343,10 +346,18 @@ impl Loader {
         } else {
             slot::slot_of(&entry.key).worker(worker.server().workers())
         };
-        if owner == worker.server().id() {
+        // Small entries are batched even for this worker, so that their cache misses overlap.
+        let is_small = match &entry.value {
+            StoredValue::String(bytes) => bytes.len() <= SMALL_VALUE_BYTES,
+            StoredValue::Integer(_) | StoredValue::Collection(_) => true,
+        };
+        if owner == worker.server().id() && !is_small {
+            // Of two entries with the same key, the later one must win.
+            self.send(worker, owner);
             let target =
                 worker.node_mut().persistence.load.as_mut().expect("a load is in progress");
-            target.insert(self.database, &entry.key, entry.value, entry.expire_at, access);
+            let key = target.databases[0].hasher().key(&entry.key);
+            target.insert(self.database, &key, entry.value, entry.expire_at, access);
             return;
         }
         let batch = &mut self.batches[owner];
@@ -383,6 +394,10 @@ impl Loader {
         if batch.entries.is_empty() {
             return;
         }
+        if owner == worker.server().id() {
+            let target = worker.node_mut().persistence.load.as_mut();
+            return target.expect("a load is in progress").insert_all(batch);
+        }
         let bytes = batch.bytes.len() + batch.owned_bytes;
         self.in_flight_bytes += bytes;
         let (reader, number) = (worker.server().id(), self.number);
@@ -414,12 +429,12 @@ impl LoadTarget {
     fn insert(
         &mut self,
         database: usize,
-        key: &[u8],
+        hashed: &Key,
         value: StoredValue,
         expire_at: Option<i64>,
         access: u32,
     ) {
-        let database = &mut self.databases[database];
+        let (database, key) = (&mut self.databases[database], hashed.bytes);
         let entry = match value {
             StoredValue::String(Cow::Borrowed(bytes)) => {
                 OwnedEntry::string(key, bytes, expire_at, access)
@@ -432,29 +447,39 @@ impl LoadTarget {
                 OwnedEntry::collection(key, collection, expire_at, access)
             }
         };
-        let key = database.hasher().key(key);
-        if database.insert(&key, entry).is_some() {
+        if database.insert(hashed, entry).is_some() {
             self.duplicates += 1;
         }
     }
 
     fn insert_all(&mut self, batch: LoadBatch) {
-        let _scope = Scope::data();
-        let mut at = 0;
-        let mut next = |bytes: u32| {
-            let taken = &batch.bytes[at..at + bytes as usize];
-            at += bytes as usize;
-            taken
+        /// The entries between the prefetch of a table, that of its bucket, and the insertion.
+        const APART: usize = 8;
+        let (hasher, mut rest) = (self.databases[0].hasher(), &batch.bytes[..]);
+        let hash = |entry: &BatchEntry| {
+            let value_bytes = if let BatchValue::String(bytes) = entry.value { bytes } else { 0 };
+            let (key, value);
+            (key, rest) = rest.split_at(entry.key_bytes as usize);
+            (value, rest) = rest.split_at(value_bytes as usize);
+            (entry.database as usize, hasher.key(key), value)
         };
-        for entry in batch.entries {
-            let key = next(entry.key_bytes);
+        let keys: Vec<_> = batch.entries.iter().map(hash).collect();
+        let (_scope, guard) = (Scope::data(), self.databases[0].epoch_guard());
+        for (at, entry) in batch.entries.into_iter().enumerate() {
+            if let Some((database, key, _)) = keys.get(at + 2 * APART) {
+                self.databases[*database].prefetch_table(key, false);
+            }
+            if let Some((database, key, _)) = keys.get(at + APART) {
+                self.databases[*database].prefetch_bucket(key, &guard);
+            }
+            let (database, key, string) = &keys[at];
             let value = match entry.value {
-                BatchValue::String(bytes) => StoredValue::String(next(bytes).into()),
+                BatchValue::String(_) => StoredValue::String((*string).into()),
                 BatchValue::LongString(bytes) => StoredValue::String(bytes.into()),
                 BatchValue::Integer(number) => StoredValue::Integer(number),
                 BatchValue::Collection(collection) => StoredValue::Collection(collection),
             };
-            self.insert(entry.database as usize, key, value, entry.expire_at, entry.access);
+            self.insert(*database, key, value, entry.expire_at, entry.access);
         }
     }
 }

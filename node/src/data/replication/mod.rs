@@ -149,6 +149,8 @@ pub struct Counters {
     pub sync_bytes: AtomicU64,
     /// How often a write had to wait for a replica.
     pub throttled_writes: AtomicU64,
+    /// The number of commands from the primary or the AOF that other workers have applied.
+    pub parallel_commands: AtomicU64,
     pub input_bytes: AtomicU64,
     pub output_bytes: AtomicU64,
     /// The number of commands from the primary that failed on this node.
@@ -167,13 +169,14 @@ impl Counters {
             sync_resumed,
             sync_bytes: _,
             throttled_writes,
+            parallel_commands,
             input_bytes,
             output_bytes,
             unexpected_errors,
             unknown_commands: _,
         } = self;
         let counters = [sync_full, sync_partial_ok, sync_partial_err, input_bytes, output_bytes];
-        let others = [sync_resumed, throttled_writes, unexpected_errors];
+        let others = [sync_resumed, throttled_writes, parallel_commands, unexpected_errors];
         counters.into_iter().chain(others).for_each(|counter| counter.store(0, Relaxed));
     }
 }

@@ -67,6 +67,7 @@ pub fn write_info(worker: &Worker, text: &mut String) {
         "full_sync_buffered_bytes": incoming.map_or(0, |it| it.buffered_bytes),
         "full_sync_resumes": replication.counters.sync_resumed.load(Relaxed),
         "replication_throttled_writes": replication.counters.throttled_writes.load(Relaxed),
+        "replication_parallel_commands": replication.counters.parallel_commands.load(Relaxed),
     );
 }
 

@@ -30,6 +30,11 @@ impl Unit {
         }
     }
 
+    /// Applies the unit to a snapshot that may omit keys, so that a deletion can have no effect.
+    pub fn apply_to_partial(&self, model: &mut Model) {
+        self.commands.iter().for_each(|command| drop(model.apply(self.database, command)));
+    }
+
     /// Iterates over the keys that expire or are evicted in this unit.
     fn removed_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.commands.iter().filter(|it| it[0] == "DEL").flat_map(|it| &it[1..])

@@ -162,6 +162,13 @@ impl Database {
                 self.update(key, Value::String(string.into()));
                 Frame::Integer(len as i64)
             }
+            (b"COPY", [from, to, _]) => {
+                let Some(entry) = self.0.get(from).cloned() else {
+                    return (Frame::Integer(0), None);
+                };
+                self.0.insert_mut(to.clone(), entry);
+                Frame::Integer(1)
+            }
             (b"INCRBY", [key, step]) => {
                 let sum = self.string(key).map_or(0, |old| number(&old)) + number(step);
                 self.update(key, Value::String(sum.to_string().into()));

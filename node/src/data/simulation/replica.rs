@@ -1,26 +1,84 @@
-//! A simulated replica, which only records its full sync and the replication stream.
+//! A simulated replica, which only records its full sync and the replication stream. An interleaved
+//! one uses the real handshake and receiver, and its link breaks at random bytes.
 
 use ringfort_net::simulation::PipeId;
+use ringfort_replication::bulk::{BulkReader, PayloadProgress};
+use ringfort_replication::handshake::{
+    Handshake, HandshakeOutcome, ReplicaCapabilities, ReplicaHandshakeConfig, SyncRequest,
+};
+use ringfort_replication::interleaved::{Part, Receiver};
 
 use super::node::Node;
-use super::resp::{encode, number, words};
-
-const MARK_BYTES: usize = 40;
+use super::random::Random;
+use super::resp::{encode, words};
 
 pub struct Replica {
     pipe: PipeId,
-    received: Vec<u8>,
-    /// The snapshot point's offset and the RDB. `received` is then the stream after that point.
-    snapshot: Option<(u64, Vec<u8>)>,
+    /// `Some` while the connection's handshake runs.
+    handshake: Option<Handshake>,
+    framing: Option<Framing>,
+    unread: Vec<u8>,
+    sync: FullSync,
+    is_complete: bool,
+    /// The stream after the snapshot point.
+    log: Vec<u8>,
+    /// The disconnects that are still to come, and the source of their positions.
+    disconnects: Option<(usize, Random)>,
+}
+
+enum Framing {
+    Bulk(BulkReader),
+    Interleaved(Receiver),
+}
+
+#[derive(Default)]
+pub struct FullSync {
+    pub offset: u64,
+    pub rdb: Vec<u8>,
+    /// The offset up to which the stream must be applied to the RDB.
+    pub consistent_at: u64,
 }
 
 impl Replica {
-    pub fn connect(node: &Node) -> Replica {
-        let replica =
-            Replica { pipe: node.network.connect(), received: Vec::new(), snapshot: None };
-        replica.send(node, "REPLCONF capa eof capa psync2");
-        replica.send(node, "PSYNC ? -1");
+    /// Connects a replica that, like Redis 7, takes the RDB and then the stream.
+    pub fn plain(node: &Node) -> Replica {
+        Replica::connect(node, None)
+    }
+
+    pub fn interleaved(node: &Node, mut random: Random) -> Replica {
+        Replica::connect(node, Some((random.within(0..=6), random)))
+    }
+
+    fn connect(node: &Node, disconnects: Option<(usize, Random)>) -> Replica {
+        let mut replica = Replica {
+            pipe: node.network.connect(),
+            handshake: None,
+            framing: None,
+            unread: Vec::new(),
+            sync: FullSync::default(),
+            is_complete: false,
+            log: Vec::new(),
+            disconnects,
+        };
+        replica.begin_handshake(node, SyncRequest::Fresh);
         replica
+    }
+
+    fn begin_handshake(&mut self, node: &Node, ask: SyncRequest) {
+        let interleaved = self.disconnects.is_some();
+        let mut handshake = Handshake::new(ReplicaHandshakeConfig {
+            user: None,
+            password: None,
+            listening_port: interleaved.into(),
+            announce_ip: None,
+            version: "7.0.0",
+            cluster_node_id: None,
+            offers: ReplicaCapabilities { interleaved, ..ReplicaCapabilities::default() },
+            ask,
+            failover: false,
+        });
+        node.network.write(self.pipe, &handshake.poll_send().expect("a PING"));
+        self.handshake = Some(handshake);
     }
 
     fn send(&self, node: &Node, line: &str) {
@@ -31,44 +89,102 @@ impl Replica {
 
     /// Reads whatever the node is sending. Returns whether there was anything.
     pub fn step(&mut self, node: &Node) -> bool {
-        if node.network.read(self.pipe, usize::MAX, &mut self.received) == 0 {
+        if node.network.read(self.pipe, usize::MAX, &mut self.unread) == 0 {
             return false;
         }
-        if self.snapshot.is_none()
-            && let Some((offset, rdb)) = full_sync_in(&self.received)
-        {
-            self.snapshot = Some((offset, rdb.to_vec()));
-            self.received.clear();
-            // The stream starts only after this.
-            self.send(node, &format!("REPLCONF ACK {offset}"));
+        self.advance_handshake(node);
+        if self.handshake.is_some() {
+            return true;
+        }
+        let mut input = std::mem::take(&mut self.unread);
+        let breaks = self.cut_short(&mut input);
+        let was_complete = self.is_complete;
+        self.receive(node, &input);
+        if let (true, Some(Framing::Interleaved(receiver))) = (breaks, &self.framing) {
+            let ask = SyncRequest::Resume(receiver.resume_point());
+            // Half of the time, the node does not notice.
+            if self.disconnects.as_mut().is_some_and(|(_, random)| random.percent(50)) {
+                node.network.close(self.pipe);
+            }
+            self.pipe = node.network.connect();
+            self.begin_handshake(node, ask);
+        } else if self.is_complete && (!was_complete || self.disconnects.is_some()) {
+            // The node takes this as the end of the sync, after which it cannot be resumed.
+            self.disconnects = None;
+            self.send(node, &format!("REPLCONF ACK {}", self.sync.offset));
         }
         true
     }
 
-    pub fn snapshot(&self) -> Option<(u64, &[u8])> {
-        self.snapshot.as_ref().map(|(offset, rdb)| (*offset, &rdb[..]))
+    /// Drops the end of `input` if the link breaks now, and returns whether it does.
+    fn cut_short(&mut self, input: &mut Vec<u8>) -> bool {
+        let Some((left @ 1.., random)) = &mut self.disconnects else { return false };
+        if input.is_empty() || !random.percent(20) {
+            return false;
+        }
+        *left -= 1;
+        // The last byte is lost, so there is always something to read after the resume.
+        input.truncate(random.within(0..=input.len() - 1));
+        true
+    }
+
+    fn advance_handshake(&mut self, node: &Node) {
+        let Some(handshake) = &mut self.handshake else { return };
+        self.unread.drain(..handshake.receive(&self.unread).expect("the node accepts the replica"));
+        node.network.write(self.pipe, &handshake.poll_send().unwrap_or_default());
+        match handshake.poll_outcome() {
+            None => return,
+            Some(HandshakeOutcome::Resumed(_)) => {}
+            Some(HandshakeOutcome::FullResync { offset, .. }) => {
+                (self.sync.offset, self.framing) = (offset, Some(Framing::Bulk(BulkReader::new())));
+            }
+            Some(HandshakeOutcome::Interleaved { offset, token, .. }) => {
+                self.sync.offset = offset;
+                self.framing = Some(Framing::Interleaved(Receiver::new(token, offset)));
+            }
+            Some(outcome) => panic!("the handshake ends with {outcome:?}"),
+        }
+        self.handshake = None;
+    }
+
+    fn receive(&mut self, node: &Node, mut input: &[u8]) {
+        match self.framing.as_mut().expect("the handshake has ended") {
+            Framing::Bulk(bulk) => {
+                let progress = bulk.push(input, &mut |bytes| self.sync.rdb.extend(bytes)).unwrap();
+                if let PayloadProgress::Done { consumed } = progress {
+                    (self.sync.consistent_at, self.is_complete) = (self.sync.offset, true);
+                    self.log.extend(&input[consumed..]);
+                }
+            }
+            Framing::Interleaved(receiver) => {
+                while let Some(part) = receiver.next(&mut input).expect("the stream is valid") {
+                    match part {
+                        Part::Snapshot(bytes) => self.sync.rdb.extend(bytes),
+                        Part::Log(bytes) => self.log.extend(bytes),
+                        Part::End { consistent_at } => {
+                            (self.sync.consistent_at, self.is_complete) = (consistent_at, true);
+                        }
+                    }
+                }
+                if let Some(position) = receiver.poll_confirmation() {
+                    self.send(node, &format!("REPLCONF ringfort-received {position}"));
+                }
+            }
+        }
+    }
+
+    /// Returns whether the full sync has yet to begin.
+    pub fn is_connecting(&self) -> bool {
+        self.framing.is_none()
+    }
+
+    /// Returns the full sync, once all of it has arrived.
+    pub fn full_sync(&self) -> Option<&FullSync> {
+        self.is_complete.then_some(&self.sync)
     }
 
     /// Returns the stream from the snapshot point to `offset`, if it has arrived.
     pub fn stream_until(&self, offset: u64) -> Option<&[u8]> {
-        self.received.get(..(offset - self.snapshot()?.0) as usize)
-    }
-}
-
-/// Returns the offset and the RDB of a diskless full sync, once `received` has all of it.
-fn full_sync_in(received: &[u8]) -> Option<(u64, &[u8])> {
-    let (mut offset, mut rest) = (None, received);
-    loop {
-        let end = rest.iter().position(|byte| *byte == b'\n')?;
-        let line = rest[..end].trim_ascii_end();
-        rest = &rest[end + 1..];
-        if line.starts_with(b"+FULLRESYNC") {
-            offset = line.rsplit(|byte| *byte == b' ').next().map(|it| number(it) as u64);
-        } else if let Some(mark) = line.strip_prefix(b"$EOF:") {
-            assert_eq!(mark.len(), MARK_BYTES);
-            return offset.zip(rest.strip_suffix(mark));
-        } else {
-            assert!(line.is_empty() || line == b"+OK", "{}", line.escape_ascii());
-        }
+        self.log.get(..(offset - self.full_sync()?.offset) as usize)
     }
 }

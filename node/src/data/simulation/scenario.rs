@@ -6,11 +6,11 @@ use std::rc::Rc;
 use ringfort_net::simulation;
 
 use super::client::{Client, Moment, Record};
-use super::history::{Evictable, History};
+use super::history::{Evictable, History, units_in};
 use super::model::DATABASES;
 use super::node::{Node, now_us};
 use super::random::Random;
-use super::replica::Replica;
+use super::replica::{FullSync, Replica};
 use super::resp::{Frame, shown};
 use super::stored;
 use super::workload::{FILLER_BYTES, Features, Operation, Workload};
@@ -27,6 +27,9 @@ const CACHE_BYTES: u64 = 2 << 20;
 /// How far the memory may exceed `maxmemory` between two iterations: the writes and the input that
 /// the clients can have under way.
 const EXCESS_BYTES_MAX: u64 = 512 << 10;
+
+/// A time after which a finished snapshot no longer affects the counted memory.
+const SNAPSHOT_LINGER_US: u64 = 500_000;
 
 /// The longest time in which no checked client may finish an operation.
 const STANDSTILL_US_MAX: u64 = 60_000_000;
@@ -48,6 +51,8 @@ enum Snapshot {
     None,
     /// A full sync to a replica that reads nothing for a while.
     StalledReplica,
+    /// The same with an interleaved sync, whose link also breaks.
+    InterleavedReplica,
     Command(&'static str),
 }
 
@@ -75,6 +80,7 @@ impl Scenario {
         let rewrite = if appendfsync.is_some() { "BGREWRITEAOF" } else { "BGSAVE" };
         let saves = ["SAVE", "BGSAVE", rewrite].map(Snapshot::Command);
         let others = [Snapshot::None, Snapshot::StalledReplica, Snapshot::StalledReplica];
+        let interleaved = [Snapshot::InterleavedReplica; 3];
         Scenario {
             workers: random.pick(&[1, 2, 2, 3, 4, 4, 5, 6, 7, 8]),
             clients: random.within(2..=6),
@@ -87,7 +93,7 @@ impl Scenario {
             },
             policy: random.percent(40).then(|| random.pick(&POLICIES)),
             appendfsync,
-            snapshot: random.pick(&[saves, others].concat()),
+            snapshot: random.pick(&[saves, others, interleaved].concat()),
             greedy_clients: if random.percent(10) { random.within(2..=6) } else { 0 },
             has_tracking: random.percent(40),
             has_acl_changes: random.percent(30),
@@ -109,6 +115,8 @@ impl Scenario {
             "repl-diskless-sync-delay 0",
             "repl-backlog-size 64kb",
             "repl-timeout 1000",
+            // Low enough to throttle writers, but never enforced.
+            "client-output-buffer-limit replica 0 256kb 100000",
             "rdb-key-save-delay 500",
             "hash-max-listpack-entries 3",
             "list-max-listpack-size 4",
@@ -196,7 +204,7 @@ impl Run {
         }
         Run {
             administrator: Client::connect(&node, MAIN, random.fork()),
-            first_replica: Replica::connect(&node),
+            first_replica: Replica::plain(&node),
             node,
             scenario,
             random,
@@ -213,8 +221,11 @@ impl Run {
     }
 
     fn finish(mut self) {
-        self.run_until("the first sync", |run| run.first_replica.snapshot().is_some());
+        self.run_until("the first sync", |run| run.first_replica.full_sync().is_some());
         if self.scenario.policy.is_some() {
+            // Right after a snapshot, the growth of buffers does not count. The clients' first
+            // requests allocate many, which would all be charged later to a cache that is full.
+            self.pause_us(SNAPSHOT_LINGER_US);
             let maxmemory = self.node.counted_bytes() + CACHE_BYTES;
             self.administer(&format!("CONFIG SET maxmemory {maxmemory}"));
             self.maxmemory = Some(maxmemory);
@@ -265,9 +276,13 @@ impl Run {
         match self.scenario.snapshot {
             Snapshot::None => {}
             Snapshot::Command(line) => self.administrator.plan([Operation::administration(line)]),
-            Snapshot::StalledReplica => {
+            kind @ (Snapshot::StalledReplica | Snapshot::InterleavedReplica) => {
+                let replica = match kind {
+                    Snapshot::StalledReplica => Replica::plain(&self.node),
+                    _ => Replica::interleaved(&self.node, self.random.fork()),
+                };
                 let until_us = now_us() + self.random.pick(&[0, 100_000, 1_000_000]);
-                self.stalled_replica = Some((Replica::connect(&self.node), until_us));
+                self.stalled_replica = Some((replica, until_us));
             }
         }
     }
@@ -302,7 +317,8 @@ impl Run {
             has_moved |= client.step(&self.node);
         }
         if let Some((replica, until_us)) = &mut self.stalled_replica {
-            has_moved |= now_us() >= *until_us && replica.step(&self.node);
+            has_moved |=
+                (now_us() >= *until_us || replica.is_connecting()) && replica.step(&self.node);
         }
         self.node.step(!has_moved);
         self.moments.push(Moment::now(&self.node));
@@ -348,7 +364,7 @@ impl Run {
     fn settle(&mut self) {
         self.impatient.take().into_iter().for_each(|client| client.disconnect(&self.node));
         self.run_until("the slow scripts", |run| run.greedy.iter().all(|it| it.0.is_done()));
-        let is_synced = |it: &(Replica, u64)| it.0.snapshot().is_some();
+        let is_synced = |it: &(Replica, u64)| it.0.full_sync().is_some();
         self.run_until("the second sync", |run| run.stalled_replica.iter().all(is_synced));
         let is_saving = |info: Frame| {
             let Frame::Text(text) = info else { panic!("INFO replies {info:?}") };
@@ -388,7 +404,7 @@ impl Run {
     /// Checks the finished run, whose snapshot began after the log offset `snapshot_after`.
     fn check(&self, snapshot_after: u64) {
         let end = self.node.log_end();
-        let (start, _) = self.first_replica.snapshot().expect("it has synced");
+        let start = self.first_replica.full_sync().expect("it has synced").offset;
         let stream = self.first_replica.stream_until(end).expect("it has the whole log");
         let mut history = History::new(stream, start);
         if self.is_traced {
@@ -416,8 +432,12 @@ impl Run {
         let data = self.node.data().expect("no stripe stays locked");
         assert_eq!(data.differences(last), [""; 0], "the log differs from the data");
         for replica in self.replicas() {
-            let (offset, rdb) = replica.snapshot().expect("it has synced");
-            let differences = stored::read_rdb(rdb).differences(history.state_at(offset));
+            let FullSync { offset, rdb, consistent_at } =
+                replica.full_sync().expect("it has synced");
+            let mut loaded = stored::read_rdb(rdb);
+            let needed = units_in(replica.stream_until(*consistent_at).unwrap(), *offset);
+            needed.iter().for_each(|unit| unit.apply_to_partial(&mut loaded));
+            let differences = loaded.differences(history.state_at(*consistent_at));
             assert_eq!(differences, [""; 0], "the snapshot at {offset} differs from the log");
             let (stream, all) = (replica.stream_until(end), self.first_replica.stream_until(end));
             assert!(all.unwrap().ends_with(stream.unwrap()), "the replicas' streams differ");

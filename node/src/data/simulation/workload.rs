@@ -157,7 +157,7 @@ impl Workload {
     }
 
     fn write(&mut self) -> String {
-        match self.random.within(0..=10) {
+        match self.random.within(0..=11) {
             0 | 1 if self.features.expiry => {
                 format!("SET {} {} PX {}", self.key('s'), self.value(), self.random.within(1..=30))
             }
@@ -175,6 +175,7 @@ impl Workload {
             7 => format!("RPUSH {} {}", self.key('l'), self.value()),
             8 => format!("LPOP {}", self.key('l')),
             9 => format!("LMOVE {} {} LEFT RIGHT", self.key('l'), self.key('l')),
+            10 => format!("COPY s:0 s:{} REPLACE", self.random.pick(&["1", "{tag}2"])),
             _ => format!("HSET {} f{} {}", self.key('h'), self.random.within(0..=3), self.value()),
         }
     }

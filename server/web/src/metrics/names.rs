@@ -50,12 +50,15 @@ const REGULAR: &[(&str, MetricKind, &[&str])] = &[
     ("redis_*_total", Gauge, &["migrate_cached_sockets", "rdb_saves"]),
     ("redis_*_usec_total", Counter, &["eventloop_duration_cmd_sum", "eventloop_duration_sum"]),
     ("ringfort_*", Gauge, &[
+        "full_sync_buffered_bytes", "full_sync_bytes_per_second", "full_sync_percent", "full_syncs_in_progress",
+        "full_syncs_suspended",
         "replication_log_bytes", "shards", "snapshot_handed_over_bytes", "tls_ca_cert_expires_in_seconds",
         "tls_client_cert_expires_in_seconds", "tls_server_cert_expires_in_seconds",
     ]),
     ("ringfort_*_total", Counter, &[
         "acl_access_denied_db", "acl_access_denied_tls_cert", "aof_rewrites", "proxy_commands_sent_again", "proxy_failed_commands",
-        "proxy_forwarded_commands", "snapshot_cuts",
+        "proxy_forwarded_commands", "snapshot_cuts", "full_sync_resumes", "replication_parallel_commands",
+        "replication_throttled_writes",
     ]),
 ];
 

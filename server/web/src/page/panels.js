@@ -62,8 +62,14 @@ const panels = {
     const rows = records(info, 'slave').map(it => [
       `${it.ip}:${it.port}`, verdict(it.state, it.state === 'online'), bytes(Math.max(0, info.master_repl_offset - it.offset)), `${it.lag} s`,
     ]);
+    const pace = +info.full_syncs_suspended ? 'suspended' : `${bytes(info.full_sync_bytes_per_second)}/s`;
+    const sync = +info.full_syncs_in_progress ? [
+      track(stretch(0, info.full_sync_percent, 100)),
+      note(`Full sync: ${info.full_sync_percent} %, ${pace}. Resumes since startup: ${count(info.full_sync_resumes)}.`),
+    ] : [];
     return [
       element('p', {}, ...role, `, at offset ${count(info.master_repl_offset)}.`),
+      ...sync,
       rows.length ? table(['replica', 'state', '#unacknowledged', '#lag'], rows) : note('No replicas.'),
     ];
   },

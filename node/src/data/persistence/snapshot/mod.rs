@@ -57,9 +57,14 @@ pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
 
 /// The size of a snapshot chunk in bytes; `CHUNK_ENTRIES` limits the entries examined for one. A
 /// chunk is a worker's snapshot work per iteration, about 10 µs, and clients wait for it and for
-/// its send. Larger chunks would gain nothing, because the loading replica is slower anyway.
+/// its send.
 const CHUNK_BYTES: usize = 8 << 10;
 const CHUNK_ENTRIES: usize = 1024;
+
+/// A worker whose keys no client has used for `IDLE_MS` produces chunks of `IDLE_SCALE` times the
+/// size. That keeps their buffers below 64 KiB, where the allocator is fastest.
+const IDLE_MS: u64 = 10;
+const IDLE_SCALE: usize = 6;
 
 /// The bytes of snapshot data that all workers together may have produced but not yet sent. This
 /// allows several chunks each, so that one is always ready to send.
@@ -157,6 +162,18 @@ struct Producer {
     rests: bool,
     /// The snapshot's output is discarded, so this worker ignores `rdb-key-save-delay`.
     hurries: bool,
+    /// The worker's count of key reads and writes, and when it last changed.
+    last_use: (u64, u64),
+}
+
+impl Producer {
+    /// Returns the factor for the size of the next chunk, given the count of key reads and writes.
+    fn scale(&mut self, uses: u64, now_ms: u64) -> usize {
+        if uses != self.last_use.0 {
+            self.last_use = (uses, now_ms);
+        }
+        if now_ms - self.last_use.1 >= IDLE_MS { IDLE_SCALE } else { 1 }
+    }
 }
 
 /// A snapshot point: its position in the replication stream and the dataset's size at that time.
@@ -522,10 +539,10 @@ pub async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKi
         worker.node_mut().persistence.snapshot.gather = Some(gather);
         let (streamer, credit) = (worker.server().id(), CREDIT_BYTES / workers as i64);
         worker.post_all(move |worker| {
-            let pace = Pace::begin();
+            let (pace, last_use) = (Pace::begin(), (0, worker.server().now().mono_ms()));
             worker.node_mut().persistence.snapshot.is_starting = false;
             worker.node_mut().persistence.snapshot.producer =
-                Some(Producer { streamer, credit, pace, rests: false, hurries: false });
+                Some(Producer { streamer, credit, pace, rests: false, hurries: false, last_use });
         });
         abandon_if_unwanted(&mut worker);
         answer
@@ -556,15 +573,24 @@ pub fn produce_chunk(worker: &mut Worker) {
 
 fn produce_chunk_with(worker: &mut Worker, loan: Option<&Loan>) {
     let mut freed: Vec<DetachedTables> = Vec::new();
+    let (node, server, keyspace) = worker.parts();
+    let uses = keyspace.stats.keyspace_hits + keyspace.stats.keyspace_misses + keyspace.stats.dirty;
+    // `rdb-key-save-delay` is checked between chunks.
+    let is_paced = node.config.persistence.rdb_key_save_delay != 0;
+    let producer = node.persistence.snapshot.producer.as_mut().filter(|_| !is_paced);
+    let scale = producer.map_or(1, |producer| producer.scale(uses, server.now().mono_ms()));
     let arriving = captured_arrival(worker);
     let arriving = arriving.and_then(|it| snapshot::step(it, CHUNK_ENTRIES, &mut freed));
     let captured = arriving.or_else(|| {
         worker.background_step(loan, |worker| {
-            snapshot::step(worker.keyspace_mut(), CHUNK_ENTRIES, &mut freed)
+            snapshot::step_scaled(worker.keyspace_mut(), CHUNK_ENTRIES, scale, &mut freed)
         })
     });
     worker.free_later(freed);
-    publish_handed_over_bytes(worker);
+    let published = &worker.shared().workers[worker.server().id()].handed_over_bytes;
+    if scale == 1 || published.load(Relaxed) > 0 {
+        publish_handed_over_bytes(worker);
+    }
     match captured {
         Some(captured) => bring(worker, captured),
         None => {

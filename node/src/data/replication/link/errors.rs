@@ -8,8 +8,8 @@
 //! | any other, with `propagation-error-behavior panic` | ends the process | stops the load |
 //!
 //! The offset never includes a command that broke the link, so the write is never acknowledged.
-//! Commands of a transaction that have options are validated when they are queued. If a transaction
-//! still fails halfway, the data matches no offset, and the replica discards its replication ID so
+//! Commands of a transaction that have options are validated when they are queued. If a transaction,
+//! or a batch on several workers, still fails halfway, the data matches no offset, and the replica discards its replication ID so
 //! that the next link makes a full sync.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -38,14 +38,25 @@ pub struct StreamErrors {
 
 /// An error of a command from the primary or the AOF that must end the replication link or the
 /// replay.
-struct FatalError {
+pub(super) struct FatalError {
     reason: String,
     /// Whether the command came from the AOF. During DEBUG LOADAOF a worker can have both a link
     /// for the AOF and one to the primary.
     is_file: bool,
+    /// Other workers have applied later commands, in the same [plan](super::parallel).
+    is_in_plan: bool,
+}
+
+/// Hands the link an error that another worker had while it applied its share of a plan.
+pub(super) fn note_failed_plan(worker: &mut Worker, error: FatalError) {
+    worker.node_mut().replication.errors.pending = Some(FatalError { is_in_plan: true, ..error });
 }
 
 impl StreamErrors {
+    pub(super) fn take_pending(&mut self) -> Option<FatalError> {
+        self.pending.take()
+    }
+
     fn dry_run(&mut self, command: &Command) -> Result<(), Error> {
         self.dry_run.get_or_insert_default().check(command)
     }
@@ -96,13 +107,17 @@ fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupp
     let (name, text) = (spec.name, String::from_utf8_lossy(text));
     let shared = &worker.node().shared;
     let is_loading = shared.persistence.loading.mode.load(Relaxed) != Loading::NO;
-    let is_file = is_loading && worker.node().replication.incoming.is_none();
+    let is_file = is_loading && shared.replication.link().sync.is_none();
     if !is_file {
         shared.replication.counters.unexpected_errors.fetch_add(1, Relaxed);
     }
     if is_unsupported {
         let reason = unsupported(spec, &text);
-        worker.node_mut().replication.errors.pending.get_or_insert(FatalError { reason, is_file });
+        worker.node_mut().replication.errors.pending.get_or_insert(FatalError {
+            reason,
+            is_file,
+            is_in_plan: false,
+        });
         return;
     }
     let settings = &worker.node().config.replication;
@@ -113,7 +128,11 @@ fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupp
     };
     if is_file && is_fatal {
         let reason = format!("'{name}' failed, and propagation-error-behavior is panic: {text}");
-        worker.node_mut().replication.errors.pending.get_or_insert(FatalError { reason, is_file });
+        worker.node_mut().replication.errors.pending.get_or_insert(FatalError {
+            reason,
+            is_file,
+            is_in_plan: false,
+        });
     } else if is_file {
         crate::warning!("Skipping the command '{name}' in the AOF, which failed: {text}");
     } else {
@@ -137,12 +156,14 @@ pub(super) fn break_link_after_error(worker: &mut Worker, connection: &mut Conne
     let Some(link) = link else { return false };
     let error =
         worker.node_mut().replication.errors.pending.take_if(|it| it.is_file == link.is_file());
-    let Some(FatalError { reason, is_file }) = error else { return false };
+    let Some(FatalError { reason, is_file, is_in_plan }) = error else { return false };
     link.whole_bytes = link.whole_bytes_before_last;
-    let is_half_applied = !is_file && connection.last_command() == "exec";
+    let is_half_applied = !is_file && (is_in_plan || connection.last_command() == "exec");
     break_link(worker, connection.index(), connection, &reason);
     if is_half_applied {
-        crate::warning!("A transaction was applied only in part. A full sync is required.");
+        crate::warning!(
+            "A transaction or batch was applied only in part. A full sync is required."
+        );
         worker.node().shared.history.identity().replace(crate::random::replid());
         worker.node().shared.history.is_whole.store(false, Relaxed);
     }

@@ -6,6 +6,7 @@
 //! | `swapdb` | parsed as it arrives | served until the new data is complete |
 //! | `on-empty-db` | like `swapdb` on a node without keys, otherwise like `disabled` | |
 //!
+//! With `disabled`, a node without keys also parses the RDB as it arrives, and need not read the file.
 //! With `swapdb`, memory must hold both datasets, and an incomplete RDB leaves the old data intact.
 //!
 //! The sync belongs to worker 0, not to a connection. It may be fed by two connections, or, if it is
@@ -64,20 +65,19 @@ pub(super) enum Framing {
     Interleaved(Receiver),
 }
 
+/// Where the RDB goes: to the workers, to a file, or to both.
 pub(super) struct Receive {
     pub load_guard: LoadGuard,
-    pub sink: Sink,
+    pub loader: Option<Loader>,
+    pub file: Option<ReceivedFile>,
 }
 
-pub(super) enum Sink {
-    Workers(Box<Loader>),
-    /// The RDB of a full sync goes to a file. It keeps a temporary name until its data is
-    /// installed, because a save may overwrite `dbfilename` at any time.
-    File {
-        sink: FileSink,
-        done: Reply<FileResult>,
-        path: PathBuf,
-    },
+/// The RDB keeps a temporary name until its data is installed, because a save may overwrite
+/// `dbfilename` at any time.
+pub(super) struct ReceivedFile {
+    pub sink: FileSink,
+    pub done: Reply<FileResult>,
+    pub path: PathBuf,
 }
 
 /// The state of a full sync from the primary, for INFO.
@@ -91,24 +91,19 @@ pub struct SyncReport {
     pub is_suspended: bool,
 }
 
-impl Sink {
+impl Receive {
     fn write(&mut self, worker: &mut Worker, bytes: &[u8]) -> Result<(), PersistenceError> {
-        match self {
-            Sink::Workers(loader) => return loader.feed(worker, bytes),
-            Sink::File { sink, .. } => sink.write([bytes::Bytes::copy_from_slice(bytes)]),
-        }
-        Ok(())
+        self.file.iter().for_each(|file| file.sink.write([bytes::Bytes::copy_from_slice(bytes)]));
+        self.loader.as_mut().map_or(Ok(()), |loader| loader.feed(worker, bytes))
     }
 
     fn is_ahead(&self) -> bool {
-        match self {
-            Sink::Workers(loader) => loader.is_ahead(),
-            Sink::File { sink, .. } => sink.queued_bytes() > FILE_QUEUE_BYTES_MAX,
-        }
+        self.loader.as_ref().is_some_and(Loader::is_ahead)
+            || self.file.as_ref().is_some_and(|it| it.sink.queued_bytes() > FILE_QUEUE_BYTES_MAX)
     }
 
     fn log_start(&self, announced_bytes: Option<u64>) {
-        let is_parsed = matches!(self, Sink::Workers(_));
+        let is_parsed = self.file.is_none();
         let to = if is_parsed { "parser" } else { "disk" };
         match announced_bytes {
             Some(bytes) => {
@@ -120,7 +115,7 @@ impl Sink {
                 "MASTER <-> REPLICA sync: receiving streamed RDB from master with EOF to {to}"
             ),
         }
-        if is_parsed {
+        if self.loader.is_some() {
             crate::notice!("MASTER <-> REPLICA sync: Loading DB in memory");
         }
     }
@@ -141,7 +136,7 @@ impl IncomingSync {
                 (Part::Log(bytes), _) => self.buffer_log(worker, bytes)?,
                 (Part::Snapshot(bytes), Some(receive)) => {
                     self.snapshot_bytes += bytes.len() as u64;
-                    receive.sink.write(worker, bytes)?;
+                    receive.write(worker, bytes)?;
                 }
                 (Part::Snapshot(_), None) => unreachable!("only the log follows the end"),
                 (Part::End { consistent_at }, _) => self.install(worker, consistent_at),
@@ -155,26 +150,22 @@ impl IncomingSync {
         worker: &mut Worker,
         data: &[u8],
     ) -> Result<usize, PersistenceError> {
-        let (Framing::Bulk(bulk), Some(Receive { sink, .. })) =
-            (&mut self.framing, &mut self.receive)
-        else {
+        let (Framing::Bulk(bulk), Some(receive)) = (&mut self.framing, &mut self.receive) else {
             return Ok(data.len());
         };
         let (had_begun, mut written) = (bulk.has_begun(), Ok(()));
         let pushed = bulk.push(data, &mut |payload| {
             if written.is_ok() {
-                written = sink.write(worker, payload);
+                written = receive.write(worker, payload);
             }
         });
         if !had_begun && bulk.has_begun() {
-            sink.log_start(bulk.announced_bytes());
+            receive.log_start(bulk.announced_bytes());
         }
         self.snapshot_bytes = bulk.passed_bytes();
         written?;
         let progress = pushed?;
-        if let Sink::Workers(loader) = sink
-            && let Some(ended) = loader.take_end()
-        {
+        if let Some(ended) = receive.loader.as_mut().and_then(Loader::take_end) {
             bulk.payload_ended(ended)?;
         }
         let PayloadProgress::Done { consumed } = progress else { return Ok(data.len()) };
@@ -245,10 +236,7 @@ impl IncomingSync {
     }
 
     fn loader(&mut self) -> Option<&mut Loader> {
-        match &mut self.receive.as_mut()?.sink {
-            Sink::Workers(loader) => Some(loader),
-            Sink::File { .. } => None,
-        }
+        self.receive.as_mut()?.loader.as_mut()
     }
 }
 
@@ -291,23 +279,26 @@ pub(super) fn begin_sync(
         (_, true) => Loading::REFUSING,
         (_, false) => Loading::SERVING,
     };
-    let sink = if loading_mode == Loading::NO {
-        file_sink(worker, load_guard.number)
-    } else {
+    let (load, is_diskless) = (load_guard.number, loading_mode != Loading::NO);
+    // With `key-load-delay`, tests expect a load after the transfer.
+    let is_parsed = is_diskless || is_empty && worker.node().config.persistence.key_load_delay == 0;
+    if is_parsed {
         shared.persistence.loading.begin(loading_mode, 0, worker.server().now().wall_ms / 1000);
         shared.persistence.update_loading();
-        Sink::Workers(Box::new(Loader::new(worker, &load_guard, false, false)))
-    };
+    }
+    let loader = is_parsed.then(|| Loader::new(worker, &load_guard, false, false));
+    let receive =
+        Receive { load_guard, loader, file: (!is_diskless).then(|| new_file(worker, load)) };
     if matches!(framing, Framing::Interleaved(_)) {
-        sink.log_start(None);
+        receive.log_start(None);
     }
     let buffer = buffers_log.then(|| new_buffer(worker));
     worker.node_mut().replication.incoming = Some(Box::new(IncomingSync {
-        load: load_guard.number,
+        load,
         replid,
         offset,
         framing,
-        receive: Some(Receive { load_guard, sink }),
+        receive: Some(receive),
         loading_mode,
         snapshot_bytes: 0,
         buffer,
@@ -319,7 +310,7 @@ pub(super) fn begin_sync(
     Some(())
 }
 
-fn file_sink(worker: &mut Worker, load: u64) -> Sink {
+fn new_file(worker: &mut Worker, load: u64) -> ReceivedFile {
     let (path, (reply_to, done)) =
         (temporary_files::name_for_sync(), ReplyTo::new(worker.server().id()));
     let sink = FileSink::create(
@@ -331,7 +322,7 @@ fn file_sink(worker: &mut Worker, load: u64) -> Sink {
             reply_to.send(worker, done);
         },
     );
-    Sink::File { sink, done, path }
+    ReceivedFile { sink, done, path }
 }
 
 fn new_buffer(worker: &Worker) -> StreamBuffer {
@@ -367,7 +358,7 @@ pub fn is_ahead(worker: &Worker, link: &PrimaryLink) -> bool {
     let Some(sync) = &worker.node().replication.incoming else {
         return !link.early_log.is_empty();
     };
-    let is_sink_ahead = || sync.receive.as_ref().is_some_and(|it| it.sink.is_ahead());
+    let is_sink_ahead = || sync.receive.as_ref().is_some_and(Receive::is_ahead);
     let is_buffer_full = || sync.buffer.as_ref().is_some_and(StreamBuffer::is_full);
     match link.phase {
         LinkPhase::Snapshot => is_sink_ahead(),

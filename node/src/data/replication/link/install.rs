@@ -21,11 +21,11 @@ use ringfort_server::tasks::{blocking, on_all_workers, sleep_ms};
 use ringfort_server::{Role, lock};
 
 use crate::data::persistence::append_only::rewrite::rewrite_if_due;
-use crate::data::persistence::load::{self, Duplicates, LoadGuard, StreamPosition};
+use crate::data::persistence::load::{self, Duplicates, LoadGuard, Loader, StreamPosition};
 use crate::data::persistence::{CommandReplay, Loading, PersistenceError, snapshot, stored};
 use crate::data::replication::link::buffer::StreamBuffer;
 use crate::data::replication::link::incoming::{
-    Receive, Sink, end_incoming, refuse_sync, resume_receiving, set_replaying,
+    Receive, ReceivedFile, end_incoming, refuse_sync, resume_receiving, set_replaying,
 };
 use crate::data::replication::link::{
     LinkPhase, Replay, become_streaming, close_link, note_broken_stream,
@@ -40,8 +40,8 @@ const FILE_PATIENCE_MS: u64 = 50;
 /// The same while the data is partial on a replica that has served its old data until then.
 const PARTIAL_PATIENCE_MS: u64 = 5000;
 
-/// The bytes of buffered log that are applied per event loop iteration.
-const REPLAYED_BYTES: usize = 64 << 10;
+/// The bytes of buffered log that are applied at a time.
+const REPLAYED_BYTES: usize = 256 << 10;
 
 /// The place of a full sync's RDB in its primary's history.
 #[derive(Clone, Copy)]
@@ -65,9 +65,9 @@ pub(super) async fn finish_sync(
     point: SyncPoint,
     buffer: Option<StreamBuffer>,
 ) {
-    let Receive { load_guard, mut sink } = receive;
+    let Receive { load_guard, mut loader, file } = receive;
     // A small snapshot arrives in one read, but must still honour `key-load-delay`.
-    while let Sink::Workers(loader) = &mut sink
+    while let Some(loader) = &mut loader
         && loader.rests()
         && super::has_link(&worker.borrow())
     {
@@ -75,7 +75,7 @@ pub(super) async fn finish_sync(
         loader.keep_pace(worker.borrow().node().config.persistence.key_load_delay);
     }
     let mut catch_up = buffer.map(|buffer| CatchUp::new(buffer, point.offset));
-    let result = install(&worker, &load_guard, sink, point, catch_up.as_mut()).await;
+    let result = install(&worker, &load_guard, loader, file, point, catch_up.as_mut()).await;
     end_loading(&mut worker.borrow_mut());
     if let Err(fault) = result {
         catch_up.into_iter().for_each(CatchUp::end);
@@ -125,35 +125,58 @@ fn hand_over_to_link(worker: &mut Worker, unapplied: &[u8]) {
     worker.server_mut().connections_mut().resume(index);
 }
 
-/// Replaces the dataset with the RDB in `sink`, and makes it consistent.
+/// Replaces the dataset with the RDB that `loader` has parsed, or else with the one in `file`, and
+/// makes it consistent.
 async fn install(
     worker: &WorkerHandle,
     load_guard: &LoadGuard,
-    sink: Sink,
+    mut loader: Option<Loader>,
+    file: Option<ReceivedFile>,
     point: SyncPoint,
     catch_up: Option<&mut CatchUp>,
 ) -> Result<(), PersistenceError> {
-    let source = complete(worker, load_guard, sink).await?;
+    loader.iter_mut().try_for_each(|loader| loader.finish(&mut worker.borrow_mut()))?;
+    let is_on_disk = file.is_some();
+    let path = match file {
+        // The file of partial data has no use once that is parsed. Dropping it deletes it.
+        Some(ReceivedFile { sink, done, path }) if loader.is_none() || !point.is_partial() => {
+            sink.finish();
+            done.await?;
+            Some(path)
+        }
+        _ => None,
+    };
+    let source = match (loader, &path) {
+        (Some(loader), _) => Ok(Source::Staged(loader.position)),
+        (None, Some(path)) => verify(worker, load_guard, path).await.map(Source::File),
+        (None, None) => unreachable!("an RDB goes to the workers or to a file"),
+    };
+    let source = match source {
+        Ok(source) => source,
+        Err(error) => {
+            remove_file(worker, path).await;
+            return Err(error);
+        }
+    };
     // A snapshot taken from here until the data is consistent would not match its offset.
     snapshot::interrupt(worker).await;
-    let mut result = match &source {
-        Source::Staged(position) => swap_in(worker, load_guard, position, point).await,
-        Source::File { file, .. } => replace_data(worker, load_guard, file, point).await,
+    let mut result = match source {
+        Source::Staged(position) => swap_in(worker, load_guard, &position, point).await,
+        Source::File(file) => replace_data(worker, load_guard, &file, point).await,
     };
     if let (Ok(()), true, Some(catch_up)) = (&result, point.is_partial(), catch_up) {
         result = make_consistent(worker, catch_up, point.consistent_at).await;
-    }
-    if let Source::File { path, file } = source {
-        if result.is_ok() && !point.is_partial() {
-            stored::keep_received(worker, &path).await;
-        } else {
-            remove_file(worker, path, Some(file)).await;
-        }
         // An enabled AOF is rewritten anyway.
         let borrowed = worker.borrow();
-        if result.is_ok() && point.is_partial() && !borrowed.node().config.persistence.appendonly {
+        if result.is_ok() && is_on_disk && !borrowed.node().config.persistence.appendonly {
             lock(&borrowed.node().shared.persistence.snapshot).scheduled = true;
         }
+    }
+    match path {
+        Some(path) if result.is_ok() && !point.is_partial() => {
+            stored::keep_received(worker, &path).await
+        }
+        path => remove_file(worker, path).await,
     }
     snapshot::release(worker);
     result
@@ -163,34 +186,7 @@ async fn install(
 enum Source {
     /// It has been loaded next to the old data.
     Staged(StreamPosition),
-    File {
-        path: PathBuf,
-        file: Arc<std::fs::File>,
-    },
-}
-
-async fn complete(
-    worker: &WorkerHandle,
-    load_guard: &LoadGuard,
-    sink: Sink,
-) -> Result<Source, PersistenceError> {
-    match sink {
-        Sink::Workers(mut loader) => {
-            loader.finish(&mut worker.borrow_mut())?;
-            Ok(Source::Staged(loader.position))
-        }
-        Sink::File { sink, done, path } => {
-            sink.finish();
-            done.await?;
-            match verify(worker, load_guard, &path).await {
-                Ok(file) => Ok(Source::File { path, file }),
-                Err(error) => {
-                    remove_file(worker, path, None).await;
-                    Err(error)
-                }
-            }
-        }
-    }
+    File(Arc<std::fs::File>),
 }
 
 async fn verify(
@@ -203,9 +199,10 @@ async fn verify(
     Ok(file)
 }
 
-/// Closes `file` on the background thread too, because that frees its blocks.
-async fn remove_file(worker: &WorkerHandle, path: PathBuf, file: Option<Arc<std::fs::File>>) {
-    let _ = blocking(worker, move || (std::fs::remove_file(&path), drop(file))).await;
+async fn remove_file(worker: &WorkerHandle, path: Option<PathBuf>) {
+    if let Some(path) = path {
+        let _ = blocking(worker, move || std::fs::remove_file(&path)).await;
+    }
 }
 
 async fn pause_clients(worker: &WorkerHandle, duration_ms: u64) {

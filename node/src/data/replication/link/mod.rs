@@ -24,6 +24,7 @@ mod connect;
 pub mod errors;
 pub mod incoming;
 mod install;
+pub mod parallel;
 pub mod refused;
 pub mod replay;
 pub mod stream;
@@ -167,6 +168,7 @@ pub struct PrimaryLink {
     early_log: Vec<u8>,
     /// Bytes waiting to be sent to the primary.
     output: Vec<u8>,
+    pub parallel: parallel::ParallelApply,
     /// Set if this link replays commands instead of receiving them.
     replay: Option<ReplayState>,
 }
@@ -205,6 +207,7 @@ impl PrimaryLink {
             last_io_ms: now_ms,
             early_log: Vec::new(),
             output: Vec::new(),
+            parallel: parallel::ParallelApply::default(),
             replay: None,
         }
     }

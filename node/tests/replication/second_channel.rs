@@ -1,0 +1,139 @@
+//! A full sync over two connections, in the forms of Redis 8 and of Valkey. Ringfort plays both ends
+//! here, and transcripts fix the bytes that those servers expect.
+
+use crate::common::append_only::wait_for_info;
+use crate::common::replication::{
+    Server, Writer, assert_same_data, config_set, fill, follow, follow_port, number, offset, syncs,
+    wait_for_link, write_bytes,
+};
+use crate::common::throttled_relay::ThrottledRelay;
+use crate::common::{Client, Node, Reply, Start, eventually};
+
+const REDIS: [&str; 4] = ["--repl-interleaved-sync", "no", "--repl-rdb-channel", "yes"];
+const VALKEY: [&str; 6] = [
+    "--repl-interleaved-sync",
+    "no",
+    "--repl-rdb-channel",
+    "no",
+    "--dual-channel-replication-enabled",
+    "yes",
+];
+
+fn start(workers: usize, form: &[&str]) -> Start {
+    Server::Ours(workers).start().words(form)
+}
+
+#[test]
+fn both_forms_sync_during_random_commands() {
+    for form in [&REDIS[..], &VALKEY] {
+        for load in ["disabled", "swapdb"] {
+            let primary = start(4, form).node();
+            let replica = start(2, form).option("--repl-diskless-load", load).node();
+            fill(&primary);
+            let writer = Writer::start(&primary, 5);
+            follow(&replica, &primary);
+            wait_for_link(&replica);
+            writer.wait_for_more(500);
+            writer.stop();
+            assert_same_data(&[&primary, &replica]);
+            assert!(replica.log().contains("Opening a second connection"));
+            assert_eq!((syncs(&primary).full, number(&primary, "connected_slaves")), (1, 1));
+        }
+    }
+}
+
+#[test]
+fn the_replica_holds_the_log_while_the_snapshot_is_slow() {
+    for form in [&REDIS[..], &VALKEY] {
+        let limit = ["--client-output-buffer-limit", "replica", "16mb", "0", "0"];
+        let primary = start(2, form).words(&limit).option("--rdb-key-save-delay", "100000").node();
+        let replica = start(2, form).option("--replica-full-sync-buffer-limit", "1mb").node();
+        fill(&primary);
+        follow(&replica, &primary);
+        wait_for_info(&replica, "master_sync_in_progress", "1");
+        for round in 1..=8 {
+            write_bytes(&primary, 5_000_000);
+            eventually("the replica buffers the log", || {
+                (number(&replica, "full_sync_buffered_bytes") >= round * 5_000_000).then_some(())
+            });
+        }
+        assert_eq!(primary.connect().run("WAIT 1 10"), Reply::Integer(0));
+        config_set(&primary, "rdb-key-save-delay", "0");
+        assert_same_data(&[&primary, &replica]);
+        assert_eq!(syncs(&primary).full, 1);
+    }
+}
+
+#[test]
+fn a_lost_connection_restarts_the_sync() {
+    for form in [&REDIS[..], &VALKEY] {
+        let (primary, replica) = (start(2, form).node(), start(2, form).node());
+        fill(&primary);
+        let relay = ThrottledRelay::to(primary.port(), 1_000_000);
+        follow_port(&replica, relay.port());
+        relay.wait_until_used_up();
+        relay.cut();
+        relay.allow(u64::MAX);
+        assert_same_data(&[&primary, &replica]);
+        assert_eq!(syncs(&primary).full, 2);
+    }
+}
+
+/// Reads a line that is not a keepalive.
+fn read_line(client: &mut Client) -> String {
+    let mut line = Vec::new();
+    while !line.ends_with(b"\r\n") {
+        line.extend(client.read_bytes(1));
+    }
+    String::from_utf8(line).unwrap().trim().to_owned()
+}
+
+/// Asserts that a write reaches `main` although the replica has acknowledged nothing.
+fn assert_streams(primary: &Node, main: &mut Client) {
+    primary.connect().run("SET a b");
+    let mut command = || main.read().texts().join(" ");
+    let writes = std::iter::repeat_with(&mut command).filter(|line| line != "PING");
+    assert_eq!(writes.take(2).collect::<Vec<_>>(), ["SELECT 0", "SET a b"]);
+    assert!(!primary.info("slave0").contains("state=online"));
+    main.send_command(&["REPLCONF", "ACK", &offset(primary).to_string()]);
+    eventually("the replica is online", || primary.info("slave0").contains("online").then_some(()));
+}
+
+#[test]
+fn the_primary_answers_like_redis_8() {
+    let primary = Server::Ours(2).node();
+    let (mut main, mut channel) = (primary.connect(), primary.connect());
+    let id = main.run("CLIENT ID").integer();
+    main.run("REPLCONF capa eof capa psync2 capa rdb-channel-repl");
+    assert_eq!(main.run("PSYNC ? -1").text(), format!("RDBCHANNELSYNC {id}"));
+    let mut announce = |id: i64| {
+        channel.run(&format!("REPLCONF capa eof rdb-only 1 rdb-channel 1 main-ch-client-id {id}"))
+    };
+    assert_eq!(announce(999).error(), "ERR Unrecognized RDB client id: 999");
+    assert_eq!(announce(id), Reply::ok());
+    channel.send_command(&["PSYNC", "?", "-1"]);
+    assert!(read_line(&mut channel).starts_with("+FULLRESYNC "));
+    let mark = read_line(&mut channel).strip_prefix("$EOF:").unwrap().to_owned();
+    assert!(channel.read_to_close().ends_with(mark.as_bytes()));
+    assert_streams(&primary, &mut main);
+}
+
+#[test]
+fn the_primary_answers_like_valkey() {
+    let primary = start(2, &VALKEY).node();
+    let (mut main, mut channel) = (primary.connect(), primary.connect());
+    main.run("REPLCONF capa eof capa psync2 capa dual-channel");
+    assert_eq!(main.run("PSYNC ? -1").text(), "DUALCHANNELSYNC");
+    let id = channel.run("CLIENT ID").integer();
+    channel.run("REPLCONF capa eof rdb-only 1 rdb-channel 1 listening-port 1");
+    channel.send(b"SYNC\r\n");
+    let line = read_line(&mut channel);
+    let replid = primary.info("master_replid");
+    assert_eq!(line, format!("$ENDOFF:0 {replid} 0 {id}"));
+    channel.read_to_close();
+    let unknown = main.run("REPLCONF set-rdb-client-id 999");
+    assert_eq!(unknown.error(), "ERR Unrecognized RDB client id 999");
+    assert_eq!(main.run(&format!("REPLCONF set-rdb-client-id {id}")), Reply::ok());
+    assert_eq!(main.run(&format!("PSYNC {replid} 1")).text(), format!("CONTINUE {replid}"));
+    assert_streams(&primary, &mut main);
+}

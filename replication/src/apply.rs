@@ -1,0 +1,257 @@
+//! Splits a run of the replication stream into shares that several workers can apply at once.
+//!
+//! Each stripe belongs to one share, so every key's commands keep their order. The caller locks the
+//! stripes of the whole [`Plan`], which makes it atomic: clients see the data before or after it.
+//! A transaction therefore needs no MULTI, but is never split between plans.
+//!
+//! A plan ends before a command that is not a plain write, or whose keys are in different shares.
+//! That command runs on the link's own worker.
+
+use ringfort_core::command_table::{self, Command, Flags, Handler, SessionCommand};
+use ringfort_core::commands::dry_run::has_options_or_payload;
+use ringfort_core::resp::{Batch, Limits, Parser};
+use ringfort_core::slot::slot_of;
+use ringfort_core::store::number_set::NumberSet;
+use ringfort_core::text::number::parse_integer;
+
+/// A plan ends once it has this many bytes. One worker applies them in about a millisecond, during
+/// which the replica's clients wait.
+pub const PLAN_BYTES_MAX: usize = 192 << 10;
+
+/// Consecutive commands of one share, in RESP.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Run {
+    pub database: usize,
+    pub commands: Vec<u8>,
+}
+
+#[derive(Debug)]
+pub struct Plan {
+    pub shares: Vec<Vec<Run>>,
+    pub stripes: NumberSet,
+    /// The length of the input that the plan covers.
+    pub bytes: usize,
+    pub commands: u64,
+    /// The database that the stream has selected at the plan's end.
+    pub database: usize,
+}
+
+impl Plan {
+    pub fn share_of(&self, stripe: usize) -> usize {
+        stripe % self.shares.len()
+    }
+}
+
+/// Builds a [`Plan`] while its input arrives.
+pub struct Planner {
+    plan: Plan,
+    databases: usize,
+    has_ended: bool,
+    /// The writes of the command or transaction that is being read.
+    unit: Vec<Write>,
+}
+
+struct Write {
+    share: usize,
+    database: usize,
+    range: std::ops::Range<usize>,
+}
+
+enum Step {
+    Write { share: usize },
+    Select(usize),
+    Multi,
+    Exec,
+    Ping,
+}
+
+impl Planner {
+    /// Starts a plan with this many `shares`, at a point where the stream has selected `database`
+    /// of the node's `databases`.
+    pub fn new(shares: usize, database: usize, databases: usize) -> Planner {
+        let (shares, stripes) = ((0..shares).map(|_| Vec::new()).collect(), NumberSet::default());
+        let plan = Plan { shares, stripes, bytes: 0, commands: 0, database };
+        Planner { plan, databases, has_ended: false, unit: Vec::new() }
+    }
+
+    /// Extends the plan. `input` starts with the input of the earlier calls.
+    pub fn extend(&mut self, input: &[u8]) {
+        const BATCH_COMMANDS: usize = 64;
+        let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
+        let (mut batch, mut start) = (Batch::default(), self.plan.bytes);
+        let (mut database, mut is_in_transaction) = (self.plan.database, false);
+        self.unit.clear();
+        while !self.has_ended {
+            let (first, rest) = (start, &input[start..]);
+            batch.clear();
+            // The link finds a protocol error again, and reports it.
+            let _ = Parser::default().parse(rest, &limits, BATCH_COMMANDS, &mut batch);
+            if batch.is_empty() {
+                return;
+            }
+            for at in 0..batch.len() {
+                let range = start..first + batch.end(at);
+                start = range.end;
+                let args = batch.args(at, rest);
+                let command = command_table::resolve(&args).ok().map(|spec| Command { spec, args });
+                let step =
+                    command.filter(|_| input[range.start] == b'*').and_then(|it| self.step(&it));
+                match (step, is_in_transaction) {
+                    (Some(Step::Write { share }), _) => {
+                        self.unit.push(Write { share, database, range })
+                    }
+                    (Some(Step::Select(selected)), _) => database = selected,
+                    (Some(Step::Multi), false) => is_in_transaction = true,
+                    (Some(Step::Exec), true) => is_in_transaction = false,
+                    (Some(Step::Ping), _) => {}
+                    _ => self.has_ended = true,
+                }
+                if !is_in_transaction && !self.has_ended {
+                    self.add_unit(input, start, database);
+                }
+                if self.has_ended {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Classifies a command, or returns `None` if no plan may contain it.
+    #[inline]
+    fn step(&mut self, command: &Command) -> Option<Step> {
+        match command.spec.handler {
+            Handler::Keys(_) if is_plain_write(command) => {}
+            Handler::Session(SessionCommand::Multi) => return Some(Step::Multi),
+            Handler::Session(SessionCommand::Exec) => return Some(Step::Exec),
+            Handler::Session(SessionCommand::Ping) => return Some(Step::Ping),
+            Handler::Session(SessionCommand::Select) => {
+                let database = usize::try_from(parse_integer(command.args.at(1))?).ok()?;
+                return (database < self.databases).then_some(Step::Select(database));
+            }
+            _ => return None,
+        }
+        // A stripe of a command that turns out not to fit is locked in vain, which is harmless.
+        let mut share_of = |key: &[u8]| {
+            let stripe = slot_of(key).stripe();
+            self.plan.stripes.insert(stripe);
+            self.plan.share_of(stripe)
+        };
+        if let Some(at) = command.spec.only_key() {
+            return Some(Step::Write { share: share_of(command.args.at(at)) });
+        }
+        let mut shares = command.keys().map(share_of);
+        let share = shares.next()?;
+        shares.all(|other| other == share).then_some(Step::Write { share })
+    }
+
+    #[inline]
+    fn add_unit(&mut self, input: &[u8], end: usize, selected: usize) {
+        let plan = &mut self.plan;
+        plan.commands += self.unit.len() as u64;
+        let capacity = PLAN_BYTES_MAX / plan.shares.len();
+        for Write { share, database, range } in self.unit.drain(..) {
+            let runs = &mut plan.shares[share];
+            if runs.last().is_none_or(|run| run.database != database) {
+                let commands = Vec::with_capacity(if runs.is_empty() { capacity } else { 0 });
+                runs.push(Run { database, commands });
+            }
+            let run = runs.last_mut().expect("a run was just added");
+            run.commands.extend_from_slice(&input[range]);
+        }
+        (plan.bytes, plan.database) = (end, selected);
+        self.has_ended = end >= PLAN_BYTES_MAX;
+    }
+
+    pub fn finish(self) -> Plan {
+        self.plan
+    }
+}
+
+/// Returns whether a write has a form that every version applies. An unknown option would fail in
+/// the middle of a plan, where the link cannot stop at the preceding command.
+#[inline]
+fn is_plain_write(command: &Command) -> bool {
+    let (spec, args) = (command.spec, &command.args);
+    let is_number = |at| args.at(at).first().is_some_and(u8::is_ascii_digit);
+    match (spec.name, args.len()) {
+        ("set", 3) => true,
+        ("set", 4) => args.is(3, "keepttl"),
+        ("set", 5) => args.is(3, "pxat") && is_number(4),
+        ("zadd", _) => is_number(2),
+        _ => {
+            spec.flags.contains(Flags::WRITE)
+                && !spec.flags.intersects(Flags::BLOCKING | Flags::PATTERN_KEYS)
+                && !has_options_or_payload(command)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use ringfort_core::propagation::commands::write_command;
+
+    use super::*;
+
+    fn encode(lines: &[&str]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for line in lines {
+            let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+            write_command(&mut bytes, words.into_iter());
+        }
+        bytes
+    }
+
+    fn plan(input: &[u8], shares: usize) -> Plan {
+        let mut planner = Planner::new(shares, 0, 2);
+        planner.extend(input);
+        planner.finish()
+    }
+
+    #[test]
+    fn a_plan_ends_before_a_unit_that_it_cannot_contain() {
+        let before = ["SET a 1", "PING", "SELECT 1", "MULTI", "INCR a", "INCR b", "EXEC"];
+        for rest in [
+            &["FLUSHALL"][..],
+            &["SELECT 2"],
+            &["REPLCONF GETACK *"],
+            &["SET a 1 NEWOPTION"],
+            &["NEWCOMMAND a"],
+            &["EXEC"],
+            &["RENAME a b"],
+            &["MULTI", "SELECT 0", "SET a 2", "SWAPDB 0 1", "EXEC"],
+            &["MULTI", "SET a 2"],
+        ] {
+            let plan = plan(&encode(&[&before, rest, &["SET c 1"]].concat()), 256);
+            let expected = (encode(&before).len(), 3, 1);
+            assert_eq!((plan.bytes, plan.commands, plan.database), expected, "{rest:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn each_share_has_its_writes_in_order_however_the_input_arrives(
+            writes in prop::collection::vec((0..20usize, 0..2usize, any::<bool>()), 0..100),
+            shares in 1..5usize,
+            piece_bytes in 1..300usize,
+        ) {
+            let (mut input, mut expected) = (Vec::new(), vec![Vec::new(); shares]);
+            for (number, (key, database, is_wrapped)) in writes.into_iter().enumerate() {
+                let (select, write) = (format!("SELECT {database}"), format!("SET {key} {number}"));
+                let lines = ["MULTI", &select, &write, "EXEC"];
+                input.extend(encode(if is_wrapped { &lines } else { &lines[1..3] }));
+                let share = slot_of(key.to_string().as_bytes()).stripe() % shares;
+                expected[share].extend(encode(&[&write]).into_iter().map(|byte| (database, byte)));
+            }
+            let mut planner = Planner::new(shares, 0, 2);
+            (0..input.len()).step_by(piece_bytes).for_each(|end| planner.extend(&input[..end]));
+            planner.extend(&input);
+            let plan = planner.finish();
+            prop_assert_eq!(plan.bytes, input.len());
+            for (runs, expected) in plan.shares.iter().zip(expected) {
+                let bytes = runs.iter().flat_map(|run| run.commands.iter().map(|it| (run.database, *it)));
+                prop_assert_eq!(bytes.collect::<Vec<_>>(), expected);
+            }
+        }
+    }
+}
