@@ -1,6 +1,8 @@
 //! Helpers for measuring replication and snapshots: attaching a replica, generating writes of
 //! incompressible values, and sampling peak memory.
 
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -60,6 +62,28 @@ pub fn wait_until_caught_up(
         }
         thread::sleep(Duration::from_millis(10));
     }
+}
+
+/// Returns how long it takes to send `bytes` from a thread on `cpu` through a loopback socket into
+/// fresh memory, which is the least that a full sync must do.
+pub fn loopback_seconds(bytes: usize, cpu: usize) -> Result<f64, Failure> {
+    let transfer = || -> std::io::Result<f64> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let mut sender = TcpStream::connect(listener.local_addr()?)?;
+        let (mut receiver, began) = (listener.accept()?.0, Instant::now());
+        let sending = thread::spawn(move || {
+            let mut cpus = rustix::thread::CpuSet::new();
+            cpus.set(cpu);
+            rustix::thread::sched_setaffinity(None, &cpus)?;
+            let piece = vec![1; 1 << 20];
+            (0..bytes.div_ceil(piece.len())).try_for_each(|_| sender.write_all(&piece))
+        });
+        let mut received = Vec::with_capacity(bytes + (2 << 20));
+        receiver.read_to_end(&mut received)?;
+        let seconds = began.elapsed().as_secs_f64();
+        sending.join().expect("the sender does not panic").map(|()| seconds)
+    };
+    transfer().map_err(Failure::io("sending through a loopback socket"))
 }
 
 /// A source of incompressible values: slices of a buffer of random bytes.

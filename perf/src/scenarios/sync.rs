@@ -12,14 +12,19 @@ use crate::keys::{KeyShape, fill};
 use crate::probe::{Latencies, Probe};
 use crate::process::{settled_pss_bytes, tree_cpu_ns, tree_pss_bytes};
 use crate::replication::{
-    MemorySampler, RandomValues, WRITER_PIPELINE, Writer, fill_randomly, replicate, set_batch,
-    wait_for_link, wait_until_caught_up,
+    MemorySampler, RandomValues, WRITER_PIPELINE, Writer, fill_randomly, loopback_seconds,
+    replicate, set_batch, wait_for_link, wait_until_caught_up,
 };
 use crate::server::{Program, Server};
 use crate::tools::Load;
 
 const STREAM_LOAD: Load = Load::standard_set(16);
 const BACKLOG_BYTES: u64 = 64 << 20;
+const SMALL_VALUE_BYTES: u64 = 16;
+
+fn small_keys(setup: &Setup) -> u64 {
+    setup.pick(10_000_000, 1_000_000)
+}
 
 /// Full sync under load, and the CPU and memory cost of live replicas.
 #[derive(clap::Args)]
@@ -37,7 +42,7 @@ impl Scenario for Replication {
     const TITLE: &str = "Replication";
     const ROUNDS: (usize, usize) = (5, 2);
     const SECONDS: (f64, f64) = (3.0, 1.0);
-    const PARTS: &[&str] = &["full-sync", "stream", "log"];
+    const PARTS: &[&str] = &["full-sync", "idle-sync", "stream", "log"];
 
     fn method(&self, setup: &Setup) -> String {
         format!(
@@ -49,6 +54,9 @@ impl Scenario for Replication {
              from REPLICAOF to `master_link_status:up`; then the writer stops and the replica \
              catches up. GET latency ends when the reply reaches the client's socket; *at the \
              client* adds the probe's scheduling delay. The log is `mem_total_replication_buffers`.\n\
+             - Idle sync: the same without clients, with `rdbcompression no` and `rdbchecksum no`, \
+             and once more with {} values of {SMALL_VALUE_BYTES} bytes. *Socket* is the time to send as \
+             many bytes as the sync did through a loopback socket into fresh memory.\n\
              - Live replica: SETs of {} bytes, {} connections, pipeline {}, {} random keys.\n\
              - Replication log: four times the {} MiB backlog is written, and memory is read once \
              all replicas have caught up.",
@@ -57,6 +65,7 @@ impl Scenario for Replication {
             gibibytes(self.data_bytes(setup)),
             self.value_bytes,
             setup.seconds,
+            small_keys(setup),
             STREAM_LOAD.value_bytes,
             STREAM_LOAD.connections,
             STREAM_LOAD.pipeline,
@@ -68,6 +77,14 @@ impl Scenario for Replication {
     fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure> {
         if setup.includes("full-sync") {
             round.interleave("Full sync", |program| self.full_sync(setup, program));
+        }
+        if setup.includes("idle-sync") {
+            let large = (self.data_bytes(setup) / self.value_bytes, self.value_bytes);
+            round.interleave("Idle sync", |program| {
+                let sizes = [large, (small_keys(setup), SMALL_VALUE_BYTES)];
+                Ok([idle_sync(setup, program, sizes[0])?, idle_sync(setup, program, sizes[1])?]
+                    .concat())
+            });
         }
         if setup.includes("stream") {
             round.interleave("Live replica", |program| live_replica(setup, program));
@@ -180,6 +197,24 @@ impl Replication {
             figure("memory of the primary", Some(pss)),
         ])
     }
+}
+
+fn idle_sync(setup: &Setup, program: &Program, (keys, value_bytes): (u64, u64)) -> Measurement {
+    let options = ["--rdbcompression", "no", "--rdbchecksum", "no"];
+    let primary = start(setup, program, setup.server_cpu, &options)?;
+    fill_randomly(&primary, keys, &RandomValues::new(value_bytes as usize))?;
+    let replica = start(setup, program, setup.load_cpu, &options)?;
+    let began = Instant::now();
+    replicate(&replica, &primary)?;
+    wait_for_link(&replica, began)?;
+    let seconds = began.elapsed().as_secs_f64();
+    drop((replica, primary));
+    // A key has 16 bytes, and its entry about 4 more.
+    let socket_seconds = loopback_seconds((keys * (value_bytes + 20)) as usize, setup.server_cpu)?;
+    Ok(vec![
+        Figure::cost(format!("{value_bytes}-byte values, s"), 2, seconds),
+        Figure::cost(format!("{value_bytes}-byte values / socket"), 1, seconds / socket_seconds),
+    ])
 }
 
 fn live_replica(setup: &Setup, program: &Program) -> Measurement {
