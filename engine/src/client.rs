@@ -70,12 +70,19 @@ impl<N: Node> Client<N> {
     }
 
     /// Locks `stripes`, unless the enclosing transaction already holds them. Fails with BUSY if a
-    /// long-running script holds any of them.
+    /// long-running script holds any of them, and with LOADING if a load has begun during the wait.
     pub async fn enter(&self, stripes: NumberSet) -> Result<TaskGuard, Error> {
-        match &self.enclosing {
-            Some(enclosing) => Ok(TaskGuard::of_transaction(enclosing, stripes)),
-            None => lock_unless_busy(&self.worker, stripes, self.caller).await,
+        if let Some(enclosing) = &self.enclosing {
+            return Ok(TaskGuard::of_transaction(enclosing, stripes));
         }
+        let is_partial = || N::Replication::is_data_partial(&self.worker.borrow());
+        let was_partial = is_partial();
+        let locked = lock_unless_busy(&self.worker, stripes, self.caller).await?;
+        if !was_partial && !self.caller.is_primary && is_partial() {
+            locked.release(&self.worker);
+            return Err(Error::LOADING);
+        }
+        Ok(locked)
     }
 
     /// Locks `stripes` like [`Client::enter`], for a write that was admitted earlier. If writes

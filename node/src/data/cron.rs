@@ -15,7 +15,7 @@ use crate::data::replication::link::watch_link;
 use crate::data::replication::progress::measure_rate;
 use crate::data::replication::role::update_restrictions;
 use crate::data::replication::serve::watch_replicas;
-use crate::data::replication::transfers::watch_suspended;
+use crate::data::replication::transfers::expire_transfers;
 use crate::data::replication::upkeep::{ping_replicas, trim_log};
 use crate::data::slot_moves::gives_slots;
 use crate::data::worker::Worker;
@@ -28,7 +28,7 @@ pub fn run_periodic_work(worker: &mut Worker) {
     throttle_link_load(worker, worker.node().config.persistence.key_load_delay);
     if worker.server().id() == 0 {
         watch_link(worker);
-        watch_suspended(worker);
+        expire_transfers(worker);
         watch_channels(worker);
         measure_rate(worker);
         start_sync_if_due(worker);

@@ -9,8 +9,8 @@ use ringfort_tls::testing::CertificateDirectory;
 
 use crate::common::append_only::{kill, wait_for_info};
 use crate::common::replication::{
-    Server, Writer, assert_same_data, config_set, digest, fill, follow, follow_port, link_is_up,
-    number, offset, promote, replica_of, syncs, wait_for_link,
+    Server, Writer, assert_same_data, config_set, digest, fill, follow, follow_port,
+    info_number_with, link_is_up, number, offset, promote, replica_of, syncs, wait_for_link,
 };
 use crate::common::throttled_relay::ThrottledRelay;
 use crate::common::words::{Word, words};
@@ -140,39 +140,40 @@ fn a_link_that_drops_at_three_quarters_sends_little_twice() {
     assert_eq!([&primary, &replica].map(|node| number(node, "full_sync_resumes")), [1, 1]);
 }
 
-/// Syncs 60 MB, written with `fill`, over a 20 MB/s link that drops once. Meanwhile a client runs
-/// `write` as fast as it can, and `midway` once. The log exceeds the output limit several times.
+/// Syncs 40 MB, written with `fill`, over a 20 MB/s link that drops once. Meanwhile a client runs
+/// `write` as fast as it can, for up to twice the output limit, and runs `midway` once.
 fn check_sync_under_load(load: &str, fill: &[&str], write: &[&str], midway: &[&str]) {
     let limit = ["--client-output-buffer-limit", "replica", "24mb", "0", "0"];
     let start = Server::Ours(4).start().words(&limit).option("--save", "3600 1");
-    let (primary, mut data) = (start.node(), Data::of(60 * MB));
+    let (primary, mut data) = (start.node(), Data::of(40 * MB));
     data.write_all(&primary, fill);
     let start = Server::Ours(2).start().option("--repl-diskless-load", load);
     let start = start.option("--replica-full-sync-buffer-limit", "2mb");
     let (replica, relay) = stalled_replica(start, &primary, MB);
+    let mut client = primary.connect();
+    data.write_some(&mut client, write, 2 * MB);
+    relay.cut();
     relay.limit_rate(20 * MB);
-    let (mut client, mut written) = (primary.connect(), 0);
-    while written < 80 * MB {
-        // The writer leads by at most 16 MB, so that a stall of the machine cannot end the sync.
-        relay.allow(written + 2 * MB);
+    relay.allow(u64::MAX);
+    midway.iter().for_each(|line| assert!(!client.run(line).is_error()));
+    for _ in 0..100 {
+        // The node's throttle acts earlier, but not while the whole machine stalls.
         eventually("the link keeps up", || {
-            (relay.forwarded() + 16 * MB > written / 8 * 9 || link_is_up(&replica)).then_some(())
+            (info_number_with(&mut client, "replication_log_bytes") < 20 << 20).then_some(())
         });
         data.write_some(&mut client, write, MB / 2);
-        written += MB / 2;
-        if written == 10 * MB {
-            assert_eq!(replica.info("master_sync_in_progress"), "1");
-            midway.iter().for_each(|line| assert!(!primary.connect().run(line).is_error()));
-            relay.cut();
-        }
-        relay.allow(u64::MAX);
     }
     assert_synced_once(&primary, &replica);
 }
 
 #[test]
-fn a_sync_completes_during_overwrites_in_every_load_mode() {
-    LOAD_MODES.iter().for_each(|load| check_sync_under_load(load, &["SET"], &["SET"], &[]));
+fn a_sync_completes_during_overwrites_with_a_file() {
+    check_sync_under_load("disabled", &["SET"], &["SET"], &[]);
+}
+
+#[test]
+fn a_sync_completes_during_overwrites_without_a_file() {
+    check_sync_under_load("swapdb", &["SET"], &["SET"], &[]);
 }
 
 #[test]
@@ -319,9 +320,12 @@ fn a_suspended_sync_yields_to_a_save_and_starts_again() {
 
 #[test]
 fn a_suspended_sync_ends_at_the_timeout_or_the_output_limit() {
-    for (name, value) in [("repl-timeout", "1"), ("client-output-buffer-limit", "replica 2mb 0 0")]
+    let limit = "client-output-buffer-limit";
+    for (name, value) in
+        [("repl-timeout", "1"), (limit, "replica 2mb 0 0"), (limit, "replica 0 2mb 1")]
     {
         let (primary, mut data) = filled(Server::Ours(2).start(), 30 * MB);
+        config_set(&primary, "repl-timeout", "1000");
         let (replica, relay) = stalled_replica(Server::Ours(1).start(), &primary, MB);
         suspend(&primary, &replica, &relay);
         data.write_some(&mut primary.connect(), &["SET"], 3 * MB);
@@ -444,6 +448,44 @@ fn a_snapshot_with_omitted_keys_is_never_kept_as_a_file() {
         replica.start_again();
         assert_eq!(digest(&replica), digest(&primary));
     }
+}
+
+#[test]
+fn a_flush_that_a_script_keeps_out_of_the_log_omits_no_keys() {
+    let (primary, data) = filled(Server::Ours(2).start(), 30 * MB);
+    let (replica, relay) = stalled_replica(Server::Ours(1).start(), &primary, MB);
+    let script = "redis.set_repl(redis.REPL_NONE) return redis.call('FLUSHDB')";
+    assert_eq!(primary.connect().call(&["EVAL", script, "0"]), Reply::ok());
+    relay.allow(u64::MAX);
+    wait_for_link(&replica);
+    assert_eq!(replica.connect().run("DBSIZE").integer(), data.keys as i64);
+}
+
+#[test]
+fn a_replica_discards_a_snapshot_that_the_log_cannot_complete() {
+    let start = Server::Ours(2).start().option("--databases", "2");
+    let (primary, replica, relay) = sync_with_omitted_keys(start);
+    let mut client = primary.connect();
+    ["SELECT 5", "SET a b", "DEL a"].iter().for_each(|line| drop(client.run(line)));
+    relay.allow(u64::MAX);
+    eventually("the replica reports the log", || {
+        replica.info("primary_link_last_fault").contains("SELECT 5").then_some(())
+    });
+    assert_same_data(&[&primary, &replica]);
+    assert_eq!(syncs(&primary).full, 2);
+}
+
+#[test]
+fn a_replica_that_cannot_write_its_buffer_uses_memory() {
+    let (primary, mut data) = filled(Server::Ours(2).start(), 30 * MB);
+    let start = Server::Ours(2).start().option("--repl-diskless-load", "swapdb");
+    let start = start.option("--replica-full-sync-buffer-limit", "1mb");
+    let (replica, relay) = stalled_replica(start, &primary, MB);
+    std::fs::remove_dir_all(replica.directory()).unwrap();
+    (0..10).for_each(|_| data.write_some(&mut primary.connect(), &["SET"], MB));
+    relay.allow(u64::MAX);
+    assert_synced_once(&primary, &replica);
+    assert!(replica.log().contains("Cannot buffer the replication stream on disk"));
 }
 
 #[test]

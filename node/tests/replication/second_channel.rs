@@ -79,6 +79,20 @@ fn a_lost_connection_restarts_the_sync() {
     }
 }
 
+#[test]
+fn a_frozen_replica_loses_both_connections() {
+    for form in [&REDIS[..], &VALKEY] {
+        let (primary, replica) = (start(2, form).node(), start(2, form).node());
+        primary.connect().run("DEBUG POPULATE 30000 key 1000");
+        let relay = ThrottledRelay::to(primary.port(), 1_000_000);
+        follow_port(&replica, relay.port());
+        relay.wait_until_used_up();
+        config_set(&primary, "repl-timeout", "1");
+        wait_for_info(&primary, "rdb_bgsave_in_progress", "0");
+        wait_for_info(&primary, "connected_slaves", "0");
+    }
+}
+
 /// Reads a line that is not a keepalive.
 fn read_line(client: &mut Client) -> String {
     let mut line = Vec::new();

@@ -211,11 +211,16 @@ async fn flush(
     if database.is_none() {
         snapshot::give_up_background_save(&mut client.worker.borrow_mut());
     }
+    let is_script = client.caller.is_script;
     let flush = move |worker: &mut Worker| {
+        // A script's flush may stay out of the log (`redis.set_repl`), so it must omit no keys.
+        let omits = worker.keyspace().snapshot_omits;
+        worker.keyspace_mut().snapshot_omits &= !is_script;
         let detached: Vec<DetachedTables> = match database {
             Some(database) => vec![flush::flush_database(worker.keyspace_mut(), database, now)],
             None => flush::flush_all(worker.keyspace_mut(), now),
         };
+        worker.keyspace_mut().snapshot_omits = omits;
         worker.free_later(detached);
     };
     locked.on_all_workers(&client.worker, flush).await;

@@ -66,7 +66,7 @@ pub fn limit_buffers_to_container(worker: &mut Worker, accounted: AccountedMemor
         let log_end = worker.node().shared.history.log.end();
         for transfer in transfers::suspended(worker) {
             if transfer.held_bytes(log_end).0 >= room / 2 {
-                transfers::cancel_suspended(worker, &transfer, "the container is short of memory");
+                transfers::cancel_because(worker, &transfer, "the container is short of memory");
             }
         }
     }

@@ -57,10 +57,10 @@ impl Channel {
     }
 }
 
-/// The halves of syncs that wait for their other connection.
+/// The state by which the two connections of a sync find each other.
 #[derive(Default)]
 pub struct Channels {
-    /// Redis 8's main connections, by client ID.
+    /// The main connections: Redis 8's by their client ID, Valkey's by that of the other connection.
     mains: Vec<(u64, ReplicaAddress)>,
     reservations: Vec<Reservation>,
 }
@@ -125,12 +125,16 @@ pub fn begin_log(
     let Some(main_id) = main_id else {
         return channels.reservations.push(Reservation { snapshot_id, replid, reader, since_ms });
     };
-    let Some(at) = channels.mains.iter().position(|(id, _)| *id == main_id) else { return };
-    let (_, ReplicaAddress { worker: to, index, generation }) = channels.mains.swap_remove(at);
+    let Some(&(_, ReplicaAddress { worker: to, index, generation })) =
+        channels.mains.iter().find(|(id, _)| *id == main_id)
+    else {
+        return;
+    };
     drop(channels);
     worker.post(to, move |worker| {
         let connection = worker.server_mut().connection_of(index, generation);
-        let Some(session) = connection.and_then(|it| it.kind_mut().replica_mut()) else { return };
+        let session = connection.and_then(|it| it.kind_mut().replica_mut());
+        let Some(session) = session.filter(|it| it.reader.is_none()) else { return };
         session.reader = Some(reader);
         session.set_stage(ReplicaStage::Receiving);
         add_reader(worker, index);
@@ -138,14 +142,15 @@ pub fn begin_log(
     });
 }
 
-/// Takes the log that is reserved for the main connection of `snapshot_id`, which has `asked` for
-/// it.
+/// Takes the log that is reserved for the main connection of `snapshot_id`. That one is at
+/// `address`, and has `asked` for it.
 pub fn join(
     worker: &Worker,
+    address: ReplicaAddress,
     snapshot_id: u64,
     asked: &PsyncRequest,
 ) -> Result<(Reader, Replid), Error> {
-    let reservations = &mut lock(&worker.node().shared.replication.channels).reservations;
+    let Channels { mains, reservations } = &mut *lock(&worker.node().shared.replication.channels);
     let at = reservations.iter().position(|reserved| {
         let from = reserved.reader.offset();
         let decision = Identity::new(reserved.replid).decide(asked, Some(from..=from));
@@ -153,12 +158,27 @@ pub fn join(
     });
     let at = at.ok_or(Error::new("TRYAGAIN The log of that snapshot is no longer available"))?;
     let Reservation { reader, replid, .. } = reservations.swap_remove(at);
+    mains.push((snapshot_id, address));
     Ok((reader, replid))
 }
 
-/// Forgets the main connection with client ID `id`, which is closing.
-pub fn forget_main(worker: &Worker, id: u64) {
-    lock(&worker.node().shared.replication.channels).mains.retain(|(main_id, _)| *main_id != id);
+/// Handles the closing of the connection of `session`, which has `address` and the client ID `id`.
+/// Without the whole snapshot, the replica has no use for its main connection.
+pub fn forget(worker: &mut Worker, session: &ReplicaSession, address: ReplicaAddress, id: u64) {
+    let mut channels = lock(&worker.node().shared.replication.channels);
+    channels.mains.retain(|(_, main)| *main != address);
+    let (Channel::Snapshot { main_id }, false) = (session.channel, session.has_whole_payload())
+    else {
+        return;
+    };
+    let main = channels.mains.iter().find(|(key, _)| *key == main_id.unwrap_or(id)).copied();
+    drop(channels);
+    drop_reservations_if(worker, |reserved| reserved.snapshot_id == id);
+    main.into_iter().for_each(|(_, main)| main.close(worker));
+}
+
+pub fn has_reservations(worker: &Worker) -> bool {
+    !lock(&worker.node().shared.replication.channels).reservations.is_empty()
 }
 
 /// Frees all reserved logs, because the history has changed.

@@ -69,6 +69,8 @@ pub struct Replication {
     pub good_replicas: AtomicUsize,
     pub acks: AckWaiters,
     pub link: Mutex<LinkReport>,
+    /// Whether [`LinkReport::sync`] is set, for readers that must not lock.
+    is_syncing: AtomicBool,
     /// When the primary last sent anything, in monotonic milliseconds.
     pub link_io_ms: AtomicU64,
     /// When the primary last sent data on the live stream, in monotonic milliseconds. 0 if the
@@ -226,6 +228,7 @@ impl Replication {
             good_replicas: AtomicUsize::new(0),
             acks: AckWaiters::default(),
             link: Mutex::default(),
+            is_syncing: AtomicBool::new(false),
             link_io_ms: AtomicU64::new(0),
             in_step_ms: AtomicU64::new(0),
             serves_stale: AtomicBool::new(true),

@@ -14,7 +14,7 @@ use crate::data::persistence::{ReplicaAddress, SnapshotOutput};
 use crate::data::replication::Replica;
 use crate::data::replication::channels::{self, Channel};
 use crate::data::replication::serve::add_reader;
-use crate::data::replication::session::{PAYLOAD_BYTES_MAX, ReplicaStage};
+use crate::data::replication::session::{PAYLOAD_BYTES_MAX, ReplicaStage, SEND_BYTES_MAX};
 use crate::data::replication::transfers::{self, Transfer};
 use crate::data::worker::{Worker, WorkerHandle};
 
@@ -129,8 +129,14 @@ pub fn add_payload(
         pieces.extend(session.end_mark.take());
         session.payload_ended = true;
     }
-    session.payload_bytes += pieces.iter().map(Bytes::len).sum::<usize>();
-    session.payload.extend(pieces);
+    for mut piece in pieces {
+        session.payload_bytes += piece.len();
+        // A replica shows progress only by completed sends, so a large value must take many.
+        while piece.len() > SEND_BYTES_MAX {
+            session.payload.push_back(piece.split_to(SEND_BYTES_MAX));
+        }
+        session.payload.push_back(piece);
+    }
     worker.server_mut().list_dirty(address.index);
 }
 

@@ -29,6 +29,7 @@ use ringfort_server::{ConnectionId, Flow, Role, lock};
 
 use crate::data::cluster::feeds_replicas;
 use crate::data::persistence::snapshot::rdb_version;
+use crate::data::replication::Replica;
 use crate::data::replication::ack::wake_ack_waiters;
 use crate::data::replication::channels::{self, Channel};
 use crate::data::replication::failover::is_failing_over;
@@ -38,7 +39,7 @@ use crate::data::replication::payload::{Framing, WaitingReplica, full_resync_lin
 use crate::data::replication::publish::{repeat_open_slots, trim_backlog};
 use crate::data::replication::serve::{add_reader, address_of};
 use crate::data::replication::session::{ReplicaSession, ReplicaStage};
-use crate::data::replication::{Replica, transfers};
+use crate::data::replication::transfers::{self, Transfer};
 use crate::data::worker::{Connection, Worker};
 
 /// Replicas that announce at least this version can read the RDB format of Valkey 9.
@@ -205,13 +206,16 @@ fn synchronize(
     crate::notice!("Replica {name} asks for synchronization");
     let reader = match (&asked, channel) {
         (Some(asked), Channel::Joining { snapshot_id }) => {
-            Some(channels::join(worker, snapshot_id, asked)?)
+            Some(channels::join(worker, address_of(worker, index), snapshot_id, asked)?)
         }
         (Some(asked), Channel::Only) => find_in_backlog(worker, asked, &name),
         _ => None,
     };
-    for transfer in transfers::suspended(worker).iter().filter(|it| it.replica.name() == name) {
-        transfers::cancel_suspended(worker, transfer, "the replica has asked for another sync");
+    // Replicas behind one address may share a name. One that continues has had its whole snapshot.
+    let is_own =
+        |it: &&Arc<Transfer>| it.replica.name() == name && (reader.is_none() || it.has_ended());
+    for transfer in transfers::suspended(worker).iter().filter(is_own) {
+        transfers::cancel_because(worker, transfer, "the replica has asked for another sync");
     }
     if let Some(reader) = reader {
         continue_from(worker, index, connection, replica, reader);

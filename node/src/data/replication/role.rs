@@ -228,6 +228,7 @@ pub async fn follow(worker: &WorkerHandle, host: String, port: u16, failover: bo
             backoff: link::backoff(),
             linked: false,
             at_fault: false,
+            needs_whole_snapshot: false,
         });
         let handle = worker.server().handle();
         worker.server_mut().spawn(link::follow(handle, attempt));

@@ -248,21 +248,21 @@ pub fn forget_replica(worker: &mut Worker, index: ConnectionId, connection: &mut
     if let Some(call) = session.payload_taken {
         worker.server_mut().calls_mut().finish(call, ());
     }
-    let Some(replica) = session.shared else { return };
+    let Some(replica) = session.shared.clone() else { return };
+    let address = address_of(worker, index);
+    channels::forget(worker, &session, address, replica.id);
     // The reader may be the last reference to a large part of the log, so free it
     // incrementally.
     session.reader.into_iter().for_each(garbage::discard);
     crate::notice!("Connection with replica {} lost.", replica.name());
     worker.node_mut().replication.readers.retain(|reader| *reader != index);
     publish_reader_count(worker);
-    let address = address_of(worker, index);
     if let Some(transfer) = session.transfer {
         transfer.suspend(worker, address);
     } else {
         let replication = &worker.node().shared.replication;
         replication.replicas().retain(|other| other.id != replica.id);
         lock(&replication.waiting).retain(|waiting| waiting.replica.id != replica.id);
-        channels::forget_main(worker, replica.id);
         if replica.stage() == ReplicaStage::Receiving {
             worker.post(session.streamer, move |it| payload_sent(it, address, usize::MAX));
         }

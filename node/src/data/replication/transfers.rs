@@ -4,7 +4,7 @@
 //! snapshot pauses for lack of credit, and the log grows. The replica may resume it on any worker,
 //! so its state is shared. A suspended transfer is cancelled:
 //!
-//! - after `repl-timeout`, or at the replica's hard output limit;
+//! - after `repl-timeout`, or at the replica's output limit;
 //! - when the same replica asks for another sync;
 //! - at once for SAVE, BGSAVE and BGREWRITEAOF, and after [`PATIENCE_MS`] for automatic ones.
 
@@ -24,6 +24,7 @@ use ringfort_server::{Role, lock};
 use crate::data::persistence::snapshot::{self, PATIENCE_MS, WantedBy};
 use crate::data::persistence::{ReplicaAddress, SnapshotOutput};
 use crate::data::replication::Replica;
+use crate::data::replication::buffer_limits::snapshot_bytes_for;
 use crate::data::replication::throttle::{self, output_limit_bytes};
 use crate::data::worker::{Worker, WorkerHandle};
 
@@ -46,6 +47,8 @@ struct TransferState {
     /// When the replica last had nothing to confirm, confirmed something, or disconnected.
     active_ms: u64,
     is_snapshot_queued: bool,
+    /// Since when the soft output limit is exceeded. A connection's own timer restarts at a resume.
+    over_soft_limit_ms: Option<u64>,
 }
 
 /// Returns how many unconfirmed bytes a transfer of `dataset_bytes` may keep. The minimum exceeds
@@ -79,6 +82,7 @@ impl Transfer {
                 connection: Some(address),
                 active_ms: worker.server().now().mono_ms(),
                 is_snapshot_queued: false,
+                over_soft_limit_ms: None,
             }),
         });
         let replication = &worker.node().shared.replication;
@@ -232,9 +236,21 @@ impl Transfer {
         })
     }
 
+    /// Checks `client-output-buffer-limit replica`, and starts or stops the timer of its soft limit.
     fn is_over_limit(&self, worker: &Worker) -> bool {
-        let limit_bytes = worker.server().settings().output_replica.hard_bytes as u64;
-        limit_bytes > 0 && self.held_bytes(worker.node().shared.history.log.end()).0 > limit_bytes
+        let (limit, now_ms) =
+            (worker.server().settings().output_replica, worker.server().now().mono_ms());
+        let log_bytes = self.held_bytes(worker.node().shared.history.log.end()).0 as usize;
+        let bytes = log_bytes + snapshot_bytes_for(worker, self.replica.stage(), log_bytes);
+        let since_ms = &mut lock(&self.state).over_soft_limit_ms;
+        *since_ms = (1..bytes).contains(&limit.soft_bytes).then(|| since_ms.unwrap_or(now_ms));
+        (1..bytes).contains(&limit.hard_bytes)
+            || since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) > limit.soft_ms)
+    }
+
+    /// Returns whether the replica may have received the whole snapshot.
+    pub fn has_ended(&self) -> bool {
+        lock(&self.state).sender.as_ref().is_none_or(Sender::has_ended)
     }
 
     /// Returns since when the replica has owed a confirmation of snapshot data, if it does. After
@@ -290,14 +306,17 @@ pub fn resume(
     Ok(transfer)
 }
 
-/// Cancels the suspended transfers that have waited too long. Runs periodically on worker 0.
-pub fn watch_suspended(worker: &mut Worker) {
+/// Cancels the transfers that hold too much, or have been suspended for too long. Runs periodically
+/// on worker 0.
+pub fn expire_transfers(worker: &mut Worker) {
     let now_ms = worker.server().now().mono_ms();
     let timeout_ms = u64::from(worker.node().config.replication.repl_timeout_seconds) * 1000;
-    let is_awaited = lock(&worker.node().shared.persistence.snapshot).is_awaited;
-    for transfer in suspended(worker) {
+    // A snapshot that is still due sets this again before the next call.
+    let is_awaited =
+        std::mem::take(&mut lock(&worker.node().shared.persistence.snapshot).is_awaited);
+    for transfer in all(worker) {
         let state = lock(&transfer.state);
-        let waited_ms = now_ms.saturating_sub(state.active_ms);
+        let waited_ms = state.connection.map_or(now_ms.saturating_sub(state.active_ms), |_| 0);
         let is_in_the_way = is_awaited && !state.is_snapshot_queued;
         drop(state);
         let reason = if transfer.is_over_limit(worker) {
@@ -309,13 +328,13 @@ pub fn watch_suspended(worker: &mut Worker) {
         } else {
             continue;
         };
-        cancel_suspended(worker, &transfer, reason);
+        cancel_because(worker, &transfer, reason);
     }
 }
 
-pub fn cancel_suspended(worker: &mut Worker, transfer: &Transfer, reason: &str) {
+pub fn cancel_because(worker: &mut Worker, transfer: &Transfer, reason: &str) {
     let name = transfer.replica.name();
-    crate::warning!("Cancelling the suspended full sync of replica {name}: {reason}");
+    crate::warning!("Cancelling the full sync of replica {name}: {reason}");
     transfer.cancel(worker);
 }
 
@@ -333,7 +352,7 @@ pub async fn yield_snapshot(worker: &WorkerHandle) {
         }
     }
     for transfer in transfers {
-        cancel_suspended(&mut worker.borrow_mut(), &transfer, "a client has asked for a snapshot");
+        cancel_because(&mut worker.borrow_mut(), &transfer, "a client has asked for a snapshot");
     }
     until(worker, move |_| {
         let report = lock(&shared.persistence.snapshot);

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_server::Role;
+use ringfort_server::{Role, lock};
 
 use crate::data::replication::publish::{append_keyless, trim_backlog};
 use crate::data::replication::serve::close_replicas;
+use crate::data::replication::{channels, transfers};
 use crate::data::worker::Worker;
 
 /// Sends replicas a PING every `repl-ping-replica-period`, so that they do not time out on an
@@ -43,7 +44,10 @@ pub fn trim_log(worker: &mut Worker, is_exporting: bool) {
         || !shared.history.log.is_active()
         || ttl_ms == 0
         || is_exporting
-        || !shared.replication.replicas().is_empty();
+        || !shared.replication.replicas().is_empty()
+        || !lock(&shared.replication.waiting).is_empty()
+        || !transfers::all(worker).is_empty()
+        || channels::has_reservations(worker);
     if needed {
         shared.replication.idle_since_ms.store(0, Relaxed);
         return;

@@ -260,7 +260,9 @@ fn replay(mut model: Model, database: usize, record: &Record) -> Option<Vec<Word
     let has_expired = |key: &Bytes| {
         model.database(database).expire_at(key).is_some_and(|at| at < wall_clock_ms(record.sent))
     };
-    if ran.clone().flat_map(|(command, _)| keys_of(command)).any(has_expired) {
+    // COPY does not look at its destination unless the source exists.
+    let read_count = |command: &Words| if command[0] == "COPY" { 1 } else { usize::MAX };
+    if ran.clone().flat_map(|(it, _)| keys_of(it).take(read_count(it))).any(has_expired) {
         return None;
     }
     let mut writes = Vec::new();

@@ -89,7 +89,7 @@ pub struct SnapshotReport {
     pub wanted_by: WantedBy,
     /// The current snapshot was cancelled, and its output is discarded.
     pub is_unwanted: bool,
-    /// Another snapshot is due, and waits for the current one.
+    /// Another snapshot was refused since this was last cleared.
     pub is_awaited: bool,
     /// The snapshot was cancelled for lack of memory, which counts as a failure.
     is_out_of_memory: bool,

@@ -47,9 +47,17 @@ pub(super) struct PendingHandshake {
     partial: Vec<u8>,
     /// The primary has asked for a second connection, and this is one of the two.
     has_two_channels: bool,
+    /// The snapshot point from which this connection has asked Valkey for the log.
+    joined: Option<(Replid, u64)>,
 }
 
 impl PendingHandshake {
+    /// Returns false if the connection has asked for the log of a snapshot that was not installed.
+    fn is_at_joined_point(&self, worker: &Worker) -> bool {
+        let history = &worker.node().shared.history;
+        self.joined.is_none_or(|point| point == (history.identity().replid(), history.log.end()))
+    }
+
     /// Returns how many bytes of `data` belong to the handshake.
     fn receive(&mut self, data: &[u8]) -> Result<usize, HandshakeError> {
         let end = data.iter().position(|byte| *byte == b'\n').map_or(data.len(), |at| at + 1);
@@ -161,7 +169,7 @@ async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<An
     set_state(&shared, LinkState::Handshake);
     let config = &worker.node().config;
     let offers = ReplicaCapabilities {
-        interleaved: config.replication.repl_interleaved_sync,
+        interleaved: config.replication.repl_interleaved_sync && !following.needs_whole_snapshot,
         rdb_channel_repl: config.replication.repl_rdb_channel,
         dual_channel: config.valkey.dual_channel_replication,
         ..ReplicaCapabilities::default()
@@ -200,8 +208,12 @@ fn attach(
     session.caller.is_primary = true;
     let mut handshake = Handshake::new(config);
     let output = handshake.poll_send().unwrap_or_default();
-    let pending =
-        PendingHandshake { handshake, partial: Vec::new(), has_two_channels: ended.is_none() };
+    let pending = PendingHandshake {
+        handshake,
+        partial: Vec::new(),
+        has_two_channels: ended.is_none(),
+        joined: None,
+    };
     let (phase, now_ms) =
         (LinkPhase::Handshake(Box::new(pending)), worker.server().now().mono_ms());
     let link = PrimaryLink { output, ..PrimaryLink::new(phase, ended.unwrap_or(0), now_ms) };
@@ -241,7 +253,7 @@ pub(super) fn advance_handshake(
             incoming(worker).filter(|sync| replid.is_none_or(|it| it == sync.replid()))?;
             LinkPhase::Buffering
         }
-        HandshakeOutcome::Continue { replid } => {
+        HandshakeOutcome::Continue { replid } if pending.is_at_joined_point(worker) => {
             continue_history(worker, replid);
             become_streaming(worker, index, connection);
             return Some(used);
@@ -259,16 +271,19 @@ pub(super) fn advance_handshake(
         HandshakeOutcome::Interleaved { replid, offset, token } if !pending.has_two_channels => {
             let framing = Framing::Interleaved(Receiver::new(token, offset));
             begin_sync(worker, (replid, offset), framing, true)?;
-            reconnect_at_once(worker);
             LinkPhase::Interleaved
         }
         HandshakeOutcome::Resumed(point) => {
-            reconnect_at_once(worker);
-            link_resumed(worker, point)?;
+            // A sync that was installed meanwhile continues with a partial resynchronization.
+            if link_resumed(worker, point).is_none() {
+                reconnect_at_once(worker);
+                return None;
+            }
             LinkPhase::Interleaved
         }
         HandshakeOutcome::ResumeRefused => {
-            reconnect_at_once(worker);
+            // Back off, or a primary that cancels every transfer would never stop taking snapshots.
+            worker.node_mut().replication.following.iter_mut().for_each(|it| it.at_fault = true);
             abort_sync(worker, "the primary cannot resume the transfer");
             return None;
         }
@@ -316,7 +331,7 @@ fn note_failure(worker: &mut Worker, error: &HandshakeError) {
 }
 
 /// Skips the backoff after this link, because the primary holds data for this node meanwhile.
-fn reconnect_at_once(worker: &mut Worker) {
+pub(super) fn reconnect_at_once(worker: &mut Worker) {
     worker.node_mut().replication.following.iter_mut().for_each(|it| it.linked = true);
 }
 
@@ -325,6 +340,7 @@ fn join_main(worker: &mut Worker, replid: Replid, offset: u64, client_id: u64) -
     let index = worker.node().replication.link_index?;
     let link = main_link(worker)?;
     let LinkPhase::Handshake(pending) = &mut link.phase else { return None };
+    pending.joined = Some((replid, offset));
     pending.handshake.join(replid, offset, client_id);
     link.output.extend(pending.handshake.poll_send()?);
     worker.server_mut().list_dirty(index);

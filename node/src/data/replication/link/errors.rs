@@ -47,9 +47,12 @@ pub(super) struct FatalError {
     is_in_plan: bool,
 }
 
-/// Hands the link an error that another worker had while it applied its share of a plan.
-pub(super) fn note_failed_plan(worker: &mut Worker, error: FatalError) {
-    worker.node_mut().replication.errors.pending = Some(FatalError { is_in_plan: true, ..error });
+/// Hands the link an error that another worker had while it applied its share of a plan of this
+/// many `commands`. The link's offset returns to the start of the plan.
+pub(super) fn note_failed_plan(worker: &mut Worker, error: FatalError, commands: u64) {
+    let reason = format!("{}. It is one of the next {commands} writes", error.reason);
+    let error = FatalError { reason, is_in_plan: true, ..error };
+    worker.node_mut().replication.errors.pending = Some(error);
 }
 
 impl StreamErrors {
@@ -107,7 +110,7 @@ fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupp
     let (name, text) = (spec.name, String::from_utf8_lossy(text));
     let shared = &worker.node().shared;
     let is_loading = shared.persistence.loading.mode.load(Relaxed) != Loading::NO;
-    let is_file = is_loading && shared.replication.link().sync.is_none();
+    let is_file = is_loading && !shared.replication.is_syncing.load(Relaxed);
     if !is_file {
         shared.replication.counters.unexpected_errors.fetch_add(1, Relaxed);
     }

@@ -176,14 +176,19 @@ impl IncomingSync {
     fn buffer_log(&mut self, worker: &mut Worker, bytes: &[u8]) -> Result<(), PersistenceError> {
         let Some(buffer) = &self.buffer else { return Ok(()) };
         buffer.push(worker, bytes, resume_receiving);
-        // Pausing the link would also stop the RDB, without which the buffer is never read.
-        let blocks_rdb = self.receive.is_some() && matches!(self.framing, Framing::Interleaved(_));
-        match buffer.overflow().filter(|_| blocks_rdb) {
+        match self.overflow() {
             Some(error) => {
                 Err(PersistenceError::BufferedLog(format!("it cannot be stored: {error}")))
             }
             None => Ok(()),
         }
+    }
+
+    /// Returns the disk's error if more of the log must fail the sync. Pausing the link would also
+    /// stop the RDB, without which the buffer is never read.
+    fn overflow(&self) -> Option<String> {
+        let blocks_rdb = self.receive.is_some() && matches!(self.framing, Framing::Interleaved(_));
+        self.buffer.as_ref().filter(|_| blocks_rdb)?.overflow()
     }
 
     fn install(&mut self, worker: &mut Worker, consistent_at: u64) {
@@ -246,6 +251,7 @@ pub(super) fn incoming(worker: &mut Worker) -> Option<&mut IncomingSync> {
 
 fn publish_report(worker: &Worker) {
     let report = worker.node().replication.incoming.as_ref().map(|sync| sync.report());
+    worker.node().shared.replication.is_syncing.store(report.is_some(), Relaxed);
     worker.node().shared.replication.link().sync = report;
 }
 
@@ -363,7 +369,7 @@ pub fn is_ahead(worker: &Worker, link: &PrimaryLink) -> bool {
     match link.phase {
         LinkPhase::Snapshot => is_sink_ahead(),
         LinkPhase::Buffering => is_buffer_full(),
-        LinkPhase::Interleaved => is_sink_ahead() || is_buffer_full(),
+        LinkPhase::Interleaved => is_sink_ahead() || is_buffer_full() && sync.overflow().is_none(),
         _ => false,
     }
 }

@@ -74,8 +74,15 @@ pub(super) async fn finish_sync(
         sleep_ms(&worker, 10).await;
         loader.keep_pace(worker.borrow().node().config.persistence.key_load_delay);
     }
-    let mut catch_up = buffer.map(|buffer| CatchUp::new(buffer, point.offset));
-    let result = install(&worker, &load_guard, loader, file, point, catch_up.as_mut()).await;
+    // Opened first, because it needs file descriptors and must not fail once the old data is gone.
+    let opened = buffer.map(|buffer| CatchUp::open(&worker, buffer, point.offset)).transpose();
+    let (mut catch_up, mut result) = match opened {
+        Ok(catch_up) => (catch_up, Ok(())),
+        Err(error) => (None, Err(error.into())),
+    };
+    if result.is_ok() {
+        result = install(&worker, &load_guard, loader, file, point, catch_up.as_mut()).await;
+    }
     end_loading(&mut worker.borrow_mut());
     if let Err(fault) = result {
         catch_up.into_iter().for_each(CatchUp::end);
@@ -296,6 +303,9 @@ async fn make_consistent(
         };
         if result.is_err() {
             shared.history.identity().replace(crate::random::replid());
+            if let Some(following) = &mut worker.borrow_mut().node_mut().replication.following {
+                following.needs_whole_snapshot = true;
+            }
             load::empty_data(worker).await;
             return result;
         }
@@ -311,12 +321,14 @@ struct CatchUp {
     taken: bytes::Bytes,
     /// The offset of the first of those bytes.
     offset: u64,
-    replay: Option<Replay>,
+    replay: Replay,
+    has_begun: bool,
 }
 
 impl CatchUp {
-    fn new(buffer: StreamBuffer, offset: u64) -> CatchUp {
-        CatchUp { buffer, taken: bytes::Bytes::new(), offset, replay: None }
+    fn open(worker: &WorkerHandle, buffer: StreamBuffer, offset: u64) -> std::io::Result<CatchUp> {
+        let replay = Replay::of_log(worker)?;
+        Ok(CatchUp { buffer, taken: bytes::Bytes::new(), offset, replay, has_begun: false })
     }
 
     fn is_done(&self) -> bool {
@@ -325,16 +337,10 @@ impl CatchUp {
 
     /// Applies some more of the buffer, but nothing after the offset `limit`.
     async fn step(&mut self, worker: &WorkerHandle, limit: u64) -> Result<(), PersistenceError> {
-        let replay = match &mut self.replay {
-            Some(replay) => replay,
-            none => {
-                let database = super::stream_database(&worker.borrow());
-                none.insert(Replay::of_log(
-                    worker,
-                    database.map_err(PersistenceError::BufferedLog)?,
-                )?)
-            }
-        };
+        if !std::mem::replace(&mut self.has_begun, true) {
+            let database = super::stream_database(&worker.borrow());
+            self.replay.select(database.map_err(PersistenceError::BufferedLog)?);
+        }
         if self.taken.is_empty() {
             self.taken = self.buffer.pop(worker).await?;
             resume_receiving(&mut worker.borrow_mut());
@@ -345,7 +351,7 @@ impl CatchUp {
         let bytes = self.taken.split_to(count.min(limit - self.offset) as usize);
         self.offset += bytes.len() as u64;
         set_replaying(&mut worker.borrow_mut(), true);
-        let result = replay.run(&bytes).await;
+        let result = self.replay.run(&bytes).await;
         set_replaying(&mut worker.borrow_mut(), false);
         result.map_err(|error| PersistenceError::BufferedLog(error.reason))
     }
@@ -367,10 +373,10 @@ impl CatchUp {
                 return Err(error);
             }
         }
-        Ok(self.replay.map(Replay::into_unapplied).unwrap_or_default())
+        Ok(self.replay.into_unapplied())
     }
 
     fn end(self) {
-        self.replay.into_iter().for_each(Replay::end);
+        self.replay.end();
     }
 }

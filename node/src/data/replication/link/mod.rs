@@ -44,7 +44,7 @@ use crate::data::replication::publish::log_grew;
 use crate::data::replication::role::update_stale;
 use crate::data::shared::Shared;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
-use connect::{PendingHandshake, advance_handshake, current};
+use connect::{PendingHandshake, advance_handshake, current, reconnect_at_once};
 use errors::break_link_after_error;
 use incoming::{SyncReport, abort_sync, incoming, receive_sync};
 use replay::ReplayState;
@@ -75,6 +75,8 @@ pub struct Following {
     /// Whether the last replication link ended because the primary sent something that could not be
     /// applied.
     pub at_fault: bool,
+    /// A snapshot that omitted keys could not be made consistent. The next ones must be complete.
+    pub needs_whole_snapshot: bool,
 }
 
 /// The state of the link to the primary, as reported by INFO and ROLE.
@@ -318,8 +320,10 @@ pub fn receive_from_primary(
 
 fn receive_snapshot(worker: &mut Worker, link: &mut PrimaryLink, data: &[u8]) -> Option<usize> {
     let used = receive_sync(worker, false, data);
-    if used.is_none() && matches!(link.phase, LinkPhase::Interleaved) {
-        link.send(&CANCEL);
+    match (&link.phase, used) {
+        (LinkPhase::Interleaved, None) => link.send(&CANCEL),
+        (LinkPhase::Interleaved, Some(_)) => reconnect_at_once(worker),
+        _ => {}
     }
     let sync = incoming(worker)?;
     if matches!(link.phase, LinkPhase::Snapshot) && sync.is_installing() {
@@ -404,7 +408,9 @@ pub fn settle_link(worker: &mut Worker, connection: &mut Connection) -> bool {
         link.unapplied.drain(..bytes);
         link.logged_bytes = applied;
         worker.node_mut().stream_database = database;
-        if let Some(following) = &mut worker.node_mut().replication.following {
+        if let Some(following) = &mut worker.node_mut().replication.following
+            && !link.is_replay()
+        {
             following.backoff.succeeded();
         }
         log_grew(worker);

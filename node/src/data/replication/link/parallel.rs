@@ -124,7 +124,7 @@ pub fn start_plan(
 }
 
 async fn run_plan(client: Client, plan: Arc<Plan>) -> Vec<u8> {
-    let locked = lock(&client.worker, plan.stripes).await;
+    let (locked, commands) = (lock(&client.worker, plan.stripes).await, plan.commands);
     let (loan, context, link_worker) =
         (locked.loan(), client.context(), client.worker.borrow().server().id());
     let apply = move |worker: &mut Worker| {
@@ -141,7 +141,7 @@ async fn run_plan(client: Client, plan: Arc<Plan>) -> Vec<u8> {
     let (failures, ()) =
         futures_util::future::join(on_all_workers(&client.worker, apply), planning).await;
     if let Some(failure) = failures.into_iter().flatten().next() {
-        note_failed_plan(&mut client.worker.borrow_mut(), failure);
+        note_failed_plan(&mut client.worker.borrow_mut(), failure, commands);
     }
     locked.release(&client.worker);
     Vec::new()

@@ -32,17 +32,20 @@ pub(super) struct ReplayState {
 }
 
 impl Replay {
-    /// Starts replaying the primary's log from the end of this node's log.
-    pub(super) fn of_log(worker: &WorkerHandle, database: usize) -> std::io::Result<Replay> {
-        Replay::open(worker, false, database)
+    /// Starts a replay of the primary's log.
+    pub(super) fn of_log(worker: &WorkerHandle) -> std::io::Result<Replay> {
+        Replay::open(worker, false)
     }
 
-    fn open(worker: &WorkerHandle, is_file: bool, database: usize) -> std::io::Result<Replay> {
+    pub(super) fn select(&self, database: usize) {
+        self.with_connection(|_, connection| connection.session_mut().database = database);
+    }
+
+    fn open(worker: &WorkerHandle, is_file: bool) -> std::io::Result<Replay> {
         let (socket, peer) = UnixStream::pair()?;
         let mut borrowed = worker.borrow_mut();
         let mut session = Session::own();
         session.caller.is_primary = true;
-        session.database = database;
         let mut link = PrimaryLink::new(LinkPhase::Stream, 0, borrowed.server().now().mono_ms());
         link.replay = Some(ReplayState { is_file, refused: None });
         let server = borrowed.server_mut();
@@ -77,7 +80,7 @@ impl Replay {
 
 impl CommandReplay for Replay {
     fn begin(worker: &WorkerHandle) -> std::io::Result<Replay> {
-        Replay::open(worker, true, 0)
+        Replay::open(worker, true)
     }
 
     async fn run(&mut self, bytes: &[u8]) -> Result<(), ReplayError> {
