@@ -102,6 +102,10 @@ impl KeyObservers {
         });
     }
 
+    pub fn is_watched(&self, database: usize, key: &[u8]) -> bool {
+        self.are_there() && self.lock(slot_of(key).stripe()).watches.has(database, key)
+    }
+
     /// Removes all of a client's WATCH registrations in the given stripes.
     pub fn unwatch(&self, watcher: Watcher, stripes: &NumberSet) {
         stripes.iter().for_each(|stripe| self.change(stripe, |it| it.watches.unwatch(watcher)));

@@ -62,6 +62,10 @@ impl Watches {
         self.by_key.is_empty()
     }
 
+    pub fn has(&self, database: usize, key: &[u8]) -> bool {
+        !self.is_empty() && self.by_key.contains_key(&(database, key.into()))
+    }
+
     /// Registers a client's WATCH of `key`. `expired` means that the key exists but has already
     /// expired.
     pub fn watch(&mut self, watcher: Watcher, database: usize, key: &[u8], expired: bool) {

@@ -75,7 +75,10 @@ impl Undo {
             if !writes && !entry.is_some_and(|entry| entry.expire_at().is_some_and(may_go)) {
                 continue;
             }
-            if entry.is_some_and(|entry| entry.memory_bytes() > COPIED_BYTES_MAX) {
+            // A rollback would not restore a WATCH that the write has invalidated.
+            if entry.is_some_and(|entry| entry.memory_bytes() > COPIED_BYTES_MAX)
+                || worker.keyspace().followers.is_watched(database, bytes)
+            {
                 return false;
             }
             let entry = entry.map(|entry| entry.copy_as(bytes));
