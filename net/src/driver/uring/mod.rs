@@ -139,6 +139,9 @@ pub(super) struct Uring {
     listeners: Vec<Option<Listener>>,
     /// The operations that did not fit in the submission queue and wait for room, oldest first.
     backlog: VecDeque<squeue::Entry>,
+    /// The kernel's flag for deferred work outlasted an enter that completed nothing. The kernel
+    /// can leave it set without any work, for example after a receive is paused, until more arrives.
+    is_taskrun_stale: bool,
     rearm: RearmQueue,
     /// An eventfd that is always readable, used to free receive buffers. See [`trim`].
     always_readable: OwnedFd,
@@ -177,6 +180,7 @@ impl Uring {
             connections: Vec::new(),
             listeners: Vec::new(),
             backlog: VecDeque::new(),
+            is_taskrun_stale: false,
             rearm: RearmQueue::default(),
             always_readable,
             completions: VecDeque::new(),
@@ -196,7 +200,8 @@ impl Uring {
     /// Whether `io_uring_enter` would submit or reap anything.
     fn kernel_has_work(&mut self) -> bool {
         let submission = self.uring.submission();
-        let pending = !submission.is_empty() || submission.taskrun() || submission.cq_overflow();
+        let has_deferred = submission.taskrun() && !self.is_taskrun_stale;
+        let pending = !submission.is_empty() || has_deferred || submission.cq_overflow();
         drop(submission);
         pending || !self.uring.completion().is_empty()
     }
@@ -255,8 +260,10 @@ impl Uring {
             let overflowed = submission.cq_overflow();
             // Since Linux 6.13, one enter runs only about 20 deferred completions. Collecting the
             // rest now lets all waiting commands share one iteration, and so one AOF write.
-            let has_deferred = submission.taskrun();
+            let is_flagged = submission.taskrun();
             drop(submission);
+            self.is_taskrun_stale = is_flagged && self.uring.completion().is_empty();
+            let has_deferred = is_flagged && !self.is_taskrun_stale;
             for completion in self.uring.completion() {
                 self.completions.push_back(completion);
             }
