@@ -366,8 +366,19 @@ impl StripeAccess {
             let found = self.unshared_tables(stripe).and_then(|stripe| stripe.locate(key));
             return found.map_or(NO_BUCKETS, |(table, position)| table.whereabouts(position));
         };
-        // SAFETY: the guard is held, and the stripe is not being changed.
-        lock.begin_read().map_or(NO_BUCKETS, |_| unsafe { self.directory.buckets_of(key) })
+        match lock.begin_read() {
+            // SAFETY: the guard is held, and the stripe is not being changed.
+            Some(_) => unsafe { self.directory.buckets_of(key) },
+            None => self.locked_whereabouts(key),
+        }
+    }
+
+    /// Like [`Self::whereabouts`], for a stripe that is closed to point reads, as a lent one is.
+    #[cold]
+    fn locked_whereabouts(&self, key: &Key<'_>) -> (BucketAddress, u32) {
+        let stripe = Some(key.slot.stripe()).filter(|stripe| self.lock_set.has(*stripe));
+        let found = stripe.and_then(|stripe| self.get(stripe)?.stripe.locate(key));
+        found.map_or(NO_BUCKETS, |(table, position)| table.whereabouts(position))
     }
 
     /// Returns the buckets of a shared database that would hold a key, and the key's position in
