@@ -1,8 +1,8 @@
 //! When a primary delays its clients' writes, so that a slow replica catches up instead of being
 //! disconnected.
 //!
-//! Writers wait while too much of the log is unsent, so they run at the rate of the link. They do not
-//! wait for a replica that has stalled: the output limit or the timeout ends that link. If it
+//! Writers wait while too much of the log is unsent, so they run at the rate of the link. They do
+//! not wait for a replica that has stalled: the output limit or the timeout ends that link. If it
 //! recovers, writers get half of its rate until the excess is gone.
 
 use crate::interleaved::Priority;

@@ -1,5 +1,5 @@
-//! A full sync over two connections, in the forms of Redis 8 and of Valkey. Ringfort plays both ends
-//! here, and transcripts fix the bytes that those servers expect.
+//! A full sync over two connections, in the forms of Redis 8 and of Valkey. Ringfort plays both
+//! ends here, and transcripts fix the bytes that those servers expect.
 
 use crate::common::append_only::wait_for_info;
 use crate::common::replication::{

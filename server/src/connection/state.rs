@@ -404,8 +404,8 @@ impl<R: PeerHandler> Connection<R> {
         self.parser.restart();
     }
 
-    /// Removes the first `bytes` of the input, whole commands that the role runs by other means, and
-    /// passes them to `each`.
+    /// Removes the first `bytes` of the input, whole commands that the role runs by other means,
+    /// and passes them to `each`.
     pub fn consume_input(&mut self, bytes: usize, each: impl FnOnce(&mut Self, &[u8])) {
         let mut input = std::mem::take(&mut self.input);
         each(self, &input[..bytes]);

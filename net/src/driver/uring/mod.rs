@@ -140,7 +140,8 @@ pub(super) struct Uring {
     /// The operations that did not fit in the submission queue and wait for room, oldest first.
     backlog: VecDeque<squeue::Entry>,
     /// The kernel's flag for deferred work outlasted an enter that completed nothing. The kernel
-    /// can leave it set without any work, for example after a receive is paused, until more arrives.
+    /// can leave it set without any work, for example after a receive is paused, until more
+    /// arrives.
     is_taskrun_stale: bool,
     rearm: RearmQueue,
     /// An eventfd that is always readable, used to free receive buffers. See [`trim`].

@@ -35,8 +35,8 @@ directives! {
         repl_diskless_sync_delay_seconds: u32 = "repl-diskless-sync-delay", number(0, INT_MAX), 0, "5";
         repl_diskless_sync_max_replicas: u32 = "repl-diskless-sync-max-replicas", number(0, INT_MAX), 0, "0";
         repl_diskless_load: DisklessLoad = "repl-diskless-load", ValueSyntax::Own, DENY_LOADING, "disabled";
-        /// Ringfort only. Between Ringfort nodes, send the log together with the snapshot, and resume
-        /// a full sync after a disconnect.
+        /// Ringfort only. Between Ringfort nodes, send the log together with the snapshot, and
+        /// resume a full sync after a disconnect.
         repl_interleaved_sync: bool = "repl-interleaved-sync", ValueSyntax::Own, 0, "yes";
         /// Use a second connection for a full sync with Redis 8.
         repl_rdb_channel: bool = "repl-rdb-channel", ValueSyntax::Own, HIDDEN, "yes";

@@ -60,7 +60,8 @@ impl Channel {
 /// The state by which the two connections of a sync find each other.
 #[derive(Default)]
 pub struct Channels {
-    /// The main connections: Redis 8's by their client ID, Valkey's by that of the other connection.
+    /// The main connections: Redis 8's by their client ID, Valkey's by that of the other
+    /// connection.
     mains: Vec<(u64, ReplicaAddress)>,
     reservations: Vec<Reservation>,
 }

@@ -18,7 +18,8 @@ use crate::data::persistence::Loading;
 use crate::data::worker::Worker;
 
 /// Whether this node is a replica that may evict now. It may not during a load or a full sync: the
-/// new data counts as used memory, and with `swapdb` it would push out the data that is still served.
+/// new data counts as used memory, and with `swapdb` it would push out the data that is still
+/// served.
 pub fn may_evict_as_replica(worker: &Worker) -> bool {
     is_evicting_replica(worker)
         && worker.node().shared.persistence.loading.mode.load(Relaxed) == Loading::NO

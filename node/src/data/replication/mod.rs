@@ -162,7 +162,8 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Resets the replication counters for CONFIG RESETSTAT, except `unknown_commands` and `sync_bytes`.
+    /// Resets the replication counters for CONFIG RESETSTAT, except `unknown_commands` and
+    /// `sync_bytes`.
     pub fn reset(&self) {
         let Counters {
             sync_full,

@@ -1,4 +1,5 @@
-//! Handles REPLCONF, PSYNC and SYNC from this node's replicas, each on the worker of its connection.
+//! Handles REPLCONF, PSYNC and SYNC from this node's replicas, each on the worker of its
+//! connection.
 //!
 //! A replica that cannot continue from the backlog gets the first kind of full sync that both ends
 //! support:

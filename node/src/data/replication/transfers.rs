@@ -236,7 +236,8 @@ impl Transfer {
         })
     }
 
-    /// Checks `client-output-buffer-limit replica`, and starts or stops the timer of its soft limit.
+    /// Checks `client-output-buffer-limit replica`, and starts or stops the timer of its soft
+    /// limit.
     fn is_over_limit(&self, worker: &Worker) -> bool {
         let (limit, now_ms) =
             (worker.server().settings().output_replica, worker.server().now().mono_ms());

@@ -16,7 +16,8 @@
 //! the slowest sink has sent the bytes.
 //!
 //! **Memory.** A snapshot costs that credit, the overwritten entries that `core::store::capture`
-//! retains and, for a replica, the part of the log since the snapshot point that it has not received.
+//! retains and, for a replica, the part of the log since the snapshot point that it has not
+//! received.
 //!
 //! **Failure.** A failed sink is dropped. When none is left, the workers still finish the sweep
 //! without producing output, so that all entries have the same mark at the next snapshot point.
@@ -524,7 +525,8 @@ impl SnapshotPoint {
     }
 }
 
-/// Streams the snapshot that began at `cut` to the replicas and the file in `sinks`. Returns when every worker has delivered its part.
+/// Streams the snapshot that began at `cut` to the replicas and the file in `sinks`. Returns when
+/// every worker has delivered its part.
 pub async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>) {
     let answer = {
         let mut worker = worker.borrow_mut();

@@ -31,8 +31,9 @@ use crate::data::replication::serve::close_replicas;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 /// The version announced to the primary: the newest release whose RDB format this node reads.
-/// Valkey checks it, and so does Ringfort ([`super::super::requests::READS_FIELD_TIMES`]). Given an older
-/// version, Valkey would abort a snapshot at the first newer type, without telling the replica why.
+/// Valkey checks it, and so does Ringfort ([`super::super::requests::READS_FIELD_TIMES`]). Given an
+/// older version, Valkey would abort a snapshot at the first newer type, without telling the
+/// replica why.
 const ANNOUNCED_VERSION: &str = "9.2.0";
 
 /// Creates the backoff between attempts to connect to the primary, from 1 to 30 seconds. It grows

@@ -8,9 +8,9 @@
 //! | any other, with `propagation-error-behavior panic` | ends the process | stops the load |
 //!
 //! The offset never includes a command that broke the link, so the write is never acknowledged.
-//! Commands of a transaction that have options are validated when they are queued. If a transaction,
-//! or a batch on several workers, still fails halfway, the data matches no offset, and the replica discards its replication ID so
-//! that the next link makes a full sync.
+//! Commands of a transaction that have options are validated when they are queued. If a
+//! transaction, or a batch on several workers, still fails halfway, the data matches no offset, and
+//! the replica discards its replication ID so that the next link makes a full sync.
 
 use std::sync::atomic::Ordering::Relaxed;
 

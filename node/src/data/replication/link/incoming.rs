@@ -6,11 +6,12 @@
 //! | `swapdb` | parsed as it arrives | served until the new data is complete |
 //! | `on-empty-db` | like `swapdb` on a node without keys, otherwise like `disabled` | |
 //!
-//! With `disabled`, a node without keys also parses the RDB as it arrives, and need not read the file.
-//! With `swapdb`, memory must hold both datasets, and an incomplete RDB leaves the old data intact.
+//! With `disabled`, a node without keys also parses the RDB as it arrives, and need not read the
+//! file. With `swapdb`, memory must hold both datasets, and an incomplete RDB leaves the old data
+//! intact.
 //!
-//! The sync belongs to worker 0, not to a connection. It may be fed by two connections, or, if it is
-//! interleaved, by one after another. It lasts until [`install`](super::install) has finished.
+//! The sync belongs to worker 0, not to a connection. It may be fed by two connections, or, if it
+//! is interleaved, by one after another. It lasts until [`install`](super::install) has finished.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -233,8 +234,8 @@ impl IncomingSync {
         self.is_resumable.then(|| receiver.resume_point())
     }
 
-    /// Returns the position to confirm to the primary: always if `is_due`, otherwise once enough has
-    /// arrived.
+    /// Returns the position to confirm to the primary: always if `is_due`, otherwise once enough
+    /// has arrived.
     pub(super) fn poll_confirmation(&mut self, is_due: bool) -> Option<u64> {
         let Framing::Interleaved(receiver) = &mut self.framing else { return None };
         if is_due { Some(receiver.confirm()) } else { receiver.poll_confirmation() }
@@ -344,8 +345,8 @@ fn new_buffer(worker: &Worker) -> StreamBuffer {
     StreamBuffer::new(BufferLimits { memory_bytes, memory_bytes_without_file })
 }
 
-/// Passes bytes to the sync: the plain log if `is_log`, otherwise the framed RDB. Returns the number consumed, or `None`
-/// if the sync has failed or is gone.
+/// Passes bytes to the sync: the plain log if `is_log`, otherwise the framed RDB. Returns the
+/// number consumed, or `None` if the sync has failed or is gone.
 pub(super) fn receive_sync(worker: &mut Worker, is_log: bool, data: &[u8]) -> Option<usize> {
     let mut sync = worker.node_mut().replication.incoming.take()?;
     let result = match is_log {

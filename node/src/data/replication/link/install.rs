@@ -113,8 +113,8 @@ fn end_loading(worker: &mut Worker) {
     rewrite_if_due(worker);
 }
 
-/// Lets the link apply the stream, starting with `unapplied`. If the link is down or still asking to
-/// resume, the next one continues from the data's offset.
+/// Lets the link apply the stream, starting with `unapplied`. If the link is down or still asking
+/// to resume, the next one continues from the data's offset.
 fn hand_over_to_link(worker: &mut Worker, unapplied: &[u8]) {
     crate::notice!("MASTER <-> REPLICA sync: Finished with success");
     if let Some(following) = &mut worker.node_mut().replication.following {

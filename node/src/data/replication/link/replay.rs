@@ -56,8 +56,8 @@ impl Replay {
         Ok(Replay { worker: Rc::clone(worker), index, generation, _peer: peer })
     }
 
-    /// Ends a replay of the log. Returns the bytes that were passed to it but are not in this node's
-    /// log: an incomplete command or transaction.
+    /// Ends a replay of the log. Returns the bytes that were passed to it but are not in this
+    /// node's log: an incomplete command or transaction.
     pub(super) fn into_unapplied(self) -> Vec<u8> {
         let bytes = self.with_connection(|_, connection| {
             let link = connection.kind().link().expect("the connection was created as a link");
