@@ -13,7 +13,7 @@ use ringfort_engine::Context;
 use ringfort_engine::locks::lock;
 use ringfort_replication::apply::{Plan, Planner};
 use ringfort_server::tasks::{next_iteration, on_all_workers};
-use ringfort_server::{ConnectionId, Wait};
+use ringfort_server::{ConnectionId, Wait, input};
 
 use crate::config::PropagationError;
 use crate::data::replication::link::errors::{FatalError, note_failed_plan};
@@ -34,6 +34,8 @@ pub struct ParallelApply {
     busy_us: u64,
     /// The plan for the front of the connection's input. `Some` only after a plan has started.
     next: Option<Planner>,
+    /// A plan has yet to reach the other workers. Receiving or planning now would delay them.
+    is_dispatching: bool,
 }
 
 impl ParallelApply {
@@ -44,6 +46,10 @@ impl ParallelApply {
         }
         self.busy_us += end_us - start_us;
         self.is_lagging = self.busy_us > PERIOD_US / 2;
+    }
+
+    pub fn is_dispatching(&self) -> bool {
+        self.is_dispatching
     }
 
     /// Returns whether a plan is running, or has just ended.
@@ -77,7 +83,8 @@ fn new_planner(worker: &Worker, connection: &Connection) -> Planner {
 /// Extends the next plan with the connection's input, while the previous one runs.
 pub fn plan_ahead(connection: &mut Connection) {
     // A closing link has discarded its input.
-    let next = connection.kind_mut().link_mut().filter(|link| !link.closing);
+    let next =
+        connection.kind_mut().link_mut().filter(|it| !it.closing && !it.parallel.is_dispatching);
     let Some(mut planner) = next.and_then(|link| link.parallel.next.take()) else { return };
     planner.extend(connection.input());
     keep_planner(connection, planner);
@@ -86,6 +93,12 @@ pub fn plan_ahead(connection: &mut Connection) {
 fn keep_planner(connection: &mut Connection, planner: Planner) {
     if let Some(link) = connection.kind_mut().link_mut() {
         link.parallel.next = Some(planner);
+    }
+}
+
+fn set_dispatching(connection: &mut Connection, is_dispatching: bool) {
+    if let Some(link) = connection.kind_mut().link_mut() {
+        link.parallel.is_dispatching = is_dispatching;
     }
 }
 
@@ -117,6 +130,7 @@ pub fn start_plan(
     connection.consume_input(plan.bytes, note_begun);
     connection.session_mut().database = plan.database;
     keep_planner(connection, new_planner(worker, connection));
+    set_dispatching(connection, true);
     worker.node().shared.replication.counters.parallel_commands.fetch_add(plan.commands, Relaxed);
     worker.start_task(index, connection, |client| run_plan(client, Arc::new(plan)));
     connection.set_wait(Wait::Task);
@@ -136,7 +150,9 @@ async fn run_plan(client: Client, plan: Arc<Plan>) -> Vec<u8> {
     let planning = async {
         // The other workers are woken at the end of this iteration.
         next_iteration().await;
-        client.with_connection(|_, connection| plan_ahead(connection));
+        client.with_connection(|_, connection| set_dispatching(connection, false));
+        // This plans ahead, and receives again.
+        input::resumed(&mut *client.worker.borrow_mut(), client.index);
     };
     let (failures, ()) =
         futures_util::future::join(on_all_workers(&client.worker, apply), planning).await;
