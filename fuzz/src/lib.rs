@@ -11,6 +11,7 @@ pub mod cluster_bus;
 pub mod commands;
 pub mod config;
 mod fixtures;
+pub mod full_sync;
 mod keyspace;
 pub mod rdb;
 pub mod resp;

@@ -4,7 +4,7 @@
 use std::panic::catch_unwind;
 
 use ringfort_core::keyspace::view::next_random;
-use ringfort_fuzz::{aof, cluster_bus, commands, config, rdb, resp, tls_records};
+use ringfort_fuzz::{aof, cluster_bus, commands, config, full_sync, rdb, resp, tls_records};
 
 fn check(run: fn(&[u8]), seeds: &[Vec<u8>], mutations: usize) {
     let mut state = 1;
@@ -43,6 +43,11 @@ fn commands_survives_seeds_and_mutations() {
 #[test]
 fn config_survives_seeds_and_mutations() {
     check(config::run, &config::seeds(), 100);
+}
+
+#[test]
+fn full_sync_survives_seeds_and_mutations() {
+    check(full_sync::run, &full_sync::seeds(), 2000);
 }
 
 #[test]
