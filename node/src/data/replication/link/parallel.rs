@@ -12,7 +12,7 @@ use ringfort_core::keyspace::guards::Loan;
 use ringfort_engine::Context;
 use ringfort_engine::locks::lock;
 use ringfort_replication::apply::{Plan, Planner};
-use ringfort_server::tasks::{next_iteration, on_all_workers};
+use ringfort_server::tasks::on_all_workers;
 use ringfort_server::{ConnectionId, Wait, input};
 
 use crate::config::PropagationError;
@@ -148,8 +148,8 @@ async fn run_plan(client: Client, plan: Arc<Plan>) -> Vec<u8> {
         apply_share(worker, &plan, share, &loan, context)
     };
     let planning = async {
-        // The other workers are woken at the end of this iteration.
-        next_iteration().await;
+        // Wake the other workers now, not at the end of this iteration.
+        client.worker.borrow_mut().server_mut().mailbox_mut().flush();
         client.with_connection(|_, connection| set_dispatching(connection, false));
         // This plans ahead, and receives again.
         input::resumed(&mut *client.worker.borrow_mut(), client.index);
