@@ -143,9 +143,9 @@ impl Sender {
                 outgoing.pieces.push(piece);
             }
         } else if self.next_frame.is_none() {
-            outgoing.pieces = self.read_log(bytes_max);
+            outgoing.pieces = self.read_log(bytes_max, PIECES_MAX);
         } else if !self.write_end(&mut outgoing) {
-            self.write_next_frame(priority, bytes_max, &mut outgoing);
+            self.write_frames(priority, bytes_max, &mut outgoing);
         }
         self.sent += total_bytes(&outgoing.pieces) as u64;
         self.produced = self.produced.max(self.sent);
@@ -153,16 +153,19 @@ impl Sender {
         outgoing
     }
 
-    fn write_next_frame(&mut self, priority: Priority, bytes_max: usize, outgoing: &mut Outgoing) {
+    /// Writes a frame of the part whose turn it is, and fills the rest of the send with the other.
+    /// A busy worker sends rarely, and would otherwise spend every send on a few bytes of log.
+    fn write_frames(&mut self, priority: Priority, mut bytes_max: usize, outgoing: &mut Outgoing) {
         let (first, second, ratio) = match priority {
             Priority::Log => (FrameKind::Log, FrameKind::Snapshot, 7),
             Priority::Snapshot => (FrameKind::Snapshot, FrameKind::Log, 31),
         };
         let must_yield = self.lead_bytes >= ratio * self.yielded_bytes;
         for kind in if must_yield { [second, first] } else { [first, second] } {
+            let pieces_max = PIECES_MAX.saturating_sub(outgoing.pieces.len());
             let body = match kind {
-                FrameKind::Log => self.read_log(bytes_max),
-                _ => self.read_snapshot(bytes_max),
+                FrameKind::Log => self.read_log(bytes_max, pieces_max),
+                _ => self.read_snapshot(bytes_max, pieces_max),
             };
             let bytes = total_bytes(&body);
             if bytes == 0 {
@@ -181,7 +184,7 @@ impl Sender {
             }
             outgoing.pieces.push(self.header(kind, bytes));
             outgoing.pieces.extend(body);
-            return;
+            bytes_max -= bytes;
         }
     }
 
@@ -204,15 +207,15 @@ impl Sender {
         )
     }
 
-    fn read_log(&mut self, mut bytes_max: usize) -> Vec<Bytes> {
+    fn read_log(&mut self, mut bytes_max: usize, pieces_max: usize) -> Vec<Bytes> {
         let read = || self.log.read(bytes_max).inspect(|piece| bytes_max -= piece.len());
-        std::iter::from_fn(read).take(PIECES_MAX).collect()
+        std::iter::from_fn(read).take(pieces_max).collect()
     }
 
-    fn read_snapshot(&mut self, mut bytes_max: usize) -> Vec<Bytes> {
+    fn read_snapshot(&mut self, mut bytes_max: usize, pieces_max: usize) -> Vec<Bytes> {
         let mut pieces = Vec::new();
         while bytes_max > 0
-            && pieces.len() < PIECES_MAX
+            && pieces.len() < pieces_max
             && let Some((mut piece, progress)) = self.snapshot.pop_front()
         {
             if piece.len() > bytes_max {
@@ -282,6 +285,18 @@ mod tests {
             let mut sender = sender(u64::MAX);
             let frames = (0..64).filter(|_| sender.poll_send(priority, 1000).snapshot_bytes > 0);
             assert_eq!(frames.count(), snapshot_frames, "{priority:?}");
+        }
+    }
+
+    #[test]
+    fn a_trickle_of_log_leaves_the_rest_of_each_send_to_the_snapshot() {
+        let log = Log::new();
+        log.start(0);
+        let mut sender = Sender::new(log.reader_at(0).unwrap(), u64::MAX);
+        sender.handle_snapshot([vec![b's'; 1 << 20].into()], Progress::COMPLETE);
+        for _ in 0..10 {
+            log.append_raw(&[b'l'; 10]);
+            assert!(sender.poll_send(Priority::Log, 1000).snapshot_bytes >= 980);
         }
     }
 
