@@ -384,8 +384,10 @@ impl Run {
                 break;
             }
         }
-        let end = self.node.log_end();
-        self.run_until("the stream", |run| run.replicas().all(|it| it.stream_until(end).is_some()));
+        // The log can still grow by a PING.
+        self.run_until("the stream", |run| {
+            run.replicas().all(|it| it.stream_until(run.node.log_end()).is_some())
+        });
     }
 
     fn pause_us(&mut self, us: u64) {
