@@ -117,6 +117,10 @@ impl Receive {
             ),
         }
         if self.loader.is_some() {
+            if !is_parsed {
+                // There is nothing to flush, but Redis logs this for an empty replica too.
+                crate::notice!("MASTER <-> REPLICA sync: Flushing old data");
+            }
             crate::notice!("MASTER <-> REPLICA sync: Loading DB in memory");
         }
     }
