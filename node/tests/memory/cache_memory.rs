@@ -282,6 +282,12 @@ fn evicting_long_keys_frees_their_memory_at_once() {
     }
 }
 
+/// Makes the log wait on `primary` during a full sync, as it does for a Redis 7 replica.
+fn keep_log_during_syncs(primary: &Node) {
+    config_set(primary, "repl-interleaved-sync", "no");
+    config_set(primary, "repl-rdb-channel", "no");
+}
+
 /// Under heavy writes, a full sync that cannot keep up is aborted at the replica's output limit. No
 /// keys are evicted for it.
 #[test]
@@ -292,6 +298,7 @@ fn a_sync_that_outgrows_its_limit_is_aborted_instead_of_evicting() {
             .option("--rdb-key-save-delay", "1000000")
             .option("--repl-backlog-size", "16kb")
             .node();
+        keep_log_during_syncs(&primary);
         config_set(&primary, "client-output-buffer-limit", "replica 16mb 0 0");
         let mut client = primary.connect();
         write_strings(&mut client, "old", 10_000, LIMIT * 5 / 4);
@@ -318,6 +325,7 @@ fn a_stalled_transfer_is_aborted_before_the_container_runs_out_of_memory() {
         let container = MemoryLimit::new(112 * MB);
         let start = cache(workers, LIMIT).option("--rdb-key-save-delay", "1000000");
         let mut primary = container.apply_to(start).node();
+        keep_log_during_syncs(&primary);
         let (mut client, replica) = (primary.connect(), Server::Ours(1).node());
         write_strings(&mut client, "old", 10_000, LIMIT * 5 / 4);
         let before = key_count(&mut client);

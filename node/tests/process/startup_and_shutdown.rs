@@ -303,7 +303,7 @@ fn valkey_directives_are_accepted() {
     assert_eq!(config(&mut client, "slowlog-log-slower-than"), "5000");
     let log = node.log();
     let warning = log.lines().find(|line| line.contains("without effect")).unwrap_or_default();
-    assert!(warning.contains("dual-channel-replication-enabled"), "{log}");
+    assert!(warning.contains("rdb-version-check"), "{log}");
 }
 
 /// Regression: if a worker's driver fails, the whole process must exit instead of running without
