@@ -478,6 +478,8 @@ fn end_full_sync(worker: &Worker, index: ConnectionId, connection: &mut Connecti
             || has_payload && std::mem::take(&mut session.starts_on_ack);
     };
     let Some(sender) = transfer.finish(worker, address_of(worker, index)) else { return false };
+    let name = transfer.replica.name();
+    crate::notice!("Streamed RDB transfer with replica {name} succeeded (socket).");
     let (unsent, reader) = sender.finish();
     (session.transfer, session.reader, session.sending_bytes) = (None, Some(reader), 0);
     unsent.iter().for_each(|piece| connection.output_mut().extend_from_slice(piece));
