@@ -482,6 +482,7 @@ fn end_full_sync(worker: &Worker, index: ConnectionId, connection: &mut Connecti
     crate::notice!("Streamed RDB transfer with replica {name} succeeded (socket).");
     let (unsent, reader) = sender.finish();
     (session.transfer, session.reader, session.sending_bytes) = (None, Some(reader), 0);
-    unsent.iter().for_each(|piece| connection.output_mut().extend_from_slice(piece));
+    session.payload_bytes = unsent.iter().map(|piece| piece.len()).sum();
+    session.payload = unsent;
     true
 }
