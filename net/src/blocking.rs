@@ -49,7 +49,10 @@ pub fn run<R: Send + 'static>(
     let (pending, work) = awaited(waker, work);
     #[cfg(feature = "simulation")]
     if crate::simulation::now_us().is_some() {
-        work();
+        match crate::simulation::devices() {
+            Some(devices) => devices.defer(Box::new(work)),
+            None => work(),
+        }
         return Ok(pending);
     }
     spawn(name, work)?;

@@ -30,6 +30,10 @@ pub fn connect(
     source: Option<IpAddr>,
     timeout: Duration,
 ) -> io::Result<OwnedFd> {
+    #[cfg(feature = "simulation")]
+    if let Some(devices) = crate::simulation::devices() {
+        return devices.connect(port);
+    }
     let mut failure = io::Error::new(
         io::ErrorKind::AddrNotAvailable,
         format!("{host} has no address in the required address family"),

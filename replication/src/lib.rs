@@ -1,5 +1,6 @@
-//! Redis replication without IO: the log that all workers write and replicas read, both sides of
-//! the handshake, the framing of full syncs, and the RDB and AOF formats.
+//! Redis replication and persistence without IO: the log that all workers write and replicas read,
+//! the RDB and AOF formats, and the state machines of a [`primary`], a [`replica`], a [`snapshot`]
+//! and the [AOF](append_only).
 //!
 //! This crate has no sockets or clocks. Time and randomness are passed in as arguments. Only
 //! [`log`] deals with threads.
@@ -14,5 +15,8 @@ pub mod handshake;
 pub mod identity;
 pub mod interleaved;
 pub mod log;
+pub mod primary;
 pub mod rdb;
+pub mod replica;
+pub mod snapshot;
 pub mod throttle;

@@ -27,6 +27,8 @@ pub mod restriction {
     /// The node is a replica. This bit rejects nothing, but lets the node detect local client
     /// writes.
     pub const REPLICA: u32 = 128;
+    /// The node is a replica whose data is not a state that its primary has had.
+    pub const INCONSISTENT: u32 = 256;
 
     /// The mask of the node's restriction flags that affect only write commands.
     pub const OF_WRITES: u32 = READ_ONLY | FEW_REPLICAS | REPLICA;

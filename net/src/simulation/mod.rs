@@ -1,11 +1,14 @@
 //! A simulated clock and network, for tests that run several workers in one thread.
 //!
 //! [`begin`] affects only the calling thread. There, the clocks move only when they are read or
-//! told to, and blocking jobs run at once instead of on their own threads.
+//! told to, and blocking jobs get no threads: they run at once, or when the [`Devices`] say so.
 
 mod network;
 
 use std::cell::{Cell, RefCell};
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
 
 pub use network::{Network, PipeId};
@@ -16,6 +19,28 @@ const WALL_CLOCK_START_US: i64 = 1_800_000_000_000_000;
 thread_local! {
     static NOW_US: Cell<Option<u64>> = const { Cell::new(None) };
     static PREEMPTION: RefCell<Option<Rc<dyn Fn()>>> = const { RefCell::new(None) };
+    static DEVICES: RefCell<Option<Rc<dyn Devices>>> = const { RefCell::new(None) };
+}
+
+/// The disk and the outgoing connections of a simulated host.
+pub trait Devices {
+    /// Returns a socket from [`Network::dial`].
+    fn connect(&self, port: u16) -> io::Result<OwnedFd>;
+
+    /// Takes a blocking job, to run it later.
+    fn defer(&self, job: Box<dyn FnOnce()>);
+
+    /// Stands in for the sync of an append-only file.
+    fn sync(&self, file: &File) -> io::Result<()>;
+}
+
+/// Sets the devices of the host whose code runs next.
+pub fn set_devices(devices: Rc<dyn Devices>) {
+    DEVICES.set(Some(devices));
+}
+
+pub fn devices() -> Option<Rc<dyn Devices>> {
+    DEVICES.with_borrow(Clone::clone)
 }
 
 /// Switches the calling thread to simulated time, for the rest of its life.

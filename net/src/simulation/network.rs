@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io::{self, Read};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
 use std::rc::Rc;
 
@@ -23,8 +23,9 @@ pub struct PipeId(usize);
 
 #[derive(Default)]
 struct Pipe {
-    /// The placeholder socket by which a driver recognises the connection, until it is attached.
-    unattached: Option<RawFd>,
+    /// The inode of the placeholder socket by which a driver recognises the connection, until it is
+    /// attached.
+    unattached: Option<u64>,
     /// The worker and the connection's index in its driver. `None` again once it is closed there.
     holder: Option<(usize, u32)>,
     input: VecDeque<u8>,
@@ -77,6 +78,10 @@ fn placeholder_socket() -> OwnedFd {
     UnixDatagram::unbound().expect("a file descriptor is available").into()
 }
 
+fn inode_of(socket: &OwnedFd) -> u64 {
+    rustix::fs::fstat(socket).expect("the socket is open").st_ino
+}
+
 impl Network {
     /// Creates the sockets of the next worker. Those of the first accept connections, with the
     /// listener number `listener`.
@@ -100,11 +105,28 @@ impl Network {
         if is_woken { 0 } else { *asleep_until_us }
     }
 
+    /// Opens a connection to the node.
     pub fn connect(&self) -> PipeId {
-        let (socket, state) = (placeholder_socket(), &mut *self.0.borrow_mut());
-        state.pipes.push(Pipe { unattached: Some(socket.as_raw_fd()), ..Pipe::default() });
-        state.backlog.push_back(socket);
-        PipeId(state.pipes.len() - 1)
+        let (pipe, socket) = self.dial();
+        self.0.borrow_mut().backlog.push_back(socket);
+        pipe
+    }
+
+    /// Opens a connection from the node, which must attach the returned socket.
+    pub fn dial(&self) -> (PipeId, OwnedFd) {
+        let (socket, pipes) = (placeholder_socket(), &mut self.0.borrow_mut().pipes);
+        pipes.push(Pipe { unattached: Some(inode_of(&socket)), ..Pipe::default() });
+        (PipeId(pipes.len() - 1), socket)
+    }
+
+    pub fn is_closed_by_node(&self, pipe: PipeId) -> bool {
+        let pipe = &self.0.borrow().pipes[pipe.0];
+        pipe.unattached.is_none() && pipe.holder.is_none()
+    }
+
+    /// Returns the number of written bytes that the node has not received yet.
+    pub fn unread_bytes(&self, pipe: PipeId) -> usize {
+        self.0.borrow().pipes[pipe.0].input.len()
     }
 
     pub fn write(&self, pipe: PipeId, bytes: &[u8]) {
@@ -150,8 +172,12 @@ impl SimulatedDriver {
 impl Driver for SimulatedDriver {
     fn attach(&mut self, index: u32, socket: OwnedFd, _allows_zero_copy: bool) {
         let pipes = &mut self.network.0.borrow_mut().pipes;
-        let number = pipes.iter().position(|pipe| pipe.unattached == Some(socket.as_raw_fd()));
-        let number = number.expect("a simulated node opens no connections of its own");
+        let inode = Some(inode_of(&socket));
+        let number = pipes.iter().position(|pipe| pipe.unattached == inode).unwrap_or_else(|| {
+            // A socket that the node has created itself, and on which nothing arrives.
+            pipes.push(Pipe::default());
+            pipes.len() - 1
+        });
         (pipes[number].unattached, pipes[number].holder) = (None, Some((self.worker, index)));
         if index as usize == self.attached.len() {
             self.attached.push(None);

@@ -59,6 +59,16 @@ impl History {
         log::set_role(if is_replica { log::Role::Replica } else { log::Role::Primary });
     }
 
+    /// Whether this replica has applied some writes of its primary without earlier ones. Such data is
+    /// neither served nor saved.
+    pub fn is_inconsistent(&self) -> bool {
+        self.restrictions.has(restriction::INCONSISTENT)
+    }
+
+    pub fn set_inconsistent(&self, is_inconsistent: bool) {
+        self.restrictions.set(restriction::INCONSISTENT, is_inconsistent);
+    }
+
     /// Whether this replica has accepted client writes or evicted keys, so that its data differs
     /// from what its replication log describes.
     pub fn has_diverged(&self) -> bool {

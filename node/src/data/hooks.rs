@@ -6,13 +6,14 @@ use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::resp::args::Args;
 use ringfort_engine::{AccountedMemory, ClusterHooks, Context, ReplicationHooks};
+use ringfort_replication::snapshot::SnapshotOutput;
 use ringfort_script::FunctionFlags;
 use ringfort_server::{ConnectionId, Flow};
 
 use crate::cluster::SlotMap;
 use crate::data::cluster::WorkerCluster;
 use crate::data::persistence::load::is_data_partial;
-use crate::data::persistence::{Dependents, ReplicaAddress, SnapshotOutput};
+use crate::data::persistence::{Dependents, ReplicaAddress};
 use crate::data::replication::ack::wake_ack_waiters;
 use crate::data::replication::buffer_limits::limit_buffers_to_container;
 use crate::data::replication::eviction::{may_evict_as_replica, note_replica_eviction};

@@ -11,6 +11,10 @@ use ringfort_script::FunctionFlags;
 use crate::data::persistence::load::check_loading;
 use crate::data::worker::Worker;
 
+pub const INCONSISTENT: Error = Error::new(
+    "MASTERDOWN This replica has applied only a part of its master's last writes, and needs a full sync.",
+);
+
 /// Fails if the node's state, such as loading or read-only, forbids the command. The checks run
 /// in the same order as in Redis, and commands from the primary always pass. `others` are the
 /// commands that it would run (the queue of an EXEC). Also records that a writable replica has
@@ -41,6 +45,9 @@ pub fn check_restrictions<'s>(
     }
     if has(restriction::READ_ONLY) && writes {
         return Err(Error::READ_ONLY);
+    }
+    if has(restriction::INCONSISTENT) && !all().all(|spec| spec.flags.contains(Flags::STALE)) {
+        return Err(INCONSISTENT);
     }
     if has(restriction::STALE) && !all().all(|spec| spec.flags.contains(Flags::STALE)) {
         return Err(Error::PRIMARY_DOWN);

@@ -44,10 +44,10 @@ impl Shared {
             hash_seeds,
         );
         Shared {
-            server,
             history: History::new(replid, &engine),
             replication: Replication::new(workers),
-            persistence: Persistence::new(&engine.restrictions),
+            persistence: Persistence::new(&engine.restrictions, server.started_ms / 1000),
+            server,
             engine: Arc::new(engine),
             config: Arc::new(Fact::new(config)),
             shutdown: Mutex::default(),

@@ -4,7 +4,7 @@
 use crate::common::append_only::wait_for_info;
 use crate::common::cgroup::MemoryLimit;
 use crate::common::replication::{
-    Server, assert_same_data, config_set, follow, number, syncs, wait_for_link,
+    Server, Stopped, assert_same_data, config_set, follow, number, syncs, wait_for_link,
 };
 use crate::common::{Client, Node, Random, Reply, Start, eventually};
 
@@ -340,6 +340,28 @@ fn a_stalled_transfer_is_aborted_before_the_container_runs_out_of_memory() {
         assert!(is_sync || primary.wait_for_log("Background saving error"));
         container.assert_respected_by(&mut primary);
     }
+}
+
+#[test]
+#[ignore = "needs root: make test-shipping"]
+fn an_interleaved_sync_to_a_frozen_replica_is_aborted_before_the_container_runs_out_of_memory() {
+    const LIMIT: u64 = 64 * MB;
+    let container = MemoryLimit::new(112 * MB);
+    let start = cache(4, LIMIT).option("--rdb-key-save-delay", "1000000");
+    let mut primary = container.apply_to(start).node();
+    let (mut client, replica) = (primary.connect(), Server::Ours(1).node());
+    write_strings(&mut client, "old", 10_000, LIMIT * 5 / 4);
+    let before = key_count(&mut client);
+    follow(&replica, &primary);
+    eventually("the snapshot begins", || (number(&primary, "snapshot_cuts") > 0).then_some(()));
+    let stopped = Stopped::stop(&replica);
+    write_strings(&mut client, "new", 10_000, 2 * LIMIT);
+    assert!(primary.wait_for_log("no longer fit the container's memory limit"));
+    assert!(key_count(&mut client) >= before * 97 / 100);
+    config_set(&primary, "rdb-key-save-delay", "0");
+    drop(stopped);
+    assert_same_data(&[&primary, &replica]);
+    container.assert_respected_by(&mut primary);
 }
 
 #[test]

@@ -319,6 +319,18 @@ fn a_suspended_sync_yields_to_a_save_and_starts_again() {
 }
 
 #[test]
+fn a_sync_resumes_after_its_link_has_gone_silent() {
+    let (primary, _) = filled(Server::Ours(2).start(), 30 * MB);
+    config_set(&primary, "repl-timeout", "3");
+    let (replica, relay) = stalled_replica(Server::Ours(1).start(), &primary, MB);
+    wait_for_info(&primary, "full_syncs_suspended", "1");
+    config_set(&primary, "repl-timeout", "1000");
+    relay.cut();
+    relay.allow(u64::MAX);
+    assert_synced_once(&primary, &replica);
+}
+
+#[test]
 fn a_suspended_sync_ends_at_the_timeout_or_the_output_limit() {
     let limit = "client-output-buffer-limit";
     for (name, value) in

@@ -6,10 +6,10 @@ use std::thread;
 
 use crate::common::append_only::assert_survives_a_kill;
 use crate::common::client::frame;
-use crate::common::fake_primary::{FakePrimary, linked};
+use crate::common::fake_primary::{FakePrimary, MockPsyncReply, counted, linked, snapshot};
 use crate::common::replication::{
-    Server, Stopped, Writer, assert_same_data, config_set, number, replica_of, syncs,
-    wait_until_caught_up,
+    Server, Stopped, Writer, assert_same_data, config_set, follow, number, replica_of, syncs,
+    wait_for_link, wait_until_caught_up,
 };
 use crate::common::words::{Word, words};
 use crate::common::{Node, Reply, Start, eventually};
@@ -104,6 +104,36 @@ fn an_unknown_option_stops_a_lagging_replica_right_before_it() {
     });
     assert_eq!(replica.connect().run("DBSIZE").integer(), before + 50_000);
     assert!(!replica.log().contains("A full sync is required"));
+}
+
+/// Returns a replica that has failed on a write of its primary, if that write was part of a batch.
+/// That depends on how the stream arrives.
+fn replica_with_failed_batch() -> Option<Node> {
+    let mut first = Some(MockPsyncReply::KeepOpen(counted(&snapshot())));
+    let primary =
+        FakePrimary::start(move |_, _| first.take().unwrap_or(MockPsyncReply::ThenClose(vec![])));
+    let replica = linked(&primary);
+    let writes: Vec<u8> =
+        (0..50_000).flat_map(|key| frame(&["SET", &key.to_string(), "x"])).collect();
+    primary.send(&[writes, frame(&["INCRBY", "a", "one"]), frame(&["SET", "b", "x"])].concat());
+    primary.wait_for_psync(2);
+    replica.log().contains("A full sync is required").then_some(replica)
+}
+
+#[test]
+fn a_batch_that_fails_halfway_is_neither_served_nor_saved_nor_promoted() {
+    let replica = (0..20).find_map(|_| replica_with_failed_batch()).expect("a batch fails");
+    assert_eq!(number(&replica, "slave_priority"), 0);
+    let mut client = replica.connect();
+    for line in ["GET 1", "DBSIZE", "REPLICAOF NO ONE"] {
+        assert!(client.run(line).error().starts_with("MASTERDOWN This replica has applied"));
+    }
+    assert!(client.run("SAVE").is_error());
+    let other = Server::Ours(1).node();
+    other.connect().run("SET 1 y");
+    follow(&replica, &other);
+    wait_for_link(&replica);
+    assert_same_data(&[&other, &replica]);
 }
 
 #[test]

@@ -1,12 +1,15 @@
 //! The append-only file (AOF) format, without IO: the list of files ([`manifest`]), filtering the
 //! replication log for them ([`filter`]), parsing them ([`scan`]), and converting a snapshot to
 //! commands ([`rdb_to_commands`]). [`damage`] diagnoses a file that cannot be parsed to its end.
+//! [`writer`] and [`rewrites`] are the state machines that write it.
 
 pub mod damage;
 pub mod filter;
 pub mod manifest;
 pub mod rdb_to_commands;
+pub mod rewrites;
 pub mod scan;
+pub mod writer;
 
 pub use filter::AofFilter;
 pub use manifest::{AofFileKind, Manifest, ManifestEntry, ManifestError};

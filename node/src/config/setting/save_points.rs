@@ -2,13 +2,9 @@
 //! taken.
 
 use super::loose_integer;
-use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
+use ringfort_replication::snapshot::SavePoint;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SavePoint {
-    pub seconds: i64,
-    pub changes: i64,
-}
+use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 
 /// The configured save points. At startup the first `save` line replaces the defaults, later lines
 /// append, and `save ""` clears the list.

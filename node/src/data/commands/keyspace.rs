@@ -248,7 +248,8 @@ async fn replace_file(client: &Client) {
     let worker = client.worker.clone();
     let save = async move {
         // A full sync that omits the flushed keys is about to end, so it need not be cancelled.
-        let deadline_us = ringfort_net::clock::monotonic_us() + snapshot::PATIENCE_MS * 1000;
+        let deadline_us = ringfort_net::clock::monotonic_us()
+            + ringfort_replication::snapshot::PATIENCE_MS * 1000;
         until_or_deadline(&worker, deadline_us, |it| !it.keyspace().snapshot_omits).await;
         // A failure has already been logged, and the flush itself succeeded.
         let _ = snapshot::save_before_all(&worker).await;

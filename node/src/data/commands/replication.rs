@@ -18,6 +18,7 @@ use crate::data::persistence::snapshot::save::start_save;
 use crate::data::replication::ack::{replicas_at, replicas_synced_at, request_acks};
 use crate::data::replication::failover::is_failing_over;
 use crate::data::replication::{self, NextAck, next_ack};
+use crate::data::restrictions::INCONSISTENT;
 use crate::data::worker::{Client, Connection, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -54,7 +55,9 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
     let user = client.with_connection(describe).unwrap_or_default();
     if args.is(1, "no") && args.is(2, "one") {
         let was_replica = shared.history.is_replica();
-        replication::become_primary(&client.worker).await;
+        if !replication::become_primary_if_consistent(&client.worker).await {
+            return Err(INCONSISTENT);
+        }
         if was_replica {
             crate::notice!("MASTER MODE enabled (user request from '{user}')");
         }
@@ -67,7 +70,7 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
     let port = port.ok_or(Error::new("ERR Invalid master port"))?;
     let host = String::from_utf8_lossy(args.at(1)).into_owned();
     {
-        let link = shared.replication.link();
+        let link = shared.replication.follower().report().clone();
         let is_same = link.host.eq_ignore_ascii_case(&host) && link.port == port;
         // Repeating the command on a replica that has given up makes it retry.
         if shared.history.is_replica() && is_same && link.refused.is_none() {
@@ -227,14 +230,15 @@ fn role(client: &Client) -> Vec<u8> {
     let shared = &worker.node().shared;
     let offset = shared.history.log.end() as i64;
     if shared.history.is_replica() {
-        let link = shared.replication.link();
+        let follower = shared.replication.follower();
+        let link = follower.report();
         return client.reply(|reply| {
             reply.array(5);
             reply.text("slave");
             reply.text(&link.host);
             reply.int(i64::from(link.port));
-            reply.text(link.state.word());
-            reply.int(if link.is_up() { offset } else { -1 });
+            reply.text(follower.state().word());
+            reply.int(if follower.is_up() { offset } else { -1 });
         });
     }
     let replicas = shared.replication.online();
@@ -255,8 +259,11 @@ fn role(client: &Client) -> Vec<u8> {
 const SAVE_UNDER_WAY: Error = Error::new("ERR Background save already in progress");
 
 async fn save(client: &Client) -> Result<Vec<u8>, Error> {
-    let saving =
-        lock(&client.worker.borrow().node().shared.persistence.snapshot).saving_since_ms.is_some();
+    let saving = lock(&client.worker.borrow().node().shared.persistence.snapshot)
+        .saves
+        .report()
+        .since_ms
+        .is_some();
     if saving {
         return Err(SAVE_UNDER_WAY);
     }
@@ -274,7 +281,7 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
         _ => return Err(Error::SYNTAX),
     };
     let mut worker = client.worker.borrow_mut();
-    if lock(&worker.node().shared.persistence.snapshot).saving_since_ms.is_some() {
+    if lock(&worker.node().shared.persistence.snapshot).saves.report().since_ms.is_some() {
         return Err(SAVE_UNDER_WAY);
     }
     if client.inside || !start_save(&mut worker) {
@@ -286,7 +293,7 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
                  schedule a BGSAVE whenever possible.",
             ));
         }
-        lock(&worker.node().shared.persistence.snapshot).scheduled = true;
+        lock(&worker.node().shared.persistence.snapshot).saves.schedule();
         return Ok(client.reply(|reply| reply.simple("Background saving scheduled")));
     }
     Ok(client.reply(|reply| reply.simple("Background saving started")))
@@ -295,11 +302,11 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
 fn background_rewrite(client: &Client) -> Result<Vec<u8>, Error> {
     let mut worker = client.worker.borrow_mut();
     let shared = Arc::clone(&worker.node().shared);
-    if lock(&shared.persistence.append_only.report).since_ms.is_some() {
+    if shared.persistence.append_only.rewrite_report().since_ms.is_some() {
         return Err(Error::new("ERR Background append only file rewriting already in progress"));
     }
     if client.inside || !start_rewrite(&mut worker) {
-        lock(&shared.persistence.append_only.report).schedule(true);
+        lock(&shared.persistence.append_only.rewrites).schedule(true);
         return Ok(client.reply(|reply| {
             reply.simple("Background append only file rewriting scheduled");
         }));
@@ -310,7 +317,6 @@ fn background_rewrite(client: &Client) -> Result<Vec<u8>, Error> {
 /// LASTSAVE: the Unix time of the last save or, as in Redis, of startup if there has been none.
 fn last_save(client: &Client) -> Vec<u8> {
     let worker = client.worker.borrow();
-    let saved_s = lock(&worker.node().shared.persistence.snapshot).last_save_s;
-    let started_s = worker.shared().server.started_ms / 1000;
-    client.reply(|reply| reply.int(if saved_s > 0 { saved_s } else { started_s }))
+    let saved_s = lock(&worker.node().shared.persistence.snapshot).saves.report().last_save_s;
+    client.reply(|reply| reply.int(saved_s))
 }

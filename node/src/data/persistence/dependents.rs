@@ -1,8 +1,7 @@
 //! What persistence needs from the code that is built on it: replication and slot migration.
 
-use bytes::Bytes;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_replication::interleaved::Progress;
+use ringfort_replication::snapshot::SnapshotOutput;
 use ringfort_server::{ConnectionId, Role};
 
 use crate::data::worker::{Worker, WorkerHandle};
@@ -24,16 +23,6 @@ impl ReplicaAddress {
             }
         });
     }
-}
-
-/// The next bytes of a snapshot's RDB.
-#[derive(Clone)]
-pub struct SnapshotOutput {
-    pub pieces: Vec<Bytes>,
-    pub progress: Progress,
-    /// Set with the last bytes: the offset up to which the log must be applied to make the data
-    /// consistent. That is the snapshot point, unless keys were omitted.
-    pub consistent_at: Option<u64>,
 }
 
 pub trait Dependents {

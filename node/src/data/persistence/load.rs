@@ -583,10 +583,12 @@ pub fn drop_load(worker: &mut Worker, number: u64) {
     });
 }
 
-/// Returns whether a blocking load is in progress, so that the databases do not hold the
-/// complete dataset.
+/// Returns whether the databases do not hold a complete dataset: during a blocking load, or after a
+/// batch of the primary's writes has failed halfway.
 pub fn is_data_partial(worker: &Worker) -> bool {
-    worker.node().shared.persistence.loading.mode.load(Relaxed) == Loading::REFUSING
+    let shared = &worker.node().shared;
+    shared.persistence.loading.mode.load(Relaxed) == Loading::REFUSING
+        || shared.history.is_inconsistent()
 }
 
 /// Fails with LOADING if the command is not allowed during the current load.

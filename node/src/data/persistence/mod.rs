@@ -32,25 +32,25 @@ use ringfort_engine::{Restrictions, restriction};
 
 use append_only::{AppendOnly, HeldReplies};
 use load::{LoadTarget, Loader};
-use snapshot::{SnapshotReport, WorkerSnapshot};
+use snapshot::{SnapshotState, WorkerSnapshot};
 
-pub use dependents::{CommandReplay, Dependents, ReplayError, ReplicaAddress, SnapshotOutput};
+pub use dependents::{CommandReplay, Dependents, ReplayError, ReplicaAddress};
 pub use error::PersistenceError;
 pub use loading::Loading;
 
 /// The persistence state that all workers share.
 pub struct Persistence {
     pub append_only: AppendOnly,
-    pub snapshot: Mutex<SnapshotReport>,
+    pub snapshot: Mutex<SnapshotState>,
     pub loading: Loading,
     restrictions: Arc<Restrictions>,
 }
 
 impl Persistence {
-    pub fn new(restrictions: &Arc<Restrictions>) -> Persistence {
+    pub fn new(restrictions: &Arc<Restrictions>, now_s: i64) -> Persistence {
         Persistence {
             append_only: AppendOnly::new(Arc::clone(restrictions)),
-            snapshot: Mutex::default(),
+            snapshot: Mutex::new(SnapshotState::new(now_s)),
             loading: Loading::default(),
             restrictions: Arc::clone(restrictions),
         }

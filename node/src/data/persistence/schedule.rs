@@ -18,7 +18,7 @@ pub fn start_pending(worker: &mut Worker) {
     DataNode::on_snapshot_released(worker);
     start_scheduled_save(worker);
     // Do not start a rewrite after a cancellation, or it would starve the task that cancelled.
-    if !lock(&worker.node().shared.persistence.snapshot).is_unwanted {
+    if !lock(&worker.node().shared.persistence.snapshot).schedule.is_cancelled() {
         rewrite_if_due(worker);
     }
 }

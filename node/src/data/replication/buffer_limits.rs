@@ -11,8 +11,8 @@ use ringfort_server::Role;
 
 use crate::cgroup;
 use crate::data::persistence::snapshot;
+use crate::data::replication::ReplicaStage;
 use crate::data::replication::serve::drop_replica;
-use crate::data::replication::session::ReplicaStage;
 use crate::data::replication::transfers;
 use crate::data::worker::Worker;
 

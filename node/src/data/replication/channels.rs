@@ -20,12 +20,13 @@ use ringfort_core::store::garbage;
 use ringfort_replication::handshake::ReplconfOption;
 use ringfort_replication::identity::{Identity, PsyncDecision, PsyncRequest, Replid};
 use ringfort_replication::log::Reader;
+use ringfort_replication::primary::Feed;
 use ringfort_server::{Role, lock};
 
 use crate::data::persistence::ReplicaAddress;
 use crate::data::replication::Replica;
 use crate::data::replication::serve::add_reader;
-use crate::data::replication::session::{ReplicaSession, ReplicaStage};
+use crate::data::replication::session::{ReplicaSession, session_at};
 use crate::data::worker::Worker;
 
 /// How long the log is kept for a Valkey replica's main connection, as in Valkey.
@@ -48,10 +49,6 @@ pub enum Channel {
 }
 
 impl Channel {
-    pub fn is_main(self) -> bool {
-        self == Channel::Main
-    }
-
     pub fn is_snapshot(self) -> bool {
         matches!(self, Channel::Snapshot { .. })
     }
@@ -109,6 +106,7 @@ pub fn await_snapshot_channel(
     session: &mut ReplicaSession,
 ) {
     session.channel = Channel::Main;
+    session.update(Feed::await_log);
     lock(&worker.node().shared.replication.channels).mains.push((replica.id, address));
 }
 
@@ -126,20 +124,13 @@ pub fn begin_log(
     let Some(main_id) = main_id else {
         return channels.reservations.push(Reservation { snapshot_id, replid, reader, since_ms });
     };
-    let Some(&(_, ReplicaAddress { worker: to, index, generation })) =
-        channels.mains.iter().find(|(id, _)| *id == main_id)
-    else {
-        return;
-    };
+    let Some(&(_, main)) = channels.mains.iter().find(|(id, _)| *id == main_id) else { return };
     drop(channels);
-    worker.post(to, move |worker| {
-        let connection = worker.server_mut().connection_of(index, generation);
-        let session = connection.and_then(|it| it.kind_mut().replica_mut());
-        let Some(session) = session.filter(|it| it.reader.is_none()) else { return };
-        session.reader = Some(reader);
-        session.set_stage(ReplicaStage::Receiving);
-        add_reader(worker, index);
-        worker.server_mut().list_dirty(index);
+    worker.post(main.worker, move |worker| {
+        if session_at(worker, main).is_some_and(|it| it.update(|feed| feed.begin_log(reader))) {
+            add_reader(worker, main.index);
+            worker.server_mut().list_dirty(main.index);
+        }
     });
 }
 
@@ -168,7 +159,8 @@ pub fn join(
 pub fn forget(worker: &mut Worker, session: &ReplicaSession, address: ReplicaAddress, id: u64) {
     let mut channels = lock(&worker.node().shared.replication.channels);
     channels.mains.retain(|(_, main)| *main != address);
-    let (Channel::Snapshot { main_id }, false) = (session.channel, session.has_whole_payload())
+    let (Channel::Snapshot { main_id }, false) =
+        (session.channel, session.feed().has_sent_snapshot())
     else {
         return;
     };

@@ -4,48 +4,55 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_replication::primary::{Framing, SyncSettings};
+use ringfort_replication::snapshot::Owner;
 use ringfort_server::tasks::blocking;
 use ringfort_server::{Role, lock};
 
 use crate::data::persistence::load::{self, is_data_partial};
-use crate::data::persistence::snapshot::gather::SinkKind;
+use crate::data::persistence::snapshot::sinks::Sink;
 use crate::data::persistence::snapshot::{
-    SnapshotOptions, WantedBy, cut, file_sink, release, stream, try_reserve,
+    SnapshotOptions, cut, file_sink, release, stream, try_reserve,
 };
 use crate::data::replication::payload::{
-    Framing, PayloadSource, WaitingReplica, begin_payload, fail_payload, send_file,
+    PayloadSource, WaitingReplica, begin_payload, fail_payload, send_file,
 };
 use crate::data::worker::{Worker, WorkerHandle};
 use crate::startup::temporary_files;
+
+pub fn sync_settings(worker: &Worker) -> SyncSettings {
+    let config = &worker.node().config;
+    SyncSettings {
+        is_diskless: config.replication.repl_diskless_sync,
+        delay_ms: u64::from(config.replication.repl_diskless_sync_delay_seconds) * 1000,
+        replicas_max: config.replication.repl_diskless_sync_max_replicas as usize,
+        allows_interleaved: config.replication.repl_interleaved_sync,
+        allows_rdb_channel: config.replication.repl_rdb_channel,
+        allows_dual_channel: config.valkey.dual_channel_replication,
+    }
+}
 
 /// Starts a full sync once the first waiting replica has waited for `repl-diskless-sync-delay`,
 /// or `repl-diskless-sync-max-replicas` are waiting. With `repl-diskless-sync no` it starts
 /// immediately. Runs on worker 0.
 pub fn start_sync_if_due(worker: &mut Worker) {
-    let config = &worker.node().config.replication;
-    let delay_ms = u64::from(config.repl_diskless_sync_delay_seconds) * 1000;
-    let enough = config.repl_diskless_sync_max_replicas as usize;
-    let diskless = config.repl_diskless_sync;
+    let settings = sync_settings(worker);
     let waiters = {
         let mut waiting = lock(&worker.node().shared.replication.waiting);
         let Some(first) = waiting.first() else { return };
         let waited = worker.server().now().mono_ms().saturating_sub(first.since_ms);
-        if is_data_partial(worker) {
+        let is_due = settings.is_due(waiting.len(), waited) && !is_data_partial(worker);
+        let ids = || waiting.iter().map(|waiting| waiting.replica.id).collect();
+        if !is_due || !try_reserve(worker, Owner::Replicas(ids())) {
             return;
         }
-        let is_due = !diskless || waited >= delay_ms || enough > 0 && waiting.len() >= enough;
-        if !is_due || !try_reserve(worker) {
-            return;
-        }
-        let ids = waiting.iter().map(|waiting| waiting.replica.id).collect();
-        lock(&worker.node().shared.persistence.snapshot).wanted_by = WantedBy::Replicas(ids);
         std::mem::take(&mut *waiting)
     };
     // The first replica's worker is the streamer, which saves one message per chunk.
     let streamer = waiters[0].address.worker;
     worker.post(streamer, move |worker| {
         let handle = worker.server().handle();
-        worker.server_mut().spawn(sync(handle, waiters, diskless));
+        worker.server_mut().spawn(sync(handle, waiters, settings.is_diskless));
     });
 }
 
@@ -74,7 +81,7 @@ async fn sync(worker: WorkerHandle, mut waiters: Vec<WaitingReplica>, diskless: 
             None => fail_payload(worker, waiting.address),
         });
     }
-    let mut sinks: Vec<_> = streamed.iter().map(|it| SinkKind::Replica(it.address)).collect();
+    let mut sinks: Vec<_> = streamed.iter().map(|it| Sink::Replica(it.address)).collect();
     // Replicas that need a length prefix are served from a temporary file.
     let mut file = None;
     if !filed.is_empty() {
@@ -84,11 +91,11 @@ async fn sync(worker: WorkerHandle, mut waiters: Vec<WaitingReplica>, diskless: 
             let (sink, answer) = file_sink(&mut worker, path.clone());
             (sink, answer, path)
         };
-        sinks.push(SinkKind::File(Some(sink)));
+        sinks.push(Sink::File(Some(sink)));
         file = Some((answer, path));
     }
     stream(&worker, cut, sinks).await;
-    let mut is_taken = !lock(&shared.persistence.snapshot).is_unwanted;
+    let mut is_taken = !lock(&shared.persistence.snapshot).schedule.is_cancelled();
     if let Some((answer, path)) = file {
         let done = answer.await;
         let opened = match done {
@@ -102,7 +109,7 @@ async fn sync(worker: WorkerHandle, mut waiters: Vec<WaitingReplica>, diskless: 
         for waiting in filed {
             let file = opened.as_ref().ok().cloned();
             worker.borrow_mut().post(waiting.address.worker, move |worker| match file {
-                Some(file) => send_file(worker, &waiting, file),
+                Some(file) => send_file(worker, waiting.address, file),
                 None => fail_payload(worker, waiting.address),
             });
         }

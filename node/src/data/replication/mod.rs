@@ -1,5 +1,5 @@
-//! Replication in the data role: the state that all workers share, and the I/O around the protocol
-//! rules in the `replication` crate.
+//! Replication in the data role: the state that all workers share, and the I/O around the state
+//! machines in the `replication` crate.
 //!
 //! | module | purpose |
 //! | --- | --- |
@@ -35,24 +35,24 @@ pub mod throttle;
 pub mod transfers;
 pub mod upkeep;
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use ringfort_cluster::id::NodeId;
 use ringfort_replication::failover::Failover;
+use ringfort_replication::replica::Follower;
 use ringfort_replication::throttle::Throttle;
 use ringfort_server::ConnectionId;
 use ringfort_server::tasks::AsyncMutex;
 
 pub use ack::{AckWaiters, NextAck, next_ack};
 pub use failover::{command as failover, failover_word, writes_settled};
-pub use link::{
-    Following, LinkReport, PrimaryLink, take_output as take_link_output, validate_stored,
-};
+pub use link::{PrimaryLink, take_output as take_link_output, validate_stored};
+pub use ringfort_replication::primary::ReplicaStage;
 pub use ringfort_server::lock;
-pub use role::{become_primary, follow, forget_data};
-pub use session::{ReplicaSession, ReplicaStage};
+pub use role::{become_primary, become_primary_if_consistent, follow, forget_data};
+pub use session::ReplicaSession;
 pub use successor::name_successor;
 
 /// The replication state that all workers share. It changes rarely, and its locks are held briefly.
@@ -63,13 +63,18 @@ pub struct Replication {
     failover_steps: AsyncMutex,
     /// This node's replicas, whether waiting for a full sync, receiving one or online.
     replicas: Mutex<Vec<Arc<Replica>>>,
+    /// How often the log has continued under a new replication ID.
+    histories: AtomicU64,
     /// For each worker, the number of its replica connections that receive the replication log.
     pub readers: Vec<AtomicUsize>,
     /// The number of replicas whose last acknowledgement is within `min-replicas-max-lag`.
     pub good_replicas: AtomicUsize,
     pub acks: AckWaiters,
-    pub link: Mutex<LinkReport>,
-    /// Whether [`LinkReport::sync`] is set, for readers that must not lock.
+    /// Any worker may read it. Inputs go through [`link::update_follower`].
+    follower: Mutex<Follower>,
+    /// The full sync from the primary, which may outlast a link.
+    pub incoming: Mutex<Option<link::SyncReport>>,
+    /// Whether `incoming` is set, for readers that must not lock.
     is_syncing: AtomicBool,
     /// When the primary last sent anything, in monotonic milliseconds.
     pub link_io_ms: AtomicU64,
@@ -116,10 +121,7 @@ pub struct WorkerReplication {
     /// pause ends; see [`publish::append_keyless`].
     held: Vec<u8>,
     pub writers: throttle::Writers,
-    /// The primary that this node replicates from. This and the link fields below are used only on
-    /// worker 0.
-    following: Option<Following>,
-    next_attempt: u64,
+    /// The connection to the primary. This and the fields below are used only on worker 0.
     link_index: Option<ConnectionId>,
     /// The second connection to the primary, which receives only a snapshot.
     channel_index: Option<ConnectionId>,
@@ -190,6 +192,8 @@ impl Counters {
 pub struct Replica {
     /// The client ID of the connection on which the replica asked for the sync.
     pub id: u64,
+    /// The value of [`Replication::histories`] before its PSYNC was answered.
+    history: u64,
     pub address: Mutex<String>,
     pub port: AtomicU16,
     pub stage: AtomicU8,
@@ -225,10 +229,12 @@ impl Replication {
             role_changes: AsyncMutex::default(),
             failover_steps: AsyncMutex::default(),
             replicas: Mutex::default(),
+            histories: AtomicU64::new(0),
             readers: (0..workers).map(|_| AtomicUsize::new(0)).collect(),
             good_replicas: AtomicUsize::new(0),
             acks: AckWaiters::default(),
-            link: Mutex::default(),
+            follower: Mutex::default(),
+            incoming: Mutex::default(),
             is_syncing: AtomicBool::new(false),
             link_io_ms: AtomicU64::new(0),
             in_step_ms: AtomicU64::new(0),
@@ -248,12 +254,24 @@ impl Replication {
         }
     }
 
+    /// Ends the stream of the current replicas. Call it after the replication ID has changed and
+    /// before the next append. They would store the new bytes under the old ID, and closing their
+    /// connections on other workers takes time.
+    fn note_new_history(&self) {
+        self.histories.fetch_add(1, Release);
+    }
+
+    /// Returns whether the log that was read so far belongs to the history that `replica` knows.
+    fn has_history_of(&self, replica: &Replica) -> bool {
+        self.histories.load(Acquire) == replica.history
+    }
+
     pub fn replicas(&self) -> MutexGuard<'_, Vec<Arc<Replica>>> {
         lock(&self.replicas)
     }
 
-    pub fn link(&self) -> MutexGuard<'_, LinkReport> {
-        lock(&self.link)
+    pub fn follower(&self) -> MutexGuard<'_, Follower> {
+        lock(&self.follower)
     }
 
     /// Returns the replicas that receive the live stream.

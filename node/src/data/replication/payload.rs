@@ -1,31 +1,24 @@
 //! Brings a full sync's RDB to the connection of one replica, on that connection's worker.
 
+use std::fs::File;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
-use ringfort_server::{ConnectionId, Role};
+use ringfort_replication::primary::{Framing, PAYLOAD_BYTES_MAX};
+use ringfort_replication::snapshot::SnapshotOutput;
+use ringfort_server::{Role, os_error_text};
 
+use crate::data::persistence::ReplicaAddress;
 use crate::data::persistence::file_source::FileSource;
-use crate::data::persistence::snapshot::payload_sent;
-use crate::data::persistence::{ReplicaAddress, SnapshotOutput};
+use crate::data::persistence::snapshot::sinks::sink_failed;
 use crate::data::replication::Replica;
 use crate::data::replication::channels::{self, Channel};
 use crate::data::replication::serve::add_reader;
-use crate::data::replication::session::{PAYLOAD_BYTES_MAX, ReplicaStage, SEND_BYTES_MAX};
+use crate::data::replication::session::{connection_at, session_at};
 use crate::data::replication::transfers::{self, Transfer};
 use crate::data::worker::{Worker, WorkerHandle};
-
-/// How a replica finds the end of the RDB.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Framing {
-    /// A length precedes it, so it must be written to a file first.
-    Length,
-    EndMark,
-    Interleaved,
-}
 
 /// A replica that waits for a full sync.
 #[derive(Clone, Debug)]
@@ -60,7 +53,7 @@ pub fn begin_payload(worker: &mut Worker, waiting: &WaitingReplica, source: Payl
     let WaitingReplica { address, replica, framing, .. } = waiting;
     let PayloadSource { replid, reader, streamer } = source;
     let (now_ms, offset) = (worker.server().now().mono_ms(), reader.offset());
-    if worker.server_mut().connection_of(address.index, address.generation).is_none() {
+    if connection_at(worker, *address).is_none() {
         return;
     }
     let mut first = match waiting.channel {
@@ -85,17 +78,19 @@ pub fn begin_payload(worker: &mut Worker, waiting: &WaitingReplica, source: Payl
         first += &format!("$EOF:{mark}\r\n");
         end_mark = Some(mark.into());
     }
-    // Reset the timeout, because the replica may have waited for a long time.
-    replica.ack_ms.store(now_ms, Relaxed);
     let Some(connection) = worker.server_mut().connection(address.index) else { return };
     connection.output_mut().extend_from_slice(first.as_bytes());
     let Some(session) = connection.kind_mut().replica_mut() else { return };
-    session.starts_on_ack = transfer.is_none();
-    (session.reader, session.transfer, session.end_mark) = (own_reader, transfer, end_mark);
-    (session.streamer, session.sent_newline_ms) = (streamer, now_ms);
-    if *framing != Framing::Length {
-        session.set_stage(ReplicaStage::Receiving);
-    }
+    (session.transfer, session.streamer) = (transfer, streamer);
+    let is_rdb_only = session.rdb_only;
+    session.update(|feed| {
+        feed.handle_snapshot_point(own_reader, now_ms);
+        match framing {
+            Framing::Length => {}
+            Framing::EndMark => feed.begin_snapshot(end_mark, is_rdb_only, now_ms),
+            Framing::Interleaved => feed.begin_transfer(now_ms),
+        }
+    });
     add_reader(worker, address.index);
     worker.server_mut().list_dirty(address.index);
 }
@@ -111,33 +106,25 @@ pub fn add_payload(
     if let Some(transfer) = transfers::of_sink(worker, address) {
         return transfer.add_snapshot(worker, output);
     }
-    let connection = worker.server_mut().connection_of(address.index, address.generation);
-    let session = connection.and_then(|connection| connection.kind_mut().replica_mut());
-    // A connection whose transfer was cancelled is about to be closed.
-    let Some(session) = session.filter(|session| session.transfer.is_none()) else {
-        // Defer this: the streamer may be this worker, and still be handing over this part.
-        let handle = worker.server().handle();
-        worker.server_mut().spawn(async move {
-            handle.borrow_mut().post(streamer, move |streamer| {
-                payload_sent(streamer, address, usize::MAX);
-            });
-        });
-        return;
-    };
-    let mut pieces = output.pieces;
-    if output.consistent_at.is_some() {
-        pieces.extend(session.end_mark.take());
-        session.payload_ended = true;
+    if !queue_payload(worker, address, output.pieces, output.consistent_at.is_some()) {
+        worker.post(streamer, move |streamer| sink_failed(streamer, Some(address)));
     }
-    for mut piece in pieces {
-        session.payload_bytes += piece.len();
-        // A replica shows progress only by completed sends, so a large value must take many.
-        while piece.len() > SEND_BYTES_MAX {
-            session.payload.push_back(piece.split_to(SEND_BYTES_MAX));
-        }
-        session.payload.push_back(piece);
+}
+
+/// Returns false if the connection has closed, or its transfer was cancelled.
+fn queue_payload(
+    worker: &mut Worker,
+    address: ReplicaAddress,
+    pieces: Vec<Bytes>,
+    is_last: bool,
+) -> bool {
+    let session = session_at(worker, address);
+    let is_queued =
+        session.is_some_and(|it| it.update(|feed| feed.handle_snapshot(pieces, is_last)));
+    if is_queued {
+        worker.server_mut().list_dirty(address.index);
     }
-    worker.server_mut().list_dirty(address.index);
+    is_queued
 }
 
 /// Disconnects a replica whose snapshot has failed, so that it retries.
@@ -149,85 +136,53 @@ pub fn fail_payload(worker: &mut Worker, address: ReplicaAddress) {
 }
 
 /// Starts sending a finished snapshot file to a replica.
-pub fn send_file(worker: &mut Worker, waiting: &WaitingReplica, file: Arc<std::fs::File>) {
+pub fn send_file(worker: &mut Worker, address: ReplicaAddress, file: Arc<File>) {
     let now_ms = worker.server().now().mono_ms();
-    let Some(connection) =
-        worker.server_mut().connection_of(waiting.address.index, waiting.address.generation)
-    else {
-        return;
-    };
-    let Some(replica) = connection.kind_mut().replica_mut() else { return };
     let bytes = match file.metadata() {
         Ok(metadata) => metadata.len(),
         Err(error) => {
-            crate::warning!(
-                "SYNC failed. Can't open/stat DB after BGSAVE: {}",
-                ringfort_server::os_error_text(&error)
-            );
-            return worker.close_connection(waiting.address.index);
+            let error = os_error_text(&error);
+            crate::warning!("SYNC failed. Can't open/stat DB after BGSAVE: {error}");
+            return address.close(worker);
         }
     };
-    if let Some(shared) = &replica.shared {
-        shared.ack_ms.store(now_ms, Relaxed);
-    }
-    // With a length prefix, the stream can follow the payload without waiting for an
-    // acknowledgement.
-    replica.starts_on_ack = false;
-    replica.set_stage(ReplicaStage::Receiving);
+    let Some(connection) = connection_at(worker, address) else { return };
+    let Some(session) = connection.kind_mut().replica_mut() else { return };
+    let is_rdb_only = session.rdb_only;
+    session.update(|feed| feed.begin_snapshot(None, is_rdb_only, now_ms));
     connection.output_mut().extend_from_slice(format!("${bytes}\r\n").as_bytes());
-    worker.server_mut().list_dirty(waiting.address.index);
+    worker.server_mut().list_dirty(address.index);
     let handle = worker.server().handle();
-    let (index, generation) = (waiting.address.index, waiting.address.generation);
     worker.server_mut().spawn(async move {
-        if let Err(error) = feed_file(&handle, index, generation, file, bytes).await {
-            crate::warning!(
-                "Read error sending DB to replica: {}",
-                ringfort_server::os_error_text(&error)
-            );
-            let mut worker = handle.borrow_mut();
-            if worker.server_mut().connection_of(index, generation).is_some() {
-                worker.close_connection(index);
-            }
+        if let Err(error) = feed_file(&handle, address, file, bytes).await {
+            crate::warning!("Read error sending DB to replica: {}", os_error_text(&error));
+            address.close(&mut handle.borrow_mut());
         }
     });
 }
 
-/// Streams a snapshot file of `left` bytes to the replica on connection `index`, at the rate at
-/// which it reads. Stops without an error if that connection, identified by `generation`, has
-/// closed.
+/// Streams a snapshot file of `left` bytes to a replica, at the rate at which it reads. Stops
+/// without an error if its connection has closed.
 async fn feed_file(
     worker: &WorkerHandle,
-    index: ConnectionId,
-    generation: u32,
-    file: Arc<std::fs::File>,
+    address: ReplicaAddress,
+    file: Arc<File>,
     mut left: u64,
 ) -> std::io::Result<()> {
     let mut source = FileSource::new(file, 0, worker.borrow().server().mailbox().waker().clone());
     while left > 0 {
-        let mut read = Bytes::from(source.next().await?);
+        let read = Bytes::from(source.next().await?);
         if read.is_empty() {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
         left = left.saturating_sub(read.len() as u64);
-        let taken = {
-            let worker = &mut *worker.borrow_mut();
-            let (number, taken) = worker.server_mut().calls_mut().expect();
-            let connection = worker.server_mut().connection_of(index, generation);
-            let Some(replica) =
-                connection.and_then(|connection| connection.kind_mut().replica_mut())
-            else {
-                worker.server_mut().calls_mut().forget(number);
-                return Ok(());
-            };
-            replica.payload_bytes += read.len();
-            while !read.is_empty() {
-                replica.payload.push_back(read.split_to(read.len().min(PAYLOAD_BYTES_MAX)));
-            }
-            replica.payload_ended = left == 0;
-            replica.payload_taken = Some(number);
-            worker.server_mut().list_dirty(index);
-            taken
-        };
+        let pieces = read.chunks(PAYLOAD_BYTES_MAX).map(|it| read.slice_ref(it)).collect();
+        if !queue_payload(&mut worker.borrow_mut(), address, pieces, left == 0) {
+            break;
+        }
+        let (number, taken) = worker.borrow_mut().server_mut().calls_mut().expect();
+        session_at(&mut worker.borrow_mut(), address).expect("it is open").payload_taken =
+            Some(number);
         taken.await;
     }
     Ok(())

@@ -38,7 +38,7 @@ fn outgoing(worker: &Worker) -> Vec<Progress> {
     let shared = &worker.node().shared;
     let transfers = transfers::all(worker);
     let report = lock(&shared.persistence.snapshot);
-    let scanned = match report.busy {
+    let scanned = match report.schedule.is_busy() {
         true => Progress::of(report.keys_done, report.keys_total),
         false => Progress::COMPLETE,
     };
@@ -54,14 +54,14 @@ fn outgoing(worker: &Worker) -> Vec<Progress> {
 /// Appends the fields about full syncs in both directions. The percentage is that of the slowest.
 pub fn write_info(worker: &Worker, text: &mut String) {
     let replication = &worker.node().shared.replication;
-    let incoming = replication.link().sync;
+    let incoming = *lock(&replication.incoming);
     let mut all = outgoing(worker);
     all.extend(incoming.map(|it| it.progress));
     let suspended = transfers::suspended(worker).len();
     let slowest = all.iter().min().copied().unwrap_or_default();
     fields!(text,
         "full_syncs_in_progress": all.len(),
-        "full_syncs_suspended": suspended + usize::from(incoming.is_some_and(|it| it.is_suspended)),
+        "full_syncs_suspended": suspended + usize::from(replication.follower().is_sync_suspended()),
         "full_sync_percent": format!("{:.2}", slowest.percent()),
         "full_sync_bytes_per_second": lock(&replication.sync_rate).bytes_per_second,
         "full_sync_buffered_bytes": incoming.map_or(0, |it| it.buffered_bytes),

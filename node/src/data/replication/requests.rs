@@ -1,17 +1,7 @@
 //! Handles REPLCONF, PSYNC and SYNC from this node's replicas, each on the worker of its
 //! connection.
-//!
-//! A replica that cannot continue from the backlog gets the first kind of full sync that both ends
-//! support:
-//!
-//! | kind | needs | the log is sent |
-//! | --- | --- | --- |
-//! | [interleaved](super::transfers) | `capa ringfort-interleaved` | with the snapshot |
-//! | [two connections](super::channels) | `capa rdb-channel-repl` or `dual-channel` | on the first connection |
-//! | streamed, with an end mark | `capa eof` | after the first acknowledgement |
-//! | from a file, with a length | the only kind with `repl-diskless-sync no` | after the file |
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64};
 use std::sync::{Arc, Mutex};
 
@@ -25,22 +15,23 @@ use ringfort_replication::handshake::{ReplconfOption, parse_replconf};
 use ringfort_replication::identity::{PsyncDecision, PsyncRequest, Replid};
 use ringfort_replication::interleaved::ResumePoint;
 use ringfort_replication::log::Reader;
+use ringfort_replication::primary::{Feed, FeedAction, SyncKind};
 use ringfort_replication::rdb::writer;
 use ringfort_server::{ConnectionId, Flow, Role, lock};
 
 use crate::data::cluster::feeds_replicas;
 use crate::data::persistence::snapshot::rdb_version;
-use crate::data::replication::Replica;
 use crate::data::replication::ack::wake_ack_waiters;
 use crate::data::replication::channels::{self, Channel};
 use crate::data::replication::failover::is_failing_over;
-use crate::data::replication::full_sync::start_sync_if_due;
+use crate::data::replication::full_sync::{start_sync_if_due, sync_settings};
 use crate::data::replication::link::acknowledge;
-use crate::data::replication::payload::{Framing, WaitingReplica, full_resync_line};
-use crate::data::replication::publish::{repeat_open_slots, trim_backlog};
-use crate::data::replication::serve::{add_reader, address_of};
-use crate::data::replication::session::{ReplicaSession, ReplicaStage};
+use crate::data::replication::payload::{WaitingReplica, full_resync_line};
+use crate::data::replication::publish::trim_backlog;
+use crate::data::replication::serve::{add_reader, address_of, perform_feed_action};
+use crate::data::replication::session::ReplicaSession;
 use crate::data::replication::transfers::{self, Transfer};
+use crate::data::replication::{Replica, ReplicaStage};
 use crate::data::worker::{Connection, Worker};
 
 /// Replicas that announce at least this version can read the RDB format of Valkey 9.
@@ -167,7 +158,7 @@ pub fn psync(
         may_take_over(&request, state.history.is_replica(), &state.history.identity().replid())?;
         return Ok(take_over(worker, index, connection, args));
     }
-    if state.history.is_replica() && !state.replication.link().is_up() {
+    if state.history.is_replica() && !state.replication.follower().is_up() {
         return Err(Error::new("NOMASTERLINK Can't SYNC while not connected with my master"));
     }
     if !feeds_replicas(worker) {
@@ -209,7 +200,7 @@ fn synchronize(
         (Some(asked), Channel::Joining { snapshot_id }) => {
             Some(channels::join(worker, address_of(worker, index), snapshot_id, asked)?)
         }
-        (Some(asked), Channel::Only) => find_in_backlog(worker, asked, &name),
+        (Some(asked), Channel::Only) if !session.rdb_only => find_in_backlog(worker, asked, &name),
         _ => None,
     };
     // Replicas behind one address may share a name. One that continues has had its whole snapshot.
@@ -222,25 +213,21 @@ fn synchronize(
         continue_from(worker, index, connection, replica, reader);
         return Ok(());
     }
-    let (config, offers) = (&worker.node().config, session.capabilities);
-    let is_streamed = config.replication.repl_diskless_sync && offers.eof;
-    let may_choose =
-        is_streamed && asked.is_some() && !session.rdb_only && channel == Channel::Only;
-    let framing = if may_choose && offers.interleaved && config.replication.repl_interleaved_sync {
-        Framing::Interleaved
-    } else if may_choose && offers.rdb_channel_repl && config.replication.repl_rdb_channel {
-        let line = format!("+RDBCHANNELSYNC {}\r\n", replica.id);
-        channels::await_snapshot_channel(worker, &replica, address_of(worker, index), session);
-        attach(worker, connection, replica, true, &line);
-        return Ok(());
-    } else if may_choose && offers.dual_channel && config.valkey.dual_channel_replication {
-        connection.reply().simple("DUALCHANNELSYNC");
-        return Ok(());
-    } else if offers.eof {
-        Framing::EndMark
-    } else {
-        Framing::Length
+    let is_negotiable = asked.is_some() && !session.rdb_only && channel == Channel::Only;
+    let framing = match sync_settings(worker).choose(session.capabilities, is_negotiable) {
+        SyncKind::Direct(framing) => framing,
+        SyncKind::RdbChannel => {
+            let line = format!("+RDBCHANNELSYNC {}\r\n", replica.id);
+            channels::await_snapshot_channel(worker, &replica, address_of(worker, index), session);
+            attach(worker, connection, replica, true, &line);
+            return Ok(());
+        }
+        SyncKind::DualChannel => {
+            connection.reply().simple("DUALCHANNELSYNC");
+            return Ok(());
+        }
     };
+    session.update(Feed::await_snapshot);
     let waiting = WaitingReplica {
         address: address_of(worker, index),
         replica: Arc::clone(&replica),
@@ -262,9 +249,10 @@ fn describe_replica(worker: &Worker, connection: &mut Connection) -> Option<Arc<
     let session = connection.kind_mut().announced()?;
     Some(Arc::new(Replica {
         id,
+        history: worker.node().shared.replication.histories.load(Acquire),
         address: Mutex::new(session.announced_ip.clone().unwrap_or(host)),
         port: AtomicU16::new(session.port),
-        stage: AtomicU8::new(ReplicaStage::Waiting as u8),
+        stage: AtomicU8::new(ReplicaStage::Announced as u8),
         ack: AtomicU64::new(0),
         synced: AtomicU64::new(0),
         ack_ms: AtomicU64::new(worker.server().now().mono_ms()),
@@ -295,6 +283,7 @@ fn attach(
     }
     worker.server_mut().mark_dirty(connection.index(), connection);
     let Some(session) = connection.kind_mut().replica_mut() else { return };
+    replica.stage.store(session.stage() as u8, Relaxed);
     let mut replicas = worker.node().shared.replication.replicas();
     // A replica with two connections is listed once. So is one that resumes before this node has
     // noticed the loss of its old connection.
@@ -343,13 +332,13 @@ fn continue_from(
     );
     if session.channel == Channel::Only {
         replica.ack.store(from, Relaxed);
-        replica.stage.store(ReplicaStage::Online as u8, Relaxed);
+        session.update(|feed| feed.handle_continue(reader, worker.server().now().mono_ms()));
     } else {
         // The replica has none of the data until it has loaded the other connection's snapshot.
         session.channel = Channel::Main;
-        replica.stage.store(ReplicaStage::Receiving as u8, Relaxed);
+        session.update(Feed::await_log);
+        session.update(|feed| feed.begin_log(reader));
     }
-    session.reader = Some(reader);
     let line = match session.capabilities.psync2 {
         true => format!("+CONTINUE {replid}\r\n"),
         false => "+CONTINUE\r\n".to_owned(),
@@ -363,7 +352,7 @@ fn wait_for_snapshot(worker: &mut Worker, waiting: WaitingReplica) {
     let shared = &worker.node().shared;
     lock(&shared.replication.waiting).push(waiting);
     let config = &worker.node().config.replication;
-    if lock(&shared.persistence.snapshot).busy {
+    if lock(&shared.persistence.snapshot).schedule.is_busy() {
         crate::notice!(
             "Can't attach the replica to the current BGSAVE. Waiting for next BGSAVE for SYNC"
         );
@@ -382,10 +371,11 @@ fn resume_transfer(
     let transfer = transfers::resume(worker, point, address_of(worker, index))?;
     let (ResumePoint { token, position }, replica) = (point, Arc::clone(&transfer.replica));
     crate::notice!("Resuming the full sync of replica {} at byte {position}", replica.name());
-    attach(worker, connection, replica, true, &format!("+RESUME {token} {position}\r\n"));
-    if let Some(session) = connection.kind_mut().replica_mut() {
+    if let Some(session) = connection.kind_mut().announced() {
         session.transfer = Some(transfer);
+        session.update(|feed| feed.begin_transfer(worker.server().now().mono_ms()));
     }
+    attach(worker, connection, replica, true, &format!("+RESUME {token} {position}\r\n"));
     add_reader(worker, index);
     Ok(())
 }
@@ -458,31 +448,23 @@ fn acknowledged(
     replica.ack.fetch_max(offset, Relaxed);
     replica.synced.fetch_max(synced, Relaxed);
     replica.ack_ms.store(worker.server().now().mono_ms(), Relaxed);
-    if replica.stage() == ReplicaStage::Receiving && end_full_sync(worker, index, connection) {
-        replica.stage.store(ReplicaStage::Online as u8, Relaxed);
-        crate::notice!("Synchronization with replica {} succeeded", replica.name());
+    if let Some(action) = end_full_sync(worker, index, session) {
+        perform_feed_action(worker, connection, action);
         worker.server_mut().mark_dirty(index, connection);
-        repeat_open_slots(worker);
     }
     wake_ack_waiters(worker);
 }
 
-/// Switches a connection to the live stream, if its replica can have loaded the snapshot. Returns
-/// whether it did.
-fn end_full_sync(worker: &Worker, index: ConnectionId, connection: &mut Connection) -> bool {
-    let Some(session) = connection.kind_mut().replica_mut() else { return false };
-    let Some(transfer) = &session.transfer else {
-        // The acknowledgement may arrive before the completion of the last send.
-        let has_payload = session.has_whole_payload() && !session.rdb_only;
-        return session.channel.is_main()
-            || has_payload && std::mem::take(&mut session.starts_on_ack);
-    };
-    let Some(sender) = transfer.finish(worker, address_of(worker, index)) else { return false };
+/// Switches a connection to the live stream, if its replica can have loaded the snapshot.
+fn end_full_sync(
+    worker: &Worker,
+    index: ConnectionId,
+    session: &mut ReplicaSession,
+) -> Option<FeedAction> {
+    let Some(transfer) = &session.transfer else { return session.update(Feed::handle_ack) };
+    let (unsent, reader) = transfer.finish(worker, address_of(worker, index))?.finish();
     let name = transfer.replica.name();
     crate::notice!("Streamed RDB transfer with replica {name} succeeded (socket).");
-    let (unsent, reader) = sender.finish();
-    (session.transfer, session.reader, session.sending_bytes) = (None, Some(reader), 0);
-    session.payload_bytes = unsent.iter().map(|piece| piece.len()).sum();
-    session.payload = unsent;
-    true
+    session.transfer = None;
+    Some(session.update(|feed| feed.end_transfer(unsent, reader)))
 }

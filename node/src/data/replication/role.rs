@@ -10,6 +10,7 @@ use ringfort_core::resp::args::OwnedArgs;
 use ringfort_core::store::Database;
 use ringfort_engine::locks::lock_all;
 use ringfort_engine::restriction;
+use ringfort_net::clock::monotonic_us;
 use ringfort_server::conditions::until_on;
 use ringfort_server::facts;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
@@ -20,7 +21,7 @@ use crate::data::persistence::append_only;
 use crate::data::persistence::load::empty_data;
 use crate::data::persistence::snapshot::save::update_save_restriction;
 use crate::data::replication::ack::wake_ack_waiters;
-use crate::data::replication::link::{self, Following, close_link, has_link};
+use crate::data::replication::link::{self, update_follower};
 use crate::data::replication::publish::replicate_keyless;
 use crate::data::replication::serve::close_replicas;
 use crate::data::settings;
@@ -31,7 +32,7 @@ use crate::data::worker::{Worker, WorkerHandle};
 /// expires keys while it loads.
 pub fn begin_as_replica(shared: &Shared, host: String, port: u16) {
     shared.history.set_replica(true);
-    shared.replication.link().begin(host, port);
+    shared.replication.follower().set_primary(host, port, monotonic_us() / 1000);
 }
 
 /// Updates whether this node refuses to serve stale data (`replica-serve-stale-data no`).
@@ -50,7 +51,7 @@ pub fn update_restrictions(worker: &Worker) {
     let shared = &worker.node().shared;
     let config = &worker.node().config.replication;
     shared.replication.serves_stale.store(config.replica_serve_stale_data, Relaxed);
-    let is_up = shared.replication.link().is_up();
+    let is_up = shared.replication.follower().is_up();
     update_stale(&worker.node().shared, is_up);
     let is_replica = shared.history.is_replica();
     shared.history.restrictions.set(restriction::READ_ONLY, is_replica && config.replica_read_only);
@@ -83,18 +84,11 @@ pub async fn forget_data(worker: &WorkerHandle) {
     replicate_keyless(&mut worker.borrow_mut(), &OwnedArgs::new([&b"FLUSHALL"[..]]).args());
 }
 
-/// Stops replicating. Returns once the link has closed and its started commands have been applied.
+/// Stops replicating. Returns once the link has closed, and its started commands or a received
+/// snapshot have been applied.
 async fn stop_following(worker: &WorkerHandle) {
-    on_worker(worker, 0, |worker| {
-        worker.node_mut().replication.following = None;
-        worker.node_mut().replication.next_attempt += 1;
-        link::cancel_sync(worker);
-        close_link(worker);
-    })
-    .await;
-    // Wait for a snapshot that is being installed, too.
-    until_on(worker, 0, |worker| !has_link(worker) && worker.node().replication.incoming.is_none())
-        .await;
+    on_worker(worker, 0, link::stop).await;
+    until_on(worker, 0, |worker| worker.node().shared.replication.follower().is_idle()).await;
     // Reset this here, not whenever a link ends: the cluster may not have read it yet, and would
     // conclude that a replica that has just finished its first sync has no data.
     worker.borrow().node().shared.replication.in_step_ms.store(0, Relaxed);
@@ -119,12 +113,27 @@ async fn remember_primary(worker: &WorkerHandle, primary: Option<(String, u16)>)
 /// never described. It rewrites its AOF first, and drops the old replid, so that other nodes get
 /// that data by a full sync.
 pub async fn become_primary(worker: &WorkerHandle) {
+    promote(worker, true).await;
+}
+
+/// Like [`become_primary`], but a replica whose data is inconsistent stays one and returns false.
+pub async fn become_primary_if_consistent(worker: &WorkerHandle) -> bool {
+    promote(worker, false).await
+}
+
+async fn promote(worker: &WorkerHandle, accepts_inconsistent: bool) -> bool {
     let shared = Arc::clone(&worker.borrow().node().shared);
     let _alone = shared.replication.role_changes.lock().await;
     if !shared.history.is_replica() {
-        return;
+        return true;
     }
     stop_following(worker).await;
+    // Check only now, because the link's last commands may have failed.
+    if shared.history.is_inconsistent() && !accepts_inconsistent {
+        on_worker(worker, 0, |worker| update_follower(worker, |it, _| it.start(false))).await;
+        return false;
+    }
+    shared.history.set_inconsistent(false);
     let pause_writes =
         |worker: &mut Worker| pause::start(worker, PauseBy::Promotion, u64::MAX, PauseMode::Write);
     on_all_workers(worker, pause_writes).await;
@@ -146,6 +155,7 @@ pub async fn become_primary(worker: &WorkerHandle) {
         true => shared.history.identity().replace(replid),
         false => shared.history.identity().shift(replid, end),
     }
+    shared.replication.note_new_history();
     shared.history.log.forget_database();
     shared.history.set_replica(false);
     let logged = shared.history.log.is_active();
@@ -174,6 +184,7 @@ pub async fn become_primary(worker: &WorkerHandle) {
         pause::end(worker, PauseBy::Promotion);
     };
     on_all_workers(worker, resume).await;
+    true
 }
 
 /// Makes this node a replica of `host:port`. With `failover`, that node is asked to take over as
@@ -209,29 +220,13 @@ pub async fn follow(worker: &WorkerHandle, host: String, port: u16, failover: bo
         locked.on_all_workers(worker, end).await;
         locked.release(worker);
     }
-    shared.replication.link().begin(host.clone(), port);
-    remember_primary(worker, Some((host.clone(), port))).await;
+    shared.replication.follower().set_primary(host.clone(), port, monotonic_us() / 1000);
+    remember_primary(worker, Some((host, port))).await;
     update_restrictions(&worker.borrow());
     // A replica keeps its sub-replicas until its data or replid changes: the new primary may never
     // answer, or may share the same history.
     if !was_replica {
         on_all_workers(worker, close_replicas).await;
     }
-    on_worker(worker, 0, move |worker| {
-        worker.node_mut().replication.next_attempt += 1;
-        let attempt = worker.node().replication.next_attempt;
-        worker.node_mut().replication.following = Some(Following {
-            host,
-            port,
-            attempt,
-            failover,
-            backoff: link::backoff(),
-            linked: false,
-            at_fault: false,
-            needs_whole_snapshot: false,
-        });
-        let handle = worker.server().handle();
-        worker.server_mut().spawn(link::follow(handle, attempt));
-    })
-    .await;
+    on_worker(worker, 0, move |worker| update_follower(worker, |it, _| it.start(failover))).await;
 }

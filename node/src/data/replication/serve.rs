@@ -8,15 +8,16 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use ringfort_core::store::garbage;
+use ringfort_replication::primary::{Activity, FeedAction, ReplicaStage, TimerAction};
 use ringfort_replication::throttle::Limits;
 use ringfort_server::{ConnectionId, Role, lock};
 
 use crate::data::persistence::ReplicaAddress;
-use crate::data::persistence::snapshot::{self, payload_sent};
+use crate::data::persistence::snapshot;
+use crate::data::persistence::snapshot::sinks::{sink_failed, sink_sent};
 use crate::data::replication::ack::wake_ack_waiters;
 use crate::data::replication::publish::{repeat_open_slots, trim_backlog};
-use crate::data::replication::session::{ReplicaSession, ReplicaStage, SEND_BYTES_MAX};
-use crate::data::replication::{Replica, channels, throttle, transfers};
+use crate::data::replication::{channels, throttle, transfers};
 use crate::data::worker::{Connection, Worker};
 
 pub(super) fn address_of(worker: &Worker, index: ConnectionId) -> ReplicaAddress {
@@ -66,22 +67,23 @@ pub fn send_to_replica(worker: &mut Worker, connection: &mut Connection) {
         connection.is_sending() || connection.is_closing() || !connection.output().is_empty();
     let Some(session) = connection.kind_mut().replica_mut() else { return };
     let Some(replica) = session.shared.clone() else { return };
-    if let Some(reader) = &session.reader {
-        replica.position.store(reader.offset(), Relaxed);
+    if let Some(offset) = session.feed().log_offset() {
+        replica.position.store(offset, Relaxed);
     }
     if must_wait {
         return;
     }
     let pieces = match &session.transfer {
-        Some(transfer) => transfer.poll_send(worker, address, SEND_BYTES_MAX).pieces,
-        None => session.next_pieces(),
+        Some(transfer) => transfer.poll_send(worker, address),
+        None => session.update(|feed| feed.poll_send(now_ms)),
     };
-    replica.pending_bytes.store(session.pending_bytes(log_end), Relaxed);
-    if session.sending_payload_bytes > 0 {
-        replica.ack_ms.store(now_ms, Relaxed);
+    if !worker.node().shared.replication.has_history_of(&replica) {
+        return connection.close_after_reply();
     }
+    replica.pending_bytes.store(session.pending_bytes(log_end), Relaxed);
     if pieces.is_empty() {
-        return end_payload_if_sent(worker, connection);
+        let action = session.update(|feed| feed.handle_idle(now_ms));
+        return action.into_iter().for_each(|it| perform_feed_action(worker, connection, it));
     }
     let bytes = pieces.iter().map(Bytes::len).sum::<usize>() as u64;
     let replication = &worker.node().shared.replication;
@@ -90,9 +92,9 @@ pub fn send_to_replica(worker: &mut Worker, connection: &mut Connection) {
         replication.counters.sync_bytes.fetch_add(bytes, Relaxed);
     }
     if replication.may_throttle.load(Relaxed) {
-        if let Some(reader) = &session.reader {
+        if let Some(offset) = session.feed().log_offset() {
             let mut throttle = lock(&replica.throttle);
-            throttle.handle_sent(reader.offset());
+            throttle.handle_sent(offset);
             throttle.handle_taken(bytes, log_end, now_ms);
         }
         throttle::wake_writers(worker);
@@ -101,31 +103,28 @@ pub fn send_to_replica(worker: &mut Worker, connection: &mut Connection) {
     worker.server_mut().sockets_mut().send_pieces(connection.slot(), pieces);
 }
 
-fn end_payload_if_sent(worker: &mut Worker, connection: &mut Connection) {
-    let Some(replica) = connection.kind_mut().replica_mut() else { return };
-    if replica.stage() != ReplicaStage::Receiving || !replica.payload_ended {
+/// Performs an action of the feed of `connection`, which is being served.
+pub(super) fn perform_feed_action(
+    worker: &mut Worker,
+    connection: &mut Connection,
+    action: FeedAction,
+) {
+    let Some(replica) = connection.kind().replica().and_then(|it| it.shared.clone()) else {
         return;
+    };
+    let name = replica.name();
+    match action {
+        FeedAction::Close => connection.close_after_reply(),
+        FeedAction::SnapshotSent => crate::notice!(
+            "Streamed RDB transfer with replica {name} succeeded (socket). Waiting for REPLCONF ACK \
+             from replica to enable streaming"
+        ),
+        FeedAction::Online => {
+            replica.ack_ms.store(worker.server().now().mono_ms(), Relaxed);
+            crate::notice!("Synchronization with replica {name} succeeded");
+            repeat_open_slots(worker);
+        }
     }
-    if replica.rdb_only {
-        connection.close_after_reply();
-        return;
-    }
-    if std::mem::replace(&mut replica.payload_sent, true) {
-        return;
-    }
-    let Some(shared) = replica.shared.clone() else { return };
-    shared.ack_ms.store(worker.server().now().mono_ms(), Relaxed);
-    if replica.starts_on_ack {
-        crate::notice!(
-            "Streamed RDB transfer with replica {} succeeded (socket). Waiting for REPLCONF ACK from replica to enable \
-             streaming",
-            shared.name()
-        );
-        return;
-    }
-    replica.set_stage(ReplicaStage::Online);
-    crate::notice!("Synchronization with replica {} succeeded", shared.name());
-    repeat_open_slots(worker);
 }
 
 /// Handles the completion of a send to a replica: reports sent snapshot data to its producer,
@@ -140,20 +139,12 @@ pub fn replica_send_completed(
     let Some(connection) = worker.server_mut().connection(index) else { return };
     connection.end_send();
     let Some(replica) = connection.kind_mut().replica_mut() else { return };
-    replica.sending_bytes = 0;
-    let receives = replica.stage() == ReplicaStage::Receiving;
-    if let Some(shared) = replica.shared.as_ref().filter(|_| receives && result.is_ok()) {
-        // A replica that is reading the snapshot is alive.
-        shared.ack_ms.store(now_ms, Relaxed);
-    }
-    let payload_bytes = std::mem::take(&mut replica.sending_payload_bytes);
-    let taken = replica.payload_taken.take_if(|_| replica.payload.is_empty());
+    let payload_bytes = replica.update(|feed| feed.handle_sent(now_ms));
+    let is_drained = replica.feed().held_payload_bytes() == 0;
+    let taken = replica.payload_taken.take_if(|_| is_drained);
     let (streamer, address) = (replica.streamer, address_of(worker, index));
-    if payload_bytes > 0 {
-        let ok = result.is_ok();
-        worker.post(streamer, move |streamer| {
-            payload_sent(streamer, address, if ok { payload_bytes } else { usize::MAX });
-        });
+    if payload_bytes > 0 && result.is_ok() {
+        worker.post(streamer, move |streamer| sink_sent(streamer, Some(address), payload_bytes));
     }
     if let Some(call) = taken {
         worker.server_mut().calls_mut().finish(call, ());
@@ -173,7 +164,6 @@ fn replica_connections(worker: &Worker) -> Vec<ConnectionId> {
 /// Periodically sends keepalive newlines to waiting replicas, disconnects those that have timed
 /// out, and updates their pending byte counts and throttles.
 pub fn watch_replicas(worker: &mut Worker) {
-    const NEWLINE_MS: u64 = 1000;
     let now_ms = worker.server().now().mono_ms();
     let timeout_ms = u64::from(worker.node().config.replication.repl_timeout_seconds) * 1000;
     let log_end = worker.node().shared.history.log.end();
@@ -186,24 +176,26 @@ pub fn watch_replicas(worker: &mut Worker) {
         let Some(session) = connection.kind_mut().replica_mut() else { continue };
         let Some(replica) = session.shared.clone() else { continue };
         replica.pending_bytes.store(session.pending_bytes(log_end), Relaxed);
-        holds_payload |= session.payload_bytes + session.sending_payload_bytes > 0;
+        holds_payload |= session.feed().held_payload_bytes() > 0;
         if session.transfer.is_none() {
-            let limits = limits.filter(|_| session.wants_log()).map(Limits::for_stream);
+            let limits = limits.filter(|_| session.feed().sends_log()).map(Limits::for_stream);
             lock(&replica.throttle).set_limits(limits);
         }
-        let stage = replica.stage();
-        let silent_since_ms = silent_since_ms(session, &replica, heard_ms, is_sending);
-        if silent_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) > timeout_ms) {
-            let state = if stage == ReplicaStage::Online { "streaming sync" } else { "full sync" };
-            crate::warning!("Disconnecting timedout replica ({state}): {}", replica.name());
-            drop_replica(worker, index);
-            continue;
-        }
-        // A newline on a main connection would count as a byte of the log.
-        let is_waiting = stage == ReplicaStage::Waiting && !session.channel.is_main();
-        if is_waiting && now_ms - session.sent_newline_ms >= NEWLINE_MS {
-            session.sent_newline_ms = now_ms;
-            connection.output_mut().push(b'\n');
+        let stalled_since_ms = session.transfer.as_ref().and_then(|it| it.stalled_since_ms());
+        let activity = Activity { heard_ms, is_sending, stalled_since_ms };
+        match session.update(|feed| feed.tick(activity, timeout_ms, now_ms)) {
+            Some(TimerAction::SendNewline) => connection.output_mut().push(b'\n'),
+            Some(TimerAction::TimedOut) => {
+                let is_online = replica.stage() == ReplicaStage::Online;
+                let state = if is_online { "streaming sync" } else { "full sync" };
+                crate::warning!("Disconnecting timedout replica ({state}): {}", replica.name());
+                match session.transfer.as_ref().is_some_and(|it| it.survives_timeout()) {
+                    true => worker.close_connection(index),
+                    false => drop_replica(worker, index),
+                }
+                continue;
+            }
+            None => {}
         }
         // This also checks the replica's output buffer limit.
         worker.server_mut().list_dirty(index);
@@ -219,32 +211,9 @@ fn watch_transfers(worker: &Worker, is_throttling: bool) -> bool {
     !transfers.is_empty()
 }
 
-/// Returns the time from which a replica's timeout counts, or `None` if it cannot time out now.
-/// `heard_ms` is when it last sent anything.
-fn silent_since_ms(
-    session: &ReplicaSession,
-    replica: &Replica,
-    heard_ms: u64,
-    is_sending: bool,
-) -> Option<u64> {
-    let ack_ms = replica.ack_ms.load(Relaxed);
-    // During a transfer, only reading counts as progress. A replica that sends keepalives but reads
-    // nothing would stall the snapshot.
-    match (replica.stage(), &session.transfer) {
-        (ReplicaStage::Announced | ReplicaStage::Waiting, _) => None,
-        (_, Some(transfer)) => Some(transfer.stalled_since_ms().unwrap_or(heard_ms.max(ack_ms))),
-        // The replica sends nothing here until it has loaded the other connection's snapshot.
-        (ReplicaStage::Receiving, _) if session.channel.is_main() => None,
-        (ReplicaStage::Receiving, _) if is_sending => Some(ack_ms),
-        // The replica is waiting for more snapshot data.
-        (ReplicaStage::Receiving, _) if !session.payload_sent => None,
-        _ => Some(heard_ms.max(ack_ms)),
-    }
-}
-
 /// Unregisters a replica whose connection is closing. Its interleaved sync is only suspended.
 pub fn forget_replica(worker: &mut Worker, index: ConnectionId, connection: &mut Connection) {
-    let Some(session) = connection.kind_mut().take_replica() else { return };
+    let Some(mut session) = connection.kind_mut().take_replica() else { return };
     if let Some(call) = session.payload_taken {
         worker.server_mut().calls_mut().finish(call, ());
     }
@@ -253,18 +222,19 @@ pub fn forget_replica(worker: &mut Worker, index: ConnectionId, connection: &mut
     channels::forget(worker, &session, address, replica.id);
     // The reader may be the last reference to a large part of the log, so free it
     // incrementally.
-    session.reader.into_iter().for_each(garbage::discard);
+    let (transfer, streamer) = (session.transfer.take(), session.streamer);
+    session.into_feed().into_reader().into_iter().for_each(garbage::discard);
     crate::notice!("Connection with replica {} lost.", replica.name());
     worker.node_mut().replication.readers.retain(|reader| *reader != index);
     publish_reader_count(worker);
-    if let Some(transfer) = session.transfer {
+    if let Some(transfer) = transfer {
         transfer.suspend(worker, address);
     } else {
         let replication = &worker.node().shared.replication;
         replication.replicas().retain(|other| other.id != replica.id);
         lock(&replication.waiting).retain(|waiting| waiting.replica.id != replica.id);
         if replica.stage() == ReplicaStage::Receiving {
-            worker.post(session.streamer, move |it| payload_sent(it, address, usize::MAX));
+            worker.post(streamer, move |streamer| sink_failed(streamer, Some(address)));
         }
         snapshot::forget_sink(worker, replica.id);
     }

@@ -19,9 +19,10 @@ impl Info<'_> {
         let follows = shared.history.is_replica();
         fields!(text, "role": if follows { "slave" } else { "master" });
         if follows {
-            let link = shared.replication.link().clone();
-            let is_up = link.is_up();
-            let syncs = link.sync.is_some();
+            let follower = shared.replication.follower();
+            let (link, is_up) = (follower.report().clone(), follower.is_up());
+            drop(follower);
+            let sync = *lock(&shared.replication.incoming);
             let seconds_since = |ms: u64| (now_ms.saturating_sub(ms) / 1000) as i64;
             let silent = seconds_since(shared.replication.link_io_ms.load(Relaxed));
             fields!(text,
@@ -29,11 +30,11 @@ impl Info<'_> {
                 "master_port": link.port,
                 "master_link_status": if is_up { "up" } else { "down" },
                 "master_last_io_seconds_ago": if is_up { silent } else { -1 },
-                "master_sync_in_progress": u8::from(syncs),
+                "master_sync_in_progress": u8::from(sync.is_some()),
                 "slave_read_repl_offset": log.end(),
                 "slave_repl_offset": log.end(),
             );
-            if let Some(sync) = link.sync {
+            if let Some(sync) = sync {
                 let (total, read) = (sync.total_bytes as i64, sync.read_bytes as i64);
                 let percent = sync.progress.percent();
                 fields!(text,
@@ -48,7 +49,8 @@ impl Info<'_> {
                 fields!(text, "master_link_down_since_seconds": seconds_since(link.down_since_ms));
             }
             fields!(text,
-                "slave_priority": config.replica_priority,
+                // Sentinels never promote a replica with priority 0.
+                "slave_priority": if shared.history.is_inconsistent() { 0 } else { config.replica_priority },
                 "slave_read_only": u8::from(config.replica_read_only),
                 "replica_announced": u8::from(config.replica_announced),
             );
@@ -102,12 +104,12 @@ impl Info<'_> {
         let persistence = &self.worker.node().shared.persistence;
         let loading = &persistence.loading;
         let mode = loading.mode.load(Relaxed);
-        let rewrite = *lock(&persistence.append_only.report);
+        let rewrite = persistence.append_only.rewrite_report();
         let report = lock(&persistence.snapshot);
         let now_ms = self.worker.server().now().mono_ms();
-        let started_s = self.worker.shared().server.started_ms / 1000;
+        let (save, is_busy) = (report.saves.report(), report.schedule.is_busy());
         let seconds = |seconds: Option<u64>| seconds.map_or(-1, |seconds| seconds as i64);
-        let saving_s = report.saving_since_ms.map(|since| now_ms.saturating_sub(since) / 1000);
+        let saving_s = save.since_ms.map(|since| now_ms.saturating_sub(since) / 1000);
         let file = &persistence.append_only;
         let is_kept = self.config.persistence.appendonly;
         let appender = file.appender();
@@ -121,16 +123,16 @@ impl Info<'_> {
             "current_cow_size": 0,
             "current_cow_size_age": 0,
             "current_fork_perc": "0.00",
-            "current_save_keys_processed": if report.busy { report.keys_done } else { 0 },
-            "current_save_keys_total": if report.busy { report.keys_total } else { 0 },
-            "rdb_changes_since_last_save": self.summary.keyspace.dirty.saturating_sub(report.dirty_saved),
+            "current_save_keys_processed": if is_busy { report.keys_done } else { 0 },
+            "current_save_keys_total": if is_busy { report.keys_total } else { 0 },
+            "rdb_changes_since_last_save": self.summary.keyspace.dirty.saturating_sub(save.saved_changes),
             // Redis also counts a snapshot for replicas here.
-            "rdb_bgsave_in_progress": u8::from(report.saving_since_ms.is_some() || report.busy && !is_rewriting),
-            "rdb_last_save_time": if report.last_save_s > 0 { report.last_save_s } else { started_s },
-            "rdb_last_bgsave_status": if report.last_save_failed { "err" } else { "ok" },
-            "rdb_last_bgsave_time_sec": seconds(report.last_save_took_s),
+            "rdb_bgsave_in_progress": u8::from(save.since_ms.is_some() || is_busy && !is_rewriting),
+            "rdb_last_save_time": save.last_save_s,
+            "rdb_last_bgsave_status": if save.has_failed { "err" } else { "ok" },
+            "rdb_last_bgsave_time_sec": seconds(save.last_took_s),
             "rdb_current_bgsave_time_sec": seconds(saving_s),
-            "rdb_saves": report.saves,
+            "rdb_saves": save.saves,
             "rdb_last_cow_size": 0,
             "rdb_last_load_keys_expired": loading.keys_expired.load(Relaxed),
             "rdb_last_load_keys_loaded": loading.keys_loaded.load(Relaxed),
@@ -153,7 +155,7 @@ impl Info<'_> {
                 "aof_base_size": rewrite.base_bytes,
                 "aof_pending_rewrite": u8::from(rewrite.is_scheduled),
                 "aof_buffer_length": file.unwritten_bytes(),
-                "aof_pending_bio_fsync": u8::from(figures.is_some_and(|figures| figures.is_syncing.load(Relaxed))),
+                "aof_pending_bio_fsync": u8::from(appender.as_ref().is_some_and(|it| it.is_syncing())),
                 "aof_delayed_fsync": figures.map_or(0, |figures| figures.delayed_syncs.load(Relaxed)),
             );
         }
@@ -188,7 +190,7 @@ impl Info<'_> {
             "replication_log_bytes": shared.history.log.memory_bytes(),
             "primary_link_broken_by_unknown_command":
                 shared.replication.counters.unknown_commands.load(Relaxed),
-            "primary_link_last_fault": shared.replication.link().last_fault.replace(['\r', '\n'], " "),
+            "primary_link_last_fault": shared.replication.follower().report().last_fault.replace(['\r', '\n'], " "),
         );
         report.timeline.iter().for_each(|timeline| timeline.write_info(text));
     }

@@ -1,44 +1,30 @@
-//! Writes the replication log to the AOF and syncs it. One appender lasts from `appendonly yes` or
-//! a full sync to the next such change. It is shared by the workers and its own two threads, a
-//! **writer** and a **syncer**. No worker ever waits for a lock that is held during a sync.
-//!
-//! | `appendfsync` | written by | synced by |
-//! | --- | --- | --- |
-//! | `everysec`, `no` | a worker, at the end of its iteration; the writer while the disk or another worker is busy | the syncer |
-//! | `always` | the writer | the writer, once for all waiting replies |
-//!
-//! A worker writes directly because copying into the page cache is cheaper than a round trip to a
-//! thread.
-//!
-//! After a **failure** ([`AofOperation`]) new writes are rejected. Unwritten data stays in the log
-//! and is retried ten times per second. A failed sync is not retried: the kernel may have dropped
-//! the dirty pages and would report success next time. Only a rewrite fixes that.
+//! Writes the replication log to the AOF and syncs it, as [`AofWriter`] decides. One appender lasts
+//! from `appendonly yes` or a full sync to the next such change. It is shared by the workers and
+//! its own two threads. No worker ever waits for a lock that is held during a sync.
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, fence};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, Thread};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringfort_net::clock::{monotonic_us, wall_clock_ms};
 use ringfort_net::{Waker, blocking};
+use ringfort_replication::append_only::writer::{
+    AofWriter, Route, SyncPolicy, SyncerStep, WriterAction, WriterStatus, WriterStep,
+};
 use ringfort_replication::log::Log;
 use ringfort_server::{lock, os_error_text};
 
-use crate::config::AppendFsync;
 use crate::data::persistence::append_only::group_commit::GroupCommit;
 use crate::data::persistence::append_only::output::IncrementWriter;
 
-/// The interval between the starts of two AOF fsyncs with `appendfsync everysec`.
-const SYNC_EVERY: Duration = Duration::from_secs(1);
-
 /// An AOF fsync that takes more than this many microseconds counts as delayed, as in Redis.
 const DELAYED_US: u64 = 2_000_000;
-
-const RETRY: Duration = Duration::from_millis(100);
 
 /// How many microseconds a worker spins while another one is writing the AOF, before it leaves its
 /// own write to the writer thread and holds back its replies.
@@ -55,20 +41,10 @@ pub struct Appender {
     unsynced: Mutex<Vec<Arc<File>>>,
     /// Held during an fsync of the AOF.
     syncing: Mutex<()>,
-    /// The replication log offset up to which the AOF is written. `synced` is the offset up to
-    /// which it is fsynced.
-    written: AtomicU64,
-    synced: AtomicU64,
-    /// The replication log offset at which the AOF appender was closed, or `u64::MAX` while it is
-    /// open.
-    last: AtomicU64,
-    /// Whether the AOF manifest lists this appender's files together with a base file, so that a
-    /// restart would load them.
-    has_base: AtomicBool,
-    /// The `appendfsync` policy, as an [`AppendFsync`].
-    policy: AtomicU8,
+    /// Never locked during I/O.
+    machine: Mutex<AofWriter>,
+    status: PublishedStatus,
     is_stamped: AtomicBool,
-    is_disk_busy: AtomicBool,
     writer: HelperThread,
     syncer: HelperThread,
     pub(super) gather: GroupCommit,
@@ -76,10 +52,6 @@ pub struct Appender {
     /// A bitmap of the workers to wake when the AOF advances or fails. The highest bit represents
     /// all workers from that index up.
     waiting: AtomicU64,
-    /// A bitmap of the AOF operations that are failing: preallocation, write or fsync. Changed only
-    /// while `failure` is locked.
-    failing: AtomicU8,
-    failure: Mutex<String>,
     /// Called when an AOF operation (preallocation, write or fsync) starts or stops failing.
     tell: Box<dyn Fn() + Send + Sync>,
     pub figures: AppenderStats,
@@ -92,23 +64,43 @@ pub struct AppenderStats {
     pub open_bytes: AtomicU64,
     /// The total size of the AOF's base file and its earlier incremental files.
     pub closed_bytes: AtomicU64,
-    pub is_syncing: AtomicBool,
     pub delayed_syncs: AtomicU64,
-    pub failed_syncs: AtomicU64,
     /// The duration of the slowest AOF write since the value was last read. `slowest_sync_us`
     /// counts only fsyncs that replies waited for.
     pub slowest_write_us: AtomicU64,
     pub slowest_sync_us: AtomicU64,
 }
 
-/// An AOF operation that can fail.
+/// A copy of the [`WriterStatus`] that workers read without a lock. `u64::MAX` stands for `None`.
+#[derive(Default)]
+struct PublishedStatus {
+    written: AtomicU64,
+    closed_at: AtomicU64,
+    route: AtomicU8,
+    stored: AtomicU64,
+    synced: AtomicU64,
+    is_stuck: AtomicBool,
+}
+
+impl PublishedStatus {
+    fn set(&self, status: WriterStatus) {
+        self.written.store(status.written, Release);
+        self.closed_at.store(status.closed_at.unwrap_or(u64::MAX), SeqCst);
+        self.route.store(status.route as u8, Release);
+        self.stored.store(status.durability.stored, Release);
+        self.synced.store(status.durability.synced.unwrap_or(u64::MAX), Release);
+        self.is_stuck.store(status.durability.is_stuck, Release);
+    }
+}
+
+/// The result of one step of a background thread: it exits, or continues after this pause.
+type Next = ControlFlow<(), Pause>;
+
 #[derive(Clone, Copy)]
-enum AofOperation {
-    /// Preallocating disk space for the AOF. If this fails, writes that were already accepted are
-    /// still stored.
-    Room = 1,
-    Write = 2,
-    Sync = 4,
+enum Pause {
+    None,
+    /// Until the thread is called, or until this time in monotonic milliseconds.
+    Until(Option<u64>),
 }
 
 /// A handle for waking one of the AOF's background threads, which sleeps until it is signalled.
@@ -121,20 +113,29 @@ struct HelperThread {
 impl HelperThread {
     fn call(&self) {
         if !self.is_called.swap(true, SeqCst) {
+            // A thread that has not registered yet sees the call in its first step.
+            fence(SeqCst);
             self.thread.get().inspect(|thread| thread.unpark());
         }
     }
 
-    /// Blocks the helper thread until it is signalled (true) or `deadline` passes (false).
-    fn wait(&self, deadline: Option<Instant>) -> bool {
-        while !self.is_called.swap(false, SeqCst) {
-            match deadline.map(|deadline| deadline.checked_duration_since(Instant::now())) {
-                None => thread::park(),
-                Some(Some(left)) => thread::park_timeout(left),
-                Some(None) => return false,
+    fn take_call(&self) -> bool {
+        self.is_called.swap(false, SeqCst)
+    }
+
+    /// Repeats `step` on the calling thread until it breaks.
+    fn run(&self, step: impl Fn() -> Next) {
+        self.thread.get_or_init(thread::current);
+        fence(SeqCst);
+        while let ControlFlow::Continue(pause) = step() {
+            match pause {
+                Pause::None => {}
+                Pause::Until(None) => thread::park(),
+                Pause::Until(Some(at_ms)) => {
+                    thread::park_timeout(Duration::from_millis(at_ms.saturating_sub(now_ms())));
+                }
             }
         }
-        true
     }
 }
 
@@ -151,8 +152,8 @@ impl Appender {
     ) -> io::Result<Arc<Appender>> {
         let appender = Arc::new(Appender {
             log,
-            written: output.offset().into(),
-            synced: output.offset().into(),
+            machine: Mutex::new(AofWriter::new(output.offset(), now_ms())),
+            status: PublishedStatus::default(),
             figures: AppenderStats {
                 open_bytes: output.file_bytes.into(),
                 ..AppenderStats::default()
@@ -161,81 +162,97 @@ impl Appender {
             next: Mutex::default(),
             unsynced: Mutex::default(),
             syncing: Mutex::default(),
-            last: u64::MAX.into(),
-            has_base: false.into(),
-            policy: (AppendFsync::Always as u8).into(),
             is_stamped: false.into(),
-            is_disk_busy: false.into(),
             writer: HelperThread::default(),
             syncer: HelperThread::default(),
             gather: GroupCommit::default(),
             workers,
             waiting: 0.into(),
-            failing: 0.into(),
-            failure: Mutex::default(),
             tell,
         });
+        appender.status.set(lock(&appender.machine).status());
         // A simulation does the threads' work itself.
         #[cfg(test)]
         if ringfort_net::simulation::now_us().is_some() {
             return Ok(appender);
         }
-        let start = |helper: &HelperThread, name, run: fn(&Appender)| {
+        let start = |name, run: fn(&Appender)| {
             let own = Arc::clone(&appender);
-            let thread = blocking::spawn(name, move || run(&own));
-            thread.map(|thread| drop(helper.thread.set(thread))).inspect_err(|_| appender.close())
+            blocking::spawn(name, move || run(&own)).inspect_err(|_| appender.close())
         };
-        start(&appender.writer, "ringfort-aof", Appender::run_writer)?;
-        start(&appender.syncer, "ringfort-sync", Appender::run_syncer)?;
+        start("ringfort-aof", |it| it.writer.run(|| it.step_writer()))?;
+        start("ringfort-sync", |it| it.syncer.run(|| it.step_syncer()))?;
         Ok(appender)
+    }
+
+    /// Passes an input to the state machine, publishes its status and performs its actions.
+    fn update<T>(&self, input: impl FnOnce(&mut AofWriter) -> T) -> T {
+        let mut machine = lock(&self.machine);
+        let before = machine.status();
+        let result = input(&mut machine);
+        let status = machine.status();
+        if status != before {
+            self.status.set(status);
+        }
+        let actions: Vec<_> = std::iter::from_fn(|| machine.poll_action()).collect();
+        drop(machine);
+        actions.into_iter().for_each(|action| self.perform(action));
+        if (status.durability, status.closed_at) != (before.durability, before.closed_at) {
+            self.wake_waiting();
+        }
+        result
+    }
+
+    fn perform(&self, action: WriterAction) {
+        match action {
+            WriterAction::WakeWriter => self.writer.call(),
+            WriterAction::WakeSyncer => self.syncer.call(),
+            WriterAction::Failed(line) => {
+                crate::warning!("{line}");
+                (self.tell)();
+            }
+            WriterAction::Recovered => {
+                crate::notice!("AOF write error looks solved. The server can write again.");
+                (self.tell)();
+            }
+        }
     }
 
     /// Updates the AOF settings. `is_stamped` enables timestamp annotations. `is_disk_busy` means
     /// that a snapshot is being written, which may stall writes.
-    pub(super) fn configure(&self, policy: AppendFsync, is_stamped: bool, is_disk_busy: bool) {
+    pub(super) fn configure(&self, policy: SyncPolicy, is_stamped: bool, is_disk_busy: bool) {
         self.is_stamped.store(is_stamped, Relaxed);
-        self.is_disk_busy.store(is_disk_busy, Relaxed);
-        if self.policy.swap(policy as u8, SeqCst) != policy as u8 {
-            self.writer.call();
-            self.wake_waiting();
-        }
+        self.update(|machine| machine.configure(policy, is_disk_busy));
     }
 
     /// Tells the AOF threads to store the replication log up to its current end and then exit.
     pub(super) fn close(&self) {
-        self.last.store(self.log.end(), SeqCst);
-        self.writer.call();
-        self.syncer.call();
-        self.wake_waiting();
+        self.update(|machine| machine.close(self.log.end()));
     }
 
     /// Queues `output` as the next incremental AOF file, which takes over at its starting log
     /// offset. Call this at a rewrite's snapshot point, before any later write.
     pub(super) fn switch_increment(&self, output: IncrementWriter) {
         lock(&self.next).push_back(output);
-        // All files except the last must be fully synced.
-        self.syncer.call();
+        self.update(AofWriter::handle_snapshot_point);
     }
 
     /// With `appendfsync everysec`, starts the next AOF fsync immediately because a client is
     /// waiting for it.
     pub fn hurry(&self) {
-        if self.is(AppendFsync::EverySecond) {
-            self.syncer.call();
-        }
+        self.update(AofWriter::hurry);
     }
 
     /// Gets the replication log into the AOF up to offset `end` (see [`Appender::stored`]), by
     /// writing now or by waking the writer thread.
     #[inline]
     pub(super) fn store(&self, end: u64) {
-        if self.stored() >= end || self.fails(AofOperation::Write) {
+        if self.stored() >= end {
             return;
         }
-        let may_wait = self.is(AppendFsync::Always)
-            || self.figures.is_syncing.load(Relaxed)
-            || self.is_disk_busy.load(Relaxed);
-        if may_wait || !self.write_at_once(end) {
+        let route = self.status.route.load(Acquire);
+        if route == Route::Writer as u8 || route == Route::Worker as u8 && !self.write_at_once(end)
+        {
             self.writer.call();
         }
     }
@@ -244,22 +261,21 @@ impl Appender {
     /// AOF's fsynced offset with `appendfsync always`, and otherwise its written offset.
     #[inline]
     pub(super) fn stored(&self) -> u64 {
-        if self.is(AppendFsync::Always) { &self.synced } else { &self.written }.load(Acquire)
+        self.status.stored.load(Acquire)
     }
 
     /// Returns whether an AOF failure currently keeps further writes from being acknowledged; see
     /// [`Appender::stored`].
     pub(super) fn is_stuck(&self) -> bool {
-        self.fails(AofOperation::Write)
-            || self.is(AppendFsync::Always) && self.fails(AofOperation::Sync)
+        self.status.is_stuck.load(Acquire)
     }
 
     pub(super) fn synced(&self) -> Option<u64> {
-        self.has_base.load(Acquire).then(|| self.synced.load(Acquire))
+        Some(self.status.synced.load(Acquire)).filter(|synced| *synced != u64::MAX)
     }
 
     pub(super) fn unwritten_bytes(&self) -> u64 {
-        self.log.end().saturating_sub(self.written.load(Relaxed))
+        self.log.end().saturating_sub(self.status.written.load(Relaxed))
     }
 
     /// Returns the total size of all AOF files in bytes.
@@ -268,22 +284,25 @@ impl Appender {
     }
 
     pub fn is_failing(&self) -> bool {
-        self.failing.load(Acquire) != 0
+        lock(&self.machine).failure().is_some()
+    }
+
+    pub fn is_syncing(&self) -> bool {
+        lock(&self.machine).is_syncing()
     }
 
     pub(super) fn failure(&self) -> Option<String> {
-        self.is_failing().then(|| lock(&self.failure).clone())
+        lock(&self.machine).failure().map(str::to_owned)
     }
 
     pub(super) fn needs_rewrite(&self) -> bool {
-        self.fails(AofOperation::Sync)
+        lock(&self.machine).needs_rewrite()
     }
 
     /// Records that the AOF manifest now lists this appender's files together with a base file, so
     /// that a restart would load them. Wakes the workers that wait for the AOF.
     pub(super) fn note_base(&self) {
-        self.has_base.store(true, Release);
-        self.wake_waiting();
+        self.update(AofWriter::handle_listed);
     }
 
     /// Registers `worker` to be woken when the AOF advances or fails. The worker must check
@@ -304,23 +323,11 @@ impl Appender {
         workers.for_each(|(_, waker)| waker.wake());
     }
 
-    fn is(&self, policy: AppendFsync) -> bool {
-        self.policy.load(Relaxed) == policy as u8
-    }
-
-    fn fails(&self, step: AofOperation) -> bool {
-        self.failing.load(Acquire) & step as u8 != 0
-    }
-
-    fn is_closed(&self) -> bool {
-        self.last.load(SeqCst) != u64::MAX
-    }
-
     /// Tries to write the replication log up to `end` to the AOF on the calling worker. Returns
     /// false if the writer thread must do it.
     fn write_at_once(&self, end: u64) -> bool {
         let mut since_us = None;
-        while self.written.load(Acquire) < end {
+        while self.status.written.load(Acquire) < end {
             if let Ok(mut output) = self.output.try_lock() {
                 return self.write(&mut output).is_ok();
             }
@@ -338,18 +345,23 @@ impl Appender {
     fn write(&self, output: &mut Option<IncrementWriter>) -> io::Result<()> {
         let Some(output) = output else { return Ok(()) };
         let began_us = monotonic_us();
-        let end = self.log.end().min(self.last.load(SeqCst));
-        let written = self.write_increments(output, end);
-        self.note(AofOperation::Write, &written);
-        if !self.is(AppendFsync::Always) {
-            self.wake_waiting();
-        }
-        self.note(AofOperation::Room, &output.keep_room());
+        let end = self.log.end().min(self.status.closed_at.load(SeqCst));
+        let mut reached = 0;
+        let written = self.write_increments(output, end, &mut reached);
+        self.update(|machine| machine.handle_written(reached, described(&written)));
+        let reserved = output.keep_room();
+        self.update(|machine| machine.handle_reserved(described(&reserved)));
         self.figures.slowest_write_us.fetch_max(monotonic_us() - began_us, Relaxed);
         written
     }
 
-    fn write_increments(&self, output: &mut IncrementWriter, end: u64) -> io::Result<()> {
+    /// Writes up to `end`, through all queued files. Sets `reached` to the offset that is written.
+    fn write_increments(
+        &self,
+        output: &mut IncrementWriter,
+        end: u64,
+        reached: &mut u64,
+    ) -> io::Result<()> {
         let now_s = self.is_stamped.load(Relaxed).then(|| wall_clock_ms() / 1000);
         loop {
             // This is read after `end`, so no key change after a snapshot point can reach the
@@ -366,7 +378,7 @@ impl Appender {
             }
             drop(unsynced);
             written?;
-            self.written.fetch_max(output.offset(), Release);
+            *reached = output.offset().max(*reached);
             if cut.is_none() {
                 return Ok(());
             }
@@ -382,29 +394,6 @@ impl Appender {
         self.figures.closed_bytes.fetch_add(self.figures.open_bytes.swap(0, Relaxed), Relaxed);
         std::mem::replace(output, next).end();
         true
-    }
-
-    /// Records the outcome of an AOF operation. If it has started or stopped failing, logs that and
-    /// notifies the waiting workers.
-    fn note(&self, step: AofOperation, outcome: &io::Result<()>) {
-        if outcome.is_err() == self.fails(step) {
-            return;
-        }
-        let mut failure = lock(&self.failure);
-        if let Err(error) = outcome {
-            *failure = os_error_text(error);
-            self.failing.fetch_or(step as u8, SeqCst);
-            match step {
-                AofOperation::Sync => crate::warning!("Fail to fsync the AOF file: {failure}"),
-                _ => crate::warning!("Error writing to the AOF file: {failure}"),
-            }
-        } else if self.failing.fetch_and(!(step as u8), SeqCst) == step as u8 {
-            crate::notice!("AOF write error looks solved. The server can write again.");
-        }
-        drop(failure);
-        (self.tell)();
-        self.writer.call();
-        self.wake_waiting();
     }
 }
 
@@ -437,18 +426,14 @@ impl Appender {
     }
 
     /// Records that a new AOF base of size `bytes`, with `checksum`, has replaced all incremental
-    /// files except the newest. An fsync failure is cleared unless another has occurred since the
-    /// snapshot point, at which the count was `failed_syncs`.
-    pub(super) fn rebase(&self, bytes: u64, checksum: u64, failed_syncs: u64) {
+    /// files except the newest.
+    pub(super) fn rebase(&self, bytes: u64, checksum: u64) {
         if let Some(output) = &mut *lock(&self.output) {
             while self.take_next(output) {}
             output.checksum_before = checksum;
         }
         let _alone = lock(&self.syncing);
-        if self.figures.failed_syncs.load(Relaxed) == failed_syncs && self.fails(AofOperation::Sync)
-        {
-            self.note(AofOperation::Sync, &Ok(()));
-        }
+        self.update(AofWriter::handle_rebased);
         self.figures.closed_bytes.store(bytes, Relaxed);
     }
 
@@ -456,64 +441,79 @@ impl Appender {
     /// waiting workers. After one failure it keeps failing until a rewrite.
     fn sync(&self) -> io::Result<()> {
         let _alone = lock(&self.syncing);
-        let written = self.written.load(Acquire);
+        self.update(AofWriter::begin_sync);
         let files = std::mem::take(&mut *lock(&self.unsynced));
         let began_us = monotonic_us();
-        self.figures.is_syncing.store(true, Relaxed);
-        let synced = files.iter().try_for_each(|file| file.sync_data());
-        self.figures.is_syncing.store(false, Relaxed);
+        let synced = files.iter().try_for_each(|file| sync_data(file));
         if monotonic_us() - began_us > DELAYED_US {
             self.figures.delayed_syncs.fetch_add(1, Relaxed);
             crate::notice!("Asynchronous AOF fsync is taking too long (disk is busy?).");
         }
-        if synced.is_err() {
-            self.figures.failed_syncs.fetch_add(1, Relaxed);
-            self.note(AofOperation::Sync, &synced);
+        match self.update(|machine| machine.handle_synced(described(&synced))) {
+            true => Ok(()),
+            false => synced.and(Err(io::Error::other("an earlier fsync has failed"))),
         }
-        if self.fails(AofOperation::Sync) {
-            return synced.and(Err(io::Error::other("an earlier fsync has failed")));
-        }
-        self.synced.store(written, Release);
-        self.wake_waiting();
-        Ok(())
     }
 
-    /// The loop of the thread that writes the AOF and, with `appendfsync always`, fsyncs it in
-    /// group commits, until the appender is closed. Like the fsync thread it ignores errors, which
-    /// [`Appender::note`] has already reported.
-    fn run_writer(&self) {
-        // This first write detects a full disk.
-        let _ = self.write_all();
-        while !self.is_closed() {
-            self.writer.wait(self.is_failing().then(|| Instant::now() + RETRY));
-            if self.stored() >= self.log.end() && !self.is_failing() {
-                continue;
-            }
-            if !self.is(AppendFsync::Always) {
-                let _ = self.write_all();
-                continue;
-            }
-            self.gather.gather();
-            let began_us = monotonic_us();
-            let _ = self.flush();
-            let took_us = monotonic_us() - began_us;
-            self.gather.note_took(took_us);
-            self.figures.slowest_sync_us.fetch_max(took_us, Relaxed);
-        }
-        let _ = self.flush();
-        lock(&self.output).take().into_iter().for_each(IncrementWriter::end);
-    }
-
-    fn run_syncer(&self) {
-        let mut due = Instant::now() + SYNC_EVERY;
-        while !self.is_closed() {
-            let is_called = self.syncer.wait(Some(due));
-            due = Instant::now() + SYNC_EVERY;
-            if is_called || self.is(AppendFsync::EverySecond) {
+    /// Performs the writer thread's next step. Both threads ignore errors, which the state machine
+    /// has already reported.
+    fn step_writer(&self) -> Next {
+        let is_called = self.writer.take_call();
+        match self.update(|machine| machine.poll_writer(is_called, self.log.end(), now_ms())) {
+            WriterStep::Sleep(until_ms) => return ControlFlow::Continue(Pause::Until(until_ms)),
+            WriterStep::Write => drop(self.write_all()),
+            WriterStep::Commit => self.commit(),
+            WriterStep::Finish => {
                 let _ = self.flush();
+                lock(&self.output).take().into_iter().for_each(IncrementWriter::end);
+                return ControlFlow::Break(());
+            }
+        }
+        ControlFlow::Continue(Pause::None)
+    }
+
+    fn commit(&self) {
+        self.gather.gather();
+        let began_us = monotonic_us();
+        let _ = self.flush();
+        let took_us = monotonic_us() - began_us;
+        self.gather.note_took(took_us);
+        self.figures.slowest_sync_us.fetch_max(took_us, Relaxed);
+    }
+
+    fn step_syncer(&self) -> Next {
+        let is_called = self.syncer.take_call();
+        match self.update(|machine| machine.poll_syncer(is_called, now_ms())) {
+            SyncerStep::Exit => ControlFlow::Break(()),
+            SyncerStep::Sleep(until_ms) => ControlFlow::Continue(Pause::Until(Some(until_ms))),
+            SyncerStep::Flush => {
+                let _ = self.flush();
+                ControlFlow::Continue(Pause::None)
             }
         }
     }
+
+    /// Performs one step of each thread, for a simulation. Returns false once both have exited.
+    #[cfg(test)]
+    pub fn step_threads(&self) -> bool {
+        self.step_syncer().is_continue() | self.step_writer().is_continue()
+    }
+}
+
+fn sync_data(file: &File) -> io::Result<()> {
+    #[cfg(test)]
+    if let Some(devices) = ringfort_net::simulation::devices() {
+        return devices.sync(file);
+    }
+    file.sync_data()
+}
+
+fn described(result: &io::Result<()>) -> Result<(), String> {
+    result.as_ref().map_err(os_error_text).copied()
+}
+
+fn now_ms() -> u64 {
+    monotonic_us() / 1000
 }
 
 fn bit(worker: usize) -> u64 {

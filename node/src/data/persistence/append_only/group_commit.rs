@@ -81,6 +81,11 @@ impl GroupCommit {
     }
 
     fn wait_for(&self, wanted: u64, us: u64) -> bool {
+        // No other worker runs meanwhile in a simulation.
+        #[cfg(test)]
+        if ringfort_net::simulation::now_us().is_some() {
+            return false;
+        }
         self.thread.get_or_init(thread::current);
         self.wanted.store(wanted, SeqCst);
         let until_us = monotonic_us() + us;

@@ -49,9 +49,7 @@ pub async fn begin(
         snapshot::interrupt(worker).await;
         let first = Rewrite::begin(&worker.borrow());
         let written = first.run(worker).await;
-        // Do not count the initial rewrite, which no user requested.
-        let mut report = lock(&shared.persistence.append_only.report);
-        (report.rewrites, report.last_took_s) = (0, None);
+        lock(&shared.persistence.append_only.rewrites).reset_statistics();
         return written.map_err(unwritable);
     }
     let started = Instant::now();
@@ -384,7 +382,7 @@ async fn go_on(
     let ((file, open_bytes), (base_bytes, bytes)) =
         blocking_io(worker, open).await.map_err(unwritable)?;
     let shared = Arc::clone(&worker.borrow().node().shared);
-    lock(&shared.persistence.append_only.report).base_bytes = base_bytes;
+    lock(&shared.persistence.append_only.rewrites).handle_base(base_bytes);
     // Locking all stripes also excludes a concurrent role change.
     let locked = lock_all(worker).await;
     match loaded.place {

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::AofPosition;
+use ringfort_replication::append_only::writer::SyncPolicy;
 use ringfort_server::conditions::{until, until_or_deadline};
 use ringfort_server::facts::Change;
 use ringfort_server::lock;
@@ -27,9 +28,14 @@ pub fn configure_appender(worker: &Worker) {
     // Read the settings under the lock, so that the later of two workers wins.
     let snapshot = lock(&persistence_state.snapshot);
     let persistence = &worker.node().shared.config.current().persistence;
-    let rests = snapshot.busy && persistence.no_appendfsync_on_rewrite;
-    let policy = if rests { AppendFsync::No } else { persistence.appendfsync };
-    appender.configure(policy, persistence.aof_timestamp_enabled, snapshot.busy);
+    let is_busy = snapshot.schedule.is_busy();
+    let policy = match persistence.appendfsync {
+        _ if is_busy && persistence.no_appendfsync_on_rewrite => SyncPolicy::Never,
+        AppendFsync::Always => SyncPolicy::Always,
+        AppendFsync::EverySecond => SyncPolicy::EverySecond,
+        AppendFsync::No => SyncPolicy::Never,
+    };
+    appender.configure(policy, persistence.aof_timestamp_enabled, is_busy);
 }
 
 /// Records AOF latencies, and suspends applying the primary's stream while the AOF fails or
@@ -61,10 +67,10 @@ pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Confi
     let shared = Arc::clone(&worker.borrow().node().shared);
     let file = &shared.persistence.append_only;
     let is_wanted = worker.borrow().node().config.persistence.appendonly;
-    lock(&file.report).schedule(is_wanted && file.appender().is_none());
+    lock(&file.rewrites).schedule(is_wanted && file.appender().is_none());
     if is_wanted {
         rewrite_if_due(&mut worker.borrow_mut());
-        if inside || lock(&file.report).is_scheduled {
+        if inside || file.rewrite_report().is_scheduled {
             crate::notice!(
                 "AOF was enabled. An AOF background was scheduled to start when possible."
             );
@@ -74,8 +80,9 @@ pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Confi
     let closed = file.close();
     DataNode::on_aof_disabled(&mut worker.borrow_mut());
     let under_way = {
-        let report = lock(&file.report);
-        report.since_ms.inspect(|_| {
+        // The lock keeps the rewrite from ending, so that no other snapshot is cancelled.
+        let rewrites = lock(&file.rewrites);
+        rewrites.report().since_ms.inspect(|_| {
             crate::notice!("Killing running AOF rewrite child: cancelling its snapshot");
             snapshot::give_up(&mut worker.borrow_mut());
         })
@@ -91,8 +98,10 @@ pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Confi
         let _ = blocking_io(worker, move || closed.flush()).await;
     }
     if under_way.is_some() {
-        until(worker, move |_| lock(&shared.persistence.append_only.report).since_ms != under_way)
-            .await;
+        until(worker, move |_| {
+            shared.persistence.append_only.rewrite_report().since_ms != under_way
+        })
+        .await;
     }
 }
 
@@ -112,21 +121,20 @@ pub async fn sync(worker: &WorkerHandle) -> Result<(), PersistenceError> {
 pub async fn is_awaiting_base(worker: &WorkerHandle, is_forced: bool) -> bool {
     const PATIENCE_US: u64 = 2_000_000;
     let shared = Arc::clone(&worker.borrow().node().shared);
-    let report = &shared.persistence.append_only.report;
     if !lacks_base(&worker.borrow()) {
         return false;
     }
     let failures = {
-        let mut report = lock(report);
-        if report.since_ms.is_none() {
-            report.schedule(true);
+        let mut rewrites = lock(&shared.persistence.append_only.rewrites);
+        if rewrites.report().since_ms.is_none() {
+            rewrites.schedule(true);
         }
-        report.failures_in_a_row
+        rewrites.report().failures_in_a_row
     };
     rewrite_if_due(&mut worker.borrow_mut());
     let has_ended = move |worker: &mut Worker| {
         !lacks_base(worker)
-            || lock(&worker.node().shared.persistence.append_only.report).failures_in_a_row
+            || worker.node().shared.persistence.append_only.rewrite_report().failures_in_a_row
                 > failures
     };
     if failures > 0 && !is_forced {
@@ -164,7 +172,7 @@ pub async fn store_local_writes(worker: &WorkerHandle) {
 pub async fn wait_for_base(worker: &WorkerHandle) {
     let is_coming = |worker: &Worker| {
         lacks_base(worker)
-            && lock(&worker.node().shared.persistence.append_only.report).failures_in_a_row == 0
+            && worker.node().shared.persistence.append_only.rewrite_report().failures_in_a_row == 0
     };
     if is_coming(&worker.borrow()) {
         crate::notice!("The promotion waits until the AOF has the current data");

@@ -6,7 +6,7 @@
 //! | `directory` | the files and their manifest |
 //! | `checksum` | binds the replication offset in the last file to the content of all files |
 //! | `output` | copies the log to the open file |
-//! | `appender` | which thread writes and syncs, when, and how failures are handled |
+//! | `appender` | the threads and system calls that write and sync |
 //! | `group_commit` | group commit: one sync for many replies |
 //! | `replies` | holds back a worker's replies until their writes are stored |
 //! | `rewrite` | BGREWRITEAOF and the initial base |
@@ -34,6 +34,7 @@ use std::sync::{Arc, Mutex};
 
 use ringfort_core::error::Error;
 use ringfort_engine::{Restrictions, restriction};
+use ringfort_replication::append_only::rewrites::{RewriteReport, Rewrites};
 use ringfort_server::lock;
 
 use crate::data::persistence::PersistenceError;
@@ -48,7 +49,7 @@ pub use maintenance::{
     end, is_awaiting_base, reconfigure, store_local_writes, sync, wait_for_base,
 };
 pub use replies::HeldReplies;
-pub use rewrite::{RewriteReport, begin_with};
+pub use rewrite::begin_with;
 
 /// The AOF state that all workers share.
 pub struct AppendOnly {
@@ -59,9 +60,7 @@ pub struct AppendOnly {
     generation: AtomicU64,
     /// The last AOF error because of which writes were refused.
     failure: Mutex<String>,
-    /// The status of AOF rewrites. Lock order: lock this before
-    /// [`Persistence::snapshot`](super::Persistence).
-    pub report: Mutex<RewriteReport>,
+    pub rewrites: Mutex<Rewrites>,
     /// The absolute paths of the AOF files that this process has loaded or written. A rewrite makes
     /// only these obsolete: the data of any other file was never in memory.
     known_files: Arc<Mutex<HashSet<PathBuf>>>,
@@ -74,7 +73,7 @@ impl AppendOnly {
             appender: Mutex::default(),
             generation: AtomicU64::new(0),
             failure: Mutex::default(),
-            report: Mutex::default(),
+            rewrites: Mutex::default(),
             known_files: Arc::default(),
         }
     }
@@ -88,6 +87,10 @@ impl AppendOnly {
     /// no base yet.
     pub fn synced(&self) -> Option<u64> {
         self.appender()?.synced()
+    }
+
+    pub fn rewrite_report(&self) -> RewriteReport {
+        lock(&self.rewrites).report()
     }
 
     /// Returns the number of log bytes not yet written to the AOF.

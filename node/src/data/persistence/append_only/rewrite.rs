@@ -10,12 +10,13 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::propagation::commands::write_command;
 use ringfort_net::clock::monotonic_us;
+use ringfort_replication::append_only::rewrites::{GrowthLimit, RewriteOutcome, RewriteReason};
 use ringfort_replication::append_only::{Manifest, ManifestEntry};
 use ringfort_replication::log::Reader;
+use ringfort_replication::snapshot::Owner;
 use ringfort_server::lock;
 use ringfort_server::tasks::{blocking, blocking_io};
 
@@ -28,32 +29,9 @@ use crate::data::persistence::snapshot::{self, AtSnapshotPoint};
 use crate::data::worker::{Worker, WorkerHandle};
 use crate::disk::rename;
 
-/// The state of AOF rewrites, as reported by INFO.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RewriteReport {
-    /// When the running AOF rewrite started, in monotonic milliseconds. `None` if none is running.
-    pub since_ms: Option<u64>,
-    /// An AOF rewrite is to start as soon as possible.
-    pub is_scheduled: bool,
-    pub last_took_s: Option<u64>,
-    /// After a failure, the next AOF rewrite waits until this time, in monotonic milliseconds.
-    rests_until_ms: u64,
-    pub rewrites: u64,
-    pub failures_in_a_row: u64,
-    /// The total size of all AOF files after the last rewrite or at startup.
-    pub base_bytes: u64,
-}
-
-impl RewriteReport {
-    /// Schedules or unschedules an AOF rewrite, and clears the backoff from earlier failures.
-    pub fn schedule(&mut self, is_scheduled: bool) {
-        (self.is_scheduled, self.rests_until_ms) = (is_scheduled, 0);
-    }
-}
-
 /// Starts a background AOF rewrite. Returns false if another snapshot or a load is in progress.
 pub fn start_rewrite(worker: &mut Worker) -> bool {
-    if is_data_partial(worker) || !snapshot::try_reserve(worker) {
+    if is_data_partial(worker) || !snapshot::try_reserve(worker, Owner::Task) {
         return false;
     }
     let (handle, rewrite) = (worker.server().handle(), Rewrite::begin(worker));
@@ -71,16 +49,18 @@ pub fn rewrite_if_due(worker: &mut Worker) {
     let file = &worker.node().shared.persistence.append_only;
     let persistence = &worker.node().config.persistence;
     let appender = file.appender();
-    let RewriteReport { is_scheduled, rests_until_ms, base_bytes, .. } = *lock(&file.report);
-    let is_needed =
-        is_scheduled || appender.as_ref().map_or(persistence.appendonly, |it| it.needs_rewrite());
+    let is_unusable = appender.as_ref().map_or(persistence.appendonly, |it| it.needs_rewrite());
     let bytes = appender.map_or(0, |appender| appender.bytes());
-    let growth = bytes.saturating_sub(base_bytes) * 100 / base_bytes.max(1);
-    let has_grown = bytes > persistence.auto_aof_rewrite_min_size_bytes as u64
-        && (1..=growth).contains(&persistence.auto_aof_rewrite_percentage.into());
-    let is_due = (is_needed || has_grown) && worker.server().now().mono_ms() >= rests_until_ms;
-    if is_due && start_rewrite(worker) && !is_needed {
-        crate::notice!("Starting automatic rewriting of AOF on {growth}% growth");
+    let limit = GrowthLimit {
+        bytes_min: persistence.auto_aof_rewrite_min_size_bytes as u64,
+        percent: persistence.auto_aof_rewrite_percentage.into(),
+    };
+    let due = lock(&file.rewrites).due(is_unusable, bytes, limit, worker.server().now().mono_ms());
+    if let Some(reason) = due
+        && start_rewrite(worker)
+        && let RewriteReason::Growth { percent } = reason
+    {
+        crate::notice!("Starting automatic rewriting of AOF on {percent}% growth");
     }
 }
 
@@ -97,9 +77,10 @@ pub async fn begin_with(worker: &WorkerHandle, received: &Path) -> bool {
     let mut rewrite = Rewrite::new(&worker.borrow());
     match rewrite.write(worker, Some(received)).await {
         Ok(bytes) => {
-            let mut report = lock(&shared.persistence.append_only.report);
-            report.is_scheduled = false;
-            rewrite.succeed(&mut report, bytes);
+            let mut rewrites = lock(&shared.persistence.append_only.rewrites);
+            rewrites.schedule(false);
+            rewrites.handle_base(bytes);
+            rewrite.appender.inspect(|appender| appender.note_base());
             crate::notice!("Reused RDB file from primary sync as AOF base file");
             true
         }
@@ -123,18 +104,15 @@ pub(super) struct Rewrite {
     /// The value of the counter of AOF appender changes when the rewrite began. If it has changed
     /// by the snapshot point, the AOF was closed meanwhile, and a first rewrite is cancelled.
     generation: u64,
-    /// The count of failed AOF fsyncs
-    /// ([`AppenderStats::failed_syncs`](super::appender::AppenderStats)) at the rewrite's snapshot
-    /// point; `None` before it.
-    failed_syncs: Option<u64>,
+    /// Whether the log has moved on to the new incremental file.
+    has_snapshot_point: bool,
 }
 
 impl Rewrite {
     pub(super) fn begin(worker: &Worker) -> Rewrite {
         let rewrite = Rewrite::new(worker);
-        let mut report = lock(&worker.node().shared.persistence.append_only.report);
-        (report.since_ms, report.is_scheduled) = (Some(worker.server().now().mono_ms()), false);
-        report.rewrites += 1;
+        let rewrites = &worker.node().shared.persistence.append_only.rewrites;
+        lock(rewrites).handle_started(worker.server().now().mono_ms());
         rewrite
     }
 
@@ -147,7 +125,7 @@ impl Rewrite {
             is_first: appender.is_none(),
             appender,
             generation,
-            failed_syncs: None,
+            has_snapshot_point: false,
         }
     }
 
@@ -162,33 +140,28 @@ impl Rewrite {
             // The new incremental file is useless without a base.
             file.close();
         }
-        let was_given_up = lock(&shared.persistence.snapshot).was_preempted();
-        let now_ms = monotonic_us() / 1000;
-        let mut report = lock(&file.report);
-        report.last_took_s = report.since_ms.take().map(|since_ms| (now_ms - since_ms) / 1000);
-        match &result {
+        let was_preempted = lock(&shared.persistence.snapshot).schedule.was_preempted();
+        // Locked first, so that whoever sees the new base also sees the end of the rewrite.
+        let mut rewrites = lock(&file.rewrites);
+        let outcome = match &result {
             Ok(bytes) => {
-                self.succeed(&mut report, *bytes);
+                self.appender.inspect(|appender| appender.note_base());
                 crate::notice!("Background AOF rewrite finished successfully");
+                RewriteOutcome::Written { bytes: *bytes }
             }
-            Err(_) if was_given_up => crate::notice!("Background AOF rewrite was cancelled"),
+            Err(_) if was_preempted => {
+                crate::notice!("Background AOF rewrite was cancelled");
+                RewriteOutcome::Cancelled
+            }
             Err(error) => {
-                report.failures_in_a_row += 1;
-                // Back off exponentially if the rewrite reached its snapshot point: it has cost a
-                // snapshot and left an extra incremental file.
-                let doublings = self.failed_syncs.map_or(0, |_| report.failures_in_a_row.min(6));
-                report.rests_until_ms = now_ms + (1000 << doublings);
                 crate::warning!("Background AOF rewrite terminated with error: {error}");
+                RewriteOutcome::Failed { has_snapshot_point: self.has_snapshot_point }
             }
-        }
-        drop(report);
+        };
+        rewrites.handle_ended(outcome, monotonic_us() / 1000);
+        drop(rewrites);
         snapshot::release(worker);
         result.map(drop)
-    }
-
-    fn succeed(self, report: &mut RewriteReport, bytes: u64) {
-        (report.base_bytes, report.failures_in_a_row, report.rests_until_ms) = (bytes, 0, 0);
-        self.appender.inspect(|appender| appender.note_base());
     }
 
     /// Writes the new files and manifest of an AOF rewrite, and returns the AOF's total size in
@@ -234,7 +207,7 @@ impl Rewrite {
             }
             None => write_commands(worker, &directory, &base, is_logged, at_snapshot_point).await,
         }?;
-        let appender = self.appender.clone().zip(self.failed_syncs);
+        let appender = self.appender.clone().filter(|_| self.has_snapshot_point);
         let keeps_history = config.persistence.aof_disable_auto_gc;
         let finish = move || {
             let file = File::open(directory.path(&base.name))?;
@@ -249,10 +222,10 @@ impl Rewrite {
             manifest.history.retain(|entry| unknown.iter().all(|it| it.name != entry.name));
             // If the flush fails, the appender rejects writes. The new base is still better than
             // the old files.
-            let _ = appender.as_ref().map(|(appender, _)| appender.flush());
+            let _ = appender.as_ref().map(|appender| appender.flush());
             directory.write(&manifest)?;
-            if let Some((appender, failed_syncs)) = appender {
-                appender.rebase(base_bytes, base_checksum, failed_syncs);
+            if let Some(appender) = appender {
+                appender.rebase(base_bytes, base_checksum);
             }
             directory.close_journal();
             let bytes = directory.bytes(manifest.files());
@@ -283,8 +256,7 @@ impl Rewrite {
             write_command(&mut select, [b"SELECT", database.as_bytes()].into_iter());
             output.add(select);
         }
-        let failed = self.appender.as_ref().map_or(0, |it| it.figures.failed_syncs.load(Relaxed));
-        self.failed_syncs = Some(failed);
+        self.has_snapshot_point = true;
         match &self.appender {
             Some(appender) => appender.switch_increment(output),
             None => self.appender = Some(open_append_only(worker, output, self.generation)?),
@@ -326,7 +298,7 @@ async fn write_commands(
     let shared = Arc::clone(&worker.borrow().node().shared);
     let (directory, base) = (directory.clone(), base.clone());
     let write = move || {
-        let is_unwanted = || lock(&shared.persistence.snapshot).is_unwanted;
+        let is_unwanted = || lock(&shared.persistence.snapshot).schedule.is_cancelled();
         directory.write_commands(&base, &snapshot, builder, now_s, is_unwanted)
     };
     Ok(blocking_io(worker, write).await?)

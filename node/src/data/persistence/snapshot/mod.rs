@@ -8,7 +8,7 @@
 //!    end.
 //! 3. **Produce.** In each event loop iteration, after sending its replies, every worker serializes
 //!    a chunk of one database.
-//! 4. **Gather.** The streamer adds the RDB framing to the chunks ([`gather`]) and passes them to
+//! 4. **Merge.** The streamer adds the RDB framing to the chunks ([`Merger`]) and passes them to
 //!    the *sinks*: the workers of the replicas, which send them on their own sockets, and at most
 //!    one file. Chunks are passed by reference, so only the kernel copies them.
 //!
@@ -24,8 +24,8 @@
 //!
 //! Only the files of SAVE and BGSAVE are compressed, if `rdbcompression` is set.
 
-pub mod gather;
 pub mod save;
+pub mod sinks;
 pub mod timeline;
 
 use std::path::PathBuf;
@@ -42,6 +42,7 @@ use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
+use ringfort_replication::snapshot::{Chunk, Merger, Owner, Saves, Schedule};
 use ringfort_server::conditions::{self, until};
 use ringfort_server::tasks::{Reply, ReplyTo, next_iteration, on_all_workers, on_worker};
 use ringfort_server::{Role, lock};
@@ -49,9 +50,11 @@ use ringfort_server::{Role, lock};
 use crate::data::history::log_own_writes;
 use crate::data::persistence::file_sink::{FileResult, FileSink};
 use crate::data::persistence::pace::Pace;
-use crate::data::persistence::snapshot::gather::{Chunk, ChunkMerger, SinkKind};
+use crate::data::persistence::snapshot::sinks::{
+    Sink, Streamer, sink_failed, sink_sent, update_merger,
+};
 use crate::data::persistence::snapshot::timeline::{SnapshotPurpose, Timeline};
-use crate::data::persistence::{Dependents, ReplicaAddress, schedule};
+use crate::data::persistence::{Dependents, schedule};
 use crate::data::worker::{DataNode, Worker, WorkerHandle};
 
 pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
@@ -79,48 +82,31 @@ const REFERENCE_BYTES_MIN: usize = 2 << 10;
 /// smaller one takes less than 0.1 ms.
 const HELD_BYTES_MIN: usize = 64 << 10;
 
-/// How long a stalled or disconnected replica may delay other users of snapshots.
-pub const PATIENCE_MS: u64 = 5000;
-
-/// The state and statistics of snapshots, as reported by INFO and LASTSAVE.
-#[derive(Debug, Default)]
-pub struct SnapshotReport {
-    /// A snapshot is in progress, or the workers are still finishing their scan of the keys for it.
-    pub busy: bool,
-    pub wanted_by: WantedBy,
-    /// The current snapshot was cancelled, and its output is discarded.
-    pub is_unwanted: bool,
-    /// Another snapshot was refused since this was last cleared.
-    pub is_awaited: bool,
-    /// The snapshot was cancelled for lack of memory, which counts as a failure.
-    is_out_of_memory: bool,
-    /// When the running SAVE or BGSAVE started, in monotonic milliseconds. `None` if there is none.
-    pub saving_since_ms: Option<u64>,
-    /// A BGSAVE SCHEDULE is waiting for the running snapshot.
-    pub scheduled: bool,
-    pub last_save_s: i64,
-    /// The last BGSAVE failed, and nothing has been saved since.
-    pub last_save_failed: bool,
-    pub last_save_took_s: Option<u64>,
-    pub saves: u64,
+/// The state and statistics of snapshots that all workers share.
+#[derive(Debug)]
+pub struct SnapshotState {
+    pub schedule: Schedule,
+    pub saves: Saves,
     /// How long commands were blocked while the last snapshot was started, in microseconds.
     pub cut_us: u64,
     pub cuts: u64,
-    /// The node's total number of dataset changes at the snapshot point of the last successful
-    /// save. It is the baseline for `rdb_changes_since_last_save`.
-    pub dirty_saved: u64,
-    pub last_try_s: i64,
     pub keys_done: u64,
     pub keys_total: u64,
     /// The progress and timing of the latest snapshot, for INFO. `None` before the first one.
     pub timeline: Option<Timeline>,
 }
 
-impl SnapshotReport {
-    /// Returns whether the snapshot was cancelled in favour of another operation, which does not
-    /// count as a failure.
-    pub fn was_preempted(&self) -> bool {
-        self.is_unwanted && !self.is_out_of_memory
+impl SnapshotState {
+    pub(super) fn new(now_s: i64) -> SnapshotState {
+        SnapshotState {
+            schedule: Schedule::default(),
+            saves: Saves::new(now_s),
+            cut_us: 0,
+            cuts: 0,
+            keys_done: 0,
+            keys_total: 0,
+            timeline: None,
+        }
     }
 
     pub fn since_snapshot_point(&mut self) -> &mut Timeline {
@@ -128,24 +114,12 @@ impl SnapshotReport {
     }
 }
 
-/// The requester of the running snapshot.
-#[derive(Debug, Default)]
-pub enum WantedBy {
-    /// The snapshot was requested by a task that waits for the result.
-    #[default]
-    Task,
-    BackgroundSave,
-    /// The snapshot is for a full sync. Holds the client IDs of the requesting replicas that are
-    /// still connected.
-    Replicas(Vec<u64>),
-}
-
 /// One worker's snapshot state: for serializing its own keys and, on the worker that coordinates
 /// the snapshot, for merging the output of all workers.
 #[derive(Default)]
 pub struct WorkerSnapshot {
     producer: Option<Producer>,
-    gather: Option<ChunkMerger>,
+    streamer: Option<Streamer>,
     /// A task has locked all stripes, and lets this worker read the ones it owns for the running
     /// snapshot.
     loan: Option<Loan>,
@@ -199,7 +173,7 @@ pub struct SnapshotPoint {
 impl WorkerSnapshot {
     /// Whether this worker takes part in a snapshot.
     pub fn is_running(&self) -> bool {
-        self.is_starting || self.producer.is_some() || self.gather.is_some()
+        self.is_starting || self.producer.is_some() || self.streamer.is_some()
     }
 
     /// Whether this worker takes part in a snapshot, or has yet to write the end of one.
@@ -337,6 +311,10 @@ async fn snapshot_frozen(
     }
     let version = options.format.version;
     let shared = Arc::clone(&worker.borrow().node().shared);
+    // The link may have failed while this snapshot waited for it.
+    if shared.history.is_inconsistent() {
+        give_up(&mut worker.borrow_mut());
+    }
     // Do not use the node's role, which changes earlier. The log is this node's own until a role
     // change has locked all stripes.
     let primary = !worker.borrow().keyspace().settings.is_replica;
@@ -411,86 +389,69 @@ pub async fn begin_log(worker: &WorkerHandle) {
 }
 
 /// Takes the exclusive right to take a snapshot. Returns false if a snapshot is in progress.
-pub fn try_reserve(worker: &Worker) -> bool {
-    let mut report = lock(&worker.node().shared.persistence.snapshot);
-    report.is_awaited = report.busy;
-    if report.busy {
-        return false;
+pub fn try_reserve(worker: &Worker, owner: Owner) -> bool {
+    let is_reserved = lock(&worker.node().shared.persistence.snapshot).schedule.try_begin(owner);
+    if is_reserved {
+        schedule::snapshot_changed(worker);
     }
-    (report.busy, report.is_unwanted, report.wanted_by) = (true, false, WantedBy::Task);
-    report.is_out_of_memory = false;
-    drop(report);
-    schedule::snapshot_changed(worker);
-    true
+    is_reserved
 }
 
 /// Cancels the running snapshot, if any. It ends asynchronously.
 pub fn give_up(worker: &mut Worker) {
-    give_up_if(worker, |_| true);
+    cancel_if(worker, Schedule::cancel);
 }
 
 /// Aborts the running snapshot for lack of memory, which counts as a failure. Returns whether there
 /// was one.
 pub fn abort_for_memory(worker: &mut Worker) -> bool {
-    let mut report = lock(&worker.node().shared.persistence.snapshot);
-    let is_running = report.busy && !report.is_unwanted;
-    report.is_out_of_memory |= is_running;
-    drop(report);
-    if is_running {
-        give_up(worker);
-    }
-    is_running
+    cancel_if(worker, Schedule::abort_for_memory)
 }
 
-/// Cancels a running BGSAVE for FLUSHALL. It would keep the flushed data in memory and restore it
-/// at the next startup.
+/// Cancels a running BGSAVE for FLUSHALL.
 pub fn give_up_background_save(worker: &mut Worker) {
-    give_up_if(worker, |wanted_by| matches!(wanted_by, WantedBy::BackgroundSave));
+    cancel_if(worker, Schedule::handle_flush);
 }
 
 /// Removes the replica with client ID `id` from the running snapshot, and cancels the snapshot if
 /// no replica is left.
 pub fn forget_sink(worker: &mut Worker, id: u64) {
-    give_up_if(worker, |wanted_by| {
-        let WantedBy::Replicas(left) = wanted_by else { return false };
-        left.retain(|other| *other != id);
-        left.is_empty()
-    });
+    cancel_if(worker, |schedule| schedule.handle_replica_lost(id));
 }
 
-fn give_up_if(worker: &mut Worker, is_unwanted: impl FnOnce(&mut WantedBy) -> bool) {
-    let mut report = lock(&worker.node().shared.persistence.snapshot);
-    if report.busy && !report.is_unwanted && is_unwanted(&mut report.wanted_by) {
-        report.is_unwanted = true;
-        drop(report);
-        // Defer this: this worker may be the streamer, and in the middle of handing over a chunk.
+fn cancel_if(worker: &mut Worker, input: impl FnOnce(&mut Schedule) -> bool) -> bool {
+    let is_cancelled = input(&mut lock(&worker.node().shared.persistence.snapshot).schedule);
+    if is_cancelled {
+        // Defer this: it closes connections, and the caller may be serving one of them.
         let handle = worker.server().handle();
-        worker.server_mut().spawn(async move { handle.borrow_mut().post_all(abandon_if_unwanted) });
+        worker
+            .server_mut()
+            .spawn(async move { handle.borrow_mut().post_all(drop_cancelled_sinks) });
+    }
+    is_cancelled
+}
+
+fn drop_cancelled_sinks(worker: &mut Worker) {
+    if lock(&worker.node().shared.persistence.snapshot).schedule.is_cancelled() {
+        update_merger(worker, Merger::cancel);
     }
 }
 
-fn abandon_if_unwanted(worker: &mut Worker) {
-    let is_unwanted = lock(&worker.node().shared.persistence.snapshot).is_unwanted;
-    if let Some(mut gather) = worker.node_mut().persistence.snapshot.gather.take_if(|_| is_unwanted)
-    {
-        gather.abandon(worker);
-        worker.node_mut().persistence.snapshot.gather = Some(gather);
-    }
+/// Waits until a cancelled snapshot has ended, if there is one.
+pub async fn wait_for_cancelled(worker: &WorkerHandle) {
+    until(worker, |it| !lock(&it.node().shared.persistence.snapshot).schedule.is_winding_down())
+        .await;
 }
 
 /// Cancels any running snapshot and takes the exclusive right to start one, for example before the
 /// databases are replaced. Replicas that were receiving the snapshot are disconnected, and a
 /// partial file is deleted. Call [`release`] afterwards.
 pub async fn interrupt(worker: &WorkerHandle) {
-    while !try_reserve(&worker.borrow()) {
+    while !try_reserve(&worker.borrow(), Owner::Task) {
         give_up(&mut worker.borrow_mut());
         next_iteration().await;
         // Another snapshot may begin as soon as this one has ended, and must be cancelled too.
-        until(worker, |worker| {
-            let report = lock(&worker.node().shared.persistence.snapshot);
-            !report.busy || !report.is_unwanted
-        })
-        .await;
+        wait_for_cancelled(worker).await;
     }
 }
 
@@ -498,7 +459,7 @@ pub async fn interrupt(worker: &WorkerHandle) {
 /// rewrite. Call this once all workers have finished scanning their keys.
 pub fn release(worker: &WorkerHandle) {
     let mut worker = worker.borrow_mut();
-    lock(&worker.node().shared.persistence.snapshot).busy = false;
+    lock(&worker.node().shared.persistence.snapshot).schedule.end();
     conditions::wake_all(&mut *worker);
     schedule::snapshot_changed(&worker);
     worker.post(0, schedule::start_pending);
@@ -527,18 +488,17 @@ impl SnapshotPoint {
 
 /// Streams the snapshot that began at `cut` to the replicas and the file in `sinks`. Returns when
 /// every worker has delivered its part.
-pub async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKind>) {
+pub async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<Sink>) {
     let answer = {
         let mut worker = worker.borrow_mut();
         let header = cut.header(&worker);
-        let checksum = worker.node().config.persistence.rdbchecksum.then_some(0);
+        let has_checksum = worker.node().config.persistence.rdbchecksum;
         let (done, answer) = worker.server_mut().calls_mut().expect();
         let workers = worker.server().workers();
         let now_ms = worker.server().now().mono_ms();
-        let mut gather =
-            ChunkMerger::new(sinks, workers, cut.sizes, checksum, cut.offset, done, now_ms);
-        gather.write(&mut worker, header);
-        worker.node_mut().persistence.snapshot.gather = Some(gather);
+        let kinds = sinks.iter().map(Sink::kind);
+        let merger = Merger::new(kinds, workers, cut.sizes, has_checksum, cut.offset, now_ms);
+        worker.node_mut().persistence.snapshot.streamer = Some(Streamer { merger, sinks, done });
         let (streamer, credit) = (worker.server().id(), CREDIT_BYTES / workers as i64);
         worker.post_all(move |worker| {
             let (pace, last_use) = (Pace::begin(), (0, worker.server().now().mono_ms()));
@@ -546,11 +506,13 @@ pub async fn stream(worker: &WorkerHandle, cut: SnapshotPoint, sinks: Vec<SinkKi
             worker.node_mut().persistence.snapshot.producer =
                 Some(Producer { streamer, credit, pace, rests: false, hurries: false, last_use });
         });
-        abandon_if_unwanted(&mut worker);
+        // Only now: if every sink fails at once, the workers must already have their producers.
+        update_merger(&mut worker, |merger| merger.write(header));
+        drop_cancelled_sinks(&mut worker);
         answer
     };
     answer.await;
-    worker.borrow_mut().node_mut().persistence.snapshot.gather = None;
+    worker.borrow_mut().node_mut().persistence.snapshot.streamer = None;
     if worker.borrow().keyspace().snapshot_omits {
         on_all_workers(worker, |worker| worker.keyspace_mut().snapshot_omits = false).await;
     }
@@ -627,48 +589,27 @@ pub fn bring(worker: &mut Worker, captured: SnapshotPart) {
     node.persistence.snapshot.keep_pace(node.config.persistence.rdb_key_save_delay);
     let wants_crc = node.config.persistence.rdbchecksum;
     let crc = if wants_crc { captured.bytes.checksum(0) } else { 0 };
-    worker.post(streamer, move |worker| take_chunk(worker, Chunk { worker_id, captured, crc }));
+    worker.post(streamer, move |worker| {
+        take_chunk(worker, Chunk { worker: worker_id, part: captured, crc })
+    });
 }
 
 fn take_chunk(worker: &mut Worker, chunk: Chunk) {
     let mut report = lock(&worker.node().shared.persistence.snapshot);
-    report.keys_done += chunk.captured.entries + chunk.captured.omitted;
-    report.since_snapshot_point().brought(
-        chunk.worker_id,
-        chunk.captured.entries,
-        chunk.captured.bytes.len(),
-    );
+    let Chunk { worker: worker_id, part, .. } = &chunk;
+    report.keys_done += part.entries + part.omitted;
+    report.since_snapshot_point().brought(*worker_id, part.entries, part.bytes.len());
     drop(report);
-    let Some(mut gather) = worker.node_mut().persistence.snapshot.gather.take() else { return };
-    gather.chunk(worker, chunk);
-    worker.node_mut().persistence.snapshot.gather = Some(gather);
+    update_merger(worker, |merger| merger.handle_chunk(chunk));
 }
 
 /// Records that one worker has delivered its whole part of the running snapshot.
 fn take_end(worker: &mut Worker) {
-    let Some(mut gather) = worker.node_mut().persistence.snapshot.gather.take() else { return };
-    gather.worker_ended(worker);
-    worker.node_mut().persistence.snapshot.gather = Some(gather);
-}
-
-/// Records that `bytes` more of the snapshot were sent to `replica`. `usize::MAX` means that it has
-/// disconnected.
-pub fn payload_sent(worker: &mut Worker, replica: ReplicaAddress, bytes: usize) {
-    sink_sent(worker, bytes, |kind| kind.is_replica(replica));
-}
-
-/// Disconnects stalled replicas that delay others, if this worker assembles a snapshot. Call it
-/// periodically.
-pub fn drop_stalled_replicas(worker: &mut Worker, has_waiting_replicas: bool) {
-    let Some(mut gather) = worker.node_mut().persistence.snapshot.gather.take() else { return };
-    gather.drop_stalled(worker, has_waiting_replicas);
-    worker.node_mut().persistence.snapshot.gather = Some(gather);
-}
-
-fn sink_sent(worker: &mut Worker, bytes: usize, is_it: impl Fn(&SinkKind) -> bool) {
-    let Some(mut gather) = worker.node_mut().persistence.snapshot.gather.take() else { return };
-    gather.sink_sent(worker, bytes, is_it);
-    worker.node_mut().persistence.snapshot.gather = Some(gather);
+    // Each omitting write was logged before its stripe's scan could end. Only a single worker
+    // keeps writes after unlocking.
+    worker.publish_propagated();
+    let log_end = worker.node().shared.history.log.end();
+    update_merger(worker, |merger| merger.handle_worker_ended(log_end));
 }
 
 /// Returns the RDB version to write unless hash fields have expiry times. Nothing else needs a
@@ -688,11 +629,11 @@ pub fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, Reply<FileRes
     let sink = FileSink::create(
         worker,
         path,
-        |worker, bytes| sink_sent(worker, bytes, |kind| matches!(kind, SinkKind::File(_))),
+        |worker, bytes| sink_sent(worker, None, bytes),
         move |worker, done| {
             worker.node_mut().persistence.snapshot.open_files -= 1;
             if done.is_err() {
-                sink_sent(worker, usize::MAX, |kind| matches!(kind, SinkKind::File(_)));
+                sink_failed(worker, None);
             }
             reply_to.send(worker, done);
         },

@@ -6,14 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_engine::restriction;
 use ringfort_replication::log::Reader;
+use ringfort_replication::snapshot::Owner;
 use ringfort_server::lock;
 
 use crate::data::persistence::PersistenceError;
 use crate::data::persistence::load::is_data_partial;
-use crate::data::persistence::snapshot::gather::SinkKind;
+use crate::data::persistence::snapshot::sinks::Sink;
 use crate::data::persistence::snapshot::timeline::SnapshotPurpose;
 use crate::data::persistence::snapshot::{
-    FrozenDataset, SnapshotOptions, WantedBy, capture_options, cut, file_sink, give_up, interrupt,
+    FrozenDataset, SnapshotOptions, capture_options, cut, file_sink, give_up, interrupt,
     is_rdb_compat_9, release, snapshot_frozen, stream, try_reserve,
 };
 use crate::data::worker::{Worker, WorkerHandle};
@@ -24,7 +25,7 @@ pub async fn save(worker: &WorkerHandle) -> Result<(), PersistenceError> {
     if is_data_partial(&worker.borrow()) {
         return Err(PersistenceError::Loading);
     }
-    if !try_reserve(&worker.borrow()) {
+    if !try_reserve(&worker.borrow(), Owner::Task) {
         return Err(PersistenceError::OtherSnapshot);
     }
     let result = save_locked(worker, None).await;
@@ -47,18 +48,12 @@ pub async fn save_locked(
     worker: &WorkerHandle,
     still: Option<&FrozenDataset>,
 ) -> Result<(), PersistenceError> {
-    let (snapshot_options, path, started_ms) = {
+    let (snapshot_options, path) = {
         let worker = worker.borrow();
         let persistence = &worker.node().config.persistence;
         let path = PathBuf::from(std::ffi::OsStr::new(&*persistence.dbfilename.to_string()));
-        let mut report = lock(&worker.node().shared.persistence.snapshot);
-        report.saving_since_ms = Some(worker.server().now().mono_ms());
-        report.last_try_s = worker.server().now().wall_ms / 1000;
-        (
-            snapshot_options_for_file(&worker, SnapshotPurpose::Save, false),
-            path,
-            worker.server().now().mono_ms(),
-        )
+        note_save_started(&worker);
+        (snapshot_options_for_file(&worker, SnapshotPurpose::Save, false), path)
     };
     let cut = match still {
         Some(still) => snapshot_frozen(worker, still, snapshot_options).await,
@@ -69,7 +64,7 @@ pub async fn save_locked(
     if let Some(still) = still {
         still.lend(worker, true).await;
     }
-    stream(worker, cut, vec![SinkKind::File(Some(sink))]).await;
+    stream(worker, cut, vec![Sink::File(Some(sink))]).await;
     if let Some(still) = still {
         still.lend(worker, false).await;
     }
@@ -77,27 +72,22 @@ pub async fn save_locked(
     let worker = worker.borrow();
     let shared = Arc::clone(&worker.node().shared);
     let mut report = lock(&shared.persistence.snapshot);
-    report.saving_since_ms = None;
+    let now = worker.server().now();
     report.since_snapshot_point().end(done.is_ok());
-    report.last_save_took_s = Some((worker.server().now().mono_ms() - started_ms) / 1000);
-    let result = match done {
-        Ok(_) => {
-            report.last_save_failed = false;
-            report.last_save_s = worker.server().now().wall_ms / 1000;
-            report.saves += 1;
-            report.dirty_saved = dirty;
-            crate::notice!("DB saved on disk");
-            Ok(())
-        }
-        Err(error) if report.is_unwanted => Err(error),
-        Err(error) => {
-            crate::warning!("Write error while saving DB to the disk: {error}");
-            Err(error)
-        }
-    };
+    report.saves.handle_ended(done.is_ok().then_some(dirty), now.mono_ms(), now.wall_ms / 1000);
+    match &done {
+        Ok(_) => crate::notice!("DB saved on disk"),
+        Err(_) if report.schedule.is_cancelled() => {}
+        Err(error) => crate::warning!("Write error while saving DB to the disk: {error}"),
+    }
     drop(report);
     update_save_restriction(&worker);
-    result
+    done.map(drop)
+}
+
+fn note_save_started(worker: &Worker) {
+    let (now, snapshot) = (worker.server().now(), &worker.node().shared.persistence.snapshot);
+    lock(snapshot).saves.handle_started(now.mono_ms(), now.wall_ms / 1000);
 }
 
 /// A callback that runs at the snapshot point of an AOF base, while the data is frozen. It receives
@@ -130,7 +120,7 @@ pub async fn write_base(
     }
     still.end(worker).await;
     let (sink, answer) = file_sink(&mut worker.borrow_mut(), path);
-    stream(worker, cut, vec![SinkKind::File(Some(sink))]).await;
+    stream(worker, cut, vec![Sink::File(Some(sink))]).await;
     let done = answer.await;
     lock(&worker.borrow().node().shared.persistence.snapshot)
         .since_snapshot_point()
@@ -159,16 +149,20 @@ fn snapshot_options_for_file(
 
 /// Starts a BGSAVE. Returns false if another snapshot or a load is in progress.
 pub fn start_save(worker: &mut Worker) -> bool {
-    if is_data_partial(worker) || !try_reserve(worker) {
-        return false;
+    let may_start = !is_data_partial(worker) && try_reserve(worker, Owner::BackgroundSave);
+    if may_start {
+        spawn_save(worker);
     }
+    may_start
+}
+
+fn spawn_save(worker: &mut Worker) {
     let handle = worker.server().handle();
     crate::notice!("Background saving started");
+    note_save_started(worker);
     {
         let keys = worker.shared().workers.iter().map(|worker| worker.keys.load(Relaxed));
         let mut report = lock(&worker.node().shared.persistence.snapshot);
-        report.saving_since_ms = Some(worker.server().now().mono_ms());
-        report.wanted_by = WantedBy::BackgroundSave;
         // This is an estimate until the snapshot point gives the exact count.
         (report.keys_done, report.keys_total) = (0, keys.sum());
     }
@@ -177,24 +171,24 @@ pub fn start_save(worker: &mut Worker) -> bool {
         // through rejected writes.
         if save_locked(&handle, None).await.is_ok() {
             crate::notice!("Background saving terminated with success");
-        } else if lock(&handle.borrow().node().shared.persistence.snapshot).was_preempted() {
+        } else if lock(&handle.borrow().node().shared.persistence.snapshot).schedule.was_preempted()
+        {
             crate::notice!("Background saving was cancelled");
         } else {
             crate::warning!("Background saving error");
             let worker = handle.borrow();
-            lock(&worker.node().shared.persistence.snapshot).last_save_failed = true;
+            lock(&worker.node().shared.persistence.snapshot).saves.handle_background_failure();
             update_save_restriction(&worker);
         }
         release(&handle);
     });
-    true
 }
 
 /// Starts a scheduled BGSAVE, which could not start earlier because of EXEC or a full sync.
 pub fn start_scheduled_save(worker: &mut Worker) {
-    let scheduled = std::mem::take(&mut lock(&worker.node().shared.persistence.snapshot).scheduled);
+    let scheduled = lock(&worker.node().shared.persistence.snapshot).saves.take_scheduled();
     if scheduled && !start_save(worker) {
-        lock(&worker.node().shared.persistence.snapshot).scheduled = true;
+        lock(&worker.node().shared.persistence.snapshot).saves.schedule();
     }
 }
 
@@ -204,13 +198,12 @@ pub fn update_save_restriction(worker: &Worker) {
     let persistence = &worker.node().config.persistence;
     let unsaved = persistence.stop_writes_on_bgsave_error
         && !persistence.save.0.is_empty()
-        && report.last_save_failed;
+        && report.saves.report().has_failed;
     worker.shared().restrictions.set(restriction::UNSAVED, unsaved);
 }
 
 /// Starts a background save if one of the `save` points has been reached.
 pub fn save_if_due(worker: &mut Worker) {
-    const RETRY_S: i64 = 5;
     let points = &worker.node().config.persistence.save.0;
     if points.is_empty() || is_data_partial(worker) {
         return;
@@ -218,20 +211,11 @@ pub fn save_if_due(worker: &mut Worker) {
     let changes: u64 =
         worker.shared().workers.iter().map(|worker| worker.changes.load(Relaxed)).sum();
     let now_s = worker.server().now().wall_ms / 1000;
-    let due = {
-        let mut report = lock(&worker.node().shared.persistence.snapshot);
-        let changes = changes.saturating_sub(report.dirty_saved);
-        let last_s = report.last_save_s.max(worker.shared().server.started_ms / 1000);
-        let rests = report.last_save_failed && now_s - report.last_try_s <= RETRY_S;
-        let due = points
-            .iter()
-            .find(|point| changes >= point.changes as u64 && now_s - last_s > point.seconds)
-            .filter(|_| !rests);
-        report.is_awaited |= report.busy && due.is_some();
-        due.filter(|_| !report.busy).cloned()
-    };
-    if let Some(point) = due {
+    let due = lock(&worker.node().shared.persistence.snapshot).saves.due(points, changes, now_s);
+    if let Some(point) = due
+        && try_reserve(worker, Owner::BackgroundSave)
+    {
         crate::notice!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
-        start_save(worker);
+        spawn_save(worker);
     }
 }

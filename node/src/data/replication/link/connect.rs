@@ -1,4 +1,4 @@
-//! Connects this replica to its primary: reconnecting, the handshake, and acting on its outcome.
+//! Connects this replica to its primary: the socket, the handshake, and acting on its outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,19 +13,18 @@ use ringfort_replication::handshake::{
 };
 use ringfort_replication::identity::Replid;
 use ringfort_replication::interleaved::Receiver;
-use ringfort_server::calls::Answer;
-use ringfort_server::conditions::until;
-use ringfort_server::outgoing::{self, Backoff};
-use ringfort_server::tasks::{call_on, sleep_ms};
+use ringfort_replication::replica::LinkRequest;
+use ringfort_server::outgoing;
+use ringfort_server::tasks::call_on;
 use ringfort_server::{ConnectionId, ConnectionKind, Role};
 
 use crate::data::replication::failover;
+use crate::data::replication::link::follower::{primary_address, update_follower};
 use crate::data::replication::link::incoming::{
-    Framing, abort_sync, begin_sync, incoming, link_resumed, receive_sync, resume_receiving,
+    Framing, begin_sync, incoming, link_resumed, receive_sync, resume_receiving,
 };
 use crate::data::replication::link::{
-    Following, LinkPhase, LinkState, PrimaryLink, become_streaming, close_link, main_link, refused,
-    set_state,
+    LinkPhase, PrimaryLink, become_streaming, close_link, main_link,
 };
 use crate::data::replication::serve::close_replicas;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
@@ -35,12 +34,6 @@ use crate::data::worker::{Connection, Worker, WorkerHandle};
 /// older version, Valkey would abort a snapshot at the first newer type, without telling the
 /// replica why.
 const ANNOUNCED_VERSION: &str = "9.2.0";
-
-/// Creates the backoff between attempts to connect to the primary, from 1 to 30 seconds. It grows
-/// after each attempt that fails because of invalid data from the primary.
-pub fn backoff() -> Backoff {
-    Backoff::new(1000, 30_000)
-}
 
 /// A handshake, with the start of a reply line whose end has not arrived.
 pub(super) struct PendingHandshake {
@@ -69,52 +62,12 @@ impl PendingHandshake {
     }
 }
 
-/// Keeps a link to the primary until `attempt` is superseded. Runs on worker 0. A lost link is
-/// reconnected immediately, before the backlog is overwritten. After a failed attempt, or an error
-/// caused by the primary, it waits first ([`backoff`]).
-pub async fn follow(worker: WorkerHandle, attempt: u64) {
-    loop {
-        // Unless the new link resumes the previous one's sync, that must be installed first.
-        until(&worker, |it| incoming(it).is_none_or(|sync| sync.resume_point().is_some())).await;
-        refused::wait_for_new_replid(&worker, attempt).await;
-        let Some(following) = current(&worker, attempt) else { return };
-        let ended = connect_once(&worker, &following).await;
-        if let Some(ended) = ended {
-            ended.await;
-        }
-        let Some(following) = current(&worker, attempt) else { return };
-        set_state(&worker.borrow().node().shared, LinkState::Connect);
-        if !following.linked || following.at_fault {
-            sleep_ms(&worker, following.backoff.pause_ms()).await;
-        }
-        let mut borrowed = worker.borrow_mut();
-        let following = &mut borrowed.node_mut().replication.following;
-        // The primary may have changed meanwhile.
-        if let Some(following) = following.as_mut().filter(|now| now.attempt == attempt) {
-            following.linked = false;
-            if std::mem::take(&mut following.at_fault) {
-                following.backoff.failed();
-            }
-        }
-    }
-}
-
-pub(super) fn current(worker: &WorkerHandle, attempt: u64) -> Option<Following> {
-    worker
-        .borrow()
-        .node()
-        .replication
-        .following
-        .clone()
-        .filter(|following| following.attempt == attempt)
-}
-
-async fn open_socket(worker: &WorkerHandle, following: &Following) -> Option<Stream> {
+async fn open_socket(worker: &WorkerHandle) -> Option<Stream> {
     let config = worker.borrow().node().config.clone();
     let timeout = Duration::from_secs(config.replication.repl_timeout_seconds.into());
     let source = config.network.bind_source_addr.to_string().parse().ok();
-    let (Following { host, port, .. }, is_tls) = (following, config.tls.tls_replication);
-    let socket = outgoing::open(worker, host, *port, is_tls, source, timeout).await;
+    let ((host, port), is_tls) = (primary_address(&worker.borrow()), config.tls.tls_replication);
+    let socket = outgoing::open(worker, &host, port, is_tls, source, timeout).await;
     let text = ringfort_server::os_error_text;
     socket
         .map_err(|error| crate::warning!("Error condition on socket for SYNC: {}", text(&error)))
@@ -142,13 +95,19 @@ fn handshake_config(worker: &Worker, ask: SyncRequest) -> ReplicaHandshakeConfig
     }
 }
 
-/// Connects to the primary and starts the handshake. Returns a future that completes when the link
-/// ends, or `None` if no link was made.
-async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<Answer> {
-    set_state(&worker.borrow().node().shared, LinkState::Connecting);
-    crate::notice!("Connecting to MASTER {}:{}", following.host, following.port);
+/// Connects to the primary for the follower's `attempt`, and starts the handshake.
+pub(super) async fn connect(worker: WorkerHandle, attempt: u64) {
+    if !worker.borrow().node().shared.replication.follower().is_following() {
+        return;
+    }
+    let (worker, (host, port)) = (&worker, primary_address(&worker.borrow()));
+    crate::notice!("Connecting to MASTER {host}:{port}");
     crate::notice!("MASTER <-> REPLICA sync started");
-    let socket = open_socket(worker, following).await?;
+    let Some(socket) = open_socket(worker).await else {
+        return update_follower(&mut worker.borrow_mut(), |follower, now_ms| {
+            follower.handle_connect_failed(attempt, now_ms);
+        });
+    };
     let control = worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
     let cluster_node_id = match control {
         Some(control) => {
@@ -156,54 +115,60 @@ async fn connect_once(worker: &WorkerHandle, following: &Following) -> Option<An
         }
         None => None,
     };
-    current(worker, following.attempt)?;
-    let mut worker = worker.borrow_mut();
+    let worker = &mut *worker.borrow_mut();
+    if let Some(request) = update_follower(worker, |follower, _| follower.handle_connected(attempt))
+    {
+        let config = ReplicaHandshakeConfig { cluster_node_id, ..main_config(worker, request) };
+        worker.node_mut().replication.link_index = Some(attach(worker, socket, config, false));
+    }
+}
+
+/// Returns the configuration of the main connection's handshake.
+fn main_config(worker: &mut Worker, request: LinkRequest) -> ReplicaHandshakeConfig {
     let shared = Arc::clone(&worker.node().shared);
-    let ask = match incoming(&mut worker) {
-        Some(sync) => SyncRequest::Resume(sync.resume_point()?),
+    let suspended = incoming(worker).filter(|_| request.resumes);
+    let ask = match suspended.and_then(|sync| sync.resume_point()) {
+        Some(point) => SyncRequest::Resume(point),
         None => {
             let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
             crate::notice!("Trying a partial resynchronization (request {replid}:{}).", offset + 1);
             SyncRequest::Continue { replid, offset }
         }
     };
-    set_state(&shared, LinkState::Handshake);
     let config = &worker.node().config;
     let offers = ReplicaCapabilities {
-        interleaved: config.replication.repl_interleaved_sync && !following.needs_whole_snapshot,
+        interleaved: config.replication.repl_interleaved_sync && request.accepts_omissions,
         rdb_channel_repl: config.replication.repl_rdb_channel,
         dual_channel: config.valkey.dual_channel_replication,
         ..ReplicaCapabilities::default()
     };
-    let (failover, rest) = (following.failover, handshake_config(&worker, ask));
-    let config = ReplicaHandshakeConfig { cluster_node_id, offers, failover, ..rest };
-    let (ended, answer) = worker.server_mut().calls_mut().expect();
-    let index = attach(&mut worker, socket, config, Some(ended));
-    worker.node_mut().replication.link_index = Some(index);
-    Some(answer)
+    ReplicaHandshakeConfig {
+        offers,
+        failover: request.asks_takeover,
+        ..handshake_config(worker, ask)
+    }
 }
 
 /// Opens the connection for the snapshot, on behalf of the main connection `main` with this
 /// `generation`.
 async fn open_channel(worker: WorkerHandle, main: ConnectionId, generation: u32, ask: SyncRequest) {
-    let Some(following) = worker.borrow().node().replication.following.clone() else { return };
-    let socket = open_socket(&worker, &following).await;
+    let socket = open_socket(&worker).await;
     let mut worker = worker.borrow_mut();
     if worker.server_mut().connection_of(main, generation).is_none() {
         return;
     }
     let Some(socket) = socket else { return close_link(&mut worker) };
     let config = handshake_config(&worker, ask);
-    let index = attach(&mut worker, socket, config, None);
+    let index = attach(&mut worker, socket, config, true);
     worker.node_mut().replication.channel_index = Some(index);
 }
 
-/// Starts a handshake on `socket`. Only the main connection has a wait that its end completes.
+/// Starts a handshake on `socket`. `is_channel` if it is the second connection.
 fn attach(
     worker: &mut Worker,
     socket: Stream,
     config: ReplicaHandshakeConfig,
-    ended: Option<u64>,
+    is_channel: bool,
 ) -> ConnectionId {
     let mut session = Session::own();
     session.caller.is_primary = true;
@@ -212,12 +177,12 @@ fn attach(
     let pending = PendingHandshake {
         handshake,
         partial: Vec::new(),
-        has_two_channels: ended.is_none(),
+        has_two_channels: is_channel,
         joined: None,
     };
     let (phase, now_ms) =
         (LinkPhase::Handshake(Box::new(pending)), worker.server().now().mono_ms());
-    let link = PrimaryLink { output, ..PrimaryLink::new(phase, ended.unwrap_or(0), now_ms) };
+    let link = PrimaryLink { output, ..PrimaryLink::new(phase, now_ms) };
     let server = worker.server_mut();
     let (index, connection) = server.attach_own(socket, session, ConnectionKind::Link(link.into()));
     server.insert_connection(index, connection);
@@ -242,11 +207,7 @@ pub(super) fn advance_handshake(
     let used = pending.receive(data).map_err(|error| note_failure(worker, &error)).ok()?;
     link.output.extend(pending.handshake.poll_send().unwrap_or_default());
     let Some(outcome) = pending.handshake.poll_outcome() else { return Some(used) };
-    if let Some(following) = &mut worker.node_mut().replication.following
-        && std::mem::take(&mut following.failover)
-    {
-        failover::answered(worker, true);
-    }
+    update_follower(worker, |follower, _| follower.handle_accepted());
     let bulk = || Framing::Bulk(BulkReader::new());
     link.phase = match outcome {
         // A small snapshot may have been installed already.
@@ -277,15 +238,13 @@ pub(super) fn advance_handshake(
         HandshakeOutcome::Resumed(point) => {
             // A sync that was installed meanwhile continues with a partial resynchronization.
             if link_resumed(worker, point).is_none() {
-                reconnect_at_once(worker);
+                update_follower(worker, |follower, _| follower.reconnect_at_once());
                 return None;
             }
             LinkPhase::Interleaved
         }
         HandshakeOutcome::ResumeRefused => {
-            // Back off, or a primary that cancels every transfer would never stop taking snapshots.
-            worker.node_mut().replication.following.iter_mut().for_each(|it| it.at_fault = true);
-            abort_sync(worker, "the primary cannot resume the transfer");
+            update_follower(worker, |follower, _| follower.handle_resume_refused());
             return None;
         }
         HandshakeOutcome::SecondChannel(ask) if !pending.has_two_channels => {
@@ -328,12 +287,7 @@ fn note_failure(worker: &mut Worker, error: &HandshakeError) {
         failover::answered(worker, false);
     }
     crate::warning!("{error}");
-    worker.node().shared.replication.link().last_fault = error.to_string();
-}
-
-/// Skips the backoff after this link, because the primary holds data for this node meanwhile.
-pub(super) fn reconnect_at_once(worker: &mut Worker) {
-    worker.node_mut().replication.following.iter_mut().for_each(|it| it.linked = true);
+    update_follower(worker, |follower, _| follower.handle_handshake_error(error.to_string()));
 }
 
 /// Has the main connection of a dual-channel sync ask for the log from the snapshot point.
@@ -361,6 +315,7 @@ fn continue_history(worker: &mut Worker, replid: Option<Replid>) {
         && shared.history.identity().adopt(replid, end)
     {
         crate::notice!("Master replication ID changed to {replid}");
+        shared.replication.note_new_history();
         worker.post_all(close_replicas);
     }
     crate::notice!("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.");

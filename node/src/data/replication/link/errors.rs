@@ -10,7 +10,8 @@
 //! The offset never includes a command that broke the link, so the write is never acknowledged.
 //! Commands of a transaction that have options are validated when they are queued. If a
 //! transaction, or a batch on several workers, still fails halfway, the data matches no offset, and
-//! the replica discards its replication ID so that the next link makes a full sync.
+//! the replica discards its replication ID so that the next link makes a full sync. After such a
+//! batch, it also refuses reads and promotion until then.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -52,6 +53,10 @@ pub(super) struct FatalError {
 pub(super) fn note_failed_plan(worker: &mut Worker, error: FatalError, commands: u64) {
     let reason = format!("{}. It is one of the next {commands} writes", error.reason);
     let error = FatalError { reason, is_in_plan: true, ..error };
+    // The plan's stripes are still locked, so no client has seen its writes.
+    if !error.is_file {
+        worker.node().shared.history.set_inconsistent(true);
+    }
     worker.node_mut().replication.errors.pending = Some(error);
 }
 
@@ -160,7 +165,7 @@ pub(super) fn break_link_after_error(worker: &mut Worker, connection: &mut Conne
     let error =
         worker.node_mut().replication.errors.pending.take_if(|it| it.is_file == link.is_file());
     let Some(FatalError { reason, is_file, is_in_plan }) = error else { return false };
-    link.whole_bytes = link.whole_bytes_before_last;
+    link.cursor.handle_failure();
     let is_half_applied = !is_file && (is_in_plan || connection.last_command() == "exec");
     break_link(worker, connection.index(), connection, &reason);
     if is_half_applied {

@@ -20,6 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_replication::bulk::{BulkReader, PayloadProgress};
 use ringfort_replication::identity::Replid;
 use ringfort_replication::interleaved::{Part, Progress, Receiver, ResumePoint};
+use ringfort_server::lock;
 use ringfort_server::tasks::{Reply, ReplyTo};
 
 use crate::config::DisklessLoad;
@@ -29,7 +30,7 @@ use crate::data::persistence::{Loading, PersistenceError};
 use crate::data::replication::link::buffer::{BufferLimits, StreamBuffer};
 use crate::data::replication::link::install::{SyncPoint, finish_sync};
 use crate::data::replication::link::{
-    LinkPhase, LinkState, PrimaryLink, close_channel, close_link, send_cancel, set_state,
+    LinkPhase, PrimaryLink, close_channel, close_link, send_cancel, update_follower,
 };
 use crate::data::worker::Worker;
 use crate::startup::temporary_files;
@@ -54,9 +55,6 @@ pub struct IncomingSync {
     snapshot_bytes: u64,
     /// `None` if the log follows the RDB on the link.
     buffer: Option<StreamBuffer>,
-    /// Since when an interleaved sync has had no connection, in monotonic milliseconds.
-    suspended_since_ms: Option<u64>,
-    is_resumable: bool,
     /// Commands from the buffer have started, and are not yet in this node's log.
     is_replaying: bool,
 }
@@ -89,7 +87,6 @@ pub struct SyncReport {
     pub read_bytes: u64,
     pub progress: Progress,
     pub buffered_bytes: u64,
-    pub is_suspended: bool,
 }
 
 impl Receive {
@@ -198,6 +195,7 @@ impl IncomingSync {
 
     fn install(&mut self, worker: &mut Worker, consistent_at: u64) {
         let Some(receive) = self.receive.take() else { return };
+        update_follower(worker, |follower, _| follower.handle_rdb_received());
         let point = SyncPoint { replid: self.replid, offset: self.offset, consistent_at };
         let task = finish_sync(worker.server().handle(), receive, point, self.buffer.clone());
         worker.server_mut().spawn(task);
@@ -216,7 +214,6 @@ impl IncomingSync {
             read_bytes: self.snapshot_bytes,
             progress: if self.receive.is_some() { progress } else { Progress::COMPLETE },
             buffered_bytes: self.buffer.as_ref().map_or(0, StreamBuffer::len),
-            is_suspended: self.suspended_since_ms.is_some(),
         }
     }
 
@@ -232,10 +229,10 @@ impl IncomingSync {
         self.is_replaying
     }
 
-    /// Returns where the next link should resume this sync, if it can.
+    /// Returns where the next link would resume this sync, if it is interleaved.
     pub(super) fn resume_point(&self) -> Option<ResumePoint> {
         let Framing::Interleaved(receiver) = &self.framing else { return None };
-        self.is_resumable.then(|| receiver.resume_point())
+        Some(receiver.resume_point())
     }
 
     /// Returns the position to confirm to the primary: always if `is_due`, otherwise once enough
@@ -257,7 +254,7 @@ pub(super) fn incoming(worker: &mut Worker) -> Option<&mut IncomingSync> {
 fn publish_report(worker: &Worker) {
     let report = worker.node().replication.incoming.as_ref().map(|sync| sync.report());
     worker.node().shared.replication.is_syncing.store(report.is_some(), Relaxed);
-    worker.node().shared.replication.link().sync = report;
+    *lock(&worker.node().shared.replication.incoming) = report;
 }
 
 fn set_loading(worker: &Worker, mode: u8) {
@@ -279,10 +276,9 @@ pub(super) fn begin_sync(
     let Some(load_guard) = try_begin_load(worker) else {
         let fault = "another load is in progress";
         crate::warning!("Cannot accept the MASTER synchronization DB: {fault}");
-        shared.replication.link().last_fault = fault.to_owned();
+        update_follower(worker, |follower, _| follower.handle_handshake_error(fault.to_owned()));
         return None;
     };
-    set_state(&shared, LinkState::Sync);
     let is_empty = worker.shared().workers.iter().all(|worker| worker.keys.load(Relaxed) == 0)
         && worker.keyspace().is_empty();
     let loading_mode = match (worker.node().config.replication.repl_diskless_load, is_empty) {
@@ -300,9 +296,11 @@ pub(super) fn begin_sync(
     let loader = is_parsed.then(|| Loader::new(worker, &load_guard, false, false));
     let receive =
         Receive { load_guard, loader, file: (!is_diskless).then(|| new_file(worker, load)) };
-    if matches!(framing, Framing::Interleaved(_)) {
+    let is_interleaved = matches!(framing, Framing::Interleaved(_));
+    if is_interleaved {
         receive.log_start(None);
     }
+    update_follower(worker, |follower, _| follower.handle_sync_began(is_interleaved, is_parsed));
     let buffer = buffers_log.then(|| new_buffer(worker));
     worker.node_mut().replication.incoming = Some(Box::new(IncomingSync {
         load,
@@ -313,8 +311,6 @@ pub(super) fn begin_sync(
         loading_mode,
         snapshot_bytes: 0,
         buffer,
-        suspended_since_ms: None,
-        is_resumable: true,
         is_replaying: false,
     }));
     publish_report(worker);
@@ -397,67 +393,30 @@ pub(super) fn set_replaying(worker: &mut Worker, is_replaying: bool) {
     publish_report(worker);
 }
 
-/// Handles the loss of the main connection. An interleaved sync waits for the next one, and a sync
-/// that is being installed continues. Any other fails.
-pub(super) fn link_lost(worker: &mut Worker) {
-    let now_ms = worker.server().now().mono_ms();
-    let Some(sync) = incoming(worker) else { return };
-    if sync.resume_point().is_none() {
-        // A parser may be waiting for bytes that a corrupt length has announced.
-        let may_be_corrupt = sync.loader().is_some();
-        let following = worker.node_mut().replication.following.iter_mut();
-        following.for_each(|following| following.at_fault |= may_be_corrupt);
-        return abort_sync(worker, "the link to the primary was lost during the snapshot transfer");
+/// Leaves or reenters the loading state, for a sync whose RDB is incomplete.
+pub(super) fn set_load_suspended(worker: &mut Worker, is_suspended: bool) {
+    if let Some(mode) = incoming(worker).map(|sync| sync.loading_mode) {
+        set_loading(worker, if is_suspended { Loading::NO } else { mode });
     }
-    sync.suspended_since_ms.get_or_insert(now_ms);
-    if !sync.is_installing() {
-        // The old data is intact, and a loading node would refuse REPLICAOF.
-        set_loading(worker, Loading::NO);
-    }
-    publish_report(worker);
 }
 
 /// Continues a suspended sync on a new link. Returns `None` if it has ended meanwhile.
 pub(super) fn link_resumed(worker: &mut Worker, point: ResumePoint) -> Option<()> {
-    let sync = incoming(worker).filter(|sync| sync.resume_point() == Some(point))?;
-    sync.suspended_since_ms = None;
-    if let (false, mode) = (sync.is_installing(), sync.loading_mode) {
-        set_loading(worker, mode);
-    }
+    incoming(worker).filter(|sync| sync.resume_point() == Some(point))?;
+    update_follower(worker, |follower, _| follower.handle_sync_resumed()).then_some(())?;
     crate::notice!("MASTER <-> REPLICA sync: Resuming at byte {}", point.position);
-    set_state(&worker.node().shared, LinkState::Sync);
     worker.node().shared.replication.counters.sync_resumed.fetch_add(1, Relaxed);
-    publish_report(worker);
     Some(())
 }
 
-/// Gives up a sync whose RDB is incomplete, through no fault of the primary's data. A sync that is
-/// being installed continues, but is no longer resumed.
-pub(super) fn abort_sync(worker: &mut Worker, reason: &str) {
-    let Some(sync) = incoming(worker) else { return };
-    sync.is_resumable = false;
-    if !sync.is_installing() {
-        discard_sync(worker, reason);
-    }
-}
-
-/// Gives up the sync because this node no longer follows its primary. Tells the primary, which
-/// would otherwise wait for this node to resume.
-pub fn cancel_sync(worker: &mut Worker) {
-    send_cancel(worker);
-    abort_sync(worker, "the node no longer follows this primary");
-}
-
-/// Fails the sync from the primary with ID `replid`. If the primary's data can never be loaded
-/// here, the sync is not retried, because each attempt costs the primary a snapshot.
+/// Fails the sync from the primary with ID `replid`.
 pub(super) fn refuse_sync(worker: &mut Worker, replid: Replid, fault: &PersistenceError) {
     send_cancel(worker);
-    discard_sync(worker, &fault.to_string());
-    if let Some(following) = &mut worker.node_mut().replication.following {
-        following.at_fault = true;
-    }
+    let (reason, refused) = (fault.to_string(), fault.is_permanent().then_some(replid));
+    update_follower(worker, |follower, now_ms| {
+        follower.handle_sync_failed(&reason, refused, now_ms)
+    });
     if fault.is_permanent() {
-        worker.node().shared.replication.link().refused = Some(replid);
         crate::warning!(
             "This node cannot load the data of its MASTER. It will retry when the MASTER's \
              replication ID changes, or after a REPLICAOF command"
@@ -465,10 +424,9 @@ pub(super) fn refuse_sync(worker: &mut Worker, replid: Replid, fault: &Persisten
     }
 }
 
-fn discard_sync(worker: &mut Worker, reason: &str) {
+pub(super) fn discard_sync(worker: &mut Worker, reason: &str) {
     let Some(load) = incoming(worker).map(|sync| sync.load) else { return };
     crate::warning!("Failed trying to load the MASTER synchronization DB: {reason}");
-    worker.node().shared.replication.link().last_fault = reason.to_owned();
     set_loading(worker, Loading::NO);
     drop_load(worker, load);
     end_incoming(worker);
@@ -478,15 +436,6 @@ pub(super) fn end_incoming(worker: &mut Worker) {
     worker.node_mut().replication.incoming = None;
     publish_report(worker);
     close_channel(worker);
-}
-
-/// Gives up a sync that has been suspended for longer than `timeout_ms`.
-pub(super) fn watch_suspended(worker: &mut Worker, timeout_ms: u64) {
-    let now_ms = worker.server().now().mono_ms();
-    let since_ms = incoming(worker).and_then(|sync| sync.suspended_since_ms);
-    if since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) > timeout_ms) {
-        abort_sync(worker, "the link to the primary was not restored within repl-timeout");
-    }
 }
 
 /// Records that another worker has inserted a batch of parsed keys of size `bytes` for load

@@ -28,7 +28,7 @@ use crate::data::replication::link::incoming::{
     Receive, ReceivedFile, end_incoming, refuse_sync, resume_receiving, set_replaying,
 };
 use crate::data::replication::link::{
-    LinkPhase, Replay, become_streaming, close_link, note_broken_stream,
+    LinkPhase, Replay, become_streaming, close_link, log_broken_stream, update_follower,
 };
 use crate::data::replication::serve::close_replicas;
 use crate::data::worker::{Worker, WorkerHandle};
@@ -96,10 +96,14 @@ pub(super) async fn finish_sync(
     };
     let mut worker = worker.borrow_mut();
     end_incoming(&mut worker);
+    let unapplied = unapplied.map_err(|fault| fault.to_string());
+    update_follower(&mut worker, |follower, now_ms| {
+        follower.handle_sync_installed(unapplied.as_ref().err().map(String::as_str), now_ms);
+    });
     match unapplied {
         Ok(unapplied) => hand_over_to_link(&mut worker, &unapplied),
         Err(fault) => {
-            note_broken_stream(&mut worker, &fault.to_string());
+            log_broken_stream(&worker, &fault);
             close_link(&mut worker);
         }
     }
@@ -117,9 +121,6 @@ fn end_loading(worker: &mut Worker) {
 /// to resume, the next one continues from the data's offset.
 fn hand_over_to_link(worker: &mut Worker, unapplied: &[u8]) {
     crate::notice!("MASTER <-> REPLICA sync: Finished with success");
-    if let Some(following) = &mut worker.node_mut().replication.following {
-        following.backoff.succeeded();
-    }
     let Some(index) = worker.node().replication.link_index else { return };
     let Some(mut connection) = worker.server_mut().take_connection(index) else { return };
     let link = connection.kind().link();
@@ -176,7 +177,7 @@ async fn install(
         // An enabled AOF is rewritten anyway.
         let borrowed = worker.borrow();
         if result.is_ok() && is_on_disk && !borrowed.node().config.persistence.appendonly {
-            lock(&borrowed.node().shared.persistence.snapshot).scheduled = true;
+            lock(&borrowed.node().shared.persistence.snapshot).saves.schedule();
         }
     }
     match path {
@@ -283,6 +284,7 @@ async fn take_over(
         shared.history.log.start(point.offset);
         shared.history.is_whole.store(!point.is_partial(), Relaxed);
         shared.history.has_evicted.store(false, Relaxed);
+        shared.history.set_inconsistent(false);
         worker.node_mut().stream_database = position.database.unwrap_or(0) as usize;
         worker.post_all(close_replicas);
     })
@@ -303,9 +305,7 @@ async fn make_consistent(
         };
         if result.is_err() {
             shared.history.identity().replace(crate::random::replid());
-            if let Some(following) = &mut worker.borrow_mut().node_mut().replication.following {
-                following.needs_whole_snapshot = true;
-            }
+            update_follower(&mut worker.borrow_mut(), |follower, _| follower.refuse_omissions());
             load::empty_data(worker).await;
             return result;
         }
@@ -361,8 +361,9 @@ impl CatchUp {
     async fn finish(mut self, worker: &WorkerHandle) -> Result<Vec<u8>, PersistenceError> {
         while !self.is_done() {
             until(worker, |worker| {
-                let replication = &worker.node().replication;
-                replication.link_holds == 0 || replication.following.is_none()
+                let node = worker.node();
+                node.replication.link_holds == 0
+                    || !node.shared.replication.follower().is_following()
             })
             .await;
             if worker.borrow().node().replication.link_holds > 0 {

@@ -22,137 +22,44 @@
 mod buffer;
 mod connect;
 pub mod errors;
+mod follower;
 pub mod incoming;
 mod install;
 pub mod parallel;
-pub mod refused;
 pub mod replay;
 pub mod stream;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::propagation::commands::write_command;
-use ringfort_replication::identity::Replid;
+use ringfort_replication::replica::StreamCursor;
 use ringfort_server::conditions::until_on;
-use ringfort_server::outgoing::Backoff;
 use ringfort_server::tasks::on_worker;
 use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait};
 
 use crate::data::persistence::append_only::replies::await_sync;
 use crate::data::replication::publish::log_grew;
-use crate::data::replication::role::update_stale;
 use crate::data::shared::Shared;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
-use connect::{PendingHandshake, advance_handshake, current, reconnect_at_once};
+use connect::{PendingHandshake, advance_handshake};
 use errors::break_link_after_error;
-use incoming::{SyncReport, abort_sync, incoming, receive_sync};
+use follower::tick_follower;
+use incoming::{incoming, receive_sync};
 use replay::ReplayState;
 
-pub use connect::{backoff, follow};
 pub use errors::StreamErrors;
-pub use incoming::{IncomingSync, cancel_sync};
+pub use follower::update_follower;
+pub use incoming::{IncomingSync, SyncReport};
 pub use replay::Replay;
 pub use stream::validate_stored;
 
 /// Tells a Ringfort primary not to wait for this node to resume its sync.
 const CANCEL: [&str; 3] = ["REPLCONF", "ringfort-cancel", "1"];
 
-/// The primary that this node replicates from. Kept on worker 0.
-#[derive(Clone, Debug)]
-pub struct Following {
-    pub host: String,
-    pub port: u16,
-    /// Incremented at each change of primary. Tasks that belong to an earlier value stop.
-    pub attempt: u64,
-    /// Whether the first PSYNC carries FAILOVER: this node was the primary and asks the target to
-    /// take over.
-    pub failover: bool,
-    /// The delay before the next attempt to connect to the primary. It is skipped if the last link
-    /// came up and the primary was not at fault.
-    pub backoff: Backoff,
-    pub linked: bool,
-    /// Whether the last replication link ended because the primary sent something that could not be
-    /// applied.
-    pub at_fault: bool,
-    /// A snapshot that omitted keys could not be made consistent. The next ones must be complete.
-    pub needs_whole_snapshot: bool,
-}
-
-/// The state of the link to the primary, as reported by INFO and ROLE.
-#[derive(Clone, Debug, Default)]
-pub struct LinkReport {
-    pub host: String,
-    pub port: u16,
-    pub state: LinkState,
-    /// When the link to the primary went down, in monotonic milliseconds.
-    pub down_since_ms: u64,
-    /// The full sync in progress, which may outlast a link.
-    pub sync: Option<SyncReport>,
-    /// The last error that the primary caused on the replication link, or an empty string.
-    pub last_fault: String,
-    /// The replication ID of a primary whose data this node cannot load; see [`refused`].
-    pub refused: Option<Replid>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum LinkState {
-    #[default]
-    Connect,
-    Connecting,
-    Handshake,
-    Sync,
-    Connected,
-}
-
-impl LinkState {
-    /// Returns the name of the replication link's state in the reply to ROLE.
-    pub fn word(self) -> &'static str {
-        match self {
-            LinkState::Connect => "connect",
-            LinkState::Connecting => "connecting",
-            LinkState::Handshake => "handshake",
-            LinkState::Sync => "sync",
-            LinkState::Connected => "connected",
-        }
-    }
-}
-
-impl LinkReport {
-    /// Resets the replication status that INFO reports for a new primary, with the link still down.
-    pub fn begin(&mut self, host: String, port: u16) {
-        self.host = host;
-        self.port = port;
-        self.refused = None;
-        self.down_since_ms = ringfort_net::clock::monotonic_us() / 1000;
-    }
-
-    pub fn is_up(&self) -> bool {
-        self.state == LinkState::Connected
-    }
-}
-
 /// The replication state of a connection to the primary.
 pub struct PrimaryLink {
     phase: LinkPhase,
-    /// The ID of the one-shot wait to complete when the connection to the primary has closed.
-    ended: u64,
-    /// The bytes of commands from the primary that have started but are not in this replica's
-    /// replication log yet.
-    unapplied: Vec<u8>,
-    /// The number of bytes of the primary's stream whose commands have started to run.
-    begun_bytes: u64,
-    /// The number of bytes of the primary's stream whose commands have started, up to the last
-    /// command boundary outside a transaction.
-    whole_bytes: u64,
-    /// The position in the primary's stream (`whole_bytes`) before the last command, to return to
-    /// if that command fails.
-    whole_bytes_before_last: u64,
-    logged_bytes: u64,
-    /// The primary's input that is being run contained a REPLCONF GETACK. `ack_asked_at` is the
-    /// stream position that must be applied before it is answered.
-    ack_asked: bool,
-    ack_asked_at: Option<u64>,
+    cursor: StreamCursor,
     /// Whether a command of the primary's stream has been skipped because it changes no data. Only
     /// the first such command is written to the server log.
     has_skipped: bool,
@@ -190,17 +97,10 @@ enum LinkPhase {
 }
 
 impl PrimaryLink {
-    fn new(phase: LinkPhase, ended: u64, now_ms: u64) -> PrimaryLink {
+    fn new(phase: LinkPhase, now_ms: u64) -> PrimaryLink {
         PrimaryLink {
             phase,
-            ended,
-            unapplied: Vec::new(),
-            begun_bytes: 0,
-            whole_bytes: 0,
-            whole_bytes_before_last: 0,
-            logged_bytes: 0,
-            ack_asked: false,
-            ack_asked_at: None,
+            cursor: StreamCursor::default(),
             has_skipped: false,
             held: false,
             closing: false,
@@ -260,17 +160,6 @@ pub async fn hold(worker: &WorkerHandle) {
     until_on(worker, 0, link_is_drained).await;
 }
 
-fn set_state(shared: &Shared, state: LinkState) {
-    let mut link = shared.replication.link();
-    let was_up = link.is_up();
-    link.state = state;
-    if was_up && state != LinkState::Connected {
-        link.down_since_ms = ringfort_net::clock::monotonic_us() / 1000;
-    }
-    drop(link);
-    update_stale(shared, state == LinkState::Connected);
-}
-
 pub fn note_link_input(worker: &mut Worker, connection: &mut Connection, bytes: usize) {
     if connection.kind().link().is_some_and(PrimaryLink::is_replay) {
         return;
@@ -322,7 +211,9 @@ fn receive_snapshot(worker: &mut Worker, link: &mut PrimaryLink, data: &[u8]) ->
     let used = receive_sync(worker, false, data);
     match (&link.phase, used) {
         (LinkPhase::Interleaved, None) => link.send(&CANCEL),
-        (LinkPhase::Interleaved, Some(_)) => reconnect_at_once(worker),
+        (LinkPhase::Interleaved, Some(_)) => {
+            update_follower(worker, |it, _| it.reconnect_at_once())
+        }
         _ => {}
     }
     let sync = incoming(worker)?;
@@ -348,14 +239,10 @@ fn become_streaming(worker: &mut Worker, index: ConnectionId, connection: &mut C
     let Some(link) = connection.kind_mut().link_mut() else { return };
     link.phase = LinkPhase::Stream;
     worker.node().shared.replication.in_step_ms.store(now_ms, Relaxed);
-    (link.begun_bytes, link.whole_bytes, link.logged_bytes) = (0, 0, 0);
-    link.ack_asked_at = Some(0);
+    link.cursor = StreamCursor::acknowledging();
     link.last_io_ms = now_ms;
     connection.parser_mut().restart();
-    if let Some(following) = &mut worker.node_mut().replication.following {
-        following.linked = true;
-    }
-    set_state(&worker.node().shared, LinkState::Connected);
+    update_follower(worker, |follower, _| follower.handle_streaming());
     match stream_database(worker) {
         Ok(database) => connection.session_mut().database = database,
         Err(fault) => break_link(worker, index, connection, &fault),
@@ -368,10 +255,8 @@ fn become_streaming(worker: &mut Worker, index: ConnectionId, connection: &mut C
 /// unless a transaction is open. The command ends `end` bytes into the current input.
 pub fn note_ran(connection: &mut Connection, end: usize) {
     let in_transaction = connection.session().in_transaction();
-    let Some(link) = connection.kind_mut().link_mut() else { return };
-    link.whole_bytes_before_last = link.whole_bytes;
-    if !in_transaction {
-        link.whole_bytes = link.begun_bytes + end as u64;
+    if let Some(link) = connection.kind_mut().link_mut() {
+        link.cursor.handle_command(end, in_transaction);
     }
 }
 
@@ -379,14 +264,13 @@ pub fn note_ran(connection: &mut Connection, end: usize) {
 /// replication log.
 pub fn note_begun(connection: &mut Connection, bytes: &[u8]) {
     let Some(link) = connection.kind_mut().link_mut() else { return };
-    if link.is_file() {
-        return link.note_run(bytes.len());
+    // In a simulation, applying takes so long that a burst makes the link lag.
+    #[cfg(test)]
+    ringfort_net::simulation::advance_us(bytes.len() as u64 / 8);
+    match link.is_file() {
+        true => link.cursor.handle_started_unlogged(bytes.len()),
+        false => link.cursor.handle_started(bytes),
     }
-    link.unapplied.extend_from_slice(bytes);
-    if std::mem::take(&mut link.ack_asked) && !link.is_replay() {
-        link.ack_asked_at = Some(link.whole_bytes);
-    }
-    link.begun_bytes += bytes.len() as u64;
 }
 
 /// Appends the applied commands from the primary to this replica's replication log and answers
@@ -400,23 +284,15 @@ pub fn settle_link(worker: &mut Worker, connection: &mut Connection) -> bool {
     }
     let database = connection.session().database;
     let Some(link) = connection.kind_mut().link_mut() else { return true };
-    let is_logged = is_settled && !link.is_file();
-    let applied = if is_logged { link.whole_bytes } else { link.logged_bytes };
-    if applied > link.logged_bytes {
-        let bytes = (applied - link.logged_bytes) as usize;
-        worker.node().shared.history.log.append_raw(&link.unapplied[..bytes]);
-        link.unapplied.drain(..bytes);
-        link.logged_bytes = applied;
+    let log = &worker.node().shared.history.log;
+    if is_settled && !link.is_file() && link.cursor.log_applied(|bytes| _ = log.append_raw(bytes)) {
         worker.node_mut().stream_database = database;
-        if let Some(following) = &mut worker.node_mut().replication.following
-            && !link.is_replay()
-        {
-            following.backoff.succeeded();
+        if !link.is_replay() {
+            update_follower(worker, |follower, _| follower.handle_applied());
         }
         log_grew(worker);
     }
-    if link.ack_asked_at.is_some_and(|at| applied >= at) {
-        link.ack_asked_at = None;
+    if link.cursor.poll_ack() {
         link.sent_ms = worker.server().now().mono_ms();
         push_ack(&mut link.output, &worker.node().shared);
         // The primary may be asking on behalf of WAITAOF.
@@ -428,8 +304,8 @@ pub fn settle_link(worker: &mut Worker, connection: &mut Connection) -> bool {
 /// Records a REPLCONF GETACK from the primary. It is answered once the preceding commands have
 /// been applied.
 pub fn acknowledge(connection: &mut Connection) {
-    if let Some(link) = connection.kind_mut().link_mut() {
-        link.ack_asked = true;
+    if let Some(link) = connection.kind_mut().link_mut().filter(|link| !link.is_replay()) {
+        link.cursor.handle_getack();
     }
 }
 
@@ -456,7 +332,8 @@ pub fn break_link(
     if connection.kind_mut().link_mut().is_some_and(|link| link.refuse_replay(reason)) {
         return;
     }
-    note_broken_stream(worker, reason);
+    log_broken_stream(worker, reason);
+    update_follower(worker, |follower, now_ms| follower.handle_fault(reason, now_ms));
     if let Some(link) = connection.kind_mut().link_mut() {
         link.held = true;
     }
@@ -464,16 +341,11 @@ pub fn break_link(
     worker.server_mut().mark_dirty(index, connection);
 }
 
-fn note_broken_stream(worker: &mut Worker, reason: &str) {
+fn log_broken_stream(worker: &Worker, reason: &str) {
     crate::warning!(
         "== CRITICAL == This replica cannot follow its master's replication stream: {reason}"
     );
-    let shared = Arc::clone(&worker.node().shared);
-    shared.replication.counters.unknown_commands.fetch_add(1, Relaxed);
-    shared.replication.link().last_fault = reason.to_owned();
-    if let Some(following) = &mut worker.node_mut().replication.following {
-        following.at_fault = true;
-    }
+    worker.node().shared.replication.counters.unknown_commands.fetch_add(1, Relaxed);
 }
 
 /// Returns whether a connection can be removed now. If it is the link to the primary and one of
@@ -497,8 +369,8 @@ pub fn may_close_link(
     false
 }
 
-/// Cleans up after the connection to the primary has closed: logs the applied commands, suspends or
-/// fails an unfinished full sync, marks the link as down and wakes the task that reconnects.
+/// Cleans up after the connection to the primary has closed: logs the applied commands, and tells
+/// the follower.
 pub fn forget_link(worker: &mut Worker, connection: &mut Connection) {
     settle_link(worker, connection);
     let Some(link) = connection.kind_mut().take_link() else { return };
@@ -510,18 +382,16 @@ pub fn forget_link(worker: &mut Worker, connection: &mut Connection) {
         return forget_channel(worker, connection.index());
     }
     worker.node_mut().replication.link_index = None;
-    incoming::link_lost(worker);
+    update_follower(worker, |follower, now_ms| follower.handle_link_closed(now_ms));
     close_channel(worker);
     crate::warning!("Connection with master lost.");
-    set_state(&worker.node().shared, LinkState::Connect);
-    worker.server_mut().calls_mut().finish(link.ended, ());
 }
 
 /// Handles the end of the second connection. That is expected once the RDB has arrived.
 fn forget_channel(worker: &mut Worker, index: ConnectionId) {
     let was_current = worker.node_mut().replication.channel_index.take_if(|it| *it == index);
     if was_current.is_some() && !incoming(worker).is_some_and(|sync| sync.is_installing()) {
-        abort_sync(worker, "the connection for the snapshot was lost");
+        update_follower(worker, |it, _| it.abort_sync("the connection for the snapshot was lost"));
         close_link(worker);
     }
 }
@@ -540,6 +410,14 @@ fn close_channel(worker: &mut Worker) {
 fn main_link(worker: &mut Worker) -> Option<&mut PrimaryLink> {
     let index = worker.node().replication.link_index?;
     worker.server_mut().connection(index)?.kind_mut().link_mut()
+}
+
+/// Stops following the primary, and starts closing the link.
+pub fn stop(worker: &mut Worker) {
+    // The primary would otherwise wait for this node to resume its sync.
+    send_cancel(worker);
+    update_follower(worker, |follower, _| follower.stop());
+    close_link(worker);
 }
 
 /// Has an interleaved link tell the primary that its sync is cancelled, before it closes.
@@ -579,9 +457,8 @@ fn link_is_drained(worker: &mut Worker) -> bool {
     drained
 }
 
-/// Starts closing the link to the primary, if there is one. It has ended once
-/// [`has_link`] returns false.
-pub fn close_link(worker: &mut Worker) {
+/// Starts closing the link to the primary, if there is one.
+fn close_link(worker: &mut Worker) {
     let Some(index) = worker.node().replication.link_index else { return };
     let Some(connection) = worker.server_mut().connection(index) else { return };
     if connection.kind().link().is_some_and(|link| link.has_farewell) {
@@ -592,7 +469,7 @@ pub fn close_link(worker: &mut Worker) {
     }
 }
 
-pub fn has_link(worker: &Worker) -> bool {
+fn has_link(worker: &Worker) -> bool {
     worker.node().replication.link_index.is_some()
 }
 
@@ -600,7 +477,7 @@ pub fn has_link(worker: &Worker) -> bool {
 /// timed out.
 pub fn watch_link(worker: &mut Worker) {
     let timeout_ms = u64::from(worker.node().config.replication.repl_timeout_seconds) * 1000;
-    incoming::watch_suspended(worker, timeout_ms);
+    tick_follower(worker);
     let replication = &worker.node().replication;
     for index in [replication.channel_index, replication.link_index].into_iter().flatten() {
         let Some(mut connection) = worker.server_mut().take_connection(index) else { continue };
@@ -617,12 +494,10 @@ pub fn watch_link(worker: &mut Worker) {
 /// Returns false if the connection has timed out.
 fn watch_connection(worker: &mut Worker, connection: &mut Connection, timeout_ms: u64) -> bool {
     const ACK_MS: u64 = 1000;
-    const UNAPPLIED_BYTES_KEPT: usize = 64 << 10;
     let (now_ms, is_paused) = (worker.server().now().mono_ms(), connection.is_receiving_paused());
     let is_main = worker.node().replication.link_index == Some(connection.index());
     let Some(link) = connection.kind_mut().link_mut().filter(|it| !it.closing) else { return true };
-    // The buffer counts against `maxmemory`, so it must not stay as large as the largest burst.
-    link.unapplied.shrink_to(UNAPPLIED_BYTES_KEPT.max(2 * link.unapplied.len()));
+    link.cursor.shrink();
     let is_installing = incoming(worker).is_some_and(|sync| sync.is_installing());
     // The other connection's timeout covers a main connection that waits for it.
     let is_excused = matches!(link.phase, LinkPhase::Finishing)
@@ -666,7 +541,7 @@ mod tests {
     #[test]
     fn ack_queued_during_a_send_goes_out_with_the_next_send() {
         let mut connection = Connection::for_test();
-        let mut link = PrimaryLink::new(LinkPhase::Stream, 0, 0);
+        let mut link = PrimaryLink::new(LinkPhase::Stream, 0);
         link.output = b"an ack".to_vec();
         *connection.kind_mut() = ConnectionKind::Link(Box::new(link));
         connection.begin_own_send();

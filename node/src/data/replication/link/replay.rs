@@ -46,7 +46,7 @@ impl Replay {
         let mut borrowed = worker.borrow_mut();
         let mut session = Session::own();
         session.caller.is_primary = true;
-        let mut link = PrimaryLink::new(LinkPhase::Stream, 0, borrowed.server().now().mono_ms());
+        let mut link = PrimaryLink::new(LinkPhase::Stream, borrowed.server().now().mono_ms());
         link.replay = Some(ReplayState { is_file, refused: None });
         let server = borrowed.server_mut();
         let (index, connection) =
@@ -61,7 +61,7 @@ impl Replay {
     pub(super) fn into_unapplied(self) -> Vec<u8> {
         let bytes = self.with_connection(|_, connection| {
             let link = connection.kind().link().expect("the connection was created as a link");
-            [&link.unapplied[..], connection.input()].concat()
+            [link.cursor.unlogged(), connection.input()].concat()
         });
         self.end();
         bytes
@@ -97,7 +97,7 @@ impl CommandReplay for Replay {
                 }
                 let link =
                     connection.kind_mut().link_mut().expect("the connection was created as a link");
-                let run_bytes = link.whole_bytes;
+                let run_bytes = link.cursor.whole_bytes();
                 match link.replay.as_mut().and_then(|replay| replay.refused.take()) {
                     Some(reason) => Err(ReplayError { reason, run_bytes }),
                     None => Ok(connection.wait() == Wait::None),
@@ -123,13 +123,6 @@ impl PrimaryLink {
     /// Returns whether this link replays commands instead of receiving them.
     pub fn is_replay(&self) -> bool {
         self.replay.is_some()
-    }
-
-    /// Records that `bytes` more bytes of the AOF have been replayed. They are neither appended to
-    /// the replication log nor acknowledged.
-    pub(super) fn note_run(&mut self, bytes: usize) {
-        self.begun_bytes += bytes as u64;
-        self.ack_asked = false;
     }
 
     /// Stops a replay with `reason`. Returns false if this link is not a replay.

@@ -1,0 +1,143 @@
+//! The state machine that decides when the AOF is rewritten, and keeps the statistics for INFO.
+
+/// The first pause after a failed rewrite.
+const RETRY_MS: u64 = 1000;
+
+const DOUBLINGS_MAX: u64 = 6;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RewriteReport {
+    /// When the running rewrite started, in monotonic milliseconds. `None` if none is running.
+    pub since_ms: Option<u64>,
+    /// A rewrite is to start as soon as possible.
+    pub is_scheduled: bool,
+    pub last_took_s: Option<u64>,
+    pub rewrites: u64,
+    pub failures_in_a_row: u64,
+    /// The total size of all AOF files after the last rewrite or at startup.
+    pub base_bytes: u64,
+}
+
+/// The settings `auto-aof-rewrite-min-size` and `auto-aof-rewrite-percentage`.
+#[derive(Clone, Copy, Debug)]
+pub struct GrowthLimit {
+    pub bytes_min: u64,
+    /// 0 turns automatic rewrites off.
+    pub percent: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RewriteReason {
+    /// It was scheduled, or the AOF is unusable without it.
+    Needed,
+    Growth {
+        percent: u64,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum RewriteOutcome {
+    Written { bytes: u64 },
+    Cancelled,
+    Failed { has_snapshot_point: bool },
+}
+
+#[derive(Debug, Default)]
+pub struct Rewrites {
+    report: RewriteReport,
+    retry_at_ms: u64,
+}
+
+impl Rewrites {
+    pub fn report(&self) -> RewriteReport {
+        self.report
+    }
+
+    /// Schedules or unschedules a rewrite, and ends the pause after earlier failures.
+    pub fn schedule(&mut self, is_scheduled: bool) {
+        (self.report.is_scheduled, self.retry_at_ms) = (is_scheduled, 0);
+    }
+
+    /// Returns why a rewrite should start now, if one should. The AOF has `bytes`, and
+    /// `is_unusable` if it is enabled but not open, or if a sync has failed.
+    pub fn due(
+        &self,
+        is_unusable: bool,
+        bytes: u64,
+        limit: GrowthLimit,
+        now_ms: u64,
+    ) -> Option<RewriteReason> {
+        let RewriteReport { is_scheduled, base_bytes, .. } = self.report;
+        let percent = bytes.saturating_sub(base_bytes) * 100 / base_bytes.max(1);
+        if now_ms < self.retry_at_ms {
+            None
+        } else if is_scheduled || is_unusable {
+            Some(RewriteReason::Needed)
+        } else {
+            let has_grown = bytes > limit.bytes_min && (1..=percent).contains(&limit.percent);
+            has_grown.then_some(RewriteReason::Growth { percent })
+        }
+    }
+
+    pub fn handle_started(&mut self, now_ms: u64) {
+        (self.report.since_ms, self.report.is_scheduled) = (Some(now_ms), false);
+        self.report.rewrites += 1;
+    }
+
+    pub fn handle_ended(&mut self, outcome: RewriteOutcome, now_ms: u64) {
+        let report = &mut self.report;
+        report.last_took_s = report.since_ms.take().map(|since_ms| (now_ms - since_ms) / 1000);
+        match outcome {
+            RewriteOutcome::Written { bytes } => self.handle_base(bytes),
+            RewriteOutcome::Cancelled => {}
+            RewriteOutcome::Failed { has_snapshot_point } => {
+                report.failures_in_a_row += 1;
+                // Only such a rewrite is expensive: it has cost a snapshot and left an extra
+                // incremental file.
+                let doublings = if has_snapshot_point { report.failures_in_a_row } else { 0 };
+                self.retry_at_ms = now_ms + (RETRY_MS << doublings.min(DOUBLINGS_MAX));
+            }
+        }
+    }
+
+    /// Handles a new base, with which the AOF has `bytes`: loaded, rewritten or received.
+    pub fn handle_base(&mut self, bytes: u64) {
+        (self.report.base_bytes, self.report.failures_in_a_row, self.retry_at_ms) = (bytes, 0, 0);
+    }
+
+    /// Resets the statistics after the rewrite at startup, which no user has requested.
+    pub fn reset_statistics(&mut self) {
+        (self.report.rewrites, self.report.last_took_s) = (0, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: GrowthLimit = GrowthLimit { bytes_min: 1000, percent: 100 };
+
+    #[test]
+    fn growth_counts_from_the_last_base_and_above_the_minimum() {
+        let mut rewrites = Rewrites::default();
+        assert_eq!(rewrites.due(false, 1000, LIMIT, 0), None);
+        rewrites.handle_base(2000);
+        assert_eq!(rewrites.due(false, 3999, LIMIT, 0), None);
+        let growth = RewriteReason::Growth { percent: 100 };
+        assert_eq!(rewrites.due(false, 4000, LIMIT, 0), Some(growth));
+        assert_eq!(rewrites.due(false, 4000, GrowthLimit { percent: 0, ..LIMIT }, 0), None);
+    }
+
+    #[test]
+    fn expensive_failures_back_off_until_a_user_asks() {
+        let mut rewrites = Rewrites::default();
+        for (has_snapshot_point, pause_ms) in [(true, 2000), (true, 4000), (false, 1000)] {
+            rewrites.handle_started(0);
+            rewrites.handle_ended(RewriteOutcome::Failed { has_snapshot_point }, 0);
+            let due = [pause_ms - 1, pause_ms].map(|now_ms| rewrites.due(true, 0, LIMIT, now_ms));
+            assert_eq!(due, [None, Some(RewriteReason::Needed)]);
+        }
+        rewrites.schedule(true);
+        assert_eq!(rewrites.due(false, 0, LIMIT, 0), Some(RewriteReason::Needed));
+    }
+}

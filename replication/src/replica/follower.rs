@@ -1,0 +1,427 @@
+//! The state machine of a replica's link to its primary, from one connection to the next.
+//!
+//! A lost link is reconnected at once, before the primary's backlog is overwritten. After a failed
+//! attempt the replica pauses for a second. Each *fault*, which is data from the primary that cannot
+//! be applied, doubles that pause.
+//!
+//! A full sync may outlast its link. An interleaved one is *suspended* until the next link resumes
+//! it. One whose RDB has arrived is installed, and the next link waits for that. Any other fails.
+//!
+//! Some data can never be loaded: an unsupported value type or RDB version, more databases than this
+//! node has, or functions that do not load. Each attempt would cost the primary a snapshot, so the
+//! replica *refuses* that primary, and only polls its replication ID. A new ID means that it was
+//! restarted, perhaps as another version, or replaced. REPLICAOF forces a retry.
+
+use std::collections::VecDeque;
+
+use crate::identity::Replid;
+
+const PAUSE_MS_MIN: u64 = 1000;
+const PAUSE_MS_MAX: u64 = 30_000;
+
+/// The pause between two requests for the replication ID of a refused primary.
+const POLL_MS: u64 = 5000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkState {
+    Connect,
+    Connecting,
+    Handshake,
+    Sync,
+    Connected,
+}
+
+impl LinkState {
+    /// Returns the state's name in the reply to ROLE.
+    pub fn word(self) -> &'static str {
+        match self {
+            LinkState::Connect => "connect",
+            LinkState::Connecting => "connecting",
+            LinkState::Handshake => "handshake",
+            LinkState::Sync => "sync",
+            LinkState::Connected => "connected",
+        }
+    }
+}
+
+/// The primary and the history of the link, for INFO and ROLE.
+#[derive(Clone, Debug, Default)]
+pub struct LinkReport {
+    pub host: String,
+    pub port: u16,
+    pub down_since_ms: u64,
+    /// The last error that the primary caused, or an empty string.
+    pub last_fault: String,
+    /// The replication ID of a primary whose data this node cannot load.
+    pub refused: Option<Replid>,
+}
+
+/// The options of a new link's handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkRequest {
+    /// Ask to resume the suspended sync, instead of continuing from the data's offset.
+    pub resumes: bool,
+    /// Whether the snapshot of a full sync may omit keys.
+    pub accepts_omissions: bool,
+    /// This node was the primary, and asks the other to take over (FAILOVER).
+    pub asks_takeover: bool,
+}
+
+/// An `attempt` identifies the result of an action. A result that comes too late is ignored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FollowerAction {
+    /// Connect to the primary, then call [`Follower::handle_connected`] or
+    /// [`Follower::handle_connect_failed`].
+    Connect {
+        attempt: u64,
+    },
+    /// Ask for the primary's replication ID, then call [`Follower::handle_replid`].
+    AskReplid {
+        attempt: u64,
+    },
+    /// Leave the loading state while the sync is suspended. The old data is intact, and a loading
+    /// node would refuse REPLICAOF.
+    SuspendLoad,
+    ResumeLoad,
+    /// Drop everything that the sync has received.
+    DiscardSync {
+        reason: String,
+    },
+    /// The other node has accepted the request to take over.
+    TakeoverGranted,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Stopped,
+    Pausing {
+        until_ms: u64,
+    },
+    AwaitingInstall,
+    Polling,
+    Connecting,
+    /// A connection exists. It may outlast [`Follower::stop`].
+    Linked(LinkState),
+}
+
+/// How soon the next attempt follows the current one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Retry {
+    AtOnce,
+    #[default]
+    AfterPause,
+    AfterFault,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sync {
+    /// The whole RDB has arrived.
+    is_installing: bool,
+    is_resumable: bool,
+    /// The RDB is parsed as it arrives.
+    is_parsed: bool,
+    suspended_since_ms: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub struct Follower {
+    report: LinkReport,
+    is_following: bool,
+    stage: Stage,
+    attempt: u64,
+    retry: Retry,
+    pause_ms: u64,
+    sync: Option<Sync>,
+    asks_takeover: bool,
+    accepts_omissions: bool,
+    actions: VecDeque<FollowerAction>,
+}
+
+/// The inputs about the primary and the connection.
+impl Follower {
+    pub fn set_primary(&mut self, host: String, port: u16, now_ms: u64) {
+        let last_fault = std::mem::take(&mut self.report.last_fault);
+        self.report = LinkReport { host, port, down_since_ms: now_ms, last_fault, refused: None };
+    }
+
+    /// Starts to follow the primary. The follower must be [idle](Follower::is_idle).
+    pub fn start(&mut self, asks_takeover: bool) {
+        (self.is_following, self.asks_takeover) = (true, asks_takeover);
+        (self.retry, self.pause_ms, self.accepts_omissions) =
+            (Retry::AfterPause, PAUSE_MS_MIN, true);
+        self.begin_attempt();
+    }
+
+    /// Stops following. The caller closes the link. A sync that is being installed continues.
+    pub fn stop(&mut self) {
+        self.is_following = false;
+        if !self.is_linked() {
+            self.stage = Stage::Stopped;
+        }
+        self.abort_sync("the node no longer follows this primary");
+    }
+
+    pub fn handle_connect_failed(&mut self, attempt: u64, now_ms: u64) {
+        if self.is_at(Stage::Connecting, attempt) {
+            self.end_attempt(now_ms);
+        }
+    }
+
+    /// Handles a new connection. Returns `None` if it must be closed without a handshake.
+    pub fn handle_connected(&mut self, attempt: u64) -> Option<LinkRequest> {
+        if !self.is_at(Stage::Connecting, attempt) {
+            return None;
+        }
+        if self.must_await_install() {
+            self.stage = Stage::AwaitingInstall;
+            return None;
+        }
+        self.stage = Stage::Linked(LinkState::Handshake);
+        let Follower { accepts_omissions, asks_takeover, .. } = *self;
+        Some(LinkRequest { resumes: self.sync.is_some(), accepts_omissions, asks_takeover })
+    }
+
+    /// Handles any reply to PSYNC other than an error.
+    pub fn handle_accepted(&mut self) {
+        if std::mem::take(&mut self.asks_takeover) && self.is_following {
+            self.actions.push_back(FollowerAction::TakeoverGranted);
+        }
+    }
+
+    pub fn handle_handshake_error(&mut self, error: String) {
+        self.report.last_fault = error;
+    }
+
+    /// Skips the pause after this link, because the primary holds data for this node meanwhile.
+    pub fn reconnect_at_once(&mut self) {
+        if self.retry == Retry::AfterPause {
+            self.retry = Retry::AtOnce;
+        }
+    }
+
+    pub fn handle_streaming(&mut self) {
+        self.set_link_state(LinkState::Connected);
+        self.reconnect_at_once();
+    }
+
+    /// Handles commands of the stream that were applied.
+    pub fn handle_applied(&mut self) {
+        self.pause_ms = PAUSE_MS_MIN;
+    }
+
+    /// Handles data that cannot be applied. The caller closes the link, if there is one.
+    pub fn handle_fault(&mut self, reason: &str, now_ms: u64) {
+        reason.clone_into(&mut self.report.last_fault);
+        self.retry = Retry::AfterFault;
+        if !self.is_linked() {
+            self.end_attempt(now_ms);
+        }
+    }
+
+    pub fn handle_link_closed(&mut self, now_ms: u64) {
+        if self.is_up() {
+            self.report.down_since_ms = now_ms;
+        }
+        match &mut self.sync {
+            Some(sync) if sync.is_resumable => {
+                sync.suspended_since_ms.get_or_insert(now_ms);
+                self.actions.extend((!sync.is_installing).then_some(FollowerAction::SuspendLoad));
+            }
+            Some(sync) if !sync.is_installing => {
+                // The parser may be waiting for bytes that a corrupt length has announced.
+                if sync.is_parsed {
+                    self.retry = Retry::AfterFault;
+                }
+                self.discard_sync("the link to the primary was lost during the snapshot transfer");
+            }
+            _ => {}
+        }
+        self.end_attempt(now_ms);
+    }
+
+    /// Handles the replication ID of a refused primary, or `None` if it did not answer.
+    pub fn handle_replid(&mut self, attempt: u64, replid: Option<Replid>, now_ms: u64) {
+        if !self.is_at(Stage::Polling, attempt) {
+            return;
+        }
+        if replid.is_some() && replid != self.report.refused {
+            self.report.refused = None;
+            self.begin_attempt();
+        } else {
+            self.stage = Stage::Pausing { until_ms: now_ms + POLL_MS };
+        }
+    }
+
+    /// Ends a pause, and gives up a sync that has been suspended for longer than `timeout_ms`.
+    pub fn tick(&mut self, timeout_ms: u64, now_ms: u64) {
+        let since_ms = self.sync.and_then(|sync| sync.suspended_since_ms);
+        if since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) > timeout_ms) {
+            self.abort_sync("the link to the primary was not restored within repl-timeout");
+        }
+        if self.next_timeout_ms().is_some_and(|until_ms| until_ms <= now_ms) {
+            self.begin_attempt();
+        }
+    }
+
+    fn begin_attempt(&mut self) {
+        self.attempt += 1;
+        let attempt = self.attempt;
+        self.stage = if !self.is_following {
+            Stage::Stopped
+        } else if self.must_await_install() {
+            Stage::AwaitingInstall
+        } else if self.report.refused.is_some() {
+            self.actions.push_back(FollowerAction::AskReplid { attempt });
+            Stage::Polling
+        } else {
+            self.actions.push_back(FollowerAction::Connect { attempt });
+            Stage::Connecting
+        };
+    }
+
+    fn end_attempt(&mut self, now_ms: u64) {
+        let retry = std::mem::take(&mut self.retry);
+        if retry == Retry::AtOnce || !self.is_following {
+            return self.begin_attempt();
+        }
+        self.stage = Stage::Pausing { until_ms: now_ms + self.pause_ms };
+        if retry == Retry::AfterFault {
+            self.pause_ms = (2 * self.pause_ms).min(PAUSE_MS_MAX);
+        }
+    }
+
+    fn set_link_state(&mut self, state: LinkState) {
+        if let Stage::Linked(current) = &mut self.stage {
+            *current = state;
+        }
+    }
+}
+
+/// The inputs about a full sync.
+impl Follower {
+    pub fn handle_sync_began(&mut self, is_resumable: bool, is_parsed: bool) {
+        let is_resumable = is_resumable && self.is_following;
+        self.sync =
+            Some(Sync { is_installing: false, is_resumable, is_parsed, suspended_since_ms: None });
+        self.set_link_state(LinkState::Sync);
+    }
+
+    /// Continues the suspended sync on the new link. Returns false if it has ended meanwhile.
+    pub fn handle_sync_resumed(&mut self) -> bool {
+        let Some(sync) = self.sync.as_mut().filter(|sync| sync.is_resumable) else { return false };
+        sync.suspended_since_ms = None;
+        self.actions.extend((!sync.is_installing).then_some(FollowerAction::ResumeLoad));
+        self.set_link_state(LinkState::Sync);
+        true
+    }
+
+    pub fn handle_resume_refused(&mut self) {
+        // Back off, or a primary that cancels every transfer would never stop taking snapshots.
+        self.retry = Retry::AfterFault;
+        self.abort_sync("the primary cannot resume the transfer");
+    }
+
+    pub fn handle_rdb_received(&mut self) {
+        self.sync.iter_mut().for_each(|sync| sync.is_installing = true);
+    }
+
+    /// Handles a snapshot with omitted keys that could not be made consistent.
+    pub fn refuse_omissions(&mut self) {
+        self.accepts_omissions = false;
+    }
+
+    /// Gives up a sync whose RDB is incomplete, through no fault of the primary's data. A sync that
+    /// is being installed continues, but is no longer resumed.
+    pub fn abort_sync(&mut self, reason: &str) {
+        match &mut self.sync {
+            Some(sync) if sync.is_installing => sync.is_resumable = false,
+            _ => self.discard_sync(reason),
+        }
+    }
+
+    /// Handles a sync that cannot be loaded. `refused` is the primary's replication ID if no later
+    /// attempt could succeed.
+    pub fn handle_sync_failed(&mut self, reason: &str, refused: Option<Replid>, now_ms: u64) {
+        self.report.refused = refused;
+        self.discard_sync(reason);
+        self.handle_fault(reason, now_ms);
+    }
+
+    /// Handles the end of a sync whose RDB was installed. `fault` is why the log that was buffered
+    /// meanwhile could not be applied.
+    pub fn handle_sync_installed(&mut self, fault: Option<&str>, now_ms: u64) {
+        self.sync = None;
+        if let Some(reason) = fault {
+            return self.handle_fault(reason, now_ms);
+        }
+        self.handle_applied();
+        if self.stage == Stage::AwaitingInstall {
+            self.begin_attempt();
+        }
+    }
+
+    fn discard_sync(&mut self, reason: &str) {
+        if self.sync.take().is_some() {
+            reason.clone_into(&mut self.report.last_fault);
+            self.actions.push_back(FollowerAction::DiscardSync { reason: reason.to_owned() });
+        }
+    }
+}
+
+/// The outputs.
+impl Follower {
+    pub fn poll_action(&mut self) -> Option<FollowerAction> {
+        self.actions.pop_front()
+    }
+
+    /// Returns when the current pause ends, and so [`Follower::tick`] must be called.
+    pub fn next_timeout_ms(&self) -> Option<u64> {
+        let Stage::Pausing { until_ms } = self.stage else { return None };
+        Some(until_ms)
+    }
+
+    pub fn report(&self) -> &LinkReport {
+        &self.report
+    }
+
+    pub fn state(&self) -> LinkState {
+        match self.stage {
+            Stage::Linked(state) => state,
+            Stage::Connecting => LinkState::Connecting,
+            _ => LinkState::Connect,
+        }
+    }
+
+    pub fn is_up(&self) -> bool {
+        self.state() == LinkState::Connected
+    }
+
+    pub fn is_following(&self) -> bool {
+        self.is_following
+    }
+
+    /// Returns whether nothing from a primary can change the data any more.
+    pub fn is_idle(&self) -> bool {
+        self.stage == Stage::Stopped && self.sync.is_none()
+    }
+
+    pub fn is_sync_suspended(&self) -> bool {
+        self.sync.is_some_and(|sync| sync.suspended_since_ms.is_some())
+    }
+
+    fn is_linked(&self) -> bool {
+        matches!(self.stage, Stage::Linked(_))
+    }
+
+    fn is_at(&self, stage: Stage, attempt: u64) -> bool {
+        (self.stage, self.attempt) == (stage, attempt)
+    }
+
+    fn must_await_install(&self) -> bool {
+        self.sync.is_some_and(|sync| !sync.is_resumable)
+    }
+}
+
+#[cfg(test)]
+mod tests;

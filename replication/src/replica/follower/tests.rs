@@ -1,0 +1,134 @@
+use super::*;
+
+const TIMEOUT_MS: u64 = 60_000;
+
+fn actions(follower: &mut Follower) -> Vec<FollowerAction> {
+    std::iter::from_fn(|| follower.poll_action()).collect()
+}
+
+/// Completes the connection that the follower has just asked for.
+fn connect(follower: &mut Follower) -> LinkRequest {
+    let Some(FollowerAction::Connect { attempt }) = actions(follower).pop() else {
+        panic!("the follower does not connect: {follower:?}");
+    };
+    follower.handle_connected(attempt).unwrap()
+}
+
+fn linked() -> Follower {
+    let mut follower = Follower::default();
+    follower.start(false);
+    connect(&mut follower);
+    follower
+}
+
+fn is_discarded(follower: &mut Follower) -> bool {
+    matches!(actions(follower)[..], [FollowerAction::DiscardSync { .. }])
+}
+
+#[test]
+fn only_a_link_that_was_up_is_reconnected_at_once() {
+    let mut follower = linked();
+    follower.handle_streaming();
+    follower.handle_link_closed(0);
+    connect(&mut follower);
+    follower.handle_link_closed(0);
+    assert_eq!(follower.next_timeout_ms(), Some(1000));
+}
+
+#[test]
+fn faults_double_the_pause_until_a_command_is_applied() {
+    let mut follower = linked();
+    for (is_applied, pause_ms) in [(false, 1000), (false, 2000), (false, 4000), (true, 1000)] {
+        follower.handle_streaming();
+        if is_applied {
+            follower.handle_applied();
+        }
+        follower.handle_fault("unknown command", 0);
+        follower.handle_link_closed(0);
+        assert_eq!(follower.next_timeout_ms(), Some(pause_ms));
+        follower.tick(TIMEOUT_MS, pause_ms);
+        connect(&mut follower);
+    }
+}
+
+#[test]
+fn a_connection_to_the_previous_primary_is_not_used() {
+    let mut follower = Follower::default();
+    follower.start(false);
+    let [FollowerAction::Connect { attempt }] = actions(&mut follower)[..] else { panic!() };
+    follower.stop();
+    assert!(follower.is_idle());
+    follower.start(false);
+    assert_eq!(follower.handle_connected(attempt), None);
+    connect(&mut follower);
+}
+
+#[test]
+fn an_interleaved_sync_is_resumed_until_the_timeout() {
+    let mut follower = linked();
+    follower.handle_sync_began(true, false);
+    follower.reconnect_at_once();
+    follower.handle_link_closed(0);
+    assert!(connect(&mut follower).resumes && follower.handle_sync_resumed());
+    assert_eq!(actions(&mut follower), [FollowerAction::ResumeLoad]);
+    follower.handle_link_closed(0);
+    follower.tick(TIMEOUT_MS, TIMEOUT_MS);
+    assert!(connect(&mut follower).resumes);
+    follower.tick(TIMEOUT_MS, TIMEOUT_MS + 1);
+    assert!(is_discarded(&mut follower) && !follower.handle_sync_resumed());
+}
+
+#[test]
+fn any_other_sync_fails_with_its_link_unless_its_rdb_has_arrived() {
+    let (mut failing, mut follower) = (linked(), linked());
+    failing.handle_sync_began(false, false);
+    failing.handle_link_closed(0);
+    assert!(is_discarded(&mut failing));
+    follower.handle_sync_began(false, false);
+    follower.handle_rdb_received();
+    follower.handle_link_closed(0);
+    follower.tick(TIMEOUT_MS, 2 * TIMEOUT_MS);
+    assert_eq!(actions(&mut follower), []);
+    follower.handle_sync_installed(None, 0);
+    assert!(!connect(&mut follower).resumes);
+}
+
+#[test]
+fn a_promotion_waits_for_the_link_and_the_installation() {
+    let mut follower = linked();
+    follower.handle_sync_began(true, false);
+    follower.handle_rdb_received();
+    follower.stop();
+    follower.handle_link_closed(0);
+    assert!(!follower.is_idle());
+    follower.handle_sync_installed(None, 0);
+    assert!(follower.is_idle() && actions(&mut follower).is_empty());
+}
+
+#[test]
+fn a_refused_primary_is_only_polled_until_its_id_changes() {
+    let [old, new] = [1, 2].map(|byte| Replid::from_random([byte; 20]));
+    let mut follower = linked();
+    follower.handle_sync_began(true, true);
+    follower.handle_sync_failed("unknown type", Some(old), 0);
+    follower.handle_link_closed(0);
+    assert!(is_discarded(&mut follower));
+    for replid in [Some(old), None, Some(new)] {
+        follower.tick(TIMEOUT_MS, POLL_MS);
+        let [FollowerAction::AskReplid { attempt }] = actions(&mut follower)[..] else { panic!() };
+        follower.handle_replid(attempt, replid, 0);
+    }
+    connect(&mut follower);
+}
+
+#[test]
+fn a_takeover_is_requested_until_it_is_granted() {
+    let mut follower = Follower::default();
+    follower.start(true);
+    assert!(connect(&mut follower).asks_takeover);
+    follower.handle_accepted();
+    assert_eq!(actions(&mut follower), [FollowerAction::TakeoverGranted]);
+    follower.handle_streaming();
+    follower.handle_link_closed(0);
+    assert!(!connect(&mut follower).asks_takeover);
+}

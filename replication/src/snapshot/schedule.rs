@@ -1,0 +1,155 @@
+//! The exclusive right to take a snapshot, and the cancellation of the running one.
+//!
+//! A cancelled snapshot keeps the right until the workers have finished their scan, because all
+//! entries must have the same mark at the next snapshot point. The methods that may cancel return
+//! whether they did; the caller must then tell the workers.
+
+/// The requester of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// A task that waits for the result.
+    Task,
+    BackgroundSave,
+    /// A full sync, with the client IDs of the replicas that still want it.
+    Replicas(Vec<u64>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cancellation {
+    /// In favour of another operation, or because nobody wants the result.
+    Preempted,
+    OutOfMemory,
+}
+
+#[derive(Debug, Default)]
+pub struct Schedule {
+    /// `None` while no snapshot runs.
+    owner: Option<Owner>,
+    /// How the running snapshot, or else the last one, was cancelled.
+    cancellation: Option<Cancellation>,
+    is_awaited: bool,
+}
+
+impl Schedule {
+    /// Gives `owner` the right to take a snapshot. Returns false if another one has it.
+    pub fn try_begin(&mut self, owner: Owner) -> bool {
+        self.is_awaited = self.is_busy();
+        if !self.is_awaited {
+            (self.owner, self.cancellation) = (Some(owner), None);
+        }
+        !self.is_awaited
+    }
+
+    pub fn end(&mut self) {
+        self.owner = None;
+    }
+
+    pub fn cancel(&mut self) -> bool {
+        self.cancel_as(Cancellation::Preempted)
+    }
+
+    /// Cancels the snapshot in a way that counts as its failure.
+    pub fn abort_for_memory(&mut self) -> bool {
+        self.cancel_as(Cancellation::OutOfMemory)
+    }
+
+    /// Handles FLUSHALL. A BGSAVE would keep the flushed data in memory, and restore it at the next
+    /// startup.
+    pub fn handle_flush(&mut self) -> bool {
+        self.owner == Some(Owner::BackgroundSave) && self.cancel()
+    }
+
+    /// Cancels a full sync's snapshot once its last replica is lost.
+    pub fn handle_replica_lost(&mut self, id: u64) -> bool {
+        let Some(Owner::Replicas(ids)) = &mut self.owner else { return false };
+        ids.retain(|other| *other != id);
+        ids.is_empty() && self.cancel()
+    }
+
+    fn cancel_as(&mut self, cancellation: Cancellation) -> bool {
+        let is_wanted = self.is_wanted();
+        if is_wanted {
+            self.cancellation = Some(cancellation);
+        }
+        is_wanted
+    }
+
+    pub fn is_busy(&self) -> bool {
+        self.owner.is_some()
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.is_busy() && !self.is_cancelled()
+    }
+
+    /// Returns whether the running snapshot, or else the last one, was cancelled.
+    pub fn is_cancelled(&self) -> bool {
+        self.cancellation.is_some()
+    }
+
+    /// Returns whether a cancelled snapshot has yet to end.
+    pub fn is_winding_down(&self) -> bool {
+        self.is_busy() && self.is_cancelled()
+    }
+
+    /// Like [`Schedule::is_cancelled`], for a cancellation that is not a failure.
+    pub fn was_preempted(&self) -> bool {
+        self.cancellation == Some(Cancellation::Preempted)
+    }
+
+    /// Returns the client IDs of the running full sync's replicas.
+    pub fn replicas(&self) -> Option<&[u64]> {
+        match &self.owner {
+            Some(Owner::Replicas(ids)) => Some(ids),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a snapshot was refused since the last call.
+    pub fn take_awaited(&mut self) -> bool {
+        std::mem::take(&mut self.is_awaited)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn running(owner: Owner) -> Schedule {
+        let mut schedule = Schedule::default();
+        assert!(schedule.try_begin(owner));
+        schedule
+    }
+
+    #[test]
+    fn a_cancelled_snapshot_excludes_others_until_it_ends() {
+        let mut schedule = running(Owner::Task);
+        assert!(schedule.cancel() && !schedule.cancel());
+        assert!(!schedule.try_begin(Owner::Task) && schedule.take_awaited());
+        schedule.end();
+        assert!(!schedule.cancel() && !schedule.take_awaited());
+        assert!(schedule.try_begin(Owner::Task) && !schedule.is_cancelled());
+    }
+
+    #[test]
+    fn a_full_sync_lasts_as_long_as_any_of_its_replicas() {
+        let mut schedule = running(Owner::Replicas(vec![1, 2]));
+        assert_eq!(
+            [3, 1, 1, 2].map(|id| schedule.handle_replica_lost(id)),
+            [false, false, false, true]
+        );
+    }
+
+    #[test]
+    fn a_flush_cancels_only_a_background_save() {
+        let owners = [Owner::Task, Owner::Replicas(vec![1]), Owner::BackgroundSave];
+        assert_eq!(owners.map(|owner| running(owner).handle_flush()), [false, false, true]);
+    }
+
+    #[test]
+    fn the_first_cancellation_decides_whether_the_snapshot_has_failed() {
+        let (mut aborted, mut preempted) = (running(Owner::Task), running(Owner::Task));
+        assert!(aborted.abort_for_memory() && !aborted.cancel() && !aborted.was_preempted());
+        assert!(preempted.cancel() && !preempted.abort_for_memory() && preempted.was_preempted());
+    }
+}
