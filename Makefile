@@ -29,7 +29,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
 .PHONY: help run cluster build package test tools lint unit audit test-shipping loom sim sim-fleets \
-	sim-sentinels sim-large sim-node sanitize fuzz fuzz-parsers manual bench compare instructions flamegraph clean
+	sim-sentinels sim-large sim-node sim-replication sanitize fuzz fuzz-parsers manual bench compare instructions flamegraph clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -96,6 +96,9 @@ sim-large: ## simulate 1,000 nodes that lose a third of their primaries (minutes
 
 sim-node: ## run SEEDS simulations of a whole node, or trace one with SEED=…
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --lib every_seed_passes -- --nocapture
+
+sim-replication: ## the same for real primaries and replicas, with broken links, restarts and failing disks
+	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --lib every_replica_set_passes -- --nocapture
 
 # Sanitizers are not yet stable, but the stable toolchain has their runtimes.
 sanitize: ## race lock-free reads against a writer under AddressSanitizer

@@ -46,6 +46,7 @@ pub struct Client {
     received: Vec<u8>,
     pending: VecDeque<Record>,
     waiting_since_us: u64,
+    wait_us_max: u64,
     pub finished: Vec<Record>,
     /// The replies to GET that have not been invalidated. `None` without client tracking.
     pub cache: Option<BTreeMap<Bytes, Frame>>,
@@ -63,9 +64,28 @@ impl Client {
             received: Vec::new(),
             pending: VecDeque::new(),
             waiting_since_us: 0,
+            wait_us_max: WAIT_US_MAX,
             finished: Vec::new(),
             cache: None,
         }
+    }
+
+    /// Lets the client wait for as long as faults may delay a reply.
+    pub fn patient(self) -> Client {
+        Client { wait_us_max: 50 * WAIT_US_MAX, ..self }
+    }
+
+    pub fn is_closed(&self, node: &Node) -> bool {
+        node.network.is_closed_by_node(self.pipe)
+    }
+
+    /// Like [`Client::step`], but gives up the remaining operations if the node has disconnected.
+    pub fn step_if_open(&mut self, node: &Node) -> bool {
+        if self.is_closed(node) {
+            self.planned.clear();
+            self.pending.clear();
+        }
+        self.step(node)
     }
 
     pub fn plan(&mut self, operations: impl IntoIterator<Item = Operation>) {
@@ -107,7 +127,7 @@ impl Client {
             self.parse_replies(node);
         }
         if let Some(Record { operation, .. }) = self.pending.front() {
-            assert!(now_us() - self.waiting_since_us < WAIT_US_MAX, "no reply to {operation}");
+            assert!(now_us() - self.waiting_since_us < self.wait_us_max, "no reply to {operation}");
         }
         sent_bytes + received_bytes > 0
     }

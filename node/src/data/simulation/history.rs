@@ -17,7 +17,7 @@ use super::workload::{Operation, keys_of};
 /// A command or a transaction in the log.
 pub struct Unit {
     /// The log offset after it.
-    end: u64,
+    pub end: u64,
     database: usize,
     commands: Vec<Words>,
 }
@@ -62,8 +62,13 @@ fn without_time(command: &[Bytes]) -> Words {
 
 /// Splits a replication stream or an AOF, which starts at `offset`, into units.
 pub fn units_in(stream: &[u8], offset: u64) -> Vec<Unit> {
+    units_from(stream, offset, &mut None)
+}
+
+/// Like [`units_in`], for a part of a stream. `database` is the selected one before and after it.
+pub fn units_from(stream: &[u8], offset: u64, database: &mut Option<usize>) -> Vec<Unit> {
     let (mut units, mut commands, mut rest) = (Vec::new(), Vec::new(), stream);
-    let (mut database, mut is_in_transaction) = (None, false);
+    let mut is_in_transaction = false;
     while let Some(first) = rest.first() {
         if *first == b'#' {
             rest = &rest[rest.iter().position(|byte| *byte == b'\n').expect("a line") + 1..];
@@ -72,7 +77,7 @@ pub fn units_in(stream: &[u8], offset: u64) -> Vec<Unit> {
         let command = Frame::parse(&mut rest).expect("a whole command").into_words();
         match &*command[0].to_ascii_uppercase() {
             b"PING" | b"REPLCONF" => {}
-            b"SELECT" => database = Some(number(&command[1]) as usize),
+            b"SELECT" => *database = Some(number(&command[1]) as usize),
             b"MULTI" => is_in_transaction = true,
             b"EXEC" => is_in_transaction = false,
             _ => commands.push(command),

@@ -10,16 +10,19 @@
 //! - The final data, every snapshot and the AOF must equal the model at their points ([`stored`]).
 //!
 //! During the run, memory must stay within its limit, a full cache must stay full, and every
-//! command must finish. Clusters, replicas of other nodes and failing disks are not simulated here.
+//! command must finish. [`replica_set`] simulates several nodes with faults. Neither has a cluster.
 //!
-//! `make sim-node SEEDS=…` runs more seeds, and `make sim-node SEED=…` traces one.
+//! `make sim-node` and `make sim-replication` take `SEEDS=…` to run more seeds, and `SEED=…` to trace
+//! one.
 
 mod client;
+mod directory;
 mod history;
 mod model;
 mod node;
 mod random;
 mod replica;
+mod replica_set;
 mod resp;
 mod scenario;
 mod stored;
@@ -33,21 +36,30 @@ const PARTS: u64 = 4;
 /// The seed of a child process. Set only in that process.
 const CHILD_SEED: &str = "RINGFORT_SIMULATION_SEED";
 
+/// The last line of the trace of a seed that passes.
+const PASSED: &str = "all checks passed";
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Node,
+    ReplicaSet,
+}
+
 fn number_in(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().filter(|it| !it.is_empty()).map(|it| it.parse().expect("a number"))
 }
 
 /// Runs one seed in a child process, and returns its trace, as the error if it fails. A node needs
 /// a process to itself: it uses the current directory, and counts the memory of all threads.
-fn run_in_child(seed: u64, is_traced: bool) -> Result<String, String> {
+fn run_in_child(kind: Kind, seed: u64, is_traced: bool) -> Result<String, String> {
     let module = module_path!().split_once("::").expect("a crate and a module").1;
     let mut child = Command::new(std::env::current_exe().unwrap());
     child.args([&format!("{module}::child_process"), "--exact", "--ignored", "--nocapture"]);
     // Of a fixed length, so that tracing does not change the memory at startup.
-    child.env(CHILD_SEED, format!("{seed:020} {}", u8::from(is_traced)));
+    child.env(CHILD_SEED, format!("{seed:020} {} {}", kind as u8, u8::from(is_traced)));
     let output = child.output().unwrap();
     let trace = String::from_utf8(output.stderr).unwrap();
-    match output.status.success() && trace.contains(scenario::PASSED) {
+    match output.status.success() && trace.contains(PASSED) {
         true => Ok(trace),
         false => Err(trace),
     }
@@ -57,57 +69,93 @@ fn run_in_child(seed: u64, is_traced: bool) -> Result<String, String> {
 #[ignore = "the other tests of this module run it"]
 fn child_process() {
     let text = std::env::var(CHILD_SEED).expect("the parent passes a seed");
-    let (seed, is_traced) = text.split_once(' ').expect("two words");
-    scenario::run(seed.parse().unwrap(), is_traced == "1");
+    let numbers: Vec<u64> = text.split(' ').map(|word| word.parse().unwrap()).collect();
+    let [seed, kind, is_traced] = numbers[..] else { panic!("{text} is not three numbers") };
+    let (directory, random) = (directory::Directory::enter(), random::Random::new(seed));
+    ringfort_net::simulation::begin();
+    eprintln!("seed {seed}");
+    match kind == Kind::Node as u64 {
+        true => scenario::run(random, &directory.0, is_traced == 1),
+        false => replica_set::run(random),
+    }
+    eprintln!("{PASSED}");
 }
 
-fn run_part(part: u64) {
-    let (traced, count) = (number_in("SEED"), number_in("SEEDS").unwrap_or(320));
+fn run_part(kind: Kind, part: u64) {
+    let (target, count) = match kind {
+        Kind::Node => ("sim-node", 320),
+        Kind::ReplicaSet => ("sim-replication", 240),
+    };
+    let (traced, count) = (number_in("SEED"), number_in("SEEDS").unwrap_or(count));
     let seeds = traced.map_or(0..count, |seed| seed..seed + 1).filter(|seed| seed % PARTS == part);
     let fails = |seed: &u64| {
-        let outcome = run_in_child(*seed, traced.is_some());
+        let outcome = run_in_child(kind, *seed, traced.is_some());
         if let (Ok(trace), Some(_)) | (Err(trace), _) = (&outcome, traced) {
             println!("{trace}");
         }
         outcome.is_err()
     };
     let failed: Vec<_> = seeds.filter(fails).collect();
-    assert!(failed.is_empty(), "seeds {failed:?} fail; `make sim-node SEED=…` traces one");
+    assert!(failed.is_empty(), "seeds {failed:?} fail; `make {target} SEED=…` traces one");
 }
 
 #[test]
 fn every_seed_passes_0() {
-    run_part(0);
+    run_part(Kind::Node, 0);
 }
 
 #[test]
 fn every_seed_passes_1() {
-    run_part(1);
+    run_part(Kind::Node, 1);
 }
 
 #[test]
 fn every_seed_passes_2() {
-    run_part(2);
+    run_part(Kind::Node, 2);
 }
 
 #[test]
 fn every_seed_passes_3() {
-    run_part(3);
+    run_part(Kind::Node, 3);
+}
+
+#[test]
+fn every_replica_set_passes_0() {
+    run_part(Kind::ReplicaSet, 0);
+}
+
+#[test]
+fn every_replica_set_passes_1() {
+    run_part(Kind::ReplicaSet, 1);
+}
+
+#[test]
+fn every_replica_set_passes_2() {
+    run_part(Kind::ReplicaSet, 2);
+}
+
+#[test]
+fn every_replica_set_passes_3() {
+    run_part(Kind::ReplicaSet, 3);
 }
 
 /// Regression: the output of a finished snapshot counted against `maxmemory` while a slow replica
 /// was still receiving it.
 #[test]
 fn a_slow_replica_evicts_no_keys_after_its_snapshot() {
-    run_in_child(77, false).unwrap();
+    run_in_child(Kind::Node, 77, false).unwrap();
 }
 
 #[test]
 fn a_seed_gives_the_same_run_each_time() {
     for seed in 0..12 {
-        assert!(
-            run_in_child(seed, true).unwrap() == run_in_child(seed, true).unwrap(),
-            "seed {seed}"
-        );
+        let trace = || run_in_child(Kind::Node, seed, true).unwrap();
+        assert!(trace() == trace(), "seed {seed}");
+        // The nodes' log lines have random IDs, so compare only the time of each line.
+        let times = || -> Vec<String> {
+            let trace = run_in_child(Kind::ReplicaSet, seed, true).unwrap();
+            trace.lines().filter_map(|line| Some(line.split_once(" host ")?.0.to_owned())).collect()
+        };
+        assert!(times() == times(), "seed {seed} of a replica set");
     }
 }

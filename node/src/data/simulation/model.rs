@@ -39,7 +39,12 @@ impl Model {
     }
 
     pub fn apply(&mut self, database: usize, command: &[Bytes]) -> Outcome {
-        self.0[database].apply(command)
+        match &*command[0].to_ascii_uppercase() {
+            b"FLUSHALL" => *self = Model::default(),
+            b"SWAPDB" => self.0.swap(number(&command[1]) as usize, number(&command[2]) as usize),
+            _ => return self.0[database].apply(command),
+        }
+        (Frame::OK, Some(command.to_vec()))
     }
 
     /// Lists the keys that differ between two states.

@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Waker};
 
@@ -15,6 +16,7 @@ use ringfort_engine::locks::all_stripes;
 use ringfort_net::files::FileExecutor;
 use ringfort_net::simulation::{self, Network};
 use ringfort_net::{Backend, mesh};
+use ringfort_replication::identity::Replid;
 use ringfort_server::listeners;
 use ringfort_server::reactor::EventLoop;
 
@@ -23,6 +25,8 @@ use super::random::Random;
 use super::stored;
 use crate::config::{ConfigSource, Loader};
 use crate::data::persistence::PersistenceError;
+use crate::data::persistence::load::is_data_partial;
+use crate::data::replication::failover::is_failing_over;
 use crate::data::shared::Shared;
 use crate::data::start::{create_worker, restrict_until_loaded};
 use crate::data::worker::{Worker, WorkerHandle};
@@ -65,7 +69,7 @@ struct SimulatedWorker {
 
 pub struct Node {
     pub network: Network,
-    shared: Arc<Shared>,
+    pub shared: Arc<Shared>,
     workers: Vec<SimulatedWorker>,
     /// The work of the thread that writes files.
     files: RefCell<Pin<Box<dyn Future<Output = ()>>>>,
@@ -81,7 +85,7 @@ impl Node {
         let mut loader = Loader::new();
         loader.read_source(text.as_bytes(), ConfigSource::StandardInput, 1).unwrap();
         let config = loader.finish().unwrap().config;
-        let (id, seeds) = ("0".repeat(40), [(); 4].map(|()| random.next()));
+        let (id, seeds) = (crate::random::hex(), [(); 4].map(|()| random.next()));
         let server = ringfort_server::Shared::new(workers, Backend::Epoll, id.clone()).unwrap();
         let (executor, files) = FileExecutor::simulated();
         let shared =
@@ -108,13 +112,36 @@ impl Node {
             preemption_percent: random.pick(&[0, 5, 30]),
             random: random.into(),
         });
-        let weak = Rc::downgrade(&node);
-        simulation::on_preemption(move || weak.upgrade().expect("the node is running").preempt());
+        node.preempt_own_workers();
         node
     }
 
+    /// Makes preemption points run the workers of this node, and of no other.
+    pub fn preempt_own_workers(self: &Rc<Node>) {
+        let weak = Rc::downgrade(self);
+        simulation::on_preemption(move || weak.upgrade().expect("the node is running").preempt());
+    }
+
+    /// Returns true once, when the node has loaded its files.
     pub fn has_loaded(&self) -> bool {
         self.loaded.try_recv().map(|result| result.expect("the node starts")).is_ok()
+    }
+
+    pub fn has_stopped(&self) -> bool {
+        self.shared.server.shutting_down.load(Relaxed)
+    }
+
+    pub fn is_loading(&self) -> bool {
+        is_data_partial(&self.workers[0].handle.borrow())
+    }
+
+    pub fn is_failing_over(&self) -> bool {
+        is_failing_over(&self.workers[0].handle.borrow())
+    }
+
+    /// Returns the replication ID and offset.
+    pub fn position(&self) -> (Replid, u64) {
+        (self.shared.history.identity().replid(), self.log_end())
     }
 
     fn percent(&self, percent: usize) -> bool {
@@ -125,14 +152,16 @@ impl Node {
     fn run_worker(&self, id: usize) {
         let worker = &self.workers[id];
         if self.network.asleep_until_us(id) <= now_us()
+            && !self.has_stopped()
             && let Ok(mut event_loop) = worker.event_loop.try_borrow_mut()
         {
-            assert!(on_thread(&worker.counters, || event_loop.iterate()).unwrap().is_continue());
+            let flow = on_thread(&worker.counters, || event_loop.iterate()).unwrap();
+            assert!(flow.is_continue() || self.has_stopped());
         }
     }
 
     /// Gives most workers a turn, starting with a random one.
-    fn run_workers(&self) {
+    pub fn run_workers(&self) {
         let count = self.workers.len();
         let first = self.random.borrow_mut().within(0..=count - 1);
         for id in (first..count).chain(0..first).filter(|_| self.percent(75)) {
@@ -151,18 +180,31 @@ impl Node {
     /// Lets the workers and the disk make some progress, and some time pass. If `may_skip` and all
     /// workers sleep, that is up to 20 ms.
     pub fn step(&self, may_skip: bool) {
-        let asleep = (0..self.workers.len()).map(|id| self.network.asleep_until_us(id));
-        let sleep_us = asleep.min().unwrap_or(0).saturating_sub(now_us());
+        let sleep_us = self.sleep_us();
         let step_us = self.random.borrow_mut().within(0..=400) as u64;
         simulation::advance_us(if may_skip { sleep_us.clamp(step_us, 20_000) } else { step_us });
         self.run_workers();
         if self.percent(30) {
-            on_thread(&self.workers[0].counters, || self.run_disk());
+            self.on_background_thread(|| self.run_disk());
         }
     }
 
-    fn run_disk(&self) {
+    /// Returns the time until the first worker wakes.
+    pub fn sleep_us(&self) -> u64 {
+        let asleep = (0..self.workers.len()).map(|id| self.network.asleep_until_us(id));
+        asleep.min().unwrap_or(0).saturating_sub(now_us())
+    }
+
+    pub fn on_background_thread(&self, work: impl FnOnce()) {
+        on_thread(&self.workers[0].counters, work);
+    }
+
+    pub fn run_file_jobs(&self) {
         let _ = self.files.borrow_mut().as_mut().poll(&mut Context::from_waker(Waker::noop()));
+    }
+
+    fn run_disk(&self) {
+        self.run_file_jobs();
         if let Some(appender) = self.shared.persistence.append_only.appender() {
             appender.flush().expect("the AOF can be written");
         }

@@ -3,8 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use ringfort_net::simulation;
-
 use super::client::{Client, Moment, Record};
 use super::history::{Evictable, History, units_in};
 use super::model::DATABASES;
@@ -137,40 +135,12 @@ impl Scenario {
     }
 }
 
-/// The last line of the trace of a seed that passes.
-pub const PASSED: &str = "all checks passed";
-
-/// Runs and checks one seed on the current thread. Changes the process's current directory.
-pub fn run(seed: u64, is_traced: bool) {
-    let directory = Directory::enter();
+/// Runs and checks one seed on the current thread, whose current directory is the empty `directory`.
+pub fn run(mut random: Random, directory: &Path, is_traced: bool) {
     ringfort_server::log::set_level(None);
-    simulation::begin();
-    let mut random = Random::new(seed);
     let scenario = Scenario::pick(&mut random);
-    eprintln!("seed {seed}: {scenario:?}");
-    Run::new(scenario, random, directory.0.clone(), is_traced).finish();
-    eprintln!("{PASSED}");
-}
-
-/// An empty current directory, which is removed on drop.
-struct Directory(PathBuf);
-
-impl Directory {
-    fn enter() -> Directory {
-        let name = format!("ringfort-simulation-{:010}", std::process::id());
-        // A memory file system makes the syncs free.
-        let mut paths =
-            [PathBuf::from("/dev/shm"), std::env::temp_dir()].into_iter().map(|it| it.join(&name));
-        let path = paths.find(|path| std::fs::create_dir(path).is_ok()).expect("a directory");
-        std::env::set_current_dir(&path).unwrap();
-        Directory(path)
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
+    eprintln!("{scenario:?}");
+    Run::new(scenario, random, directory.to_owned(), is_traced).finish();
 }
 
 struct Run {

@@ -139,7 +139,7 @@ impl Workload {
     }
 
     /// Returns a unique value, which is sometimes too long for a packed collection or an entry.
-    fn value(&mut self) -> String {
+    pub fn value(&mut self) -> String {
         let padding = self.random.pick(&[0, 0, 0, 0, 0, 0, 100, 3000]);
         format!("v{}{}", self.unique(), ".".repeat(padding))
     }
