@@ -131,6 +131,7 @@ compare-basic: ## WHAT=basic: GET and SET throughput, latency, memory per key
 compare-workers: ## WHAT=workers: CPU per request on 1 to 16 workers
 compare-cache: ## WHAT=cache: hit rate, bytes per key, RSS under maxmemory
 compare-types: ## WHAT=types: collections and scripts
+compare-commands: ## WHAT=commands: CPU per request across the whole command set
 compare-sync: ## WHAT=sync: full sync and live replicas
 compare-aof: ## WHAT=aof: AOF writes, startup and rewrites
 compare-cluster: ## WHAT=cluster: failover, cost of cluster mode, slot migration

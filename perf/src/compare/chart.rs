@@ -15,7 +15,7 @@ const TOP: f64 = 70.0;
 /// the value labels.
 const BARS_WIDTH: f64 = PANEL_WIDTH - 120.0;
 
-const RINGFORT_COLOR: &str = "#c2410c";
+pub const RINGFORT_COLOR: &str = "#c2410c";
 const PEER_COLORS: [&str; 5] = ["#64748b", "#94a3b8", "#cbd5e1", "#a8a29e", "#d6d3d1"];
 
 /// Draws an SVG bar chart of the benchmark results for `loads`, which are in `section` of the
@@ -64,29 +64,33 @@ pub fn svg(report: &Report, section: &str, loads: &[String]) -> Option<String> {
         let y = bottom + server as f64 * 18.0;
         shapes.extend([rect(MARGIN, y, 12.0, 12.0, color(server)), text(38.0, y + 10.0, label)]);
     }
-    Some(format!(
+    Some(document(width, height, &shapes))
+}
+
+pub fn document(width: f64, height: f64, shapes: &[String]) -> String {
+    format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" \
          viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" font-size=\"12\">\n{}\n</svg>\n",
         shapes.join("\n")
-    ))
+    )
 }
 
 fn color(server: usize) -> &'static str {
     server.checked_sub(1).map_or(RINGFORT_COLOR, |peer| PEER_COLORS[peer % PEER_COLORS.len()])
 }
 
-fn rect(x: f64, y: f64, width: f64, height: f64, fill: &str) -> String {
+pub fn rect(x: f64, y: f64, width: f64, height: f64, fill: &str) -> String {
     format!(
         r#"<rect x="{x:.1}" y="{y:.1}" width="{width:.1}" height="{height:.1}" fill="{fill}"/>"#
     )
 }
 
-fn line((x1, y1): (f64, f64), (x2, y2): (f64, f64), dashes: &str) -> String {
+pub fn line((x1, y1): (f64, f64), (x2, y2): (f64, f64), dashes: &str) -> String {
     let ends = format!(r#"x1="{x1:.1}" y1="{y1:.1}" x2="{x2:.1}" y2="{y2:.1}""#);
     format!(r##"<line {ends} stroke="#0f172a" stroke-dasharray="{dashes}"/>"##)
 }
 
-fn text(x: f64, y: f64, content: &str) -> String {
+pub fn text(x: f64, y: f64, content: &str) -> String {
     let content = content.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     format!(r#"<text x="{x:.1}" y="{y:.1}">{content}</text>"#)
 }

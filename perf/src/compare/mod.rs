@@ -71,6 +71,11 @@ pub trait Scenario: Args {
     /// `round`. An error aborts the whole comparison.
     fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure>;
 
+    /// Renders the figures in Markdown, if the scenario replaces the report's default tables.
+    fn tables(&self, _report: &Report) -> Option<String> {
+        None
+    }
+
     /// Draws an SVG chart for the report, if the scenario has one.
     fn chart(&self, _report: &Report) -> Option<String> {
         None
@@ -155,6 +160,7 @@ pub fn run<S: Scenario>(matches: &ArgMatches) -> Result<(), Failure> {
         scenario.run_round(&setup, &mut Round::new(index, &setup.programs, &mut report))?;
     }
     report.commands = setup.commands();
+    report.tables = scenario.tables(&report);
 
     let is_full = has_full_workload::<S>(matches, setup.rounds)
         && report.columns.len() > 1

@@ -28,6 +28,8 @@ pub struct Report {
     /// report then has no ratios and no list of results in which Ringfort is worse.
     pub baseline: Option<Baseline>,
     pub samples: Vec<Sample>,
+    /// Markdown that replaces the default tables and the list of losses.
+    pub tables: Option<String>,
     pub failures: Vec<String>,
     pub commands: Vec<String>,
 }
@@ -45,12 +47,9 @@ impl Report {
             method.clone(),
         ];
         blocks.extend(chart.map(|file| format!("![Chart of the comparison]({file})")));
-        let sections = distinct(self.samples.iter(), |sample| &sample.section);
-        blocks.extend(sections.iter().map(|first| self.table(&first.section)));
-        let is_against_peers =
-            matches!(self.baseline, Some(Baseline::Peers | Baseline::OtherProgram));
-        if is_against_peers && self.columns.len() > 1 {
-            blocks.push(list("Where a peer was better", &self.losses()));
+        match &self.tables {
+            Some(tables) => blocks.push(tables.clone()),
+            None => blocks.extend(self.default_tables()),
         }
         if !self.failures.is_empty() {
             blocks.push(list("Failed measurements", &self.failures));
@@ -76,6 +75,17 @@ impl Report {
             sample.column == column && sample.section == section && sample.figure.name == name
         };
         self.samples.iter().filter(in_cell).map(|it| (it.round, it.figure.value)).collect()
+    }
+
+    fn default_tables(&self) -> Vec<String> {
+        let sections = distinct(self.samples.iter(), |sample| &sample.section);
+        let mut blocks: Vec<_> = sections.iter().map(|first| self.table(&first.section)).collect();
+        let is_against_peers =
+            matches!(self.baseline, Some(Baseline::Peers | Baseline::OtherProgram));
+        if is_against_peers && self.columns.len() > 1 {
+            blocks.push(list("Where a peer was better", &self.losses()));
+        }
+        blocks
     }
 
     /// Renders a section of the benchmark report as a table: one row per measured quantity; one
@@ -179,6 +189,7 @@ pub mod tests {
             columns: ["ringfort", "redis", "valkey"].map(Into::into).into(),
             baseline: Some(Baseline::Peers),
             samples: samples.collect(),
+            tables: None,
             failures: vec!["round 1, valkey: crashed\nearly".into()],
             commands: vec!["ringfort --port PORT".into()],
         }

@@ -73,7 +73,7 @@ pub struct Round<'a> {
 }
 
 impl<'a> Round<'a> {
-    pub(super) fn new(index: usize, programs: &'a [Program], report: &'a mut Report) -> Self {
+    pub fn new(index: usize, programs: &'a [Program], report: &'a mut Report) -> Self {
         Round { index, programs, report }
     }
 

@@ -57,6 +57,8 @@ pub struct Setup {
     /// The servers to benchmark: Ringfort (unless `--only-peers` is given), followed by those it is
     /// compared with.
     pub programs: Vec<Program>,
+    /// Whether the first of `programs` is the server under test.
+    pub has_subject: bool,
     pub rounds: usize,
     /// The duration of one benchmark measurement, in seconds.
     pub seconds: f64,
@@ -95,6 +97,7 @@ impl Setup {
         }
         Ok(Setup {
             programs,
+            has_subject: !args.only_peers,
             rounds: args.rounds.unwrap_or(rounds).max(1),
             seconds,
             server_cpu,

@@ -4,6 +4,7 @@ mod aof;
 mod basic;
 mod cache;
 mod cluster;
+mod commands;
 mod metrics;
 mod proxy;
 mod sentinel;
@@ -36,6 +37,7 @@ const ALL: &[Entry] = &[
     entry::<workers::Workers>(),
     entry::<cache::Cache>(),
     entry::<types::DataTypes>(),
+    entry::<commands::Commands>(),
     entry::<sync::Replication>(),
     entry::<aof::Aof>(),
     entry::<cluster::Cluster>(),

@@ -1,0 +1,165 @@
+//! The whole command set: server CPU per request for a table of workloads (`table.rs`), relative
+//! to the better peer.
+
+mod load;
+mod ranking;
+mod table;
+mod template;
+mod workload;
+
+use self::load::PreparedWorkload;
+use self::ranking::Ranking;
+use self::table::WORKLOADS;
+use self::workload::{CONNECTIONS, PIPELINE, Workload};
+use super::workers_label;
+use crate::client;
+use crate::compare::{Figure, Report, Round, Scenario, Setup};
+use crate::error::Failure;
+use crate::machine;
+use crate::server::{Program, Server};
+
+const SECTION: &str = "CPU per request";
+/// Enough for the largest pub/sub fan-out.
+const OPEN_FILES: u64 = 4096;
+
+/// The whole command set: CPU per request of over a hundred workloads.
+///
+/// --only TEXT[,TEXT] selects the workloads whose name contains a TEXT, such as ZADD or "1 MB".
+#[derive(clap::Args)]
+pub struct Commands {
+    /// Multiply the sizes of the collections and values.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
+    scale: u64,
+    /// Skip Ringfort on two workers.
+    #[arg(long)]
+    one_worker: bool,
+}
+
+/// One column of the report.
+struct Contender<'a> {
+    program: &'a Program,
+    workers: usize,
+}
+
+impl Scenario for Commands {
+    const NAME: &str = "commands";
+    const TITLE: &str = "The command set";
+    const ROUNDS: (usize, usize) = (3, 1);
+    const SECONDS: (f64, f64) = (0.25, 0.1);
+    const PARTS: &[&str] = &[];
+
+    fn method(&self, setup: &Setup) -> String {
+        format!(
+            "Each server starts once per round on CPU {}, and is flushed between workloads. The load \
+             runs on CPU {}, which Ringfort on two workers also uses, for {} s after a warm-up. \
+             It has {CONNECTIONS} connections at pipeline {PIPELINE}, or pipeline 1 for large values \
+             and slow commands; `perf/src/scenarios/commands/table.rs` defines each workload. \
+             Commands joined by + count as one request. The sizes in the names are multiplied by \
+             {}. The better peer is the one with the lower median for the workload. CPU times are \
+             medians.",
+            setup.server_cpu, setup.load_cpu, setup.seconds, self.scale,
+        )
+    }
+
+    fn prepare(&self, setup: &Setup) -> Result<Vec<String>, Failure> {
+        select(&setup.only)?;
+        machine::raise_open_files(OPEN_FILES);
+        let label = |(column, contender): (usize, &Contender)| {
+            let label = contender.start(setup)?.label();
+            let is_peer = column >= self.variants(setup.has_subject);
+            Ok(if is_peer {
+                label
+            } else {
+                format!("{label}, {}", workers_label(contender.workers))
+            })
+        };
+        self.contenders(setup).iter().enumerate().map(label).collect()
+    }
+
+    fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure> {
+        let contenders = self.contenders(setup);
+        let mut servers: Vec<Option<Server>> = contenders.iter().map(|_| None).collect();
+        for workload in select(&setup.only)? {
+            let mut prepared = PreparedWorkload::new(workload, self.scale)?;
+            round.interleave_columns(SECTION, contenders.len(), |column| {
+                // A server is not reused after a failure, because it may be busy or have exited.
+                let server = servers[column].take();
+                let server = server.map_or_else(|| contenders[column].start(setup), Ok)?;
+                let cpu_us = prepared
+                    .measure(&server, setup.window())
+                    .and_then(|cpu_us| flush(&server).map(|()| cpu_us))
+                    .map_err(|failure| Failure::Setup(format!("{}: {failure}", workload.name)))?;
+                servers[column] = Some(server);
+                Ok(vec![Figure::cost(workload.name, 2, cpu_us)])
+            });
+        }
+        Ok(())
+    }
+
+    fn tables(&self, report: &Report) -> Option<String> {
+        Some(self.ranking(report).markdown())
+    }
+
+    fn chart(&self, report: &Report) -> Option<String> {
+        self.ranking(report).svg()
+    }
+}
+
+impl Commands {
+    /// The number of leading report columns that are Ringfort.
+    fn variants(&self, has_subject: bool) -> usize {
+        usize::from(has_subject) * if self.one_worker { 1 } else { 2 }
+    }
+
+    fn contenders<'a>(&self, setup: &'a Setup) -> Vec<Contender<'a>> {
+        let mut all: Vec<_> =
+            setup.programs.iter().map(|program| Contender { program, workers: 1 }).collect();
+        if self.variants(setup.has_subject) == 2 {
+            all.insert(1, Contender { program: &setup.programs[0], workers: 2 });
+        }
+        all
+    }
+
+    fn ranking<'a>(&self, report: &'a Report) -> Ranking<'a> {
+        Ranking::new(report, self.variants(report.baseline.is_some()))
+    }
+}
+
+impl Contender<'_> {
+    fn start(&self, setup: &Setup) -> Result<Server, Failure> {
+        setup.start_on(self.program, &setup.both_cpus()[..self.workers], self.workers, &[])
+    }
+}
+
+/// Returns the workloads that the `--only` values select. Fails if a text matches none.
+fn select(only: &[String]) -> Result<Vec<&'static Workload>, Failure> {
+    let texts: Vec<_> = only.iter().flat_map(|list| list.split(',')).map(str::trim).collect();
+    let is_unknown = |text: &&&str| !WORKLOADS.iter().any(|it| it.name.contains(**text));
+    if let Some(text) = texts.iter().find(is_unknown) {
+        return Err(Failure::Setup(format!("--only: no workload's name contains '{text}'")));
+    }
+    let is_selected = |name: &str| texts.is_empty() || texts.iter().any(|it| name.contains(it));
+    Ok(WORKLOADS.iter().filter(|workload| is_selected(workload.name)).collect())
+}
+
+/// Empties the server synchronously, so that it does not free memory during a later measurement.
+fn flush(server: &Server) -> Result<(), Failure> {
+    let client = &mut server.client()?;
+    client::expect_ok(client, &["FLUSHALL", "SYNC"])?;
+    client::expect_ok(client, &["SCRIPT", "FLUSH", "SYNC"])?;
+    client::expect_ok(client, &["FUNCTION", "FLUSH", "SYNC"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_selects_by_any_of_several_substrings() {
+        let selected = select(&["1 MB,DBSIZE".into()]).unwrap();
+        let names: Vec<_> = selected.iter().map(|workload| workload.name).collect();
+        assert_eq!(names, ["GET 1 MB", "SET 1 MB", "DBSIZE"]);
+        assert_eq!(select(&[]).unwrap().len(), WORKLOADS.len());
+        assert!(select(&["GET,GTE".into()]).is_err());
+    }
+}
