@@ -17,6 +17,7 @@ pub mod maintenance;
 pub mod propagation;
 pub mod rdb;
 pub mod resp;
+mod simd;
 pub mod slot;
 pub mod store;
 pub mod text;

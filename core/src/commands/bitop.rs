@@ -2,9 +2,11 @@
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
+use crate::keyspace::keys::Keys;
 use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
-use crate::store::Expiry;
+use crate::simd::pairwise;
+use crate::store::{Expiry, Key};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {
@@ -64,8 +66,7 @@ pub fn bitop(cx: &mut Cx, args: &Args) -> CommandResult {
     finish(&mut result, &mut mask, operation);
     let target = cx.keys.key(args.at(2));
     if !result.is_empty() {
-        cx.keys.set(&target, b"", Expiry::Clear);
-        cx.keys.string_mut(&target, result.len()).copy_from_slice(&result);
+        set_raw(&mut cx.keys, &target, &result);
         cx.keys.changed(&target, EventClasses::STRING, "set");
     } else if cx.keys.remove(&target) {
         cx.keys.changed(&target, EventClasses::GENERIC, "del");
@@ -79,6 +80,18 @@ pub fn bitop(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     cx.reply.int(result.len() as i64);
     Ok(())
+}
+
+/// Replaces the value at `key` with a string whose encoding is `raw`, even if it is short or a
+/// number.
+fn set_raw(keys: &mut Keys, key: &Key, bytes: &[u8]) {
+    /// Any string of this length is `raw`, so it need not be zeroed first and then overwritten.
+    const ALWAYS_RAW_BYTES: usize = 1024;
+    if bytes.len() >= ALWAYS_RAW_BYTES {
+        return keys.set(key, bytes, Expiry::Clear);
+    }
+    keys.set(key, b"", Expiry::Clear);
+    keys.string_mut(key, bytes.len()).copy_from_slice(bytes);
 }
 
 /// Folds one more source string into the running `result` of a BITOP; the shorter operand is padded
@@ -134,16 +147,6 @@ fn merge(result: &mut Vec<u8>, source: &[u8], operation: impl Fn(u8, u8) -> u8) 
     result.extend_from_slice(&source[shared..]);
 }
 
-/// Replaces each byte of `result` with `operation` of it and the matching byte of `source`, up to
-/// the shorter length. The loop is monomorphized per operation, so that the compiler can vectorize
-/// it.
-#[inline]
-fn pairwise(result: &mut [u8], source: &[u8], operation: impl Fn(u8, u8) -> u8) {
-    for (left, right) in result.iter_mut().zip(source) {
-        *left = operation(*left, *right);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use crate::commands::testing::TestKeyspace;
@@ -183,6 +186,16 @@ mod tests {
             test.check(&[(&format!("BITOP {line}"), "3"), ("GET k", &format!("\"{result}\""))]);
         }
         test.check(&[("BITOP OR b b a", "3"), ("GET b", r#""?\xffU""#)]);
+    }
+
+    #[test]
+    fn the_result_is_raw_at_any_length() {
+        let mut test = example();
+        for len in [1, 1_023, 1_024, 100_000] {
+            test.run(&format!("SET a {}", "1".repeat(len)));
+            test.check(&[("BITOP OR k a a", &len.to_string()), ("OBJECT ENCODING k", r#""raw""#)]);
+            assert_eq!(test.run("GET k"), test.run("GET a"));
+        }
     }
 
     #[test]

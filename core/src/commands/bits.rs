@@ -6,6 +6,7 @@ use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
+use crate::simd::{count_ones, find_other_byte};
 use crate::text::number::{integer, parse_integer};
 use std::ops::Range;
 
@@ -137,16 +138,6 @@ pub fn bitpos(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Counts the set bits.
-fn count_ones(bytes: &[u8]) -> usize {
-    let words = bytes.chunks_exact(8);
-    let rest = words.remainder();
-    let in_words: usize = words
-        .map(|word| u64::from_ne_bytes(word.try_into().expect("eight bytes")).count_ones() as usize)
-        .sum();
-    in_words + rest.iter().map(|byte| byte.count_ones() as usize).sum::<usize>()
-}
-
 /// Counts the set bits in the bit range `bits`.
 fn count_ones_between(bytes: &[u8], bits: Range<usize>) -> usize {
     if bits.is_empty() {
@@ -170,9 +161,7 @@ fn find_bit(bytes: &[u8], bits: Range<usize>, wanted: bool) -> Option<usize> {
     } else {
         let from = first + 1;
         let rest = bytes.get(from..=last)?;
-        let skipped = rest.chunks_exact(8).take_while(|word| *word == [flip; 8]).count() * 8;
-        let ahead = rest[skipped..].iter().position(|&byte| byte != flip)?;
-        let byte = from + skipped + ahead;
+        let byte = from + find_other_byte(rest, flip)?;
         place(byte, bytes[byte] ^ flip)
     };
     (found < bits.end).then_some(found)
