@@ -25,6 +25,8 @@ mod estimate;
 mod hash;
 mod sparse;
 
+use crate::simd;
+use estimate::Histogram;
 use sparse::Run;
 
 pub const REGISTERS: usize = 1 << INDEX_BITS;
@@ -75,10 +77,10 @@ pub struct HllUpdate {
 
 /// Returns the bytes of an empty, sparse HyperLogLog.
 pub fn new_empty() -> Vec<u8> {
-    let mut bytes = vec![0; HEADER_BYTES];
+    let mut bytes = vec![0; HEADER_BYTES + 2];
     bytes[..MAGIC.len()].copy_from_slice(MAGIC);
     bytes[ENCODING] = 1;
-    Run { value: 0, len: REGISTERS }.write(&mut bytes);
+    Run { value: 0, len: REGISTERS }.write(&mut bytes[HEADER_BYTES..]);
     bytes
 }
 
@@ -117,50 +119,40 @@ impl<'a> HyperLogLog<'a> {
 
     /// Computes the cardinality estimate from the registers, ignoring the cached one.
     pub fn estimate(self) -> Result<u64, Corrupt> {
-        let mut histogram = estimate::Histogram::default();
-        match self.encoding {
-            Encoding::Dense => {
-                (0..REGISTERS).for_each(|index| histogram.add(self.dense_register(index), 1));
-            }
-            Encoding::Sparse => {
-                self.runs()?.for_each(|run| histogram.add(run.value, run.len));
-            }
+        if self.encoding == Encoding::Dense {
+            return Ok(estimate_of(&self.registers()?));
         }
+        let mut histogram = Histogram::default();
+        self.each_run(|_, run| histogram.add(run.value, run.len))?;
         Ok(histogram.estimate())
     }
 
-    /// Sets each of `registers` to the maximum of its value and this HyperLogLog's.
-    pub fn merge_into(self, registers: &mut Registers) -> Result<(), Corrupt> {
-        match self.encoding {
-            Encoding::Dense => {
-                for (index, register) in registers.iter_mut().enumerate() {
-                    *register = self.dense_register(index).max(*register);
-                }
-            }
-            Encoding::Sparse => {
-                let mut rest = &mut registers[..];
-                for run in self.runs()? {
-                    let (covered, behind) = rest.split_at_mut(run.len);
-                    covered.iter_mut().for_each(|register| *register = run.value.max(*register));
-                    rest = behind;
-                }
-            }
-        }
-        Ok(())
+    #[inline]
+    pub fn registers(self) -> Result<Registers, Corrupt> {
+        let mut registers = [0; REGISTERS];
+        self.merge_into(&mut registers)?;
+        Ok(registers)
     }
 
-    /// Returns the runs of a sparse HyperLogLog, after checking that they cover exactly all
-    /// registers.
-    pub fn runs(self) -> Result<impl Iterator<Item = Run> + use<'a>, Corrupt> {
-        let bytes = &self.bytes[HEADER_BYTES..];
-        let covered = Run::all(bytes).try_fold(0usize, |sum, run| {
-            let sum = sum + run.ok_or(Corrupt)?.len;
-            if sum <= REGISTERS { Ok(sum) } else { Err(Corrupt) }
-        });
-        if covered? != REGISTERS {
-            return Err(Corrupt);
+    /// Sets each of `registers` to the maximum of its value and this HyperLogLog's. After an error,
+    /// some may have changed.
+    pub fn merge_into(self, registers: &mut Registers) -> Result<(), Corrupt> {
+        if self.encoding == Encoding::Dense {
+            simd::max_with_packed(registers, &self.bytes[HEADER_BYTES..]);
+            return Ok(());
         }
-        Ok(Run::all(bytes).flatten())
+        self.each_run(|first, run| {
+            if run.value > 0 {
+                let covered = &mut registers[first..first + run.len];
+                covered.iter_mut().for_each(|register| *register = run.value.max(*register));
+            }
+        })
+    }
+
+    /// Calls `f` with each run of a sparse HyperLogLog and the index of its first register. Fails,
+    /// possibly after some calls, unless the runs cover exactly all registers.
+    pub fn each_run(self, f: impl FnMut(usize, Run)) -> Result<(), Corrupt> {
+        sparse::each_run(&self.bytes[HEADER_BYTES..], f)
     }
 
     #[inline]
@@ -190,15 +182,20 @@ pub fn would_raise(bytes: &[u8], mark: HllUpdate) -> Result<bool, Corrupt> {
 /// Returns whether it changed, in which case the cached estimate is marked stale. A sparse
 /// HyperLogLog becomes dense if it cannot hold the value or would exceed `sparse_max` bytes.
 pub fn raise(bytes: &mut Vec<u8>, mark: HllUpdate, sparse_max: usize) -> Result<bool, Corrupt> {
-    if !would_raise(bytes, mark)? {
-        return Ok(false);
-    }
-    let is_sparse = HyperLogLog::new(bytes).is_some_and(|log| log.encoding == Encoding::Sparse);
-    if is_sparse && !sparse::raise(bytes, HEADER_BYTES, mark.index, mark.value, sparse_max)? {
-        make_dense(bytes)?;
-        raise_dense(bytes, mark);
-    } else if !is_sparse {
-        raise_dense(bytes, mark);
+    let log = HyperLogLog::new(bytes).ok_or(Corrupt)?;
+    match log.encoding {
+        Encoding::Dense if log.dense_register(mark.index) >= mark.value => return Ok(false),
+        Encoding::Dense => raise_dense(bytes, mark),
+        Encoding::Sparse => {
+            let location = sparse::find(&bytes[HEADER_BYTES..], mark.index).ok_or(Corrupt)?;
+            if location.run.value >= mark.value {
+                return Ok(false);
+            }
+            if !sparse::raise(bytes, location, mark, sparse_max) {
+                make_dense(bytes)?;
+                raise_dense(bytes, mark);
+            }
+        }
     }
     set_out_of_date(bytes);
     Ok(true)
@@ -222,35 +219,49 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
     if log.encoding == Encoding::Dense {
         return Ok(());
     }
-    let mut registers = [0; REGISTERS];
-    log.merge_into(&mut registers)?;
-    bytes.truncate(HEADER_BYTES);
-    bytes[ENCODING] = 0;
-    bytes.resize(DENSE_BYTES, 0);
-    for (index, value) in registers.into_iter().enumerate().filter(|(_, value)| *value > 0) {
-        raise_dense(bytes, HllUpdate { index, value });
-    }
+    let registers = log.registers()?;
+    set_dense(bytes, &registers);
     Ok(())
 }
 
-/// Merges `registers` into the HyperLogLog encoded in `bytes`, keeping each maximum. A sparse one
-/// that would exceed `sparse_max` bytes becomes dense, as in [`raise`].
+/// Replaces everything after the header with `registers` in the dense encoding.
+fn set_dense(bytes: &mut Vec<u8>, registers: &Registers) {
+    bytes[ENCODING] = 0;
+    bytes.resize(DENSE_BYTES, 0);
+    simd::pack(registers, &mut bytes[HEADER_BYTES..]);
+}
+
+/// Merges `registers` into the HyperLogLog encoded in `bytes`, keeping each maximum, and marks the
+/// cached estimate as stale. A sparse one that would exceed `sparse_max` bytes becomes dense, as in
+/// [`raise`].
 pub fn raise_all(
     bytes: &mut Vec<u8>,
     registers: &Registers,
     sparse_max: usize,
 ) -> Result<(), Corrupt> {
-    for (index, &value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
-        raise(bytes, HllUpdate { index, value }, sparse_max)?;
+    let log = HyperLogLog::new(bytes).ok_or(Corrupt)?;
+    let mut own = log.registers()?;
+    if log.encoding == Encoding::Dense {
+        simd::pairwise(&mut own, registers, u8::max);
+        set_dense(bytes, &own);
+    } else {
+        // The runs depend on the order of the updates, so they are applied one by one as in Redis.
+        let mut increases = own;
+        simd::pairwise(&mut increases, registers, |own, new| new.saturating_sub(own));
+        let mut index = 0;
+        while let Some(unchanged) = simd::find_other_byte(&increases[index..], 0) {
+            index += unchanged;
+            raise(bytes, HllUpdate { index, value: registers[index] }, sparse_max)?;
+            index += 1;
+        }
     }
+    set_out_of_date(bytes);
     Ok(())
 }
 
 /// Estimates the cardinality from a plain array of registers.
 pub fn estimate_of(registers: &Registers) -> u64 {
-    let mut histogram = estimate::Histogram::default();
-    registers.iter().for_each(|register| histogram.add(*register, 1));
-    histogram.estimate()
+    Histogram::of(registers).estimate()
 }
 
 /// Caches the cardinality `estimate` in a HyperLogLog's header and clears the stale flag.
@@ -294,9 +305,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn registers(bytes: &[u8]) -> Registers {
-        let mut registers = [0; REGISTERS];
-        HyperLogLog::new(bytes).unwrap().merge_into(&mut registers).unwrap();
-        registers
+        HyperLogLog::new(bytes).unwrap().registers().unwrap()
     }
 
     fn mark() -> impl Strategy<Value = HllUpdate> {
@@ -338,6 +347,27 @@ mod tests {
             let mut merged = new_empty();
             raise_all(&mut merged, &model, sparse_max).unwrap();
             prop_assert!(registers(&merged) == model);
+        }
+
+        #[test]
+        fn merging_equals_raising_each_register_in_order(
+            own in prop::collection::vec(mark(), 0..6),
+            other in prop::collection::vec(mark(), 0..200),
+            sparse_max in prop::sample::select(&[0usize, 200, 3_000][..]),
+        ) {
+            let mut merged = new_empty();
+            for mark in own {
+                raise(&mut merged, mark, sparse_max).unwrap();
+            }
+            let mut registers = [0; REGISTERS];
+            other.iter().for_each(|mark| registers[mark.index] = mark.value.min(32));
+            let mut expected = merged.clone();
+            for (index, value) in registers.into_iter().enumerate().filter(|pair| pair.1 > 0) {
+                raise(&mut expected, HllUpdate { index, value }, sparse_max).unwrap();
+            }
+            set_out_of_date(&mut expected);
+            raise_all(&mut merged, &registers, sparse_max).unwrap();
+            prop_assert_eq!(merged, expected);
         }
 
         #[test]

@@ -28,7 +28,7 @@ fn corrupt(_: Corrupt) -> Error {
 pub fn pfadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let sparse_max = cx.keys.keyspace.settings.limits.hll_sparse_max_bytes;
-    let elements = args.from(2);
+    let mut elements = args.from(2);
     let found = cx.keys.write_string(&key)?;
     let is_new = found.is_none();
     let mut raised = u64::from(is_new);
@@ -36,21 +36,20 @@ pub fn pfadd(cx: &mut Cx, args: &Args) -> CommandResult {
         None => hyperloglog::new_empty(),
         Some(value) => {
             let bytes = bytes_of(value)?;
-            let mut raises = false;
-            for element in elements.iter() {
-                raises |=
-                    hyperloglog::would_raise(bytes, HllUpdate::of(element)).map_err(corrupt)?;
-            }
-            if !raises {
+            let Some(first) = first_raising(bytes, &elements)? else {
                 cx.reply.int(0);
                 return Ok(());
-            }
+            };
+            elements = elements.from(first);
             if HyperLogLog::new(bytes).is_some_and(|log| log.encoding() == Encoding::Dense) {
                 let len = bytes.len();
                 raised = raise_in_place(cx.keys.string_mut(&key, len), &elements)?;
                 return added(cx, &key, args, raised);
             }
-            bytes.to_vec()
+            // With room for one update, which adds at most three bytes.
+            let mut copy = Vec::with_capacity(bytes.len() + 3);
+            copy.extend_from_slice(bytes);
+            copy
         }
     };
     for element in elements.iter() {
@@ -61,6 +60,16 @@ pub fn pfadd(cx: &mut Cx, args: &Args) -> CommandResult {
     hyperloglog::set_out_of_date(&mut bytes);
     write(&mut cx.keys, &key, &bytes);
     added(cx, &key, args, raised)
+}
+
+/// Returns the index of the first of `elements` that would change the HyperLogLog `bytes`.
+fn first_raising(bytes: &[u8], elements: &Args) -> Result<Option<usize>, Error> {
+    for (index, element) in elements.iter().enumerate() {
+        if hyperloglog::would_raise(bytes, HllUpdate::of(element)).map_err(corrupt)? {
+            return Ok(Some(index));
+        }
+    }
+    Ok(None)
 }
 
 fn raise_in_place(bytes: &mut [u8], elements: &Args) -> Result<u64, Error> {
@@ -145,7 +154,6 @@ pub fn pfmerge(cx: &mut Cx, args: &Args) -> CommandResult {
         hyperloglog::make_dense(&mut bytes).map_err(corrupt)?;
     }
     hyperloglog::raise_all(&mut bytes, &registers, sparse_max).map_err(corrupt)?;
-    hyperloglog::set_out_of_date(&mut bytes);
     write(&mut cx.keys, &key, &bytes);
     cx.keys.changed(&key, EventClasses::STRING, "pfadd");
     cx.keys.propagate_verbatim(args);
@@ -168,19 +176,21 @@ pub fn pfdebug(cx: &mut Cx, args: &Args) -> CommandResult {
         if encoding == Encoding::Dense {
             return Err(NOT_SPARSE);
         }
-        let runs = log.runs().map_err(corrupt)?.map(|run| match run.value {
-            0 if run.is_long_zero() => format!("Z:{}", run.len),
-            0 => format!("z:{}", run.len),
-            value => format!("v:{value},{}", run.len),
-        });
-        let text = runs.collect::<Vec<_>>().join(" ");
-        cx.reply.text(&text);
+        let mut runs = Vec::new();
+        log.each_run(|_, run| {
+            runs.push(match run.value {
+                0 if run.is_long_zero() => format!("Z:{}", run.len),
+                0 => format!("z:{}", run.len),
+                value => format!("v:{value},{}", run.len),
+            })
+        })
+        .map_err(corrupt)?;
+        cx.reply.text(&runs.join(" "));
     } else if args.is(1, "todense") {
         let converted = to_dense(cx, &key, args)?;
         cx.reply.int(converted.into());
     } else if args.is(1, "getreg") {
-        let mut registers = [0; REGISTERS];
-        log.merge_into(&mut registers).map_err(corrupt)?;
+        let registers = log.registers().map_err(corrupt)?;
         to_dense(cx, &key, args)?;
         cx.reply.array(REGISTERS);
         registers.into_iter().for_each(|register| cx.reply.int(register.into()));

@@ -39,5 +39,43 @@ pub fn pairwise(result: &mut [u8], source: &[u8], operation: impl Fn(u8, u8) -> 
     scalar::pairwise(result, source, operation)
 }
 
+/// Raises each of `values` to the matching six-bit value in `packed`, which holds four of them in
+/// three bytes, lowest bits first. Ignores incomplete groups.
+pub fn max_with_packed(values: &mut [u8], packed: &[u8]) {
+    try_avx2!(max_with_packed(values, packed));
+    scalar::max_with_packed(values, packed)
+}
+
+/// Writes the low six bits of each of `values` to `packed`, as [`max_with_packed`] reads them.
+pub fn pack(values: &[u8], packed: &mut [u8]) {
+    try_avx2!(pack(values, packed));
+    scalar::pack(values, packed)
+}
+
+/// Adds one to `counts` for each of `values`, at the index of its low six bits.
+pub fn count_values(values: &[u8], counts: &mut [usize; 64]) {
+    try_avx2!(count_values(values, counts));
+    scalar::count_values(values, counts)
+}
+
+/// The start of a run in a sparse HyperLogLog. The default is the first run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RunStart {
+    /// The index of the run's first register.
+    pub first: usize,
+    /// The byte offset of the run.
+    pub at: usize,
+    /// The byte offset of the previous run, or 0 if there is none.
+    pub before: usize,
+}
+
+/// Skips runs of a sparse HyperLogLog that end before register `index`. The caller decodes the
+/// remaining runs one by one, which without AVX2 is all of them.
+#[cfg_attr(not(target_arch = "x86_64"), expect(unused_variables))]
+pub fn skip_runs(runs: &[u8], index: usize) -> RunStart {
+    try_avx2!(skip_runs(runs, index));
+    RunStart::default()
+}
+
 #[cfg(test)]
 mod tests;

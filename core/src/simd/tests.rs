@@ -35,4 +35,29 @@ proptest! {
         pairwise(&mut result, &source, |left, right| left & !right);
         prop_assert_eq!(result, expected);
     }
+
+    #[test]
+    fn max_with_packed_matches_scalar(mut values in vec(0..64u8, 0..300), packed in bytes(300)) {
+        let mut expected = values.clone();
+        scalar::max_with_packed(&mut expected, &packed);
+        max_with_packed(&mut values, &packed);
+        prop_assert_eq!(values, expected);
+    }
+
+    #[test]
+    fn pack_matches_scalar(values in bytes(300), mut packed in bytes(300)) {
+        let mut expected = packed.clone();
+        scalar::pack(&values, &mut expected);
+        pack(&values, &mut packed);
+        prop_assert_eq!(packed, expected);
+    }
+
+    #[test]
+    fn count_values_matches_scalar(values in bytes(9_000), shift in 0..8) {
+        let values: Vec<u8> = values.iter().map(|value| value >> shift).collect();
+        let (mut counts, mut expected) = ([1; 64], [1; 64]);
+        scalar::count_values(&values, &mut expected);
+        count_values(&values, &mut counts);
+        prop_assert_eq!(counts, expected);
+    }
 }

@@ -1,6 +1,7 @@
 //! Estimates the cardinality from the registers, using Ertl's improved raw estimator.
 
-use super::{REGISTERS, VALUE_BITS};
+use super::{REGISTERS, Registers, VALUE_BITS};
+use crate::simd;
 
 /// The maximum value of a HyperLogLog register, 51.
 const VALUE_MAX: usize = VALUE_BITS as usize + 1;
@@ -20,6 +21,12 @@ impl Default for Histogram {
 }
 
 impl Histogram {
+    pub(super) fn of(registers: &Registers) -> Histogram {
+        let mut histogram = Histogram::default();
+        simd::count_values(registers, &mut histogram.counts);
+        histogram
+    }
+
     /// Adds `registers` to the histogram's count of HyperLogLog registers that have the six-bit
     /// `value`.
     #[inline]

@@ -1,6 +1,8 @@
 //! The sparse HyperLogLog encoding: run-length encoded registers.
 
-use super::{Corrupt, REGISTERS};
+use super::{Corrupt, HEADER_BYTES, HllUpdate, REGISTERS};
+use crate::collections::buffer::Buffer;
+use crate::simd::{self, RunStart};
 
 /// Consecutive registers with the same value in a sparse HyperLogLog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,20 +26,17 @@ const IS_LONG_ZERO: u8 = 0x40;
 const MERGE_STEPS: usize = 5;
 
 /// A run of equal registers in a sparse HyperLogLog, and its location in the encoded bytes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RunLocation {
     pub(super) run: Run,
-    /// The index of the first HyperLogLog register in this run of equal values.
-    first: usize,
-    /// The byte offset of a run of registers in a sparse HyperLogLog. `before` is the offset of the
-    /// previous run, if any.
-    at: usize,
-    before: Option<usize>,
+    start: RunStart,
+    opcode_bytes: usize,
 }
 
 impl Run {
     /// Decodes the sparse HyperLogLog opcode at the start of `bytes`. Returns its run of equal
     /// registers and its length in bytes, or `None` if it is truncated.
+    #[inline]
     fn read(bytes: &[u8]) -> Option<(Run, usize)> {
         let first = *bytes.first()?;
         let low = usize::from(first & 0x3f);
@@ -50,15 +49,16 @@ impl Run {
         })
     }
 
-    pub(super) fn write(self, out: &mut Vec<u8>) {
+    /// Writes the run's opcode at the start of `out`, and returns its length: 1 or 2 bytes.
+    pub(super) fn write(self, out: &mut [u8]) -> usize {
         let len = self.len - 1;
-        if self.value > 0 {
-            out.push(IS_VALUE | (self.value - 1) << 2 | len as u8);
-        } else if self.len > SHORT_ZERO_MAX {
-            out.extend_from_slice(&[IS_LONG_ZERO | (len >> 8) as u8, len as u8]);
-        } else {
-            out.push(len as u8);
+        if self.is_long_zero() {
+            out[..2].copy_from_slice(&[IS_LONG_ZERO | (len >> 8) as u8, len as u8]);
+            return 2;
         }
+        let value_bits = if self.value > 0 { IS_VALUE | (self.value - 1) << 2 } else { 0 };
+        out[0] = value_bits | len as u8;
+        1
     }
 
     /// Whether this is a run of zeros that needs the two-byte encoding. PFDEBUG DECODE shows the
@@ -66,73 +66,74 @@ impl Run {
     pub fn is_long_zero(self) -> bool {
         self.value == 0 && self.len > SHORT_ZERO_MAX
     }
+}
 
-    /// Iterates over all runs of equal registers in a sparse HyperLogLog. A truncated run yields
-    /// `None` and ends the iteration.
-    pub(super) fn all(bytes: &[u8]) -> impl Iterator<Item = Option<Run>> {
-        let mut rest = Some(bytes);
-        std::iter::from_fn(move || {
-            let bytes = rest.filter(|bytes| !bytes.is_empty())?;
-            let read = Run::read(bytes);
-            rest = read.map(|(_, taken)| &bytes[taken..]);
-            Some(read.map(|(run, _)| run))
-        })
+/// Calls `f` with the index of each run's first register, and the run. `bytes` is a sparse
+/// HyperLogLog without its header. Fails, possibly after some calls, unless the runs cover exactly
+/// all registers.
+#[inline]
+pub(super) fn each_run(mut bytes: &[u8], mut f: impl FnMut(usize, Run)) -> Result<(), Corrupt> {
+    let mut first = 0;
+    while !bytes.is_empty() {
+        let (run, taken) = Run::read(bytes).ok_or(Corrupt)?;
+        if first + run.len > REGISTERS {
+            return Err(Corrupt);
+        }
+        f(first, run);
+        first += run.len;
+        bytes = &bytes[taken..];
     }
+    if first == REGISTERS { Ok(()) } else { Err(Corrupt) }
 }
 
 /// Finds the run of equal values that covers register `index`. `bytes` is a sparse HyperLogLog
 /// without its header. Returns `None` if the runs are corrupt.
 pub(super) fn find(bytes: &[u8], index: usize) -> Option<RunLocation> {
-    let (mut at, mut first, mut before) = (0, 0, None);
+    find_from(bytes, index, simd::skip_runs(bytes, index))
+}
+
+fn find_from(bytes: &[u8], index: usize, mut start: RunStart) -> Option<RunLocation> {
     loop {
-        let (run, taken) = Run::read(bytes.get(at..)?)?;
-        if index < first + run.len {
-            return (first + run.len <= REGISTERS).then_some(RunLocation {
-                run,
-                first,
-                at,
-                before,
-            });
+        let (run, opcode_bytes) = Run::read(bytes.get(start.at..)?)?;
+        let end = start.first + run.len;
+        if index < end {
+            return (end <= REGISTERS).then_some(RunLocation { run, start, opcode_bytes });
         }
-        before = Some(at);
-        at += taken;
-        first += run.len;
+        start = RunStart { first: end, at: start.at + opcode_bytes, before: start.at };
     }
 }
 
-/// Sets register `index` to `value`, which must be greater than its current value. The runs start
-/// after `header` bytes. Returns `false` and changes nothing if the value is too large for the
-/// sparse encoding or the total size would exceed `bytes_max`.
+/// Applies `mark` to the sparse HyperLogLog `bytes`, which includes its header. The register must
+/// be in the run at `location`, and have a smaller value. Returns `false` and changes nothing if
+/// the value is too large for the sparse encoding or the total size would exceed `bytes_max`.
 pub(super) fn raise(
     bytes: &mut Vec<u8>,
-    header: usize,
-    index: usize,
-    value: u8,
+    location: RunLocation,
+    mark: HllUpdate,
     bytes_max: usize,
-) -> Result<bool, Corrupt> {
-    if value > VALUE_MAX {
-        return Ok(false);
+) -> bool {
+    if mark.value > VALUE_MAX {
+        return false;
     }
-    let RunLocation { run, first, at, before } = find(&bytes[header..], index).ok_or(Corrupt)?;
-    let Some((_, taken)) = Run::read(&bytes[header + at..]) else { return Err(Corrupt) };
-    let mut runs = Vec::with_capacity(5);
-    let last = first + run.len - 1;
+    let RunLocation { run, start, opcode_bytes } = location;
+    let (mut opcodes, mut len) = ([0; 5], 0);
     for part in [
-        Run { value: run.value, len: index - first },
-        Run { value, len: 1 },
-        Run { value: run.value, len: last - index },
+        Run { value: run.value, len: mark.index - start.first },
+        Run { value: mark.value, len: 1 },
+        Run { value: run.value, len: start.first + run.len - 1 - mark.index },
     ] {
         if part.len > 0 {
-            part.write(&mut runs);
+            len += part.write(&mut opcodes[len..]);
         }
     }
-    if runs.len() > taken && bytes.len() + runs.len() - taken > bytes_max {
-        return Ok(false);
+    if len > opcode_bytes && bytes.len() + len - opcode_bytes > bytes_max {
+        return false;
     }
-    let place = header + at;
-    bytes.splice(place..place + taken, runs);
-    merge(bytes, header + before.unwrap_or(0));
-    Ok(true)
+    let at = HEADER_BYTES + start.at;
+    Buffer::splice(bytes, at, opcode_bytes, len);
+    bytes[at..at + len].copy_from_slice(&opcodes[..len]);
+    merge(bytes, HEADER_BYTES + start.before);
+    true
 }
 
 /// Merges adjacent runs of a sparse HyperLogLog that have the same value, where they fit in one
@@ -148,12 +149,37 @@ fn merge(bytes: &mut Vec<u8>, from: usize) {
                     && next.value == run.value
                     && run.len + next.len <= VALUE_LEN_MAX =>
             {
-                let mut merged = Vec::with_capacity(1);
-                Run { value: run.value, len: run.len + next.len }.write(&mut merged);
                 // Both runs are one byte long. The merged run may merge with the next one too.
-                bytes.splice(at..at + 2, merged);
+                bytes.remove(at);
+                Run { value: run.value, len: run.len + next.len }.write(&mut bytes[at..]);
             }
             _ => at += taken,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn skipping_runs_matches_decoding_each(
+            bytes in prop::collection::vec(
+                prop_oneof![60 => 0..0x40u8, 60 => 0x80u8.., 30 => 0x40..0x42u8, 1 => any::<u8>()],
+                0..300,
+            ),
+        ) {
+            for index in (0..REGISTERS).step_by(37) {
+                prop_assert_eq!(find(&bytes, index), find_from(&bytes, index, RunStart::default()));
+            }
         }
     }
 }
