@@ -50,6 +50,15 @@ struct Segment {
 }
 
 impl HashIndex {
+    /// Creates an index that skips the resizes on the way to `len` entries, up to one full segment.
+    /// It is never larger than an index that grew to `len`.
+    pub(super) fn with_capacity(len: usize) -> HashIndex {
+        let count = bucket_counts().find(|&count| capacity(count) >= len).unwrap_or(BUCKETS_MAX);
+        let first = Segment { buckets: Buckets::new(count), len: 0, prefix: 0, depth: 0 };
+        let bucket_bytes = first.buckets.memory_bytes();
+        HashIndex { segments: vec![first], bucket_bytes, ..HashIndex::default() }
+    }
+
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.len
@@ -195,10 +204,7 @@ impl HashIndex {
     #[cold]
     fn make_room(&mut self, index: usize, hash_of: &impl Fn(u32) -> u64) {
         let Some(segment) = self.segments.get(index) else {
-            let first = Segment { buckets: Buckets::new(1), len: 0, prefix: 0, depth: 0 };
-            self.bucket_bytes += first.buckets.memory_bytes();
-            self.segments = Vec::with_capacity(1);
-            self.segments.push(first);
+            *self = HashIndex::with_capacity(1);
             return;
         };
         let count = segment.buckets.count();
@@ -592,6 +598,17 @@ mod tests {
             insert(&mut index, from..to);
             let each = index.memory_bytes() as f64 / f64::from(to);
             assert!(each < most, "{each} bytes per entry with {to} entries");
+        }
+    }
+
+    #[test]
+    fn presized_index_is_no_larger_than_a_grown_one() {
+        for len in (1..5_000).step_by(97) {
+            let (mut presized, mut grown) = (HashIndex::with_capacity(len), HashIndex::default());
+            insert(&mut presized, 0..len as u32);
+            insert(&mut grown, 0..len as u32);
+            presized.check_invariants(hash);
+            assert!(presized.memory_bytes() <= grown.memory_bytes(), "{len} entries");
         }
     }
 

@@ -39,6 +39,11 @@ impl<L: Layout> Records<L> {
         Records { arena: Arena::new(), index: HashIndex::default(), layout: PhantomData }
     }
 
+    /// Creates an empty collection whose hash index expects `len` records.
+    pub fn with_capacity(len: usize) -> Records<L> {
+        Records { index: HashIndex::with_capacity(len), ..Records::new() }
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         self.index.len()

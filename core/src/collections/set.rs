@@ -18,6 +18,11 @@ impl Set {
         Set::default()
     }
 
+    /// Creates an empty set that expects `len` members.
+    pub fn with_capacity(len: usize) -> Set {
+        Set { members: Records::with_capacity(len) }
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         self.members.len()

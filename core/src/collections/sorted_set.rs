@@ -110,6 +110,11 @@ impl SortedSet {
         SortedSet::default()
     }
 
+    /// Creates an empty sorted set that expects `len` members.
+    pub fn with_capacity(len: usize) -> SortedSet {
+        SortedSet { records: Records::with_capacity(len), order: RankTree::default() }
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         self.order.len()
