@@ -86,29 +86,25 @@ impl<'a> Intset<'a> {
     #[inline]
     fn search(self, integer: i64) -> Result<usize, usize> {
         match self.width() {
-            2 => self.search_by(integer, |index| i16::from_le_bytes(self.read(index)).into()),
-            4 => self.search_by(integer, |index| i32::from_le_bytes(self.read(index)).into()),
-            _ => self.search_by(integer, |index| i64::from_le_bytes(self.read(index))),
+            2 => self.search_by(integer, |bytes| i16::from_le_bytes(bytes).into()),
+            4 => self.search_by(integer, |bytes| i32::from_le_bytes(bytes).into()),
+            _ => self.search_by(integer, i64::from_le_bytes),
         }
     }
 
     #[inline]
-    fn search_by(self, integer: i64, nth: impl Fn(usize) -> i64) -> Result<usize, usize> {
-        let len = self.len();
+    fn search_by<const WIDTH: usize>(
+        self,
+        integer: i64,
+        decode: impl Fn([u8; WIDTH]) -> i64,
+    ) -> Result<usize, usize> {
+        let integers = &self.bytes[HEADER_BYTES..].as_chunks().0[..self.len()];
         // Fast path: sets are often filled in ascending order.
-        if len == 0 || nth(len - 1) < integer {
-            return Err(len);
+        if integers.last().is_none_or(|last| decode(*last) < integer) {
+            return Err(integers.len());
         }
-        let (mut from, mut to) = (0, len);
-        while from < to {
-            let middle = from + (to - from) / 2;
-            if nth(middle) < integer {
-                from = middle + 1;
-            } else {
-                to = middle;
-            }
-        }
-        if nth(from) == integer { Ok(from) } else { Err(from) }
+        // The standard library's search has no data-dependent branches to mispredict.
+        integers.binary_search_by_key(&integer, |bytes| decode(*bytes))
     }
 }
 
