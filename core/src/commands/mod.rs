@@ -6,6 +6,8 @@
 
 #[cfg(test)]
 mod access_clock_tests;
+#[cfg(test)]
+mod algebra_tests;
 pub mod bitfield;
 pub mod bitop;
 pub mod bits;

@@ -5,8 +5,6 @@
 //! checked against redis-server 7.0.15.
 
 use super::sets::write_member;
-use crate::collections::Set;
-use crate::collections::arena::USABLE_BYTES;
 use crate::collections::listpack::Element;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
@@ -15,6 +13,8 @@ use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 use crate::store::{Collection, Hasher, Key, OwnedEntry, Type};
 use crate::text::number;
+use crate::values::algebra::{Operand, Probe, each_in_difference};
+use crate::values::member_map::MemberMap;
 use crate::values::set::{MemberLookup, SetBuilder, SetView};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,21 +178,45 @@ fn collect(
     hasher: &Hasher,
     found: &mut SetBuilder,
 ) -> Result<(), Error> {
-    let mut add = |member: Element| {
-        let has_room = !found.is_over_limit();
-        if has_room {
-            found.add(member);
+    match (operation, sets) {
+        (Operation::Intersection, _) => each_in_all(sets, hasher, |member| add(found, member)),
+        (Operation::Union, _) => unite(sets, hasher, found),
+        (Operation::Difference, [Some(first), others @ ..]) => {
+            let others = others.iter().flatten().copied().map(Operand::Set).collect();
+            each_in_difference(Operand::Set(*first), others, hasher, |member, _| {
+                add(found, member);
+            });
         }
-        has_room
-    };
-    match operation {
-        Operation::Intersection => each_in_all(sets, hasher, add),
-        Operation::Union => sets.iter().flatten().for_each(|set| set.each_while(&mut add)),
-        Operation::Difference => each_in_difference(sets, hasher, |member| {
-            add(member);
-        }),
+        (Operation::Difference, _) => {}
     }
     if found.is_over_limit() { Err(Error::COLLECTION_FULL) } else { Ok(()) }
+}
+
+/// Adds a member as [`SetBuilder::add_distinct`] does. Returns `false` instead if `found` exceeds
+/// the size limit.
+fn add(found: &mut SetBuilder, member: Element) -> bool {
+    let has_room = !found.is_over_limit();
+    if has_room {
+        found.add_distinct(member);
+    }
+    has_room
+}
+
+/// Adds the members of all `sets` to `found`.
+fn unite(sets: &[Option<SetView>], hasher: &Hasher, found: &mut SetBuilder) {
+    // A listpack would find duplicates by linear search, so they are filtered out beforehand for as
+    // long as the result is or may become one.
+    const EXPECTED_MAX: usize = 128;
+    let sets = sets.iter().flatten();
+    let has_text = sets.clone().any(|set| !matches!(set, SetView::Intset(_)));
+    let expected = if has_text { sets.clone().map(|set| set.len()).sum() } else { 0 };
+    let mut seen = MemberMap::with_capacity(hasher, EXPECTED_MAX.min(expected));
+    for set in sets {
+        set.each_while(|member| {
+            let filters = has_text && !matches!(found.view(), SetView::Large(_));
+            (filters && seen.get_or_insert(member, ()).is_some()) || add(found, member)
+        });
+    }
 }
 
 /// Calls `f` with each member of the intersection of `sets`, until `f` returns `false`. `None` is a
@@ -205,60 +229,9 @@ fn each_in_all<'a>(
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<SetView>>>() else { return };
     sets.sort_by_key(|set| set.len());
     let Some((smallest, others)) = sets.split_first() else { return };
+    let mut others = Probe::each(others.iter().copied().map(Operand::Set));
     smallest.each_while(|member| {
         let mut sought = MemberLookup::new(member, hasher);
-        !others.iter().all(|set| set.contains_lookup(&mut sought)) || f(member)
-    });
-}
-
-/// Calls `f` with each member of the first set that is in none of the others (SDIFF). `None` is a
-/// missing key, which counts as an empty set.
-fn each_in_difference<'a>(
-    sets: &[Option<SetView<'a>>],
-    hasher: &Hasher,
-    mut f: impl FnMut(Element<'a>),
-) {
-    let Some((Some(first), others)) = sets.split_first() else { return };
-    let mut others: Vec<SetView> = others.iter().copied().flatten().collect();
-    let members: usize = others.iter().map(|set| set.len()).sum();
-    // `each_not_in_any` copies the members of the first set, in an order that may need more space
-    // than the original.
-    let may_copy = !matches!(first, SetView::Large(set) if set.arena_bytes() > USABLE_BYTES / 2);
-    if may_copy && first.len() * others.len() > first.len() + members {
-        return each_not_in_any(*first, &others, hasher, f);
-    }
-    // Check the largest sets first, because they are the most likely to contain a member.
-    others.sort_by_key(|set| std::cmp::Reverse(set.len()));
-    first.for_each(|member| {
-        let mut sought = MemberLookup::new(member, hasher);
-        if !others.iter().any(|set| set.contains_lookup(&mut sought)) {
-            f(member);
-        }
-    });
-}
-
-/// Calls `f` with each member of `first` that is in none of `others`. Unlike
-/// [`each_in_difference`], it needs one lookup per member of each set, which is faster when there
-/// are many small sets.
-fn each_not_in_any<'a>(
-    first: SetView<'a>,
-    others: &[SetView],
-    hasher: &Hasher,
-    mut f: impl FnMut(Element<'a>),
-) {
-    let mut elsewhere = Set::new();
-    for set in others {
-        set.for_each(|member| {
-            if first.contains_lookup(&mut MemberLookup::new(member, hasher)) {
-                member.with_bytes(|member| {
-                    elsewhere.insert(hasher, hasher.hash(member), member);
-                });
-            }
-        });
-    }
-    first.for_each(|member| {
-        if !member.with_bytes(|member| elsewhere.contains(hasher.hash(member), member)) {
-            f(member);
-        }
+        !others.iter_mut().all(|set| set.score(&mut sought).is_some()) || f(member)
     });
 }

@@ -7,7 +7,9 @@
 //!
 //! Deliberately absent: keys, arguments, replies, and command propagation.
 
+pub mod algebra;
 pub mod hash;
 pub mod list;
+pub mod member_map;
 pub mod set;
 pub mod sorted_set;

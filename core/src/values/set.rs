@@ -130,6 +130,14 @@ impl<'m, 'h> MemberLookup<'m, 'h> {
     pub fn new(member: Element<'m>, hasher: &'h Hasher) -> MemberLookup<'m, 'h> {
         MemberLookup { member, hasher, hash: None }
     }
+
+    pub fn member(&self) -> Element<'m> {
+        self.member
+    }
+
+    pub fn hasher(&self) -> &'h Hasher {
+        self.hasher
+    }
 }
 
 /// Returns the initial encoding for a set whose first member is `first`: an intset if that is an
@@ -294,6 +302,17 @@ impl<'h> SetBuilder<'h> {
     /// Adds a member to the set being built, converting its encoding if necessary. Returns `false`
     /// if it was already present.
     pub fn add(&mut self, member: Element) -> bool {
+        if let SetView::Listpack(view) = self.view()
+            && member.with_bytes(|member| view.find(view.first(), member, 0).is_some())
+        {
+            return false;
+        }
+        self.add_distinct(member)
+    }
+
+    /// Like [`Self::add`], but does not search a listpack for the member. Unless the set is
+    /// large or stays an intset, the caller must not add a member twice.
+    pub fn add_distinct(&mut self, member: Element) -> bool {
         if let (Form::Intset(bytes), Some(integer)) = (&mut self.form, member.integer()) {
             let mut intset = IntsetMut::new(bytes);
             let is_new = intset.insert(integer);
@@ -316,15 +335,12 @@ impl<'h> SetBuilder<'h> {
     }
 
     /// Adds a member to a listpack or large set being built, converting a listpack that would
-    /// exceed its limits. Returns `false` if it was already present. [`Self::add`] has already
-    /// converted an intset.
+    /// exceed its limits. Returns `false` if a large set already had it. [`Self::add_distinct`]
+    /// has already converted an intset.
     fn add_text(&mut self, member: &[u8]) -> bool {
         if let Form::Listpack(bytes) = &mut self.form {
             let mut packed = ListpackMut::new(bytes);
             let view = packed.view();
-            if view.find(view.first(), member, 0).is_some() {
-                return false;
-            }
             if view.len() < self.limits.set_max_listpack_entries
                 && member.len() <= self.limits.set_max_listpack_value
             {
@@ -372,7 +388,7 @@ fn large(view: SetView, hasher: &Hasher) -> Collection {
 }
 
 fn large_set(view: SetView, hasher: &Hasher) -> Box<Set> {
-    let mut set = Box::new(Set::new());
+    let mut set = Box::new(Set::with_capacity(view.len()));
     view.for_each(|member| {
         member.with_bytes(|member| {
             set.insert(hasher, hasher.hash(member), member);

@@ -233,6 +233,24 @@ impl<'a> SortedSetView<'a> {
         }
     }
 
+    /// Calls `f` with each member and score in `ranks`, in ascending order, until it returns
+    /// `false`.
+    #[inline]
+    pub fn each_while(self, ranks: Range<usize>, mut f: impl FnMut(Element<'a>, f64) -> bool) {
+        if ranks.is_empty() {
+            return;
+        }
+        match self {
+            SortedSetView::Packed(packed) => {
+                packed.from(ranks.start).take(ranks.len()).all(|pair| f(pair.member, pair.score))
+            }
+            SortedSetView::Large(set) => {
+                let mut pairs = set.from(ranks.start).take(ranks.len());
+                pairs.all(|(member, score)| f(Element::Bytes(member), score))
+            }
+        };
+    }
+
     /// Runs one ZSCAN step, calling `f` with each member and score. A packed sorted set is visited
     /// completely, and a large one for about `limit` members from `cursor`, as in
     /// [`SortedSet::scan`]. Returns the next cursor, or 0 at the end.
@@ -305,7 +323,7 @@ fn enlarge(entry: &mut OwnedEntry, hasher: &Hasher) {
 
 /// Builds a large sorted set from a packed one.
 pub fn to_large(packed: Packed, hasher: &Hasher) -> SortedSet {
-    let mut large = SortedSet::new();
+    let mut large = SortedSet::with_capacity(packed.len());
     for pair in packed.iter() {
         let is_behind =
             pair.member.with_bytes(|member| large.push_back(hasher, member, pair.score));
@@ -339,6 +357,49 @@ pub fn remove_ranks(entry: &mut OwnedEntry, hasher: &Hasher, ranks: Range<usize>
     }
 }
 
+/// The members and scores of a command's result, copied into one buffer so that the result can
+/// replace the keys that it came from.
+#[derive(Default)]
+pub struct ScoredMembers {
+    text: Vec<u8>,
+    /// Where each member ends in `text`, and its score.
+    ends: Vec<(usize, f64)>,
+}
+
+impl ScoredMembers {
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    /// The total length of the members.
+    pub fn text_bytes(&self) -> usize {
+        self.text.len()
+    }
+
+    #[inline]
+    pub fn push(&mut self, member: Element, score: f64) {
+        member.with_bytes(|member| self.text.extend_from_slice(member));
+        self.ends.push((self.text.len(), score));
+    }
+
+    /// Returns the score of the member that was pushed as number `index`, counting from 0.
+    #[inline]
+    pub fn score_mut(&mut self, index: usize) -> &mut f64 {
+        &mut self.ends[index].1
+    }
+
+    /// Returns the members and scores in the order in which they were pushed.
+    pub fn pairs(&self) -> Vec<(&[u8], f64)> {
+        let mut start = 0;
+        let pair = |&(end, score)| (&self.text[std::mem::replace(&mut start, end)..end], score);
+        self.ends.iter().map(pair).collect()
+    }
+}
+
 /// Builds a sorted set from distinct members in any order. It is packed if the limits allow.
 pub fn collect<M: AsRef<[u8]>>(
     mut members: Vec<(M, f64)>,
@@ -349,15 +410,15 @@ pub fn collect<M: AsRef<[u8]>>(
         && members
             .iter()
             .all(|(member, _)| member.as_ref().len() <= limits.zset_max_listpack_value);
+    sort(&mut members);
     if is_small {
         let mut packed = listpack::new_empty().to_vec();
         for (member, score) in &members {
-            PackedMut::new(&mut packed).insert(member.as_ref(), *score);
+            PackedMut::new(&mut packed).push_back(member.as_ref(), *score);
         }
         return Collection::Packed(Packing::SortedSet, packed);
     }
-    sort(&mut members);
-    let mut set = SortedSet::new();
+    let mut set = SortedSet::with_capacity(members.len());
     for (member, score) in &members {
         set.push_back(hasher, member.as_ref(), *score);
     }
@@ -366,7 +427,8 @@ pub fn collect<M: AsRef<[u8]>>(
 
 /// Sorts members by score, then by their bytes.
 pub fn sort<M: AsRef<[u8]>>(members: &mut [(M, f64)]) {
-    members.sort_unstable_by(|(one, score), (other, other_score)| {
+    // The stable sort merges presorted runs, such as the inputs of a union.
+    members.sort_by(|(one, score), (other, other_score)| {
         let by_score = score.partial_cmp(other_score).unwrap_or(Ordering::Equal);
         by_score.then_with(|| one.as_ref().cmp(other.as_ref()))
     });

@@ -198,11 +198,19 @@ impl<'b, B: Buffer> PackedMut<'b, B> {
         self.insert_at(position, member, score);
     }
 
+    /// Appends a new member, which must sort after all others.
+    pub fn push_back(&mut self, member: &[u8], score: f64) {
+        self.insert_at(self.view().listpack.end(), member, score);
+    }
+
     fn insert_at(&mut self, position: usize, member: &[u8], score: f64) {
-        let text = score::format(score);
+        let text;
         let score = match score::whole(score) {
             Some(integer) => Element::Integer(integer),
-            None => Element::Bytes(&text),
+            None => {
+                text = score::format(score);
+                Element::Bytes(&text)
+            }
         };
         let mut listpack = ListpackMut::new(self.buffer);
         listpack.exchange(position..position, 0, &[Element::of(member), score]);
@@ -266,7 +274,7 @@ pub fn load(bytes: &[u8]) -> Result<Vec<u8>, Invalid> {
     let mut ordered = listpack::new_empty().to_vec();
     let mut packed = PackedMut::new(&mut ordered);
     for (member, score) in &pairs {
-        packed.insert_at(packed.view().listpack.end(), member, *score);
+        packed.push_back(member, *score);
     }
     Ok(ordered)
 }

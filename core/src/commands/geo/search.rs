@@ -10,7 +10,7 @@ use crate::geo::{Polygon, Position, Shape, cover};
 use crate::resp::args::Args;
 use crate::store::Type;
 use crate::text::number;
-use crate::values::sorted_set::{ScoreRange, SortedSetView};
+use crate::values::sorted_set::{ScoreRange, ScoredMembers, SortedSetView};
 
 const UNDECODABLE: Error = Error::new("ERR could not decode requested zset member");
 
@@ -348,7 +348,7 @@ pub(super) fn search(cx: &mut Cx, args: &Args, form: GeoCommand) -> CommandResul
             let event = if form.is_search() { "geosearchstore" } else { "georadiusstore" };
             let key = cx.keys.key(target.key);
             let count = found.len();
-            if store(cx, &key, scored(found, target, unit), event)? {
+            if store(cx, &key, &scored(found, target, unit), event)? {
                 // Each member counts as a change. `store` has already counted one.
                 cx.keys.keyspace.stats.dirty += count.saturating_sub(1) as u64;
                 match request.is_polygon() {
@@ -386,11 +386,13 @@ fn reply_found(cx: &mut Cx, request: &GeoQuery, found: &[GeoMatch], unit: f64) {
 
 /// Pairs each member that a geospatial search found with the score to store: its geohash, or for
 /// STOREDIST its distance in units of `unit` meters.
-fn scored(found: Vec<GeoMatch>, target: Target, unit: f64) -> Vec<(Vec<u8>, f64)> {
-    let with_score = |place: GeoMatch| {
-        (place.member, if target.distances { place.distance / unit } else { place.score })
-    };
-    found.into_iter().map(with_score).collect()
+fn scored(found: Vec<GeoMatch>, target: Target, unit: f64) -> ScoredMembers {
+    let mut members = ScoredMembers::default();
+    for place in found {
+        let score = if target.distances { place.distance / unit } else { place.score };
+        members.push(Element::Bytes(&place.member), score);
+    }
+    members
 }
 
 /// Implements `GEOSEARCH key center shape [options]`.

@@ -4,17 +4,17 @@
 //! Members of a plain set have the score 1.
 
 use super::store;
-use crate::collections::intset::Intset;
-use crate::collections::listpack::{Element, Listpack};
+use crate::collections::listpack::Element;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::Keys;
 use crate::resp::args::Args;
-use crate::store::{Hasher, Packing, Type, Value};
+use crate::store::{Hasher, Type, same_bytes};
 use crate::text::number;
-use crate::values::sorted_set::{SortedSetView, sort};
-use std::collections::HashMap;
-use std::ops::ControlFlow;
+use crate::values::algebra::{Operand, Probe, each_in_difference};
+use crate::values::member_map::MemberMap;
+use crate::values::set::MemberLookup;
+use crate::values::sorted_set::{ScoredMembers, sort};
 
 /// The operation that ZUNION, ZINTER, ZDIFF or their STORE variants apply to the input keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,66 +72,16 @@ fn zero_if_nan(score: f64) -> f64 {
 /// `None` if the key is missing.
 #[derive(Clone, Copy)]
 struct Source<'a> {
-    value: Option<Value<'a>>,
+    value: Option<Operand<'a>>,
     weight: f64,
     /// The name of an input key of ZUNION, ZINTER or ZDIFF, used to detect a key that is given
     /// twice.
     key: &'a [u8],
 }
 
-impl<'a> Source<'a> {
+impl Source<'_> {
     fn len(&self) -> usize {
-        match self.value {
-            None => 0,
-            Some(Value::Packed(Packing::Intset, packed)) => Intset::new(packed).len(),
-            Some(Value::Packed(Packing::Set, packed)) => Listpack::new(packed).len(),
-            Some(Value::Set(set)) => set.len(),
-            Some(value) => SortedSetView::of(value).len(),
-        }
-    }
-
-    /// Calls `f` with each member and unweighted score of one input key of ZUNION, ZINTER or ZDIFF,
-    /// until `f` returns `Break`. The input may also be a plain set, whose members have the score
-    /// 1, or a missing key, which is empty.
-    fn walk(&self, mut f: impl FnMut(Element<'a>, f64) -> ControlFlow<()>) {
-        let _ = match self.value {
-            None => ControlFlow::Continue(()),
-            Some(Value::Packed(Packing::Intset, packed)) => {
-                let mut integers = Intset::new(packed).iter();
-                integers.try_for_each(|integer| f(Element::Integer(integer), 1.0))
-            }
-            Some(Value::Packed(Packing::Set, packed)) => {
-                Listpack::new(packed).iter().try_for_each(|member| f(member, 1.0))
-            }
-            Some(Value::Set(set)) => {
-                set.iter().try_for_each(|member| f(Element::Bytes(member), 1.0))
-            }
-            Some(value) => {
-                let view = SortedSetView::of(value);
-                let mut flow = ControlFlow::Continue(());
-                view.walk(0..view.len(), false, |member, score| {
-                    if flow.is_continue() {
-                        flow = f(member, score);
-                    }
-                });
-                flow
-            }
-        };
-    }
-
-    fn score(&self, hasher: &Hasher, member: &[u8]) -> Option<f64> {
-        match self.value? {
-            Value::Packed(Packing::Intset, packed) => {
-                let integer = number::parse_integer(member)?;
-                Intset::new(packed).contains(integer).then_some(1.0)
-            }
-            Value::Packed(Packing::Set, packed) => {
-                let listpack = Listpack::new(packed);
-                listpack.find(listpack.first(), member, 0).map(|_| 1.0)
-            }
-            Value::Set(set) => set.contains(hasher.hash(member), member).then_some(1.0),
-            value => SortedSetView::of(value).score(hasher, member),
-        }
+        self.value.map_or(0, Operand::len)
     }
 }
 
@@ -249,33 +199,58 @@ fn sources<'a>(
         let entry =
             are_there[index].then(|| database.get(&keys.keyspace.hasher.key(name))).flatten();
         let weight = request.weights.get(index).copied().unwrap_or(1.0);
-        Source { value: entry.map(|entry| entry.value()), weight, key: name }
+        Source { value: entry.map(|entry| Operand::of(entry.value())), weight, key: name }
     };
     request.keys.iter().enumerate().map(source).collect()
 }
 
 /// Calls `f` with each member that is in all `sources` (sorted sets or sets), and with the
-/// `aggregate` of its weighted scores, until `f` returns `Break`. The caller puts the smallest
+/// `aggregate` of its weighted scores, until `f` returns `false`. The caller puts the smallest
 /// input first.
-fn intersect(
-    sources: &[Source],
+fn intersect<'a>(
+    sources: &[Source<'a>],
     aggregate: Aggregate,
     hasher: &Hasher,
-    mut f: impl FnMut(Element, f64) -> ControlFlow<()>,
+    mut f: impl FnMut(Element<'a>, f64) -> bool,
 ) {
-    let Some((first, others)) = sources.split_first() else { return };
-    let mut digits = itoa::Buffer::new();
-    first.walk(|member, score| {
-        let text = member.text(&mut digits);
+    // A missing key sorts first, so none of the others is missing.
+    let [first @ Source { value: Some(smallest), .. }, others @ ..] = sources else { return };
+    let mut probes = Probe::each(others.iter().filter_map(|other| other.value));
+    smallest.each_while(|member, score| {
+        let mut sought = MemberLookup::new(member, hasher);
         let mut sum = zero_if_nan(aggregate.weigh(score, first.weight));
-        for other in others {
-            let found =
-                if other.key == first.key { Some(score) } else { other.score(hasher, text) };
-            let Some(found) = found else { return ControlFlow::Continue(()) };
+        for (other, probe) in others.iter().zip(&mut probes) {
+            let is_first = same_bytes(other.key, first.key);
+            let found = if is_first { Some(score) } else { probe.score(&mut sought) };
+            let Some(found) = found else { return true };
             sum = aggregate.of(sum, aggregate.weigh(found, other.weight));
         }
-        f(Element::Bytes(text), sum)
+        f(member, sum)
     });
+}
+
+/// Adds each member of any of `sources` to `members`, with the `aggregate` of its weighted scores.
+/// The caller puts the largest input last.
+fn unite(sources: &[Source], aggregate: Aggregate, hasher: &Hasher, members: &mut ScoredMembers) {
+    // No later input looks for the members of the last, so they are not indexed.
+    let indexed = sources.len() - 1;
+    let expected = sources[..indexed].last().map_or(0, Source::len);
+    let mut positions = MemberMap::with_capacity(hasher, expected);
+    for (index, source) in sources.iter().enumerate() {
+        let Some(operand) = source.value else { continue };
+        operand.for_each(|member, score| {
+            let score = zero_if_nan(aggregate.weigh(score, source.weight));
+            let known = if index < indexed {
+                positions.get_or_insert(member, members.len())
+            } else {
+                positions.get(member)
+            };
+            match known.map(|position| members.score_mut(position)) {
+                Some(sum) => *sum = aggregate.of(*sum, score),
+                None => members.push(member, score),
+            }
+        });
+    }
 }
 
 /// Computes the union, intersection or difference of `sources` (sorted sets or sets). Returns the
@@ -286,49 +261,30 @@ fn combine(
     mut sources: Vec<Source>,
     aggregate: Aggregate,
     hasher: &Hasher,
-) -> Vec<(Vec<u8>, f64)> {
+) -> ScoredMembers {
     if operation != Operation::Difference {
         // Scores are summed in this order, which affects floating-point rounding.
         sources.sort_by_key(Source::len);
     }
+    let mut members = ScoredMembers::default();
     match operation {
-        Operation::Union => {
-            let mut sums: HashMap<Vec<u8>, f64> = HashMap::new();
-            for source in &sources {
-                source.walk(|member, score| {
-                    let score = zero_if_nan(aggregate.weigh(score, source.weight));
-                    let entry = sums.entry(member.to_vec());
-                    entry.and_modify(|sum| *sum = aggregate.of(*sum, score)).or_insert(score);
-                    ControlFlow::Continue(())
+        Operation::Union => unite(&sources, aggregate, hasher, &mut members),
+        Operation::Intersection => intersect(&sources, aggregate, hasher, |member, score| {
+            members.push(member, score);
+            true
+        }),
+        Operation::Difference => {
+            if let [Source { value: Some(first), key, .. }, others @ ..] = &sources[..]
+                && others.iter().all(|other| other.key != *key)
+            {
+                let others = others.iter().filter_map(|other| other.value).collect();
+                each_in_difference(*first, others, hasher, |member, score| {
+                    members.push(member, score);
                 });
             }
-            sums.into_iter().collect()
-        }
-        Operation::Intersection => {
-            let mut members = Vec::new();
-            intersect(&sources, aggregate, hasher, |member, score| {
-                members.push((member.to_vec(), score));
-                ControlFlow::Continue(())
-            });
-            members
-        }
-        Operation::Difference => {
-            let mut members = Vec::new();
-            let Some((first, others)) = sources.split_first() else { return members };
-            if others.iter().any(|other| other.key == first.key) {
-                return members;
-            }
-            let mut digits = itoa::Buffer::new();
-            first.walk(|member, score| {
-                let text = member.text(&mut digits);
-                if others.iter().all(|other| other.score(hasher, text).is_none()) {
-                    members.push((text.to_vec(), score));
-                }
-                ControlFlow::Continue(())
-            });
-            members
         }
     }
+    members
 }
 
 fn reply_combined(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResult {
@@ -338,7 +294,8 @@ fn reply_combined(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResu
         AcceptedOptions { weights: operation != Operation::Difference, scores: true, limit: false };
     let request = CombineRequest::parse(names, args.from(2 + names.len()), takes)?;
     let sources = sources(&cx.keys, &request, &are_there);
-    let mut members = combine(operation, sources, request.aggregate, &cx.keys.keyspace.hasher);
+    let result = combine(operation, sources, request.aggregate, &cx.keys.keyspace.hasher);
+    let mut members = result.pairs();
     sort(&mut members);
     let (scores, nested) = (request.with_scores, request.with_scores && cx.reply.is_resp3());
     cx.reply.array(if scores && !nested { members.len() * 2 } else { members.len() });
@@ -373,7 +330,7 @@ fn store_combined(
     let members = combine(operation, sources, request.aggregate, hasher);
     let count = members.len();
     let to = cx.keys.key(args.at(1));
-    if store(cx, &to, members, event)? {
+    if store(cx, &to, &members, event)? {
         match request.aggregate {
             Aggregate::Count => cx.keys.propagate_value(&to),
             _ => cx.keys.propagate_verbatim(args),
@@ -428,7 +385,7 @@ pub fn zintercard(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut count = 0;
     intersect(&sources, Aggregate::Sum, &cx.keys.keyspace.hasher, |_, _| {
         count += 1;
-        if count == request.limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        count != request.limit
     });
     cx.reply.int(count as i64);
     Ok(())

@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::keyspace::keys::Keys;
 use crate::keyspace::notify::EventClasses;
 use crate::store::{Key, OwnedEntry, Type};
-use crate::values::sorted_set::{SortedSetView, collect};
+use crate::values::sorted_set::{ScoredMembers, SortedSetView, collect};
 
 /// Looks up the sorted set at `key` for reading. Fails if the key holds another type.
 #[inline]
@@ -43,19 +43,18 @@ fn record_removed_members(
     }
 }
 
-/// Replaces the value at `key` with a sorted set of the `(member, score)` pairs and emits the
+/// Replaces the value at `key` with a sorted set of `members` and emits the
 /// keyspace event `event`, or deletes the key if there are none. Returns whether anything changed.
 /// Fails if the members exceed the collection size limit.
 pub(super) fn store(
     cx: &mut Cx,
     key: &Key,
-    members: Vec<(Vec<u8>, f64)>,
+    members: &ScoredMembers,
     event: &'static str,
 ) -> Result<bool, Error> {
     let keys = &mut cx.keys;
     let limits = keys.keyspace.settings.limits;
-    let bytes = members.iter().map(|(member, _)| member.len()).sum();
-    limits.check_room(0, Growth::of(members.len(), bytes))?;
+    limits.check_room(0, Growth::of(members.len(), members.text_bytes()))?;
     let access = keys.access_of_replacement(key);
     let was_there = keys.remove(key);
     if members.is_empty() {
@@ -64,7 +63,7 @@ pub(super) fn store(
         }
         return Ok(was_there);
     }
-    let collection = collect(members, &keys.keyspace.hasher, &limits);
+    let collection = collect(members.pairs(), &keys.keyspace.hasher, &limits);
     keys.put(key, OwnedEntry::collection(key.bytes, collection, None, access));
     if !was_there {
         keys.notify(key, EventClasses::NEW, "new");

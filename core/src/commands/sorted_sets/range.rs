@@ -6,7 +6,7 @@ use crate::error::{CommandResult, Error};
 use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::text::number;
-use crate::values::sorted_set::{MemberRange, ScoreRange, SortedSetView};
+use crate::values::sorted_set::{MemberRange, ScoreRange, ScoredMembers, SortedSetView};
 use std::ops::Range;
 
 /// How the bounds of a sorted set range are interpreted: as ranks, as scores or lexicographically.
@@ -219,14 +219,12 @@ fn reply_ranks(
 pub fn zrangestore(cx: &mut Cx, args: &Args) -> CommandResult {
     let request = RangeQuery::parse(args.from(2), ImpliedOptions { stores: true, ..BY_NAME })?;
     let (to, from) = (cx.keys.key(args.at(1)), cx.keys.key(args.at(2)));
-    let mut members = Vec::new();
+    let mut members = ScoredMembers::default();
     if let Some(view) = read(&mut cx.keys, &from)? {
-        let ranks = request.ranks(view);
-        members.reserve(ranks.len());
-        view.walk(ranks, false, |member, score| members.push((member.to_vec(), score)));
+        view.walk(request.ranks(view), false, |member, score| members.push(member, score));
     }
     let count = members.len();
-    if store(cx, &to, members, "zrangestore")? {
+    if store(cx, &to, &members, "zrangestore")? {
         cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(count as i64);
