@@ -30,6 +30,13 @@ impl Shape {
     pub fn distance_within(&self, point: Position) -> Option<f64> {
         match self.extent {
             Extent::Circle { radius } => {
+                // The north-south distance is a lower bound that needs no trigonometry. The margin,
+                // in meters, exceeds the rounding errors of both formulas.
+                const MARGIN: f64 = 0.01;
+                let north_south = latitude_distance(point.latitude, self.center.latitude);
+                if north_south > radius * self.unit + MARGIN {
+                    return None;
+                }
                 let distance = distance(self.center, point);
                 (distance <= radius * self.unit).then_some(distance)
             }

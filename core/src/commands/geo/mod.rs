@@ -4,6 +4,7 @@
 //! Replies, keyspace events and propagated commands follow the redis.io command reference, and were
 //! checked against redis-server 7.0.15.
 
+mod decimal;
 pub mod radius;
 pub mod read;
 pub mod search;
@@ -16,6 +17,7 @@ use crate::error::Error;
 use crate::geo::Position;
 use crate::resp::Reply;
 use crate::text::number;
+use decimal::with_decimals;
 
 /// Parses and validates a longitude and a latitude.
 fn parse_position(longitude: &[u8], latitude: &[u8]) -> Result<Position, Error> {
@@ -43,20 +45,24 @@ fn parse_unit(text: &[u8]) -> Result<f64, Error> {
 
 /// Writes a distance with four decimals, as a bulk string in both RESP2 and RESP3.
 fn reply_distance(reply: &mut Reply, distance: f64) {
-    reply.text(&format!("{distance:.4}"));
+    with_decimals::<4>(distance, |text| reply.bulk(text));
 }
 
 /// Writes longitude and latitude as a two-element array, with up to 17 decimals.
 fn reply_position(reply: &mut Reply, position: Position) {
     reply.array(2);
     for coordinate in [position.longitude, position.latitude] {
-        let text = format!("{coordinate:.17}");
-        let text = text.trim_end_matches('0').trim_end_matches('.');
-        let text = if text == "-0" { "0" } else { text };
-        if reply.is_resp3() {
-            reply.raw(format!(",{text}\r\n").as_bytes());
-        } else {
-            reply.text(text);
-        }
+        with_decimals::<17>(coordinate, |mut text| {
+            while let [rest @ .., b'0'] = text {
+                text = rest;
+            }
+            let text = text.strip_suffix(b".").unwrap_or(text);
+            let text = if text == b"-0" { b"0" } else { text };
+            if reply.is_resp3() {
+                [b",", text, b"\r\n"].into_iter().for_each(|part| reply.raw(part));
+            } else {
+                reply.bulk(text);
+            }
+        });
     }
 }

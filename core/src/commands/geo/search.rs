@@ -7,6 +7,7 @@ use crate::commands::sorted_sets::store;
 use crate::error::{CommandResult, Error};
 use crate::geo::cover::Extent;
 use crate::geo::{Polygon, Position, Shape, cover};
+use crate::resp::Reply;
 use crate::resp::args::Args;
 use crate::store::Type;
 use crate::text::number;
@@ -69,8 +70,10 @@ struct GeoQuery<'a> {
 
 /// A member that a geospatial search found, with its geohash score, coordinates and distance from
 /// the center.
-struct GeoMatch {
-    member: Vec<u8>,
+struct GeoMatch<'a> {
+    member: Element<'a>,
+    /// The number of members found before this one, which orders equal distances.
+    order: usize,
     score: f64,
     position: Position,
     /// The member's distance from the center of a geospatial search, in meters.
@@ -286,7 +289,7 @@ impl<'a> GeoQuery<'a> {
 
     /// Returns the members of the geospatial index `view` that lie inside `shape`, sorted by
     /// distance and limited by COUNT as the query requests.
-    fn find(&self, view: SortedSetView, shape: &Shape) -> Vec<GeoMatch> {
+    fn find<'v>(&self, view: SortedSetView<'v>, shape: &Shape) -> Vec<GeoMatch<'v>> {
         let enough = if self.any { self.count } else { usize::MAX };
         let mut found = Vec::new();
         for cell in cover(shape) {
@@ -300,28 +303,25 @@ impl<'a> GeoQuery<'a> {
                 max: end as f64,
                 max_excluded: true,
             };
-            view.walk(view.ranks_of_scores(&range), false, |member: Element, score| {
-                if found.len() >= enough {
-                    return;
-                }
+            view.each_while(view.ranks_of_scores(&range), |member, score| {
                 let position = Position::of_score(score);
                 if let Some(distance) = shape.distance_within(position) {
-                    found.push(GeoMatch { member: member.to_vec(), score, position, distance });
+                    found.push(GeoMatch { member, order: found.len(), score, position, distance });
                 }
+                found.len() < enough
             });
         }
-        match self.sort {
-            Some(Sort::Nearest) => {
-                found.sort_by(|one, other| one.distance.total_cmp(&other.distance))
-            }
-            Some(Sort::Farthest) => {
-                found.sort_by(|one, other| other.distance.total_cmp(&one.distance))
-            }
-            None => {}
-        }
-        if self.count > 0 {
+        let Some(sort) = self.sort else { return found };
+        let compare = |one: &GeoMatch, other: &GeoMatch| {
+            let nearest = one.distance.total_cmp(&other.distance);
+            let by_distance = if sort == Sort::Nearest { nearest } else { nearest.reverse() };
+            by_distance.then(one.order.cmp(&other.order))
+        };
+        if (1..found.len()).contains(&self.count) {
+            found.select_nth_unstable_by(self.count, compare);
             found.truncate(self.count);
         }
+        found.sort_unstable_by(compare);
         found
     }
 }
@@ -346,9 +346,10 @@ pub(super) fn search(cx: &mut Cx, args: &Args, form: GeoCommand) -> CommandResul
     match request.target {
         Some(target) => {
             let event = if form.is_search() { "geosearchstore" } else { "georadiusstore" };
+            let members = scored(found, target, unit);
             let key = cx.keys.key(target.key);
-            let count = found.len();
-            if store(cx, &key, &scored(found, target, unit), event)? {
+            let count = members.len();
+            if store(cx, &key, &members, event)? {
                 // Each member counts as a change. `store` has already counted one.
                 cx.keys.keyspace.stats.dirty += count.saturating_sub(1) as u64;
                 match request.is_polygon() {
@@ -358,28 +359,28 @@ pub(super) fn search(cx: &mut Cx, args: &Args, form: GeoCommand) -> CommandResul
             }
             cx.reply.int(count as i64);
         }
-        None => reply_found(cx, &request, &found, unit),
+        None => reply_found(&mut cx.reply, &request, &found, unit),
     }
     Ok(())
 }
 
-fn reply_found(cx: &mut Cx, request: &GeoQuery, found: &[GeoMatch], unit: f64) {
+fn reply_found(reply: &mut Reply, request: &GeoQuery, found: &[GeoMatch], unit: f64) {
     let options = [request.with_distance, request.with_hash, request.with_position];
     let options = options.iter().filter(|&&option| option).count();
-    cx.reply.array(found.len());
+    reply.array(found.len());
     for place in found {
         if options > 0 {
-            cx.reply.array(options + 1);
+            reply.array(options + 1);
         }
-        cx.reply.bulk(&place.member);
+        reply.element(place.member);
         if request.with_distance {
-            reply_distance(&mut cx.reply, place.distance / unit);
+            reply_distance(reply, place.distance / unit);
         }
         if request.with_hash {
-            cx.reply.int(place.score as i64);
+            reply.int(place.score as i64);
         }
         if request.with_position {
-            reply_position(&mut cx.reply, place.position);
+            reply_position(reply, place.position);
         }
     }
 }
@@ -390,7 +391,7 @@ fn scored(found: Vec<GeoMatch>, target: Target, unit: f64) -> ScoredMembers {
     let mut members = ScoredMembers::default();
     for place in found {
         let score = if target.distances { place.distance / unit } else { place.score };
-        members.push(Element::Bytes(&place.member), score);
+        members.push(place.member, score);
     }
     members
 }

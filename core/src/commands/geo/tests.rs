@@ -61,3 +61,21 @@ fn positions_are_doubles_in_resp3() {
     test.protocol = Protocol::Resp3;
     assert!(test.run("GEOPOS s Palermo").starts_with(&format!("[[{position}")));
 }
+
+#[test]
+fn count_returns_a_prefix_of_the_sorted_results() {
+    let mut test = TestKeyspace::default();
+    for number in 0..200 {
+        // Many members share a position, so the order of equal distances matters.
+        test.run(&format!("GEOADD s 15.{} 37.{} m{number}", number % 3, number % 5));
+    }
+    for order in ["ASC", "DESC"] {
+        let search = format!("GEOSEARCH s FROMLONLAT 15 37 BYRADIUS 100 km {order}");
+        let all = test.run(&search);
+        for count in [1, 7, 50, 199, 200, 201] {
+            let first = test.run(&format!("{search} COUNT {count}"));
+            assert_eq!(first.split(' ').count(), count.min(200));
+            assert!(all.starts_with(first.trim_end_matches(']')), "{order} {count}");
+        }
+    }
+}
