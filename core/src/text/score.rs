@@ -8,6 +8,7 @@
 //! About two in a thousand results differ from theirs in the last digit, where fpconv's output is
 //! not the shortest or nearest.
 
+use super::number;
 use std::fmt::Write as _;
 
 /// The buffer size for a formatted sorted set score. Enough for the longest text: a sign, 17
@@ -79,7 +80,57 @@ pub fn format(score: f64) -> ScoreText {
     if score.is_nan() {
         return ScoreText::of(b"nan");
     }
-    format_digits(score)
+    format_short(score).unwrap_or_else(|| format_digits(score))
+}
+
+/// Formats a score that is not whole, if it has at most nine digits before the point and six after
+/// it. No two decimals of up to 15 digits round to the same double, so this text is the shortest.
+fn format_short(score: f64) -> Option<ScoreText> {
+    const UNIT: u32 = 1_000_000;
+    let magnitude = score.abs();
+    let millionths = (magnitude * f64::from(UNIT) + 0.5) as i64;
+    // Both operands are exact, so the division rounds as parsing the decimal would.
+    if magnitude >= 1e9 || millionths as f64 / f64::from(UNIT) != magnitude {
+        return None;
+    }
+    let mut text = ScoreText::of(if score < 0.0 { b"-" } else { b"" });
+    text.push(itoa::Buffer::new().format(millionths / i64::from(UNIT)).as_bytes());
+    text.push(b".");
+    let mut fraction = (millionths % i64::from(UNIT)) as u32;
+    while fraction > 0 {
+        fraction *= 10;
+        text.push(&[b'0' + (fraction / UNIT) as u8]);
+        fraction %= UNIT;
+    }
+    Some(text)
+}
+
+/// Parses a stored score like [`number::parse_double`], but faster for a short plain decimal.
+#[inline]
+pub fn parse(text: &[u8]) -> Option<f64> {
+    parse_short(text).or_else(|| number::parse_double(text))
+}
+
+/// Parses up to 15 digits with a point and an optional minus sign. The digits and the power of ten
+/// are exact as doubles, so their quotient is correctly rounded.
+fn parse_short(text: &[u8]) -> Option<f64> {
+    let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+    if !(2..=16).contains(&unsigned.len()) {
+        return None;
+    }
+    let (mut digits, mut divisor) = (0i64, None);
+    for &byte in unsigned {
+        match byte {
+            b'0'..=b'9' => {
+                digits = digits * 10 + i64::from(byte - b'0');
+                divisor = divisor.map(|divisor: i64| divisor * 10);
+            }
+            b'.' if divisor.is_none() => divisor = Some(1),
+            _ => return None,
+        }
+    }
+    let magnitude = digits as f64 / divisor? as f64;
+    Some(if unsigned.len() < text.len() { -magnitude } else { magnitude })
 }
 
 fn format_digits(score: f64) -> ScoreText {
@@ -87,7 +138,7 @@ fn format_digits(score: f64) -> ScoreText {
     write!(scientific, "{:e}", score.abs()).expect("the buffer fits any double");
     let at = scientific.iter().position(|&byte| byte == b'e').expect("an exponent");
     let (mantissa, exponent) = (&scientific[..at], &scientific[at + 1..]);
-    let exponent = crate::text::number::parse_integer(exponent).expect("an exponent") as i32;
+    let exponent = number::parse_integer(exponent).expect("an exponent") as i32;
     let mut digits = ScoreText::of(&mantissa[..1]);
     digits.push(mantissa.get(2..).unwrap_or_default());
     // The score is `digits` · 10^`scale`.
@@ -164,6 +215,17 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn short_decimals_match_the_general_routines(
+            text in "-?[0-9]{0,10}[.][0-9]{0,8}|-?0[.]0{0,7}[0-9]|[-+.0-9e]{0,5}",
+        ) {
+            let expected = parse_double(text.as_bytes());
+            prop_assert_eq!(parse(text.as_bytes()).map(f64::to_bits), expected.map(f64::to_bits));
+            if let Some(score) = expected.filter(|score| whole(*score).is_none()) {
+                prop_assert_eq!(&*format(score), &*format_digits(score));
+            }
+        }
+
         #[test]
         fn formatted_scores_round_trip(bits: u64, small in -1_000_000i32..1_000_000) {
             for score in [f64::from_bits(bits), f64::from(small) / 1000.0, f64::from(small) * 1e15] {

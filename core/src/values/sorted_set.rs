@@ -233,6 +233,16 @@ impl<'a> SortedSetView<'a> {
         }
     }
 
+    /// Like [`Self::walk`], but without the scores, which a packed sorted set may have to parse.
+    #[inline]
+    pub fn walk_members(self, ranks: Range<usize>, reverse: bool, mut f: impl FnMut(Element<'a>)) {
+        match self {
+            SortedSetView::Packed(packed) if reverse => packed.members(ranks).rev().for_each(f),
+            SortedSetView::Packed(packed) => packed.members(ranks).for_each(f),
+            SortedSetView::Large(_) => self.walk(ranks, reverse, |member, _| f(member)),
+        }
+    }
+
     /// Calls `f` with each member and score in `ranks`, in ascending order, until it returns
     /// `false`.
     #[inline]

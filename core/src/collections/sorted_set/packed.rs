@@ -14,6 +14,7 @@ use crate::text::number;
 use crate::text::score;
 use std::cmp::Ordering;
 use std::collections::HashSet;
+use std::ops::Range;
 
 /// A read-only view of a valid packed sorted set.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +41,7 @@ pub struct Invalid;
 fn score_of(element: Element) -> f64 {
     match element {
         Element::Integer(integer) => integer as f64,
-        Element::Bytes(text) => number::parse_double(text).unwrap_or(0.0),
+        Element::Bytes(text) => score::parse(text).unwrap_or(0.0),
     }
 }
 
@@ -107,14 +108,14 @@ impl<'a> Packed<'a> {
 
     #[inline]
     pub fn iter(self) -> Pairs<'a> {
-        Pairs { packed: self, front: self.listpack.first(), back: self.listpack.end() }
+        Pairs(self.listpack.iter())
     }
 
     /// Iterates over the member-score pairs in ascending order, starting at the zero-based `rank`.
     pub fn from(self, rank: usize) -> Pairs<'a> {
         let end = self.listpack.end();
         let front = self.listpack.seek(rank as i64 * 2).unwrap_or(end);
-        Pairs { packed: self, front, back: end }
+        Pairs(self.listpack.iter_from(front))
     }
 
     /// Iterates over the member-score pairs from the ascending, zero-based `rank` down to rank 0.
@@ -122,44 +123,56 @@ impl<'a> Packed<'a> {
     pub fn down_from(self, rank: usize) -> std::iter::Rev<Pairs<'a>> {
         let front = self.listpack.first();
         let back = self.listpack.seek(rank as i64 * 2 + 2).unwrap_or(self.listpack.end());
-        Pairs { packed: self, front, back }.rev()
+        Pairs(self.listpack.iter_between(front, back)).rev()
+    }
+
+    /// Iterates over the members at `ranks` in ascending order, without parsing their scores.
+    pub fn members(self, ranks: Range<usize>) -> impl DoubleEndedIterator<Item = Element<'a>> {
+        let position = |rank| self.listpack.seek(rank as i64 * 2).unwrap_or(self.listpack.end());
+        Members(self.listpack.iter_between(position(ranks.start), position(ranks.end)))
     }
 }
 
 /// A double-ended iterator over the member-score pairs of a sorted set's listpack, in order.
 #[derive(Clone, Debug)]
-pub struct Pairs<'a> {
-    packed: Packed<'a>,
-    front: usize,
-    back: usize,
-}
+pub struct Pairs<'a>(listpack::Iter<'a>);
 
 impl<'a> Iterator for Pairs<'a> {
     type Item = Pair<'a>;
 
     #[inline]
     fn next(&mut self) -> Option<Pair<'a>> {
-        if self.front >= self.back {
-            return None;
-        }
-        let listpack = self.packed.listpack;
-        let (position, at) = (self.front, listpack.next(self.front));
-        self.front = listpack.next(at);
-        Some(Pair { member: listpack.at(position), score: score_of(listpack.at(at)), position })
+        let position = self.0.position();
+        let (member, score) = (self.0.next()?, self.0.next()?);
+        Some(Pair { member, score: score_of(score), position })
     }
 }
 
 impl DoubleEndedIterator for Pairs<'_> {
     #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
-        if self.front >= self.back {
-            return None;
-        }
-        let listpack = self.packed.listpack;
-        let at = listpack.previous(self.back);
-        let position = listpack.previous(at);
-        self.back = position;
-        Some(Pair { member: listpack.at(position), score: score_of(listpack.at(at)), position })
+        let (score, member) = (self.0.next_back()?, self.0.next_back()?);
+        Some(Pair { member, score: score_of(score), position: self.0.position_back() })
+    }
+}
+
+/// Like [`Pairs`], but yields only the members.
+struct Members<'a>(listpack::Iter<'a>);
+
+impl<'a> Iterator for Members<'a> {
+    type Item = Element<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Element<'a>> {
+        let member = self.0.next();
+        self.0.next().and(member)
+    }
+}
+
+impl DoubleEndedIterator for Members<'_> {
+    #[inline]
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.0.nth_back(1)
     }
 }
 
@@ -360,6 +373,9 @@ mod tests {
                 prop_assert_eq!(view.rank(member), Some((rank, *score)));
                 prop_assert_eq!(view.nth(rank).map(plain), Some((member.clone(), *score)));
                 prop_assert_eq!(&view.from(rank).map(plain).collect::<Vec<_>>()[..], &model[rank..]);
+                let members = || model[rank / 2..=rank].iter().map(|pair| pair.0.clone());
+                let found = || view.members(rank / 2..rank + 1).map(Element::to_vec);
+                prop_assert!(found().eq(members()) && found().rev().eq(members().rev()));
                 let mut down: Vec<_> = view.down_from(rank).map(plain).collect();
                 down.reverse();
                 prop_assert_eq!(&down[..], &model[..=rank]);

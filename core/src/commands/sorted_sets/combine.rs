@@ -3,7 +3,7 @@
 //!
 //! Members of a plain set have the score 1.
 
-use super::store;
+use super::{reply_pair, start_pairs, store};
 use crate::collections::listpack::Element;
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
@@ -297,16 +297,15 @@ fn reply_combined(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResu
     let result = combine(operation, sources, request.aggregate, &cx.keys.keyspace.hasher);
     let mut members = result.pairs();
     sort(&mut members);
-    let (scores, nested) = (request.with_scores, request.with_scores && cx.reply.is_resp3());
-    cx.reply.array(if scores && !nested { members.len() * 2 } else { members.len() });
-    for (member, score) in &members {
-        if nested {
-            cx.reply.array(2);
+    let reply = &mut cx.reply;
+    if request.with_scores {
+        start_pairs(reply, members.len());
+        for (member, score) in members {
+            reply_pair(reply, Element::Bytes(member), score);
         }
-        cx.reply.bulk(member);
-        if scores {
-            cx.reply.double(*score);
-        }
+    } else {
+        reply.array(members.len());
+        members.into_iter().for_each(|(member, _)| reply.bulk(member));
     }
     Ok(())
 }

@@ -14,17 +14,40 @@ pub mod write;
 mod tests;
 
 use crate::collections::Growth;
+use crate::collections::listpack::Element;
 use crate::commands::context::Cx;
 use crate::error::Error;
 use crate::keyspace::keys::Keys;
 use crate::keyspace::notify::EventClasses;
+use crate::resp::Reply;
 use crate::store::{Key, OwnedEntry, Type};
+use crate::text::score;
 use crate::values::sorted_set::{ScoredMembers, SortedSetView, collect};
 
 /// Looks up the sorted set at `key` for reading. Fails if the key holds another type.
 #[inline]
 fn read<'a>(keys: &'a mut Keys, key: &Key) -> Result<Option<SortedSetView<'a>>, Error> {
     Ok(keys.read_collection(key, Type::SortedSet)?.map(SortedSetView::of))
+}
+
+/// Writes the array header for `count` calls of [`reply_pair`].
+fn start_pairs(reply: &mut Reply, count: usize) {
+    reply.array(if reply.is_resp3() { count } else { count * 2 });
+}
+
+/// Writes a member and its score, which RESP3 nests in an array.
+#[inline]
+fn reply_pair(reply: &mut Reply, member: Element, score: f64) {
+    let is_resp3 = reply.is_resp3();
+    if is_resp3 {
+        reply.array(2);
+    }
+    reply.element(member);
+    match score::whole(score) {
+        // This saves copying the digits through a `ScoreText`. Zero may need its sign.
+        Some(whole) if whole != 0 && !is_resp3 => reply.bulk_int(whole),
+        _ => reply.double(score),
+    }
 }
 
 /// Records that `count` members were removed from the sorted set at `key`: counts the changes,

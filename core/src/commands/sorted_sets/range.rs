@@ -1,6 +1,6 @@
 //! The range queries: ZRANGE, its deprecated variants, and ZRANGESTORE.
 
-use super::{read, store};
+use super::{read, reply_pair, start_pairs, store};
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::resp::Reply;
@@ -202,17 +202,12 @@ fn reply_ranks(
     reverse: bool,
     scores: bool,
 ) {
-    let nested = scores && reply.is_resp3();
-    reply.array(if scores && !nested { ranks.len() * 2 } else { ranks.len() });
-    view.walk(ranks, reverse, |member, score| {
-        if nested {
-            reply.array(2);
-        }
-        reply.element(member);
-        if scores {
-            reply.double(score);
-        }
-    });
+    if !scores {
+        reply.array(ranks.len());
+        return view.walk_members(ranks, reverse, |member| reply.element(member));
+    }
+    start_pairs(reply, ranks.len());
+    view.walk(ranks, reverse, |member, score| reply_pair(reply, member, score));
 }
 
 /// Implements `ZRANGESTORE dst src start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]`.
