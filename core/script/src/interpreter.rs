@@ -159,7 +159,7 @@ impl Interpreter {
     /// Collects garbage between scripts if memory use has grown by 32 MiB. Lua only starts a
     /// collection when memory has doubled since the last one. That threshold can be above the
     /// limit, so garbage alone could make the next script run out of memory.
-    fn collect_garbage_if_grown(&mut self) {
+    pub fn collect_garbage_if_grown(&mut self) {
         const MUCH_BYTES: usize = 32 << 20;
         let mut state = self.state.borrow_mut();
         self.kept_bytes = self.kept_bytes.min(state.used_bytes());

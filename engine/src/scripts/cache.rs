@@ -3,7 +3,8 @@
 //! Scripts from SCRIPT LOAD stay until SCRIPT FLUSH. Scripts from EVAL are evicted in
 //! least-recently-used order.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -46,10 +47,35 @@ pub struct Cache {
 #[derive(Debug, Default)]
 struct CachedScripts {
     sources: HashMap<Digest, Arc<Source>>,
+    text_bytes: usize,
+    /// The scripts from EVAL, each with the sequence number of one of its uses. A later use does
+    /// not update it, because that would need the mutex.
+    by_use: BinaryHeap<Reverse<(u64, Digest)>>,
     /// The number of cached scripts that came from EVAL and can therefore be evicted.
     passing: usize,
     passing_bytes: usize,
     evicted: u64,
+}
+
+impl CachedScripts {
+    /// Removes the least recently used script from EVAL, of which there must be one.
+    fn evict(&mut self) -> Digest {
+        loop {
+            let Reverse((queued, digest)) = self.by_use.pop().expect("a script can be evicted");
+            match self.sources[&digest].used.load(Relaxed) {
+                KEPT => {}
+                used if used > queued => self.by_use.push(Reverse((used, digest))),
+                _ => {
+                    let bytes = self.sources.remove(&digest).expect("found above").text.len();
+                    self.passing -= 1;
+                    self.passing_bytes -= bytes;
+                    self.text_bytes -= bytes;
+                    self.evicted += 1;
+                    return digest;
+                }
+            }
+        }
+    }
 }
 
 /// Script cache statistics for INFO.
@@ -86,8 +112,8 @@ impl Cache {
 
     pub fn figures(&self) -> ScriptCacheStats {
         let known = lock(&self.known);
-        let text_bytes = known.sources.values().map(|source| source.text.len()).sum();
-        ScriptCacheStats { scripts: known.sources.len(), text_bytes, evicted: known.evicted }
+        let CachedScripts { text_bytes, evicted, .. } = *known;
+        ScriptCacheStats { scripts: known.sources.len(), text_bytes, evicted }
     }
 
     pub fn reset_statistics(&self) {
@@ -120,19 +146,14 @@ impl Cache {
         if !is_loaded {
             known.passing += 1;
             known.passing_bytes += source.text.len();
+            known.by_use.push(Reverse((now, digest)));
         }
+        known.text_bytes += source.text.len();
         known.sources.insert(digest, source);
         while known.passing > EVAL_SCRIPTS_MAX
             || known.passing_bytes > EVAL_BYTES_MAX && known.passing > 1
         {
-            let used = |source: &Arc<Source>| source.used.load(Relaxed);
-            let oldest = known.sources.iter().min_by_key(|(_, source)| used(source));
-            let oldest = *oldest.expect("the cache holds more than one script").0;
-            let source = known.sources.remove(&oldest).expect("found above");
-            known.passing -= 1;
-            known.passing_bytes -= source.text.len();
-            known.evicted += 1;
-            evicted.push(oldest);
+            evicted.push(known.evict());
         }
         evicted
     }

@@ -9,8 +9,11 @@ use ringfort_server::REDIS_VERSION;
 use ringfort_server::facts::Version;
 
 use super::cache::{Digest, Source};
-use super::libraries::Functions;
-use super::loaded::LoadedLibraries;
+use super::error::SourceError;
+use super::libraries::{Functions, Library};
+use super::loaded::{LoadedLibraries, check_library_in};
+use crate::node::Node;
+use crate::worker::Worker;
 
 #[derive(Default)]
 pub struct Scripts {
@@ -120,9 +123,31 @@ impl Scripts {
     }
 }
 
-/// Checks in a fresh interpreter that a script compiles, and returns the compile error if not.
-pub fn check_script(source: &Source) -> Result<(), Error> {
-    Interpreter::new(REDIS_VERSION).compile(source.code()).map(drop).map_err(not_compiled)
+impl<N: Node> Worker<N> {
+    /// Checks that a script compiles, and returns the compile error if not.
+    pub fn check_script(&mut self, source: &Source) -> Result<(), Error> {
+        self.with_any_machine(|machine| machine.compile(source.code()).map(|it| machine.forget(it)))
+            .map_err(not_compiled)
+    }
+
+    /// Validates a function library that a client has sent, by running its code with a timeout.
+    pub fn check_new_library(&mut self, source: &[u8]) -> Result<Library, SourceError> {
+        self.with_any_machine(|machine| check_library_in(machine, source, true))
+    }
+
+    /// Calls `work` with the worker's interpreter, or with a fresh one while a script has that.
+    /// Creating one takes far longer than compiling a short script.
+    fn with_any_machine<T>(&mut self, work: impl FnOnce(&mut Interpreter) -> T) -> T {
+        if self.scripts().is_taken() {
+            return work(&mut Interpreter::new(REDIS_VERSION));
+        }
+        let machine = self.scripts_mut().machine();
+        let result = work(machine);
+        machine.collect_garbage_if_grown();
+        // The remaining garbage must not count against `maxmemory`.
+        self.memory_use_mut().scripts_bytes = self.scripts().memory_bytes();
+        result
+    }
 }
 
 fn not_compiled(text: String) -> Error {

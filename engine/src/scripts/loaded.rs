@@ -116,13 +116,23 @@ impl StatefulLibraries {
 /// Validates a function library by running its code in a fresh interpreter. `is_new` means that it
 /// has never been loaded and might not terminate, so a timeout applies.
 pub fn check_library(source: &[u8], is_new: bool) -> Result<Library, SourceError> {
+    check_library_in(&mut Interpreter::new(REDIS_VERSION), source, is_new)
+}
+
+/// Like [`check_library`], in an existing interpreter, which does not keep the library.
+pub(super) fn check_library_in(
+    interpreter: &mut Interpreter,
+    source: &[u8],
+    is_new: bool,
+) -> Result<Library, SourceError> {
     let (name, _) = ringfort_script::read_library(source).map_err(SourceError::Invalid)?;
     let loading =
         if is_new { LibraryLoadHost::of_new() } else { LibraryLoadHost::without_timeout() };
-    let mut interpreter = Interpreter::new(REDIS_VERSION);
-    let functions = load(&mut interpreter, source, loading)?;
+    let functions = load(interpreter, source, loading)?;
     let is_stateful = interpreter.may_keep_state(functions.iter().map(|(_, function)| function));
-    library_of(name, source, functions.into_iter().map(|(info, _)| info).collect(), is_stateful)
+    let (infos, references): (_, Vec<_>) = functions.into_iter().unzip();
+    references.into_iter().for_each(|function| interpreter.forget(function));
+    library_of(name, source, infos, is_stateful)
 }
 
 /// Runs a library's code and returns the functions that it registers.

@@ -25,7 +25,7 @@ mod time_slices;
 mod undo;
 
 pub use cache::{Cache, Source, digest, read_digest, write_digest};
-pub use compiled::{Scripts, check_script};
+pub use compiled::Scripts;
 pub use effects::Effects;
 pub use error::SourceError;
 pub use libraries::{Functions, Library, LibraryPolicy};

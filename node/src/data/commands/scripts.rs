@@ -9,8 +9,8 @@ use ringfort_core::resp::Reply;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::text::glob::{self, Case};
 use ringfort_engine::scripts::{
-    BUSY_EVAL, Functions, Library, LibraryPolicy, Source, SourceError, check_library, check_script,
-    digest, read_digest, write_digest,
+    BUSY_EVAL, Functions, Library, LibraryPolicy, Source, SourceError, check_library, digest,
+    read_digest, write_digest,
 };
 use ringfort_server::tasks::on_all_workers;
 use ringfort_server::{facts, lock};
@@ -34,7 +34,7 @@ pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
                 Source::new(&args[2]).map_err(|text| Error::text(format!("ERR {text}")))?;
             let digest = digest(&args[2]);
             if cache(digest).is_none() {
-                check_script(&source)?;
+                client.worker.borrow_mut().check_script(&source)?;
             }
             client.worker.borrow().shared().scripts.add(digest, Arc::new(source), true);
             Ok(client.reply(|reply| reply.text(&write_digest(&digest))))
@@ -101,7 +101,10 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
             // Check the name before running the library's code too, so that this error takes
             // precedence.
             all.check_name(&name, policy)?;
-            let library = check_library(source, is_new)?;
+            let library = match is_new {
+                true => client.worker.borrow_mut().check_new_library(source)?,
+                false => check_library(source, false)?,
+            };
             let add = |all: &Functions| {
                 all.check_name(&name, policy)?;
                 all.with(vec![library], policy)
