@@ -32,7 +32,6 @@ pub struct ProcessInfo<'a> {
 pub fn write_process(text: &mut String, about: &ProcessInfo) {
     let wall_ms = ringfort_net::clock::wall_clock_ms();
     let uptime_s = (wall_ms - about.shared.started_ms) / 1000;
-    let executable = std::env::current_exe().map(|path| path.display().to_string());
     let file = about.file.map(|path| path.display().to_string());
     crate::fields!(text,
         "redis_version": crate::REDIS_VERSION,
@@ -56,7 +55,7 @@ pub fn write_process(text: &mut String, about: &ProcessInfo) {
         "hz": about.hz,
         "configured_hz": about.hz,
         "lru_clock": (wall_ms / 1000) & 0xff_ffff,
-        "executable": executable.unwrap_or_default(),
+        "executable": process::executable(),
         "config_file": file.unwrap_or_default(),
         "io_threads_active": u8::from(about.has_several_workers),
     );
@@ -68,11 +67,11 @@ pub fn write_cpu(text: &mut String) {
     let children = process::cpu_times(libc::RUSAGE_CHILDREN);
     let thread = process::cpu_times(libc::RUSAGE_THREAD);
     crate::fields!(text,
-        "used_cpu_sys": format!("{:.6}", own.system),
-        "used_cpu_user": format!("{:.6}", own.user),
-        "used_cpu_sys_children": format!("{:.6}", children.system),
-        "used_cpu_user_children": format!("{:.6}", children.user),
-        "used_cpu_sys_main_thread": format!("{:.6}", thread.system),
-        "used_cpu_user_main_thread": format!("{:.6}", thread.user),
+        "used_cpu_sys": format_args!("{:.6}", own.system),
+        "used_cpu_user": format_args!("{:.6}", own.user),
+        "used_cpu_sys_children": format_args!("{:.6}", children.system),
+        "used_cpu_user_children": format_args!("{:.6}", children.user),
+        "used_cpu_sys_main_thread": format_args!("{:.6}", thread.system),
+        "used_cpu_user_main_thread": format_args!("{:.6}", thread.user),
     );
 }

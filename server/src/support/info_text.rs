@@ -15,10 +15,12 @@ macro_rules! fields {
 /// Appends a `name:value` line. Control characters are replaced, so that a value such as a host or
 /// file name cannot inject another field.
 pub fn write_field(text: &mut String, name: &str, value: &dyn Display) {
-    let _ = write!(text, "{name}:");
+    text.push_str(name);
+    text.push(':');
     let start = text.len();
     let _ = write!(text, "{value}");
-    if text[start..].contains(char::is_control) {
+    let is_printable = text.as_bytes()[start..].iter().all(|byte| (b' '..=b'~').contains(byte));
+    if !is_printable {
         let value = text.split_off(start);
         text.push_str(&value.replace(char::is_control, "_"));
     }

@@ -1,5 +1,9 @@
 //! Process statistics from the operating system: memory and CPU time.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::{LazyLock, OnceLock};
+
 /// System and user CPU time in seconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CpuTimes {
@@ -18,10 +22,18 @@ impl CpuTimes {
 pub fn resident_bytes() -> u64 {
     // SAFETY: sysconf takes and returns plain numbers.
     let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64;
-    std::fs::read_to_string("/proc/self/statm")
-        .ok()
-        .and_then(|text| text.split(' ').nth(1)?.parse::<u64>().ok())
-        .map_or(0, |pages| pages * page_bytes)
+    resident_pages().map_or(0, |pages| pages * page_bytes)
+}
+
+fn resident_pages() -> Option<u64> {
+    // Opening the file costs several times as much as reading it.
+    static FILE: OnceLock<File> = OnceLock::new();
+    if FILE.get().is_none() {
+        let _ = FILE.set(File::open("/proc/self/statm").ok()?);
+    }
+    let mut text = [0; 128];
+    let len = FILE.get()?.read_at(&mut text, 0).ok()?;
+    str::from_utf8(&text[..len]).ok()?.split(' ').nth(1)?.parse().ok()
 }
 
 /// The machine's memory in bytes.
@@ -52,11 +64,22 @@ pub fn kill(pid: u32) {
 }
 
 /// Returns the kernel's name, release and architecture.
-pub fn system_name() -> String {
-    let read = |name: &str| {
-        std::fs::read_to_string(format!("/proc/sys/kernel/{name}"))
-            .map(|text| text.trim().to_owned())
-            .unwrap_or_default()
-    };
-    format!("{} {} {}", read("ostype"), read("osrelease"), std::env::consts::ARCH)
+pub fn system_name() -> &'static str {
+    static NAME: LazyLock<String> = LazyLock::new(|| {
+        let read = |name: &str| {
+            std::fs::read_to_string(format!("/proc/sys/kernel/{name}"))
+                .map(|text| text.trim().to_owned())
+                .unwrap_or_default()
+        };
+        format!("{} {} {}", read("ostype"), read("osrelease"), std::env::consts::ARCH)
+    });
+    &NAME
+}
+
+/// Returns the path of the program, or an empty string if it is unavailable.
+pub fn executable() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| {
+        std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default()
+    });
+    &PATH
 }

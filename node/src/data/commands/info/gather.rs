@@ -25,11 +25,15 @@ pub struct DatabaseSummary {
 
 impl DatabaseSummary {
     fn of(database: &Database, now: i64) -> Self {
+        let expires = database.expiring_len();
         DatabaseSummary {
             keys: database.len(),
-            expires: database.expiring_len(),
+            expires,
             with_field_expiries: database.field_expiries(),
-            ttl_sum_ms: average_ttl_ms(database, now) * database.expiring_len() as f64,
+            ttl_sum_ms: match expires {
+                0 => 0.0,
+                _ => average_ttl_ms(database, now) * expires as f64,
+            },
         }
     }
 

@@ -112,7 +112,7 @@ async fn text(
 ) -> String {
     let is_by_command = wanted.contains(&"commandstats") || wanted.contains(&"latencystats");
     let summary = Summary::of_node(worker, is_by_command, steps).await;
-    let (mut text, mut steps) = (String::new(), steps());
+    let (mut text, mut steps) = (String::with_capacity(8 << 10), steps());
     for section in ALL.iter().filter(|section| wanted.contains(section)) {
         if !text.is_empty() {
             text.push_str("\r\n");
