@@ -1,5 +1,7 @@
 //! The faults and administrative commands of a run, and the repair at its end.
 
+use ringfort_engine::restriction;
+
 use super::host::{Disk, port_of};
 use super::{Run, Stop};
 use crate::data::simulation::node::now_us;
@@ -129,6 +131,9 @@ impl Run {
         drop(follower);
         if node.is_failing_over() {
             self.administer(host, "FAILOVER ABORT");
+        } else if shared.engine.restrictions.has(restriction::UNSAVED) {
+            // As in Redis, a failed save is not retried until a save point has enough changes.
+            self.administer(host, "BGSAVE");
         } else if followed != parent.map(port_of) {
             match parent {
                 Some(parent) => self.follow(host, parent),
