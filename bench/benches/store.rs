@@ -91,14 +91,8 @@ fn lookups(criterion: &mut Criterion) {
         group.bench_function(format!("{name}/prefetched"), |b| {
             b.iter(|| {
                 let batch: &[Vec<u8>; BATCH] = batches.next().unwrap().try_into().unwrap();
-                let batch = batch.each_ref().map(|key| {
-                    let key = hasher.key(key);
-                    database.prefetch_table(&key, true);
-                    key
-                });
-                let (bytes, epoch_guard) = (database.prefetch_bytes(), database.epoch_guard());
-                batch.iter().for_each(|key| database.prefetch_bucket(key, &epoch_guard));
-                batch.iter().for_each(|key| database.prefetch_entry(key, bytes, &epoch_guard));
+                let batch = batch.each_ref().map(|key| hasher.key(key));
+                database.prefetch_keys(&batch, true);
                 batch.iter().for_each(check);
             })
         });
@@ -125,14 +119,8 @@ fn writes(criterion: &mut Criterion) {
         group.bench_function(format!("overwrite/{name}"), |b| {
             b.iter(|| {
                 let batch: &[Vec<u8>; BATCH] = batches.next().unwrap().try_into().unwrap();
-                let batch = batch.each_ref().map(|key| {
-                    let key = hasher.key(key);
-                    database.prefetch_table(&key, true);
-                    key
-                });
-                let (bytes, epoch_guard) = (database.prefetch_bytes(), database.epoch_guard());
-                batch.iter().for_each(|key| database.prefetch_bucket(key, &epoch_guard));
-                batch.iter().for_each(|key| database.prefetch_entry(key, bytes, &epoch_guard));
+                let batch = batch.each_ref().map(|key| hasher.key(key));
+                database.prefetch_keys(&batch, true);
                 for key in &batch {
                     length ^= 1;
                     database.set_string(

@@ -68,7 +68,16 @@ impl Slot {
 /// Returns the slot of a key, using its hash tag if it has one.
 #[inline]
 pub fn slot_of(key: &[u8]) -> Slot {
-    Slot(crc16(hash_tag(key)) & (SLOTS as u16 - 1))
+    // Few keys have a brace, so one pass looks for it and computes the checksum of the whole key.
+    let (crc, braces) = fold_words(key, (0, 0), |(crc, braces), word| {
+        (advance(crc, word), braces | brace_bits(word))
+    });
+    Slot(if braces == 0 { crc } else { crc_of_tag(key) } & (SLOTS as u16 - 1))
+}
+
+#[inline(never)]
+fn crc_of_tag(key: &[u8]) -> u16 {
+    crc16(hash_tag(key))
 }
 
 /// Returns the index of the worker that owns `slot`, given the number of workers.
@@ -79,12 +88,7 @@ pub const fn owner_of(slot: Slot, workers: usize) -> usize {
 
 /// Returns the part of a key that determines its slot: the text between the first `{` and the next
 /// `}` if it is not empty, and otherwise the whole key.
-#[inline]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    if has_no_brace(key) { key } else { tag_between_braces(key) }
-}
-
-fn tag_between_braces(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else {
         return key;
     };
@@ -95,27 +99,34 @@ fn tag_between_braces(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Returns `true` if `key` is at most 16 bytes long and contains no `{`. This fast path covers most
-/// keys, for which calling and setting up a vectorized search costs more than the search itself.
-#[inline]
-fn has_no_brace(key: &[u8]) -> bool {
+/// Returns a number that is 0 unless one of the eight bytes is `{`.
+#[inline(always)]
+fn brace_bits(word: u64) -> u64 {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     const BRACES: u64 = u64::from_ne_bytes([b'{'; 8]);
     // SWAR zero-byte test: XOR turns a brace into 0, and subtracting 1 from that sets its high bit.
-    // The borrow can also flag the adjacent byte, so the result does not locate the brace.
-    let borrows = |eight: &[u8; 8]| {
-        let difference = u64::from_ne_bytes(*eight) ^ BRACES;
-        difference.wrapping_sub(ONES) & !difference & (ONES << 7)
-    };
-    match (key.first_chunk(), key.last_chunk()) {
-        (Some(first), Some(last)) if key.len() <= 16 => borrows(first) | borrows(last) == 0,
-        _ => key.len() < 8 && !key.contains(&b'{'),
+    let difference = word ^ BRACES;
+    difference.wrapping_sub(ONES) & !difference & (ONES << 7)
+}
+
+/// Folds `bytes` as little-endian words, after padding them with zeros in front. Such zeros do not
+/// change a CRC whose initial value is 0.
+#[inline(always)]
+fn fold_words<T>(bytes: &[u8], mut state: T, mut step: impl FnMut(T, u64) -> T) -> T {
+    let (head, words) = bytes.as_rchunks::<STRIDE>();
+    if !head.is_empty() {
+        let word = match bytes.first_chunk() {
+            Some(first) => u64::from_le_bytes(*first) << (8 * (STRIDE - head.len())),
+            None => head.iter().fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
+        };
+        state = step(state, word);
     }
+    words.iter().fold(state, |state, word| step(state, u64::from_le_bytes(*word)))
 }
 
 /// Bytes processed per CRC step. The table lookups within a step are independent, which makes this
-/// faster than one byte at a time. Most keys fit in a single 16-byte step.
-const STRIDE: usize = 16;
+/// faster than one byte at a time.
+const STRIDE: usize = 8;
 
 /// The lookup tables for the CRC16 of keys: `TABLES[n][byte]` is the checksum of `byte` followed by
 /// `n` zero bytes.
@@ -151,25 +162,15 @@ const fn tables() -> [[u16; 256]; STRIDE] {
 /// CRC16-XMODEM (polynomial 0x1021, initial value 0, most significant bit first).
 #[inline]
 pub fn crc16(bytes: &[u8]) -> u16 {
-    bytes.chunks(STRIDE).fold(0, advance)
+    fold_words(bytes, 0, advance)
 }
 
-/// Returns the CRC16 `crc` updated with `bytes`, of which there are at most [`STRIDE`].
-#[inline]
-fn advance(crc: u16, bytes: &[u8]) -> u16 {
-    match *bytes {
-        [] => crc,
-        [byte] => (crc << 8) ^ TABLES[0][usize::from(byte ^ (crc >> 8) as u8)],
-        [first, second, ref rest @ ..] => {
-            let [high, low] = crc.to_be_bytes();
-            let begun = TABLES[rest.len() + 1][usize::from(first ^ high)]
-                ^ TABLES[rest.len()][usize::from(second ^ low)];
-            let tables = TABLES[..rest.len()].iter().rev();
-            rest.iter()
-                .zip(tables)
-                .fold(begun, |crc, (&byte, table)| crc ^ table[usize::from(byte)])
-        }
-    }
+/// Returns the CRC16 `crc` updated with the eight bytes of a little-endian word.
+#[inline(always)]
+fn advance(crc: u16, word: u64) -> u16 {
+    let word = word ^ u64::from(crc.swap_bytes());
+    (0..STRIDE)
+        .fold(0, |crc, at| crc ^ TABLES[STRIDE - 1 - at][usize::from((word >> (8 * at)) as u8)])
 }
 
 #[cfg(test)]
@@ -218,8 +219,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn hash_tag_fast_path_matches_a_plain_search(key in "[{}a|z\u{7a}\u{7c}]{0,40}") {
-            prop_assert_eq!(hash_tag(key.as_bytes()), tag_between_braces(key.as_bytes()));
+        fn slot_is_the_checksum_of_the_hash_tag(key in "[{}a|z\u{7a}\u{7c}]{0,40}") {
+            let crc = crc16::State::<crc16::XMODEM>::calculate(hash_tag(key.as_bytes()));
+            prop_assert_eq!(slot_of(key.as_bytes()).number(), crc % SLOTS as u16);
         }
 
         #[test]

@@ -67,6 +67,23 @@ impl<N: Node> Worker<N> {
         }
     }
 
+    /// Runs a command like [`Worker::run_admitted`], and appends its reply to the output of
+    /// `connection`. Long strings are sent from the store, without a copy.
+    #[inline(always)]
+    pub(crate) fn run_for_connection(
+        &mut self,
+        admitted: &Admitted,
+        connection: &mut Connection<N>,
+    ) {
+        self.keyspace_mut().allows_insertions = true;
+        self.run_admitted(admitted, connection.reply_buffer());
+        let keyspace = self.keyspace_mut();
+        keyspace.allows_insertions = false;
+        if !keyspace.insertions.is_empty() {
+            connection.take_insertions(&mut keyspace.insertions);
+        }
+    }
+
     /// Runs a script's command like [`Worker::run_admitted`], but records it in `effects` instead
     /// of the statistics.
     pub(crate) fn run_for_script(

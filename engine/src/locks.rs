@@ -129,7 +129,7 @@ impl<N: Node> Worker<N> {
 
     /// Tries to lock a single stripe. Returns `None` if it is locked or reserved.
     #[inline]
-    pub(crate) fn lock_one(&mut self, stripe: usize) -> Option<Locked<'_, N>> {
+    pub fn lock_one(&mut self, stripe: usize) -> Option<Locked<'_, N>> {
         if self.has_kept_locks() {
             let worker = self.guard();
             if worker.keyspace().lock_set().try_lock_once(stripe) {

@@ -34,6 +34,14 @@ pub trait Node: Sized + 'static {
         args: &OwnedArgs,
     ) -> impl Future<Output = Result<Vec<u8>, Error>>;
 
+    /// Replies to such a command without a task, if it is cheap, changes nothing and need not wait.
+    /// Returns `false`, and writes nothing, if [`Node::run_command`] must run it.
+    fn answer_at_once(
+        worker: &mut Worker<Self>,
+        connection: &mut Connection<Self>,
+        which: NodeCommand,
+    ) -> bool;
+
     /// Passes the message of a PUBLISH or SPUBLISH on to other nodes.
     fn forward_published(worker: &mut Worker<Self>, kind: SubscriptionKind, args: &Args);
 

@@ -7,7 +7,7 @@
 use ringfort_core::command_table::{Command, Handler};
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::store::{POINT_READ_BYTES_MAX, PointRead, PointReadLimits};
+use ringfort_core::store::{POINT_READ_BYTES_MAX, POINT_READ_KEYS_MAX, PointRead, PointReadLimits};
 
 use crate::admission::Permit;
 use crate::node::{Node, SlotMap};
@@ -71,9 +71,14 @@ impl<N: Node> Worker<N> {
             PointReadLimits { part, entry_bytes_max: attempt.entry_bytes_max(), now: context.now };
         let Keyspace { databases, hasher, .. } = self.keyspace_mut();
         let database = &mut databases[context.database];
-        let is_copied = match command.spec.only_key() {
-            Some(_) => database.begin_point_read(std::iter::once(first), limits),
-            None => database.begin_point_read(command.keys().map(|key| hasher.key(key)), limits),
+        let is_copied = if command.spec.only_key().is_some() || command.args.len() == 2 {
+            database.begin_point_read(std::iter::once(first), limits)
+        } else if command.args.len() - 1 <= POINT_READ_KEYS_MAX {
+            let keys: Vec<_> = command.keys().map(|key| hasher.key(key)).collect();
+            database.prefetch_keys(&keys, false);
+            database.begin_point_read(keys.into_iter(), limits)
+        } else {
+            false
         };
         if !is_copied {
             return false;

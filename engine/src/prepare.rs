@@ -6,8 +6,7 @@ use ringfort_core::command_table::{self, Command, Flags, Handler, Spec};
 use ringfort_core::resp::Batch;
 use ringfort_core::resp::args::Args;
 use ringfort_core::slot::Slot;
-use ringfort_core::store::epoch::EpochGuard;
-use ringfort_core::store::{Database, Key};
+use ringfort_core::store::{HomeBucket, Key};
 use ringfort_core::tracking::TrackingMode;
 use ringfort_server::PreparedCommand;
 
@@ -49,14 +48,14 @@ impl Prepared {
 impl<N: Node> Worker<N> {
     /// Looks up a command in the command table and computes the slot and hash of its first key, if
     /// any. Returns the default value if it is unknown or has the wrong number of arguments.
-    #[inline]
+    #[inline(always)]
     fn prepare_one(&self, args: &Args) -> Prepared {
-        let Ok(spec) = command_table::resolve(args) else {
+        let Some(spec) = command_table::lookup::resolve_quietly(args) else {
             return Prepared::default();
         };
         let mut prepared = Prepared { spec: Some(spec), ..Prepared::default() };
         if let Handler::Keys(_) = spec.handler
-            && let Some(at) = spec.only_key().or_else(|| spec.key_positions(args).next())
+            && let Some(at) = spec.only_key().or_else(|| first_key_position(spec, args))
         {
             let key = self.keyspace().hasher.key(args.at(at));
             prepared.first_key = at as u8;
@@ -99,13 +98,29 @@ impl<N: Node> Worker<N> {
         let count = batch.len();
         let database = &self.keyspace().databases[database];
         let (bytes, epoch_guard) = (database.prefetch_bytes(), database.epoch_guard());
-        for at in 0..count + PREFETCH_WINDOW {
+        // A prefetch needs only the slot and hash, not the key's bytes.
+        let bucket_of = |one: &Prepared| match one.first_key {
+            0 => HomeBucket::NONE,
+            _ => database.prefetch_bucket(&one.key(b""), &epoch_guard),
+        };
+        let mut buckets = [HomeBucket::NONE; APART];
+        for at in 0..count + APART {
             if at < count {
                 let one = self.prepare_one(&batch.args(at, rest));
+                if one.first_key > 0 {
+                    let will_lock = one.spec.is_some_and(|spec| spec.point_read.is_none());
+                    database.prefetch_table(&one.key(b""), will_lock);
+                }
                 each(&one);
                 prepared.push(one);
             }
-            prefetch(database, prepared, at, bytes, &epoch_guard);
+            if let Some(earlier) = at.checked_sub(APART) {
+                let bucket = bucket_of(&prepared[earlier]);
+                std::mem::replace(&mut buckets[earlier % APART], bucket).prefetch_entry(bytes);
+            }
+        }
+        for earlier in count.saturating_sub(APART)..count {
+            buckets[earlier % APART].prefetch_entry(bytes);
         }
     }
 
@@ -136,34 +151,11 @@ impl<N: Node> Worker<N> {
     }
 }
 
-/// The number of pipelined commands between two stages (table, bucket, entry) of a key's
-/// [`prefetch`]. Looking them up and hashing takes about as long as a cache miss.
+/// The number of pipelined commands between two stages (table, bucket, entry) of a key's prefetch.
+/// Looking them up and hashing takes about as long as a cache miss.
 const APART: usize = 8;
 
-/// The number of pipelined commands after which [`prefetch`] has requested a key's table, bucket
-/// and entry.
-const PREFETCH_WINDOW: usize = 2 * APART;
-
-/// Advances the prefetch window by one command: requests the table of command `at`, the bucket of
-/// an earlier command, and `bytes` of the entry of a still earlier one.
-#[inline(always)]
-fn prefetch(
-    database: &Database,
-    prepared: &[Prepared],
-    at: usize,
-    bytes: usize,
-    epoch_guard: &EpochGuard,
-) {
-    // A prefetch needs only the slot and hash, not the key's bytes.
-    let with_key = |at: usize| prepared.get(at).filter(|one| one.first_key > 0);
-    if let Some(one) = with_key(at) {
-        let will_lock = one.spec.is_some_and(|spec| spec.point_read.is_none());
-        database.prefetch_table(&one.key(b""), will_lock);
-    }
-    if let Some(one) = at.checked_sub(APART).and_then(with_key) {
-        database.prefetch_bucket(&one.key(b""), epoch_guard);
-    }
-    if let Some(one) = at.checked_sub(PREFETCH_WINDOW).and_then(with_key) {
-        database.prefetch_entry(&one.key(b""), bytes, epoch_guard);
-    }
+#[inline(never)]
+fn first_key_position(spec: &Spec, args: &Args) -> Option<usize> {
+    spec.key_positions(args).next()
 }

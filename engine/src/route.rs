@@ -68,6 +68,10 @@ impl<N: Node> Worker<N> {
                     return flow;
                 }
                 self.server_mut().feed_monitors(connection, command);
+                if N::answer_at_once(self, connection, which) {
+                    self.count_command(command, connection.id(), false);
+                    return Flow::Next;
+                }
                 node_commands::start(self, index, connection, which, command)
             }
             Handler::Script(which) => scripts::start(self, index, connection, which, command),
@@ -120,7 +124,7 @@ impl<N: Node> Worker<N> {
         match worker.admit(*command, handler, context, prepared.first_key_of(command)) {
             Ok(admitted) => {
                 worker.server_mut().feed_monitors(connection, command);
-                worker.run_admitted(&admitted, connection.reply_buffer());
+                worker.run_for_connection(&admitted, connection);
                 end_command(worker);
                 Flow::Next
             }

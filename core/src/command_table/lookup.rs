@@ -37,8 +37,12 @@ const fn build_index() -> [u16; BUCKETS] {
 }
 
 /// Looks up a top-level command of a data node by name, ignoring case.
-#[inline]
 pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
+    lookup_inline(name)
+}
+
+#[inline(always)]
+fn lookup_inline(name: &[u8]) -> Option<&'static Spec> {
     let words = name_words(name);
     let mut bucket = bucket_of(words, name.len());
     loop {
@@ -76,6 +80,16 @@ pub fn lookup_full(audience: ProcessRole, name: &[u8]) -> Option<&'static Spec> 
 #[inline]
 pub fn resolve(args: &Args) -> Result<&'static Spec, Error> {
     checked(lookup(args.at(0)), args)
+}
+
+/// Like [`resolve`], without building an error.
+#[inline(always)]
+pub fn resolve_quietly(args: &Args) -> Option<&'static Spec> {
+    let mut spec = lookup_inline(args.at(0))?;
+    if spec.is_container() && args.len() > 1 {
+        spec = spec.subcommand(args.at(1))?;
+    }
+    spec.takes(args.len()).then_some(spec)
 }
 
 /// Resolves `args` to a command and checks the arity, like [`resolve`], among the commands
@@ -123,11 +137,15 @@ impl Spec {
     /// that their packed first and last bytes ([`name_words`]) are equal.
     #[inline]
     fn is_called(&self, name: &[u8]) -> bool {
-        let own = self.name.as_bytes();
         // Case folding maps only the two cases of a letter to that letter, so for a short
         // alphabetic name, equal words and lengths prove a match.
-        let settled = self.words_prove_match && own.len() == name.len();
-        settled || own.eq_ignore_ascii_case(name)
+        let settled = self.words_prove_match && self.name.len() == name.len();
+        settled || self.has_name(name)
+    }
+
+    #[inline(never)]
+    fn has_name(&self, name: &[u8]) -> bool {
+        self.name.as_bytes().eq_ignore_ascii_case(name)
     }
 }
 

@@ -1,6 +1,8 @@
 //! The context of a command handler: keyspace access, the reply writer, and an optional request to
 //! block.
 
+use bytes::Bytes;
+
 use crate::keyspace::keys::Keys;
 use crate::maintenance::eviction::CountedUses;
 use crate::resp::Reply;
@@ -43,6 +45,16 @@ impl<'a> Cx<'a> {
         };
         keys.keyspace.counted_uses = CountedUses::default();
         Cx { keys, reply: reply.limited(bytes_max), wait: None }
+    }
+
+    /// Writes a long string as a bulk string, by reference if the reply's destination allows that.
+    #[inline(never)]
+    pub fn reply_shared(&mut self, string: Bytes) {
+        if !self.keys.keyspace.allows_insertions {
+            self.reply.bulk(&string);
+        } else if let Some(offset) = self.reply.bulk_gap(string.len()) {
+            self.keys.keyspace.insertions.push(offset, string);
+        }
     }
 
     /// Records a request to block the client until `deadline` (Unix milliseconds, `None` for no

@@ -9,6 +9,7 @@
 
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
+use crate::keyspace::key_list::KeyList;
 use crate::keyspace::keys::Keys;
 use crate::keyspace::notify::EventClasses;
 use crate::maintenance::eviction;
@@ -30,8 +31,8 @@ pub fn unlink(cx: &mut Cx, args: &Args) -> CommandResult {
 /// that is propagated.
 fn remove_all(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut removed = 0;
-    for name in args.from(1).iter() {
-        let key = cx.keys.key(name);
+    let mut list = KeyList::new(args.from(1).iter());
+    while let Some(key) = list.next(&cx.keys) {
         if cx.keys.remove(&key) {
             cx.keys.changed(&key, EventClasses::GENERIC, "del");
             removed += 1;
@@ -47,8 +48,8 @@ fn remove_all(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `EXISTS key [key …]`. A key that is given twice is counted twice.
 pub fn exists(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut found = 0;
-    for name in args.from(1).iter() {
-        let key = cx.keys.key(name);
+    let mut list = KeyList::new(args.from(1).iter());
+    while let Some(key) = list.next(&cx.keys) {
         found += i64::from(cx.keys.inspect(&key).is_some());
     }
     cx.reply.int(found);
@@ -59,8 +60,8 @@ pub fn exists(cx: &mut Cx, args: &Args) -> CommandResult {
 pub fn touch(cx: &mut Cx, args: &Args) -> CommandResult {
     cx.keys.caller.no_touch = false;
     let mut found = 0;
-    for name in args.from(1).iter() {
-        let key = cx.keys.key(name);
+    let mut list = KeyList::new(args.from(1).iter());
+    while let Some(key) = list.next(&cx.keys) {
         found += i64::from(cx.keys.read(&key).is_some());
     }
     cx.reply.int(found);

@@ -6,9 +6,10 @@
 use super::string_options::{Comparison, ExpiryFormat, GetexOptions, SetOptions, deadline};
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
+use crate::keyspace::key_list::KeyList;
 use crate::keyspace::notify::EventClasses;
-use crate::resp::Reply;
 use crate::resp::args::Args;
+use crate::resp::{INSERTED_BYTES_MIN, Reply};
 use crate::store::{Expiry, Key, StringValue};
 use crate::text::number::parse_integer;
 
@@ -198,11 +199,10 @@ pub fn strlen(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `MGET key [key …]`. A key of another type yields null.
 pub fn mget(cx: &mut Cx, args: &Args) -> CommandResult {
     cx.reply.array(args.len() - 1);
-    for name in args.from(1).iter() {
-        let key = cx.keys.key(name);
-        match cx.keys.read_string(&key) {
-            Ok(Some(value)) => reply_value(&mut cx.reply, value),
-            Ok(None) | Err(_) => cx.reply.null(),
+    let mut list = KeyList::new(args.from(1).iter());
+    while let Some(key) = list.next(&cx.keys) {
+        if reply_current(cx, &key).is_err() {
+            cx.reply.null();
         }
     }
     Ok(())
@@ -223,8 +223,8 @@ pub fn msetnx(cx: &mut Cx, args: &Args) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(Error::arity("msetnx"));
     }
-    for name in args.from(1).iter().step_by(2) {
-        let key = cx.keys.key(name);
+    let mut list = KeyList::new(args.from(1).iter().step_by(2));
+    while let Some(key) = list.next(&cx.keys) {
         if cx.keys.write(&key).is_some() {
             cx.reply.int(0);
             return Ok(());
@@ -289,27 +289,31 @@ pub fn delifeq(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 fn set_pairs(cx: &mut Cx, args: &Args) {
-    for at in (1..args.len()).step_by(2) {
-        let key = cx.keys.key(args.at(at));
-        cx.keys.set(&key, args.at(at + 1), Expiry::Clear);
+    let mut list = KeyList::new(args.from(1).iter().step_by(2));
+    for value in args.from(2).iter().step_by(2) {
+        let key = list.next(&cx.keys).expect("each value follows a key");
+        cx.keys.set(&key, value, Expiry::Clear);
         cx.keys.changed(&key, EventClasses::STRING, "set");
     }
     cx.keys.propagate_verbatim(args);
 }
 
 /// Replies with the string at `key`, or with null. Returns whether the key exists.
-#[inline]
+#[inline(always)]
 fn reply_current(cx: &mut Cx, key: &Key) -> Result<bool, Error> {
-    match cx.keys.read_string(key)? {
-        Some(value) => {
-            reply_value(&mut cx.reply, value);
-            Ok(true)
-        }
-        None => {
-            cx.reply.null();
-            Ok(false)
-        }
+    let Some(entry) = cx.keys.read(key) else {
+        cx.reply.null();
+        return Ok(false);
+    };
+    let value = entry.string().ok_or(Error::WRONG_TYPE)?;
+    if matches!(value, StringValue::Bytes(bytes) if bytes.len() >= INSERTED_BYTES_MIN)
+        && let Some(string) = entry.share_large_from(INSERTED_BYTES_MIN)
+    {
+        cx.reply_shared(string);
+    } else {
+        reply_value(&mut cx.reply, value);
     }
+    Ok(true)
 }
 
 #[inline]

@@ -108,8 +108,31 @@ impl<'a> Keys<'a> {
 
     /// Looks up a key for reading, counts a hit or a miss, and updates the access time. An expired
     /// key is hidden, and on a primary also deleted.
-    #[inline]
     pub fn read(&mut self, key: &Key) -> Option<EntryRef<'_>> {
+        let keyspace = &*self.keyspace;
+        if keyspace.databases[self.database].may_find_expired(key)
+            || keyspace.settings.notify.contains(EventClasses::KEY_MISS)
+        {
+            return self.read_with_effects(key);
+        }
+        let Keyspace { databases, settings, random, counted_uses, stats, .. } = &mut *self.keyspace;
+        let Some((_, entry)) = databases[self.database].find_inline(key) else {
+            stats.keyspace_misses += 1;
+            return None;
+        };
+        stats.keyspace_hits += 1;
+        if !self.caller.no_touch {
+            let is_first_use = || counted_uses.insert(key);
+            let access = entry.access();
+            entry.set_access(eviction::renewed(access, settings, random, self.now, is_first_use));
+        }
+        Some(entry)
+    }
+
+    /// The general case of [`Keys::read`], which may delete the key or emit an event. It cannot
+    /// keep the entry borrowed meanwhile, so it goes through its location.
+    #[inline(never)]
+    fn read_with_effects(&mut self, key: &Key) -> Option<EntryRef<'_>> {
         let Some(found) = self.find_to_read(key) else {
             self.keyspace.stats.keyspace_misses += 1;
             self.notify(key, EventClasses::KEY_MISS, "keymiss");

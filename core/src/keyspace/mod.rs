@@ -4,6 +4,7 @@ pub mod debug;
 pub mod digest;
 pub mod flush;
 pub mod guards;
+pub mod key_list;
 pub mod keys;
 pub mod notify;
 pub mod omission;

@@ -115,7 +115,25 @@ pub struct ScanProgress {
     pub cursor: Cursor,
     /// The approximate number of keys that the current SCAN call may still examine.
     pub budget: usize,
-    pub found: Vec<Box<[u8]>>,
+    pub found: KeyNames,
+}
+
+/// A list of key names in a single buffer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyNames {
+    bytes: Vec<u8>,
+    ranges: Vec<Range<usize>>,
+}
+
+impl KeyNames {
+    fn push(&mut self, name: &[u8]) {
+        self.ranges.push(self.bytes.len()..self.bytes.len() + name.len());
+        self.bytes.extend_from_slice(name);
+    }
+
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
+        self.ranges.iter().map(|range| &self.bytes[range.clone()])
+    }
 }
 
 /// Runs one worker's part of SCAN: examines the keys of the hash slots `slots` from the cursor in
@@ -130,26 +148,20 @@ pub fn scan_part(
     progress: &mut ScanProgress,
 ) {
     let ScanProgress { cursor, budget, found } = progress;
-    let first = found.len();
-    let mut looked_at = 0;
+    let (mut looked_at, mut expired) = (0, KeyNames::default());
     *cursor = keyspace.databases[database].scan_cells(slots, *cursor, *budget, |entry| {
         looked_at += 1;
         if filter.shows(&entry) {
-            found.push(entry.key().into());
+            let is_expired = entry.expire_at().is_some_and(|at| now > at);
+            if is_expired { &mut expired } else { &mut *found }.push(entry.key());
         }
     });
     *budget = budget.saturating_sub(looked_at);
     // Delete expired keys only after the scan, because the tables must not change during it.
     let mut keys = Keys { keyspace, database, now, caller: Caller::default(), first: None };
-    let mut index = first;
-    while index < found.len() {
-        let key = keys.key(&found[index]);
-        let may_expire = keys.keyspace.databases[database].may_expire(&key);
-        if !may_expire || keys.peek(&key).is_some() {
-            index += 1;
-        } else {
-            found.swap_remove(index);
-        }
+    for name in expired.iter() {
+        let key = keys.key(name);
+        keys.peek(&key);
     }
 }
 
@@ -198,6 +210,21 @@ pub fn random_key_part(keyspace: &mut Keyspace, database: usize, now: i64) -> Op
                 .expire(&hashed);
         }
     }
+}
+
+/// Returns a uniformly random key of a locked `stripe`. Returns `None` if the stripe is empty or
+/// that key has expired.
+pub fn random_key_in(
+    keyspace: &mut Keyspace,
+    database: usize,
+    stripe: usize,
+    now: i64,
+) -> Option<Vec<u8>> {
+    let (random, mut found) = (keyspace.next_random(), None);
+    keyspace.databases[database].sample_stripe(stripe, random, 1, false, |entry| {
+        found = entry.expire_at().is_none_or(|at| now <= at).then(|| entry.key().to_vec());
+    });
+    found
 }
 
 /// DBSIZE: returns this worker's number of keys. As in Redis, it includes expired keys that are
@@ -254,7 +281,7 @@ mod tests {
     }
 
     fn from_start() -> ScanProgress {
-        ScanProgress { cursor: Cursor::START, budget: 0, found: Vec::new() }
+        ScanProgress { cursor: Cursor::START, budget: 0, found: KeyNames::default() }
     }
 
     fn scan_all(
@@ -268,7 +295,7 @@ mod tests {
             progress.budget = count;
             scan_part(keyspace, 0, now, 0..SLOTS, filter, &mut progress);
         }
-        progress.found
+        progress.found.iter().map(Into::into).collect()
     }
 
     #[test]
@@ -336,13 +363,13 @@ mod tests {
         let slots = 1000..5000;
         let mut progress = from_start();
         while progress.cursor != Cursor::at_slot(slots.end) {
-            let before = progress.found.len();
+            let before = progress.found.iter().len();
             progress.budget = 20;
             scan_part(&mut keyspace, 0, 0, slots.clone(), &ScanFilter::default(), &mut progress);
-            assert!(progress.found.len() - before < 40);
+            assert!(progress.found.iter().len() - before < 40);
             assert!(progress.budget == 0 || progress.cursor == Cursor::at_slot(slots.end));
         }
-        let found = progress.found;
+        let found: Vec<_> = progress.found.iter().collect();
         let inside = |key: &[u8]| slots.contains(&usize::from(crate::slot::slot_of(key).number()));
         assert!(found.iter().all(|key| inside(key)));
         let expected =
@@ -425,7 +452,7 @@ mod tests {
                     }
                 }
             }
-            let seen: HashSet<Box<[u8]>> = progress.found.into_iter().collect();
+            let seen: HashSet<&[u8]> = progress.found.iter().collect();
             for number in 0..stay {
                 prop_assert!(seen.contains(name("stay", number).as_bytes()));
             }

@@ -17,6 +17,7 @@ use crate::maintenance::defrag::DefragStats;
 use crate::maintenance::eviction::{CountedUses, Evictor};
 use crate::propagation::commands::PropagatedCommands;
 use crate::rdb::{DecodeContext, Format, dump};
+use crate::resp::Insertions;
 use crate::slot::Slot;
 use crate::store::{Cursor, Database, Databases, Hasher, LockSet, OwnedStripes};
 use crate::tracking::{self, Tracking};
@@ -215,6 +216,10 @@ pub struct Keyspace {
     /// The running snapshot may omit keys that the log overwrites ([`super::omission`]). It must be
     /// set on all workers from the snapshot point until all have finished their scans.
     pub snapshot_omits: bool,
+    /// Whether the running command's reply goes straight to a connection's output, so that it may
+    /// leave long strings in `insertions` instead of copying them.
+    pub allows_insertions: bool,
+    pub insertions: Insertions,
 }
 
 impl Keyspace {
@@ -264,6 +269,8 @@ impl Keyspace {
             propagated: PropagatedCommands::default(),
             events: KeyEvents::default(),
             snapshot_omits: false,
+            allows_insertions: false,
+            insertions: Insertions::default(),
             stats: KeyspaceStats::default(),
             followers,
             tracking: Tracking::new(tracking, own.at(0)),

@@ -189,7 +189,10 @@ impl OwnedArgs {
 
 impl From<Args<'_>> for OwnedArgs {
     fn from(args: Args<'_>) -> Self {
-        OwnedArgs::new(args.iter())
+        let (buffer, ranges) = (Vec::with_capacity(args.bytes()), Vec::with_capacity(args.len()));
+        let mut owned = OwnedArgs { buffer, ranges };
+        args.iter().for_each(|part| owned.push(part));
+        owned
     }
 }
 

@@ -6,11 +6,13 @@
 
 pub mod args;
 pub mod frame;
+mod insertions;
 pub mod reply;
 pub mod request;
 pub mod value;
 
 pub use frame::ReplyFrame;
+pub use insertions::{INSERTED_BYTES_MIN, Insertions};
 pub use reply::{Deferred, Protocol, Reply};
 pub use request::{Batch, Limits, Parser, ProtocolError};
 pub use value::{ReplyError, ReplyLimits, ReplyParser, Value};

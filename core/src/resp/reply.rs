@@ -3,6 +3,9 @@
 use crate::collections::listpack::Element;
 use crate::error::Error;
 
+/// An upper bound for the length line and the line ending of a bulk string.
+const BULK_FRAME_BYTES: usize = 16;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Protocol {
     #[default]
@@ -117,13 +120,28 @@ impl<'a> Reply<'a> {
 
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        let needed = bytes.len() + 16;
+        let needed = bytes.len() + BULK_FRAME_BYTES;
         if self.out.capacity() - self.out.len() < needed && !self.grow(needed) {
             return;
         }
         self.head(b'$', bytes.len());
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");
+    }
+
+    /// Writes a bulk string of `len` bytes without its contents, and returns the offset in the
+    /// output buffer at which they belong. Returns `None` if they would exceed the size limit. A
+    /// [deferred](Reply::deferred) header must not be pending, because it would shift the offset.
+    pub fn bulk_gap(&mut self, len: usize) -> Option<usize> {
+        self.is_cut |= self.out.len().saturating_add(len + BULK_FRAME_BYTES) > self.end_max;
+        if self.is_cut {
+            return None;
+        }
+        self.end_max -= len;
+        self.head(b'$', len);
+        let offset = self.out.len();
+        self.raw(b"\r\n");
+        Some(offset)
     }
 
     /// Reserves `needed` more bytes in the reply buffer, at least doubling it if the reply's size
@@ -342,6 +360,15 @@ mod tests {
         assert!(reply.is_cut());
         assert!(out.len() > 9_000 && out.capacity() <= 10_006, "{}", out.capacity());
         assert!(written < 500);
+    }
+
+    #[test]
+    fn omitted_contents_count_against_the_limit() {
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, Protocol::Resp2).limited(250);
+        assert_eq!([(); 3].map(|()| reply.bulk_gap(100)), [Some(6), Some(14), None]);
+        assert!(reply.is_cut());
+        assert_eq!(out, b"$100\r\n\r\n$100\r\n\r\n");
     }
 
     #[test]

@@ -162,6 +162,12 @@ impl Parser {
     ) -> (usize, Result<(), ProtocolError>) {
         let mut at = 0;
         while at < buffer.len() && batch.len() < max {
+            if self.partial.is_none() {
+                at = short_commands(buffer, at, max, batch);
+                if at == buffer.len() || batch.len() == max {
+                    break;
+                }
+            }
             let parsed = if self.partial.is_some() {
                 self.resume(buffer, limits, batch)
             } else if buffer[at] == b'*' {
@@ -182,6 +188,16 @@ impl Parser {
     /// unknown.
     pub fn wanted(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| partial.wanted)
+    }
+
+    /// The capacity to reserve for the incomplete command while [`Parser::wanted`] is known. If
+    /// more arguments follow, it has room for a few options, and grows geometrically.
+    pub fn expected_bytes(&self) -> usize {
+        const OPTIONS_BYTES: usize = 64;
+        self.partial.as_ref().map_or(0, |partial| match partial.missing {
+            1 => partial.wanted,
+            _ => partial.wanted + OPTIONS_BYTES.max(partial.at / 2),
+        })
     }
 
     /// The bytes of the incomplete command at the start of `buffer` that are already parsed: its
@@ -293,6 +309,56 @@ impl Parser {
     }
 }
 
+/// Parses commands from `start` into `batch`, until it has `max`, for as long as they are complete
+/// and short: below ten arguments of less than 100 bytes each, which no limit forbids. Returns the
+/// offset after the last.
+#[inline(never)]
+fn short_commands(buffer: &[u8], start: usize, max: usize, batch: &mut Batch) -> usize {
+    let mut rest = &buffer[start..];
+    let offset = |rest: &[u8]| (buffer.len() - rest.len()) as u32;
+    'commands: while batch.commands.len() < max
+        && let Some((&[b'*', digit @ b'1'..=b'9', b'\r', b'\n'], mut tail)) =
+            rest.split_first_chunk()
+    {
+        let (first, count) = (batch.ranges.len(), u32::from(digit - b'0'));
+        for _ in 0..count {
+            let Some((len, contents)) = short_length(tail).filter(|(len, it)| it.len() >= len + 2)
+            else {
+                batch.ranges.truncate(first);
+                break 'commands;
+            };
+            batch.ranges.push(ArgRange { start: offset(contents), len: len as u32 });
+            tail = &contents[len + 2..];
+        }
+        rest = tail;
+        batch.commands.push(Parsed {
+            first: first as u32,
+            count,
+            end: offset(rest),
+            inline: false,
+        });
+    }
+    buffer.len() - rest.len()
+}
+
+/// Parses the length line of a bulk string, if it has one or two digits. Also returns the bytes
+/// after the line.
+#[inline(always)]
+fn short_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    // Subtracting the line with zeros as digits leaves only the digits' values.
+    const ONE_DIGIT: u32 = u32::from_le_bytes(*b"$0\r\n");
+    const TWO_DIGITS: u32 = u32::from_le_bytes(*b"$00\r");
+    let (line, rest) = bytes.split_first_chunk()?;
+    let line = u32::from_le_bytes(*line);
+    if let len @ ..10 = line.wrapping_sub(ONE_DIGIT).rotate_right(8) {
+        return Some((len as usize, rest));
+    }
+    let digits = line.wrapping_sub(TWO_DIGITS).rotate_right(8);
+    let (tens, ones) = (digits & 0xff, digits >> 8);
+    let rest = rest.strip_prefix(b"\n")?;
+    ((1..10).contains(&tens) && ones < 10).then_some(((tens * 10 + ones) as usize, rest))
+}
+
 enum Bulk {
     Whole(ArgRange, usize),
     /// The request's bulk string argument has not fully arrived. Holds the input buffer length
@@ -300,39 +366,14 @@ enum Bulk {
     Cut(usize),
 }
 
-#[inline]
+#[inline(always)]
 fn bulk(buffer: &[u8], start: usize, limits: &Limits) -> Result<Bulk, ProtocolError> {
-    // The common case first: a length of one or two digits.
-    let (len, at) = match buffer[start..] {
-        [] => return Ok(Bulk::Cut(0)),
-        [b'$', digit @ b'0'..=b'9', b'\r', b'\n', ..] => (usize::from(digit - b'0'), start + 4),
-        [b'$', tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
-            (usize::from(tens - b'0') * 10 + usize::from(ones - b'0'), start + 5)
-        }
-        [b'$', ..] => match line_number(buffer, start + 1) {
-            None if buffer.len() - start > INLINE_BYTES_MAX => {
-                return Err(ProtocolError::BigBulkCount);
-            }
+    let (len, at) = match short_length(&buffer[start..]) {
+        Some((len, contents)) => (len, buffer.len() - contents.len()),
+        None => match bulk_length(buffer, start, limits)? {
+            Some(found) => found,
             None => return Ok(Bulk::Cut(0)),
-            Some((len, at)) => {
-                let len = len
-                    .and_then(|len| usize::try_from(len).ok())
-                    .filter(|len| *len <= limits.bulk_bytes_max)
-                    .ok_or(ProtocolError::BulkLength)?;
-                if len > 16 * 1024 && !limits.authenticated {
-                    return Err(ProtocolError::UnauthenticatedBulkLength);
-                }
-                (len, at)
-            }
         },
-        [other, ..] => {
-            // As in Redis, report the error only once the line is complete.
-            return match memchr::memchr(b'\r', &buffer[start..]) {
-                Some(_) => Err(ProtocolError::ExpectedDollar(other)),
-                None if buffer.len() - start > INLINE_BYTES_MAX => Err(ProtocolError::BigBulkCount),
-                None => Ok(Bulk::Cut(0)),
-            };
-        }
     };
     let end = at + len + 2;
     if buffer.len() < end {
@@ -341,14 +382,52 @@ fn bulk(buffer: &[u8], start: usize, limits: &Limits) -> Result<Bulk, ProtocolEr
     Ok(Bulk::Whole(ArgRange { start: at as u32, len: len as u32 }, end))
 }
 
+/// Parses the length line of the bulk string at `start`. Returns the length and the offset of the
+/// contents, or `None` if the line is incomplete.
+#[inline(never)]
+fn bulk_length(
+    buffer: &[u8],
+    start: usize,
+    limits: &Limits,
+) -> Result<Option<(usize, usize)>, ProtocolError> {
+    match buffer[start..] {
+        [] => Ok(None),
+        [b'$', ..] => match line_number(buffer, start + 1) {
+            None if buffer.len() - start > INLINE_BYTES_MAX => Err(ProtocolError::BigBulkCount),
+            None => Ok(None),
+            Some((len, at)) => {
+                let len = len
+                    .and_then(|len| usize::try_from(len).ok())
+                    .filter(|len| *len <= limits.bulk_bytes_max)
+                    .ok_or(ProtocolError::BulkLength)?;
+                if len > 16 * 1024 && !limits.authenticated {
+                    return Err(ProtocolError::UnauthenticatedBulkLength);
+                }
+                Ok(Some((len, at)))
+            }
+        },
+        // As in Redis, report the error only once the line is complete.
+        [other, ..] => match memchr::memchr(b'\r', &buffer[start..]) {
+            Some(_) => Err(ProtocolError::ExpectedDollar(other)),
+            None if buffer.len() - start > INLINE_BYTES_MAX => Err(ProtocolError::BigBulkCount),
+            None => Ok(None),
+        },
+    }
+}
+
 /// Parses the line at `start` as an integer. Returns it (`None` if invalid) with the offset of the
 /// next line, or an outer `None` if the line is incomplete.
-#[inline]
+#[inline(always)]
 fn line_number(buffer: &[u8], start: usize) -> Option<(Option<i64>, usize)> {
     // One digit, the usual count of arguments.
-    if let [digit @ b'0'..=b'9', b'\r', b'\n', ..] = buffer[start..] {
+    if let Some(&[digit @ b'0'..=b'9', b'\r', b'\n']) = buffer.get(start..start + 3) {
         return Some((Some(i64::from(digit - b'0')), start + 3));
     }
+    long_line_number(buffer, start)
+}
+
+#[inline(never)]
+fn long_line_number(buffer: &[u8], start: usize) -> Option<(Option<i64>, usize)> {
     let end = start + memchr::memchr(b'\r', &buffer[start..])?;
     if end + 1 >= buffer.len() {
         return None;
@@ -477,6 +556,21 @@ fn after_quote(rest: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_lengths_are_those_of_the_general_parser() {
+        let bytes = *b"$#%/019:\r\n\x0c\x0e\x00\xff";
+        for number in 0..bytes.len().pow(5) {
+            let line = [0, 1, 2, 3, 4].map(|at| bytes[number / bytes.len().pow(at) % bytes.len()]);
+            let general = bulk_length(&line, 0, &Limits::default()).ok().flatten();
+            let expected = general.filter(|(_, end)| line[end - 1] == b'\n');
+            assert_eq!(
+                short_length(&line).map(|(len, rest)| (len, 5 - rest.len())),
+                expected,
+                "{line:?}"
+            );
+        }
+    }
     use proptest::prelude::*;
 
     /// Feeds `input` to the request parser in pieces of `piece` bytes, as a connection would.

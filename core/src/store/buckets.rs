@@ -28,7 +28,7 @@
 //! stripe's version tells those workers whether the words were consistent, so relaxed ordering is
 //! enough.
 
-use super::prefetch::prefetch;
+use super::prefetch::{LINE_BYTES, prefetch};
 use std::ptr;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -158,11 +158,11 @@ impl Buckets {
 
     /// Probes the hash buckets for the first word (entry pointer) whose tag matches the key hash
     /// `position` and for which `is_it` returns `true`.
-    #[inline]
-    pub(super) fn find(
-        &self,
+    #[inline(always)]
+    pub(super) fn find<'a>(
+        &'a self,
         position: u32,
-        mut is_it: impl FnMut(&Word) -> bool,
+        mut is_it: impl FnMut(&'a Word) -> bool,
     ) -> Option<WordLocation> {
         let (mut bucket, mut wanted) = self.home_and_match(position);
         for _ in 0..self.reach() {
@@ -412,51 +412,29 @@ impl BucketAddress {
         }
     }
 
-    /// Returns the bucket in which probing starts for the key hash `position`, and the tag bits to
-    /// match, or `None` if there are no buckets.
-    #[inline]
-    fn home(self, position: u32) -> Option<(*const Bucket, u64)> {
-        if self.count == 0 {
-            return None;
-        }
-        let (home, wanted) = home_and_match(position, self.count);
-        Some((self.first.wrapping_add(home), wanted))
-    }
-
-    /// Prefetches the cache line of the bucket in which probing starts for the key hash `position`.
-    #[inline]
-    pub(super) fn prefetch(self, position: u32) {
-        if let Some((bucket, _)) = self.home(position) {
-            prefetch(bucket);
-        }
-    }
-
-    /// Returns the bucket word (tagged pointer) that probably points to the entry with the key hash
-    /// `position`, judging only by the home bucket and the tag. Used for prefetching.
+    /// Prefetches and returns the bucket in which probing starts for the key hash `position`.
     ///
     /// # Safety
-    /// The buckets must not have been freed. Either the caller has exclusive access to them, or it
-    /// has held an [epoch guard](super::epoch) since before it read their address.
-    #[inline]
-    pub(super) unsafe fn likely_word(self, position: u32) -> Option<u64> {
-        let (bucket, wanted) = self.home(position)?;
-        // SAFETY: the pointer is to one of the buckets, which the caller keeps alive. The words are
-        // atomic, so concurrent writes are allowed.
-        let words = unsafe { &(*bucket).0 };
-        for word in words {
-            let bits = word.get();
-            if bits & MATCH == wanted && bits != 0 {
-                return Some(bits);
-            }
+    /// The buckets must not be freed during `'a`. Either the caller has exclusive access to them,
+    /// or it has held an [epoch guard](super::epoch) since before it read their address.
+    #[inline(always)]
+    pub(super) unsafe fn prefetch<'a>(self, position: u32) -> HomeBucket<'a> {
+        if self.count == 0 {
+            return HomeBucket::NONE;
         }
-        None
+        let (home, wanted) = home_and_match(position, self.count);
+        // SAFETY: `home` is below the count, and the caller keeps the buckets alive. The words are
+        // atomic, so concurrent writes are allowed.
+        let bucket = unsafe { &*self.first.add(home) };
+        prefetch(bucket);
+        HomeBucket { bucket: Some(bucket), wanted }
     }
 
     /// Calls `visit` for each word whose tag matches the hash `position`, until it returns a
     /// result. If the buckets are being changed, words may be missed or repeated.
     ///
     /// # Safety
-    /// As for [`Self::likely_word`].
+    /// As for [`Self::prefetch`].
     #[inline(always)]
     pub(super) unsafe fn find_map<T>(
         self,
@@ -465,7 +443,7 @@ impl BucketAddress {
     ) -> Option<T> {
         let (mut index, home_match) = home_and_match(position, self.count);
         for wanted in (home_match..).take(self.count.min(REACH)) {
-            // SAFETY: `index` is below the count. The rest is as in `likely_word`.
+            // SAFETY: `index` is below the count. The rest is as in `prefetch`.
             let bucket = unsafe { &*self.first.add(index) };
             for word in &bucket.0 {
                 let bits = word.get();
@@ -482,6 +460,36 @@ impl BucketAddress {
             index = if index + 1 == self.count { 0 } else { index + 1 };
         }
         None
+    }
+}
+
+/// The bucket in which the lookup of a key starts, between two stages of its prefetch.
+#[derive(Clone, Copy)]
+pub struct HomeBucket<'a> {
+    bucket: Option<&'a Bucket>,
+    /// The tag bits of the key's word.
+    wanted: u64,
+}
+
+impl HomeBucket<'_> {
+    pub const NONE: Self = HomeBucket { bucket: None, wanted: 0 };
+
+    /// The last of three stages that prefetch a key lookup: loads the first `bytes` bytes of the
+    /// entry that probably has the key, judging by the tags in this bucket.
+    #[inline(always)]
+    pub fn prefetch_entry(self, bytes: usize) {
+        let Some(bucket) = self.bucket else { return };
+        let mut words = bucket.0.iter().map(Word::get);
+        let Some(word) = words.find(|bits| bits & MATCH == self.wanted) else { return };
+        let start: *const u8 = ptr::without_provenance((word & POINTER) as usize);
+        // A 48-byte entry usually spans two cache lines.
+        prefetch(start);
+        prefetch(start.wrapping_add(bytes));
+        let mut line = LINE_BYTES;
+        while line < bytes {
+            prefetch(start.wrapping_add(line));
+            line += LINE_BYTES;
+        }
     }
 }
 

@@ -8,15 +8,16 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::buckets::HomeBucket;
 use super::capture::CapturedStripe;
 use super::counters::StripeCounters;
 use super::detached::DetachedTables;
 use super::entry::{EntryRef, OwnedEntry};
 use super::epoch::EpochGuard;
 use super::key::{Fingerprint, Hasher, Key};
+use super::locks::Version;
 use super::locks::{LockSet, StripeLocks};
 use super::point_read::Copies;
-use super::segment::prefetch_entry;
 use super::stripe_access::{OwnedStripes, SharedDatabase, StripeAccess};
 use super::stripe_data::{StripeContext, StripeData};
 use super::stripe_tables::ExpiryIndexes;
@@ -187,19 +188,38 @@ impl Database {
         self.stripes.used().iter().map(with_len).filter(|(_, len)| *len > 0)
     }
 
+    /// Returns the number of keys in all stripes. It is exact only if they are all locked.
+    pub fn total_len(&self) -> usize {
+        self.stripes.lens().sum()
+    }
+
+    /// Picks a stripe with a probability proportional to its number of keys, without any lock.
+    /// Returns `None` if all seem to be empty.
+    pub fn random_stripe(&self, random: u64) -> Option<usize> {
+        let (mut ends, mut total) = ([0; STRIPES], 0);
+        for (end, len) in ends.iter_mut().zip(self.stripes.lens()) {
+            total += len;
+            *end = total;
+        }
+        let index = below(random, total);
+        (total > 0).then(|| ends.partition_point(|end| *end <= index))
+    }
+
     /// Returns the number of keys in all stripes at an instant when no atomic unit was changing
     /// any. Returns `None` if there was no such instant during the call, or the database is not
     /// shared.
     pub fn consistent_len(&self) -> Option<usize> {
         let locks = self.stripes.lock_set();
-        let read = |stripe| {
-            let lock = locks.lock_of(stripe)?;
-            let version = lock.begin_read()?;
-            let is_settled = !locks.reservations().is_for_blocked_clients(stripe);
-            is_settled.then(|| (lock, version, self.stripe_len(stripe, false)))
-        };
-        let stripes: Vec<_> = (0..STRIPES).map(read).collect::<Option<_>>()?;
-        stripes.iter().map(|(lock, version, len)| lock.is_unchanged(*version).then_some(len)).sum()
+        let mut versions = [Version::default(); STRIPES];
+        for (stripe, version) in versions.iter_mut().enumerate() {
+            *version = locks.lock_of(stripe)?.begin_read()?;
+        }
+        let (reservations, len) = (locks.reservations(), self.total_len());
+        let is_settled = reservations.is_empty()
+            || !(0..STRIPES).any(|stripe| reservations.is_for_blocked_clients(stripe));
+        let is_unchanged =
+            |(stripe, version)| locks.lock_of(stripe).is_some_and(|it| it.is_unchanged(version));
+        (is_settled && versions.into_iter().enumerate().all(is_unchanged)).then_some(len)
     }
 
     /// Returns the bytes used by the entries of the owned stripes, including their values.
@@ -237,6 +257,12 @@ impl Database {
         self.stripes.get(key.slot.stripe()).is_some_and(|data| data.may_expire)
     }
 
+    /// Whether a lookup of `key` may find an expired entry. A point read copies no such entry.
+    #[inline]
+    pub(crate) fn may_find_expired(&self, key: &Key<'_>) -> bool {
+        self.stripes.lock_set().has(key.slot.stripe()) && self.may_expire(key)
+    }
+
     /// Whether any hash in the key's stripe has fields with a TTL.
     #[inline]
     pub fn may_expire_fields(&self, key: &Key<'_>) -> bool {
@@ -257,8 +283,12 @@ impl Database {
 
     /// Looks up a key and also returns its location, which is valid until the entry or its table is
     /// modified.
-    #[inline]
     pub fn find(&self, key: &Key<'_>) -> Option<(EntryLocation, EntryRef<'_>)> {
+        self.find_inline(key)
+    }
+
+    #[inline(always)]
+    pub(crate) fn find_inline(&self, key: &Key<'_>) -> Option<(EntryLocation, EntryRef<'_>)> {
         let (place, entry) = match self.stripes.lock_set().has(key.slot.stripe()) {
             true => self.stripes.get(key.slot.stripe())?.find(key)?,
             false => self.find_copy(key)?,
@@ -694,20 +724,30 @@ impl Database {
     }
 
     /// The second of three stages that prefetch a key lookup: loads the key's hash bucket into the
-    /// CPU cache.
-    #[inline]
-    pub fn prefetch_bucket(&self, key: &Key<'_>, guard: &EpochGuard) {
+    /// CPU cache, and returns it for the last stage. `guard` comes from [`Self::epoch_guard`].
+    #[inline(always)]
+    pub fn prefetch_bucket<'a>(&'a self, key: &Key<'_>, guard: &'a EpochGuard) -> HomeBucket<'a> {
         let (buckets, position) = self.stripes.whereabouts(key, guard);
-        buckets.prefetch(position);
+        // SAFETY: the epoch guard was taken before the buckets' address was read, and this worker
+        // changes no table while `self` is borrowed.
+        unsafe { buckets.prefetch(position) }
     }
 
-    /// The last of three stages that prefetch a key lookup: loads the first `bytes` bytes of the
-    /// key's entry into the CPU cache. `guard` comes from [`Self::epoch_guard`].
-    #[inline]
-    pub fn prefetch_entry(&self, key: &Key<'_>, bytes: usize, guard: &EpochGuard) {
-        let (buckets, position) = self.stripes.whereabouts(key, guard);
-        // SAFETY: the caller took the epoch guard before the buckets' address was read.
-        unsafe { prefetch_entry(buckets, position, bytes) };
+    /// Runs all three stages for several keys, each stage for all keys before the next. Does
+    /// nothing during a point read, whose entries are already copied.
+    pub fn prefetch_keys(&self, keys: &[Key<'_>], will_lock: bool) {
+        if self.copies.as_ref().is_some_and(|copies| copies.is_in_use()) {
+            return;
+        }
+        let guard = self.epoch_guard();
+        let mut buckets = [HomeBucket::NONE; 32];
+        for group in keys.chunks(buckets.len()) {
+            group.iter().for_each(|key| self.prefetch_table(key, will_lock));
+            for (key, bucket) in group.iter().zip(&mut buckets) {
+                *bucket = self.prefetch_bucket(key, &guard);
+            }
+            buckets[..group.len()].iter().for_each(|it| it.prefetch_entry(self.prefetch_bytes));
+        }
     }
 
     /// Returns how many bytes of an entry to prefetch: up to the last byte of an average entry, but

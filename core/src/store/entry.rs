@@ -137,7 +137,7 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn has_key(&self, key: &[u8]) -> bool {
         same_bytes(self.key(), key)
     }
@@ -185,13 +185,13 @@ impl<'a> EntryRef<'a> {
     }
 
     /// The value if it is a string.
-    #[inline]
+    #[inline(always)]
     pub fn string(&self) -> Option<StringValue<'a>> {
         let shape = self.shape();
         (shape.kind.value_type() == Type::String).then(|| self.string_of(shape))
     }
 
-    #[inline]
+    #[inline(always)]
     fn string_of(&self, shape: EntryShape) -> StringValue<'a> {
         match shape.kind {
             StorageKind::Integer => StringValue::Integer(read_integer(self.inline_value(shape))),

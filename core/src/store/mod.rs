@@ -49,6 +49,7 @@ mod table_address;
 mod tests;
 mod value;
 
+pub use buckets::HomeBucket;
 pub use capture::{CaptureOptions, SnapshotPart};
 pub use counters::{swap_thread_dataset_bytes, thread_dataset_bytes};
 pub use database::{Database, Databases, EntryLocation, Expiry, OldAccess, PreviousKeyState};
@@ -63,7 +64,7 @@ pub use key::{Fingerprint, Hasher, Key};
 pub use layout::ACCESS_MAX;
 pub(crate) use locks::SavedLockSet;
 pub use locks::{LockSet, StripeLocks};
-pub use point_read::{POINT_READ_BYTES_MAX, PointRead, PointReadLimits};
+pub use point_read::{POINT_READ_BYTES_MAX, POINT_READ_KEYS_MAX, PointRead, PointReadLimits};
 pub(crate) use prefetch::{prefetch, prefetch_to_write};
 pub use reservations::Priority;
 pub(crate) use reservations::Reservations;

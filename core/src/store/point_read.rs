@@ -38,7 +38,7 @@ use super::table::TableLocation;
 pub const POINT_READ_BYTES_MAX: usize = 64 << 10;
 
 /// The most keys of one point read, which bounds how long it holds its epoch guard.
-const KEYS_MAX: usize = 1024;
+pub const POINT_READ_KEYS_MAX: usize = 1024;
 
 /// The part of its entries that a point read uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,6 +181,10 @@ impl Database {
 }
 
 impl Copies {
+    pub(super) fn is_in_use(&self) -> bool {
+        self.epoch_guard.is_some()
+    }
+
     #[inline]
     fn clear(&mut self) {
         self.epoch_guard = None;
@@ -227,7 +231,9 @@ impl Copies {
         let (stripe, locks) = (key.slot.stripe(), stripes.lock_set());
         let lock = locks.lock_of(stripe).ok_or(NeedsLock)?;
         let version = lock.begin_read().ok_or(NeedsLock)?;
-        if locks.reservations().is_for_blocked_clients(stripe) || self.keys.len() == KEYS_MAX {
+        if locks.reservations().is_for_blocked_clients(stripe)
+            || self.keys.len() == POINT_READ_KEYS_MAX
+        {
             return Err(NeedsLock);
         }
         let unlocked = UnlockedStripe { lock, version };
@@ -384,10 +390,13 @@ unsafe fn copy_string(
     if header.len() > bytes_max || header.capacity() > large_string::READABLE_CAPACITY_MAX {
         return Err(NeedsLock);
     }
+    let mut copy = Vec::with_capacity(header.len());
     // SAFETY: a buffer of this capacity is retired when it is replaced, and the bytes up to the
-    // validated length stay initialised.
-    let read = |index| unsafe { header.as_ptr().add(index).read_volatile() };
-    let copy = (0..header.len()).map(read).collect();
+    // validated length stay initialised. The copy is not used before the next validation.
+    unsafe {
+        header.as_ptr().copy_to_nonoverlapping(copy.as_mut_ptr(), header.len());
+        copy.set_len(header.len());
+    }
     stripe.validate()?;
     Ok(copy)
 }

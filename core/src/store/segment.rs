@@ -48,9 +48,19 @@ impl Segment {
         self.buckets.memory_bytes()
     }
 
-    #[inline]
-    pub(super) fn find(&self, position: u32, key: &[u8]) -> Option<WordLocation> {
-        self.find_by(position, |entry| entry.has_key(key))
+    /// Returns the location and the entry of `key`, whose hash is `position`.
+    #[inline(always)]
+    pub(super) fn get(&self, position: u32, key: &[u8]) -> Option<(WordLocation, EntryRef<'_>)> {
+        if self.len == 0 {
+            return None;
+        }
+        let mut last = None;
+        let place = self.buckets.find(
+            position,
+            #[inline(always)]
+            |word| last.insert(entry(word)).has_key(key),
+        )?;
+        Some((place, last?))
     }
 
     /// Probes a hash table segment for the first entry whose tag matches the key hash `position`
@@ -67,7 +77,7 @@ impl Segment {
         self.buckets.find(position, |word| is_it(entry(word)))
     }
 
-    /// Returns the entry at a location from [`Self::find`] or [`Self::insert`]. No entry may have
+    /// Returns the entry at a location from [`Self::get`] or [`Self::insert`]. No entry may have
     /// moved since.
     #[inline]
     pub(super) fn entry(&self, place: WordLocation) -> EntryRef<'_> {
@@ -413,8 +423,10 @@ impl Segment {
         for word in self.buckets.words() {
             let entry = entry(word);
             assert_eq!(word.get() & EXPIRES != 0, entry.expires());
-            let place =
-                self.find(check(entry), entry.key()).expect("every entry is found by its key");
+            let place = self
+                .get(check(entry), entry.key())
+                .map(|(place, _)| place)
+                .expect("every entry is found by its key");
             assert!(std::ptr::eq(self.buckets.word(place), word), "duplicate key");
         }
     }
@@ -423,24 +435,6 @@ impl Segment {
     #[inline]
     pub(super) fn whereabouts(&self) -> BucketAddress {
         self.buckets.whereabouts()
-    }
-}
-
-/// Prefetches the first `bytes` bytes of the entry that probably has the key hash `position`,
-/// judging by the tags in its home bucket among the hash `buckets`.
-///
-/// # Safety
-/// As for [`BucketAddress::likely_word`].
-#[inline(always)]
-pub(super) unsafe fn prefetch_entry(buckets: BucketAddress, position: u32, bytes: usize) {
-    // SAFETY: guaranteed by the caller.
-    if let Some(word) = unsafe { buckets.likely_word(position) } {
-        let start: *const u8 = ptr::with_exposed_provenance((word & POINTER) as usize);
-        for line in (0..bytes).step_by(LINE_BYTES) {
-            prefetch(start.wrapping_add(line));
-        }
-        // A 48-byte entry usually spans two cache lines.
-        prefetch(start.wrapping_add(bytes));
     }
 }
 

@@ -359,7 +359,7 @@ impl StripeAccess {
 
     /// Returns the address of the hash buckets that would hold a key, and the key's hash position
     /// in them, for prefetching. Does not need the stripe's lock.
-    #[inline]
+    #[inline(always)]
     pub(super) fn whereabouts(&self, key: &Key<'_>, _guard: &EpochGuard) -> (BucketAddress, u32) {
         let stripe = key.slot.stripe();
         let Some(lock) = self.lock_set.lock_of(stripe) else {
@@ -404,6 +404,13 @@ impl StripeAccess {
     /// had a key.
     pub(super) fn own_sums(&self) -> impl Iterator<Item = &StripeCounters> {
         self.own_used().filter_map(|stripe| self.sums(stripe))
+    }
+
+    /// Iterates over the number of keys in each stripe. Yields nothing if none has had a key.
+    #[inline]
+    pub(super) fn lens(&self) -> impl Iterator<Item = usize> {
+        let stripes = self.all.0.get().map_or(&[][..], |directory| &directory.stripes);
+        stripes.iter().map(|cell| cell.get().map_or(0, |cell| cell.sums.len.get()))
     }
 
     /// Tries to lock a stripe, spinning briefly if another worker holds it. Returns whether it

@@ -34,11 +34,10 @@ pub(super) struct StripeContext<'a> {
 }
 
 impl StripeData {
-    #[inline]
+    #[inline(always)]
     pub(super) fn find(&self, key: &Key<'_>) -> Option<(TableLocation, EntryRef<'_>)> {
         let (table, position) = self.stripe.locate(key)?;
-        let place = table.find(position, key.bytes)?;
-        Some((place, table.entry(place)))
+        table.get(position, key.bytes)
     }
 
     #[inline]

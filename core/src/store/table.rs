@@ -130,16 +130,26 @@ impl SlotTable {
         }
     }
 
-    #[inline]
     pub(super) fn find(&self, position: u32, key: &[u8]) -> Option<TableLocation> {
+        self.get(position, key).map(|(place, _)| place)
+    }
+
+    #[inline(always)]
+    pub(super) fn get(&self, position: u32, key: &[u8]) -> Option<(TableLocation, EntryRef<'_>)> {
+        let (number, segment, local) = self.segment_of(position);
+        let (place, entry) = segment.get(local, key)?;
+        Some((TableLocation { segment: number, place }, entry))
+    }
+
+    /// Returns the number of the segment that covers the key hash `position`, the segment, and the
+    /// position within it.
+    #[inline(always)]
+    fn segment_of(&self, position: u32) -> (u32, &Segment, u32) {
         match &self.0 {
-            TableForm::Single(segment) => {
-                segment.find(position, key).map(|place| TableLocation { segment: 0, place })
-            }
+            TableForm::Single(segment) => (0, segment, position),
             TableForm::Split(directory) => {
                 let (number, part) = directory.part(position);
-                let place = part.segment.find(part.local(position), key)?;
-                Some(TableLocation { segment: number, place })
+                (number, &part.segment, part.local(position))
             }
         }
     }
@@ -151,13 +161,7 @@ impl SlotTable {
         position: u32,
         is_it: impl FnMut(EntryRef<'_>) -> bool,
     ) -> Option<TableLocation> {
-        let (number, segment, local) = match &self.0 {
-            TableForm::Single(segment) => (0, segment, position),
-            TableForm::Split(directory) => {
-                let (number, part) = directory.part(position);
-                (number, &part.segment, part.local(position))
-            }
-        };
+        let (number, segment, local) = self.segment_of(position);
         Some(TableLocation { segment: number, place: segment.find_by(local, is_it)? })
     }
 

@@ -16,7 +16,7 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 
 use crate::park::Waker;
 
-pub(crate) use payload::{Payload, Unsent};
+pub(crate) use payload::{Payload, Spliced, Unsent};
 pub use receive_buffer::ReceiveBuffer;
 pub use selection::{Backend, Drivers};
 pub use uring::RingError;
@@ -108,6 +108,11 @@ pub(crate) trait Driver {
 
     /// Stops or resumes receiving. Data that the kernel has already handed over is still delivered.
     fn set_receiving(&mut self, index: u32, is_wanted: bool);
+
+    /// Returns whether the caller may read the connection's socket itself now, because all bytes
+    /// that the driver has read are delivered. The driver takes the call as a hint that more such
+    /// reads will follow, and reads less ahead for a while.
+    fn allow_direct_read(&mut self, index: u32) -> bool;
 
     /// Queues a send, which starts in the next [`Driver::poll`] or [`Driver::wait`]. The
     /// connection's previous send must have completed.

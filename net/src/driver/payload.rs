@@ -9,10 +9,30 @@ pub(super) const SEND_BYTES_MAX: usize = 1 << 30;
 /// The maximum number of iovecs that sendmsg(2) accepts (`UIO_MAXIOV`).
 const VECTORS_MAX: usize = 1024;
 
-/// The data of one send: a single buffer, or a list of *pieces* for a vectored send.
+/// The data of one send: a single buffer, or several *pieces* for a vectored send.
 pub(crate) enum Payload {
     Buffer(Vec<u8>),
     Pieces(Vec<Bytes>),
+    Spliced(Box<Spliced>),
+}
+
+/// A buffer, and the strings that are sent in between its bytes.
+pub(crate) struct Spliced {
+    pub(crate) buffer: Vec<u8>,
+    /// Each string with the offset in `buffer` at which it belongs, in ascending order.
+    pub(crate) insertions: Vec<(usize, Bytes)>,
+}
+
+impl Spliced {
+    /// Parts of the buffer alternate with insertions.
+    fn piece(&self, at: usize) -> Option<&[u8]> {
+        let next = self.insertions.get(at / 2);
+        if at % 2 == 1 {
+            return next.map(|(_, string)| &string[..]);
+        }
+        let start = if at == 0 { 0 } else { self.insertions.get(at / 2 - 1)?.0 };
+        Some(&self.buffer[start..next.map_or(self.buffer.len(), |(offset, _)| *offset)])
+    }
 }
 
 impl Payload {
@@ -20,6 +40,7 @@ impl Payload {
         match self {
             Payload::Buffer(buffer) => (at == 0).then_some(buffer),
             Payload::Pieces(pieces) => pieces.get(at).map(|piece| &piece[..]),
+            Payload::Spliced(spliced) => spliced.piece(at),
         }
     }
 }
@@ -133,6 +154,21 @@ mod tests {
     fn excess_iovecs_go_into_the_next_operation() {
         let operations = check(&[1; VECTORS_MAX * 2 + 1], usize::MAX);
         assert_eq!(operations.iter().map(Vec::len).collect::<Vec<_>>(), [1024, 1024, 1]);
+    }
+
+    #[test]
+    fn insertions_are_sent_at_their_offsets() {
+        let insertions = [(0, "1"), (2, "22"), (2, "3"), (3, "4")].map(|(at, it)| (at, it.into()));
+        for buffer in ["abc", "abcd"] {
+            let spliced = Spliced { buffer: buffer.into(), insertions: insertions.to_vec() };
+            let mut unsent = Unsent::new(Payload::Spliced(Box::new(spliced)));
+            let mut sent = Vec::new();
+            while !unsent.is_done() {
+                sent.push(unsent.next_message().next().unwrap()[0]);
+                unsent.advance(1);
+            }
+            assert_eq!(sent, ["1ab223c4", &buffer[3..]].concat().as_bytes());
+        }
     }
 
     #[test]

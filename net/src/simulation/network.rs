@@ -193,6 +193,10 @@ impl Driver for SimulatedDriver {
         self.with_pipe(index, |pipe| pipe.is_paused = !is_wanted);
     }
 
+    fn allow_direct_read(&mut self, _index: u32) -> bool {
+        false
+    }
+
     fn send(&mut self, index: u32, payload: Payload) {
         self.with_pipe(index, |pipe| pipe.output.insert(Unsent::new(payload)).advance(0));
     }

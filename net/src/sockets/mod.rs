@@ -20,10 +20,11 @@ use std::net::Shutdown;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use bytes::Bytes;
+use rustix::net::{RecvFlags, recv};
 use socket2::SockRef;
 
 use crate::driver::{
-    Completion, Driver, DriverOptions, DriverStats, Drivers, Payload, ReceiveBuffer, Trim,
+    Completion, Driver, DriverOptions, DriverStats, Drivers, Payload, ReceiveBuffer, Spliced, Trim,
 };
 use crate::park::Waker;
 use crate::stream::{Stream, send_best_effort};
@@ -132,6 +133,28 @@ impl Sockets {
         }
     }
 
+    /// Appends the bytes that the socket has already received to `buffer`, as far as its capacity
+    /// allows, and returns their number. That saves a long value its copy from the receive buffers.
+    /// Call it while handling the connection's [`Event::Received`].
+    ///
+    /// Returns 0 if the next bytes must come as events: with TLS, or if the driver has read ahead.
+    /// After an error, the connection's next event reports the end of its input.
+    pub fn receive_into(&mut self, slot: ConnectionSlot, buffer: &mut Vec<u8>) -> usize {
+        /// Limits how long one fast sender occupies the event loop.
+        const BYTES_MAX: usize = 1 << 20;
+        let is_plain = self.connection(slot).is_some_and(|connection| connection.is_plain);
+        if !is_plain || !self.driver.allow_direct_read(slot.index) {
+            return 0;
+        }
+        let spare = buffer.spare_capacity_mut();
+        let room = spare.len().min(BYTES_MAX);
+        let bytes = recv(self.driver.socket(slot.index), &mut spare[..room], RecvFlags::DONTWAIT)
+            .map_or(0, |((filled, _), _)| filled.len());
+        // SAFETY: the kernel has initialized this many bytes of the spare capacity.
+        unsafe { buffer.set_len(buffer.len() + bytes) };
+        bytes
+    }
+
     /// Closes a connection. No further events are delivered for it, and `slot` becomes stale. A
     /// send in flight is aborted, and its memory is freed once the kernel releases it. To deliver a
     /// last reply, close only after its `Sent` event.
@@ -192,6 +215,17 @@ impl Sockets {
     #[inline]
     pub fn send(&mut self, slot: ConnectionSlot, buffer: Vec<u8>) {
         self.send_payload(slot, Payload::Buffer(buffer));
+    }
+
+    /// Like [`Sockets::send`], but also sends each of the `insertions` at its offset in `buffer`,
+    /// without copying it there. The offsets must be in ascending order.
+    pub fn send_spliced(
+        &mut self,
+        slot: ConnectionSlot,
+        buffer: Vec<u8>,
+        insertions: Vec<(usize, Bytes)>,
+    ) {
+        self.send_payload(slot, Payload::Spliced(Box::new(Spliced { buffer, insertions })));
     }
 
     /// Sends all pieces in order, without copying them into one buffer. [`Event::PiecesSent`]
@@ -454,6 +488,9 @@ impl Connection {
         self.is_sending = false;
         match payload {
             Payload::Buffer(buffer) => Event::Sent { token: self.token, buffer, result },
+            Payload::Spliced(spliced) => {
+                Event::Sent { token: self.token, buffer: spliced.buffer, result }
+            }
             Payload::Pieces(_) => Event::PiecesSent { token: self.token, result },
         }
     }

@@ -160,14 +160,16 @@ pub fn is_gone(worker: &Worker, key: &[u8]) -> bool {
 /// stripes must be locked.
 pub fn count_keys(worker: &Worker, database: usize) -> usize {
     let keys = &worker.keyspace().databases[database];
-    let stored: usize = keys.stripe_lens(false).map(|(_, len)| len).sum();
     let gone = worker.node().cluster.iter().flat_map(|cluster| cluster.gone.iter());
-    stored - gone.map(|slot| keys.slot_len(slot)).sum::<usize>()
+    keys.total_len() - gone.map(|slot| keys.slot_len(slot)).sum::<usize>()
 }
 
 /// Like [`count_keys`], but without locks. Returns `None` if an atomic unit is changing
 /// keys, or some are in slots that belong to other nodes.
 pub fn count_keys_unlocked(worker: &Worker, database: usize) -> Option<usize> {
+    if worker.keyspace().lock_set().has_everything() {
+        return Some(count_keys(worker, database));
+    }
     let has_gone_slots =
         worker.node().cluster.as_ref().is_some_and(|cluster| !cluster.gone.is_empty());
     worker.keyspace().databases[database].consistent_len().filter(|_| !has_gone_slots)

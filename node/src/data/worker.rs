@@ -63,6 +63,14 @@ impl ringfort_engine::Node for DataNode {
         commands::answer(client, which, args).await
     }
 
+    fn answer_at_once(
+        worker: &mut Worker,
+        connection: &mut Connection,
+        which: NodeCommand,
+    ) -> bool {
+        commands::answer_at_once(worker, connection, which)
+    }
+
     fn forward_published(worker: &mut Worker, kind: SubscriptionKind, args: &Args) {
         match worker.node().cluster {
             // The cluster bus also delivers the message to replicas.

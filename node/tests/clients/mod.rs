@@ -4,6 +4,7 @@ mod bad_input;
 mod blocking;
 mod client_command;
 mod connections;
+mod long_values;
 mod monitor;
 mod output_limits;
 mod pubsub;

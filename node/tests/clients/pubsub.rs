@@ -19,6 +19,58 @@ fn subscribe(client: &mut Client, command: &str) {
     }
 }
 
+/// A run of PUBLISH commands goes to another worker in one message.
+#[test]
+fn pipelined_publishes_keep_their_replies_order_and_statistics() {
+    let node = Node::ringfort(4);
+    let mut subscriber = node.connect();
+    subscribe(&mut subscriber, "SUBSCRIBE a b");
+    let mut random = crate::common::Random::new(1);
+    let (mut calls, mut sent) = (0, BTreeMap::<String, Vec<String>>::new());
+    for mut publisher in connect_many(&node) {
+        let (mut commands, mut expected) = (Vec::new(), Vec::new());
+        for _ in 0..20 {
+            let channel = random.pick(&["a", "b", "c", "d"]).to_string();
+            let is_heard = channel.as_str() < "c";
+            for _ in 0..*random.pick(&[1, 2, 10, 300]) {
+                calls += 1;
+                commands.push(vec!["PUBLISH".into(), channel.clone(), calls.to_string()]);
+                expected.push(Some(Reply::Integer(is_heard.into())));
+                if is_heard {
+                    sent.entry(channel.clone()).or_default().push(calls.to_string());
+                }
+            }
+            if random.one_in(3) {
+                commands.push(vec!["PUBLISH".into(), channel]);
+                expected.push(None);
+            }
+        }
+        let replies = publisher.pipeline(&commands).into_iter();
+        assert_eq!(replies.map(|it| (!it.is_error()).then_some(it)).collect::<Vec<_>>(), expected);
+    }
+    let mut received = BTreeMap::<String, Vec<String>>::new();
+    for _ in 0..sent.values().map(Vec::len).sum() {
+        let message = subscriber.read().texts();
+        received.entry(message[1].clone()).or_default().push(message[2].clone());
+    }
+    assert_eq!(received, sent);
+    let statistics = node.connect().run("INFO commandstats").text();
+    assert!(statistics.contains(&format!("cmdstat_publish:calls={calls},")), "{statistics}");
+}
+
+#[test]
+fn each_pipelined_publish_of_a_restricted_user_is_checked() {
+    let node = Node::ringfort(4);
+    node.connect().run("ACL SETUSER ann on nopass +@all resetchannels &{a}allowed");
+    for mut client in connect_many(&node) {
+        assert_eq!(client.run("AUTH ann any"), Reply::ok());
+        let commands = ["{a}allowed", "{a}denied"].map(|channel| vec!["PUBLISH", channel, "hi"]);
+        let replies = client.pipeline(&commands);
+        assert_eq!(replies[0], Reply::Integer(0));
+        assert!(replies[1].error().starts_with("NOPERM"));
+    }
+}
+
 #[test]
 fn subscriptions_are_counted_and_confirmed_one_by_one() {
     let node = Node::ringfort(2);

@@ -94,7 +94,10 @@ fn shared_buffers_are_client_memory_and_a_purge_frees_them() {
             info_field(client, "mem_clients_normal").parse().unwrap()
         };
         let idle_bytes = clients_memory(&mut client);
-        assert_eq!(client.call(&["EXISTS", &"x".repeat(8 << 20)]), Reply::Integer(0));
+        // Short commands, because a long one bypasses the receive buffers.
+        let key = "x".repeat(4 * KB);
+        let replies = client.pipeline(&vec![vec!["EXISTS", &key]; 2048]);
+        assert!(replies.iter().all(|reply| *reply == Reply::Integer(0)));
         assert!(clients_memory(&mut client) > idle_bytes + 100 * KB);
         assert_eq!(client.run("MEMORY PURGE"), Reply::ok());
         assert!(clients_memory(&mut client) < idle_bytes + 50 * KB);

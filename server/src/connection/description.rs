@@ -62,7 +62,8 @@ impl<R: PeerHandler> Connection<R> {
         /// reply list (`oll`, `omem`), which operators use to find slow clients.
         const REPLY_BUFFER_BYTES: usize = 16 << 10;
         let buffer_bytes = self.output_capacity().min(REPLY_BUFFER_BYTES);
-        let is_beyond = self.output().len() > REPLY_BUFFER_BYTES;
+        let unsent_bytes = self.unsent_output_bytes();
+        let is_beyond = unsent_bytes > REPLY_BUFFER_BYTES;
         let waiting_bytes = output_bytes - buffer_bytes;
         let total_bytes = self.memory_bytes() + argument_bytes;
         format!(
@@ -89,7 +90,7 @@ impl<R: PeerHandler> Connection<R> {
             queued_bytes,
             buffer_bytes,
             buffer_bytes,
-            self.output().len().min(REPLY_BUFFER_BYTES),
+            unsent_bytes.min(REPLY_BUFFER_BYTES),
             self.pending_replies().count()
                 + usize::from(self.is_sending())
                 + usize::from(is_beyond),

@@ -24,18 +24,30 @@ impl InputBuffer {
         InputBuffer { bytes: buffer, ran: 0 }
     }
 
-    /// Appends `data`. `wanted` is the total size that the incomplete argument needs. An announced
-    /// length may never arrive, so the capacity only doubles until an eighth has been received.
-    /// Then it grows to the final size, because the last doublings would hold 1.5 times the
-    /// argument while copying.
-    pub fn keep(&mut self, data: &[u8], wanted: usize) {
-        let len = self.len() + data.len();
-        if self.ran + len > self.bytes.capacity() && wanted >= len {
-            let doubled = wanted.min(len + len.max(RESERVE_BYTES_MAX));
-            let room = if len >= wanted / 8 { wanted } else { doubled };
+    pub fn keep(&mut self, data: &[u8]) {
+        self.bytes.extend_from_slice(data);
+    }
+
+    /// Makes room for at least `bytes` more of an incomplete command that is `expected` to have
+    /// that many in total.
+    ///
+    /// An announced length may never arrive, so the capacity only doubles until an eighth has been
+    /// received, unless half as much has arrived for the `previous` long command. Then it grows to
+    /// the final size, because the last doublings would hold 1.5 times the argument while copying.
+    pub fn reserve_for(&mut self, expected: usize, bytes: usize, previous: usize) {
+        let len = self.len() + bytes;
+        if self.ran + len > self.bytes.capacity() {
+            self.bytes.drain(..std::mem::take(&mut self.ran));
+            let doubled = expected.min(len + len.max(RESERVE_BYTES_MAX));
+            let is_credible = len >= expected / 8 || previous >= expected / 2;
+            let room = if is_credible { expected } else { doubled };
             self.bytes.reserve_exact(room - self.len());
         }
-        self.bytes.extend_from_slice(data);
+    }
+
+    /// Returns the underlying vector, to append to it.
+    pub fn bytes_mut(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
     }
 
     pub fn has_run(&mut self, bytes: usize) {
@@ -47,7 +59,7 @@ impl InputBuffer {
     }
 
     /// Frees the capacity that the commands which have just run needed, if only an incomplete one
-    /// is left. `wanted` is as for [`Self::keep`]. Otherwise each connection in a burst would hold
+    /// is left. `wanted` is the size that it needs. Otherwise each connection in a burst would hold
     /// several times the size of a receive.
     pub fn shrink_to_incomplete_command(&mut self, wanted: usize) {
         let needed = wanted.max(self.len());
@@ -93,7 +105,10 @@ mod tests {
         let (mut input, mut parser) = (InputBuffer::default(), Parser::default());
         let command = [&b"*1\r\n$1000000\r\n"[..], &[b'x'; 1_000_000], b"\r\n"].concat();
         for piece in command.chunks(10_000) {
-            input.keep(piece, parser.wanted());
+            if parser.wanted() >= input.len() + piece.len() {
+                input.reserve_for(parser.expected_bytes(), piece.len(), 0);
+            }
+            input.keep(piece);
             let is_trusted = input.len() >= command.len() / 8;
             assert!(is_trusted || input.capacity() <= 2 * input.len() + RESERVE_BYTES_MAX);
             let mut batch = Batch::default();
@@ -102,10 +117,29 @@ mod tests {
         assert_eq!((input.len(), input.capacity()), (command.len(), command.len()));
     }
 
+    /// Regression: the buffer grew by one argument at a time, which copied it for each.
+    #[test]
+    fn many_long_arguments_grow_the_buffer_geometrically() {
+        let (mut input, mut parser) = (InputBuffer::default(), Parser::default());
+        let argument = [&b"$20000\r\n"[..], &[b'x'; 20_000], b"\r\n"].concat();
+        let command = [b"*500\r\n".to_vec(), argument.repeat(500)].concat();
+        let mut capacities = Vec::new();
+        for piece in command.chunks(8192) {
+            if parser.wanted() >= input.len() + piece.len() {
+                input.reserve_for(parser.expected_bytes(), piece.len(), 0);
+            }
+            input.keep(piece);
+            capacities.push(input.capacity());
+            parser.parse(&input, &Limits::default(), 1, &mut Batch::default()).1.unwrap();
+        }
+        capacities.dedup();
+        assert!(capacities.len() < 20, "{capacities:?}");
+    }
+
     #[test]
     fn an_incomplete_command_keeps_only_the_capacity_that_it_needs() {
         let mut input = InputBuffer::default();
-        input.keep(&[vec![b'x'; 40_000], b"rest".to_vec()].concat(), 0);
+        input.keep(&[vec![b'x'; 40_000], b"rest".to_vec()].concat());
         input.has_run(40_000);
         input.shrink_to_incomplete_command(30_000);
         assert_eq!(input.capacity(), 40_004);
@@ -118,7 +152,7 @@ mod tests {
         let (mut input, mut next, mut expected) = (InputBuffer::default(), 0u8, Vec::new());
         for round in 0..200 {
             for _ in 0..round % 7 {
-                input.keep(&[next, next], 0);
+                input.keep(&[next, next]);
                 expected.extend([next, next]);
                 next = next.wrapping_add(1);
             }

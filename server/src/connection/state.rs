@@ -3,9 +3,10 @@
 //! A connection is a state machine in its worker's event loop, not a task. Replies are sent in
 //! command order.
 
+use bytes::Bytes;
 use ringfort_core::clients::pubsub::Subscriber;
 use ringfort_core::clients::session::{ReplyMode, Session};
-use ringfort_core::resp::{Parser, Reply};
+use ringfort_core::resp::{INSERTED_BYTES_MIN, Insertions, Parser, Reply};
 use ringfort_net::{ConnectionSlot, Sockets, Token};
 
 use crate::connection::id::ConnectionId;
@@ -14,6 +15,10 @@ use crate::connection::invalidations::Invalidations;
 use crate::connection::kind::ConnectionKind;
 use crate::connection::peer_handler::{PeerHandler, PendingReplies};
 use crate::support::activity::Activity;
+
+/// The length of an incomplete command from which it is cheaper to read its last argument with an
+/// extra system call than to copy it from receive buffers.
+const LONG_INPUT_BYTES_MIN: usize = 32 << 10;
 
 /// The reason why a connection's input is not being processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,14 +62,20 @@ pub struct Connection<R: PeerHandler> {
     parser: Parser,
     /// Input that was received but has not run yet.
     input: InputBuffer,
+    /// The length of the input after the last direct read of a long argument.
+    long_input_bytes: usize,
     /// The connection's output buffer: the bytes for its next send.
     output: Vec<u8>,
+    /// The long strings that `output` leaves out.
+    insertions: Insertions,
     pending_replies: R::PendingReplies,
     /// Pushes held back until a reply is written, so that a subscription is confirmed before its
     /// first message.
     held_pushes: Option<Vec<u8>>,
     invalidations: Option<Invalidations>,
     wait: Wait,
+    /// Whether a task has ended while further input was waiting.
+    follows_task: bool,
     /// The number of bytes in the send in flight, or 0 if there is none.
     sending_bytes: usize,
     is_sending: bool,
@@ -131,11 +142,14 @@ impl<R: PeerHandler> Connection<R> {
             session,
             parser: Parser::default(),
             input: InputBuffer::default(),
+            long_input_bytes: 0,
             output: Vec::new(),
+            insertions: Insertions::default(),
             pending_replies: Default::default(),
             held_pushes: None,
             invalidations: None,
             wait: Wait::None,
+            follows_task: false,
             sending_bytes: 0,
             is_sending: false,
             is_dirty: false,
@@ -208,7 +222,35 @@ impl<R: PeerHandler> Connection<R> {
 
     /// Appends received bytes to the input that has yet to run.
     pub fn keep_input(&mut self, data: &[u8]) {
-        self.input.keep(data, self.parser.wanted());
+        self.reserve_input(data.len());
+        self.input.keep(data);
+    }
+
+    /// Whether the connection is in the middle of an argument that is best received with
+    /// [`Connection::receive_long_argument`]. A command beyond the query buffer limit of
+    /// `bytes_max` is not, because it could arrive at once and escape the limit.
+    #[inline]
+    pub(crate) fn awaits_long_argument(&self, bytes_max: usize) -> bool {
+        let wanted = self.parser.wanted();
+        (LONG_INPUT_BYTES_MIN..=bytes_max).contains(&wanted)
+            && wanted > self.input.len()
+            && self.wait == Wait::None
+            && !self.is_closing
+    }
+
+    /// Receives what the socket already has of a long argument, straight into the input buffer.
+    /// Returns the number of bytes.
+    pub(crate) fn receive_long_argument(&mut self, sockets: &mut Sockets) -> usize {
+        self.reserve_input(1);
+        let bytes = sockets.receive_into(self.slot, self.input.bytes_mut());
+        self.long_input_bytes = self.input.len();
+        bytes
+    }
+
+    fn reserve_input(&mut self, bytes: usize) {
+        if self.parser.wanted() >= self.input.len() + bytes {
+            self.input.reserve_for(self.parser.expected_bytes(), bytes, self.long_input_bytes);
+        }
     }
 
     /// Returns whether the reply to the command that has just finished should be sent, and ends a
@@ -227,7 +269,8 @@ impl<R: PeerHandler> Connection<R> {
     /// Returns the memory held by output that the client has not yet received, in bytes.
     pub fn output_memory_bytes(&self) -> usize {
         let held = self.held_pushes.as_ref().map_or(0, Vec::capacity);
-        self.output.capacity() + self.sending_bytes + held + self.pending_replies.memory_bytes()
+        let waiting = self.output.capacity() + self.insertions.bytes();
+        waiting + self.sending_bytes + held + self.pending_replies.memory_bytes()
     }
 
     /// Returns the total memory held by the connection, in bytes.
@@ -250,6 +293,26 @@ impl<R: PeerHandler> Connection<R> {
             return self.reply_buffer();
         }
         self.held_pushes.as_mut().expect("checked above")
+    }
+
+    /// Appends a push that other connections get too. A long one is sent by reference.
+    #[inline]
+    pub(crate) fn push_shared(&mut self, push: &Bytes) {
+        if push.len() < INSERTED_BYTES_MIN || self.held_pushes.is_some() || !self.takes_insertions()
+        {
+            return self.push_buffer().extend_from_slice(push);
+        }
+        // The last byte is copied, because an empty buffer means that there is no output.
+        let last = push.len() - 1;
+        self.insertions.push(self.output.len(), push.slice(..last));
+        self.output.push(push[last]);
+    }
+
+    /// Whether the reply buffer is sent as it is. Otherwise it may be truncated or moved first.
+    fn takes_insertions(&self) -> bool {
+        self.kind.is_client()
+            && self.session.reply_mode == ReplyMode::On
+            && self.pending_replies.count() == 0
     }
 
     /// Holds back a subscriber's pushes until the current command has replied, because the command
@@ -277,7 +340,13 @@ impl<R: PeerHandler> Connection<R> {
     /// flight.
     #[inline]
     pub fn waiting_output_bytes(&self) -> usize {
-        self.output.len() + self.pending_replies.bytes()
+        self.unsent_output_bytes() + self.pending_replies.bytes()
+    }
+
+    /// Returns the length of the next send.
+    #[inline]
+    pub(crate) fn unsent_output_bytes(&self) -> usize {
+        self.output.len() + self.insertions.bytes()
     }
 }
 
@@ -424,6 +493,17 @@ impl<R: PeerHandler> Connection<R> {
         self.wait = wait;
     }
 
+    /// Ends the wait for a task.
+    pub(crate) fn end_task(&mut self) {
+        (self.wait, self.follows_task) = (Wait::None, !self.input.is_empty());
+    }
+
+    /// Returns whether the next command is the first that has waited behind a task.
+    #[inline]
+    pub(crate) fn take_follows_task(&mut self) -> bool {
+        std::mem::take(&mut self.follows_task)
+    }
+
     #[inline]
     pub fn is_receiving_paused(&self) -> bool {
         self.is_receiving_paused
@@ -501,6 +581,28 @@ impl<R: PeerHandler> Connection<R> {
         self.output.capacity()
     }
 
+    /// Takes the long strings that the last reply in the reply buffer has left out.
+    #[cold]
+    pub fn take_insertions(&mut self, insertions: &mut Insertions) {
+        if self.takes_insertions() {
+            self.insertions.append(insertions);
+        } else {
+            std::mem::take(insertions).copy_into(self.reply_buffer());
+        }
+    }
+
+    /// Drops the output that is not being sent yet.
+    pub fn discard_output(&mut self) {
+        self.output.clear();
+        self.insertions = Insertions::default();
+    }
+
+    /// Takes the long strings that the output leaves out, after [`Connection::begin_send`].
+    #[inline]
+    pub(crate) fn take_sent_insertions(&mut self) -> Option<Insertions> {
+        (!self.insertions.is_empty()).then(|| std::mem::take(&mut self.insertions))
+    }
+
     /// Returns the kind and the output together, for a link that writes its own protocol.
     #[inline]
     pub fn kind_and_output(&mut self) -> (&mut ConnectionKind<R>, &mut Vec<u8>) {
@@ -540,7 +642,7 @@ impl<R: PeerHandler> Connection<R> {
     #[inline]
     pub(crate) fn begin_send(&mut self) -> (Vec<u8>, bool) {
         let output = std::mem::take(&mut self.output);
-        (self.is_sending, self.sending_bytes) = (true, output.len());
+        (self.is_sending, self.sending_bytes) = (true, output.len() + self.insertions.bytes());
         if let Some(invalidations) = &mut self.invalidations {
             invalidations.note_send(output.capacity());
         }
@@ -640,6 +742,7 @@ impl<R: PeerHandler> Connection<R> {
         self.input_bytes += bytes as u64;
         self.active_ms = now_ms;
         activity.note(&mut self.active_window);
+        activity.note_transfer(bytes);
     }
 
     /// Counts the connection as active if its peer has received more of the send in flight.

@@ -164,8 +164,7 @@ impl<R: PeerHandler> Connections<R> {
         if connection.is_closing() {
             return;
         }
-        let bytes = push.encoded(connection.session().protocol);
-        connection.push_buffer().extend_from_slice(bytes);
+        connection.push_shared(push.encoded(connection.session().protocol));
         self.list_dirty(index);
     }
 

@@ -66,17 +66,35 @@ pub fn received<R: Role>(role: &mut R, index: ConnectionId, data: &[u8]) {
         run_received::<R, FromClient>(role, index, &mut connection, data);
     } else {
         connection.keep_input(data);
-        if eviction::may_exceed_client_limit(role.server(), &connection, connection.input().len()) {
-            role.server_mut().put_connection(index, connection);
-            eviction::evict_clients(role);
-            let Some(spared) = role.server_mut().take_connection(index) else {
-                return;
-            };
-            connection = spared;
-        }
-        run_kept::<R, FromClient>(role, index, &mut connection);
+        let Some(spared) = run_grown_input(role, index, connection) else { return };
+        connection = spared;
+    }
+    if connection.awaits_long_argument(role.server().settings().query_buffer_bytes_max) {
+        let server = role.server_mut();
+        let bytes = connection.receive_long_argument(server.sockets_mut());
+        server.note_received(&mut connection, bytes);
+        let Some(spared) = run_grown_input(role, index, connection) else { return };
+        connection = spared;
     }
     settle_client(role, index, connection);
+}
+
+/// Runs a client's buffered commands after its input buffer has grown. Returns the connection,
+/// unless it was evicted for `maxmemory-clients`.
+#[inline(never)]
+fn run_grown_input<R: Role>(
+    role: &mut R,
+    index: ConnectionId,
+    mut connection: Box<Connection<R>>,
+) -> Option<Box<Connection<R>>> {
+    let input_bytes = connection.input().capacity();
+    if eviction::may_exceed_client_limit(role.server(), &connection, input_bytes) {
+        role.server_mut().put_connection(index, connection);
+        eviction::evict_clients(role);
+        connection = role.server_mut().take_connection(index)?;
+    }
+    run_kept::<R, FromClient>(role, index, &mut connection);
+    Some(connection)
 }
 
 /// Runs a connection's buffered input after its wait has ended.
@@ -90,6 +108,11 @@ pub fn resumed<R: Role>(role: &mut R, index: ConnectionId) {
         return settle_link(role, index, connection);
     }
     run_kept::<R, FromClient>(role, index, &mut connection);
+    if connection.input().is_empty() {
+        // A task may have taken the last commands.
+        let input = std::mem::take(connection.input_mut());
+        role.server_mut().buffers_mut().reuse(input.into_buffer());
+    }
     settle_client(role, index, connection);
 }
 
@@ -234,8 +257,10 @@ fn run_input<R: Role, S: CommandSource<R>>(
         batch.clear();
         let rest = &buffer[used..];
         // Parse one command at a time before authentication, because AUTH changes the limits for
-        // the next one.
-        let max = if authenticated { BATCH_COMMANDS } else { 1 };
+        // the next one. Likewise after a task: if the next command starts one too, the rest of the
+        // batch would be parsed in vain.
+        let follows_task = connection.take_follows_task();
+        let max = if authenticated && !follows_task { BATCH_COMMANDS } else { 1 };
         let (span, parsed) = connection.parser_mut().parse(rest, &limits, max, &mut batch);
         prepared.clear();
         role.prepare(connection.session(), &batch, rest, &mut prepared);

@@ -85,9 +85,18 @@ fn flush_connection<R: Role>(role: &mut R, index: ConnectionId) {
 
 #[inline]
 fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
-    let output = match connection.begin_send() {
-        (output, true) => role.keep_output(connection, output),
-        (output, false) => Some(output),
+    let (mut output, acknowledges_writes) = connection.begin_send();
+    match connection.take_sent_insertions() {
+        // The role can hold back only a plain buffer.
+        Some(insertions) if acknowledges_writes => insertions.copy_into(&mut output),
+        Some(insertions) => {
+            return role.server_mut().submit_spliced(connection.slot(), output, insertions);
+        }
+        None => {}
+    }
+    let output = match acknowledges_writes {
+        true => role.keep_output(connection, output),
+        false => Some(output),
     };
     if let Some(output) = output {
         role.server_mut().submit(connection.slot(), output);

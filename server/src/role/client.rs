@@ -136,7 +136,7 @@ fn finish<R: Role>(role: &mut R, index: ConnectionId, generation: u32, reply: &[
     };
     debug_assert_eq!(connection.wait(), Wait::Task);
     connection.write_invalidations();
-    connection.set_wait(Wait::None);
+    connection.end_task();
     if connection.take_wants_reply() {
         connection.reply_buffer().extend_from_slice(reply);
     }

@@ -5,6 +5,7 @@ use std::os::fd::AsRawFd;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::clients::session::Session;
+use ringfort_core::resp::Insertions;
 use ringfort_net::{ConnectionSlot, Stream, Token, listen};
 
 use crate::connection::id::ConnectionId;
@@ -63,8 +64,19 @@ impl<R: Service> Server<R> {
     /// Sends `output`, which the caller has taken from the connection in `slot`.
     #[inline]
     pub(crate) fn submit(&mut self, slot: ConnectionSlot, output: Vec<u8>) {
-        self.stats_mut().output_bytes += output.len() as u64;
+        self.note_sent(output.len());
         self.sockets_mut().send(slot, output);
+    }
+
+    /// Like [`Server::submit`], for output that leaves out long strings.
+    pub(crate) fn submit_spliced(
+        &mut self,
+        slot: ConnectionSlot,
+        output: Vec<u8>,
+        insertions: Insertions,
+    ) {
+        self.note_sent(output.len() + insertions.bytes());
+        self.sockets_mut().send_spliced(slot, output, insertions.into_strings());
     }
 
     /// Sends output that [`Service::keep_output`] held back, if its connection is still open.

@@ -49,7 +49,7 @@ pub trait Role: Service {
 
     /// Records a command that has just run for the client with ID `client` in the statistics and,
     /// if it was slow, in the slow log.
-    #[inline]
+    #[inline(always)]
     fn count_command(&mut self, command: &Command, client: u64, failed: bool) {
         let ns = self.server_mut().clock_mut().end_timing();
         self.server_mut().count(command.spec, ns, failed);

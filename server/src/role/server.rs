@@ -426,6 +426,12 @@ impl<R: Service> Server<R> {
         self.stats.input_bytes += bytes as u64;
     }
 
+    #[inline]
+    pub(crate) fn note_sent(&mut self, bytes: usize) {
+        self.stats.output_bytes += bytes as u64;
+        self.activity.note_transfer(bytes);
+    }
+
     /// Takes the scratch space for a batch of commands. Return it with [`Server::put_batch`].
     #[inline]
     pub(crate) fn take_batch(&mut self) -> (Batch, Vec<R::Prepared>) {

@@ -57,10 +57,11 @@ impl CommandStats {
         counter.ns += ns;
         counter.failed += u64::from(failed);
         if self.track_latency {
-            if counter.histogram.is_empty() {
-                counter.histogram = vec![0; BUCKETS];
+            let bucket = bucket_of(ns);
+            match counter.histogram.get_mut(bucket) {
+                Some(calls) => *calls += 1,
+                None => counter.begin_histogram(bucket),
             }
-            counter.histogram[bucket_of(ns)] += 1;
         }
     }
 
@@ -111,6 +112,12 @@ impl CommandStats {
 }
 
 impl CommandCounter {
+    #[cold]
+    fn begin_histogram(&mut self, bucket: usize) {
+        self.histogram = vec![0; BUCKETS];
+        self.histogram[bucket] = 1;
+    }
+
     /// Returns the command's latency at percentile `percent`, in nanoseconds, rounded up to the end
     /// of its histogram bucket. 0 if there were no calls.
     pub fn percentile_ns(&self, percent: f64) -> u64 {

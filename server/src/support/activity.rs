@@ -3,7 +3,8 @@
 //!
 //! With only a few, each waits for its reply before sending more, so a worker that sleeps in
 //! between adds latency and spinning pays off. With many, requests accumulate while the worker
-//! sleeps, which is cheaper than spinning and does no harm.
+//! sleeps, which is cheaper than spinning and does no harm. Nor does spinning pay off between long
+//! transfers, next to which a wake-up is short.
 
 #[derive(Debug, Default)]
 pub struct Activity {
@@ -34,6 +35,15 @@ impl Activity {
         if *window != self.window {
             *window = self.window;
             self.counted += 1;
+        }
+    }
+
+    /// Records that a connection has received or is sent `bytes` at once.
+    #[inline]
+    pub fn note_transfer(&mut self, bytes: usize) {
+        const LONG_BYTES: usize = 16 << 10;
+        if bytes >= LONG_BYTES {
+            self.counted = self.counted.max(Self::FEW + 1);
         }
     }
 

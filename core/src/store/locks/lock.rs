@@ -25,7 +25,7 @@ pub struct StripeLock {
 }
 
 /// A stripe's version at a time when it was not being changed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Version(u64);
 
 impl StripeLock {

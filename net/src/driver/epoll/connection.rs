@@ -91,7 +91,7 @@ impl Connection {
             Payload::Buffer(_) => {
                 send(&self.socket, unsent.next_message().next().unwrap_or_default(), FLAGS)
             }
-            Payload::Pieces(_) => {
+            Payload::Pieces(_) | Payload::Spliced(_) => {
                 let slices: Vec<IoSlice> = unsent.next_message().map(IoSlice::new).collect();
                 sendmsg(&self.socket, &slices, &mut SendAncillaryBuffer::default(), FLAGS)
                     .inspect(|bytes| stats.copied_bytes += *bytes as u64)

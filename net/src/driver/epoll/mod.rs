@@ -221,6 +221,11 @@ impl Driver for Epoll {
         connection.update_interest(&self.poller, &mut self.completions);
     }
 
+    fn allow_direct_read(&mut self, _index: u32) -> bool {
+        // A read happens only when its completion is requested.
+        true
+    }
+
     fn send(&mut self, index: u32, payload: Payload) {
         self.connection_mut(index).queue(payload);
         self.writers.push(index);

@@ -1,9 +1,9 @@
 //! The io_uring driver.
 //!
-//! One system call submits all queued operations and reaps the completions. Receives are multishot,
-//! into the worker's provided buffers ([`buffers`]). The ring belongs to the thread that created it
-//! (single issuer). A completion identifies its connection by index, which is released only after
-//! the connection's last operation has completed.
+//! One system call submits all queued operations and reaps the completions. Receives go into the
+//! worker's provided buffers ([`buffers`]). The ring belongs to the thread that created it (single
+//! issuer). A completion identifies its connection by index, which is released only after the
+//! connection's last operation has completed.
 
 mod accept;
 mod buffers;
@@ -103,8 +103,10 @@ struct Connection {
     socket: Option<OwnedFd>,
     /// Whether receiving is enabled on this connection, that is, it is not paused.
     wanted: bool,
-    /// Whether a multishot receive is in flight on this connection.
+    /// Whether a receive is in flight on this connection.
     receiving: bool,
+    /// The number of receives that take a single buffer each, before the next multishot receive.
+    single_receives: u8,
     /// Whether the connection is in the [`RearmQueue`].
     rearming: bool,
     /// The sequence number of the receive that last brought bytes. The least recently served
@@ -364,6 +366,10 @@ impl Driver for Uring {
             // If a cancellation is still in flight, its completion rearms a wanted receive.
             _ => {}
         }
+    }
+
+    fn allow_direct_read(&mut self, index: u32) -> bool {
+        self.stop_reading_ahead(index)
     }
 
     fn send(&mut self, index: u32, payload: Payload) {

@@ -66,6 +66,10 @@ impl PieceSend {
         }
     }
 
+    pub(super) fn payload(&self) -> &Payload {
+        self.unsent.payload()
+    }
+
     /// Replaces the payload and returns the previous one. The iovec array is kept for reuse.
     pub(super) fn replace(&mut self, payload: Payload) -> Payload {
         std::mem::replace(&mut self.unsent, Unsent::new(payload)).into_payload()

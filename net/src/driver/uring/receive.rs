@@ -1,16 +1,23 @@
 //! Receives data. Each connection has one multishot receive, which stops when the kernel runs out
 //! of buffers and is then submitted again.
+//!
+//! A connection that sends long values gets one buffer at a time instead. The rest of a value then
+//! stays in the socket, from which the caller reads it straight to its destination.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::os::fd::AsRawFd;
 
 use io_uring::types::Fd;
-use io_uring::{cqueue, opcode};
+use io_uring::{cqueue, opcode, squeue};
 
 use super::buffers::GROUP;
 use super::{Connection, Operation, Uring};
 use crate::driver::{Completion, ReceiveBuffer};
+
+/// The number of receives without a direct read after which a connection returns to a multishot
+/// receive.
+const SINGLE_RECEIVES: u8 = 16;
 
 /// The connections whose receive must be submitted again, least recently served first. The order
 /// keeps a connection that streams from starving the others when buffers are scarce.
@@ -48,14 +55,33 @@ impl RearmQueue {
 impl Uring {
     pub(super) fn arm_receive(&mut self, index: u32) {
         let connection = &mut self.connections[index as usize];
-        let entry = opcode::RecvMulti::new(Fd(connection.socket().as_raw_fd()), GROUP)
-            .build()
-            .user_data(Operation::Receive.user_data(index));
+        let socket = Fd(connection.socket().as_raw_fd());
+        connection.single_receives = connection.single_receives.saturating_sub(1);
+        let entry = match connection.single_receives {
+            0 => opcode::RecvMulti::new(socket, GROUP).build(),
+            _ => opcode::Recv::new(socket, std::ptr::null_mut(), 0)
+                .buf_group(GROUP)
+                .build()
+                .flags(squeue::Flags::BUFFER_SELECT),
+        };
+        let entry = entry.user_data(Operation::Receive.user_data(index));
         connection.receiving = true;
         self.in_flight += 1;
         // SAFETY: the socket is closed only once `receiving` is false again (`release_if_done`).
         // The buffers belong to the buffer ring, which outlives every operation (`Uring::drop`).
         unsafe { self.push(entry) };
+    }
+
+    /// Switches a connection to single receives. Returns whether none is in flight.
+    pub(super) fn stop_reading_ahead(&mut self, index: u32) -> bool {
+        let connection = &mut self.connections[index as usize];
+        let was_multishot =
+            std::mem::replace(&mut connection.single_receives, SINGLE_RECEIVES) == 0;
+        let is_receiving = connection.receiving;
+        if is_receiving && was_multishot {
+            self.cancel(Operation::Receive.user_data(index));
+        }
+        !is_receiving
     }
 
     /// Hands returned receive buffers back to the kernel, and resubmits the receives that have

@@ -4,6 +4,7 @@
 //! A buffer is sent with `send`, and a list of pieces with `sendmsg` (`pieces.rs`). Long pieces use
 //! zero copy, until the kernel rejects it or reports that it copied anyway (loopback, or a network
 //! card without scatter-gather). From then on the connection uses ordinary sends.
+//! A spliced buffer is sent with `sendmsg` too, but never with zero copy.
 
 use std::os::fd::AsRawFd;
 
@@ -104,10 +105,12 @@ impl Uring {
 
     #[inline(never)]
     fn arm_piece_send(&mut self, index: u32, send: Box<PieceSend>) {
-        const FLAGS: u32 = (libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32;
+        // Replies are sent like a buffer. With zero copy, the next one would wait for an ACK.
+        let is_reply = matches!(send.payload(), Payload::Spliced(_));
+        let flags = (libc::MSG_NOSIGNAL | if is_reply { 0 } else { libc::MSG_WAITALL }) as u32;
         let connection = &mut self.connections[index as usize];
         let socket = Fd(connection.socket().as_raw_fd());
-        let zero_copy_bytes_min = match connection.copies {
+        let zero_copy_bytes_min = match connection.copies || is_reply {
             true => usize::MAX,
             false => self.piece_sending.zero_copy_bytes_min,
         };
@@ -115,9 +118,9 @@ impl Uring {
             unreachable!("pieces were stored")
         };
         let entry = match send.prepare(zero_copy_bytes_min) {
-            (message, false) => opcode::SendMsg::new(socket, message).flags(FLAGS).build(),
+            (message, false) => opcode::SendMsg::new(socket, message).flags(flags).build(),
             (message, true) => {
-                opcode::SendMsgZc::new(socket, message).ioprio(REPORT_USAGE).flags(FLAGS).build()
+                opcode::SendMsgZc::new(socket, message).ioprio(REPORT_USAGE).flags(flags).build()
             }
         };
         // SAFETY: the boxed message with its iovecs and pieces stays untouched in `connection.send`

@@ -3,7 +3,8 @@
 use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::flush;
-use ringfort_core::keyspace::scan::{self, ScanProgress};
+use ringfort_core::keyspace::scan::{self, KeyNames, ScanProgress};
+use ringfort_core::resp::Reply;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::STRIPE_SLOTS;
 use ringfort_core::store::number_set::NumberSet;
@@ -17,7 +18,7 @@ use crate::data::cluster::{count_keys, count_keys_unlocked, is_gone};
 use crate::data::persistence::load::is_data_partial;
 use crate::data::persistence::snapshot;
 use crate::data::replication::publish::publish_apart;
-use crate::data::worker::{Client, Worker};
+use crate::data::worker::{Client, Connection, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     match which {
@@ -30,6 +31,25 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
         NodeCommand::Swapdb => swap_databases(&client, args).await,
         _ => unreachable!("not a database command"),
     }
+}
+
+/// Answers DBSIZE or RANDOMKEY if that needs no wait, and returns whether it did.
+pub fn answer_at_once(
+    worker: &mut Worker,
+    connection: &mut Connection,
+    which: NodeCommand,
+) -> bool {
+    let database = connection.session().database;
+    let answered = match which {
+        NodeCommand::Dbsize => {
+            count_keys_unlocked(worker, database).map(|keys| connection.reply().int(keys as i64))
+        }
+        NodeCommand::Randomkey => {
+            draw_key_at_once(worker, database).map(|key| connection.reply().bulk(&key))
+        }
+        _ => None,
+    };
+    answered.is_some()
 }
 
 /// DBSIZE must see no partial transaction. If keys are changing, it therefore locks all stripes,
@@ -73,7 +93,7 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let mut progress = ScanProgress {
         cursor: Cursor::from_number(options.cursor),
         budget: options.count,
-        found: Vec::new(),
+        found: KeyNames::default(),
     };
     while let Some(slot) = progress.cursor.slot()
         && progress.budget > 0
@@ -99,17 +119,29 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         }
         client.leave(locked);
     }
-    let (cursor, mut found) = (progress.cursor, progress.found);
-    found.retain(|key| !is_gone(&client.worker.borrow(), key));
-    Ok(client.reply(|reply| {
-        reply.array(2);
-        reply.text(&cursor.number().to_string());
-        reply.array(found.len());
-        found.iter().for_each(|key| reply.bulk(key));
-    }))
+    let worker = client.worker.borrow();
+    let found = progress.found.iter().filter(|key| !is_gone(&worker, key));
+    let mut bytes = Vec::with_capacity(64 + found.clone().map(|key| key.len() + 16).sum::<usize>());
+    let mut reply = Reply::new(&mut bytes, client.protocol);
+    reply.array(2);
+    reply.text(&progress.cursor.number().to_string());
+    reply.array(found.clone().count());
+    found.for_each(|key| reply.bulk(key));
+    Ok(bytes)
 }
 
-/// RANDOMKEY: picks a worker, weighted by its number of keys, then one of its keys.
+/// Draws a key for RANDOMKEY with a single lock: picks a stripe, weighted by its number of keys,
+/// then one of its keys. Returns `None` if the lock is taken or that key is not visible.
+fn draw_key_at_once(worker: &mut Worker, database: usize) -> Option<Vec<u8>> {
+    let (random, now) = (worker.keyspace_mut().next_random(), worker.server().now().wall_ms);
+    let stripe = worker.keyspace().databases[database].random_stripe(random)?;
+    let mut worker = worker.lock_one(stripe)?;
+    scan::random_key_in(worker.keyspace_mut(), database, stripe, now)
+        .filter(|key| !is_gone(&worker, key))
+}
+
+/// RANDOMKEY with all stripes locked, which deletes the expired keys that it finds: picks a worker,
+/// weighted by its number of keys, then one of its keys.
 async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
     /// The maximum number of attempts by RANDOMKEY to pick a key that is not in another cluster
     /// node's slot. After that it replies with null.

@@ -25,6 +25,7 @@ use crate::data::shutdown;
 use crate::data::worker::Client;
 use crate::{acl, reconfigure};
 
+pub use keyspace::answer_at_once;
 pub use pubsub::leave_channels;
 
 /// Checks, without a running node, whether a stored command would make an AOF load fail; see

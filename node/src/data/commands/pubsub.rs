@@ -1,15 +1,18 @@
 //! SUBSCRIBE, PUBLISH and related commands, when they involve other workers.
 
+use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::clients::pubsub::{Subscriber, SubscriptionKind};
-use ringfort_core::command_table::NodeCommand;
+use ringfort_core::command_table::{NodeCommand, Spec, lookup};
 use ringfort_core::error::Error;
-use ringfort_core::resp::args::OwnedArgs;
+use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::text::glob::{self, Case};
 use ringfort_engine::pubsub::{by_home, home_of, homes_of, published_kind};
+use ringfort_net::Ticks;
 use ringfort_server::conditions::until_on;
+use ringfort_server::lookahead::{self, Following};
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::{on_all_workers, on_worker};
 use ringfort_server::{ConnectionId, Role};
@@ -175,34 +178,66 @@ async fn tell_home(
 }
 
 /// Handles PUBLISH or SPUBLISH inside a transaction, or when another worker routes the channel's
-/// messages. Returns the encoded number of receivers.
+/// messages. Also runs those that directly follow it and go to the same worker. Returns the encoded
+/// numbers of receivers.
 async fn publish(client: Client, which: NodeCommand, args: &OwnedArgs) -> Vec<u8> {
-    let kind = published_kind(which);
+    let (kind, inside, started) = (published_kind(which), client.inside, Ticks::now());
+    let spec = lookup::resolve(&args.args()).expect("the command is running");
     let home = home_of(args.args().at(1), client.worker.borrow().server().workers());
-    let args = Arc::new(args.clone());
-    loop {
-        let (shared, inside) = (Arc::clone(&args), client.inside);
-        let receivers = on_worker(&client.worker, home, move |worker| {
-            let args = shared.args();
-            (!worker.is_publishing_backlogged()).then(|| match inside {
+    let mut following = Arc::new(following_publishes(&client, spec, kind, args.args().at(1)));
+    let receivers = loop {
+        let (first, following_there) = (args.clone(), Arc::clone(&following));
+        let publish_all = move |worker: &mut Worker| {
+            let is_backlogged = worker.is_publishing_backlogged();
+            let commands = iter::once(&first).chain(&following_there.commands).map(OwnedArgs::args);
+            let publish = |args: Args| match inside {
                 false => worker.publish_command(kind, &args),
                 true => {
                     publish_on_bus(worker, kind, &args[1], &args[2]);
                     worker.publish(kind, &args[1], &args[2])
                 }
-            })
-        })
-        .await;
-        match receivers {
-            Some(receivers) => {
-                if inside && client.worker.borrow().node().cluster.is_none() {
-                    client.add_propagated(&args.args());
-                }
-                return client.reply(|reply| reply.int(receivers as i64));
-            }
-            None => until_on(&client.worker, home, |it| !it.is_publishing_backlogged()).await,
+            };
+            (!is_backlogged).then(|| commands.map(publish).collect::<Vec<_>>())
+        };
+        if let Some(receivers) = on_worker(&client.worker, home, publish_all).await {
+            break receivers;
         }
+        // After a wait, the later commands must be checked again.
+        following = Arc::default();
+        until_on(&client.worker, home, |it| !it.is_publishing_backlogged()).await;
+    };
+    if inside && client.worker.borrow().node().cluster.is_none() {
+        client.add_propagated(&args.args());
     }
+    client.with_connection(|_, connection| following.consume(connection));
+    let ns = Ticks::now().since_ns(started);
+    for _ in &following.commands {
+        client.worker.borrow_mut().server_mut().count(spec, ns, false);
+    }
+    client.reply(|reply| receivers.iter().for_each(|count| reply.int(*count as i64)))
+}
+
+/// Returns the PUBLISH or SPUBLISH commands that follow one to `channel` in the client's pipeline
+/// and go to the same worker.
+fn following_publishes(
+    client: &Client,
+    spec: &'static Spec,
+    kind: SubscriptionKind,
+    channel: &[u8],
+) -> Following {
+    if client.inside {
+        return Following::default();
+    }
+    let find = |worker: &mut Worker, connection: &mut Connection| {
+        let home = |channel: &[u8]| home_of(channel, worker.server().workers());
+        // Another shard channel may belong to another node.
+        let joins = |args: &Args| {
+            args.at(1) == channel
+                || kind == SubscriptionKind::Channel && home(args.at(1)) == home(channel)
+        };
+        lookahead::following(worker, connection, spec, joins)
+    };
+    client.with_connection(find).unwrap_or_default()
 }
 
 /// Handles PUBSUB CHANNELS and SHARDCHANNELS: collects the active channels that match the optional

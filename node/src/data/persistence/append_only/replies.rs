@@ -148,7 +148,7 @@ fn send_stored_replies(worker: &mut Worker) {
                 "-MISCONF Errors writing to the AOF file: {failure}. Commands without a reply may have taken effect\r\n"
             );
             reply.bytes = text.into_bytes();
-            connection.output_mut().clear();
+            connection.discard_output();
             connection.close_after_reply();
         }
         server.send_kept(reply.token, reply.bytes);
