@@ -14,12 +14,13 @@ use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::Keys;
 use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
-use crate::store::{Key, OwnedEntry, Type, Value};
+use crate::store::{Key, OwnedEntry, StringValue, Type, Value};
 use crate::text::number::{integer, parse_double};
 use crate::values::hash::HashView;
 use crate::values::list::{self, End, ListRef};
 use crate::values::set::SetView;
-use crate::values::sorted_set;
+use crate::values::sorted_set::SortedSetView;
+use std::cmp::Ordering;
 use std::ops::Range;
 
 /// The maximum number of elements per RPUSH when the result of SORT with STORE is propagated.
@@ -40,22 +41,24 @@ fn run(cx: &mut Cx, args: &Args, may_store: bool) -> CommandResult {
     let options = SortOptions::parse(args, may_store)?;
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
-    let sorted = sorted(keys, &key, &options)?;
+    let mut text = Vec::new();
+    let sorted = sorted(keys, &key, &options, &mut text)?;
     if let Some(destination) = options.store {
-        let stored = store(keys, destination, sorted, &options.gets);
+        let stored = store(keys, destination, &sorted, &options.gets);
         cx.reply.int(stored as i64);
         return Ok(());
     }
     if options.gets.is_empty() {
         cx.reply.array(sorted.len());
-        sorted.iter().for_each(|element| cx.reply.bulk(element));
+        sorted.iter().for_each(|&element| cx.reply.element(element));
         return Ok(());
     }
     cx.reply.array(sorted.len() * options.gets.len());
-    for element in &sorted {
+    let mut name = Vec::new();
+    for element in sorted {
         for pattern in &options.gets {
-            match pattern.look_up(keys, element) {
-                Some(found) => cx.reply.bulk(&found),
+            match pattern.look_up(keys, element, &mut name) {
+                Some(found) => cx.reply.element(found),
                 None => cx.reply.null(),
             }
         }
@@ -101,34 +104,35 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    fn key(&self, element: &[u8]) -> Option<Vec<u8>> {
-        match self {
-            Pattern::Key { before, behind, .. } => Some([before, element, behind].concat()),
-            Pattern::Element | Pattern::Nothing => None,
-        }
-    }
-
     /// Returns the value that this BY or GET pattern of SORT yields for `element`: the string or
     /// hash field named by replacing `*` with the element, or for `#` the element itself. Returns
     /// `None` if the pattern has no `*`, the key or field is missing, or the key has the wrong
-    /// type.
-    fn look_up(&self, keys: &mut Keys, element: &[u8]) -> Option<Vec<u8>> {
-        let (name, field) = match self {
-            Pattern::Element => return Some(element.to_vec()),
+    /// type. `name` is a reusable buffer for the key's name.
+    fn look_up<'k>(
+        &self,
+        keys: &'k mut Keys,
+        element: Element<'k>,
+        name: &mut Vec<u8>,
+    ) -> Option<Element<'k>> {
+        let (before, behind, field) = match *self {
+            Pattern::Element => return Some(element),
             Pattern::Nothing => return None,
-            Pattern::Key { field, .. } => (self.key(element)?, *field),
+            Pattern::Key { before, behind, field } => (before, behind, field),
         };
-        let key = keys.key(&name);
+        name.clear();
+        name.extend_from_slice(before);
+        element.with_bytes(|element| name.extend_from_slice(element));
+        name.extend_from_slice(behind);
+        let key = keys.key(name);
+        let Some(field) = field else {
+            return Some(match keys.read(&key)?.string()? {
+                StringValue::Bytes(bytes) => Element::Bytes(bytes),
+                StringValue::Integer(integer) => Element::Integer(integer),
+            });
+        };
         let seen_from = super::hashes::seen_from(keys);
         let hasher = keys.keyspace.hasher.clone();
-        match (keys.read(&key)?.value(), field) {
-            (Value::String(string), None) => Some(string.to_vec()),
-            (value, Some(field)) => {
-                let found = HashView::new(value, seen_from)?.get(&hasher, field)?;
-                Some(found.value.to_vec())
-            }
-            _ => None,
-        }
+        Some(HashView::new(keys.read(&key)?.value(), seen_from)?.get(&hasher, field)?.value)
     }
 }
 
@@ -206,48 +210,41 @@ impl<'a> SortOptions<'a> {
 
 /// Returns the elements at `key`, ordered and limited by SORT's `options`, before any GET pattern
 /// is applied. A missing key has none. Fails if the key is not a list, set or sorted set, or if a
-/// numeric sort meets a non-number.
-fn sorted(keys: &mut Keys, key: &Key, options: &SortOptions) -> Result<Vec<Vec<u8>>, Error> {
+/// numeric sort meets a non-number. The elements' strings are stored in `text`.
+fn sorted<'t>(
+    keys: &mut Keys,
+    key: &Key,
+    options: &SortOptions,
+    text: &'t mut Vec<u8>,
+) -> Result<Vec<Element<'t>>, Error> {
     let Some(entry) = keys.read(key) else { return Ok(Vec::new()) };
     let value = entry.value();
-    let value_type = value.value_type();
-    if options.is_unsorted && matches!(value_type, Type::List | Type::SortedSet) {
-        return Ok(unsorted(value, options));
+    if options.is_unsorted && matches!(value.value_type(), Type::List | Type::SortedSet) {
+        return Ok(copied(&unsorted(value, options), text));
     }
-    let mut elements = elements_of(value).ok_or(Error::WRONG_TYPE)?;
+    let mut elements = copied(&elements_of(value).ok_or(Error::WRONG_TYPE)?, text);
     // A set's iteration order is not deterministic, so sort it anyway if the result is stored or
     // goes to a script.
     let is_set_ordered = options.is_unsorted && (options.store.is_some() || keys.caller.is_script);
-    if !options.is_unsorted || is_set_ordered {
-        let by = options.by.filter(|_| !is_set_ordered);
-        let mut weighed: Vec<(Weight, Vec<u8>)> = Vec::with_capacity(elements.len());
-        let alpha = options.alpha || is_set_ordered;
-        for element in elements {
-            let weight = match by {
-                None if alpha => Weight::Itself,
-                None => Weight::Number(number(&element)?),
-                Some(pattern) => match (pattern.look_up(keys, &element), alpha) {
-                    (text, true) => Weight::Text(text),
-                    (Some(text), false) => Weight::Number(number(&text)?),
-                    (None, false) => Weight::Number(0.0),
-                },
-            };
-            weighed.push((weight, element));
+    if is_set_ordered {
+        sort_by_text(keys, &mut elements, Pattern::Element, options.descending);
+    } else if !options.is_unsorted {
+        let by = options.by.unwrap_or(Pattern::Element);
+        if options.alpha {
+            sort_by_text(keys, &mut elements, by, options.descending);
+        } else {
+            sort_by_number(keys, &mut elements, by, options.descending)?;
         }
-        weighed.sort_by(|one, other| {
-            let order = Weight::compare(one, other);
-            if options.descending { order.reverse() } else { order }
-        });
-        elements = weighed.into_iter().map(|(_, element)| element).collect();
     }
     let range = options.range(elements.len());
     elements.truncate(range.end);
-    Ok(elements.split_off(range.start))
+    elements.drain(..range.start);
+    Ok(elements)
 }
 
 /// Runs SORT with `BY nosort` on a list or sorted set: returns the elements in the LIMIT range in
 /// their stored order, or in reverse order for DESC.
-fn unsorted(value: Value, options: &SortOptions) -> Vec<Vec<u8>> {
+fn unsorted<'v>(value: Value<'v>, options: &SortOptions) -> Vec<Element<'v>> {
     let mut elements = Vec::new();
     match value.value_type() {
         Type::List => {
@@ -255,78 +252,127 @@ fn unsorted(value: Value, options: &SortOptions) -> Vec<Vec<u8>> {
             let range = options.range(list.len());
             let (start, count) = (range.start, range.len());
             if options.descending && count > 0 {
-                let from_end = list.iter_back_from(list.len() - 1 - start).take(count);
-                elements.extend(from_end.map(Element::to_vec));
+                elements.extend(list.iter_back_from(list.len() - 1 - start).take(count));
             } else if count > 0 {
-                elements.extend(list.iter_from(start).take(count).map(Element::to_vec));
+                elements.extend(list.iter_from(start).take(count));
             }
         }
         _ => {
-            let set = sorted_set::SortedSetView::of(value);
+            let set = SortedSetView::of(value);
             let range = options.range(set.len());
             let ranks = if options.descending {
                 set.len() - range.end..set.len() - range.start
             } else {
                 range
             };
-            set.walk(ranks, options.descending, |member, _| elements.push(member.to_vec()));
+            set.walk(ranks, options.descending, |member, _| elements.push(member));
         }
     }
     elements
 }
 
 /// Returns all elements of a list, set or sorted set, or `None` for other types.
-fn elements_of(value: Value) -> Option<Vec<Vec<u8>>> {
-    Some(match value.value_type() {
-        Type::List => ListRef::of(value).iter().map(Element::to_vec).collect(),
+fn elements_of(value: Value<'_>) -> Option<Vec<Element<'_>>> {
+    let mut elements = Vec::new();
+    match value.value_type() {
+        Type::List => {
+            let list = ListRef::of(value);
+            elements.reserve(list.len());
+            elements.extend(list.iter());
+        }
         Type::Set => {
             let set = SetView::of(value);
-            let mut elements = Vec::with_capacity(set.len());
-            set.for_each(|member| elements.push(member.to_vec()));
-            elements
+            elements.reserve(set.len());
+            set.for_each(|member| elements.push(member));
         }
         Type::SortedSet => {
-            let set = sorted_set::SortedSetView::of(value);
-            let mut elements = Vec::with_capacity(set.len());
-            set.walk(0..set.len(), false, |member, _| elements.push(member.to_vec()));
-            elements
+            let set = SortedSetView::of(value);
+            elements.reserve(set.len());
+            set.walk_members(0..set.len(), false, |member| elements.push(member));
         }
         Type::String | Type::Hash | Type::Stream => return None,
-    })
+    }
+    Some(elements)
 }
 
-/// The value by which SORT orders an element. All elements in one command use the same variant.
-enum Weight {
-    Itself,
-    Number(f64),
-    /// The string by which SORT orders an element, looked up with BY. `None`, for a missing value,
-    /// sorts first.
-    Text(Option<Vec<u8>>),
-}
-
-impl Weight {
-    fn compare(
-        (one, element): &(Weight, Vec<u8>),
-        (other, other_element): &(Weight, Vec<u8>),
-    ) -> std::cmp::Ordering {
-        match (one, other) {
-            (Weight::Number(one), Weight::Number(other)) => {
-                // Unlike `total_cmp`, this treats -0 and +0 as equal.
-                let order = one.partial_cmp(other).unwrap_or(std::cmp::Ordering::Equal);
-                order.then_with(|| element.cmp(other_element))
-            }
-            (Weight::Text(one), Weight::Text(other)) => one.cmp(other),
-            _ => element.cmp(other_element),
+/// Copies the strings among `elements` to the empty buffer `text`, so that the result does not
+/// borrow the key space, which looking up a pattern may modify.
+fn copied<'t>(elements: &[Element], text: &'t mut Vec<u8>) -> Vec<Element<'t>> {
+    for element in elements {
+        if let Element::Bytes(bytes) = element {
+            text.extend_from_slice(bytes);
         }
     }
+    let mut rest = text.as_slice();
+    let copy = |element: &Element| match *element {
+        Element::Bytes(bytes) => {
+            Element::Bytes(rest.split_off(..bytes.len()).expect("every string was copied"))
+        }
+        Element::Integer(integer) => Element::Integer(integer),
+    };
+    elements.iter().map(copy).collect()
+}
+
+/// Sorts `elements` by the strings that `by` yields for them. A missing string sorts first, and
+/// elements with equal strings keep their order.
+fn sort_by_text(keys: &mut Keys, elements: &mut [Element], by: Pattern, descending: bool) {
+    let directed = |order: Ordering| if descending { order.reverse() } else { order };
+    if by == Pattern::Element {
+        return elements.sort_unstable_by(|&one, &other| directed(compare_text(one, other)));
+    }
+    let mut name = Vec::new();
+    let mut weighed: Vec<_> = elements
+        .iter()
+        .map(|&element| (by.look_up(keys, element, &mut name).map(Element::to_vec), element))
+        .collect();
+    weighed.sort_by(|(one, _), (other, _)| directed(one.cmp(other)));
+    elements.iter_mut().zip(weighed).for_each(|(place, (_, element))| *place = element);
+}
+
+/// Sorts `elements` by the numbers that `by` yields for them, and then by their own text. A missing
+/// number is 0.
+fn sort_by_number(
+    keys: &mut Keys,
+    elements: &mut [Element],
+    by: Pattern,
+    descending: bool,
+) -> Result<(), Error> {
+    let mut name = Vec::new();
+    let mut weighed = Vec::with_capacity(elements.len());
+    for &element in &*elements {
+        let weight = by.look_up(keys, element, &mut name).map_or(Ok(0.0), number)?;
+        weighed.push((ordered_bits(weight), element));
+    }
+    // Ties are broken afterwards, so that the main sort compares integers without branches.
+    weighed.sort_unstable_by_key(|&(weight, _)| weight);
+    for ties in weighed.chunk_by_mut(|one, other| one.0 == other.0) {
+        ties.sort_unstable_by(|one, other| compare_text(one.1, other.1));
+    }
+    elements.iter_mut().zip(weighed).for_each(|(place, (_, element))| *place = element);
+    if descending {
+        elements.reverse();
+    }
+    Ok(())
+}
+
+fn compare_text(one: Element, other: Element) -> Ordering {
+    one.with_bytes(|one| other.with_bytes(|other| one.cmp(other)))
+}
+
+/// Maps a number other than NaN to an integer with the same order. Both zeros become 0.
+fn ordered_bits(number: f64) -> i64 {
+    let magnitude = number.abs().to_bits() as i64;
+    if number < 0.0 { -magnitude } else { magnitude }
 }
 
 /// Parses an element or BY value for a numeric SORT, as `strtod` does: leading whitespace is
 /// allowed, and the empty string is 0.
-fn number(text: &[u8]) -> Result<f64, Error> {
-    if text.is_empty() {
-        return Ok(0.0);
-    }
+fn number(element: Element) -> Result<f64, Error> {
+    let text = match element {
+        Element::Integer(integer) => return Ok(integer as f64),
+        Element::Bytes([]) => return Ok(0.0),
+        Element::Bytes(text) => text,
+    };
     let digits = text.iter().position(|byte| !matches!(byte, b' ' | b'\t'..=b'\r'));
     digits
         .and_then(|at| parse_double(&text[at..]))
@@ -336,17 +382,17 @@ fn number(text: &[u8]) -> Result<f64, Error> {
 /// Implements SORT's STORE option: replaces `destination` with a list of the `sorted` elements, or
 /// of the values that the GET patterns `gets` yield for them. Deletes it if the result is empty.
 /// Returns the number of elements stored.
-fn store(keys: &mut Keys, destination: &[u8], sorted: Vec<Vec<u8>>, gets: &[Pattern]) -> usize {
-    let elements = if gets.is_empty() {
-        sorted
-    } else {
-        let mut found = Vec::with_capacity(sorted.len() * gets.len());
-        for element in &sorted {
+fn store(keys: &mut Keys, destination: &[u8], sorted: &[Element], gets: &[Pattern]) -> usize {
+    let gets = if gets.is_empty() { &[Pattern::Element] } else { gets };
+    let mut name = Vec::new();
+    let mut elements = Vec::with_capacity(sorted.len() * gets.len());
+    for &element in sorted {
+        for get in gets {
             // A missing value is stored as an empty string.
-            found.extend(gets.iter().map(|get| get.look_up(keys, element).unwrap_or_default()));
+            elements
+                .push(get.look_up(keys, element, &mut name).map_or(Vec::new(), Element::to_vec));
         }
-        found
-    };
+    }
     let key = keys.key(destination);
     let access = keys.access_of_replacement(&key);
     let replaced = keys.remove(&key);
@@ -420,6 +466,19 @@ mod tests {
             ("SORT g", r#"["" " 1" "2"]"#),
             (r#"RPUSH h " " 2"#, "2"),
             ("SORT h", NO_NUMBER),
+        ]);
+    }
+
+    #[test]
+    fn equal_numbers_are_ordered_by_their_text() {
+        TestKeyspace::default().check(&[
+            ("RPUSH l 1.0 0 -2 1 -0 01 -1.5 +0", "8"),
+            ("SORT l", r#"["-2" "-1.5" "+0" "-0" "0" "01" "1" "1.0"]"#),
+            ("SORT l DESC LIMIT 1 4", r#"["1" "01" "0" "-0"]"#),
+            ("RPUSH n 9 10 -9007199254740992 -9007199254740993", "4"),
+            ("SORT n", r#"["-9007199254740992" "-9007199254740993" "9" "10"]"#),
+            ("SORT n BY none_* LIMIT 2 2", r#"["10" "9"]"#),
+            ("SORT n BY none_* ALPHA DESC LIMIT 0 2", r#"["9" "10"]"#),
         ]);
     }
 
