@@ -3,8 +3,8 @@
 //!
 //! INCRBYFLOAT and related commands must reply with this format's digits, which an `f64` cannot
 //! reproduce: here 0.1 + 0.2 is 0.3. Parsing (decimal or hexadecimal) and addition round to
-//! nearest, ties to even. Output has up to 17 decimals, without trailing zeros. The code is exact
-//! and small rather than fast, since it runs once per command.
+//! nearest, ties to even. Output has up to 17 decimals, without trailing zeros. All results are
+//! exact. Short decimals are parsed in 128-bit arithmetic, and other text with big numbers.
 //!
 //! Source of the format: Intel 64 and IA-32 Architectures Software Developer's Manual, volume 1,
 //! section 4.2.
@@ -56,7 +56,9 @@ impl LongDouble {
             [b'+', rest @ ..] => (false, rest),
             _ => (false, text),
         };
-        let magnitude = if unsigned.eq_ignore_ascii_case(b"inf")
+        let magnitude = if let Some(magnitude) = parse_short(unsigned) {
+            magnitude
+        } else if unsigned.eq_ignore_ascii_case(b"inf")
             || unsigned.eq_ignore_ascii_case(b"infinity")
         {
             Magnitude::Infinite
@@ -137,6 +139,31 @@ impl LongDouble {
     }
 }
 
+/// Parses up to 38 characters of digits and an optional point, with at most 18 decimals. Returns
+/// `None` for any other text.
+fn parse_short(text: &[u8]) -> Option<Magnitude> {
+    if text.len() > 38 || matches!(text, b"" | b".") {
+        return None;
+    }
+    let (mut digits, mut decimals) = (0u128, None);
+    for (index, &byte) in text.iter().enumerate() {
+        match byte {
+            b'0'..=b'9' => digits = digits * 10 + u128::from(byte - b'0'),
+            b'.' if decimals.is_none() => decimals = Some(text.len() - 1 - index),
+            _ => return None,
+        }
+    }
+    let divisor = u128::from(10i64.checked_pow(decimals.unwrap_or(0) as u32)?.unsigned_abs());
+    if digits == 0 {
+        return Some(Magnitude::Zero);
+    }
+    // The dividend has 128 bits and the divisor at most 60, which leaves enough bits for rounding.
+    let shift = digits.leading_zeros();
+    let dividend = digits << shift;
+    let quotient = dividend / divisor;
+    Some(round(quotient, -(shift as i32), quotient * divisor != dividend))
+}
+
 /// Formats `mantissa` / 2^`shift`, rounded to 17 decimals.
 fn fraction_to_decimal(mantissa: u64, shift: u32) -> String {
     const ONE: u128 = 100_000_000_000_000_000;
@@ -151,8 +178,16 @@ fn fraction_to_decimal(mantissa: u64, shift: u32) -> String {
             whole + u128::from(rest > half || rest == half && whole & 1 == 1)
         }
     };
-    let text = format!("{}.{:017}", rounded / ONE, rounded % ONE);
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    let mut digits = itoa::Buffer::new();
+    let mut text = String::with_capacity(40);
+    text.push_str(digits.format((rounded / ONE) as u64));
+    // Adding `ONE` preserves the fraction's leading zeros.
+    let fraction = digits.format((ONE + rounded % ONE) as u64)[1..].trim_end_matches('0');
+    if !fraction.is_empty() {
+        text.push('.');
+        text.push_str(fraction);
+    }
+    text
 }
 
 /// Rounds `value` · 2^`exponent` to the nearest x87 `long double` magnitude, ties to even, which
@@ -388,6 +423,27 @@ impl Natural {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: RngSeed::Fixed(1),
+            ..ProptestConfig::with_cases(2_000)
+        })]
+
+        #[test]
+        fn short_decimals_match_the_general_parser(
+            text in r"[0-9]{1,19}\.[0-9]{0,18}|0?\.0{0,9}[0-9]{1,9}|[0-9]{1,38}",
+            whole in 1u64 << 63..,
+        ) {
+            // The second text is exactly halfway between two values.
+            for text in [text, format!("{whole}.5")] {
+                let general = ParsedNumber::read(text.as_bytes(), 10).expect("a decimal");
+                prop_assert_eq!(parse_short(text.as_bytes()), Some(general.magnitude()));
+            }
+        }
+    }
 
     #[track_caller]
     fn check_sum(left: &str, right: &str, expected: &str) {
