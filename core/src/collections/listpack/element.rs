@@ -163,12 +163,13 @@ impl<'n> Needle<'n> {
     #[inline]
     pub(super) fn is_at(&self, bytes: &[u8]) -> bool {
         match bytes[0] {
+            first @ 0..0x80 => self.integer == Some(first.into()),
             first @ 0x80..0xc0 => {
                 let len = usize::from(first & 0x3f);
                 len == self.text.len() && self.is_text(&bytes[1..][..len])
             }
-            0..0x80 | 0xc0..0xe0 | 0xf1.. if self.integer.is_none() => false,
-            _ => self.is(Element::read(bytes)),
+            0xe0..=0xf0 => self.is(Element::read(bytes)),
+            _ => self.integer.is_some_and(|integer| integer == read_integer(bytes)),
         }
     }
 
@@ -206,12 +207,16 @@ const STORED_BYTES: [u8; 256] = {
 /// back-length.
 #[inline]
 pub(super) fn stored_bytes(bytes: &[u8]) -> usize {
-    match STORED_BYTES[usize::from(bytes[0])] {
-        0 => {
+    // A scan cannot read an element before it knows the previous one's size. Neighbours tend to
+    // have the same encoding, so predicted branches give that size sooner than a table lookup.
+    match usize::from(bytes[0]) {
+        0..0x80 => 2,
+        first @ 0x80..0xc0 => first - 0x80 + 2,
+        0xe0..=0xf0 => {
             let content = content_bytes(bytes);
             content + back_length_bytes(content)
         }
-        stored => stored.into(),
+        first => STORED_BYTES[first].into(),
     }
 }
 
