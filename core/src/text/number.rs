@@ -54,6 +54,10 @@ pub fn int32(text: &[u8]) -> Result<i32, Error> {
 /// Parses a floating-point number as `strtod` does: decimal, exponent, hexadecimal or `inf`.
 /// Rejects NaN, surrounding spaces, and digits that overflow to infinity.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
+    // Most scores are integers, and the cast rounds as parsing would.
+    if let Some(integer) = parse_integer(text) {
+        return Some(integer as f64);
+    }
     let text = std::str::from_utf8(text).ok()?;
     if text.is_empty() || text.len() > 5 * 1024 {
         return None;
@@ -137,6 +141,8 @@ mod tests {
     fn doubles_read_as_strtod_reads_them() {
         for (text, value) in [
             ("1.5", Some(1.5)),
+            ("-12", Some(-12.0)),
+            ("9007199254740995", Some(9_007_199_254_740_996.0)),
             ("-1e3", Some(-1000.0)),
             (".5", Some(0.5)),
             ("5.", Some(5.0)),

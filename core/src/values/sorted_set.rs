@@ -305,10 +305,13 @@ pub fn update(
             let mut packed = PackedMut::new(&mut buffer);
             let view = packed.view();
             let (len, bytes) = (view.len(), view.listpack().bytes().len());
-            let old = view.score(member);
+            let found = view.find(member).map(|pair| (pair.position, pair.score));
+            let old = found.map(|(_, score)| score);
             let Some(score) = f(old) else { return old };
-            if old.is_some() {
-                packed.set(member, score);
+            if let Some((position, old)) = found {
+                if score != old {
+                    packed.rescore(position, member, score);
+                }
             } else if fits(limits, len, bytes, member) {
                 packed.insert(member, score);
             } else {

@@ -28,7 +28,7 @@ pub struct Pair<'a> {
     pub member: Element<'a>,
     pub score: f64,
     /// The byte offset of the member in the sorted set's listpack.
-    position: usize,
+    pub position: usize,
 }
 
 /// The error for bytes that are not a valid packed sorted set.
@@ -195,28 +195,52 @@ impl<'b, B: Buffer> PackedMut<'b, B> {
 
     /// Inserts a member that is not yet present, in sorted order.
     pub fn insert(&mut self, member: &[u8], score: f64) {
+        let position = self.position_for(member, score);
+        self.write(position..position, 0, member, score);
+    }
+
+    /// Changes the score of `member`, which is at the byte offset `position`, to a different one.
+    pub fn rescore(&mut self, position: usize, member: &[u8], score: f64) {
+        let listpack = self.view().listpack;
+        let old_end = listpack.next(listpack.next(position));
+        let target = self.position_for(member, score);
+        // Rewriting and then rotating the pair resizes the buffer at most once.
+        let end = self.write(position..old_end, 2, member, score);
+        let bytes = self.buffer.bytes_mut();
+        if target <= position {
+            bytes[target..end].rotate_right(end - position);
+        } else {
+            bytes[position..target - old_end + end].rotate_left(end - position);
+        }
+    }
+
+    /// Returns the byte offset of the first pair that does not sort before `(score, member)`.
+    fn position_for(&self, member: &[u8], score: f64) -> usize {
         debug_assert!(!score.is_nan());
         let view = self.view();
         let end = view.listpack.end();
-        let last_is_before = view
-            .iter()
-            .next_back()
-            .is_none_or(|last| compare(&last, score, member) == Ordering::Less);
-        let position = if last_is_before {
-            end
-        } else {
-            let behind = view.iter().find(|pair| compare(pair, score, member) != Ordering::Less);
-            behind.map_or(end, |pair| pair.position)
-        };
-        self.insert_at(position, member, score);
+        let is_before = |pair: &Pair| compare(pair, score, member) == Ordering::Less;
+        if view.iter().next_back().is_none_or(|last| is_before(&last)) {
+            return end;
+        }
+        view.iter().find(|pair| !is_before(pair)).map_or(end, |pair| pair.position)
     }
 
     /// Appends a new member, which must sort after all others.
     pub fn push_back(&mut self, member: &[u8], score: f64) {
-        self.insert_at(self.view().listpack.end(), member, score);
+        let end = self.view().listpack.end();
+        self.write(end..end, 0, member, score);
     }
 
-    fn insert_at(&mut self, position: usize, member: &[u8], score: f64) {
+    /// Replaces the `removed` elements at the byte offsets `positions` with a pair. Returns the
+    /// offset after the pair.
+    fn write(
+        &mut self,
+        positions: Range<usize>,
+        removed: usize,
+        member: &[u8],
+        score: f64,
+    ) -> usize {
         let text;
         let score = match score::whole(score) {
             Some(integer) => Element::Integer(integer),
@@ -226,7 +250,7 @@ impl<'b, B: Buffer> PackedMut<'b, B> {
             }
         };
         let mut listpack = ListpackMut::new(self.buffer);
-        listpack.exchange(position..position, 0, &[Element::of(member), score]);
+        listpack.exchange(positions, removed, &[Element::of(member), score])
     }
 
     /// Removes a member and returns its score, or `None` if it was not present.
@@ -235,17 +259,6 @@ impl<'b, B: Buffer> PackedMut<'b, B> {
         let (position, score) = (pair.position, pair.score);
         ListpackMut::new(self.buffer).remove_many(position, 2);
         Some(score)
-    }
-
-    /// Sets a member's score, adding the member if necessary. Returns the previous score.
-    pub fn set(&mut self, member: &[u8], score: f64) -> Option<f64> {
-        let old = match self.view().find(member) {
-            Some(pair) if pair.score == score => return Some(score),
-            Some(_) => self.remove(member),
-            None => None,
-        };
-        self.insert(member, score);
-        old
     }
 
     /// Removes up to `count` members with their scores, starting at `rank`. Returns the number of
@@ -350,7 +363,13 @@ mod tests {
                     Step::Set(member, score) => {
                         let at = model.iter().position(|pair| pair.0 == member);
                         let old = at.map(|at| model.remove(at).1);
-                        prop_assert_eq!(packed.set(&member, score), old);
+                        let found = packed.view().find(&member);
+                        prop_assert_eq!(found.map(|pair| pair.score), old);
+                        match found.map(|pair| pair.position) {
+                            Some(_) if old == Some(score) => {}
+                            Some(position) => packed.rescore(position, &member, score),
+                            None => packed.insert(&member, score),
+                        }
                         model.push((member, score));
                         model.sort_by(order);
                     }
@@ -432,7 +451,7 @@ mod tests {
         for (member, score) in
             [(&b"b"[..], 1.5), (b"a", 1.5), (b"7", -3.0), (b"m", 1e17), (b"i", f64::INFINITY)]
         {
-            assert_eq!(packed.set(member, score), None);
+            packed.insert(member, score);
         }
         let expected = b"1\0\0\0\x0a\0\x07\x01\xdf\xfd\x02\x81a\x02\x831.5\x04\x81b\x02\x831.5\x04\x81m\x02\xf4\0\0\x8a]xEc\x01\x09\x81i\x02\x83inf\x04\xff";
         assert_eq!(bytes, expected);
