@@ -57,6 +57,11 @@ impl Hash {
         Hash::default()
     }
 
+    /// Creates an empty hash that expects `len` fields.
+    pub fn with_capacity(len: usize) -> Hash {
+        Hash { fields: Records::with_capacity(len), expiries: BTreeSet::new() }
+    }
+
     /// The number of fields, including expired ones that have not been removed yet.
     #[inline]
     pub fn len(&self) -> usize {

@@ -179,6 +179,9 @@ impl HashDecoder {
         templates: &Templates,
     ) -> Result<Collection, DecodeError> {
         let HashDecoder { fields, items, earliest, template } = self;
+        if matches!(type_byte, type_byte::HASH | type_byte::HASH_2) {
+            fields.reserve(builder, items.count(input)?);
+        }
         match type_byte {
             type_byte::HASH => items.run(input, |input| {
                 let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
@@ -191,6 +194,7 @@ impl HashDecoder {
             })?,
             type_byte::HASH_METADATA => {
                 let earliest = *once(earliest, input, |it| it.array().map(i64::from_le_bytes))?;
+                fields.reserve(builder, items.count(input)?);
                 items.run(input, |input| {
                     let expire_at =
                         match length::parse_plain(input)? {
@@ -289,6 +293,14 @@ struct Fields {
 impl Fields {
     fn new(at: usize) -> Fields {
         Fields { at, packed: listpack::new_empty().to_vec(), large: None }
+    }
+
+    /// Starts in the large encoding if `count` fields exceed the limit for a listpack. The count is
+    /// untrusted, but the capacity is limited to one segment of the index.
+    fn reserve(&mut self, builder: &DecodeContext, count: u64) {
+        if count > builder.limits.hash_max_listpack_entries as u64 {
+            self.large.get_or_insert_with(|| Box::new(Hash::with_capacity(count as usize)));
+        }
     }
 
     fn malformed(&self, reason: &'static str) -> DecodeError {

@@ -1,7 +1,7 @@
 //! The RDB encodings of sets: a count and the members, or an intset or listpack in a string.
 //!
-//! The declared count is never used to reserve memory. As in Redis, empty sets and duplicate
-//! members are rejected.
+//! The declared count is untrusted, so it reserves at most one segment of a hash index. As in
+//! Redis, empty sets and duplicate members are rejected.
 
 use super::decoder::Repeat;
 use super::input::{DecodeError, Input};
@@ -111,7 +111,10 @@ impl SetDecoder {
     ) -> Result<Collection, DecodeError> {
         let mut set = match self.set.take() {
             Some(set) => SetBuilder::resume(set, &builder.hasher, builder.limits),
-            None => SetBuilder::new(&builder.hasher, builder.limits),
+            None => {
+                let count = self.members.count(input)? as usize;
+                SetBuilder::expecting(count, &builder.hasher, builder.limits)
+            }
         };
         let result = self.members.run(input, |input| {
             let member = string::parse_bytes(input)?;

@@ -159,7 +159,9 @@ impl SortedSetDecoder {
                 small_bytes.extend_from_slice(&member);
                 return Ok(());
             }
-            let set = large.get_or_insert_default();
+            // The count is untrusted, but the capacity is limited to one segment of the index.
+            let set =
+                large.get_or_insert_with(|| Box::new(SortedSet::with_capacity(count as usize)));
             while let Some((range, score)) = small_pairs.pop() {
                 add(set, &small_bytes[range], score)?;
             }

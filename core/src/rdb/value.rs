@@ -314,4 +314,18 @@ mod tests {
             "value of the module type 'vectorset' (RDB type 7) is not supported yet"
         );
     }
+
+    #[test]
+    fn huge_declared_count_is_not_allocated() {
+        let hasher = crate::store::Hasher::new([1, 2, 3, 4]);
+        let context = DecodeContext { hasher, limits: Default::default() };
+        let mut bytes = Vec::new();
+        crate::rdb::length::write(&mut bytes, 1 << 60);
+        bytes.extend_from_slice(b"\x01a\x07example");
+        for type_byte in [type_byte::SET, type_byte::ZSET_2, type_byte::HASH] {
+            let mut input = Input::new(&bytes);
+            let result = crate::rdb::decoder::testing::parse(type_byte, &mut input, &context);
+            assert!(matches!(result, Err(DecodeError::CutShort { .. })), "{result:?}");
+        }
+    }
 }

@@ -275,6 +275,15 @@ impl<'h> SetBuilder<'h> {
         SetBuilder { hasher, limits, form: Form::Intset(intset::new_empty().to_vec()) }
     }
 
+    /// Creates a builder for exactly `len` distinct members. It skips the packed encodings if
+    /// neither can hold that many.
+    pub fn expecting(len: usize, hasher: &'h Hasher, limits: Limits) -> SetBuilder<'h> {
+        if len <= limits.set_max_intset_entries.max(limits.set_max_listpack_entries) {
+            return SetBuilder::new(hasher, limits);
+        }
+        SetBuilder { hasher, limits, form: Form::Large(Box::new(Set::with_capacity(len))) }
+    }
+
     /// Creates a builder that adds more members to a set that [`Self::finish`] has returned. Panics
     /// on any other type.
     pub fn resume(set: Collection, hasher: &'h Hasher, limits: Limits) -> SetBuilder<'h> {

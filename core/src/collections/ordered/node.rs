@@ -57,6 +57,10 @@ pub(super) struct Child {
 /// smaller.
 #[inline]
 fn ties(scores: &[f64], score: f64) -> Range<usize> {
+    // An RDB lists members in descending order, so this is the case for every loaded member.
+    if scores.first().is_some_and(|&first| score < first) {
+        return 0..0;
+    }
     let smaller: usize = scores.iter().map(|&each| usize::from(each < score)).sum();
     let mut end = smaller;
     while end < scores.len() && scores[end] == score {
