@@ -146,7 +146,11 @@ impl Hash {
     ) -> bool {
         let Some(id) = self.fields.find(hash, name) else { return false };
         let before = self.fields.expire_at(id);
-        if before != expire_at {
+        if let (Some(old), Some(new)) = (before, expire_at) {
+            self.fields.set_expire_at(id, new);
+            self.expiries.remove(&(old, id));
+            self.expiries.insert((new, id));
+        } else if before != expire_at {
             let value = self.fields.value(id).to_vec();
             self.replace(hasher, hash, id, (name, &value), before, expire_at);
         }

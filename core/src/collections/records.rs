@@ -252,6 +252,12 @@ impl Records<Field> {
         Field::value_mut(self.arena.get_mut(id))
     }
 
+    /// Overwrites the expiry time of a field that has one.
+    #[inline]
+    pub fn set_expire_at(&mut self, id: RecordId, at: i64) {
+        Field::set_expire_at(self.arena.get_mut(id), at);
+    }
+
     /// The expiry time of the hash field in record `id`, if it has one.
     #[inline]
     pub fn expire_at(&self, id: RecordId) -> Option<i64> {

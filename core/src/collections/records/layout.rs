@@ -166,6 +166,14 @@ impl Field {
         record[head.at..].first_chunk().map(|bytes| i64::from_le_bytes(*bytes))
     }
 
+    /// Overwrites the expiry time in the record of a field that has one.
+    #[inline]
+    pub(super) fn set_expire_at(record: &mut [u8], at: i64) {
+        let head = Head::read(record);
+        debug_assert!(head.expires);
+        record[head.at..][..EXPIRY_BYTES].copy_from_slice(&at.to_le_bytes());
+    }
+
     /// Extracts the name and value from a hash field's encoded record.
     #[inline]
     pub fn key_and_value(record: &[u8]) -> (&[u8], &[u8]) {
