@@ -1,5 +1,5 @@
-//! LCS: the longest common subsequence of two strings, by the textbook dynamic programming
-//! algorithm.
+//! LCS: the longest common subsequence of two strings, by bit-parallel dynamic programming
+//! (Crochemore, Iliopoulos, Pinzon and Reid, 2001).
 //!
 //! Ties between subsequences and the split into match ranges follow Redis: the backtrace from the
 //! end prefers to shorten the second string.
@@ -71,7 +71,7 @@ pub fn lcs(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let table = Table::new(&left, &right);
     if options.len {
-        cx.reply.int(table.len(left.len(), right.len()).into());
+        cx.reply.int(table.len().into());
     } else if options.idx {
         reply_matches(&mut cx.reply, &table, &options);
     } else {
@@ -108,7 +108,7 @@ fn reply_matches(reply: &mut Reply, table: &Table, options: &LcsOptions) {
     );
     reply.finish_array(place, matches);
     reply.text("len");
-    reply.int(table.len(table.left.len(), table.right.len()).into());
+    reply.int(table.len().into());
 }
 
 /// A run of bytes that LCS matched in both strings: its start offset in each string, and its
@@ -120,34 +120,50 @@ struct Match {
     len: u32,
 }
 
-/// The dynamic programming table: the LCS length for every pair of prefixes.
+const WORD_BITS: usize = u64::BITS as usize;
+
+/// The dynamic programming table, with one bit for every pair of non-empty prefixes. The bit is
+/// clear if the last byte of the right prefix makes their LCS longer.
 struct Table<'a> {
     left: &'a [u8],
     right: &'a [u8],
-    lengths: Vec<u32>,
+    /// For each 64 bytes of the right string, one word per byte of the left string.
+    words: Vec<u64>,
 }
 
 impl<'a> Table<'a> {
     fn new(left: &'a [u8], right: &'a [u8]) -> Self {
-        let width = right.len() + 1;
-        let mut lengths = vec![0u32; (left.len() + 1) * width];
-        for (row, &byte) in left.iter().enumerate() {
-            let (done, open) = lengths.split_at_mut((row + 1) * width);
-            let above = &done[row * width + 1..];
-            let (mut before, mut above_before) = (0, 0);
-            for ((cell, &above), &other) in open[1..].iter_mut().zip(above).zip(right) {
-                before = if byte == other { above_before + 1 } else { above.max(before) };
-                above_before = above;
-                *cell = before;
+        let mut words = Vec::with_capacity(left.len() * right.len().div_ceil(WORD_BITS));
+        // Each row is one long addition, whose carry passes to the next block of columns.
+        let mut carries = vec![false; left.len()];
+        for block in right.chunks(WORD_BITS) {
+            let mut columns_of = [0u64; 256];
+            for (column, &byte) in block.iter().enumerate() {
+                columns_of[usize::from(byte)] |= 1 << column;
             }
+            let mut word = u64::MAX;
+            words.extend(left.iter().zip(&mut carries).map(|(&byte, carry)| {
+                let matches = columns_of[usize::from(byte)];
+                let sum = u128::from(word) + u128::from(word & matches) + u128::from(*carry);
+                *carry = sum >> WORD_BITS != 0;
+                word = sum as u64 | word & !matches;
+                word
+            }));
         }
-        Table { left, right, lengths }
+        Table { left, right, words }
     }
 
-    /// Returns the LCS length of the first `left` bytes of the left string and the first `right`
-    /// bytes of the right string.
-    fn len(&self, left: usize, right: usize) -> u32 {
-        self.lengths[left * (self.right.len() + 1) + right]
+    /// Returns the LCS length of the two strings.
+    fn len(&self) -> u32 {
+        let blocks = self.words.chunks(self.left.len().max(1));
+        blocks.filter_map(<[u64]>::last).map(|word| word.count_zeros()).sum()
+    }
+
+    /// Whether the LCS of the prefixes of `left` and `right` bytes, both non-empty, gets shorter
+    /// without the last byte of the right one.
+    fn needs_right(&self, left: usize, right: usize) -> bool {
+        let (block, column) = ((right - 1) / WORD_BITS, (right - 1) % WORD_BITS);
+        self.words[block * self.left.len() + left - 1] >> column & 1 == 0
     }
 
     /// Walks one longest common subsequence backwards. Calls `byte` with the offsets of each
@@ -165,7 +181,7 @@ impl<'a> Table<'a> {
                 if let Some(current) = current.take() {
                     run(current);
                 }
-                if self.len(left - 1, right) > self.len(left, right - 1) {
+                if self.needs_right(left, right) {
                     left -= 1;
                 } else {
                     right -= 1;
@@ -180,8 +196,39 @@ impl<'a> Table<'a> {
 
 #[cfg(test)]
 mod tests {
+    use super::Table;
     use crate::commands::testing::TestKeyspace;
     use crate::resp::Protocol;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn table_matches_the_textbook_algorithm(
+            (left, right) in (1..60u8).prop_flat_map(|end| (vec(0..end, 0..80), vec(0..end, 0..200))),
+        ) {
+            let table = Table::new(&left, &right);
+            let mut above = vec![0; right.len() + 1];
+            for (row, byte) in left.iter().enumerate() {
+                let mut lengths = vec![0];
+                for (column, other) in right.iter().enumerate() {
+                    let before = lengths[column];
+                    let len = above[column + 1].max(before);
+                    let len = if byte == other { above[column] + 1 } else { len };
+                    prop_assert_eq!(table.needs_right(row + 1, column + 1), len > before);
+                    lengths.push(len);
+                }
+                above = lengths;
+            }
+            prop_assert_eq!(table.len(), above[right.len()]);
+        }
+    }
 
     fn example() -> TestKeyspace {
         let mut test = TestKeyspace::default();
