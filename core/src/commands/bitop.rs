@@ -65,8 +65,9 @@ pub fn bitop(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     finish(&mut result, &mut mask, operation);
     let target = cx.keys.key(args.at(2));
-    if !result.is_empty() {
-        set_raw(&mut cx.keys, &target, &result);
+    let len = result.len();
+    if len > 0 {
+        set_raw(&mut cx.keys, &target, result);
         cx.keys.changed(&target, EventClasses::STRING, "set");
     } else if cx.keys.remove(&target) {
         cx.keys.changed(&target, EventClasses::GENERIC, "del");
@@ -78,20 +79,20 @@ pub fn bitop(cx: &mut Cx, args: &Args) -> CommandResult {
         And | Or | Xor | Not => cx.keys.propagate_verbatim(args),
         Diff | Diff1 | AndOr | One => cx.keys.propagate_value(&target),
     }
-    cx.reply.int(result.len() as i64);
+    cx.reply.int(len as i64);
     Ok(())
 }
 
 /// Replaces the value at `key` with a string whose encoding is `raw`, even if it is short or a
 /// number.
-fn set_raw(keys: &mut Keys, key: &Key, bytes: &[u8]) {
+fn set_raw(keys: &mut Keys, key: &Key, bytes: Vec<u8>) {
     /// Any string of this length is `raw`, so it need not be zeroed first and then overwritten.
     const ALWAYS_RAW_BYTES: usize = 1024;
     if bytes.len() >= ALWAYS_RAW_BYTES {
-        return keys.set(key, bytes, Expiry::Clear);
+        return keys.set_vec(key, bytes);
     }
     keys.set(key, b"", Expiry::Clear);
-    keys.string_mut(key, bytes.len()).copy_from_slice(bytes);
+    keys.string_mut(key, bytes.len()).copy_from_slice(&bytes);
 }
 
 /// Folds one more source string into the running `result` of a BITOP; the shorter operand is padded
@@ -222,6 +223,18 @@ mod tests {
         test.run("BITOP NOT k a");
         test.now += 11;
         test.check(&[("STRLEN k", "3")]);
+    }
+
+    #[test]
+    fn a_large_result_replaces_any_value_and_its_expiry() {
+        let mut test = example();
+        test.run("SETRANGE a 9999 x");
+        test.run("RPUSH k element");
+        test.run("PEXPIRE k 10");
+        test.check_events("BITOP OR k b a", &["set k"]);
+        test.check(&[("PTTL k", "-1"), ("STRLEN k", "10000"), ("PEXPIRE k 10", "1")]);
+        test.now += 11;
+        test.check_events("BITOP OR k b a", &["expired k", "set k"]);
     }
 
     #[test]

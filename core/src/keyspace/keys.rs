@@ -429,6 +429,15 @@ impl<'a> Keys<'a> {
         self.notify(key, EventClasses::NEW, "new");
     }
 
+    /// Stores a string without a TTL like [`Keys::set`], but takes over a large buffer instead of
+    /// copying it.
+    pub fn set_vec(&mut self, key: &Key, mut value: Vec<u8>) {
+        value.shrink_to_fit();
+        let access = self.access_of_replacement(key);
+        self.notify_if_new(key);
+        self.put(key, OwnedEntry::from_vec(key.bytes, value, None, access));
+    }
+
     /// Stores a string as bytes, even if it looks like an integer. An existing key keeps its access
     /// clock, because the caller has already counted the access with [`Keys::write`].
     pub fn set_text(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
