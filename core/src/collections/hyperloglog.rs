@@ -44,7 +44,9 @@ const OUT_OF_DATE: u8 = 1 << 7;
 
 const REGISTER_BITS: usize = 6;
 const REGISTER_MAX: u8 = (1 << REGISTER_BITS) - 1;
-const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * REGISTER_BITS / 8;
+
+/// The length of a dense HyperLogLog, including its header.
+pub const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * REGISTER_BITS / 8;
 
 /// The values of all registers of a HyperLogLog, one byte each.
 pub type Registers = [u8; REGISTERS];
@@ -220,14 +222,18 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
         return Ok(());
     }
     let registers = log.registers()?;
-    set_dense(bytes, &registers);
+    bytes[ENCODING] = 0;
+    bytes.resize(DENSE_BYTES, 0);
+    simd::pack(&registers, &mut bytes[HEADER_BYTES..]);
     Ok(())
 }
 
-/// Replaces everything after the header with `registers` in the dense encoding.
-fn set_dense(bytes: &mut Vec<u8>, registers: &Registers) {
+/// Writes a dense HyperLogLog with `registers` and a stale estimate to `bytes`, which must be
+/// [`DENSE_BYTES`] long and start with a valid header or with zeros.
+pub fn write_dense(bytes: &mut [u8], registers: &Registers) {
+    bytes[..MAGIC.len()].copy_from_slice(MAGIC);
     bytes[ENCODING] = 0;
-    bytes.resize(DENSE_BYTES, 0);
+    set_out_of_date(bytes);
     simd::pack(registers, &mut bytes[HEADER_BYTES..]);
 }
 
@@ -239,21 +245,14 @@ pub fn raise_all(
     registers: &Registers,
     sparse_max: usize,
 ) -> Result<(), Corrupt> {
-    let log = HyperLogLog::new(bytes).ok_or(Corrupt)?;
-    let mut own = log.registers()?;
-    if log.encoding == Encoding::Dense {
-        simd::pairwise(&mut own, registers, u8::max);
-        set_dense(bytes, &own);
-    } else {
-        // The runs depend on the order of the updates, so they are applied one by one as in Redis.
-        let mut increases = own;
-        simd::pairwise(&mut increases, registers, |own, new| new.saturating_sub(own));
-        let mut index = 0;
-        while let Some(unchanged) = simd::find_other_byte(&increases[index..], 0) {
-            index += unchanged;
-            raise(bytes, HllUpdate { index, value: registers[index] }, sparse_max)?;
-            index += 1;
-        }
+    let mut increases = HyperLogLog::new(bytes).ok_or(Corrupt)?.registers()?;
+    simd::pairwise(&mut increases, registers, |own, new| new.saturating_sub(own));
+    // The runs depend on the order of the updates, so they are applied one by one as in Redis.
+    let mut index = 0;
+    while let Some(unchanged) = simd::find_other_byte(&increases[index..], 0) {
+        index += unchanged;
+        raise(bytes, HllUpdate { index, value: registers[index] }, sparse_max)?;
+        index += 1;
     }
     set_out_of_date(bytes);
     Ok(())
@@ -399,5 +398,17 @@ mod tests {
     #[test]
     fn the_self_test_passes() {
         assert!(self_test());
+    }
+
+    #[test]
+    fn writing_dense_registers_matches_raising_them() {
+        let registers: Registers = std::array::from_fn(|index| (index % 51) as u8);
+        let mut raised = new_empty();
+        raise_all(&mut raised, &registers, 0).unwrap();
+        for mut bytes in [Vec::new(), new_empty()] {
+            bytes.resize(DENSE_BYTES, 0);
+            write_dense(&mut bytes, &registers);
+            assert!(bytes == raised);
+        }
     }
 }

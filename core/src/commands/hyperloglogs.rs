@@ -6,7 +6,7 @@
 //! changes.
 
 use crate::collections::hyperloglog::{
-    self, Corrupt, Encoding, HllUpdate, HyperLogLog, REGISTERS, Registers,
+    self, Corrupt, DENSE_BYTES, Encoding, HllUpdate, HyperLogLog, REGISTERS, Registers,
 };
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
@@ -146,15 +146,18 @@ pub fn pfmerge(cx: &mut Cx, args: &Args) -> CommandResult {
         }
     }
     let key = cx.keys.key(args.at(1));
-    let mut bytes = match cx.keys.write_string(&key)? {
-        Some(value) => bytes_of(value)?.to_vec(),
-        None => hyperloglog::new_empty(),
-    };
+    let destination = cx.keys.write_string(&key)?;
     if is_dense {
-        hyperloglog::make_dense(&mut bytes).map_err(corrupt)?;
+        // The registers already include the destination's, so it is simply overwritten.
+        hyperloglog::write_dense(cx.keys.string_mut(&key, DENSE_BYTES), &registers);
+    } else {
+        let mut bytes = match destination {
+            Some(value) => bytes_of(value)?.to_vec(),
+            None => hyperloglog::new_empty(),
+        };
+        hyperloglog::raise_all(&mut bytes, &registers, sparse_max).map_err(corrupt)?;
+        write(&mut cx.keys, &key, &bytes);
     }
-    hyperloglog::raise_all(&mut bytes, &registers, sparse_max).map_err(corrupt)?;
-    write(&mut cx.keys, &key, &bytes);
     cx.keys.changed(&key, EventClasses::STRING, "pfadd");
     cx.keys.propagate_verbatim(args);
     cx.reply.ok();
