@@ -155,7 +155,7 @@ fn write_info(reply: &mut Reply, spec: &Spec) {
     reply.int(range.last);
     reply.int(range.step);
     reply.set(spec.acl.words().count());
-    spec.acl.words().for_each(|word| reply.simple(&format!("@{word}")));
+    spec.acl.words().for_each(|word| reply.flag("@", word));
     reply.set(spec.docs.tips.len());
     spec.docs.tips.iter().for_each(|tip| reply.text(tip));
     reply.set(spec.keys.len());
@@ -363,10 +363,14 @@ impl ArgumentKind {
 }
 
 /// Writes `words` as a set of simple strings.
-fn write_words<'a>(reply: &mut Reply, words: impl Iterator<Item = &'a str>) {
-    let words: Vec<_> = words.collect();
-    reply.set(words.len());
-    words.iter().for_each(|word| reply.simple(word));
+fn write_words(reply: &mut Reply, words: impl Iterator<Item = &'static str>) {
+    let place = reply.deferred();
+    let mut count = 0;
+    for word in words {
+        reply.flag("", word);
+        count += 1;
+    }
+    reply.finish_set(place, count);
 }
 
 fn write_pair(reply: &mut Reply, name: &str, value: &str) {

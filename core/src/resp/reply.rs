@@ -2,6 +2,7 @@
 
 use crate::collections::listpack::Element;
 use crate::error::Error;
+use crate::text::score;
 
 /// An upper bound for the length line and the line ending of a bulk string.
 const BULK_FRAME_BYTES: usize = 16;
@@ -93,6 +94,15 @@ impl<'a> Reply<'a> {
         self.one_line(text);
     }
 
+    /// Writes `prefix` and `name` as one simple string. Neither may contain a line break.
+    #[inline]
+    pub fn flag(&mut self, prefix: &'static str, name: &'static str) {
+        self.out.push(b'+');
+        self.raw(prefix.as_bytes());
+        self.raw(name.as_bytes());
+        self.raw(b"\r\n");
+    }
+
     pub fn error(&mut self, error: &Error) {
         self.error_line(error.0.as_bytes());
     }
@@ -120,8 +130,7 @@ impl<'a> Reply<'a> {
 
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        let needed = bytes.len() + BULK_FRAME_BYTES;
-        if self.out.capacity() - self.out.len() < needed && !self.grow(needed) {
+        if !self.reserve_bulk(bytes.len()) {
             return;
         }
         self.head(b'$', bytes.len());
@@ -142,6 +151,13 @@ impl<'a> Reply<'a> {
         let offset = self.out.len();
         self.raw(b"\r\n");
         Some(offset)
+    }
+
+    /// Makes room for a bulk string of `len` bytes. Returns `false` if it would exceed the limit.
+    #[inline]
+    fn reserve_bulk(&mut self, len: usize) -> bool {
+        let needed = len + BULK_FRAME_BYTES;
+        self.out.capacity() - self.out.len() >= needed || self.grow(needed)
     }
 
     /// Reserves `needed` more bytes in the reply buffer, at least doubling it if the reply's size
@@ -170,6 +186,7 @@ impl<'a> Reply<'a> {
         }
     }
 
+    #[inline]
     pub fn text(&mut self, text: &str) {
         self.bulk(text.as_bytes());
     }
@@ -185,7 +202,24 @@ impl<'a> Reply<'a> {
 
     /// Writes an integer as a bulk string.
     pub fn bulk_int(&mut self, value: i64) {
-        self.bulk(itoa::Buffer::new().format(value).as_bytes());
+        let Ok(mut rest @ ..1_000_000_000) = u32::try_from(value) else {
+            return self.bulk(itoa::Buffer::new().format(value).as_bytes());
+        };
+        let len = rest.checked_ilog10().unwrap_or(0) as usize + 1;
+        if !self.reserve_bulk(len) {
+            return;
+        }
+        // Writing the digits over a fixed-size template avoids a call to `memcpy`.
+        let start = self.out.len();
+        self.out.extend_from_slice(b"$0\r\n000000000");
+        self.out.truncate(start + 4 + len);
+        let (head, digits) = self.out[start..].split_at_mut(4);
+        head[1] += len as u8;
+        for digit in digits.iter_mut().rev() {
+            *digit += (rest % 10) as u8;
+            rest /= 10;
+        }
+        self.raw(b"\r\n");
     }
 
     pub fn null(&mut self) {
@@ -225,8 +259,13 @@ impl<'a> Reply<'a> {
 
     /// Writes a double. In RESP2 it is a bulk string with the same digits.
     pub fn double(&mut self, value: f64) {
-        let text = crate::text::score::format(value);
-        if self.is_resp3() { self.line(b',', &text) } else { self.bulk(&text) }
+        // Zero takes the general path, which keeps its sign.
+        match (self.protocol, score::whole(value).filter(|&whole| whole != 0)) {
+            (Protocol::Resp2, Some(whole)) => self.bulk_int(whole),
+            (Protocol::Resp3, Some(whole)) => self.number(b',', whole),
+            (Protocol::Resp2, None) => self.bulk(&score::format(value)),
+            (Protocol::Resp3, None) => self.line(b',', &score::format(value)),
+        }
     }
 
     /// Writes a big number. In RESP2 it is a bulk string.
@@ -273,11 +312,10 @@ impl<'a> Reply<'a> {
     }
 
     fn finish(&mut self, deferred: Deferred, kind: u8, count: usize) {
-        let mut head = Vec::with_capacity(16);
-        head.push(kind);
-        head.extend_from_slice(itoa::Buffer::new().format(count).as_bytes());
-        head.extend_from_slice(b"\r\n");
-        self.out.splice(deferred.at..deferred.at, head);
+        let end = self.out.len();
+        self.head(kind, count);
+        let head_bytes = self.out.len() - end;
+        self.out[deferred.at..].rotate_right(head_bytes);
     }
 
     fn line(&mut self, kind: u8, text: &[u8]) {
@@ -328,6 +366,18 @@ mod tests {
         check(Resp2, |r| r.bulk(&[b'x'; 42]), &format!("$42\r\n{}\r\n", "x".repeat(42)));
         check(Resp2, |r| r.int(-7), ":-7\r\n");
         check(Resp2, |r| r.error(&Error::new("ERR a\r\nb")), "-ERR a  b\r\n");
+    }
+
+    #[test]
+    fn whole_numbers_are_written_at_every_length() {
+        let powers = (0..15).map(|exponent| 10i64.pow(exponent));
+        for value in powers.flat_map(|power| [power - 1, power, -power, 123_456_789 % power]) {
+            let bulk = format!("${}\r\n{value}\r\n", value.to_string().len());
+            check(Protocol::Resp2, |r| r.bulk_int(value), &bulk);
+            check(Protocol::Resp2, |r| r.double(value as f64), &bulk);
+            check(Protocol::Resp3, |r| r.double(value as f64), &format!(",{value}\r\n"));
+        }
+        check(Protocol::Resp2, |r| r.double(-0.0), "$2\r\n-0\r\n");
     }
 
     #[test]
