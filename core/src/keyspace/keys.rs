@@ -185,7 +185,7 @@ impl<'a> Keys<'a> {
         Some(self.keyspace.databases[self.database].entry(found?))
     }
 
-    /// Looks up a key without counting a hit or miss or updating its access time (RANDOMKEY, SCAN).
+    /// Looks up a key without counting a hit or miss or updating its access time, as for SCAN.
     /// An expired key is hidden, and on a primary also deleted.
     #[inline]
     pub fn peek(&mut self, key: &Key) -> Option<EntryRef<'_>> {

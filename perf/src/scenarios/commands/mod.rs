@@ -24,7 +24,7 @@ const OPEN_FILES: u64 = 4096;
 
 /// The whole command set: CPU per request of over a hundred workloads.
 ///
-/// --only TEXT[,TEXT] selects the workloads whose name contains a TEXT, such as ZADD or "1 MB".
+/// --only selects the workloads whose name contains one of its parts, such as ZADD or "1 MB".
 #[derive(clap::Args)]
 pub struct Commands {
     /// Multiply the sizes of the collections and values.
