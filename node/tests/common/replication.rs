@@ -210,6 +210,12 @@ pub struct Writer {
 /// test.
 const SHORT_LIVED: usize = 50;
 
+/// Each writer has its own keys with short TTLs. One that stops waits for its keys to expire, which
+/// they would not if another writer kept renewing them.
+fn short_lived_key(seed: u64, number: usize) -> String {
+    format!("short:{seed}:{number}")
+}
+
 impl Writer {
     pub fn start(node: &Node, seed: u64) -> Writer {
         let stop = Arc::new(AtomicBool::new(false));
@@ -220,7 +226,7 @@ impl Writer {
             let connect = node.connector();
             thread::spawn(move || {
                 write(clients, seed, &stop, &written);
-                forget_short_lived(&mut connect().expect("connect"));
+                forget_short_lived(&mut connect().expect("connect"), seed);
             })
         };
         Writer { stop, written, thread: Some(thread) }
@@ -281,7 +287,7 @@ fn write(mut clients: [Client; 3], seed: u64, stop: &AtomicBool, written: &Atomi
         for _ in 0..20 {
             sent[2].push(match random.below(10) {
                 0 => {
-                    let key = format!("short:{}", random.below(SHORT_LIVED));
+                    let key = short_lived_key(seed, random.below(SHORT_LIVED));
                     words![b"SET".to_vec(), key, value(&mut random), "PX", "40"]
                 }
                 1 => words!["INCR", format!("count:{}", random.below(100))],
@@ -313,8 +319,8 @@ fn write(mut clients: [Client; 3], seed: u64, stop: &AtomicBool, written: &Atomi
 /// Accesses the background writer's keys with short TTLs, in all databases, until all have expired
 /// and been deleted. A server may keep an expired key that is never accessed, which could make the
 /// digests of a primary and its replica differ.
-fn forget_short_lived(client: &mut Client) {
-    let keys: Vec<String> = (0..SHORT_LIVED).map(|number| format!("short:{number}")).collect();
+fn forget_short_lived(client: &mut Client, seed: u64) {
+    let keys: Vec<String> = (0..SHORT_LIVED).map(|number| short_lived_key(seed, number)).collect();
     let mut exists = vec!["EXISTS"];
     exists.extend(keys.iter().map(String::as_str));
     eventually("short-lived keys expire", || {
