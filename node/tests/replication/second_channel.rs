@@ -64,6 +64,25 @@ fn the_replica_holds_the_log_while_the_snapshot_is_slow() {
     }
 }
 
+/// Regression: a keepalive must not reset the second connection, which the primary closes while the
+/// end of the RDB is still in its socket.
+#[test]
+fn the_replica_sends_keepalives_only_on_the_main_connection() {
+    for form in [&REDIS[..], &VALKEY] {
+        let primary = start(2, form).option("--rdb-key-save-delay", "100000000").node();
+        let replica = start(2, form).node();
+        primary.connect().run("DEBUG POPULATE 100");
+        follow(&replica, &primary);
+        eventually("only one of the two connections is silent", || {
+            let list = primary.connect().run("CLIENT LIST TYPE replica").text();
+            let fields = list.split(' ').filter_map(|field| field.strip_prefix("idle="));
+            let mut seconds: Vec<u64> = fields.map(|it| it.parse().unwrap()).collect();
+            seconds.sort();
+            matches!(seconds[..], [main, second] if second >= main + 2).then_some(())
+        });
+    }
+}
+
 #[test]
 fn a_lost_connection_restarts_the_sync() {
     for form in [&REDIS[..], &VALKEY] {

@@ -510,6 +510,9 @@ fn watch_connection(worker: &mut Worker, connection: &mut Connection, timeout_ms
         link.sent_ms = now_ms;
         match link.phase {
             LinkPhase::Handshake(_) => {}
+            // The primary closes the second connection once its kernel has the whole RDB. A byte
+            // that arrives after that resets the connection, and the RDB's unsent end is lost.
+            _ if !is_main => {}
             LinkPhase::Snapshot | LinkPhase::Buffering | LinkPhase::Finishing => {
                 link.output.push(b'\n');
             }
