@@ -10,7 +10,8 @@
 //! without listing them.
 //!
 //! Some memory never counts, because evicting keys for it would gain nothing: running scripts,
-//! pending invalidations, and the replication log beyond the backlog.
+//! pending invalidations, input that waits for its turn or a lock, and the replication log beyond
+//! the backlog.
 
 use std::cell::Cell;
 use std::sync::atomic::AtomicI64;
@@ -121,6 +122,7 @@ impl<N: Node> Worker<N> {
         }
         let dataset_bytes = thread_dataset_bytes();
         let uncounted_bytes = InFlightBytes::thread_bytes()
+            + self.server().connections().deferred_input_bytes() as isize
             + state.scripts_bytes as isize
             + state.stateful_libraries_bytes;
         self.shared().workers[self.server().id()].memory.store(Sample {

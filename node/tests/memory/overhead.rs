@@ -144,6 +144,28 @@ fn a_small_cache_keeps_its_keys_under_load() {
     }
 }
 
+/// Regression: commands that wait for a lock must not push keys out of a cache.
+#[test]
+fn input_that_waits_for_a_lock_evicts_no_keys() {
+    let start = Start::ringfort(4).option("--maxmemory", "4mb");
+    let start = start.option("--busy-reply-threshold", "600000");
+    let node = start.option("--maxmemory-policy", "allkeys-lru").node();
+    let (mut client, mut script) = (node.connect(), node.connect());
+    let value = "v".repeat(10 * KB);
+    for key in 0..100 {
+        assert_eq!(client.call(&["SET", &key.to_string(), &value]), Reply::ok());
+    }
+    let mut clients: Vec<_> = (0..80).map(|_| node.connect()).collect();
+    let endless = "redis.log(redis.LOG_WARNING, 'locked') while true do end";
+    send_on_all(std::slice::from_mut(&mut script), &["EVAL", endless, "1", "key"], 1);
+    eventually("the script runs", || node.log().contains("locked").then_some(()));
+    send_on_all(&mut clients, &["SET", "key", &value], 6);
+    eventually("the input is buffered", || (used_memory(&mut client) > 5 << 20).then_some(()));
+    assert_eq!(client.run("SCRIPT KILL"), Reply::ok());
+    read_on_all(&mut clients, 6);
+    assert_eq!(node.info("evicted_keys"), "0");
+}
+
 /// Regression: startup must warn about every `maxmemory` that would make the node reject writes,
 /// counting the overhead of all workers.
 #[test]

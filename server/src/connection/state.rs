@@ -119,6 +119,10 @@ pub struct Connection<R: PeerHandler> {
     acknowledges_writes: bool,
     /// The connection's memory use when it was last measured for `maxmemory-clients`.
     measured_bytes: usize,
+    /// This connection's part of [`Connections::deferred_input_bytes`].
+    ///
+    /// [`Connections::deferred_input_bytes`]: super::table::Connections::deferred_input_bytes
+    deferred_input_bytes: usize,
     commands: u64,
     input_bytes: u64,
 }
@@ -172,6 +176,7 @@ impl<R: PeerHandler> Connection<R> {
             has_written: false,
             acknowledges_writes: false,
             measured_bytes: 0,
+            deferred_input_bytes: 0,
             commands: 0,
             input_bytes: 0,
         }
@@ -759,5 +764,10 @@ impl<R: PeerHandler> Connection<R> {
 
     pub(crate) fn set_measured_bytes(&mut self, bytes: usize) {
         self.measured_bytes = bytes;
+    }
+
+    /// Returns the previous value.
+    pub(crate) fn replace_deferred_input_bytes(&mut self, bytes: usize) -> usize {
+        std::mem::replace(&mut self.deferred_input_bytes, bytes)
     }
 }

@@ -22,6 +22,7 @@ pub struct Connections<R: PeerHandler> {
     dirty: Vec<ConnectionId>,
     /// The connections whose wait has ended, and whose buffered commands are to run next.
     resumed: Vec<ConnectionId>,
+    deferred_input_bytes: usize,
 }
 
 struct Entry<R: PeerHandler> {
@@ -44,6 +45,7 @@ impl<R: PeerHandler> Default for Connections<R> {
             late: Vec::new(),
             dirty: Vec::new(),
             resumed: Vec::new(),
+            deferred_input_bytes: 0,
         }
     }
 }
@@ -67,6 +69,18 @@ impl<R: PeerHandler> Connections<R> {
     pub fn insert(&mut self, index: ConnectionId, connection: Box<Connection<R>>) {
         self.clients.insert(connection.id(), index);
         self.entries[index.0 as usize].connection = Some(connection);
+    }
+
+    /// Returns the memory of input that waits only for its connection's turn or for a lock. A
+    /// server that runs one command at a time would have left that input in the kernel.
+    pub fn deferred_input_bytes(&self) -> usize {
+        self.deferred_input_bytes
+    }
+
+    #[inline]
+    pub(crate) fn set_deferred_input(&mut self, connection: &mut Connection<R>, bytes: usize) {
+        self.deferred_input_bytes += bytes;
+        self.deferred_input_bytes -= connection.replace_deferred_input_bytes(bytes);
     }
 
     /// Returns the index of the connection that `token` identifies, unless it has been closed.

@@ -193,11 +193,14 @@ fn settle_client<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box
         return;
     }
     // A connection that is out of time already sends faster than the worker runs its commands. More
-    // input is better left in the kernel, where it does not count against `maxmemory`.
+    // input is better left in the kernel.
     let bytes_max = if connection.wait() == Wait::NextIteration { 0 } else { INPUT_PAUSE_BYTES };
     let pauses =
         !matches!(connection.wait(), Wait::None | Wait::Output) && waiting_bytes > bytes_max;
+    let is_deferred = matches!(connection.wait(), Wait::NextIteration | Wait::Stripes);
+    let deferred_bytes = if is_deferred { connection.input().capacity() } else { 0 };
     let server = role.server_mut();
+    server.connections_mut().set_deferred_input(&mut connection, deferred_bytes);
     settle_receiving(server, &mut connection, pauses);
     if !connection.output().is_empty() || connection.is_closing() {
         server.mark_dirty(index, &mut connection);
