@@ -97,7 +97,8 @@ fn a_transaction_that_fails_halfway_forces_a_full_sync() {
 fn propagation_error_behavior_governs_other_errors_of_a_primary() {
     for (behavior, read_only, exits) in [
         ("ignore", "yes", false),
-        ("panic", "no", true),
+        ("panic", "yes", true),
+        ("panic", "no", false),
         ("panic-on-replicas", "yes", true),
         ("panic-on-replicas", "no", false),
     ] {

@@ -5,7 +5,7 @@
 //! | a write with unknown syntax or payload | breaks the link | stops the load |
 //! | any other, on a replica that evicts | evicts the command's keys | evicts the command's keys |
 //! | any other, by default | is logged and skipped | is logged and skipped |
-//! | any other, with `propagation-error-behavior panic` | ends the process | stops the load |
+//! | any other, with `propagation-error-behavior panic` | ends a read-only replica | stops the load |
 //!
 //! The offset never includes a command that broke the link, so the write is never acknowledged.
 //! Commands of a transaction that have options are validated when they are queued. If a
@@ -131,7 +131,8 @@ fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupp
     let settings = &worker.node().config.replication;
     let is_fatal = match settings.propagation_error_behavior {
         PropagationError::Ignore => false,
-        PropagationError::Panic => true,
+        // A writable replica's own clients may have caused the error.
+        PropagationError::Panic => is_file || settings.replica_read_only,
         PropagationError::PanicOnReplicas => !is_file && settings.replica_read_only,
     };
     if is_file && is_fatal {
