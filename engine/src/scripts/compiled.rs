@@ -117,8 +117,8 @@ impl Scripts {
     ) -> Option<Interpreter> {
         self.machine();
         let machine = self.machine.as_mut().expect("created above");
-        self.libraries.update(machine, all.number, all, false);
-        machine.begin(&self.libraries.function(name)?.1, call);
+        let function = self.libraries.function(machine, all.number, all, name)?;
+        machine.begin(function, call);
         Some(self.take_machine())
     }
 }

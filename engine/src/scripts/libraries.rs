@@ -128,6 +128,11 @@ impl Functions {
         self.by_name.get(&key).map(|(library, index)| (&library.functions[*index], &**library))
     }
 
+    /// Returns the library of the function whose lowercase name is `key`.
+    pub fn library_with(&self, key: &str) -> Option<&Arc<Library>> {
+        self.by_name.get(key).map(|(library, _)| library)
+    }
+
     /// Fails if a library with this name exists and `policy` does not allow replacing it.
     pub fn check_name(&self, name: &str, policy: LibraryPolicy) -> Result<(), SourceError> {
         match policy == LibraryPolicy::Append && self.libraries.contains_key(name) {
@@ -141,7 +146,7 @@ impl Functions {
     }
 
     pub fn function_count(&self) -> usize {
-        self.libraries.values().map(|library| library.functions.len()).sum()
+        self.by_name.size()
     }
 }
 

@@ -5,7 +5,7 @@
 //! therefore loaded into one more interpreter ([`StatefulLibraries`]), which a worker borrows while
 //! it has locked all stripes.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use ringfort_core::resp::Protocol;
@@ -19,56 +19,81 @@ use ringfort_server::{REDIS_VERSION, lock};
 use super::error::SourceError;
 use super::libraries::{FunctionInfo, Functions, Library, library_of};
 
-/// The libraries in one interpreter.
+/// The libraries in one interpreter. Each is loaded when one of its functions is first called.
 #[derive(Default)]
 pub struct LoadedLibraries {
     /// Their functions, by lowercase name.
-    functions: HashMap<String, (FunctionInfo, Reference)>,
-    libraries: Vec<Arc<Library>>,
-    /// The version of the node's list of libraries that these match, if any.
-    version: Option<u64>,
+    functions: HashMap<String, LoadedFunction>,
+    /// The version of the node's libraries when deleted ones were last dropped from `functions`.
+    swept_version: u64,
+}
+
+struct LoadedFunction {
+    reference: Reference,
+    library: Arc<Library>,
+    /// The last version of the node's libraries that is known to contain `library`.
+    version: u64,
 }
 
 impl LoadedLibraries {
-    pub fn function(&self, name: &str) -> Option<&(FunctionInfo, Reference)> {
-        self.functions.get(&name.to_ascii_lowercase())
-    }
-
-    /// Makes `interpreter` hold those libraries of `all`, whose version is `version`, that are
-    /// stateful or stateless as `is_stateful` says. Unchanged libraries keep their state.
-    pub fn update(
+    /// Returns the function `name` of `all`, whose version is `version`, after loading its library
+    /// into `interpreter` if necessary. An unchanged library keeps its state.
+    pub fn function(
         &mut self,
         interpreter: &mut Interpreter,
         version: u64,
         all: &Functions,
-        is_stateful: bool,
+        name: &str,
+    ) -> Option<&Reference> {
+        self.drop_deleted_if_due(interpreter, version, all);
+        let key = name.to_ascii_lowercase();
+        match self.functions.get_mut(&key) {
+            Some(it) if it.version == version || all.contains(&it.library) => {
+                it.version = version;
+            }
+            _ => self.load_library(interpreter, all.library_with(&key)?, version)?,
+        }
+        self.functions.get(&key).map(|function| &function.reference)
+    }
+
+    fn load_library(
+        &mut self,
+        interpreter: &mut Interpreter,
+        library: &Arc<Library>,
+        version: u64,
+    ) -> Option<()> {
+        // A failure is unexpected, because the library has loaded successfully before.
+        let functions = load(interpreter, &library.source, LibraryLoadHost::again())
+            .inspect_err(|text| {
+                ringfort_server::warning!("Library {} cannot be loaded: {text}", library.name)
+            })
+            .ok()?;
+        for (info, reference) in functions {
+            let function = LoadedFunction { reference, library: Arc::clone(library), version };
+            if let Some(replaced) = self.functions.insert(info.key(), function) {
+                interpreter.forget(replaced.reference);
+            }
+        }
+        Some(())
+    }
+
+    /// Frees the functions of deleted and replaced libraries. That visits all functions, so with
+    /// many of them it waits for a proportional number of changes, or for most to be gone.
+    fn drop_deleted_if_due(
+        &mut self,
+        interpreter: &mut Interpreter,
+        version: u64,
+        all: &Functions,
     ) {
-        if self.version.replace(version) == Some(version) {
-            return;
-        }
-        let (kept, gone): (Vec<_>, Vec<_>) =
-            self.libraries.drain(..).partition(|it| all.contains(it));
-        for function in gone.iter().flat_map(|library| &library.functions) {
-            if let Some((_, function)) = self.functions.remove(&function.key()) {
-                interpreter.forget(function);
+        const FUNCTIONS_PER_CHANGE: usize = 64;
+        let (changes, loaded) = (version.abs_diff(self.swept_version), self.functions.len());
+        let is_due =
+            changes as usize * FUNCTIONS_PER_CHANGE >= loaded || 2 * all.function_count() < loaded;
+        if changes > 0 && is_due {
+            self.swept_version = version;
+            for (_, deleted) in self.functions.extract_if(|_, it| !all.contains(&it.library)) {
+                interpreter.forget(deleted.reference);
             }
-        }
-        let known: HashSet<_> = kept.iter().map(Arc::as_ptr).collect();
-        self.libraries = kept;
-        for library in all.libraries.values() {
-            if library.is_stateful != is_stateful || known.contains(&Arc::as_ptr(library)) {
-                continue;
-            }
-            match load(interpreter, &library.source, LibraryLoadHost::again()) {
-                Ok(functions) => {
-                    self.functions.extend(functions.into_iter().map(|it| (it.0.key(), it)));
-                }
-                // This is unexpected, because the library has loaded successfully before.
-                Err(text) => {
-                    ringfort_server::warning!("Library {} cannot be loaded: {text}", library.name)
-                }
-            }
-            self.libraries.push(Arc::clone(library));
         }
     }
 }
@@ -101,7 +126,7 @@ impl StatefulLibraries {
         let is_unused = |(_, loaded): &mut (IdleInterpreter, LoadedLibraries)| {
             // Read under the mutex, or a library that was loaded just now would seem deleted.
             let all = all.current();
-            !loaded.libraries.iter().any(|library| all.contains(library))
+            !loaded.functions.values().any(|function| all.contains(&function.library))
         };
         let unused = lock(&self.0).take_if(is_unused);
         unused.map_or(0, |(idle, _)| idle.used_bytes())
@@ -209,6 +234,34 @@ impl Host for LibraryLoadHost {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scripts::libraries::LibraryPolicy;
+
+    /// Regression: a call after FUNCTION LOAD must not take time for each of the other libraries.
+    #[test]
+    fn libraries_are_loaded_when_called_and_dropped_when_deleted() {
+        let (mut interpreter, mut loaded) =
+            (Interpreter::new(REDIS_VERSION), LoadedLibraries::default());
+        let with = |all: &Functions, library: &str, function: &str, policy| {
+            let source = format!(
+                "#!lua name={library}\nredis.register_function('{function}', function() end)"
+            );
+            all.with(vec![check_library(source.as_bytes(), false).unwrap()], policy).unwrap()
+        };
+        let mut call = |version, all: &Functions, name| {
+            let is_found = loaded.function(&mut interpreter, version, all, name).is_some();
+            let mut libraries: Vec<_> =
+                loaded.functions.values().map(|it| it.library.name.clone()).collect();
+            libraries.sort();
+            (is_found, libraries.join(" "))
+        };
+        let first = with(&Functions::default(), "a", "f", LibraryPolicy::Append);
+        let second = with(&first, "b", "g", LibraryPolicy::Append);
+        let third = with(&second, "c", "f", LibraryPolicy::Flush);
+        assert_eq!(call(2, &second, "F"), (true, "a".to_owned()));
+        assert_eq!(call(2, &second, "g"), (true, "a b".to_owned()));
+        assert_eq!(call(3, &third, "g"), (false, String::new()));
+        assert_eq!(call(3, &third, "f"), (true, "c".to_owned()));
+    }
 
     /// Regression: stored libraries must load without a timeout, so that a node on a busy machine
     /// can load its own files.

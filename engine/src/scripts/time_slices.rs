@@ -208,8 +208,8 @@ impl<N: Node> Worker<N> {
         call: ScriptInvocation,
     ) -> Result<(Interpreter, Option<Borrowed>), Error> {
         let (mut machine, mut libraries, counted_bytes) = self.shared().stateful_libraries.take();
-        libraries.update(&mut machine, all.number, all, true);
-        let begun = libraries.function(name).map(|(_, function)| machine.begin(function, call));
+        let function = libraries.function(&mut machine, all.number, all, name);
+        let begun = function.map(|function| machine.begin(function, call));
         let mut borrowed = Borrowed { libraries, counted_bytes };
         if begun.is_none() {
             self.count_interpreter(&machine, Some(&mut borrowed));

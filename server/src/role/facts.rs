@@ -75,8 +75,15 @@ impl<T: Send + Sync + 'static> Change<T> {
         value: T,
         put: impl Fn(&mut R, Arc<Version<T>>) + Send + Clone + 'static,
     ) {
+        let version = self.store(value);
+        on_all_workers(worker, move |role| put(role, Arc::clone(&version))).await;
+    }
+
+    /// Stores `value` as the new version without telling the workers, for a value that they do not
+    /// cache.
+    pub fn store(&self, value: T) -> Arc<Version<T>> {
         let version = Arc::new(Version { number: self.fact.current().number + 1, value });
         *lock(&self.fact.current) = Arc::clone(&version);
-        on_all_workers(worker, move |role| put(role, Arc::clone(&version))).await;
+        version
     }
 }

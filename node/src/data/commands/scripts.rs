@@ -17,7 +17,7 @@ use ringfort_server::{facts, lock};
 
 use crate::data::persistence::snapshot::rdb_version;
 use crate::data::replication::publish::replicate_keyless;
-use crate::data::worker::{Client, Worker};
+use crate::data::worker::Client;
 
 pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
@@ -182,7 +182,7 @@ async fn change(
     client.check_role(true)?;
     let changed = change(&change_of.current())?;
     // No notification is needed: each worker reads the current libraries when it runs a function.
-    change_of.put(&client.worker, changed, |_: &mut Worker, _| {}).await;
+    change_of.store(changed);
     client.worker.borrow_mut().keyspace_mut().stats.dirty += 1;
     if client.inside {
         client.add_propagated(&args.args());

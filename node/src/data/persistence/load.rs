@@ -554,7 +554,7 @@ pub(super) async fn commit_with(
         .with(libraries, LibraryPolicy::Flush)
         .map_err(PersistenceError::LibraryConflict)?;
     let change = facts::begin(&functions).await;
-    change.put(worker, loaded, |_: &mut Worker, _| {}).await;
+    change.store(loaded);
     inside(&mut worker.borrow_mut());
     Ok(())
 }

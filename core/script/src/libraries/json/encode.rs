@@ -12,7 +12,8 @@ pub fn encode(stack: &mut Stack) -> Results {
         return Err(refused(stack, 1, "expected 1 argument"));
     }
     let mut encoder = Encoder {
-        json: Vec::new(),
+        // Room for a typical document, which would otherwise be reallocated six times.
+        json: Vec::with_capacity(512),
         steps: 0,
         depth_max: Setting::EncodeDepthMax.get(stack) as usize,
         sparse_is_object: Setting::SparseIsObject.get(stack) != 0,
