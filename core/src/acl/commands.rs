@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use super::peer_names;
 use super::rule::{RuleErrorKind, is_one_word};
 use crate::command_table::rows::{self, ALL, COUNT};
 use crate::command_table::{Acl, Command, Flags, Spec};
@@ -37,17 +38,20 @@ impl Commands {
         }
     }
 
-    /// Applies a lower-case ACL command rule, which starts with `+` or `-`.
+    /// Applies a lower-case ACL command rule, which starts with `+` or `-`. A rule about a name
+    /// that only a peer has is recorded, and changes no permission.
     pub fn apply(&mut self, rule: &[u8]) -> Result<(), RuleErrorKind> {
         let (allows, name) = (rule[0] == b'+', &rule[1..]);
         if let Some(category) = name.strip_prefix(b"@") {
-            let category = Acl::named(category).ok_or(RuleErrorKind::UnknownName)?;
+            let category = Acl::named(category)
+                .or_else(|| peer_names::is_category(category).then(Acl::default))
+                .ok_or(RuleErrorKind::UnknownName)?;
             ALL.iter()
                 .filter(|spec| spec.acl.intersects(category))
                 .for_each(|spec| self.set(spec, allows));
         } else if let Some(spec) = rows::named(name) {
             self.set(spec, allows);
-        } else if !rows::is_missing(name) {
+        } else if !peer_names::is_command(name) {
             let bar =
                 memchr::memrchr(b'|', name).filter(|_| allows).ok_or(RuleErrorKind::UnknownName)?;
             self.allow_first_argument(&name[..bar], &name[bar + 1..])?;
@@ -104,16 +108,20 @@ impl Commands {
     }
 
     fn allow_first_argument(&mut self, name: &[u8], first: &[u8]) -> Result<(), RuleErrorKind> {
-        let spec = rows::named(name).ok_or(RuleErrorKind::UnknownName)?;
+        let spec = rows::named(name);
+        if spec.is_none() && !peer_names::is_command(name) {
+            return Err(RuleErrorKind::UnknownName);
+        }
         if name.contains(&b'|') {
             return Err(RuleErrorKind::ArgumentOfSubcommand);
         }
         if first.is_empty() || !is_one_word(first) {
             return Err(RuleErrorKind::Syntax);
         }
-        if spec.is_container() {
+        if spec.map_or_else(|| peer_names::is_container(name), Spec::is_container) {
             return Err(RuleErrorKind::UnknownName);
         }
+        let Some(spec) = spec else { return Ok(()) };
         let allowed = (spec.id(), first.to_vec());
         self.first_arguments.retain(|known| *known != allowed);
         self.first_arguments.push(allowed);

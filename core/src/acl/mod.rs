@@ -11,6 +11,7 @@ mod commands;
 mod denial;
 mod password;
 mod pattern;
+mod peer_names;
 mod rule;
 mod selector;
 #[cfg(test)]

@@ -6,7 +6,7 @@ mod keys_used;
 use proptest::prelude::*;
 
 use super::*;
-use crate::command_table::Command;
+use crate::command_table::{Command, rows};
 use crate::resp::args::OwnedArgs;
 
 const SCOPE: CheckContext = CheckContext { database: 0, databases: 4, checks_scripts: true };
@@ -98,6 +98,36 @@ fn unchecked_script_needs_full_permissions() {
 }
 
 #[test]
+fn rules_about_names_of_peers_are_kept_and_change_no_permission() {
+    let rules = "+get +@array -arset +vsim|key +json.get -@search +module|load +acl|setrole";
+    let line = String::from_utf8(user(&rules.to_uppercase()).line()).unwrap();
+    assert!(line.ends_with(&format!(" -@all {rules}")), "{line}");
+    check(&format!("~* {rules}"), SCOPE, &[("get a", ""), ("acl list", "Command acl|list")]);
+    assert!(!user("~* &* +@all -@array -vadd -json.set").is_restricted());
+    assert!(user("+arset +vsim|key -arset -vsim").line().ends_with(b" -@all -arset -vsim"));
+}
+
+#[test]
+fn misspelled_names_of_peers_are_rejected() {
+    for rule in "+arsett +@arrays +json.gte +json. -vsim|key +module|lod +backup|x +@ +".split(' ')
+    {
+        let error = user("").with([rule.as_bytes()], DefaultChannels::None).unwrap_err();
+        assert_eq!(error.fault, RuleErrorKind::UnknownName, "{rule}");
+    }
+}
+
+#[test]
+fn name_in_both_the_table_and_the_list_of_peers_is_an_ordinary_command() {
+    let shared = rows::ALL.iter().filter(|spec| peer_names::is_command(spec.name.as_bytes()));
+    let shared: Vec<_> = shared.collect();
+    assert!(!shared.is_empty());
+    for spec in shared {
+        assert!(user(&format!("+{}", spec.name)).may_run(spec), "{}", spec.name);
+        assert!(!user(&format!("+@all -{}", spec.name)).may_run(spec), "{}", spec.name);
+    }
+}
+
+#[test]
 fn acl_file_errors_omit_passwords() {
     let text = b"# Ours.\r\nuser ann on\r\nuser ann\nuser bob <secret\nuser eve +nosuch\n>secret\n";
     assert_eq!(
@@ -109,7 +139,7 @@ fn acl_file_errors_omit_passwords() {
 }
 
 fn rule() -> impl Strategy<Value = String> {
-    let of_selector = r#"(~|%R~|%W~|%RW~|&)[a*()"'\\ \n]{0,3}|[+-](get|select|select\|[01 )]|config|config\|get|module|@read|@slow|@admin|@all)|db=[0-3,]{1,3}|(all|reset)(keys|channels|dbs)"#;
+    let of_selector = r#"(~|%R~|%W~|%RW~|&)[a*()"'\\ \n]{0,3}|[+-](get|select|select\|[01 )]|config|config\|get|module|arset|arset\|a|@array|@read|@slow|@admin|@all)|db=[0-3,]{1,3}|(all|reset)(keys|channels|dbs)"#;
     prop_oneof![
         4 => of_selector,
         1 => prop::collection::vec(of_selector, 0..4).prop_map(|rules| format!("({})", rules.join(" "))),

@@ -136,3 +136,24 @@ fn renamed_commands_propagate_under_original_names_and_replicas_accept_both() {
     run_all(&mut redis.connect(), &["up b"]);
     assert_same_data(&[&redis, &node]);
 }
+
+#[test]
+fn rules_about_commands_of_peers_survive_saving_and_loading() {
+    const RULES: &str = "-@all +get +@array -arset +vsim +json.get";
+    let line = format!("user ann on >secret ~* {RULES}\n");
+    let in_acl_file =
+        Start::ringfort(2).with_file("users.acl", line.as_bytes()).option("--aclfile", "users.acl");
+    for (mut node, save) in [
+        (in_acl_file.node(), "ACL SAVE"),
+        (with_lines(Start::ringfort(2), &line), "CONFIG REWRITE"),
+    ] {
+        run_all(&mut node.connect(), &["ACL SETUSER ann -@search", save]);
+        kill(&mut node);
+        node.start_again();
+        let (mut admin, expected) = (node.connect(), format!("{RULES} -@search"));
+        assert_eq!(admin.run("ACL GETUSER ann").field("commands").text(), expected);
+        assert!(admin.run("ACL LIST").texts()[0].ends_with(&expected));
+        assert!(admin.run("ACL SETUSER ann +arsett").error().contains("Unknown command"));
+        assert_forbidden(logged_in(&node, "ann").run("SET key value"));
+    }
+}
