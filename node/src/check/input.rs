@@ -1,7 +1,7 @@
 //! Reads the file under check in chunks.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, BufReader, Read, Seek};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -34,6 +34,13 @@ impl CheckedFile {
     pub fn piece(&self, offset: u64) -> io::Result<Vec<u8>> {
         let mut piece = vec![0; self.bytes.saturating_sub(offset).min(PIECE_BYTES) as usize];
         self.file.read_exact_at(&mut piece, offset).map(|()| piece)
+    }
+
+    /// Returns a buffered reader of the file from its start.
+    pub fn reader(&self) -> io::Result<impl Read + '_> {
+        let mut file = &self.file;
+        file.rewind()?;
+        Ok(BufReader::with_capacity(PIECE_BYTES as usize, file.take(self.bytes)))
     }
 
     /// Diagnoses an AOF whose first incomplete or invalid command is at `offset`.

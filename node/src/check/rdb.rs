@@ -9,6 +9,7 @@ use ringfort_core::rdb::{DecodeContext, DecodeError, RdbFlavor};
 use ringfort_core::store::Hasher;
 use ringfort_core::text::number::parse_integer;
 use ringfort_net::clock;
+use ringfort_replication::rdb::envelope::{self, Codec, Decompressor, EnvelopeError};
 use ringfort_replication::rdb::error::RdbErrorKind;
 use ringfort_replication::rdb::{Entry, RdbError, RdbItem, Reader};
 
@@ -28,10 +29,13 @@ const REPLACE: &str = "A node does not start with this file, and an RDB cannot b
 const CONVERT: &str = "If another server wrote this file, it may be intact, but Ringfort cannot \
                        load it. Load it on that server, remove the unsupported data and save \
                        again, or copy the keys with a client. Otherwise restore a backup.";
+const RECOMPRESS: &str = "If a newer Valkey wrote this file, save it there with 'rdbcompression \
+                          yes'. Otherwise restore a backup.";
 
 #[derive(Default)]
 pub struct Rdb {
-    /// The offset up to which the RDB was read successfully.
+    /// The offset up to which the RDB was read successfully. In a compressed file that is damaged,
+    /// it counts decompressed bytes.
     pub end: u64,
     pub damage: Option<Damage>,
     /// Whether the RDB ends with a valid checksum.
@@ -40,6 +44,7 @@ pub struct Rdb {
     pub keys: u64,
     pub expiring: u64,
     pub expired: u64,
+    codec: Option<Codec>,
     version: Option<(RdbFlavor, u16)>,
     writer: Option<String>,
     /// The RDB's key counts by database number and type name, for as many databases as the report
@@ -79,9 +84,31 @@ impl Rdb {
             Reader::new(DecodeContext { hasher: hasher.clone(), limits: Limits::default() });
         let now_ms = clock::wall_clock_ms();
         let mut reading = Reading { hasher, seen: HashSet::new(), database: 0, now_ms };
-        let (mut rdb, mut pushed) = (Rdb::default(), 0);
+        let mut rdb = Rdb::default();
+        if !envelope::is_compressed(&input.piece(0)?) {
+            rdb.read_plain(input, &mut reader, &mut reading)?;
+            return Ok(rdb);
+        }
+        rdb.damage = match rdb.read_compressed(input.reader()?, &mut reader, &mut reading) {
+            Ok(damage) => damage,
+            Err(EnvelopeError::Io(error)) => return Err(error),
+            Err(error @ EnvelopeError::Unsupported { .. }) => {
+                Some(Damage::new(error.to_string(), RECOMPRESS))
+            }
+            Err(error) => Some(Damage::new(error.to_string(), REPLACE)),
+        };
+        Ok(rdb)
+    }
+
+    fn read_plain(
+        &mut self,
+        input: &CheckedFile,
+        reader: &mut Reader,
+        reading: &mut Reading,
+    ) -> io::Result<()> {
+        let mut pushed = 0;
         let outcome = loop {
-            match rdb.take_items(&mut reader, &mut reading) {
+            match self.take_items(reader, reading) {
                 Ok(false) => {}
                 ended => break ended.map(drop),
             }
@@ -89,7 +116,7 @@ impl Rdb {
             if pushed == input.bytes || reader.claimed_bytes() > input.bytes {
                 let what = format!(
                     "RDB truncated at offset {}: the entry at offset {} extends past the end of the file",
-                    input.bytes, rdb.end
+                    input.bytes, self.end
                 );
                 break Err(Damage::new(what, REPLACE));
             }
@@ -97,11 +124,37 @@ impl Rdb {
             pushed += piece.len() as u64;
             reader.push(&piece);
         };
-        rdb.damage = outcome.err();
-        if rdb.damage.is_none() && rdb.version.is_some_and(|(_, version)| version >= 5) {
-            rdb.has_checksum = !input.piece(rdb.end - 8)?.starts_with(&[0; 8]);
+        self.damage = outcome.err();
+        if self.damage.is_none() && self.version.is_some_and(|(_, version)| version >= 5) {
+            self.has_checksum = !input.piece(self.end - 8)?.starts_with(&[0; 8]);
         }
-        Ok(rdb)
+        Ok(())
+    }
+
+    /// Reads an RDB in Valkey's envelope. Returns the damage of the RDB itself, if any.
+    fn read_compressed(
+        &mut self,
+        file: impl io::Read,
+        reader: &mut Reader,
+        reading: &mut Reading,
+    ) -> Result<Option<Damage>, EnvelopeError> {
+        let mut decompressor = Decompressor::new(file)?;
+        self.codec = Some(decompressor.codec());
+        loop {
+            match self.take_items(reader, reading) {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(damage) => return Ok(Some(damage)),
+            }
+            let piece = decompressor.next_piece()?;
+            if piece.is_empty() {
+                return Ok(reader.finish().err().map(damage_of));
+            }
+            reader.push(&piece);
+        }
+        let end = decompressor.finish(self.end)?;
+        (self.end, self.has_checksum) = (end.offset, end.has_frame_checksum);
+        Ok(None)
     }
 
     /// Validates all items that the RDB reader has buffered, and adds them to the file's
@@ -207,6 +260,7 @@ impl Rdb {
 
     pub fn describe(&self, report: &mut Report) {
         report.damage = self.damage.clone();
+        report.add_all("compression", self.codec.map(|codec| codec.to_string()));
         let Some((family, version)) = self.version else { return };
         report.add("version", format!("RDB {version} ({family:?} numbering)"));
         report.add_all("written by", self.writer.clone());

@@ -1,5 +1,6 @@
 //! RDB files and DUMP payloads.
 
+mod compressed_files;
 mod disk_geometry;
 mod dump_restore;
 mod dump_restore_sorted_sets;

@@ -66,6 +66,7 @@ pub fn begins_with_rdb(head: &[u8]) -> bool {
     let behind_magic = head.get(9..).unwrap_or_default();
     head.starts_with(b"REDIS0")
         || head.starts_with(b"VALKEY")
+        || crate::rdb::envelope::is_compressed(head)
         || behind_magic.starts_with(b"\xfa\x09redis-ver")
         || behind_magic.starts_with(b"\xfa\x0avalkey-ver")
 }

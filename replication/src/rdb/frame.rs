@@ -203,7 +203,7 @@ impl RdbParser {
             }
             [b'V', b'C', b'S', ..] => {
                 let reason = RdbErrorKind::Unsupported(
-                    "whole-file compression (rdbcompression in Valkey 9.2 and later) is not supported",
+                    "whole-file compression (rdbcompression in Valkey 9.2 and later) is supported only in files",
                 );
                 return Err(ParseStop::Wrong { at: 0, reason });
             }

@@ -6,6 +6,7 @@
 //!
 //! Source: files that redis-server 7.0 and Valkey 9.1 write, and their `src/rdb.c`.
 
+pub mod envelope;
 pub mod error;
 mod frame;
 pub mod item;

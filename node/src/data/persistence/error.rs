@@ -7,6 +7,7 @@ use ringfort_engine::scripts::SourceError;
 use ringfort_replication::append_only::ManifestError;
 use ringfort_replication::bulk::BulkError;
 use ringfort_replication::rdb::RdbError;
+use ringfort_replication::rdb::envelope::EnvelopeError;
 use ringfort_server::OsError;
 
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +33,8 @@ pub enum PersistenceError {
 
     #[error(transparent)]
     Rdb(#[from] RdbError),
+    #[error(transparent)]
+    Envelope(#[from] EnvelopeError),
     /// The framing of a full sync's RDB is invalid.
     #[error(transparent)]
     Payload(#[from] BulkError),

@@ -27,13 +27,14 @@ use ringfort_engine::scripts::{Functions, LibraryPolicy, check_library};
 use ringfort_heap::Scope;
 use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
+use ringfort_replication::rdb::envelope::RdbEnd;
 use ringfort_replication::rdb::{Entry, RdbItem, Reader};
 use ringfort_server::calls::Answer;
 use ringfort_server::tasks::{blocking, next_iteration, on_all_workers};
 use ringfort_server::{Role, facts, lock};
 
-use crate::data::persistence::file_source::FileSource;
 use crate::data::persistence::pace::Pace;
+use crate::data::persistence::rdb_source::RdbSource;
 use crate::data::persistence::{Dependents, Loading, PersistenceError};
 use crate::data::shared::Shared;
 use crate::data::worker::{DataNode, Worker, WorkerHandle};
@@ -224,15 +225,19 @@ impl Loader {
     /// Parses the next bytes of the RDB and passes its keys to the workers that own them. The error
     /// says what is invalid and where.
     pub fn feed(&mut self, worker: &mut Worker, bytes: &[u8]) -> Result<(), PersistenceError> {
+        self.feed_counted(worker, bytes, bytes.len() as u64)
+    }
+
+    /// Like [`Loader::feed`], but advances the reported progress by `progress_bytes`.
+    fn feed_counted(
+        &mut self,
+        worker: &mut Worker,
+        bytes: &[u8],
+        progress_bytes: u64,
+    ) -> Result<(), PersistenceError> {
         let mut reader = self.reader.take().expect("the reader is put back after each feed");
         reader.push(bytes);
-        worker
-            .node()
-            .shared
-            .persistence
-            .loading
-            .loaded_bytes
-            .fetch_add(bytes.len() as u64, Relaxed);
+        worker.node().shared.persistence.loading.loaded_bytes.fetch_add(progress_bytes, Relaxed);
         let scope = Scope::data();
         let result = self.take_items(worker, &mut reader);
         drop(scope);
@@ -618,33 +623,12 @@ pub async fn read_file(
     load_guard: &LoadGuard,
     drops_expired: bool,
     verifies_only: bool,
-) -> Result<(StreamPosition, u64), PersistenceError> {
-    /// The number of bytes of an RDB file parsed per event loop iteration.
-    const FED_BYTES: usize = 256 << 10;
-    let mut source =
-        FileSource::new(Arc::clone(file), 0, worker.borrow().server().mailbox().waker().clone());
+) -> Result<(StreamPosition, RdbEnd), PersistenceError> {
+    let waker = worker.borrow().server().mailbox().waker().clone();
+    let source = RdbSource::new(Arc::clone(file), waker);
     let loader = Loader::new(&mut worker.borrow_mut(), load_guard, drops_expired, verifies_only);
     worker.borrow_mut().node_mut().persistence.file_loader = Some(loader);
-    let mut end = None;
-    let result = 'read: loop {
-        let read = match source.next().await {
-            Ok(read) => read,
-            Err(error) => break Err(error.into()),
-        };
-        if read.is_empty() || end.is_some() {
-            break with_loader(worker, |loader, worker| loader.finish(worker));
-        }
-        for bytes in read.chunks(FED_BYTES) {
-            if let Err(error) = with_loader(worker, |loader, worker| loader.feed(worker, bytes)) {
-                break 'read Err(error);
-            }
-            end = end.or(with_loader(worker, |loader, _| loader.take_end()));
-            next_iteration().await;
-            while let Some(settled) = wait_if_ahead(worker) {
-                settled.await;
-            }
-        }
-    };
+    let result = feed_file(worker, source).await;
     let loader = worker
         .borrow_mut()
         .node_mut()
@@ -652,7 +636,37 @@ pub async fn read_file(
         .file_loader
         .take()
         .expect("the loader was stored above");
-    result.map(|()| (loader.position, end.unwrap_or(0)))
+    result.map(|end| (loader.position, end))
+}
+
+/// Feeds the worker's file loader from `source` until the RDB ends.
+async fn feed_file(
+    worker: &WorkerHandle,
+    mut source: RdbSource,
+) -> Result<RdbEnd, PersistenceError> {
+    /// The number of bytes of an RDB file parsed per event loop iteration.
+    const FED_BYTES: usize = 256 << 10;
+    let mut rdb_bytes = None;
+    while rdb_bytes.is_none() {
+        let piece = source.next().await?;
+        if piece.bytes.is_empty() {
+            break;
+        }
+        for bytes in piece.bytes.chunks(FED_BYTES) {
+            // Progress is compared with the file's size, so it counts compressed bytes.
+            let progress_bytes = piece.file_bytes * bytes.len() as u64 / piece.bytes.len() as u64;
+            with_loader(worker, |loader, worker| {
+                loader.feed_counted(worker, bytes, progress_bytes)
+            })?;
+            rdb_bytes = rdb_bytes.or(with_loader(worker, |loader, _| loader.take_end()));
+            next_iteration().await;
+            while let Some(settled) = wait_if_ahead(worker) {
+                settled.await;
+            }
+        }
+    }
+    with_loader(worker, |loader, worker| loader.finish(worker))?;
+    source.finish(rdb_bytes.expect("a complete RDB has reported its end")).await
 }
 
 /// Runs `work` with the worker and its loader of the RDB file being read. Panics if there is none.

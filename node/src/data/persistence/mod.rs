@@ -7,7 +7,7 @@
 //! | `schedule` | who gets the next snapshot |
 //! | `load`, `loading` | loads an RDB into the databases, and reports the progress |
 //! | `stored` | selects the files to load at startup |
-//! | `file_sink`, `file_source` | file I/O that does not block a worker |
+//! | `file_sink`, `file_source`, `rdb_source` | file I/O that does not block a worker |
 //! | `pace` | artificial delays |
 //!
 //! Replication and slot migration are built on this. The few calls in the other direction are in
@@ -21,6 +21,7 @@ pub mod file_source;
 pub mod load;
 mod loading;
 pub mod pace;
+mod rdb_source;
 mod schedule;
 pub mod snapshot;
 pub mod stored;

@@ -136,8 +136,9 @@ pub async fn load_snapshot(
     let (position, end) =
         read_file(worker, &file, load_guard, !follows, false).await.map_err(at_fault)?;
     let stored =
-        blocking_io(worker, move || append_only::checksum::stored_in_rdb(&file, end)).await;
-    let has_checksum = stored.map_err(|error| at_fault(error.into()))?.is_some();
+        blocking_io(worker, move || append_only::checksum::stored_in_rdb(&file, end.offset)).await;
+    let has_checksum =
+        stored.map_err(|error| at_fault(error.into()))?.is_some() || end.has_frame_checksum;
     // No snapshot can be running, because none starts during a blocking load.
     commit(worker, load_guard, Duplicates::Refuse, |worker| {
         let (Some(replid), Some(offset)) = (position.replid, position.offset) else { return };

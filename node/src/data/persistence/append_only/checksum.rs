@@ -13,10 +13,16 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use ringfort_core::rdb::crc64;
+use ringfort_replication::rdb::envelope;
 
 /// Reads the checksum stored in the RDB that ends at offset `end`. Returns `None` if it was saved
-/// with `rdbchecksum no`.
+/// with `rdbchecksum no`, or is compressed.
 pub fn stored_in_rdb(file: &File, end: u64) -> io::Result<Option<u64>> {
+    let mut head = [0; 8];
+    file.read_exact_at(&mut head, 0)?;
+    if envelope::is_compressed(&head) {
+        return Ok(None);
+    }
     let mut stored = [0; 8];
     file.read_exact_at(&mut stored, end.saturating_sub(8))?;
     Ok(Some(u64::from_le_bytes(stored)).filter(|stored| *stored != 0))

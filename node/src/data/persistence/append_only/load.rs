@@ -171,8 +171,8 @@ async fn load_one(
     let mut from = 0;
     if scan::begins_with_rdb(&head) {
         crate::notice!("Reading RDB base file on AOF loading...");
-        let read = load::read_file(worker, &file, load_guard, false, false).await;
-        (_, from) = read?;
+        let (_, end) = load::read_file(worker, &file, load_guard, false, false).await?;
+        from = end.offset;
         load::commit(worker, load_guard, Duplicates::Refuse, |_| ()).await?;
     }
     let run = run_commands(worker, &file, from).await?;
