@@ -5,6 +5,8 @@ mod general_name;
 mod key;
 mod name;
 
+use std::net::IpAddr;
+
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
 
 pub(crate) use self::extensions::{Extensions, NameConstraints, key_usage, netscape_type};
@@ -127,6 +129,22 @@ impl Certificate {
             _ => None,
         });
         uris.collect()
+    }
+
+    /// Whether an alternative name matches `host`, a DNS name or an IP address. A wildcard stands
+    /// for the whole first label (RFC 9525 section 6.3).
+    pub fn is_for_host(&self, host: &str) -> bool {
+        let address = host.parse::<IpAddr>().ok();
+        let parent = host.split_once('.').map(|(_, parent)| parent.as_bytes());
+        self.extensions.alternative_names.iter().any(|name| match (name, address) {
+            (GeneralName::Ip(ip), Some(IpAddr::V4(address))) => *ip == address.octets(),
+            (GeneralName::Ip(ip), Some(IpAddr::V6(address))) => *ip == address.octets(),
+            (GeneralName::Dns(name), None) => match name.strip_prefix(b"*.") {
+                Some(domain) => parent.is_some_and(|parent| parent.eq_ignore_ascii_case(domain)),
+                None => name.eq_ignore_ascii_case(host.as_bytes()),
+            },
+            _ => false,
+        })
     }
 
     pub(crate) fn expiry(&self) -> Expiry {

@@ -140,7 +140,7 @@ impl Context {
         Ok(Context {
             for_clients: Arc::new(for_clients),
             for_nodes: Arc::new(common.server(&identity, ClientAuth::Required)),
-            outgoing: Arc::new(common.client(client_identity.unwrap_or(identity))),
+            outgoing: Arc::new(common.client(Some(client_identity.unwrap_or(identity)))),
             expiries: Expiries { server: Some(server), client, authority },
             lacks_anchor,
             stamps,
@@ -160,11 +160,37 @@ impl Context {
     /// Starts the client side of a handshake with `host`. A DNS name is sent as SNI, which load
     /// balancers need.
     pub fn connect(&self, host: &str) -> Result<Handshake, TlsError> {
-        let nameless = ServerName::from(std::net::Ipv4Addr::UNSPECIFIED);
-        let name = ServerName::try_from(host.to_owned()).unwrap_or(nameless);
-        let side = UnbufferedClientConnection::new(Arc::clone(&self.outgoing), name)?;
-        Ok(Handshake::new(Side::Client(side)))
+        connect(&self.outgoing, host)
     }
+}
+
+/// A context for a program that only connects, and so may have no certificate of its own.
+pub struct ClientContext(Arc<ClientConfig>);
+
+impl ClientContext {
+    /// Reads the trusted CA certificates, and the client certificate if there is one.
+    pub fn load(
+        authorities_file: PathBuf,
+        identity: Option<&Identity>,
+    ) -> Result<ClientContext, LoadError> {
+        let options = TlsOptions { authorities_file: Some(authorities_file), ..Default::default() };
+        let store = Store::new(options.authorities()?);
+        let identity = identity.map(|it| it.load(&store)).transpose()?.map(|(key, _)| key);
+        let common = CommonConfig::new(&options, store).map_err(LoadError)?;
+        Ok(ClientContext(Arc::new(common.client(identity))))
+    }
+
+    /// Starts a handshake with `host`, like [`Context::connect`].
+    pub fn connect(&self, host: &str) -> Result<Handshake, TlsError> {
+        connect(&self.0, host)
+    }
+}
+
+fn connect(config: &Arc<ClientConfig>, host: &str) -> Result<Handshake, TlsError> {
+    let nameless = ServerName::from(std::net::Ipv4Addr::UNSPECIFIED);
+    let name = ServerName::try_from(host.to_owned()).unwrap_or(nameless);
+    let side = UnbufferedClientConnection::new(Arc::clone(config), name)?;
+    Ok(Handshake::new(Side::Client(side)))
 }
 
 impl Identity {
@@ -247,13 +273,16 @@ impl CommonConfig {
         config
     }
 
-    fn client(&self, identity: Arc<SingleCertAndKey>) -> ClientConfig {
+    fn client(&self, identity: Option<Arc<SingleCertAndKey>>) -> ClientConfig {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider));
         let builder = builder
             .with_protocol_versions(&self.versions)
             .expect("every version has a cipher suite");
         let builder = builder.dangerous().with_custom_certificate_verifier(self.trust.clone());
-        let mut config = builder.with_client_cert_resolver(identity);
+        let mut config = match identity {
+            Some(identity) => builder.with_client_cert_resolver(identity),
+            None => builder.with_no_client_auth(),
+        };
         config.resumption = Resumption::disabled();
         config.enable_secret_extraction = true;
         config

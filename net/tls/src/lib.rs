@@ -27,7 +27,7 @@ mod trust;
 
 pub use certificate::{Certificate, Expiry};
 pub use cipher::{Cipher, Decrypted, InputEnd};
-pub use context::{ClientAuth, Context, Expiries, Identity, PeerKind, TlsOptions};
+pub use context::{ClientAuth, ClientContext, Context, Expiries, Identity, PeerKind, TlsOptions};
 pub use error::TlsError;
 pub use files::{FileStamps, LoadError};
 pub use handshake::{Established, Handshake, HandshakeProgress};
