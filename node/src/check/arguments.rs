@@ -4,11 +4,15 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use super::live::{self, Target};
+
 pub const HELP: &str = "\
 Reports the contents of a file, any damage, and how to fix it. Uses the same parsers as server
-startup, but starts no server and modifies the file only if an option asks for it.
+startup, but starts no server and modifies the file only if an option asks for it. Given a
+URL, reports what would not migrate from that Redis or Valkey server, with read-only commands.
 
 Usage: ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE
+       ringfort check [SERVER OPTIONS] redis[s]://[[USER]:PASSWORD@]HOST[:PORT]
 
 The type of FILE is detected automatically:
   RDB snapshot
@@ -22,11 +26,20 @@ Repair options (AOF only; stop the node first):
   --truncate-to-timestamp SECONDS   remove writes after this Unix time, without confirmation; the
                                     file must have been written with aof-timestamp-enabled yes
 
+Server options (rediss:// uses TLS; REDISCLI_AUTH may hold the password):
+  --user NAME                       the ACL user, if the URL has none
+  --cacert FILE                     trust this CA, whatever host its certificate names; by default,
+                                    the system's CAs are trusted and the host name must match
+  --cert FILE --key FILE            present a client certificate
+  --sample KEYS                     the number of keys to inspect per database, or 'all'
+                                    (default: 10000)
+
 Other options:
   -h, --help                        print this help
   -v, --version                     print the version
 
 Exit status: 0 if the file is valid or was repaired, 1 if it is damaged or cannot be read.
+For a server: 0 without blockers, 1 with a blocker, 2 if it could not be checked completely.
 
 When invoked as redis-check-rdb or redis-check-aof (or with the prefix valkey- or ringfort-), the
 program accepts the arguments of those tools and prints their result lines.
@@ -35,6 +48,7 @@ Examples:
   ringfort check /var/lib/redis/dump.rdb
   ringfort check --fix /var/lib/redis/appendonlydir
   ringfort check /etc/redis/redis.conf
+  ringfort check redis://10.0.0.5:6379
 ";
 
 /// The tool that the program acts as: `ringfort check`, `redis-check-rdb` or `redis-check-aof`.
@@ -49,6 +63,7 @@ pub enum CheckRequest {
     Help,
     Version,
     Check(PathBuf, CheckAction),
+    Server(Box<Target>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,7 +78,7 @@ impl CheckTool {
     pub fn usage(self) -> &'static str {
         match self {
             CheckTool::Own => {
-                "Usage: ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE (see --help)"
+                "Usage: ringfort check [OPTIONS] FILE | redis://HOST:PORT (see --help)"
             }
             CheckTool::Rdb => "Usage: redis-check-rdb <rdb-file-name>",
             CheckTool::Aof => {
@@ -95,7 +110,15 @@ pub fn read(
         () if args.next()? == "check" => CheckTool::Own,
         () => return None,
     };
-    let request = parse(tool, args);
+    let args: Vec<OsString> = args.collect();
+    let asks_for_help = args.iter().any(|arg| arg == "-h" || arg == "--help");
+    let request =
+        if tool == CheckTool::Own && !asks_for_help && args.iter().any(|it| live::is_url(it)) {
+            let target = Target::parse(&args, std::env::var_os("REDISCLI_AUTH"));
+            target.map(|target| CheckRequest::Server(Box::new(target)))
+        } else {
+            parse(tool, args.into_iter())
+        };
     // A configuration file may be named `check`. A command line that starts a node with that file
     // is never a valid check command line.
     let is_configuration = || Path::new("check").metadata().is_ok_and(|file| !file.is_dir());

@@ -1,5 +1,6 @@
 //! `ringfort check`: reports the contents of a file, any damage, and how to fix it. It also runs
-//! under the names of Redis's check tools ([`redis_tools`]).
+//! under the names of Redis's check tools ([`redis_tools`]). Given a URL, it reports what would
+//! not migrate from a running server ([`live`]).
 //!
 //! Every result comes from the parsers that a node uses at startup; this module implements no file
 //! format itself. It uses no workers, io_uring or clients, and only [`repair`] modifies files.
@@ -10,6 +11,7 @@ mod commands;
 mod configuration;
 mod input;
 mod kind;
+mod live;
 mod manifest;
 mod nodes_conf;
 mod rdb;
@@ -51,6 +53,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
             print(&crate::startup::version_line());
             true
         }
+        (_, Ok(CheckRequest::Server(target))) => return Some(live::run(&target)),
         (CheckTool::Own, Ok(CheckRequest::Check(path, action))) => check(&path, action)
             .unwrap_or_else(|error| {
                 complain(format!("ringfort check: {}", input::failure(&path, &error)));

@@ -2,5 +2,6 @@
 
 mod append_only;
 mod command_line;
+mod servers;
 mod snapshots;
 mod text_files;
