@@ -1,12 +1,12 @@
-//! Reads one LZ4 frame, a block at a time. `lz4_flex` decodes the blocks.
+//! Reads one LZ4 frame, a block at a time. `lz4_flex` decodes the blocks. Its own frame decoder
+//! does not say whether a frame has checksums, without which a replication offset is not trusted.
 //!
 //! Source: "LZ4 Frame Format Description", version 1.6.
 
 use std::io::{self, Read};
 
 use lz4_flex::block::decompress_into_with_dict;
-
-use super::xxh32::Xxh32;
+use xxhash_rust::xxh32::{Xxh32, xxh32};
 
 const MAGIC: u32 = 0x184d_2204;
 
@@ -62,7 +62,7 @@ impl Lz4Frame {
             declared_bytes = Some(u64::from_le_bytes(size));
         }
         let [stored] = read_array(input)?;
-        if stored != (Xxh32::of(&descriptor) >> 8) as u8 {
+        if stored != (xxh32(&descriptor, 0) >> 8) as u8 {
             return Err(invalid("header checksum mismatch"));
         }
         Ok(Lz4Frame {
@@ -70,7 +70,7 @@ impl Lz4Frame {
             block_bytes_max,
             declared_bytes,
             content_bytes: 0,
-            content_hash: Xxh32::new(),
+            content_hash: Xxh32::new(0),
             window: Vec::new(),
             block: Vec::new(),
         })
@@ -88,7 +88,7 @@ impl Lz4Frame {
         }
         self.block.resize(block_bytes, 0);
         input.read_exact(&mut self.block)?;
-        if self.flags & BLOCK_CHECKSUMS != 0 && read_u32(input)? != Xxh32::of(&self.block) {
+        if self.flags & BLOCK_CHECKSUMS != 0 && read_u32(input)? != xxh32(&self.block, 0) {
             return Err(invalid("block checksum mismatch"));
         }
         let start = out.len();

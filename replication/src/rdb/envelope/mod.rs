@@ -15,7 +15,6 @@ mod error;
 mod lz4;
 #[cfg(test)]
 mod tests;
-mod xxh32;
 mod zstd;
 
 use std::fmt;
