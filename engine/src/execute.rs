@@ -121,6 +121,7 @@ impl<N: Node> Worker<N> {
         if may_omit {
             omission::begin_write(keyspace, context.database, command, context.caller);
         }
+        let reply_start = out.len();
         let keys = context.keys(keyspace, *first);
         let mut cx = Cx::new(keys, Reply::new(out, context.protocol));
         let scope = Scope::data_if(writes);
@@ -160,7 +161,10 @@ impl<N: Node> Worker<N> {
         }
         match effects {
             Some(effects) => effects.ran(self, command, failed),
-            None => self.count_command(command, context.client, failed),
+            None => {
+                let reply_bytes = out.len() - reply_start + self.keyspace().insertions.bytes();
+                self.count_answered(command, context.client, failed, reply_bytes);
+            }
         }
         if !self.keyspace().events.list.is_empty() {
             self.publish_key_events();

@@ -378,12 +378,40 @@ impl<N: Node> Worker<N> {
     }
 
     /// Unblocks this worker's blocked clients with an UNBLOCKED error, after which their
-    /// connections close, as Redis does when it becomes a replica.
+    /// connections close, as Redis does when it becomes a replica. Clients that follow redirections
+    /// stay connected.
     pub fn unblock_key_waits(&mut self) {
+        let kept = self.redirect_waiters_to_primary();
         let connections = self.server_mut().connections_mut().iter_mut();
+        let connections = connections.filter(|it| !kept.contains(&it.id()));
         let ended: Vec<_> = connections.filter_map(|it| it.unblock(Unblock::RoleChanged)).collect();
         for call in ended {
             self.server_mut().calls_mut().finish(call, ());
         }
+    }
+
+    /// Ends the waits of this worker's clients that follow redirections, if their commands need the
+    /// primary. Returns the IDs of all blocked clients that follow redirections.
+    fn redirect_waiters_to_primary(&mut self) -> HashSet<u64> {
+        let mut clients = HashSet::new();
+        if !self.redirects() {
+            return clients;
+        }
+        for blocked in self.shared().key_waits.all() {
+            let Context { client, caller, protocol, .. } = blocked.context;
+            let connection = self.server_mut().connections_mut().client(client);
+            if !connection.is_some_and(|it| it.session().follows_redirects) {
+                continue;
+            }
+            clients.insert(client);
+            // The client leaves the queues now, so that it cannot pop what the new primary pushes.
+            if self.needs_primary(&blocked.command.get(), caller)
+                && let Some(reply_to) = blocked.claim()
+            {
+                self.remove_waiter(&blocked);
+                self.redirect_later(reply_to, protocol);
+            }
+        }
+        clients
     }
 }

@@ -95,6 +95,9 @@ pub trait ReplicationHooks<N: Node> {
     /// Fails if a task that `writes` has locked its stripes only after the node became read-only.
     fn check_role(worker: &Worker<N>, caller: Caller, writes: bool) -> Result<(), Error>;
 
+    /// Returns the host and port of this node's primary, or `None` if it has none.
+    fn primary_address(worker: &Worker<N>) -> Option<(String, u16)>;
+
     /// Returns whether a load has filled only a part of the databases so far.
     fn is_data_partial(worker: &Worker<N>) -> bool;
 

@@ -51,6 +51,6 @@ pub async fn run<N: Node>(client: Client<N>, which: NodeCommand, command: OwnedC
     };
     let mut worker = worker.borrow_mut();
     worker.server_mut().clock_mut().time_since(started);
-    worker.count_command(&command.get(), id, failed);
+    worker.count_answered(&command.get(), id, failed, reply.len());
     reply
 }

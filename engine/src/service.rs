@@ -54,12 +54,13 @@ impl<N: Node> Service for Worker<N> {
     }
 
     #[inline]
-    fn may_refuse(&self, spec: &'static Spec) -> bool {
-        self.shared().restrictions.may_refuse(spec)
+    fn may_refuse(&self, spec: &'static Spec, session: &Session) -> bool {
+        self.shared().restrictions.may_refuse(spec, session)
     }
 
     fn refuse(&mut self, connection: &mut Connection<N>, command: &Command) -> Option<Flow> {
-        self.refuse_restricted(connection, command)
+        self.redirect_to_primary(connection, command)
+            .or_else(|| self.refuse_restricted(connection, command))
     }
 
     fn may_write(&self, command: &Command) -> bool {
@@ -99,7 +100,9 @@ impl<N: Node> Service for Worker<N> {
                 }
             }
             ServiceEvent::SessionEnded(connection) => self.forget_session(connection),
-            ServiceEvent::Frozen { .. } | ServiceEvent::PrimaryCommandFailed { .. } => {}
+            ServiceEvent::Frozen { .. }
+            | ServiceEvent::CommandMeasured { .. }
+            | ServiceEvent::PrimaryCommandFailed { .. } => {}
         }
         N::handle(self, event);
     }

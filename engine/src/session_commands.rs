@@ -23,6 +23,7 @@ impl<N: Node> Worker<N> {
         which: SessionCommand,
         command: &Command,
     ) -> Flow {
+        let reply_start = connection.reply_buffer().len();
         let result = self.session_command(index, connection, which, command);
         let failed = result.is_err();
         let flow = match result {
@@ -38,7 +39,8 @@ impl<N: Node> Worker<N> {
             }
         };
         if !matches!(flow, Flow::Wait(_)) {
-            self.count_command(command, connection.id(), failed);
+            let reply_bytes = connection.reply_buffer().len().saturating_sub(reply_start);
+            self.count_answered(command, connection.id(), failed, reply_bytes);
         }
         flow
     }
@@ -82,14 +84,15 @@ impl<N: Node> Worker<N> {
                 connection.session_mut().database = self.database_named(&args[1])?;
                 connection.reply().ok();
             }
-            Readonly | Readwrite | Asking => {
+            Readonly | Readwrite => {
+                connection.session_mut().caller.reads_copies = which == Readonly;
+                connection.reply().ok();
+            }
+            Asking => {
                 if self.slot_map().is_none() {
                     return Err(Error::NO_CLUSTER);
                 }
-                match which {
-                    Asking => connection.session_mut().caller.asking = true,
-                    _ => connection.session_mut().caller.reads_copies = which == Readonly,
-                }
+                connection.session_mut().caller.asking = true;
                 connection.reply().ok();
             }
             _ => unreachable!("dispatched separately or handled by the server crate"),

@@ -13,7 +13,7 @@
 //! | directory | contains |
 //! | --- | --- |
 //! | `support` | the log, the clock, the task executor, messages, buffers |
-//! | `stats` | counters, the slow log, ACL LOG |
+//! | `stats` | counters, the command logs, ACL LOG |
 //! | `connection` | one connection, and a worker's table of them |
 //! | `state` | settings, shared state, and the other parts of a [`Server`] |
 //! | `role` | [`Server`], [`Service`], [`Role`], tasks |
@@ -47,16 +47,17 @@ pub use features::eviction::enforce_client_limit;
 pub use features::{info, memory, monitor, outgoing, pause};
 pub use role::client::{Client, start_task};
 pub use role::errors::{abort_exec, discard_transaction, lookup_error};
+pub use role::notable_commands::note_slow_command;
 pub use role::operations::Role;
 pub use role::server::Server;
 pub use role::service::{Flow, PreparedCommand, Service, ServiceEvent};
-pub use role::slow_commands::note_slow_command;
 pub use role::tasks::Handle;
 pub use role::{conditions, facts, tasks};
 pub use state::certificates::Certificates;
 pub use state::settings::{OUTPUT_UNLIMITED_BYTES, OutputLimit, Settings};
 pub use state::shared::{Shared, WorkerCounters};
 pub use state::stalled::OUTPUT_PAUSE_BYTES;
+pub use stats::command_log::{CommandCost, CommandLogLimits, LoggedArgumentLimits};
 pub use stats::command_stats;
 pub use stats::counters::{METERS, ServerStats};
 pub use support::clock::{Clock, Now};

@@ -100,6 +100,8 @@ pub struct Session {
     pub reply_mode: ReplyMode,
     pub caller: Caller,
     pub no_evict: bool,
+    /// CLIENT CAPA redirect: a replica outside a cluster refers this client to its primary.
+    pub follows_redirects: bool,
     pub name: String,
     pub library_name: String,
     pub library_version: String,

@@ -142,6 +142,8 @@ pub enum SessionCommand {
     /// The HELP subcommand of any container command, such as CONFIG HELP. The spec's name
     /// identifies the container.
     Help,
+    ModuleList,
+    ClientCapa,
     ClientId,
     ClientInfo,
     ClientGetname,
@@ -218,6 +220,13 @@ pub enum NodeCommand {
     SlowlogGet,
     SlowlogLen,
     SlowlogReset,
+    CommandlogGet,
+    CommandlogLen,
+    CommandlogReset,
+    HotkeysStart,
+    HotkeysStop,
+    HotkeysGet,
+    HotkeysReset,
     LatencyLatest,
     LatencyHistory,
     LatencyReset,
@@ -250,6 +259,7 @@ pub enum NodeCommand {
     Waitaof,
     /// Every subcommand of CLUSTER.
     Cluster,
+    Clusterscan,
     Migrate,
     /// Every subcommand of SENTINEL that has no variant of its own.
     Sentinel,

@@ -98,6 +98,15 @@ impl<'a> Args<'a> {
         })
     }
 
+    /// Returns an upper bound of the command's length as a RESP array, in constant time.
+    #[inline]
+    pub fn frame_bytes_max(&self) -> usize {
+        /// Covers the header and CRLF of an argument, and the array's header.
+        const FRAMING_BYTES_MAX: usize = 32;
+        let (Some(first), Some(last)) = (self.ranges.first(), self.ranges.last()) else { return 0 };
+        last.bounds().1 - first.bounds().0 + FRAMING_BYTES_MAX * self.len()
+    }
+
     /// Sum of the lengths of all arguments, in bytes.
     pub fn bytes(&self) -> usize {
         self.ranges.iter().map(|range| range.len as usize).sum()

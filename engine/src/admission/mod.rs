@@ -2,13 +2,15 @@
 //!
 //! | check | when | rejects |
 //! | --- | --- | --- |
-//! | [`Worker::refuse_restricted`] | first | commands forbidden by the node's role, a load, a long script or too few replicas |
+//! | [`Worker::redirect_to_primary`] | first | commands on a replica's data, from clients that follow redirections |
+//! | [`Worker::refuse_restricted`] | next | commands forbidden by the node's role, a load, a long script or too few replicas |
 //! | [`Worker::check_memory`], [`Worker::check_protected`] | before locking, because eviction locks stripes itself | writes when out of memory, DEBUG |
 //! | [`Worker::admit`], [`Worker::admit_all`] | with the keys' stripes locked | keys served by other cluster nodes |
 //!
 //! The result is an [`Admitted`] command, the only kind that [`Worker::attempt`] runs. A command
 //! that had to wait repeats all checks, because their results may have changed.
 
+mod redirect;
 mod restrictions;
 mod slots;
 

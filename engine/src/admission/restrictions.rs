@@ -4,6 +4,7 @@
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{Flags, Spec};
 
 /// Bit flags for the node states in which some commands are rejected, such as loading or read-only.
@@ -56,10 +57,14 @@ impl Restrictions {
         }
     }
 
-    /// Returns whether the command needs further checks. Reads on a healthy replica do not.
+    /// Returns whether the command needs further checks. Reads on a healthy replica do not, unless
+    /// the client is to be redirected.
     #[inline]
-    pub(crate) fn may_refuse(&self, spec: &Spec) -> bool {
+    pub(crate) fn may_refuse(&self, spec: &Spec, session: &Session) -> bool {
         let bits = self.bits();
-        bits != 0 && (bits & !restriction::OF_WRITES != 0 || spec.flags.contains(Flags::WRITE))
+        bits != 0
+            && (bits & !restriction::OF_WRITES != 0
+                || spec.flags.contains(Flags::WRITE)
+                || session.follows_redirects)
     }
 }

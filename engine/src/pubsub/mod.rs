@@ -120,8 +120,10 @@ impl<N: Node> Worker<N> {
         }
         self.server_mut().feed_monitors(connection, command);
         let receivers = self.publish_command(kind, args);
+        let reply_start = connection.reply_buffer().len();
         connection.reply().int(receivers as i64);
-        self.count_command(command, connection.id(), false);
+        let reply_bytes = connection.reply_buffer().len() - reply_start;
+        self.count_answered(command, connection.id(), false, reply_bytes);
         // A publisher that is also subscribed gets its message after the reply. With replies turned
         // off it gets the message later, after the reply has been discarded.
         if self.server().connections().has_deferred_pushes()

@@ -394,7 +394,7 @@ impl<N: Node> Worker<N> {
             self.note_primary_error(command.spec, text);
         }
         self.server_mut().clock_mut().time_since(run.started);
-        self.count_command(command, context.client, error.is_some());
+        self.count_answered(command, context.client, error.is_some(), outcome.reply.len());
     }
 
     /// Logs a script's writes as one transaction, then publishes its keyspace events.

@@ -59,6 +59,7 @@ pub struct Config {
     pub replication: table::replication::Replication,
     pub cluster: table::cluster::Cluster,
     pub tls: table::tls::Tls,
+    pub redis: table::redis::Redis,
     pub valkey: table::valkey::Valkey,
 }
 
@@ -89,6 +90,7 @@ impl Config {
             replication: Default::default(),
             cluster: Default::default(),
             tls: Default::default(),
+            redis: Default::default(),
             valkey: Default::default(),
         };
         for directive in table::directives() {

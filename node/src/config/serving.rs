@@ -2,7 +2,7 @@
 
 use ringfort_core::resp::Limits;
 use ringfort_server::access::UserField;
-use ringfort_server::{Settings, http};
+use ringfort_server::{CommandLogLimits, LoggedArgumentLimits, Settings, http};
 
 use super::{Config, HttpEnabled, OutputLimit, TlsUserField};
 
@@ -11,6 +11,7 @@ impl Config {
     /// clients, such as client and buffer limits, timeouts, ACL users, the slow log and HTTP.
     pub fn server_settings(&self) -> Settings {
         let (clients, monitoring) = (&self.clients, &self.monitoring);
+        let (redis, valkey) = (&self.redis, &self.valkey);
         let limits = clients.client_output_buffer_limit;
         let mut output_replica = output_limit(limits.replica);
         for bytes in [&mut output_replica.hard_bytes, &mut output_replica.soft_bytes] {
@@ -27,7 +28,7 @@ impl Config {
             maxclients: clients.maxclients as usize,
             client_bytes_max: clients.maxmemory_clients.limit_bytes(self.memory.maxmemory.bytes()),
             maxmemory_bytes: self.memory.maxmemory.bytes(),
-            import_mode: self.valkey.import_mode,
+            import_mode: valkey.import_mode,
             limits: Limits {
                 bulk_bytes_max: clients.proto_max_bulk_len_bytes as usize,
                 authenticated: true,
@@ -49,9 +50,23 @@ impl Config {
             timeout_ms: u64::from(clients.timeout_seconds) * 1000,
             tcp_keepalive_s: self.network.tcp_keepalive_seconds,
             protected_mode: self.access.protected_mode,
-            slow_ns: u64::try_from(monitoring.slowlog_log_slower_than_us)
-                .map_or(u64::MAX, |us| us.saturating_mul(1000)),
-            slowlog_max: monitoring.slowlog_max_len as usize,
+            availability_zone: valkey.availability_zone.to_string(),
+            slow_log: command_log(
+                monitoring.slowlog_log_slower_than_us.saturating_mul(1000),
+                monitoring.slowlog_max_len,
+            ),
+            large_request_log: command_log(
+                valkey.commandlog_request_larger_than_bytes,
+                valkey.commandlog_large_request_max_len,
+            ),
+            large_reply_log: command_log(
+                valkey.commandlog_reply_larger_than_bytes,
+                valkey.commandlog_large_reply_max_len,
+            ),
+            logged_arguments: LoggedArgumentLimits {
+                count_max: redis.slowlog_entry_max_argc as usize,
+                bytes_max: redis.slowlog_entry_max_string_bytes as usize,
+            },
             latency_ms: monitoring.latency_monitor_threshold_ms as u64,
             latency_tracking: monitoring.latency_tracking,
             latency_percentiles,
@@ -76,6 +91,12 @@ impl Config {
             hosts: announced.chain(self.monitoring.http_hosts.0.iter().cloned()).collect(),
         }
     }
+}
+
+/// A negative `threshold` disables the log.
+fn command_log(threshold: i64, entries_max: i64) -> CommandLogLimits {
+    let threshold = u64::try_from(threshold).unwrap_or(u64::MAX);
+    CommandLogLimits { threshold, entries_max: entries_max as usize }
 }
 
 fn output_limit(limit: OutputLimit) -> ringfort_server::OutputLimit {

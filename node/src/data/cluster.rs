@@ -281,7 +281,12 @@ fn hold_writes_in_doubt(worker: &mut Worker) {
 }
 
 fn take_map(worker: &mut Worker, map: Arc<SlotMap>) {
-    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    let node = worker.node_mut();
+    let Some(cluster) = &mut node.cluster else { return };
+    if let Some(slots) = &mut node.usage.slots {
+        // A slot that returns to this shard starts without its earlier statistics.
+        slots.reset_where(|slot| cluster.map.has_left(slot));
+    }
     cluster.gone = map.without_held(&cluster.gone.with(&cluster.map.lost_to(&map)));
     cluster.map = Arc::clone(&map);
     let was_in_doubt = std::mem::replace(&mut cluster.is_in_doubt, map.holds_writes);

@@ -18,6 +18,7 @@ use crate::data::replication::serve::watch_replicas;
 use crate::data::replication::transfers::expire_transfers;
 use crate::data::replication::upkeep::{ping_replicas, trim_log};
 use crate::data::slot_moves::gives_slots;
+use crate::data::usage::watch_measuring;
 use crate::data::worker::Worker;
 
 pub fn run_periodic_work(worker: &mut Worker) {
@@ -25,6 +26,7 @@ pub fn run_periodic_work(worker: &mut Worker) {
     let has_waiting_replicas = !lock(&worker.node().shared.replication.waiting).is_empty();
     drop_stalled_replicas(worker, has_waiting_replicas);
     run_pace_cron(worker);
+    watch_measuring(worker);
     throttle_link_load(worker, worker.node().config.persistence.key_load_delay);
     if worker.server().id() == 0 {
         watch_link(worker);

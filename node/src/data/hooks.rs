@@ -29,6 +29,7 @@ use crate::data::restrictions::{check_restrictions, check_restrictions_of_script
 use crate::data::slot_moves::target::arriving_keyspaces;
 use crate::data::slot_moves::throttle::throttle_for_export;
 use crate::data::slot_moves::{follow_propagated, follow_undone, gives_slots};
+use crate::data::usage::count_propagated;
 use crate::data::worker::{Connection, DataNode, Worker, WorkerHandle};
 
 impl ReplicationHooks<DataNode> for WorkerReplication {
@@ -66,6 +67,11 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
 
     fn check_role(worker: &Worker, caller: Caller, writes: bool) -> Result<(), Error> {
         check_role(worker, caller, writes)
+    }
+
+    fn primary_address(worker: &Worker) -> Option<(String, u16)> {
+        let (host, port) = worker.node().config.replication.replicaof.0.as_ref()?;
+        Some((host.to_string(), *port))
     }
 
     fn is_data_partial(worker: &Worker) -> bool {
@@ -141,6 +147,7 @@ impl ClusterHooks<DataNode> for WorkerCluster {
     #[inline]
     fn on_propagated(worker: &mut Worker) {
         follow_propagated(worker);
+        count_propagated(worker);
     }
 
     fn on_rolled_back(worker: &mut Worker, database: usize, key: &[u8]) {

@@ -21,6 +21,7 @@ mod shutdown;
 mod simulation;
 mod slot_moves;
 mod start;
+mod usage;
 mod worker;
 
 pub use commands::check_stored;

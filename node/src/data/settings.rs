@@ -18,6 +18,7 @@ use crate::data::maxmemory_warnings;
 use crate::data::persistence::append_only::maintenance::configure_appender;
 use crate::data::persistence::{Loading, append_only};
 use crate::data::replication::role::update_restrictions;
+use crate::data::usage::update_measuring;
 use crate::data::worker::Worker;
 use crate::reconfigure::{Reconfigure, could_not_apply};
 
@@ -51,6 +52,7 @@ pub fn configure(worker: &mut Worker, config: Arc<Version<Config>>) {
     worker.apply_settings(config.server_settings(), engine_settings(&config));
     worker.node_mut().config = config;
     configure_cluster(worker);
+    update_measuring(worker);
 }
 
 impl Reconfigure for Worker {
@@ -64,6 +66,9 @@ impl Reconfigure for Worker {
 
     fn reset_statistics(&mut self) {
         Worker::reset_statistics(self);
+        if let Some(slots) = &mut self.node_mut().usage.slots {
+            slots.reset_where(|_| true);
+        }
         // These counters are process-wide, so only one worker resets them.
         if self.server().id() == 0 {
             self.node().shared.replication.counters.reset();

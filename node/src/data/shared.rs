@@ -10,6 +10,7 @@ use crate::data::history::History;
 use crate::data::persistence::Persistence;
 use crate::data::replication::Replication;
 use crate::data::shutdown::Shutdown;
+use crate::data::usage::hot_keys::HotKeySession;
 use crate::startup::Signals;
 
 pub struct Shared {
@@ -25,6 +26,8 @@ pub struct Shared {
     pub history: History,
     pub replication: Replication,
     pub persistence: Persistence,
+    /// The current or last HOTKEYS session.
+    pub hot_keys: Mutex<Option<Arc<HotKeySession>>>,
 }
 
 impl Shared {
@@ -51,6 +54,7 @@ impl Shared {
             engine: Arc::new(engine),
             config: Arc::new(Fact::new(config)),
             shutdown: Mutex::default(),
+            hot_keys: Mutex::default(),
             signals,
             files,
         }

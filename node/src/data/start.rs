@@ -20,6 +20,7 @@ use crate::data::persistence::{Loading, PersistenceError, stored};
 use crate::data::replication::role::{begin_as_replica, update_restrictions};
 use crate::data::settings::engine_settings;
 use crate::data::shared::Shared;
+use crate::data::usage::update_measuring;
 use crate::data::worker::{DataNode, Worker, WorkerHandle};
 use crate::data::{maxmemory_warnings, replication};
 use crate::{random, startup};
@@ -183,8 +184,10 @@ pub(super) fn create_worker(
         persistence: Default::default(),
         stream_database: 0,
         cluster,
+        usage: Default::default(),
     };
-    let worker = Worker::new(server, engine, settings, node);
+    let mut worker = Worker::new(server, engine, settings, node);
+    update_measuring(&mut worker);
     let worker = Rc::new(RefCell::new(worker));
     if let Some(loaded) = loaded {
         let begun = begin(Rc::clone(&worker), loaded);

@@ -28,6 +28,7 @@ use crate::data::replication::publish::{append_held, replicate_keyless};
 use crate::data::replication::serve::{forget_replica, has_log_to_send, list_readers};
 use crate::data::shared::Shared;
 use crate::data::shutdown::signalled;
+use crate::data::usage::{WorkerUsage, count_usage};
 
 pub type Worker = ringfort_engine::Worker<DataNode>;
 
@@ -48,6 +49,7 @@ pub struct DataNode {
     pub stream_database: usize,
     /// `None` if cluster mode is off.
     pub cluster: Option<WorkerCluster>,
+    pub usage: WorkerUsage,
 }
 
 impl ringfort_engine::Node for DataNode {
@@ -104,6 +106,7 @@ impl ringfort_engine::Node for DataNode {
                 let _ = worker.server_mut().sockets_mut().iterate();
                 produce_chunk(worker);
             }
+            ServiceEvent::CommandMeasured { command, cost } => count_usage(worker, command, cost),
             ServiceEvent::PauseChanged { .. } => append_held(worker),
             ServiceEvent::PrimaryCommandFailed { spec, error } => {
                 note_primary_error(worker, spec, error)

@@ -177,7 +177,7 @@ async fn run_as_task(
             let text = info::text(client, args).await;
             Ok(client.reply(|reply| reply.verbatim("txt", &text)))
         }
-        Cluster => Err(Error::NO_CLUSTER),
+        Cluster | Clusterscan => Err(Error::NO_CLUSTER),
         ProxyKeep | ProxyMove | ProxySlots => groups::run(client, which, args).await,
         _ => match commands::run(client, which, args).await {
             Some(result) => result,

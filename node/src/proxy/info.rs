@@ -163,7 +163,11 @@ fn server(proxy: &Proxy, text: &mut String) {
             has_several_workers: proxy.server.workers() > 1,
         },
     );
-    fields!(text, "ringfort_version": RINGFORT_VERSION, "ringfort_role": "proxy");
+    fields!(text,
+        "availability_zone": config.valkey.availability_zone,
+        "ringfort_version": RINGFORT_VERSION,
+        "ringfort_role": "proxy",
+    );
 }
 
 fn stats(parts: &[WorkerInfo], text: &mut String) {

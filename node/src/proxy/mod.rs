@@ -195,7 +195,10 @@ impl Service for Proxy {
     }
 
     async fn describe(observer: &impl Observer<Self>) -> Description {
-        Description { info: info::for_http_client(observer.client()).await, cluster_nodes: None }
+        Description {
+            info: info::for_http_client(observer.client()).await,
+            ..Description::default()
+        }
     }
 
     #[inline]

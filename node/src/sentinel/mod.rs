@@ -142,7 +142,7 @@ impl Service for Sentinel {
     }
 
     async fn describe(observer: &impl Observer<Self>) -> Description {
-        Description { info: info::for_http_client(observer).await, cluster_nodes: None }
+        Description { info: info::for_http_client(observer).await, ..Description::default() }
     }
 
     fn sleep(&mut self, until_us: u64, tasks: &Tasks) -> io::Result<()> {

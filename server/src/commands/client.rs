@@ -45,6 +45,12 @@ pub fn run<R: Role>(
 ) -> CommandResult {
     use SessionCommand::*;
     match which {
+        ClientCapa => {
+            // Unknown capabilities are ignored, so that clients can announce newer ones.
+            let redirect = (2..args.len()).any(|at| args.is(at, "redirect"));
+            connection.session_mut().follows_redirects |= redirect;
+            connection.reply().ok();
+        }
         ClientInfo => {
             let line = connection.describe(server.now(), args.bytes()) + "\n";
             connection.reply().verbatim("txt", &line);

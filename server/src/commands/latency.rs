@@ -11,7 +11,7 @@ use crate::role::client::Client;
 use crate::role::operations::Role;
 use crate::role::tasks::on_all_workers;
 use crate::stats::command_stats::CommandStats;
-use crate::stats::slow::LatencyMonitor;
+use crate::stats::latency::LatencyMonitor;
 
 pub async fn run<R: Role>(
     client: &Client<R>,

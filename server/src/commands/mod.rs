@@ -2,10 +2,10 @@
 
 mod client;
 mod clients;
+mod command_log;
 mod latency;
 mod lolwut;
 mod session;
-mod slowlog;
 pub mod subscribe;
 
 use ringfort_core::command_table::NodeCommand;
@@ -21,8 +21,8 @@ pub use crate::connection::description::ClientType;
 pub use session::{run as run_session_command, write_time};
 
 /// Runs a command that concerns the clients of all workers: CLIENT LIST, KILL, PAUSE, UNPAUSE,
-/// UNBLOCK and TRACKING, SLOWLOG, LATENCY or MONITOR. Returns `None` if `which` is not such a
-/// command.
+/// UNBLOCK and TRACKING, SLOWLOG, COMMANDLOG, LATENCY or MONITOR. Returns `None` if `which` is not
+/// such a command.
 pub async fn run<R: Role>(
     client: &Client<R>,
     which: NodeCommand,
@@ -33,7 +33,8 @@ pub async fn run<R: Role>(
         ClientList | ClientKill | ClientPause | ClientUnpause | ClientUnblock => {
             clients::run(client, which, args).await
         }
-        SlowlogGet | SlowlogLen | SlowlogReset => slowlog::run(client, which, args).await,
+        SlowlogGet | SlowlogLen | SlowlogReset | CommandlogGet | CommandlogLen
+        | CommandlogReset => command_log::run(client, which, args).await,
         LatencyLatest | LatencyHistory | LatencyReset | LatencyGraph | LatencyDoctor
         | LatencyHistogram => latency::run(client, which, args).await,
         ClientTracking if client.worker.borrow_mut().tracking().is_some() => {

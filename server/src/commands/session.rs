@@ -64,8 +64,12 @@ pub fn run<R: Role>(
             help::write_help(&mut connection.reply(), command.spec);
             Ok(())
         }
+        ModuleList => {
+            connection.reply().array(0);
+            Ok(())
+        }
         Lolwut => lolwut::lolwut(&mut connection.reply(), args),
-        ClientInfo | ClientGetname | ClientSetname | ClientSetinfo | ClientNoEvict
+        ClientCapa | ClientInfo | ClientGetname | ClientSetname | ClientSetinfo | ClientNoEvict
         | ClientNoTouch | ClientImportSource | ClientCaching | ClientGetredir
         | ClientTrackinginfo => client::run(role.server(), connection, which, args),
         Select | Multi | Exec | Discard | Watch | Unwatch | Readonly | Readwrite | Asking
@@ -78,7 +82,8 @@ fn reset<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     forget_session(role, connection);
     let new = Session::of_client(role.server().settings().users.default_user());
     let old = std::mem::replace(connection.session_mut(), new);
-    // RESET keeps the library name and version, and the TLS flag.
+    // RESET keeps the library's name, version and capabilities, and the TLS flag.
+    connection.session_mut().follows_redirects = old.follows_redirects;
     connection.session_mut().caller.is_tls = old.caller.is_tls;
     connection.session_mut().library_name = old.library_name;
     connection.session_mut().library_version = old.library_version;
@@ -169,7 +174,8 @@ fn hello<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> 
     let id = connection.id() as i64;
     let (mode, part) = role.mode();
     let mut reply = connection.reply();
-    reply.map(6 + usize::from(part.is_some()));
+    let zone = &role.server().settings().availability_zone;
+    reply.map(6 + usize::from(part.is_some()) + usize::from(!zone.is_empty()));
     reply.text("server");
     reply.text("redis");
     reply.text("version");
@@ -186,6 +192,10 @@ fn hello<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> 
     }
     reply.text("modules");
     reply.array(0);
+    if !zone.is_empty() {
+        reply.text("availability_zone");
+        reply.text(zone);
+    }
     Ok(())
 }
 

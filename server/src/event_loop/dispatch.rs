@@ -52,7 +52,7 @@ pub(crate) fn dispatch<R: Role>(
         |user: &Arc<User>| server.check_permissions(user, command, session.database).is_err();
     if !session.is_plain()
         || server.pause().is_active()
-        || role.may_refuse(spec)
+        || role.may_refuse(spec, session)
         || session.restricted_user().is_some_and(is_forbidden)
     {
         let asked = connection.session().caller.asking;
@@ -138,8 +138,7 @@ fn dispatch_checked<R: Role>(
         return role.queue(connection, command);
     }
     if pause::holds(role, command, connection) {
-        role.server_mut().pause_mut().add_waiter(index);
-        return Flow::Wait(Wait::Paused);
+        return pause::wait(role, index);
     }
     if connection.session().reply_mode == ReplyMode::On {
         return route(role, index, connection, command, prepared);

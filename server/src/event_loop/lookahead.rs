@@ -46,9 +46,9 @@ pub fn following<R: Role>(
         && session.restricted_user().is_none()
         && !server.pause().is_active()
         && !server.has_monitors()
-        && !server.is_slow(0)
+        && !server.is_notable(0, BYTES_MAX)
         && server.settings().renames.is_none()
-        && !role.may_refuse(spec);
+        && !role.may_refuse(spec, session);
     if !is_unchecked {
         return Following::default();
     }

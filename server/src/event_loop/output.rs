@@ -20,7 +20,7 @@ use crate::support::buffer_pool::BufferPool;
 /// connections that are finished or over their output limit.
 pub fn flush<R: Role>(role: &mut R) {
     close_truncated_clients(role);
-    role.server_mut().name_slow_entries();
+    role.server_mut().name_log_entries();
     role.handle(ServiceEvent::Sending);
     role.handle(ServiceEvent::BeforeFlush);
     if tracking::has_work(role) {

@@ -1,7 +1,8 @@
-//! The parts of INFO that all roles share: process information and CPU time.
+//! The parts of INFO that all roles share: process information, pauses and CPU time.
 
 use std::path::Path;
 
+use crate::state::pauses::{Pause, PauseMode};
 use crate::state::shared::Shared;
 use crate::stats::acl_log::Denied;
 use crate::stats::counters::ServerStats;
@@ -58,6 +59,22 @@ pub fn write_process(text: &mut String, about: &ProcessInfo) {
         "executable": process::executable(),
         "config_file": file.unwrap_or_default(),
         "io_threads_active": u8::from(about.has_several_workers),
+    );
+}
+
+/// Appends the fields of INFO's `clients` section that describe the current pause.
+pub fn write_pause(text: &mut String, pause: &Pause) {
+    let now_ms = ringfort_net::clock::monotonic_us() / 1000;
+    let (reason, actions, left_ms) = match pause.strictest(now_ms) {
+        None => ("none", "none", 0),
+        Some((PauseMode::Write, left_ms, by)) => (by.reason(), "write", left_ms),
+        Some((PauseMode::All, left_ms, by)) => (by.reason(), "all", left_ms),
+    };
+    crate::fields!(text,
+        "paused_reason": reason,
+        "paused_actions": actions,
+        // Clients parse this as a signed number, also for a pause without a time limit.
+        "paused_timeout_milliseconds": left_ms.min(i64::MAX as u64),
     );
 }
 

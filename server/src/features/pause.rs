@@ -5,7 +5,7 @@ use ringfort_core::command_table::Command;
 use crate::connection::id::ConnectionId;
 use crate::connection::state::{Connection, Wait};
 use crate::role::operations::Role;
-use crate::role::service::ServiceEvent;
+use crate::role::service::{Flow, ServiceEvent};
 
 pub use crate::state::pauses::{Pause, PauseBy, PauseMode};
 
@@ -34,6 +34,12 @@ pub(crate) fn end_if_due<R: Role>(role: &mut R) {
 pub fn holds<R: Role>(role: &R, command: &Command, connection: &Connection<R>) -> bool {
     let (pause, now_ms) = (role.server().pause(), role.server().now().mono_ms());
     pause.holds(command, connection, now_ms, &|command| role.may_write(command))
+}
+
+/// Makes connection `index` retry its command when an active pause ends.
+pub fn wait<R: Role>(role: &mut R, index: ConnectionId) -> Flow {
+    role.server_mut().pause_mut().add_waiter(index);
+    Flow::Wait(Wait::Paused)
 }
 
 /// Resumes the paused connections after a pause has ended. If another pause is active, some of them

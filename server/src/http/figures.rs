@@ -11,9 +11,10 @@ use crate::role::operations::Role;
 use crate::role::server::Server;
 use crate::role::service::{Description, Observer};
 use crate::role::tasks::on_worker;
+use crate::stats::command_log::{CommandLogEntry, CommandLogKind};
 use crate::stats::command_stats::{CommandCounter, CommandStats};
 use crate::stats::counters::ServerStats;
-use crate::stats::slow::{LatencyMonitor, SlowEntry};
+use crate::stats::latency::LatencyMonitor;
 use crate::support::executor::next_iteration;
 
 /// The number of slow log entries shown on the dashboard.
@@ -31,7 +32,7 @@ pub struct MonitoringData {
     pub shows_histograms: bool,
     pub latency: LatencyMonitor,
     /// The latest slow log entries, newest first. `None` if the user may not read them.
-    pub slow: Option<Vec<SlowEntry>>,
+    pub slow: Option<Vec<CommandLogEntry>>,
     pub slow_length: Option<usize>,
 }
 
@@ -93,7 +94,8 @@ impl MonitoringData {
         });
         self.commands.merge(server.command_stats());
         self.latency.merge(server.latency());
-        let (log, length_max) = (&server.slow_log().entries, server.settings().slowlog_max);
+        let log = server.command_logs().entries(CommandLogKind::Slow);
+        let length_max = server.settings().slow_log.entries_max;
         self.slow_length = self.slow_length.map(|length| (length + log.len()).min(length_max));
         if let Some(slow) = &mut self.slow {
             slow.extend(log.iter().take(slow_entries).cloned());

@@ -34,9 +34,17 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
         let entries = slow.iter().map(|it| {
             let args: Vec<_> = it.args.iter().map(|arg| readable(arg)).collect();
             let name: String = it.name.chars().take(NAME_LETTERS_MAX).collect();
-            json!({ "at_us": it.at_us, "took_us": it.took_us, "args": args, "peer": it.peer, "name": name })
+            json!({ "at_us": it.at_us, "took_us": it.value, "args": args, "peer": it.peer, "name": name })
         });
         out.array("slow", entries).await;
+    }
+    if let Some(rankings) = &figures.description.hot_keys {
+        let rankings = rankings.iter().map(|it| {
+            let keys = it.keys.iter().map(|(name, amount)| json!([readable(name), amount]));
+            let keys: Vec<Value> = keys.collect();
+            json!({ "metric": it.metric, "active": it.is_active, "total": it.total, "keys": keys })
+        });
+        out.array("hot_keys", rankings).await;
     }
     out.parts.push("}".to_owned());
     out.parts

@@ -7,8 +7,8 @@ use crate::connection::id::ConnectionId;
 use crate::connection::state::Connection;
 use crate::role::close::close;
 use crate::role::errors::{answer_error_of, reject};
+use crate::role::notable_commands::note_command;
 use crate::role::service::{Flow, Service, ServiceEvent};
-use crate::role::slow_commands::note_slow_command;
 use crate::support::message::Message;
 
 /// One worker's state and behaviour for its kind of process, such as data node, sentinel or proxy.
@@ -48,14 +48,21 @@ pub trait Role: Service {
     }
 
     /// Records a command that has just run for the client with ID `client` in the statistics and,
-    /// if it was slow, in the slow log.
+    /// if it was slow or large, in the command logs.
     #[inline(always)]
-    fn count_command(&mut self, command: &Command, client: u64, failed: bool) {
+    fn count_answered(&mut self, command: &Command, client: u64, failed: bool, reply_bytes: usize) {
         let ns = self.server_mut().clock_mut().end_timing();
         self.server_mut().count(command.spec, ns, failed);
-        if self.server().is_slow(ns) {
-            note_slow_command(self, command, client, ns);
+        if self.server().is_notable(ns, command.args.frame_bytes_max() + reply_bytes) {
+            note_command(self, command, client, ns, reply_bytes);
         }
+    }
+
+    /// Like [`Role::count_answered`], for a command whose reply is trivial, is counted elsewhere or
+    /// has not arrived yet.
+    #[inline(always)]
+    fn count_command(&mut self, command: &Command, client: u64, failed: bool) {
+        self.count_answered(command, client, failed, 0);
     }
 
     /// Replies with an error instead of running the command, counts it as rejected, and makes an

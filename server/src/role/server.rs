@@ -29,9 +29,10 @@ use crate::state::shared::Shared;
 use crate::state::stalled::StalledClients;
 use crate::state::targets::Targets;
 use crate::state::time_budget::TimeBudget;
+use crate::stats::command_log::CommandLogs;
 use crate::stats::command_stats::CommandStats;
 use crate::stats::counters::{Meter, ServerStats};
-use crate::stats::slow::{LatencyMonitor, SlowLog};
+use crate::stats::latency::LatencyMonitor;
 use crate::support::activity::Activity;
 use crate::support::buffer_pool::BufferPool;
 use crate::support::calls::Calls;
@@ -48,8 +49,12 @@ pub struct Server<R: Service> {
     workers: usize,
     shared: Arc<Shared>,
     settings: Settings,
-    /// [`Settings::slow_ns_min`], cached because every command is compared with it.
+    /// [`Settings::slow_ns_min`], cached because every command of a script is compared with it.
     slow_ns_min: u64,
+    /// [`Settings::large_bytes_min`], or 0 while the role measures commands. Sharing this
+    /// comparison makes measuring free while it is off.
+    notable_bytes_min: u64,
+    measures_commands: bool,
     clock: Clock,
     sockets: Sockets,
     mailbox: Mailbox<Message>,
@@ -68,7 +73,7 @@ pub struct Server<R: Service> {
     pause: Pause,
     monitors: Monitors,
     command_stats: CommandStats,
-    slow_log: SlowLog,
+    command_logs: CommandLogs,
     latency: LatencyMonitor,
     stats: ServerStats,
     meter: Meter,
@@ -102,6 +107,8 @@ impl<R: Service> Server<R> {
             id: mailbox.worker(),
             workers,
             slow_ns_min: settings.slow_ns_min(),
+            notable_bytes_min: settings.large_bytes_min(),
+            measures_commands: false,
             settings,
             clock: Clock::default(),
             sockets,
@@ -118,7 +125,7 @@ impl<R: Service> Server<R> {
             pause: Pause::default(),
             monitors: Monitors::new(Arc::clone(&shared), mailbox.worker()),
             command_stats: CommandStats::new(),
-            slow_log: SlowLog::default(),
+            command_logs: CommandLogs::default(),
             latency: LatencyMonitor::default(),
             stats: ServerStats::default(),
             meter: Meter::default(),
@@ -147,6 +154,7 @@ impl<R: Service> Server<R> {
         }
         self.slow_ns_min = settings.slow_ns_min();
         self.settings = settings;
+        self.measure_commands(self.measures_commands);
     }
 }
 
@@ -265,13 +273,13 @@ impl<R: Service> Server<R> {
     }
 
     #[inline]
-    pub(crate) fn slow_log(&self) -> &SlowLog {
-        &self.slow_log
+    pub(crate) fn command_logs(&self) -> &CommandLogs {
+        &self.command_logs
     }
 
     #[inline]
-    pub(crate) fn slow_log_mut(&mut self) -> &mut SlowLog {
-        &mut self.slow_log
+    pub(crate) fn command_logs_mut(&mut self) -> &mut CommandLogs {
+        &mut self.command_logs
     }
 
     #[inline]
@@ -553,6 +561,24 @@ impl<R: Service> Server<R> {
     #[inline]
     pub fn is_slow(&self, ns: u64) -> bool {
         ns >= self.slow_ns_min
+    }
+
+    /// Whether a command may belong in a command log or the latency monitor, or must be reported to
+    /// the role. `bytes` is at least the size of its request and of its reply.
+    #[inline]
+    pub(crate) fn is_notable(&self, ns: u64, bytes: usize) -> bool {
+        self.is_slow(ns) || bytes as u64 >= self.notable_bytes_min
+    }
+
+    /// Sets whether the role gets [`CommandMeasured`](crate::ServiceEvent::CommandMeasured) after
+    /// every command.
+    pub fn measure_commands(&mut self, is_on: bool) {
+        self.measures_commands = is_on;
+        self.notable_bytes_min = if is_on { 0 } else { self.settings.large_bytes_min() };
+    }
+
+    pub fn measures_commands(&self) -> bool {
+        self.measures_commands
     }
 
     /// Updates the recent rates, given the thread's total CPU time. Called periodically.

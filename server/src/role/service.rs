@@ -16,6 +16,7 @@ use crate::role::client::Client;
 use crate::role::errors::reject;
 use crate::role::operations::Role;
 use crate::role::server::Server;
+use crate::stats::command_log::CommandCost;
 use crate::support::executor::Tasks;
 
 /// How a connection's input continues after a command.
@@ -72,6 +73,8 @@ pub enum ServiceEvent<'a, R: PeerHandler> {
     UsersChanged,
     /// A command from the primary has failed on this node.
     PrimaryCommandFailed { spec: &'a Spec, error: &'a [u8] },
+    /// A command has run, other than in a script, while [`Server::measure_commands`] is on.
+    CommandMeasured { command: &'a Command<'a>, cost: &'a CommandCost },
     /// The connection's transaction has been discarded, which also ends its watches.
     TransactionDiscarded(&'a mut Connection<R>),
     /// A connection is closing. The end of its session follows.
@@ -89,6 +92,22 @@ pub struct Description {
     /// The output of CLUSTER NODES, for the dashboard. `None` outside cluster mode, for metrics, or
     /// if the user may not run it.
     pub cluster_nodes: Option<String>,
+    /// The results of HOTKEYS for each tracked metric, for the dashboard. `None` for metrics, or if
+    /// the user may not run HOTKEYS GET.
+    pub hot_keys: Option<Vec<KeyRanking>>,
+}
+
+/// The keys that have used the most of one resource.
+#[derive(Debug)]
+pub struct KeyRanking {
+    /// `cpu` for microseconds, or `net` for bytes.
+    pub metric: &'static str,
+    /// Whether commands are still being counted.
+    pub is_active: bool,
+    /// The amount that all counted commands have used.
+    pub total: u64,
+    /// The names and amounts of the keys, in descending order of amounts.
+    pub keys: Vec<(Box<[u8]>, u64)>,
 }
 
 /// The client of an HTTP request for a role's [`Description`].
@@ -135,7 +154,7 @@ pub trait Service: PeerHandler {
     /// Returns whether the role's state, such as loading or read-only, may forbid the command, so
     /// that [`Service::refuse`] must be called. This runs for every command, so it must be cheap.
     #[inline]
-    fn may_refuse(&self, _spec: &'static Spec) -> bool {
+    fn may_refuse(&self, _spec: &'static Spec, _session: &Session) -> bool {
         false
     }
 

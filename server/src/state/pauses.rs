@@ -36,10 +36,34 @@ pub enum PauseBy {
     Promotion,
 }
 
+impl PauseBy {
+    const ALL: [PauseBy; 7] = [
+        PauseBy::Client,
+        PauseBy::Failover,
+        PauseBy::Shutdown,
+        PauseBy::Doubt,
+        PauseBy::SlotMove,
+        PauseBy::Loading,
+        PauseBy::Promotion,
+    ];
+
+    /// Returns the `paused_reason` of INFO, which is Valkey's word where it has one.
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            PauseBy::Client => "client_pause",
+            PauseBy::Failover | PauseBy::Promotion => "failover_in_progress",
+            PauseBy::Shutdown => "shutdown_in_progress",
+            PauseBy::Doubt => "role_unconfirmed",
+            PauseBy::SlotMove => "slot_migration_in_progress",
+            PauseBy::Loading => "loading",
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct Pause {
     /// For each [`PauseBy`], the end of its pause in monotonic milliseconds, and its mode.
-    by: [Option<(u64, PauseMode)>; 7],
+    by: [Option<(u64, PauseMode)>; PauseBy::ALL.len()],
     /// Whether client commands are paused for any cause. Cached, because every command checks it.
     is_active: bool,
     /// The connections that wait for a pause to end.
@@ -105,6 +129,16 @@ impl Pause {
         self.by[by as usize].is_some()
     }
 
+    /// Returns the mode, the remaining milliseconds and the cause of the strictest pause. Among
+    /// equally strict ones, it is the one that ends last.
+    pub(crate) fn strictest(&self, now_ms: u64) -> Option<(PauseMode, u64, PauseBy)> {
+        let active = PauseBy::ALL.into_iter().filter_map(|by| {
+            let (until_ms, mode) = self.by[by as usize]?;
+            (now_ms < until_ms).then(|| (mode, until_ms - now_ms, by))
+        });
+        active.max_by_key(|(mode, left_ms, _)| (*mode, *left_ms))
+    }
+
     /// Returns whether a pause, such as CLIENT PAUSE, delays this command of this connection. EXEC
     /// is judged by its queued commands. The primary and replicas are never delayed.
     /// `may_write` tells which commands a pause of writes delays.
@@ -154,6 +188,17 @@ impl Pause {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn strictest_pause_is_reported_until_it_ends() {
+        let mut pause = Pause::default();
+        pause.start(PauseBy::Client, 100, PauseMode::All, 0);
+        pause.start(PauseBy::Shutdown, 200, PauseMode::Write, 0);
+        pause.start(PauseBy::Failover, 300, PauseMode::Write, 0);
+        assert_eq!(pause.strictest(40), Some((PauseMode::All, 60, PauseBy::Client)));
+        assert_eq!(pause.strictest(100), Some((PauseMode::Write, 200, PauseBy::Failover)));
+        assert_eq!(pause.strictest(300), None);
+    }
 
     /// Regression: a new pause must not inherit the mode of an expired pause that has not been
     /// cleared yet.

@@ -9,6 +9,7 @@ use ringfort_core::resp::args::Args;
 
 use crate::connection::peer_handler::PeerHandler;
 use crate::connection::state::Connection;
+use crate::stats::command_log::{CommandLogKind, CommandLogLimits, LoggedArgumentLimits};
 
 /// The bytes of a client's output that do not count against `client-output-buffer-limit`, like the
 /// static reply buffer of a Redis client. The limits are meant for slow readers, not for a single
@@ -82,10 +83,12 @@ pub struct Settings {
     pub tcp_keepalive_s: u32,
     /// Accept only local connections while no password is set.
     pub protected_mode: bool,
-    /// Commands that take at least this many nanoseconds enter the slow log. `u64::MAX` disables
-    /// it.
-    pub slow_ns: u64,
-    pub slowlog_max: usize,
+    /// `availability-zone`, or empty if it is not set.
+    pub availability_zone: String,
+    pub slow_log: CommandLogLimits,
+    pub large_request_log: CommandLogLimits,
+    pub large_reply_log: CommandLogLimits,
+    pub logged_arguments: LoggedArgumentLimits,
     /// The threshold of the latency monitor in milliseconds. 0 disables it.
     pub latency_ms: u64,
     pub latency_tracking: bool,
@@ -103,8 +106,21 @@ impl Settings {
     /// Returns the lower of the thresholds of the slow log and the latency monitor, in nanoseconds.
     pub(crate) fn slow_ns_min(&self) -> u64 {
         match self.latency_ms {
-            0 => self.slow_ns,
-            ms => self.slow_ns.min(ms.saturating_mul(1_000_000)),
+            0 => self.slow_log.threshold,
+            ms => self.slow_log.threshold.min(ms.saturating_mul(1_000_000)),
+        }
+    }
+
+    /// Returns the lower of the thresholds of the logs of large requests and replies.
+    pub(crate) fn large_bytes_min(&self) -> u64 {
+        self.large_request_log.threshold.min(self.large_reply_log.threshold)
+    }
+
+    pub(crate) fn command_log(&self, kind: CommandLogKind) -> CommandLogLimits {
+        match kind {
+            CommandLogKind::Slow => self.slow_log,
+            CommandLogKind::LargeRequest => self.large_request_log,
+            CommandLogKind::LargeReply => self.large_reply_log,
         }
     }
 
@@ -184,8 +200,11 @@ impl Default for Settings {
             handshake_timeout_ms: 10_000,
             tcp_keepalive_s: 300,
             protected_mode: true,
-            slow_ns: 10_000_000,
-            slowlog_max: 128,
+            availability_zone: String::new(),
+            slow_log: CommandLogLimits { threshold: 10_000_000, entries_max: 128 },
+            large_request_log: CommandLogLimits { threshold: 1 << 20, entries_max: 128 },
+            large_reply_log: CommandLogLimits { threshold: 1 << 20, entries_max: 128 },
+            logged_arguments: LoggedArgumentLimits { count_max: 32, bytes_max: 128 },
             latency_ms: 0,
             latency_tracking: true,
             latency_percentiles: vec![50.0, 99.0, 99.9],

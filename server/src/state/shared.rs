@@ -49,9 +49,9 @@ pub struct Shared {
     /// The bytes allocated by non-worker threads before the workers started.
     pub base_memory_bytes: AtomicI64,
     pub next_client: AtomicU64,
-    /// The next SLOWLOG entry ID. IDs increase across workers, because collectors fetch entries
-    /// above the last ID they saw.
-    pub next_slow_entry: AtomicU64,
+    /// The next entry ID of each command log. IDs increase across workers, because collectors fetch
+    /// entries above the last ID they saw.
+    pub(crate) next_log_entry: [AtomicU64; 3],
     /// The number of clients of the process, for `maxclients`.
     pub clients: AtomicUsize,
     /// The number of connections in a TLS handshake, which do not count as clients yet.
@@ -84,7 +84,7 @@ impl Shared {
             workers: (0..workers).map(|_| WorkerCounters::default()).collect(),
             base_memory_bytes: AtomicI64::new(0),
             next_client: AtomicU64::new(1),
-            next_slow_entry: AtomicU64::new(0),
+            next_log_entry: Default::default(),
             clients: AtomicUsize::new(0),
             handshakes: AtomicUsize::new(0),
             certificates: Certificates::default(),

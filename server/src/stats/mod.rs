@@ -1,6 +1,7 @@
-//! Statistics and logs of what has happened: counters, the slow log and ACL LOG.
+//! Statistics and logs of what has happened: counters, the command logs and ACL LOG.
 
 pub mod acl_log;
+pub mod command_log;
 pub mod command_stats;
 pub mod counters;
-pub mod slow;
+pub mod latency;

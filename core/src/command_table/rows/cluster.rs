@@ -1,7 +1,7 @@
 //! The CLUSTER command, and the connection commands for cluster clients.
 
 use crate::command_table::build::*;
-use crate::command_table::spec::{NodeCommand, SessionCommand, Spec};
+use crate::command_table::spec::{KeySpec, NodeCommand, SessionCommand, Spec};
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("cluster", -2).subcommands_of(CLUSTER).docs(
@@ -9,11 +9,33 @@ pub const COMMANDS: &[Spec] = &[
         "",
         "Inspects and manages the cluster.",
     ),
+    Spec::new("clusterscan", -2)
+        .node(NodeCommand::Clusterscan)
+        .flags("readonly")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "not_key")])
+        .arguments(&[
+            string("cursor"),
+            pattern("match-pattern").token("MATCH").optional(),
+            integer("count").token("COUNT").optional(),
+            string("type").token("TYPE").optional(),
+            integer("slot").token("SLOT").optional(),
+        ])
+        .docs(
+            "9.1.0",
+            "O(1) per call, O(N) for a full iteration over N keys",
+            "Iterates incrementally over the keys of the whole cluster.",
+        )
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
     Spec::new("readonly", 1)
         .session(SessionCommand::Readonly)
         .flags("loading stale fast")
         .acl("connection")
-        .docs("3.0.0", "O(1)", "Allows this connection to read from a cluster replica."),
+        .docs(
+            "3.0.0",
+            "O(1)",
+            "Allows this connection to read from a replica without redirections.",
+        ),
     Spec::new("readwrite", 1)
         .session(SessionCommand::Readwrite)
         .flags("loading stale fast")

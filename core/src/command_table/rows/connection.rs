@@ -77,6 +77,12 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         .acl("connection")
         .arguments(&[one_of("mode", &[token("yes", "YES"), token("no", "NO")])])
         .docs("6.0.0", "O(1)", "Sets whether the keys of the next command are tracked."),
+    Spec::new("client|capa", -3)
+        .session(SessionCommand::ClientCapa)
+        .flags("noscript loading stale allow_busy")
+        .acl("connection")
+        .arguments(&[string("capability").multiple()])
+        .docs("8.0.0", "O(1)", "Declares what the client supports, such as `redirect`."),
     Spec::new("client|getname", 2)
         .session(SessionCommand::ClientGetname)
         .flags("noscript loading stale sentinel")

@@ -83,6 +83,15 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("slowlog", -2)
         .docs("2.2.12", "Depends on the subcommand", "Inspects the log of slow commands.")
         .subcommands_of(SLOWLOG_SUBCOMMANDS),
+    Spec::new("commandlog", -2)
+        .docs("8.1.0", "Depends on the subcommand", "Inspects the logs of slow and large commands.")
+        .subcommands_of(COMMANDLOG_SUBCOMMANDS),
+    Spec::new("hotkeys", -2)
+        .docs("8.6.0", "Depends on the subcommand", "Finds the keys that cause the most load.")
+        .subcommands_of(HOTKEYS_SUBCOMMANDS),
+    Spec::new("module", -2)
+        .docs("4.0.0", "Depends on the subcommand", "Inspects modules, which are not supported.")
+        .subcommands_of(MODULE_SUBCOMMANDS),
     Spec::new("latency", -2)
         .docs("2.8.13", "Depends on the subcommand", "Inspects latency events.")
         .subcommands_of(LATENCY_SUBCOMMANDS),
@@ -372,6 +381,95 @@ const SLOWLOG_SUBCOMMANDS: &[Spec] = &[
         .flags("admin loading stale")
         .docs("2.2.12", "O(N), where N is the number of entries", "Empties the slow log.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+];
+
+const COMMANDLOG_TYPE: Argument = one_of(
+    "type",
+    &[
+        token("slow", "SLOW"),
+        token("large-request", "LARGE-REQUEST"),
+        token("large-reply", "LARGE-REPLY"),
+    ],
+);
+
+const COMMANDLOG_SUBCOMMANDS: &[Spec] = &[
+    Spec::new("commandlog|get", 4)
+        .node(NodeCommand::CommandlogGet)
+        .flags("admin loading stale")
+        .arguments(&[integer("count"), COMMANDLOG_TYPE])
+        .docs("8.1.0", "O(N), where N is the number of entries", "Lists a log's latest entries.")
+        .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
+    Spec::new("commandlog|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
+        "8.1.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
+    Spec::new("commandlog|len", 3)
+        .node(NodeCommand::CommandlogLen)
+        .flags("admin loading stale")
+        .arguments(&[COMMANDLOG_TYPE])
+        .docs("8.1.0", "O(1)", "Counts the entries of a log.")
+        .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
+    Spec::new("commandlog|reset", 3)
+        .node(NodeCommand::CommandlogReset)
+        .flags("admin loading stale")
+        .arguments(&[COMMANDLOG_TYPE])
+        .docs("8.1.0", "O(N), where N is the number of entries", "Empties a log.")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+];
+
+const HOTKEYS_SUBCOMMANDS: &[Spec] = &[
+    Spec::new("hotkeys|get", 2)
+        .node(NodeCommand::HotkeysGet)
+        .flags("admin noscript")
+        .docs("8.6.0", "O(1)", "Lists the top keys of the current or last tracking session.")
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
+    Spec::new("hotkeys|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
+        "8.6.1",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
+    Spec::new("hotkeys|reset", 2)
+        .node(NodeCommand::HotkeysReset)
+        .flags("admin noscript")
+        .docs("8.6.0", "O(1)", "Frees the results of a stopped tracking session.")
+        .tips(&["request_policy:special"]),
+    Spec::new("hotkeys|start", -2)
+        .node(NodeCommand::HotkeysStart)
+        .flags("admin noscript")
+        .arguments(&[
+            block(
+                "metrics",
+                &[integer("count"), token("cpu", "CPU").optional(), token("net", "NET").optional()],
+            )
+            .token("METRICS"),
+            integer("k").token("COUNT").optional(),
+            integer("seconds").token("DURATION").optional(),
+            integer("ratio").token("SAMPLE").optional(),
+            block("slots", &[integer("count"), integer("slot").multiple()])
+                .token("SLOTS")
+                .optional(),
+        ])
+        .docs("8.6.0", "O(1)", "Starts tracking the CPU time and network traffic of keys.")
+        .tips(&["request_policy:special"]),
+    Spec::new("hotkeys|stop", 2)
+        .node(NodeCommand::HotkeysStop)
+        .flags("admin noscript")
+        .docs("8.6.0", "O(1)", "Stops tracking keys, and keeps the results.")
+        .tips(&["request_policy:special"]),
+];
+
+const MODULE_SUBCOMMANDS: &[Spec] = &[
+    Spec::new("module|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
+        "5.0.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
+    Spec::new("module|list", 2)
+        .session(SessionCommand::ModuleList)
+        .flags("admin noscript")
+        .docs("4.0.0", "O(1)", "Lists the loaded modules, of which there are none.")
+        .tips(&["nondeterministic_output_order"]),
 ];
 
 const LATENCY_SUBCOMMANDS: &[Spec] = &[

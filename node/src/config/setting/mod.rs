@@ -14,6 +14,7 @@ mod percentiles;
 mod replica_of;
 mod save_points;
 mod shutdown_on;
+mod slot_metrics;
 mod text;
 
 pub use bind::Bind;
@@ -28,6 +29,7 @@ pub use percentiles::Percentiles;
 pub use replica_of::ReplicaOf;
 pub use save_points::SavePoints;
 pub use shutdown_on::{NO_SHUTDOWN, ShutdownOn};
+pub use slot_metrics::SlotMetrics;
 pub use text::{Secret, Text};
 
 pub(super) use text::check;

@@ -9,6 +9,7 @@ pub mod monitoring;
 pub mod network;
 pub mod persistence;
 pub mod process;
+pub mod redis;
 pub mod replication;
 pub mod threading;
 pub mod tls;
@@ -17,7 +18,7 @@ pub mod valkey;
 use super::directive::Directive;
 
 /// Returns each topic's heading in the manual and its directives.
-pub fn topics() -> [(&'static str, &'static [Directive]); 13] {
+pub fn topics() -> [(&'static str, &'static [Directive]); 14] {
     [
         ("Network", network::DIRECTIVES),
         ("Access", access::DIRECTIVES),
@@ -31,6 +32,7 @@ pub fn topics() -> [(&'static str, &'static [Directive]); 13] {
         ("Replication", replication::DIRECTIVES),
         ("Cluster", cluster::DIRECTIVES),
         ("TLS", tls::DIRECTIVES),
+        ("Redis 8 directives", redis::DIRECTIVES),
         ("Valkey directives", valkey::DIRECTIVES),
     ]
 }

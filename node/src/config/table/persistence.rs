@@ -11,6 +11,7 @@ directives! {
         dir: Directory = "dir", ValueSyntax::Own, PROTECTED | DENY_LOADING, ".";
         save: SavePoints = "save", ValueSyntax::Own, MULTI, "3600 1 300 100 60 10000";
         dbfilename: Text = "dbfilename", checked_text(check::db_filename), PROTECTED, "dump.rdb";
+        /// Valkey's `lzf`, `lz4` and `zstd` are read as `yes`, which uses LZF.
         rdbcompression: bool = "rdbcompression", ValueSyntax::Own, 0, "yes";
         rdbchecksum: bool = "rdbchecksum", ValueSyntax::Own, IMMUTABLE, "yes";
         /// Ringfort only. The oldest server that must be able to read the node's RDB files. `auto`:

@@ -43,7 +43,7 @@ directives! {
         bio_cpulist: Text = "bio_cpulist" / "bio-cpulist", OPTIONAL_TEXT, IMMUTABLE | INERT, "";
         aof_rewrite_cpulist: Text = "aof_rewrite_cpulist" / "aof-rewrite-cpulist", OPTIONAL_TEXT, IMMUTABLE | INERT, "";
         bgsave_cpulist: Text = "bgsave_cpulist" / "bgsave-cpulist", OPTIONAL_TEXT, IMMUTABLE | INERT, "";
-        io_threads: u32 = "io-threads", number(1, 128), IMMUTABLE | INERT, "1";
+        io_threads: u32 = "io-threads", number(1, 256), IMMUTABLE | INERT, "1";
         io_threads_do_reads: bool = "io-threads-do-reads", ValueSyntax::Own, IMMUTABLE | INERT, "no";
     }
 }

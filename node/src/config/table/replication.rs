@@ -34,6 +34,7 @@ directives! {
         repl_diskless_sync: bool = "repl-diskless-sync", ValueSyntax::Own, 0, "yes";
         repl_diskless_sync_delay_seconds: u32 = "repl-diskless-sync-delay", number(0, INT_MAX), 0, "5";
         repl_diskless_sync_max_replicas: u32 = "repl-diskless-sync-max-replicas", number(0, INT_MAX), 0, "0";
+        /// `flushdb` and `flush-before-load` are read as `on-empty-db`.
         repl_diskless_load: DisklessLoad = "repl-diskless-load", ValueSyntax::Own, DENY_LOADING, "disabled";
         /// Ringfort only. Between Ringfort nodes, send the log together with the snapshot, and
         /// resume a full sync after a disconnect.

@@ -2,7 +2,7 @@
 //! directive is an alias in that directive's row instead.
 
 use crate::config::directive::*;
-use crate::config::setting::{Text, check};
+use crate::config::setting::{SlotMetrics, Text, check};
 
 directives! {
     /// Directives that Redis 7.2 does not have. `CONFIG GET *` omits them.
@@ -15,24 +15,31 @@ directives! {
         /// Disable expiry and eviction while a tool imports data; see CLIENT IMPORT-SOURCE.
         import_mode: bool = "import-mode", ValueSyntax::Own, HIDDEN, "no";
         extended_redis_compatibility: bool = "extended-redis-compatibility", ValueSyntax::Own, HIDDEN | INERT, "no";
+        /// Reported by INFO, HELLO, CLUSTER SLOTS and CLUSTER SHARDS, for clients that prefer
+        /// nearby replicas.
         availability_zone: Text = "availability-zone", checked_text(check::availability_zone), HIDDEN, "";
         hash_seed: Text = "hash-seed", TEXT, IMMUTABLE | HIDDEN | INERT, "";
         hide_user_data_from_log: bool = "hide-user-data-from-log", ValueSyntax::Own, HIDDEN | INERT, "yes";
         log_format: Text = "log-format", TEXT, HIDDEN | INERT, "legacy";
         log_timestamp_format: Text = "log-timestamp-format", TEXT, HIDDEN | INERT, "legacy";
         enable_debug_assert: bool = "enable-debug-assert", ValueSyntax::Own, IMMUTABLE | HIDDEN | INERT, "no";
-        lua_enable_insecure_api: bool = "lua-enable-insecure-api", ValueSyntax::Own, HIDDEN | INERT, "no";
+        debug_context: Text = "debug-context", TEXT, HIDDEN | INERT, "";
+        lua_enable_insecure_api: bool = "lua-enable-insecure-api" / "lua-enable-deprecated-api",
+            ValueSyntax::Own, HIDDEN | INERT, "no";
 
+        /// In bytes; -1 disables this [command log](monitoring.md#command-logs).
         commandlog_request_larger_than_bytes: i64 = "commandlog-request-larger-than", number(-1, LONG_MAX),
-            HIDDEN | INERT, "1048576";
+            HIDDEN, "1048576";
         commandlog_large_request_max_len: i64 = "commandlog-large-request-max-len", number(0, LONG_MAX),
-            HIDDEN | INERT, "128";
+            HIDDEN, "128";
+        /// In bytes; -1 disables this command log.
         commandlog_reply_larger_than_bytes: i64 = "commandlog-reply-larger-than", number(-1, LONG_MAX),
-            HIDDEN | INERT, "1048576";
+            HIDDEN, "1048576";
         commandlog_large_reply_max_len: i64 = "commandlog-large-reply-max-len", number(0, LONG_MAX),
-            HIDDEN | INERT, "128";
+            HIDDEN, "128";
 
         io_threads_always_active: bool = "io-threads-always-active", ValueSyntax::Own, HIDDEN | INERT, "no";
+        events_per_io_thread: u32 = "events-per-io-thread", number(0, INT_MAX), HIDDEN | INERT, "2";
         prefetch_batch_max_size: u32 = "prefetch-batch-max-size", number(0, 128), HIDDEN | INERT, "16";
         min_io_threads_avoid_copy_reply: u32 = "min-io-threads-avoid-copy-reply", number(0, INT_MAX),
             HIDDEN | INERT, "7";
@@ -59,7 +66,10 @@ directives! {
         cluster_manual_failover_timeout_ms: u32 = "cluster-manual-failover-timeout", number(1, INT_MAX),
             HIDDEN, "5000";
         cluster_message_gossip_perc: u32 = "cluster-message-gossip-perc", number(1, 100), HIDDEN | INERT, "10";
-        cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled", ValueSyntax::Own, HIDDEN | INERT, "no";
+        /// `yes`, or any of `cpu` and `net`: collect [slot statistics](cluster.md#slot-statistics).
+        /// Redis's `mem` has no effect.
+        cluster_slot_stats_enabled: SlotMetrics = "cluster-slot-stats-enabled", ValueSyntax::Own,
+            HIDDEN | MULTI, "no";
         cluster_slot_migration_log_max_len: i64 = "cluster-slot-migration-log-max-len", number(0, LONG_MAX),
             HIDDEN, "1000";
         slot_migration_max_failover_repl_bytes: i64 = "slot-migration-max-failover-repl-bytes",

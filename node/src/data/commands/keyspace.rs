@@ -1,9 +1,11 @@
 //! Commands on whole databases: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL, SWAPDB.
 
+use std::ops::Range;
+
 use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::flush;
-use ringfort_core::keyspace::scan::{self, KeyNames, ScanProgress};
+use ringfort_core::keyspace::scan::{self, KeyNames, ScanFilter, ScanProgress};
 use ringfort_core::resp::Reply;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::STRIPE_SLOTS;
@@ -89,7 +91,7 @@ async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 /// locking one at a time, until COUNT is used up.
 async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let options = scan::ScanOptions::parse(&args.args())?;
-    let (database, now) = (client.database, client.now);
+    let database = client.database;
     let mut progress = ScanProgress {
         cursor: Cursor::from_number(options.cursor),
         budget: options.count,
@@ -106,17 +108,7 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
             continue;
         }
         let locked = client.enter(NumberSet::of(stripe)).await?;
-        let propagated = locked.with(&client.worker, |worker| {
-            let keyspace = worker.keyspace_mut();
-            scan::scan_part(keyspace, database, now, slots, &options.filter, &mut progress);
-            worker.take_propagated()
-        });
-        if client.inside {
-            client.add_all_propagated(propagated);
-        } else {
-            // Deletions of expired keys need not be propagated as a transaction.
-            publish_apart(&mut client.worker.borrow_mut(), &propagated);
-        }
+        scan_locked(client, &locked, slots, &options.filter, &mut progress);
         client.leave(locked);
     }
     let worker = client.worker.borrow();
@@ -128,6 +120,27 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     reply.array(found.clone().count());
     found.for_each(|key| reply.bulk(key));
     Ok(bytes)
+}
+
+/// Continues a scan within `slots`, whose stripe is `locked`.
+pub(super) fn scan_locked(
+    client: &Client,
+    locked: &TaskGuard,
+    slots: Range<usize>,
+    filter: &ScanFilter,
+    progress: &mut ScanProgress,
+) {
+    let propagated = locked.with(&client.worker, |worker| {
+        let keyspace = worker.keyspace_mut();
+        scan::scan_part(keyspace, client.database, client.now, slots, filter, progress);
+        worker.take_propagated()
+    });
+    if client.inside {
+        client.add_all_propagated(propagated);
+    } else {
+        // Deletions of expired keys need not be propagated as a transaction.
+        publish_apart(&mut client.worker.borrow_mut(), &propagated);
+    }
 }
 
 /// Draws a key for RANDOMKEY with a single lock: picks a stripe, weighted by its number of keys,

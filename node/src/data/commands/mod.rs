@@ -2,7 +2,9 @@
 //! produces a reply.
 
 mod cluster;
+mod cluster_scan;
 mod debug;
+mod hot_keys;
 pub mod info;
 mod keyspace;
 mod memory;
@@ -73,6 +75,10 @@ pub async fn answer(
             reconfigure::run(&client, which, args).await
         }
         Cluster => cluster::run(client, args).await,
+        Clusterscan => cluster_scan::run(&client, &args.args()).await,
+        HotkeysStart | HotkeysStop | HotkeysGet | HotkeysReset => {
+            hot_keys::run(&client, which, &args.args()).await
+        }
         Migrate => migrate::run(client, args).await,
         Info => info::run(client, args).await,
         MemoryStats | MemoryDoctor | MemoryMallocStats | MemoryPurge => {
@@ -89,10 +95,11 @@ pub async fn answer(
         | Publish | Spublish | PubsubChannels | PubsubNumsub | PubsubNumpat
         | PubsubShardchannels | PubsubShardnumsub => pubsub::run(client, which, args).await,
         ClientList | ClientKill | ClientPause | ClientUnpause | ClientUnblock | ClientTracking
-        | SlowlogGet | SlowlogLen | SlowlogReset | LatencyLatest | LatencyHistory
-        | LatencyReset | LatencyGraph | LatencyDoctor | LatencyHistogram | Monitor | AclCat
-        | AclDeluser | AclDryrun | AclGenpass | AclGetuser | AclList | AclLoad | AclLog
-        | AclSave | AclSetuser | AclUsers | AclWhoami => {
+        | SlowlogGet | SlowlogLen | SlowlogReset | CommandlogGet | CommandlogLen
+        | CommandlogReset | LatencyLatest | LatencyHistory | LatencyReset | LatencyGraph
+        | LatencyDoctor | LatencyHistogram | Monitor | AclCat | AclDeluser | AclDryrun
+        | AclGenpass | AclGetuser | AclList | AclLoad | AclLog | AclSave | AclSetuser
+        | AclUsers | AclWhoami => {
             unreachable!("handled by the code that all roles share")
         }
         Sentinel | SentinelFailover | ProxyKeep | ProxyMove | ProxySlots => {

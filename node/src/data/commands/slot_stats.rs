@@ -1,5 +1,5 @@
-//! Valkey's CLUSTER SLOT-STATS: the number of keys in each slot of this node's shard. The
-//! additional metrics of `cluster-slot-stats-enabled` are not collected.
+//! CLUSTER SLOT-STATS: the number of keys in each slot of this node's shard and, with
+//! `cluster-slot-stats-enabled`, its CPU time and network traffic.
 
 use std::cmp::Reverse;
 
@@ -8,54 +8,124 @@ use ringfort_core::resp::args::Args;
 use ringfort_core::slot::{SLOTS, Slot};
 use ringfort_core::text::number;
 use ringfort_engine::locks::all_stripes;
+use ringfort_server::tasks::on_all_workers;
 
+use crate::config::SlotMetrics;
 use crate::data::cluster::{holds, parse_slot};
+use crate::data::usage::slots::{SlotCounters, SlotUsage};
 use crate::data::worker::{Client, Worker};
 
 /// Which slots CLUSTER SLOT-STATS reports, and in which order.
 #[derive(Debug, PartialEq, Eq)]
 enum SlotSelection {
     Range(Slot, Slot),
-    Most { limit: usize, ascending: bool },
+    Most { metric: SlotMetric, limit: usize, ascending: bool },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SlotMetric {
+    KeyCount,
+    CpuUs,
+    BytesIn,
+    BytesOut,
+}
+
+struct SlotStats {
+    slot: Slot,
+    keys: usize,
+    counters: SlotCounters,
 }
 
 pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
-    let wanted = parse(args)?;
-    let locked = client.enter(all_stripes()).await?;
-    let count = |worker: &mut Worker| {
-        let own = worker.keyspace().own;
-        let own = Slot::all().filter(|slot| own.has(slot.stripe()) && holds(worker, *slot));
-        own.map(|slot| (slot, worker.keyspace().slot_len(slot))).collect::<Vec<_>>()
-    };
-    let parts = locked.on_all_workers(&client.worker, count).await;
-    client.leave(locked);
-    let mut slots: Vec<(Slot, usize)> = parts.into_iter().flatten().collect();
-    slots.sort_unstable();
+    let enabled = client.worker.borrow().node().config.valkey.cluster_slot_stats_enabled;
+    let metrics = SlotMetric::all_of(enabled);
+    let wanted = parse(args, &metrics)?;
+    let mut slots = gather(client).await?;
     match wanted {
-        SlotSelection::Range(first, last) => {
-            slots.retain(|(slot, _)| (first..=last).contains(slot))
-        }
-        SlotSelection::Most { limit, ascending } => {
+        SlotSelection::Range(first, last) => slots.retain(|it| (first..=last).contains(&it.slot)),
+        SlotSelection::Most { metric, limit, ascending } => {
             match ascending {
-                true => slots.sort_by_key(|(_, keys)| *keys),
-                false => slots.sort_by_key(|(_, keys)| Reverse(*keys)),
+                true => slots.sort_by_key(|stats| metric.of(stats)),
+                false => slots.sort_by_key(|stats| Reverse(metric.of(stats))),
             }
             slots.truncate(limit);
         }
     }
     Ok(client.reply(|reply| {
         reply.array(slots.len());
-        for (slot, keys) in &slots {
+        for stats in &slots {
             reply.array(2);
-            reply.int(slot.number().into());
-            reply.map(1);
-            reply.text("key-count");
-            reply.int(*keys as i64);
+            reply.int(stats.slot.number().into());
+            reply.map(metrics.len());
+            for metric in &metrics {
+                reply.text(metric.name());
+                reply.int(metric.of(stats) as i64);
+            }
         }
     }))
 }
 
-fn parse(args: &Args) -> Result<SlotSelection, Error> {
+/// Returns the statistics of the shard's slots, in slot order.
+async fn gather(client: &Client) -> Result<Vec<SlotStats>, Error> {
+    let locked = client.enter(all_stripes()).await?;
+    let count = |worker: &mut Worker| {
+        let own = worker.keyspace().own;
+        let own = Slot::all().filter(|slot| own.has(slot.stripe()) && holds(worker, *slot));
+        let stats = |slot| {
+            let keys = worker.keyspace().slot_len(slot);
+            SlotStats { slot, keys, counters: SlotCounters::default() }
+        };
+        own.map(stats).collect::<Vec<_>>()
+    };
+    let parts = locked.on_all_workers(&client.worker, count).await;
+    client.leave(locked);
+    let mut slots: Vec<SlotStats> = parts.into_iter().flatten().collect();
+    slots.sort_unstable_by_key(|stats| stats.slot);
+    let copy = |worker: &mut Worker| {
+        worker.node().usage.slots.iter().flat_map(SlotUsage::used).collect::<Vec<_>>()
+    };
+    for (slot, counters) in on_all_workers(&client.worker, copy).await.into_iter().flatten() {
+        if let Ok(at) = slots.binary_search_by_key(&slot, |stats| stats.slot) {
+            slots[at].counters.add(counters);
+        }
+    }
+    Ok(slots)
+}
+
+impl SlotMetric {
+    /// Returns the metrics that are reported while `enabled` is configured.
+    fn all_of(enabled: SlotMetrics) -> Vec<SlotMetric> {
+        use SlotMetric::*;
+        let all = [
+            (KeyCount, true),
+            (CpuUs, enabled.cpu),
+            (BytesIn, enabled.net),
+            (BytesOut, enabled.net),
+        ];
+        all.into_iter().filter_map(|(metric, is_on)| is_on.then_some(metric)).collect()
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            SlotMetric::KeyCount => "key-count",
+            SlotMetric::CpuUs => "cpu-usec",
+            SlotMetric::BytesIn => "network-bytes-in",
+            SlotMetric::BytesOut => "network-bytes-out",
+        }
+    }
+
+    fn of(self, stats: &SlotStats) -> u64 {
+        match self {
+            SlotMetric::KeyCount => stats.keys as u64,
+            SlotMetric::CpuUs => stats.counters.cpu_ns / 1000,
+            SlotMetric::BytesIn => stats.counters.bytes_in,
+            SlotMetric::BytesOut => stats.counters.bytes_out,
+        }
+    }
+}
+
+/// Parses the arguments. `metrics` are those that ORDERBY may name.
+fn parse(args: &Args, metrics: &[SlotMetric]) -> Result<SlotSelection, Error> {
     if args.len() == 5 && args.is(2, "slotsrange") {
         let (first, last) = (parse_slot(args.at(3))?, parse_slot(args.at(4))?);
         if first > last {
@@ -70,9 +140,8 @@ fn parse(args: &Args) -> Result<SlotSelection, Error> {
     if !args.is(2, "orderby") {
         return Err(Error::SYNTAX);
     }
-    if !args.is(3, "key-count") {
-        return Err(Error::new("ERR Unrecognized sort metric for ORDERBY."));
-    }
+    let metric = metrics.iter().find(|metric| args.is(3, metric.name()));
+    let metric = *metric.ok_or(Error::new("ERR Unrecognized sort metric for ORDERBY."))?;
     let (mut limit, mut ascending) = (None, None);
     let mut at = 4;
     while at < args.len() {
@@ -95,6 +164,7 @@ fn parse(args: &Args) -> Result<SlotSelection, Error> {
         at += 1;
     }
     Ok(SlotSelection::Most {
+        metric,
         limit: limit.unwrap_or(SLOTS),
         ascending: ascending.unwrap_or_default(),
     })
@@ -108,7 +178,7 @@ mod tests {
     #[track_caller]
     fn check(line: &str, expected: Result<SlotSelection, &str>) {
         let args = OwnedArgs::new(line.split(' ').map(str::as_bytes));
-        let parsed = parse(&args.args());
+        let parsed = parse(&args.args(), &[SlotMetric::KeyCount]);
         assert_eq!(parsed, expected.map_err(|text| Error::text(text.to_owned())), "{line}");
     }
 
@@ -120,7 +190,9 @@ mod tests {
             "CLUSTER SLOT-STATS slotsrange 5 1",
             Err("ERR Start slot number 5 is greater than end slot number 1"),
         );
-        let most = |limit, ascending| Ok(SlotSelection::Most { limit, ascending });
+        let most = |limit, ascending| {
+            Ok(SlotSelection::Most { metric: SlotMetric::KeyCount, limit, ascending })
+        };
         check("CLUSTER SLOT-STATS ORDERBY key-count", most(SLOTS, false));
         check("CLUSTER SLOT-STATS ORDERBY key-count ASC LIMIT 3", most(3, true));
         check(

@@ -15,6 +15,9 @@ const records = (info, kind) => Object.keys(info)
 
 const withheld = command => [note(`Not shown: this user may not run ${command}.`)];
 
+// Quotes a key or an argument if it is empty, or has spaces or control characters.
+const word = text => /^[^\s\p{C}]+$/u.test(text) ? text : JSON.stringify(text);
+
 const panels = {
   rate() {
     const peak = Math.max(...rates);
@@ -126,11 +129,25 @@ const panels = {
     ];
   },
 
+  hot({ info, hot_keys }) {
+    if (!info.master_replid) return;
+    if (!hot_keys) return withheld('HOTKEYS GET');
+    if (!hot_keys.length) return [note('Not tracked. Start with HOTKEYS START METRICS 2 CPU NET.')];
+    const metrics = { cpu: ['#CPU time', duration], net: ['#traffic', bytes] };
+    return [
+      ...hot_keys.map(({ metric, total, keys }) => {
+        const [heading, format] = metrics[metric];
+        return table(['key', 'share', heading], keys.map(([key, amount]) =>
+          [element('code', {}, word(key)), track(stretch(0, amount, total)), format(amount)]));
+      }),
+      note(hot_keys[0].active ? 'Tracking since HOTKEYS START.' : 'Tracking has stopped.'),
+    ];
+  },
+
   slow({ info, slow }) {
     if (info.sentinel_masters) return;
     if (!slow) return withheld('SLOWLOG GET');
     if (!slow.length) return [note('Empty.')];
-    const word = text => /^[^\s\p{C}]+$/u.test(text) ? text : JSON.stringify(text);
     return [table(['time', '#duration', 'command', 'client'], slow.map(it =>
       [moment(it.at_us / 1000), duration(it.took_us), element('code', {}, it.args.map(word).join(' ')), `${it.peer} ${it.name}`]))];
   },

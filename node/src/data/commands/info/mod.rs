@@ -18,6 +18,7 @@ use ringfort_server::tasks::{Steps, call_on};
 use ringfort_server::{RINGFORT_VERSION, Service, fields, lock, process};
 
 use crate::config::{Config, Percentiles};
+use crate::data::commands::hot_keys;
 use crate::data::worker::{Client, Worker, WorkerHandle};
 use gather::Summary;
 
@@ -87,8 +88,11 @@ pub async fn describe(observer: &impl Observer<Worker>) -> Description {
         ALL.into_iter().filter(|section| !BY_COMMAND.contains(section)).collect();
     let mut description = Description {
         info: text(worker, &wanted, used_bytes, Steps::begin).await,
-        cluster_nodes: None,
+        ..Description::default()
     };
+    if observer.is_page() && observer.may_run("HOTKEYS GET") {
+        description.hot_keys = Some(hot_keys::rankings(worker).await);
+    }
     let Some(control) = worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control)
     else {
         return description;
@@ -181,6 +185,7 @@ impl Info<'_> {
                 has_several_workers: self.worker.server().workers() > 1,
             },
         );
+        fields!(text, "availability_zone": self.config.valkey.availability_zone);
         if let Some(deadline_ms) = lock(&self.worker.node().shared.shutdown).deadline_ms {
             let left_ms = deadline_ms.saturating_sub(self.worker.server().now().mono_ms());
             fields!(text, "shutdown_in_milliseconds": left_ms);
@@ -223,6 +228,7 @@ impl Info<'_> {
             "total_blocking_keys": self.summary.waited_keys,
             "total_blocking_keys_on_nokey": self.summary.waited_keys_of_groups,
         );
+        info::write_pause(text, self.worker.server().pause());
     }
 
     fn memory(&self, text: &mut String) {

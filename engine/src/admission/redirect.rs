@@ -1,0 +1,92 @@
+//! The REDIRECT error, with which a replica outside a cluster refers a client to its primary.
+//!
+//! Only clients that have sent CLIENT CAPA redirect get it. Source: the behaviour of Valkey 9.1.
+
+use ringfort_core::command_table::{Command, Flags, Handler, SessionCommand};
+use ringfort_core::error::Error;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::resp::{Protocol, Reply};
+use ringfort_script::FunctionFlags;
+use ringfort_server::conditions::until;
+use ringfort_server::pause::{self, PauseBy};
+use ringfort_server::tasks::ReplyTo;
+use ringfort_server::{Flow, Role, discard_transaction};
+
+use super::restriction;
+use crate::node::{Node, ReplicationHooks};
+use crate::worker::{Connection, Worker};
+
+impl<N: Node> Worker<N> {
+    /// Replies with REDIRECT if the client should send the command to this node's primary. Returns
+    /// `None` if the command may proceed.
+    pub(crate) fn redirect_to_primary(
+        &mut self,
+        connection: &mut Connection<N>,
+        command: &Command,
+    ) -> Option<Flow> {
+        let session = connection.session();
+        if !session.follows_redirects || !connection.kind().is_client() || !self.redirects() {
+            return None;
+        }
+        let is_exec = matches!(command.spec.handler, Handler::Session(SessionCommand::Exec));
+        let queued = session.transaction.iter().filter(|_| is_exec).flat_map(|it| &it.queued);
+        let mut commands = std::iter::once(*command).chain(queued.map(|it| it.get()));
+        if !commands.any(|command| self.needs_primary(&command, session.caller)) {
+            return None;
+        }
+        if self.is_handing_over() {
+            return Some(pause::wait(self, connection.index()));
+        }
+        let error = self.redirection()?;
+        if is_exec {
+            discard_transaction(self, connection);
+        }
+        Some(self.reject(connection, command.spec, error))
+    }
+
+    /// Whether this node is a replica outside a cluster.
+    pub(crate) fn redirects(&self) -> bool {
+        self.shared().restrictions.has(restriction::REPLICA) && !self.is_clustered()
+    }
+
+    /// Whether a command writes, or reads data for a client that has not sent READONLY. A script
+    /// counts as a write only if it declares flags, and `no-writes` is not among them.
+    pub(crate) fn needs_primary(&self, command: &Command, caller: Caller) -> bool {
+        let flags = command.spec.flags;
+        if flags.contains(Flags::READONLY) {
+            return !caller.reads_copies;
+        }
+        flags.contains(Flags::WRITE)
+            || self.declared_flags(command).is_some_and(|it| !it.contains(FunctionFlags::NO_WRITES))
+    }
+
+    /// Answers a client that was blocked when this node became a replica, as soon as the new
+    /// primary is known.
+    pub(crate) fn redirect_later(&mut self, reply_to: ReplyTo<Vec<u8>>, protocol: Protocol) {
+        let handle = self.server().handle();
+        self.server_mut().spawn(async move {
+            let is_settled = |worker: &mut Self| {
+                !worker.redirects() || !worker.is_handing_over() && worker.redirection().is_some()
+            };
+            until(&handle, is_settled).await;
+            let worker = &mut *handle.borrow_mut();
+            // An aborted FAILOVER makes this node a primary again.
+            let error = worker.redirection().unwrap_or(Error::ROLE_CHANGED);
+            worker.server_mut().command_stats_mut().error(error.0.as_bytes());
+            let mut reply = Vec::new();
+            Reply::new(&mut reply, protocol).error(&error);
+            reply_to.send(worker, reply);
+        });
+    }
+
+    /// Whether FAILOVER is still running. Its target may be a replica yet, and would send the
+    /// client back here.
+    fn is_handing_over(&self) -> bool {
+        self.server().pause().is_by(PauseBy::Failover)
+    }
+
+    fn redirection(&self) -> Option<Error> {
+        let (host, port) = N::Replication::primary_address(self).filter(|_| self.redirects())?;
+        Some(Error::text(format!("REDIRECT {host}:{port}")))
+    }
+}

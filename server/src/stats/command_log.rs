@@ -1,0 +1,169 @@
+//! The logs of slow commands, large requests and large replies.
+//!
+//! Each worker has its own; SLOWLOG and COMMANDLOG merge them.
+
+use std::collections::VecDeque;
+
+use ringfort_core::resp::args::Args;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandLogKind {
+    Slow,
+    LargeRequest,
+    LargeReply,
+}
+
+/// Which commands enter one command log, and how many it keeps.
+#[derive(Clone, Copy, Debug)]
+pub struct CommandLogLimits {
+    /// The lowest value that is logged: nanoseconds for the slow log, and bytes for the others.
+    /// `u64::MAX` disables the log.
+    pub threshold: u64,
+    pub entries_max: usize,
+}
+
+/// How much of a command's arguments a log entry keeps.
+#[derive(Clone, Copy, Debug)]
+pub struct LoggedArgumentLimits {
+    /// The number of arguments, including the note that replaces the others. At least 2.
+    pub count_max: usize,
+    /// The length of each argument.
+    pub bytes_max: usize,
+}
+
+/// The resources that one command has used.
+#[derive(Clone, Copy, Debug)]
+pub struct CommandCost {
+    pub ns: u64,
+    /// The length of the command as a RESP array, even if it was sent inline.
+    pub request_bytes: u64,
+    pub reply_bytes: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct CommandLogEntry {
+    /// Unique and increasing across the node, within one kind of log.
+    pub id: u64,
+    /// When the command ended, in microseconds since the Unix epoch.
+    pub at_us: i64,
+    /// Microseconds in the slow log, and bytes in the others.
+    pub value: u64,
+    pub args: Vec<Vec<u8>>,
+    /// The ID of the client that ran the command. Its address and name are filled in later, at the
+    /// end of the iteration or by the client's worker.
+    pub client: u64,
+    pub peer: String,
+    pub name: String,
+}
+
+/// Identifies an entry among a worker's command logs, by its log and its ID.
+pub(crate) type EntryId = (CommandLogKind, u64);
+
+/// One worker's command logs.
+#[derive(Debug, Default)]
+pub struct CommandLogs {
+    /// The entries of each [`CommandLogKind`], newest first.
+    logs: [VecDeque<CommandLogEntry>; 3],
+    /// The entries that still lack their client's address, each with the client's ID. A connection
+    /// is out of the connection table while its commands run.
+    unnamed: Vec<(EntryId, u64)>,
+}
+
+impl CommandCost {
+    pub(crate) fn new(ns: u64, args: &Args, reply_bytes: usize) -> CommandCost {
+        // A type byte, the decimal number and CRLF.
+        let header_bytes = |number: usize| 1 + number.max(1).ilog10() as usize + 1 + 2;
+        let elements: usize = args.iter().map(|arg| header_bytes(arg.len()) + arg.len() + 2).sum();
+        let request_bytes = (header_bytes(args.len()) + elements) as u64;
+        CommandCost { ns, request_bytes, reply_bytes: reply_bytes as u64 }
+    }
+}
+
+impl CommandLogs {
+    /// Returns the entries of one log, newest first.
+    pub(crate) fn entries(&self, kind: CommandLogKind) -> &VecDeque<CommandLogEntry> {
+        &self.logs[kind as usize]
+    }
+
+    pub(crate) fn add(&mut self, kind: CommandLogKind, entry: CommandLogEntry, entries_max: usize) {
+        self.logs[kind as usize].push_front(entry);
+        self.logs[kind as usize].truncate(entries_max);
+    }
+
+    pub(crate) fn clear(&mut self, kind: CommandLogKind) {
+        self.logs[kind as usize].clear();
+    }
+
+    /// Notes that an entry is to get the address of `client`, which is on this worker.
+    pub(crate) fn name_later(&mut self, entry: EntryId, client: u64) {
+        self.unnamed.push((entry, client));
+    }
+
+    #[inline]
+    pub(crate) fn has_unnamed(&self) -> bool {
+        !self.unnamed.is_empty()
+    }
+
+    /// Returns the entries and client IDs given to [`CommandLogs::name_later`].
+    pub(crate) fn take_unnamed(&mut self) -> Vec<(EntryId, u64)> {
+        std::mem::take(&mut self.unnamed)
+    }
+
+    pub(crate) fn name_entry(&mut self, (kind, id): EntryId, known: (String, String)) {
+        if let Some(entry) = self.logs[kind as usize].iter_mut().find(|entry| entry.id == id) {
+            (entry.peer, entry.name) = known;
+        }
+    }
+}
+
+impl LoggedArgumentLimits {
+    /// Copies a command's arguments for a log entry, truncating long and surplus ones with a note.
+    pub(crate) fn trim<'a>(self, args: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
+        let count = args.len();
+        let kept = if count > self.count_max { self.count_max - 1 } else { count };
+        let mut trimmed: Vec<Vec<u8>> = args
+            .take(kept)
+            .map(|arg| {
+                if arg.len() <= self.bytes_max {
+                    return arg.to_vec();
+                }
+                let mut cut = arg[..self.bytes_max].to_vec();
+                let more = arg.len() - self.bytes_max;
+                cut.extend_from_slice(format!("... ({more} more bytes)").as_bytes());
+                cut
+            })
+            .collect();
+        if kept < count {
+            trimmed.push(format!("... ({} more arguments)", count - kept).into_bytes());
+        }
+        trimmed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringfort_core::resp::args::OwnedArgs;
+
+    #[test]
+    fn long_commands_are_truncated() {
+        let limits = LoggedArgumentLimits { count_max: 32, bytes_max: 128 };
+        let long = vec![b'x'; 200];
+        let mut args = OwnedArgs::new([&b"mset"[..], &long]);
+        assert_eq!(limits.trim(args.args().iter())[1].len(), 128 + "... (72 more bytes)".len());
+        for _ in 0..40 {
+            args.push(b"k");
+        }
+        let kept = limits.trim(args.args().iter());
+        assert_eq!(kept.len(), 32);
+        assert_eq!(kept[31], b"... (11 more arguments)");
+    }
+
+    #[test]
+    fn request_size_is_that_of_the_resp_array_and_within_its_quick_bound() {
+        let args = OwnedArgs::new([&b"SET"[..], b"", b"0123456789"]);
+        let frame = "*3\r\n$3\r\nSET\r\n$0\r\n\r\n$10\r\n0123456789\r\n";
+        assert_eq!(CommandCost::new(0, &args.args(), 0).request_bytes, frame.len() as u64);
+        assert!(args.args().frame_bytes_max() >= frame.len());
+    }
+}
