@@ -129,6 +129,17 @@ impl RewriteLine {
     }
 }
 
+/// Values of newer servers that only tune a feature: the directive, the value, and the nearest value
+/// that exists here.
+const SUBSTITUTES: [(&str, &[u8], &[u8]); 5] = [
+    // Like these two modes, `on-empty-db` avoids holding two datasets at once.
+    ("repl-diskless-load", b"flushdb", b"on-empty-db"),
+    ("repl-diskless-load", b"flush-before-load", b"on-empty-db"),
+    ("rdbcompression", b"lzf", b"yes"),
+    ("rdbcompression", b"lz4", b"yes"),
+    ("rdbcompression", b"zstd", b"yes"),
+];
+
 type Set = fn(&mut Config, &ValueSyntax, &[Vec<u8>], bool) -> Result<(), Reason>;
 
 /// The definition of one configuration directive.
@@ -167,7 +178,13 @@ impl Directive {
         words: &[Vec<u8>],
         append: bool,
     ) -> Result<(), Reason> {
-        (self.set)(config, &self.kind, words, append)
+        let substitute = SUBSTITUTES.iter().find(|(name, newer, _)| {
+            *name == self.name && matches!(words, [word] if word.eq_ignore_ascii_case(newer))
+        });
+        match substitute {
+            Some((_, _, nearest)) => (self.set)(config, &self.kind, &[nearest.to_vec()], append),
+            None => (self.set)(config, &self.kind, words, append),
+        }
     }
 
     /// The value as CONFIG GET shows it.

@@ -18,7 +18,7 @@ use rustix::io::Errno;
 
 use super::directive::{INERT, MULTI};
 use super::get_set::is_pattern;
-use super::table::find;
+use super::table::{directives, find};
 use super::users::UserLine;
 use super::{Config, Directive, quote};
 
@@ -340,7 +340,11 @@ impl Loader {
         if name.contains(&b'.') {
             return wrong("Module directives are not supported: Ringfort has no modules".into());
         }
-        wrong("Bad directive or wrong number of arguments".into())
+        const UNKNOWN: &str = "Bad directive or wrong number of arguments";
+        match intended_word(&name).filter(|word| !is(word)) {
+            Some(word) => wrong(format!("{UNKNOWN}. Did you mean '{word}'?").into()),
+            None => wrong(UNKNOWN.into()),
+        }
     }
 
     fn include(
@@ -386,10 +390,23 @@ impl Loader {
 /// Whether `word` is a directive or keyword that can start a configuration line of a data node,
 /// sentinel or proxy, ignoring case.
 pub fn is_first_word(word: &[u8]) -> bool {
-    let word = word.to_ascii_lowercase();
-    let others = ["include", "user", "rename-command", "backend"].into_iter().chain(RETIRED);
-    let mut others = others.chain(GUARDS.map(|(name, _)| name));
-    find(&word).is_some() || others.any(|name| name.as_bytes() == word)
+    first_words().any(|name| name.as_bytes().eq_ignore_ascii_case(word))
+}
+
+fn first_words() -> impl Iterator<Item = &'static str> {
+    let keywords = ["include", "user", "rename-command", "backend"].into_iter().chain(RETIRED);
+    directives().flat_map(Directive::names).chain(keywords).chain(GUARDS.map(|(name, _)| name))
+}
+
+/// Returns the directive or keyword of which the lower-case `word` is probably a misspelling.
+fn intended_word(word: &[u8]) -> Option<&'static str> {
+    const EDITS_MAX: usize = 3;
+    let word = str::from_utf8(word).ok()?.replace('_', "-");
+    // A short word is within a few edits of many unrelated names.
+    let edits_max = (word.len() / 4).min(EDITS_MAX);
+    let candidates = first_words().filter(|name| name.len().abs_diff(word.len()) <= edits_max);
+    let ranked = candidates.map(|name| (strsim::osa_distance(name, &word), name));
+    ranked.min().filter(|(edits, _)| *edits <= edits_max).map(|(_, name)| name)
 }
 
 fn guard_error(what: &str, place: ConfigLine) -> ConfigError {
@@ -485,6 +502,48 @@ mod tests {
             "Reading the configuration file, at line 1\n>>> 'logfile \"abc'\n\
              Unbalanced quotes in configuration line\n(on standard input)\n",
         );
+    }
+
+    #[test]
+    fn misspelled_directive_gets_a_suggestion() {
+        for (line, suggestion) in [
+            ("requirepas secret", Some("requirepass")),
+            ("prot 1", Some("port")),
+            ("Max_Memory_Policy noeviction", Some("maxmemory-policy")),
+            ("slave-readonly no", Some("slave-read-only")),
+            ("inlcude a.conf", Some("include")),
+            ("include a.conf b.conf", None),
+            ("encrypt-at-rest yes", None),
+        ] {
+            let error = load(line).expect_err(line).to_string();
+            let found = error.split_once("Did you mean '").and_then(|it| it.1.split_once("'?\n"));
+            assert_eq!(found.map(|(word, _)| word), suggestion, "{error}");
+        }
+    }
+
+    /// Each fixture has the lines of one product's stock files, and the values that `CONFIG GET *`
+    /// returns, over all supported releases.
+    #[test]
+    fn stock_files_and_all_listed_directives_of_redis_and_valkey_load() {
+        let redis = load(include_str!("fixtures/redis.conf")).unwrap();
+        assert_eq!(redis.unused.iter().filter(|name| **name == "array-slice-size").count(), 1);
+        let valkey = load(include_str!("fixtures/valkey.conf")).unwrap();
+        assert!(valkey.unused.contains(&"events-per-io-thread"));
+    }
+
+    #[test]
+    fn newer_values_are_accepted_unless_ignoring_them_is_unsafe() {
+        let value = |line: &str| {
+            let name = line.split(' ').next().unwrap();
+            String::from_utf8(load(line).unwrap().config.get(&[name]).remove(0).1).unwrap()
+        };
+        assert_eq!(value("repl-diskless-load flushdb"), "on-empty-db");
+        assert_eq!(value("rdbcompression LZ4"), "yes");
+        assert_eq!(value("cluster-slot-stats-enabled \"net cpu\""), "cpu net");
+        assert_eq!(value("cluster-slot-stats-enabled cpu net mem"), "yes");
+        for line in ["maxmemory-policy allkeys-lrm", "notify-keyspace-events Ko", "search.x 1"] {
+            assert!(load(line).is_err(), "{line}");
+        }
     }
 
     #[test]
@@ -657,7 +716,7 @@ mod tests {
             ("loglevel", "verbose"),
             ("workers", "2"),
         ];
-        for directive in crate::config::table::directives() {
+        for directive in directives() {
             for line in 0..12 {
                 text.push_str(&format!("# {line}: {} is explained here.\n", directive.name));
             }
@@ -723,7 +782,7 @@ mod tests {
                 0..5,
             ),
         ) {
-            for directive in crate::config::table::directives() {
+            for directive in directives() {
                 // Skip `dir`, because parsing it accesses the file system.
                 if directive.name == "dir" {
                     continue;
@@ -742,7 +801,7 @@ mod tests {
         #[test]
         fn random_accepted_values_round_trip_through_rewrite(
             name in proptest::sample::select(
-                crate::config::table::directives().map(|directive| directive.name).collect::<Vec<_>>(),
+                directives().map(|directive| directive.name).collect::<Vec<_>>(),
             ),
             words in proptest::collection::vec(
                 prop_oneof![
