@@ -3,10 +3,14 @@
 mod bad_input;
 mod blocking;
 mod client_command;
+mod command_log;
 mod connections;
+mod hot_keys;
 mod long_values;
 mod monitor;
 mod output_limits;
 mod pubsub;
 mod pubsub_churn;
+mod redirect;
+mod server_status;
 mod wake_ups;

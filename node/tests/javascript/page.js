@@ -94,6 +94,7 @@ const scenes = {
     const markup = '</script><img/src=x/onerror=alert(1)><b>bold</b>';
     await client.config('SET', 'slowlog-log-slower-than', '0');
     await client.client('SETNAME', markup);
+    await client.call('HOTKEYS', 'START', 'METRICS', '2', 'CPU', 'NET');
     await client.set(markup, Buffer.from([0xff, 0x1b, 0x0a]));
     const replica = client.duplicate();
     await replica.replconf('ip-address', '<b>replica</b>', 'listening-port', '1');
@@ -101,6 +102,7 @@ const scenes = {
     const page = await open(ports[0]);
     await shows(page, '#slow code', `set ${markup} \\xff\\x1b\\n`);
     await shows(page, '#slow td', new RegExp(`:\\d+ </script>`));
+    await shows(page, '#hot code', markup);
     await shows(page, '#replication td', '<b>replica</b>');
     assert.equal(await page.locator('img, b').count(), 0);
     await picture(page, 'markup');
@@ -112,6 +114,7 @@ const scenes = {
     await client.config('SET', 'requirepass', 'other', 'http-enabled', 'yes');
     const page = await open(ports[0], { httpCredentials: { username: 'ann', password: 'secret' } });
     await shows(page, '#slow', 'may not run SLOWLOG GET');
+    await shows(page, '#hot', 'may not run HOTKEYS GET');
     await page.click('#sample');
     await shows(page, '#sampled', 'permission to run MONITOR');
     await client.acl('SETUSER', 'ann', '-info');

@@ -1,0 +1,65 @@
+//! CLUSTERSCAN.
+
+use crate::common::cluster::{OURS, cluster};
+use crate::common::replication::Server;
+use crate::common::{Client, Node, Reply, transcript};
+
+/// Sends a command to the first of two nodes, or to the second if it is redirected.
+fn routed(clients: &mut [Client; 2], command: &str) -> Reply {
+    match clients[0].run(command) {
+        Reply::Error(text) if text.starts_with("MOVED") => clients[1].run(command),
+        reply => reply,
+    }
+}
+
+/// Returns the keys of a whole scan, sorted.
+fn scan(clients: &mut [Client; 2], options: &str) -> Vec<String> {
+    let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
+    loop {
+        let reply = routed(clients, &format!("CLUSTERSCAN {cursor} {options}"));
+        cursor = reply.members()[0].text();
+        keys.extend(reply.members()[1].texts());
+        if cursor == "0" {
+            keys.sort();
+            return keys;
+        }
+    }
+}
+
+#[test]
+fn scan_returns_every_key_of_the_cluster_once() {
+    let nodes = cluster(&[Server::Ours(4), OURS], &[]);
+    let mut clients = [nodes[0].connect(), nodes[1].connect()];
+    let mut spread: Vec<String> = (0..200).map(|number| format!("key:{number}")).collect();
+    let mut tagged: Vec<String> = (0..100).map(|number| format!("{{foo}}{number}")).collect();
+    spread.sort();
+    tagged.sort();
+    let all = [&spread[..], &tagged].concat();
+    for key in &all {
+        assert_eq!(routed(&mut clients, &format!("SET {key} 1")), Reply::ok());
+    }
+    assert_eq!(scan(&mut clients, "COUNT 7"), all);
+    assert_eq!(scan(&mut clients, "MATCH key:* TYPE string COUNT 1000"), spread);
+    assert_eq!(scan(&mut clients, "MATCH {foo}*"), tagged);
+    assert_eq!(scan(&mut clients, "SLOT 12182"), tagged);
+    assert!(scan(&mut clients, "TYPE list").is_empty());
+    transcript(
+        &mut clients[0],
+        r#"
+        > CLUSTERSCAN 0 MATCH {Qi}*
+        ["0-{Qi}-0", []]
+        > CLUSTERSCAN 0 MATCH {Qi}* SLOT 0
+        ["0", []]
+        > CLUSTERSCAN 0-{foo}-0
+        -MOVED 12182...
+        > CLUSTERSCAN 0-{Qi}-0 SLOT 0
+        -ERR Cursor slot mismatch...
+        > CLUSTERSCAN 0 TYPE nosuch
+        -ERR unknown type name 'nosuch'
+        > CLUSTERSCAN 17
+        -ERR Invalid cursor
+        "#,
+    );
+    let refused = Node::ringfort(1).connect().run("CLUSTERSCAN 0");
+    assert!(refused.error().contains("cluster support disabled"), "{refused}");
+}
