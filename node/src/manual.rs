@@ -51,7 +51,7 @@ fn generated() -> String {
         }
         assert!(
             rows::is_missing(name.as_bytes()),
-            "ACL rules must accept the missing command {name}"
+            "rename-command must accept the missing command {name}"
         );
         let (command, subcommand) = name.split_once('|').unwrap_or((name, ""));
         let subcommands = missing.entry(command).or_default();

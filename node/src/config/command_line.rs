@@ -65,6 +65,7 @@ Proxy options:
 Checking files offline:
   ringfort check FILE               validate an RDB, AOF, nodes.conf, configuration or ACL file;
                                     see ringfort check --help
+  ringfort check redis://HOST:PORT  report what would not migrate from a running server
 
 Examples:
   ringfort --port 7777 --maxmemory 128mb

@@ -73,7 +73,7 @@ pub fn named(name: &[u8]) -> Option<&'static Spec> {
 /// Returns whether the lower-case `name` is a Redis 7.2 command that is not implemented.
 /// Configuration files may still refer to such commands.
 pub fn is_missing(name: &[u8]) -> bool {
-    const NAMES: &str = "module module|help module|list module|load module|loadex module|unload";
+    const NAMES: &str = "module|load module|loadex module|unload";
     NAMES.split(' ').any(|missing| missing.as_bytes() == name)
 }
 
