@@ -345,7 +345,9 @@ impl Handshake {
         }
         let offers = ReplicaCapabilities { eof: true, psync2: true, ..self.config.offers };
         let words: Vec<_> = offers.names().flat_map(|name| ["capa", name]).collect();
-        self.replconf("REPLCONF capa", &words);
+        // A primary disconnects an unauthenticated client that sends more than ten arguments. The
+        // replica would then never see the NOAUTH that explains the failure.
+        words.chunks(8).for_each(|words| self.replconf("REPLCONF capa", words));
         self.replconf("REPLCONF version", &["version", version]);
         if let Some(id) = &cluster_node_id {
             self.replconf("REPLCONF set-cluster-node-id", &["set-cluster-node-id", id]);
