@@ -14,6 +14,8 @@
 //! 4. **End.** The wait ends without data on a timeout, CLIENT UNBLOCK, a change of role or
 //!    permissions, the loss of the slot, or a disconnect.
 //!
+//! XREADGROUP with CLAIM can also become ready as time passes, so its task checks it periodically.
+//!
 //! Several workers may try to serve a client that waits for several keys while its home worker ends
 //! the wait. Only one of them succeeds ([`Blocked::claim`]).
 //!
@@ -40,7 +42,7 @@ use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::tracking::Inbox;
 use ringfort_server::access::{self, Sender};
 use ringfort_server::calls::Answer;
-use ringfort_server::tasks::{Reply as Served, ReplyTo};
+use ringfort_server::tasks::{Reply as Served, ReplyTo, sleep_ms};
 use ringfort_server::{ConnectionId, Flow, Role, Unblock, lock};
 
 use crate::admission::{Admitted, Permit};
@@ -48,6 +50,9 @@ use crate::client::Client;
 use crate::execute::Context;
 use crate::node::Node;
 use crate::worker::{Connection, Worker};
+
+/// The interval at which a blocked client checks whether pending stream entries have become idle.
+const RECHECK_MS: u64 = 100;
 
 /// The state of a blocked client that all workers share.
 struct Blocked {
@@ -158,6 +163,9 @@ async fn wait<N: Node>(client: Client<N>, parked: Parked) -> Vec<u8> {
         client.worker.borrow_mut().server_mut().calls_mut().limit(ended_call, limit_us);
     }
     client.close_if_ended();
+    let ended = async {
+        select(pin!(ended), pin!(serve_when_due(&client, &blocked))).await;
+    };
     let reply = match select(&mut served, pin!(ended)).await {
         Either::Left((reply, _)) => reply,
         Either::Right(_) if blocked.claim().is_some() => {
@@ -174,6 +182,25 @@ async fn wait<N: Node>(client: Client<N>, parked: Parked) -> Vec<u8> {
     });
     client.worker.borrow_mut().server_mut().calls_mut().forget(ended_call);
     reply
+}
+
+/// Periodically tries to serve a client whose command can become ready without a write. Never
+/// returns.
+async fn serve_when_due<N: Node>(client: &Client<N>, blocked: &Arc<Blocked>) {
+    let command = blocked.command.get();
+    if !command.becomes_ready_over_time() {
+        return std::future::pending().await;
+    }
+    loop {
+        sleep_ms(&client.worker, RECHECK_MS).await;
+        client.wait_for_write_pause().await;
+        let mut worker = client.worker.borrow_mut();
+        let stripes = worker.stripes_of(&command);
+        // If a stripe is locked, the next check tries again.
+        if let Some(mut worker) = worker.lock(&stripes) {
+            let _ = blocked.sources().try_for_each(|name| worker.serve(blocked, name));
+        }
+    }
 }
 
 /// Builds the reply for a client whose wait ended without data, and counts its command in the

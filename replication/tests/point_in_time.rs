@@ -29,7 +29,7 @@ const START_MS: i64 = 1_700_000_000_000;
 
 /// The RDB format of this test: uncompressed, in the version that can represent every collection,
 /// including hash field TTLs.
-const FORMAT: Format = Format { version: writer::FIELD_TIMES_VERSION, compress: false };
+const FORMAT: Format = Format { version: ringfort_core::rdb::version::VALKEY_80, compress: false };
 
 /// Maps (database, key) to the value's digest and expiry time.
 type Contents = BTreeMap<(usize, Vec<u8>), (digest::Digest, Option<i64>)>;

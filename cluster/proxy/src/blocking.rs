@@ -41,8 +41,11 @@ fn reads_streams(command: &Command) -> bool {
 fn timeout_position(command: &Command) -> Option<usize> {
     let args = &command.args;
     if !reads_streams(command) {
-        let is_first = matches!(command.spec.name, "blmpop" | "bzmpop");
-        return Some(if is_first { 1 } else { args.len() - 1 });
+        return Some(match command.spec.name {
+            "blmpop" | "bzmpop" => 1,
+            "blmovem" => 5,
+            _ => args.len() - 1,
+        });
     }
     let (mut at, mut position) = (1, None);
     while at + 1 < args.len() && !args.is(at, "streams") {
@@ -65,6 +68,11 @@ mod tests {
         for (line, ms, shortened) in [
             ("BLPOP a b 5", Some(5000), "BLPOP a b 2"),
             ("BLMOVE a b LEFT LEFT 2.5", Some(2500), "BLMOVE a b LEFT LEFT 1.050"),
+            (
+                "BLMOVEM a b LEFT LEFT 5 COUNT 3 OBO",
+                Some(5000),
+                "BLMOVEM a b LEFT LEFT 2 COUNT 3 OBO",
+            ),
             ("BZMPOP 0 1 a MIN", None, "BZMPOP 2 1 a MIN"),
             ("XREAD BLOCK 7000 STREAMS block 0", Some(7000), "XREAD BLOCK 1050 STREAMS block 0"),
             (

@@ -285,6 +285,11 @@ pub(super) fn flags_of_set(args: &Args) -> KeyFlags {
     }
 }
 
+/// Returns the key flags of a DELEX call, which looks at the value only for a condition.
+pub(super) fn flags_of_delex(args: &Args) -> KeyFlags {
+    KeyFlags::of(if args.len() > 2 { "RW delete" } else { "RM delete" })
+}
+
 /// Returns the key flags of a BITFIELD call, which is read-only if it has only GET operations.
 pub(super) fn flags_of_bitfield(args: &Args) -> KeyFlags {
     match only_reads_bits(args) {

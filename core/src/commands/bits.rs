@@ -73,12 +73,12 @@ fn counts_bits(word: Option<&[u8]>) -> Result<bool, Error> {
     }
 }
 
-/// Implements `BITCOUNT key [start end [BYTE | BIT]]`.
+/// Implements `BITCOUNT key [start [end [BYTE | BIT]]]`.
 pub fn bitcount(cx: &mut Cx, args: &Args) -> CommandResult {
     let range = match args.len() {
         2 => None,
-        4 | 5 => {
-            let (start, end) = (integer(args.at(2))?, integer(args.at(3))?);
+        3..=5 => {
+            let (start, end) = (integer(args.at(2))?, args.get(3).map_or(Ok(-1), integer)?);
             Some((start, end, counts_bits(args.get(4))?))
         }
         _ => return Err(Error::SYNTAX),
@@ -221,10 +221,10 @@ mod tests {
             ("BITCOUNT k -1 -3", "0"),
             ("BITCOUNT k -1 -3 FOO", "-ERR syntax error"),
             ("BITCOUNT k 0 -1 FOO", "-ERR syntax error"),
-            ("BITCOUNT k 0", "-ERR syntax error"),
+            ("BITCOUNT k 0 1 BIT BIT", "-ERR syntax error"),
             ("BITCOUNT k 0 x", "-ERR value is not an integer or out of range"),
             ("BITCOUNT none 0 x", "-ERR value is not an integer or out of range"),
-            ("BITCOUNT none 0", "-ERR syntax error"),
+            ("BITCOUNT none 0", "0"),
         ]);
     }
 

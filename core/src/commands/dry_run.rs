@@ -39,9 +39,9 @@ impl DryRun {
         if !command.spec.flags.contains(Flags::WRITE) {
             return Ok(());
         }
-        if matches!(command.spec.name, "xclaim" | "xautoclaim") {
-            // These look up their consumer group before they parse options.
-            let (key, group) = (command.args.at(1), command.args.at(2));
+        if matches!(command.spec.name, "xclaim" | "xautoclaim" | "xnack" | "xcfgset") {
+            // These look up their stream or consumer group before they parse options.
+            let (key, group) = (command.args.at(1), command.args.get(2).unwrap_or_default());
             let create = OwnedArgs::new([&b"XGROUP"[..], b"CREATE", key, group, b"0", b"MKSTREAM"]);
             self.run(&Command::of(create.args())?)?;
         }
@@ -65,7 +65,9 @@ impl DryRun {
 /// Returns whether an error from running a command against an empty scratch database (a dry run) is
 /// caused by that database's missing keys or its limits, and not by the arguments.
 fn depends_on_node(error: &Error) -> bool {
-    const PREFIXES: [&str; 4] = [
+    const PREFIXES: [&str; 5] = [
+        // Only a primary may combine it with an explicit ID.
+        "ERR syntax error, IDMP/IDMPAUTO can be used only",
         "NOGROUP",
         "ERR The XGROUP subcommand requires the key to exist",
         "ERR The specified key does not exist",
@@ -112,8 +114,12 @@ mod tests {
             "PEXPIREAT k 1 NEW",
             "GEOSEARCHSTORE d s BYNEW 1 2 3 4",
             "RESTORE k 0 payload",
-            "XADD s KEEPREF 1-1 f v",
-            "XTRIM s MAXLEN 1 ACKED",
+            "XADD s NEW 1-1 f v",
+            "XTRIM s MAXLEN 1 NEW",
+            "XNACK s g FAIL IDS 1 1-1 NEW",
+            "XCFGSET s NEW 1",
+            "XDELEX s NEW IDS 1 1-1",
+            "MOVE k 1 NEW",
             "XCLAIM s g c 0 1-1 NEW",
             "XGROUP CREATE s g 0 NEW",
             "XSETID s 1-1 NEW 1",
@@ -148,6 +154,9 @@ mod tests {
             "XGROUP SETID s g 1-1 ENTRIESREAD 1",
             "XREADGROUP GROUP g c STREAMS s >",
             "XSETID s 1-1",
+            "XADD s IDMP p i 1-1 f v",
+            "XIDMPRECORD s p i 1-1",
+            "XNACK s g FAIL IDS 1 1-1",
             "PFDEBUG TODENSE k",
             "ZRANGESTORE d s 0 -1",
             "GEORADIUSBYMEMBER g m 1 km STORE d",

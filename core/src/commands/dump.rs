@@ -17,10 +17,11 @@ use crate::text::number;
 /// Implements `DUMP key`.
 pub fn dump(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let format = cx.keys.keyspace.settings.dump_format();
+    let settings = &cx.keys.keyspace.settings;
+    let (format, newer) = (settings.dump_format(), settings.dump_newer_versions);
     match cx.keys.read(&key) {
         None => cx.reply.null(),
-        Some(entry) => cx.reply.bulk(&dump::dump(&entry, format)),
+        Some(entry) => cx.reply.bulk(&dump::dump_for(&entry, format, newer)),
     }
     Ok(())
 }
@@ -64,9 +65,9 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
         }
     };
     // Re-encode a payload of a newer RDB version, because replicas may not understand it.
-    let own = keys.keyspace.settings.dump_format();
-    let rewritten = version > own.version && keys.keyspace.propagated.enabled;
-    let rewritten = rewritten.then(|| dump::dump(&entry.get(), own));
+    let settings = &keys.keyspace.settings;
+    let rewritten = version > settings.dump_version && keys.keyspace.propagated.enabled;
+    let rewritten = rewritten.then(|| settings.dump(&entry.get()));
     keys.put(&key, entry);
     keys.notify(&key, EventClasses::NEW, "new");
     keys.changed(&key, EventClasses::GENERIC, "restore");

@@ -161,17 +161,21 @@ fn duplicate(keys: &mut Keys, source: &Key, database: usize, target: &Key) -> bo
     true
 }
 
-/// Implements `MOVE key db`.
+/// Implements `MOVE key db [REPLACE]`. A replacement is propagated as DEL and a plain MOVE.
 pub fn move_key(cx: &mut Cx, args: &Args) -> CommandResult {
+    let replace = args.is(3, "replace");
+    if args.len() > 3 + usize::from(replace) {
+        return Err(Error::SYNTAX);
+    }
     let keys = &mut cx.keys;
     let target_database = database_argument(keys, args.at(2))?;
     if target_database == keys.database {
         return Err(Error::SAME_OBJECT);
     }
     let key = keys.key(args.at(1));
-    let free =
-        keys.write(&key).is_some() && keys.in_database(target_database).write(&key).is_none();
-    let moved = if free { keys.take(&key) } else { None };
+    let exists = keys.write(&key).is_some();
+    let is_taken = exists && keys.in_database(target_database).write(&key).is_some();
+    let moved = if exists && (replace || !is_taken) { keys.take(&key) } else { None };
     let Some(entry) = moved else {
         cx.reply.int(0);
         return Ok(());
@@ -182,7 +186,12 @@ pub fn move_key(cx: &mut Cx, args: &Args) -> CommandResult {
     keys.notify(&key, EventClasses::GENERIC, "move_from");
     keys.in_database(target_database).notify(&key, EventClasses::GENERIC, "move_to");
     keys.keyspace.stats.dirty += 1;
-    keys.propagate_verbatim(args);
+    let first = keys.keyspace.propagated.len();
+    if is_taken {
+        keys.in_database(target_database).propagate_removal(&key, false);
+    }
+    keys.propagate(&[args.at(0), key.bytes, args.at(2)]);
+    keys.keyspace.propagated.join_from(first);
     cx.reply.int(1);
     Ok(())
 }

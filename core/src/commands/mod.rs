@@ -20,10 +20,13 @@ pub mod expire;
 pub mod geo;
 pub mod hashes;
 pub mod hyperloglogs;
+pub mod increx;
 pub mod keys;
 pub mod lcs;
 pub mod lists;
 mod multi_pop;
+#[cfg(test)]
+mod newer_command_tests;
 #[cfg(test)]
 mod newer_option_tests;
 pub mod object;
@@ -68,6 +71,13 @@ impl Command<'_> {
                 streams::read::is_ready(self, keys, key)
             }
         }
+    }
+
+    /// Returns whether the blocked command can become ready without any write, as XREADGROUP with
+    /// CLAIM does when a pending entry has been idle for long enough.
+    pub fn becomes_ready_over_time(&self) -> bool {
+        self.spec.waits_for == WaitsFor::EntriesForGroup
+            && streams::read::claims_idle_entries(&self.args)
     }
 
     /// Returns the command to store while its client is blocked. Arguments that depend on the

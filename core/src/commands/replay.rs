@@ -19,6 +19,7 @@ use crate::store::Value;
 use crate::tracking::tests::Cache;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
+use std::ops::Bound::Unbounded;
 
 pub const STRINGS: &[&str] = &[
     "GET $k",
@@ -55,6 +56,11 @@ pub const STRINGS: &[&str] = &[
     "DECRBY $k $n",
     "INCRBYFLOAT $k $f",
     "LCS $k $k",
+    "DELEX $k",
+    "DELEX $k IFNE $v",
+    "INCREX $k BYINT $n UBOUND $o SATURATE PX $ms ENX",
+    "INCREX $k LBOUND $i PXAT $atms",
+    "INCREX $k BYFLOAT $f PERSIST",
 ];
 
 pub const BITS: &[&str] = &[
@@ -98,7 +104,7 @@ pub const KEYS: &[&str] = &[
 ];
 
 /// Templates for randomized tests: the commands that copy or move a key to another database.
-pub const DATABASES: &[&str] = &["COPY $k $k DB $db REPLACE", "MOVE $k $db"];
+pub const DATABASES: &[&str] = &["COPY $k $k DB $db REPLACE", "MOVE $k $db", "MOVE $k $db REPLACE"];
 
 pub const HASHES: &[&str] = &[
     "HSET $k $h $v",
@@ -166,6 +172,9 @@ pub const LISTS: &[&str] = &[
     "BLMPOP 0 2 $k $k LEFT COUNT $o",
     "BLMOVE $k $k LEFT LEFT 0",
     "BRPOPLPUSH $k $k 0",
+    "LMOVEM $k $k LEFT LEFT COUNT $o BULK",
+    "LMOVEM $k $k RIGHT LEFT COUNT $i OBO",
+    "BLMOVEM $k $k RIGHT RIGHT 0 EXACTLY $i BULK",
 ];
 
 pub const SORTED_SETS: &[&str] = &[
@@ -234,6 +243,15 @@ pub const STREAMS: &[&str] = &[
     "XCLAIM $k $g $g $ms $sid LASTID $sid",
     "XAUTOCLAIM $k $g $g $ms 0 COUNT $o",
     "XRANGE $k - +",
+    "XADD $k DELREF MAXLEN $i * $v $v",
+    "XADD $k ACKED IDMP $g $i MAXLEN ~ $i * $v $v",
+    "XTRIM $k MAXLEN $b ACKED",
+    "XTRIM $k MINID ~ $sid DELREF",
+    "XDELEX $k DELREF IDS 2 $sid $sid",
+    "XACKDEL $k $g ACKED IDS 2 $sid $sid",
+    "XNACK $k $g SILENT IDS 3 $sid $sid $sid FORCE",
+    "XREADGROUP GROUP $g $g COUNT $i CLAIM $ms STREAMS $k >",
+    "XCFGSET $k IDMP-DURATION $s IDMP-MAXSIZE $i",
 ];
 
 pub const SETS: &[&str] = &[
@@ -387,17 +405,26 @@ fn run_cached(test: &mut TestKeyspace, cache: &Cache, line: &str) {
     }
 }
 
-/// Returns one sorted line of text per consumer group, over all streams, so that tests can compare
-/// groups, which data digests ignore. Omits the times at which consumers were last seen.
+/// Returns sorted lines of text with the state of all streams that data digests ignore: consumer
+/// groups, producers and the greatest deleted ID. Omits the times at which consumers were last
+/// seen.
 pub fn groups(test: &TestKeyspace) -> Vec<String> {
     let mut list = Vec::new();
     for (number, database) in test.keyspace.databases.iter().enumerate() {
         database.for_each(|entry| {
             let Value::Stream(stream) = entry.value() else { return };
+            let key = entry.key().escape_ascii();
+            list.push(format!("{number} {key} deleted up to {}", stream.log.max_deleted_id));
+            for (name, producer) in stream.producers.iter().flat_map(|it| it.iter_from(Unbounded)) {
+                let records: Vec<_> = producer.records().collect();
+                list.push(format!("{number} {key} {name:?} sent {records:?}"));
+            }
             for (name, group) in stream.groups.iter() {
+                let released = group.released_from(Unbounded).map(|(_, id)| id.to_string());
+                list.push(format!("{number} {key} {name:?} {:?}", released.collect::<Vec<_>>()));
                 let pending =
                     group.pending_in(StreamId::MIN..=StreamId::MAX).map(|(id, pending)| {
-                        let consumer = group.consumer(pending.consumer).name().escape_ascii();
+                        let consumer = group.owner_name(pending).escape_ascii();
                         format!("{id} {consumer} {} {}", pending.delivered_at, pending.deliveries)
                     });
                 list.push(format!(

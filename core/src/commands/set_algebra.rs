@@ -56,6 +56,69 @@ pub fn sdiffstore(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `SINTERCARD numkeys key [key ...] [LIMIT limit]`.
 pub fn sintercard(cx: &mut Cx, args: &Args) -> CommandResult {
+    count(cx, args, Operation::Intersection)
+}
+
+/// Implements `SUNIONCARD numkeys key [key ...] [APPROX] [LIMIT limit]`. The result is exact even
+/// with APPROX.
+pub fn sunioncard(cx: &mut Cx, args: &Args) -> CommandResult {
+    count(cx, args, Operation::Union)
+}
+
+/// Implements `SDIFFCARD numkeys key [key ...] [LIMIT limit]`.
+pub fn sdiffcard(cx: &mut Cx, args: &Args) -> CommandResult {
+    count(cx, args, Operation::Difference)
+}
+
+/// Replies with the size of the operation's result, without building it. Stops at the LIMIT.
+fn count(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResult {
+    let (names, limit) = parse_count_options(args, operation)?;
+    let hasher = cx.keys.keyspace.hasher.clone();
+    let sets = read_all(&mut cx.keys, names.iter())?;
+    let mut found = 0;
+    let mut count_if = |is_in_result: bool| {
+        found += usize::from(is_in_result);
+        found < limit
+    };
+    match (operation, &sets[..]) {
+        (Operation::Intersection, _) => each_in_all(&sets, &hasher, |_| count_if(true)),
+        (Operation::Union, _) => {
+            // The largest set is probed, so only the other members need to be remembered.
+            let mut sets: Vec<_> = sets.iter().flatten().copied().collect();
+            sets.sort_by_key(|set| set.len());
+            let largest = sets.pop();
+            found = largest.map_or(0, |set| set.len());
+            let mut largest = Probe::each(largest.map(Operand::Set));
+            let mut seen = MemberMap::with_capacity(&hasher, 0);
+            for set in sets {
+                set.each_while(|member| {
+                    let is_new = is_in_none(&mut largest, member, &hasher)
+                        && seen.get_or_insert(member, ()).is_none();
+                    found += usize::from(is_new);
+                    found < limit
+                });
+            }
+        }
+        (Operation::Difference, [Some(first), others @ ..]) => {
+            let mut others = Probe::each(others.iter().flatten().copied().map(Operand::Set));
+            first.each_while(|member| count_if(is_in_none(&mut others, member, &hasher)));
+        }
+        (Operation::Difference, _) => {}
+    }
+    cx.reply.int(found.min(limit) as i64);
+    Ok(())
+}
+
+fn is_in_none(sets: &mut [Probe], member: Element, hasher: &Hasher) -> bool {
+    let mut sought = MemberLookup::new(member, hasher);
+    sets.iter_mut().all(|set| set.score(&mut sought).is_none())
+}
+
+/// Returns the keys and the limit of SINTERCARD, SUNIONCARD or SDIFFCARD.
+fn parse_count_options<'a>(
+    args: &Args<'a>,
+    operation: Operation,
+) -> Result<(Args<'a>, usize), Error> {
     const COUNT: Error = Error::new("ERR numkeys should be greater than 0");
     const TOO_MANY: Error = Error::new("ERR Number of keys can't be greater than number of args");
     const LIMIT: Error = Error::new("ERR LIMIT can't be negative");
@@ -70,6 +133,10 @@ pub fn sintercard(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut limit = usize::MAX;
     let mut at = 2 + count;
     while at < args.len() {
+        if operation == Operation::Union && args.is(at, "approx") {
+            at += 1;
+            continue;
+        }
         let Some(value) = args.get(at + 1).filter(|_| args.is(at, "limit")) else {
             return Err(Error::SYNTAX);
         };
@@ -80,15 +147,7 @@ pub fn sintercard(cx: &mut Cx, args: &Args) -> CommandResult {
         };
         at += 2;
     }
-    let hasher = cx.keys.keyspace.hasher.clone();
-    let sets = read_all(&mut cx.keys, args.iter().skip(2).take(count))?;
-    let mut found = 0;
-    each_in_all(&sets, &hasher, |_| {
-        found += 1;
-        found < limit
-    });
-    cx.reply.int(found as i64);
-    Ok(())
+    Ok((args.from(2).first(count), limit))
 }
 
 fn answer(cx: &mut Cx, names: &Args, operation: Operation) -> CommandResult {

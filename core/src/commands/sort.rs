@@ -14,6 +14,7 @@ use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::Keys;
 use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
+use crate::slot::{hash_tag, slot_of};
 use crate::store::{Key, OwnedEntry, StringValue, Type, Value};
 use crate::text::number::{integer, parse_double};
 use crate::values::hash::HashView;
@@ -70,6 +71,23 @@ fn run(cx: &mut Cx, args: &Args, may_store: bool) -> CommandResult {
 /// arguments.
 pub fn has_patterns(args: &Args) -> bool {
     SortOptions::parse(args, true).is_ok_and(|options| options.patterns().next().is_some())
+}
+
+/// Returns the error of cluster mode if a pattern of SORT may name a key outside the sorted key's
+/// slot. That is so unless the pattern has a hash tag of that slot before its `*`.
+pub fn cross_slot_error(args: &Args) -> Option<Error> {
+    let options = SortOptions::parse(args, true).ok()?;
+    let slot = slot_of(args.at(1));
+    let leaves_slot = |pattern: &&Pattern| match pattern {
+        Pattern::Key { before, .. } => hash_tag(before) == *before || slot_of(before) != slot,
+        Pattern::Element | Pattern::Nothing => false,
+    };
+    let pattern = options.patterns().find(leaves_slot)?;
+    let option = if !options.is_unsorted && options.by == Some(*pattern) { "BY" } else { "GET" };
+    Some(Error::text(format!(
+        "ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern may be \
+         in different slots."
+    )))
 }
 
 /// A parsed BY or GET pattern of SORT, which maps an element to a value: usually that of another

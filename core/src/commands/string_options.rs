@@ -22,7 +22,7 @@ pub enum ExpiryFormat {
 }
 
 impl ExpiryFormat {
-    fn of_word(word: &[u8]) -> Option<ExpiryFormat> {
+    pub fn of_word(word: &[u8]) -> Option<ExpiryFormat> {
         const WORDS: [(&[u8], ExpiryFormat); 4] = [
             (b"EX", ExpiryFormat::InSeconds),
             (b"PX", ExpiryFormat::InMilliseconds),
@@ -98,7 +98,7 @@ pub enum Comparison {
 }
 
 impl Comparison {
-    fn of_word(word: &[u8]) -> Option<Comparison> {
+    pub fn of_word(word: &[u8]) -> Option<Comparison> {
         const WORDS: [(&[u8], Comparison); 4] = [
             (b"IFEQ", Comparison::Equal),
             (b"IFNE", Comparison::NotEqual),
@@ -109,9 +109,8 @@ impl Comparison {
     }
 
     /// Whether SET's IFEQ, IFNE, IFDEQ or IFDNE condition holds for the key's `current` value and
-    /// `operand`. A missing key (`None`) equals nothing. A digest is the 64-bit XXH3 of the value
-    /// in hexadecimal. An operand of another length is an error, but as in Redis only if the key
-    /// exists.
+    /// `operand`. A missing key (`None`) equals nothing. A digest of the wrong length is an error,
+    /// but as in Redis only if the key exists.
     pub fn holds(self, current: Option<StringValue>, operand: &[u8]) -> Result<bool, Error> {
         use Comparison::*;
         let is_equal = match (current, self) {
@@ -120,13 +119,15 @@ impl Comparison {
             (Some(_), _) if operand.len() != 16 => {
                 return Err(Error::new("ERR must be exactly 16 hexadecimal characters"));
             }
-            (Some(value), _) => {
-                let digest = format!("{:016x}", value.with_bytes(xxh3_64));
-                operand.eq_ignore_ascii_case(digest.as_bytes())
-            }
+            (Some(value), _) => operand.eq_ignore_ascii_case(digest_of(value).as_bytes()),
         };
         Ok(is_equal == matches!(self, Equal | DigestEqual))
     }
+}
+
+/// Returns a string's digest: its 64-bit XXH3 in hexadecimal.
+pub fn digest_of(value: StringValue) -> String {
+    format!("{:016x}", value.with_bytes(xxh3_64))
 }
 
 #[derive(Debug, Default)]

@@ -3,7 +3,9 @@
 //! Replies, keyspace events and propagated commands follow the redis.io command reference, and were
 //! checked against redis-server 7.0.15.
 
-use super::string_options::{Comparison, ExpiryFormat, GetexOptions, SetOptions, deadline};
+use super::string_options::{
+    Comparison, ExpiryFormat, GetexOptions, SetOptions, deadline, digest_of,
+};
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::key_list::KeyList;
@@ -279,12 +281,49 @@ pub fn msetex(cx: &mut Cx, args: &Args) -> CommandResult {
 pub fn delifeq(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let holds = Comparison::Equal.holds(cx.keys.read_string(&key)?, args.at(2))?;
+    delete_if(cx, &key, holds);
+    Ok(())
+}
+
+/// Implements `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`. Without a
+/// condition, it deletes a key of any type.
+pub fn delex(cx: &mut Cx, args: &Args) -> CommandResult {
+    const NOT_A_STRING: Error =
+        Error::new("ERR Key should be of string type if conditions are specified");
+    const CONDITION: Error = Error::new("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
+    if !matches!(args.len(), 2 | 4) {
+        return Err(Error::arity("delex"));
+    }
+    let key = cx.keys.key(args.at(1));
+    let holds = match (cx.keys.write(&key), args.get(2)) {
+        (None, _) => false,
+        (Some(_), None) => true,
+        (Some(entry), Some(word)) => {
+            let value = entry.string().ok_or(NOT_A_STRING)?;
+            Comparison::of_word(word).ok_or(CONDITION)?.holds(Some(value), args.at(3))?
+        }
+    };
+    delete_if(cx, &key, holds);
+    Ok(())
+}
+
+/// Deletes `key` if the condition `holds`, and replies with the number of deleted keys.
+fn delete_if(cx: &mut Cx, key: &Key, holds: bool) {
     if holds {
-        cx.keys.remove(&key);
-        cx.keys.changed(&key, EventClasses::GENERIC, "del");
-        cx.keys.propagate_removal(&key, false);
+        cx.keys.remove(key);
+        cx.keys.changed(key, EventClasses::GENERIC, "del");
+        cx.keys.propagate_removal(key, false);
     }
     cx.reply.int(holds.into());
+}
+
+/// Implements `DIGEST key`.
+pub fn digest(cx: &mut Cx, args: &Args) -> CommandResult {
+    let key = cx.keys.key(args.at(1));
+    match cx.keys.read_string(&key)? {
+        Some(value) => cx.reply.text(&digest_of(value)),
+        None => cx.reply.null(),
+    }
     Ok(())
 }
 

@@ -16,10 +16,10 @@ use crate::keyspace::notify::{self, KeyEvents};
 use crate::maintenance::defrag::DefragStats;
 use crate::maintenance::eviction::{CountedUses, Evictor};
 use crate::propagation::commands::PropagatedCommands;
-use crate::rdb::{DecodeContext, Format, dump};
+use crate::rdb::{DecodeContext, Format, NewerVersions, dump};
 use crate::resp::Insertions;
 use crate::slot::Slot;
-use crate::store::{Cursor, Database, Databases, Hasher, LockSet, OwnedStripes};
+use crate::store::{Cursor, Database, Databases, EntryRef, Hasher, LockSet, OwnedStripes};
 use crate::tracking::{self, Tracking};
 
 /// The parts of the node's configuration and role that affect the key space.
@@ -42,6 +42,8 @@ pub struct KeyspaceSettings {
     pub limits: Limits,
     /// The RDB version that DUMP writes (`rdb-compat`).
     pub dump_version: u16,
+    /// The versions that DUMP may use for a value that `dump_version` cannot store.
+    pub dump_newer_versions: NewerVersions,
     /// Whether DUMP compresses strings when that saves space (`rdbcompression`).
     pub dump_compress: bool,
     /// Whether this node is a replica. A replica hides expired keys instead of deleting them: the
@@ -61,6 +63,11 @@ impl KeyspaceSettings {
     /// Returns the RDB version and compression setting for DUMP payloads.
     pub fn dump_format(&self) -> Format {
         Format { version: self.dump_version, compress: self.dump_compress }
+    }
+
+    /// Serializes an entry's value as DUMP and MIGRATE do.
+    pub fn dump(&self, entry: &EntryRef) -> Vec<u8> {
+        dump::dump_for(entry, self.dump_format(), self.dump_newer_versions)
     }
 
     /// Whether reads only hide expired keys instead of deleting them: on a replica, while writes
@@ -83,6 +90,7 @@ impl Default for KeyspaceSettings {
             reply_bytes_max: usize::MAX,
             limits: Limits::default(),
             dump_version: dump::VERSION,
+            dump_newer_versions: NewerVersions::all(),
             dump_compress: true,
             is_replica: false,
             writes_held: false,

@@ -7,6 +7,7 @@
 use super::hash::Templates;
 use super::input::{DecodeError, Input};
 use super::value::{self, DecodeContext, Format, RdbFlavor, StoredValue};
+use super::version::{NewerData, NewerVersions};
 use super::{crc64, length, module, opcode};
 use crate::store::{EntryRef, Value};
 
@@ -21,28 +22,28 @@ pub const VALKEY_VERSIONS: std::ops::RangeInclusive<u16> = 80..=82;
 /// The first RDB version in which a DUMP payload may omit its checksum.
 const VERSION_WITHOUT_CHECKSUM: u16 = 13;
 
-/// The RDB version (Valkey 9's) of DUMP payloads with hash field TTLs, regardless of `rdb-compat`.
-/// A reader without field TTLs rejects this version.
-const VERSION_WITH_FIELD_TIMES: u16 = 80;
-
-/// Serializes an entry's value as a DUMP payload.
+/// Serializes an entry's value as a DUMP payload, in a version that loses nothing.
 pub fn dump(entry: &EntryRef, format: Format) -> Vec<u8> {
+    dump_for(entry, format, NewerVersions::all())
+}
+
+/// Serializes an entry's value as a DUMP payload: in `format`, or in one of the `newer` versions
+/// if that preserves more.
+pub fn dump_for(entry: &EntryRef, format: Format, newer: NewerVersions) -> Vec<u8> {
     let value = entry.value();
-    let format = format_of(&value, format);
+    let format = raised(&value, format, newer);
     let mut body = vec![value::type_byte_of(&value, format)];
     value::write(&mut body, &value, format);
     sealed(body, format.version)
 }
 
-/// Returns the format for a value's payload: `format`, with its version raised if the value has
-/// hash field TTLs.
+/// Returns the format for a value's payload: `format`, with a newer version if the value needs one.
 pub fn format_of(value: &Value, format: Format) -> Format {
-    match value {
-        Value::Hash(hash) if hash.next_expiry().is_some() => {
-            Format { version: VERSION_WITH_FIELD_TIMES.max(format.version), ..format }
-        }
-        _ => format,
-    }
+    raised(value, format, NewerVersions::all())
+}
+
+fn raised(value: &Value, format: Format, newer: NewerVersions) -> Format {
+    Format { version: newer.best_for(NewerData::of(value)).unwrap_or(format.version), ..format }
 }
 
 /// Completes a payload by appending the version and checksum to `body`, a value's type and

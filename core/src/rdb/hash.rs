@@ -29,6 +29,7 @@ use super::length;
 use super::slices::{Slices, write_items};
 use super::string;
 use super::value::{DecodeContext, Format, type_byte};
+use super::version::{REDIS_12, VALKEY_80};
 use crate::collections::Hash;
 use crate::collections::hash::{FieldExpiry, FieldRef};
 use crate::collections::listpack::{self, Element, Listpack, ListpackMut};
@@ -39,11 +40,6 @@ use crate::store::{Collection, DropSome, Hasher, LargeValue, Packing, Value};
 use crate::values::hash::{HashView, unpacked};
 use std::borrow::Cow;
 
-/// The first RDB version of Redis that stores hash field expiry times. The next constant is
-/// Valkey's.
-const REDIS_WITH_TIMES: u16 = 12;
-const VALKEY_WITH_TIMES: u16 = 80;
-
 /// The expiry time that Valkey's RDB hash type 22 stores for a field without expiry.
 const NEVER: i64 = -1;
 
@@ -52,8 +48,8 @@ pub fn type_byte(value: &Value, format: Format) -> u8 {
     match value {
         Value::Packed(..) if format.has_listpacks() => type_byte::HASH_LISTPACK,
         Value::Hash(hash) if hash.next_expiry().is_some() => match format.version {
-            VALKEY_WITH_TIMES.. => type_byte::HASH_2,
-            REDIS_WITH_TIMES.. => type_byte::HASH_METADATA,
+            VALKEY_80.. => type_byte::HASH_2,
+            REDIS_12.. => type_byte::HASH_METADATA,
             _ => type_byte::HASH,
         },
         _ => type_byte::HASH,

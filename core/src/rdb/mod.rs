@@ -5,12 +5,14 @@
 //! [`dump`] handles DUMP and RESTORE payloads.
 //!
 //! **Writing.** The encoding depends on the RDB version that the reader supports ([`Format`]).
-//! Three versions are written:
+//! These versions are written ([`version`] chooses one):
 //!
 //! | version | for | encodings |
 //! | --- | --- | --- |
 //! | 9 | Redis 5 and 6 (`rdb-compat 9`) | no listpacks: collections other than intsets element by element; streams of version 1 |
 //! | 10 | Redis 7.0 and later (the default) | listpacks, except for sets; streams of version 2 |
+//! | 12 | Redis 7.4 and later | hash field TTLs; listpacks for sets; streams of version 3 |
+//! | 14 | Redis 8.8 and later | the same, and streams of version 5 where needed |
 //! | 80 | Valkey 9 | hash field TTLs; listpacks for sets; streams of version 3 |
 //!
 //! **Reading.** Parsing works on a slice ([`input`]) and reports when it is incomplete, so that the
@@ -42,8 +44,10 @@ pub mod sorted_set;
 pub mod stream;
 pub mod string;
 pub mod value;
+pub mod version;
 
 pub use decoder::ValueDecoder;
 pub use entry::AccessHint;
 pub use input::{DecodeError, Input};
 pub use value::{DecodeContext, Format, RdbFlavor, StoredValue};
+pub use version::{NewerData, NewerVersions};

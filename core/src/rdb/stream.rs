@@ -15,18 +15,21 @@
 //!
 //! IDs are two lengths unless marked as 16 bytes. Times are little-endian milliseconds.
 //!
-//! Types 26 and 27 are read but never written. Their producer state is skipped: it serves
-//! idempotent XADD, which Ringfort does not support.
+//! Type 27 is written only for streams that need it, and type 26 never. Older types omit the
+//! producers, and give released entries to a consumer with an empty name.
 //!
 //! Source: files and payloads of the servers named in the tests; `src/rdb.c` of Redis 8.8.
 
+mod producers;
 mod writer;
 
 pub use writer::{StreamSlices, write};
 
+use self::producers::ProducersDecoder;
 use super::decoder::{Repeat, once};
 use super::input::{DecodeError, Input};
 use super::value::{Format, type_byte};
+use super::version::{REDIS_14, VALKEY_80};
 use super::{length, string};
 use crate::collections::Stream;
 use crate::collections::stream::{ConsumerId, Group, StreamId};
@@ -40,11 +43,12 @@ const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
 /// entry.
 const NEVER: i64 = -1;
 
-/// Returns the RDB type that [`write()`] uses for streams in this format.
-pub fn type_byte(format: Format) -> u8 {
+/// Returns the RDB type that [`write()`] uses for a stream in this format.
+pub fn type_byte(stream: &Stream, format: Format) -> u8 {
     match format.version {
         ..10 => type_byte::STREAM,
         10 => type_byte::STREAM_2,
+        REDIS_14..VALKEY_80 if stream.is_extended() => type_byte::STREAM_5,
         _ => type_byte::STREAM_3,
     }
 }
@@ -58,7 +62,7 @@ pub(super) struct StreamDecoder {
     counters: Option<()>,
     groups: Repeat,
     group: Option<GroupDecoder>,
-    producers: ProducersSkipper,
+    producers: ProducersDecoder,
 }
 
 impl StreamDecoder {
@@ -83,7 +87,7 @@ impl StreamDecoder {
             Ok(())
         })?;
         if type_byte >= type_byte::STREAM_4 {
-            self.producers.resume(input)?;
+            stream.producers = self.producers.resume(input)?;
         }
         Ok(Collection::Large(LargeValue::Stream(Box::new(std::mem::take(stream)))))
     }
@@ -150,7 +154,7 @@ struct GroupDecoder {
     consumers: Repeat,
     /// The stream consumer being decoded from an RDB, and the progress through its pending entries.
     consumer: Option<(ConsumerId, Repeat)>,
-    given_back: Repeat,
+    released: Repeat,
 }
 
 impl GroupDecoder {
@@ -174,7 +178,7 @@ impl GroupDecoder {
             assigned: 0,
             consumers: Repeat::default(),
             consumer: None,
-            given_back: Repeat::default(),
+            released: Repeat::default(),
         })
     }
 
@@ -183,7 +187,12 @@ impl GroupDecoder {
         self.pending.run(input, |input| parse_pending(input, group))?;
         let mut assign = |input: &mut Input, group: &mut Group, consumer, reason| {
             let at = input.position();
-            if !group.assign_pending(StreamId::from_bytes(input.array()?), consumer) {
+            let id = StreamId::from_bytes(input.array()?);
+            let is_assigned = match consumer {
+                Some(consumer) => group.assign_pending(id, consumer),
+                None => group.assign_released(id),
+            };
+            if !is_assigned {
                 return Err(Input::malformed(at, reason));
             }
             *assigned += 1;
@@ -194,19 +203,13 @@ impl GroupDecoder {
                 Ok((parse_consumer(type_byte, input, group)?, Repeat::default()))
             })?;
             let reason = "consumer's pending entry is missing from its group or already assigned";
-            ids.run(input, |input| assign(input, group, *consumer, reason))?;
+            ids.run(input, |input| assign(input, group, Some(*consumer), reason))?;
             self.consumer = None;
             Ok(())
         })?;
         if type_byte >= type_byte::STREAM_5 {
-            // Entries that consumers released with XNACK, for redelivery. In Ringfort every pending
-            // entry has a consumer, so these get one with an empty name, which is how Redis's
-            // XPENDING shows them. Their delivery time is old enough for any claim to succeed.
-            self.given_back.run(input, |input| {
-                let nameless = group.find_consumer(b"").or_else(|| group.create_consumer(b"", 0));
-                let reason = "XNACKed entry is missing from its group or already assigned";
-                assign(input, group, nameless.expect("it was found or created"), reason)
-            })?;
+            let reason = "XNACKed entry is missing from its group or already assigned";
+            self.released.run(input, |input| assign(input, group, None, reason))?;
         }
         if self.assigned != self.group.pending_len() {
             let reason = "pending stream entry has no consumer";
@@ -246,37 +249,6 @@ fn parse_consumer(
         group.consumer_active(consumer, active_at);
     }
     Ok(consumer)
-}
-
-/// A resumable parser that skips a stream's deduplication state for idempotent producers in an RDB.
-#[derive(Default)]
-struct ProducersSkipper {
-    settings: Option<()>,
-    producers: Repeat,
-    /// The progress through the current idempotent producer's messages, while a stream's
-    /// deduplication state in an RDB is skipped.
-    messages: Option<Repeat>,
-}
-
-impl ProducersSkipper {
-    fn resume(&mut self, input: &mut Input) -> Result<(), DecodeError> {
-        once(&mut self.settings, input, skip_two_lengths)?;
-        self.producers.run(input, |input| {
-            let skip_name = |input: &mut Input| string::skip(input).map(|()| Repeat::default());
-            once(&mut self.messages, input, skip_name)?.run(input, |input| {
-                string::skip(input)?;
-                skip_two_lengths(input)
-            })?;
-            self.messages = None;
-            Ok(())
-        })?;
-        skip_two_lengths(input)
-    }
-}
-
-fn skip_two_lengths(input: &mut Input) -> Result<(), DecodeError> {
-    length::parse_plain(input)?;
-    length::parse_plain(input).map(drop)
 }
 
 fn parse_id(input: &mut Input) -> Result<StreamId, DecodeError> {
@@ -377,7 +349,7 @@ mod tests {
         for (type_byte, version, hex) in [(19, 10, TYPE_19), (21, 11, TYPE_21)] {
             let bytes = bytes_of(hex);
             let stream = loaded(type_byte, &bytes).unwrap();
-            assert_eq!(type_byte, super::type_byte(Format { version, ..PLAIN }));
+            assert_eq!(type_byte, super::type_byte(&stream, Format { version, ..PLAIN }));
             assert_eq!(written(&stream, Format { version, ..PLAIN }), bytes);
             let log = &stream.log;
             assert_eq!((log.len(), log.last_id), (3, StreamId::new(4, 0)));
@@ -398,13 +370,20 @@ mod tests {
             let bytes = bytes_of(hex);
             let stream = loaded(type_byte, &bytes).unwrap();
             assert_eq!((stream.log.len(), stream.log.entries_added), (4, 4));
-            // An entry released by XNACK has a nameless consumer and can be claimed at once.
+            assert_eq!(stream.groups.has_released(), type_byte == 27);
+            if type_byte == 27 {
+                assert_eq!(written(&stream, Format { version: 14, ..PLAIN }), bytes);
+            }
+            let found = stream.producers.as_ref().unwrap().find(b"producer", b"message", 0);
+            assert_eq!(found, Some(stream.log.last_id));
+            // In an older type, a released entry has a nameless consumer and can be claimed at
+            // once.
+            let stream = loaded(21, &written(&stream, PLAIN)).unwrap();
             let first = if type_byte == 27 { "g : 1-1 0 1" } else { "g me: 1-1 1797900000000 1" };
             let mut pending = pending_of_all(&stream);
             pending.sort();
             assert_eq!(pending, [first, "g me: 2-1 1797900000000 1"]);
             assert!(loaded(type_byte, &written(&stream, PLAIN)).is_err());
-            assert_eq!(pending_of_all(&loaded(21, &written(&stream, PLAIN)).unwrap()).len(), 2);
             for end in 0..bytes.len() {
                 let cut = loaded(type_byte, &bytes[..end]);
                 assert!(matches!(cut, Err(DecodeError::CutShort { needs }) if needs > end));
@@ -416,7 +395,7 @@ mod tests {
     fn counters_missing_from_old_types_are_derived() {
         let stream = loaded(21, &bytes_of(TYPE_21)).unwrap();
         let old = Format { version: 9, ..PLAIN };
-        assert_eq!(super::type_byte(old), 15);
+        assert_eq!(super::type_byte(&stream, old), 15);
         let again = loaded(15, &written(&stream, old)).unwrap();
         assert_eq!((again.log.len(), again.log.entries_added), (3, 3));
         assert_eq!(again.log.first_id(), StreamId::new(1, 1));
@@ -476,7 +455,7 @@ mod tests {
             }
             let format = Format { version, compress };
             let out = written(&stream, format);
-            let again = loaded(super::type_byte(format), &out).unwrap();
+            let again = loaded(super::type_byte(&stream, format), &out).unwrap();
             prop_assert!(again.log.nodes().eq(stream.log.nodes()));
             // Everything round-trips, except the fields that the old type omits.
             if version > 9 {

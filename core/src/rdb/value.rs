@@ -232,7 +232,7 @@ pub fn type_byte_of(value: &Value, format: Format) -> u8 {
         Value::Packed(Packing::SortedSet, _) | Value::SortedSet(_) => {
             sorted_set::type_byte(value, format)
         }
-        Value::Stream(_) => stream::type_byte(format),
+        Value::Stream(stream) => stream::type_byte(stream, format),
     }
 }
 

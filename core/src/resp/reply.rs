@@ -268,6 +268,11 @@ impl<'a> Reply<'a> {
         }
     }
 
+    /// Writes a floating-point number that is already formatted. In RESP2 it is a bulk string.
+    pub fn double_text(&mut self, digits: &str) {
+        if self.is_resp3() { self.line(b',', digits.as_bytes()) } else { self.text(digits) }
+    }
+
     /// Writes a big number. In RESP2 it is a bulk string.
     pub fn big_number(&mut self, digits: &str) {
         if self.is_resp3() { self.line(b'(', digits.as_bytes()) } else { self.text(digits) }

@@ -21,6 +21,8 @@ pub(super) struct StripeCounters {
     /// The number of keys in a stripe that a writable replica must expire itself, because its own
     /// clients set their TTL.
     pub(super) own_expiries: StripeCounter,
+    /// The number of streams that need RDB 14 ([`crate::collections::Stream::is_extended`]).
+    pub(super) extended_streams: StripeCounter,
     /// `i64::MAX` minus a lower bound for the expiry times of a stripe's keys, so that the default
     /// of 0 means "never".
     earliness: AtomicU64,
@@ -132,6 +134,7 @@ impl StripeCounters {
             table_bytes,
             field_expiries,
             own_expiries,
+            extended_streams,
             earliness,
         } = other;
         self.len.set(len.get());
@@ -140,6 +143,7 @@ impl StripeCounters {
         self.table_bytes.set(table_bytes.get());
         self.field_expiries.set(field_expiries.get());
         self.own_expiries.set(own_expiries.get());
+        self.extended_streams.set(extended_streams.get());
         self.earliness.store(earliness.load(Relaxed), Relaxed);
     }
 

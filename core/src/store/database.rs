@@ -243,6 +243,11 @@ impl Database {
         self.stripes.own_sums().map(|sums| sums.field_expiries.get()).sum()
     }
 
+    /// Returns the number of streams that need RDB 14, in the stripes that this worker owns.
+    pub fn extended_streams(&self) -> usize {
+        self.stripes.own_sums().map(|sums| sums.extended_streams.get()).sum()
+    }
+
     /// Returns the number of keys that this replica must expire itself, because its own clients set
     /// their TTL and the primary does not know them.
     pub fn own_expiries(&self) -> usize {

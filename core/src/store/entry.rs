@@ -310,6 +310,13 @@ impl<'a> EntryRef<'a> {
         hash.next_expiry()
     }
 
+    /// Whether the value is a stream that needs RDB 14 ([`Stream::is_extended`]).
+    #[inline]
+    pub(super) fn is_extended_stream(&self) -> bool {
+        StorageKind::from_bits(self.header() >> KIND_SHIFT) == StorageKind::Stream
+            && matches!(self.value(), Value::Stream(stream) if stream.is_extended())
+    }
+
     /// Returns the encoding that OBJECT ENCODING reports.
     pub fn encoding(&self) -> Encoding {
         let shape = self.shape();

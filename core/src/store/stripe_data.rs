@@ -88,7 +88,10 @@ impl StripeData {
         let (result, before, after, earlier_expiry) = tables[number].update(place, |entry| {
             let (before, old_expiry) = (entry.get().footprint(), entry.get().expire_at());
             let next_field = entry.get().next_field_expiry();
+            let was_extended = entry.get().is_extended_stream();
             let result = f(entry, hasher);
+            sums.extended_streams
+                .change(was_extended.into(), entry.get().is_extended_stream().into());
             let next_field_now = entry.get().next_field_expiry();
             if next_field != next_field_now {
                 let field_expiries = &mut due_keys.get_or_insert_default().field_expiries;
@@ -128,6 +131,7 @@ impl StripeData {
         let (number, position) = (stripe.table_number(key.slot), positions.of_key(key));
         entry.get().set_phase(self.phase);
         sums.entry_bytes.change(0, entry.get().memory_bytes());
+        sums.extended_streams.change(0, entry.get().is_extended_stream().into());
         if let Some(next) = entry.get().next_field_expiry() {
             stripe.set_field_expiry(sums, key.bytes, Some(next));
         }
@@ -174,6 +178,7 @@ impl StripeData {
             capture.take(entry, self.phase);
         }
         sums.entry_bytes.change(entry.memory_bytes(), 0);
+        sums.extended_streams.change(entry.is_extended_stream().into(), 0);
         if let Some(due) = &mut self.stripe.due_keys {
             due.field_expiries.set(entry.key(), None);
             sums.field_expiries.set(due.field_expiries.len());
@@ -219,6 +224,7 @@ impl StripeData {
         self.stripe.expiry_queue = None;
         sums.expires_at(other_sums.next_expiry());
         let mut moved_bytes = other_sums.entry_bytes.get();
+        let mut moved_streams = other_sums.extended_streams.get();
         for (number, table) in other.stripe.tables.into_iter().enumerate() {
             if is_per_slot && self.stripe.tables[number].len() == 0 {
                 self.stripe.change(sums, number, |own| *own = table);
@@ -226,11 +232,13 @@ impl StripeData {
             }
             for entry in table.into_entries() {
                 moved_bytes -= entry.get().memory_bytes();
+                moved_streams -= usize::from(entry.get().is_extended_stream());
                 let bytes = entry.get().key().to_vec();
                 self.insert(beside, &beside.hasher.key(&bytes), entry);
             }
         }
         sums.entry_bytes.change(0, moved_bytes);
+        sums.extended_streams.change(0, moved_streams);
         for (key, next) in other.stripe.due_keys.iter().flat_map(|due| due.field_expiries.iter()) {
             self.stripe.set_field_expiry(sums, key, Some(next));
         }

@@ -23,7 +23,7 @@ const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 
 /// A software emulation of x87's `long double`, for INCRBYFLOAT: zero, infinity, or ±mantissa ·
 /// 2^exponent. The 64-bit mantissa's top bit is set unless the exponent is the minimum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub struct LongDouble {
     negative: bool,
     magnitude: Magnitude,
@@ -43,7 +43,42 @@ impl From<i64> for LongDouble {
     }
 }
 
+/// Numeric equality, so zero equals negative zero.
+impl PartialEq for LongDouble {
+    fn eq(&self, other: &Self) -> bool {
+        self.sort_key() == other.sort_key()
+    }
+}
+
+impl PartialOrd for LongDouble {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.sort_key().cmp(&other.sort_key()))
+    }
+}
+
 impl LongDouble {
+    /// The largest finite number.
+    pub const LARGEST: LongDouble = LongDouble {
+        negative: false,
+        magnitude: Magnitude::Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX },
+    };
+
+    pub const fn negated(self) -> LongDouble {
+        LongDouble { negative: !self.negative, ..self }
+    }
+
+    /// Maps the number to an integer with the same order.
+    fn sort_key(self) -> i128 {
+        let size = match self.magnitude {
+            Magnitude::Zero => 0,
+            Magnitude::Finite { mantissa, exponent } => {
+                i128::from(exponent - EXPONENT_MIN) << 64 | i128::from(mantissa)
+            }
+            Magnitude::Infinite => i128::MAX,
+        };
+        if self.negative { -size } else { size }
+    }
+
     /// Parses the syntax of `strtold`, without surrounding characters: decimal, exponent,
     /// hexadecimal, infinity. Returns `None` for invalid text, NaN, and numbers that overflow to
     /// infinity or underflow to zero.

@@ -3,6 +3,7 @@
 use ringfort_core::command_table::{
     Command, Flags, Handler, NodeCommand, OtherDatabase, SessionCommand,
 };
+use ringfort_core::commands::sort;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::slot::{Slot, slot_of};
@@ -30,12 +31,7 @@ fn refused_in_clusters(command: &Command, databases: usize) -> Option<Error> {
         Handler::Node(Failover) => {
             "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."
         }
-        _ if command.has_pattern_keys() => {
-            match (2..args.len()).any(|at| args.is(at, "by") && !args.is(at + 1, "nosort")) {
-                true => "ERR BY option of SORT denied in Cluster mode.",
-                false => "ERR GET option of SORT denied in Cluster mode.",
-            }
-        }
+        _ if command.has_pattern_keys() => return sort::cross_slot_error(args),
         _ if databases > 1 => return None,
         _ => match command.spec.other_database {
             OtherDatabase::OfKey => "ERR MOVE is not allowed in cluster mode",

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::collections;
 use ringfort_core::keyspace::view::{KeyspaceSettings, MaxmemoryPolicy};
+use ringfort_core::rdb::NewerVersions;
 use ringfort_engine::{DefragSettings, Settings};
 use ringfort_replication::rdb::writer;
 use ringfort_server::facts::{Change, Fact, Version};
@@ -179,6 +180,11 @@ fn keyspace_settings(config: &Config) -> KeyspaceSettings {
         reply_bytes_max: reply_bytes_max(&config.clients.client_output_buffer_limit),
         limits: collection_limits(config),
         dump_version: writer::version(persistence.rdb_compat == RdbCompat::Nine),
+        dump_newer_versions: match persistence.rdb_compat {
+            // An old server then rejects the payload, instead of losing a part of it.
+            RdbCompat::Nine => NewerVersions::all(),
+            other => other.newer_versions(),
+        },
         dump_compress: persistence.rdbcompression,
         import_mode: config.valkey.import_mode,
         lazyfree_lazy_expire: memory.lazyfree_lazy_expire,

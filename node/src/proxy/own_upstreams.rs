@@ -387,7 +387,7 @@ pub fn null_array(protocol: Protocol) -> &'static [u8] {
 /// Returns the nil reply that this blocking command gives on a timeout.
 fn null_of(spec: &Spec, protocol: Protocol) -> &'static [u8] {
     match (spec.waits_for, protocol) {
-        (WaitsFor::ListToMove, Protocol::Resp2) => b"$-1\r\n",
+        (WaitsFor::ListToMove, Protocol::Resp2) if spec.name != "blmovem" => b"$-1\r\n",
         _ => null_array(protocol),
     }
 }

@@ -212,7 +212,7 @@ fn redis_check_aof_mode_matches_redis_on_manifests() {
 
 #[test]
 fn fix_truncates_at_an_unsupported_command_except_in_compatibility_mode() {
-    let (desk, good) = (CheckDirectory::new(), log(&["SET a 1", "PUBLISH news x", "XCFGSET s"]));
+    let (desk, good) = (CheckDirectory::new(), log(&["SET a 1", "PUBLISH news x", "BLESS s"]));
     for refused in ["JSON.SET a hidden", "SET a", "SELECT x", "XADD s NEW option * f v"] {
         let bytes = [good.clone(), log(&["MULTI", "SET b 1", refused, "EXEC", "SET c 1"])].concat();
         assert_eq!(node_takes(&bytes), (false, false));

@@ -7,6 +7,7 @@ mod fairness;
 mod hash_field_expiry;
 mod introspection;
 mod migrate;
+mod newer_commands;
 mod point_reads;
 mod scan_guarantees;
 mod server_commands;

@@ -41,7 +41,10 @@ pub fn bits(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
                 script.push(connection, words![b"APPEND".as_slice(), &key, b""]);
                 let mut words = words![cased(random, "BITCOUNT"), key];
                 range(random, &mut words);
-                script.push(connection, spoil(random, words));
+                let mut words = spoil(random, words);
+                // Redis 7.0 rejects a start without an end.
+                words.extend((words.len() == 3).then(|| b"-1".to_vec()));
+                script.push(connection, words);
             }
             10 | 11 => {
                 script.push(connection, words![b"APPEND".as_slice(), &key, b""]);

@@ -12,7 +12,7 @@ use super::client::{Client, show};
 use super::node::{Node, Start};
 use super::random::Random;
 use super::reply::Reply;
-use super::stream_commands::{without_counts, without_times};
+use super::stream_commands::{without_counts, without_idle_times, without_times};
 use super::words::{Word, words};
 
 /// One step of a generated test sequence: a command, and the index of the connection that sends it.
@@ -60,7 +60,18 @@ pub fn compare_nodes(
     steps: usize,
     generator: Generator,
 ) {
-    let theirs = Start::redis().node();
+    compare_with_peer(name, ours, &Start::redis().node(), seeds, steps, generator);
+}
+
+/// Like [`compare_nodes`], but with `theirs` as the reference instead of Debian's redis-server.
+pub fn compare_with_peer(
+    name: &str,
+    ours: &SystemUnderTest,
+    theirs: &Node,
+    seeds: u64,
+    steps: usize,
+    generator: Generator,
+) {
     let number =
         |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let range = match (number("RINGFORT_SEED"), number("RINGFORT_SEEDS")) {
@@ -69,8 +80,8 @@ pub fn compare_nodes(
     };
     for seed in range {
         let sequence = generator(&mut Random::new(seed), steps);
-        if let Err(difference) = play(ours, &theirs, &sequence) {
-            panic!("{}", describe(name, seed, ours, &theirs, &sequence, difference));
+        if let Err(difference) = play(ours, theirs, &sequence) {
+            panic!("{}", describe(name, seed, ours, theirs, &sequence, difference));
         }
     }
 }
@@ -242,6 +253,7 @@ fn same(words: &[Word], expected: &Reply, got: &Reply) -> bool {
         (b"XINFO" | b"XPENDING", ..) => {
             without_counts(&without_times(expected)) == without_counts(&without_times(got))
         }
+        (b"XREADGROUP", ..) => without_idle_times(expected) == without_idle_times(got),
         _ => expected == got,
     }
 }

@@ -2,7 +2,7 @@
 
 use super::differential::{CONNECTIONS, SCAN_ALL, Script, SequenceStep};
 use super::random::Random;
-use super::words::{Word, cased, command, far_future, integer, key, spoil, value, words};
+use super::words::{Word, cased, command, far_future, integer, key, value, words};
 
 pub fn keys(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     let mut script = Script::new();
@@ -273,4 +273,14 @@ fn glob(random: &mut Random) -> &'static str {
         "counte[rR]",
         "*************************a",
     ])
+}
+
+/// Occasionally makes a command invalid, but gives MOVE no further argument: Redis 7.0 has no MOVE
+/// option, and so words that error differently.
+fn spoil(random: &mut Random, words: Vec<Word>) -> Vec<Word> {
+    let mut words = super::words::spoil(random, words);
+    if words[0].eq_ignore_ascii_case(b"MOVE") {
+        words.truncate(3);
+    }
+    words
 }

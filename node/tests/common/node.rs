@@ -127,7 +127,12 @@ impl Start {
 
     /// Returns a builder for Debian's redis-server, which tests use as a reference or as a peer.
     pub fn redis() -> Start {
-        Start::of(ServerProgram::Redis, "redis-server".into())
+        Start::peer("redis-server".into())
+    }
+
+    /// Returns a builder for the Redis or Valkey server `binary`.
+    pub fn peer(binary: PathBuf) -> Start {
+        Start::of(ServerProgram::Redis, binary)
     }
 
     fn of(kind: ServerProgram, binary: PathBuf) -> Start {

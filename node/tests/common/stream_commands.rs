@@ -335,3 +335,12 @@ pub fn without_counts(reply: &Reply) -> Reply {
     let kept = (0..members.len()).filter(|at| *at == 0 || !names.contains(&members[at - 1]));
     Reply::Array(kept.map(|at| without_counts(&members[at])).collect())
 }
+
+/// Returns a copy of an XREADGROUP reply without the idle times that CLAIM adds to its entries.
+pub fn without_idle_times(reply: &Reply) -> Reply {
+    let Reply::Array(members) = reply else { return reply.clone() };
+    Reply::Array(match &members[..] {
+        [id, fields, Reply::Integer(_), count] => vec![id.clone(), fields.clone(), count.clone()],
+        _ => members.iter().map(without_idle_times).collect(),
+    })
+}

@@ -17,10 +17,6 @@ replicaof 127.0.0.1 1
 replicaof no one
 failover
 rpush l 3 1 2
-sort l by w_*
-sort l by {l}w_*
-sort l get w_*
-sort_ro l by w_*
 sort l store x
 cluster foo
 cluster

@@ -8,6 +8,7 @@ mod geo;
 mod hashes;
 mod keys;
 mod lists;
+mod newer_peers;
 mod protocol;
 mod scripts;
 mod sets;

@@ -505,7 +505,7 @@ fn command_info_and_docs_match_redis() {
     let names = "set get getex getdel getset getrange substr setrange append strlen incr decr incrby decrby \
         incrbyfloat mset msetnx mget setnx setex psetex lcs setbit getbit bitcount bitpos bitop bitfield \
         bitfield_ro del unlink exists touch type expire pexpire expireat pexpireat ttl pttl expiretime \
-        pexpiretime persist rename renamenx copy move keys scan randomkey dbsize flushdb flushall ping echo \
+        pexpiretime persist rename renamenx copy keys scan randomkey dbsize flushdb flushall ping echo \
         select swapdb auth hello quit reset multi exec discard watch unwatch publish subscribe unsubscribe \
         psubscribe punsubscribe ssubscribe sunsubscribe spublish monitor info time shutdown lolwut";
     for name in names.split_whitespace() {

@@ -47,11 +47,8 @@ fn data_of_newer_versions_is_read() {
         }
         // A released pending entry has no consumer and can be claimed immediately.
         let given_back = matches!(magic, "REDIS0014" | "REDIS0017");
-        let pending = if given_back {
-            "[:2, 1-1, 2-1, [[, 1], [me, 1]]]"
-        } else {
-            "[:2, 1-1, 2-1, [[me, 2]]]"
-        };
+        let pending =
+            if given_back { "[:2, 1-1, 2-1, [[me, 1]]]" } else { "[:2, 1-1, 2-1, [[me, 2]]]" };
         check("XPENDING stream readers", pending);
         if given_back {
             check("XAUTOCLAIM stream readers other 100000000000 0 JUSTID", "[0-0, [1-1], []]");

@@ -420,15 +420,14 @@ fn non_replicable_write_breaks_the_link() {
     check_broken_link(frame(&["MIGRATE", "127.0.0.1", "1", "new", "0", "1"]), 2);
 }
 
-/// Regression: unsupported stream options, such as the XADD IDMP of Redis 8.6, must break the link
-/// instead of silently losing the write.
+/// Regression: unknown stream options must break the link instead of silently losing the write.
 #[test]
 fn an_entry_that_cannot_be_added_breaks_the_link() {
     if testing_redis() {
         return; // Redis continues without the entry.
     }
-    check_broken_link(frame(&["XADD", "s", "IDMP", "producer", "message", "*", "f", "v"]), 2);
-    check_broken_link(frame(&["XTRIM", "s", "MAXLEN", "1", "ACKED"]), 2);
+    check_broken_link(frame(&["XADD", "s", "NEW", "producer", "message", "*", "f", "v"]), 2);
+    check_broken_link(frame(&["XTRIM", "s", "MAXLEN", "1", "NEW"]), 2);
 }
 
 /// Regression: `unexpected_error_replies` must count every replicated command that fails, including

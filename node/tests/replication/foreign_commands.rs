@@ -77,7 +77,6 @@ fn non_data_commands_are_skipped() {
         "CLUSTER SETSLOT 5 STABLE",
         "CLUSTER SYNCSLOTS CONF ASM-TASK what:ever",
         "BLESS SET new NO-EVICT",
-        "XCFGSET stream IDMP-DURATION 200",
     ];
     send(&primary, &replica, &beside);
     let within =

@@ -2,10 +2,12 @@
 
 mod bad_peers;
 mod chain;
+mod documented_writes;
 mod errors;
 mod foreign_commands;
 mod full_sync;
 mod interleaved;
+mod newer_data;
 mod parallel_apply;
 mod partial_resync;
 mod promotion;

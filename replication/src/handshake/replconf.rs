@@ -32,6 +32,8 @@ pub struct ReplicaCapabilities {
     pub rdb_channel_repl: bool,
     /// The replica supports Ringfort's [interleaved sync](crate::interleaved).
     pub interleaved: bool,
+    /// The replica is Ringfort, and reads RDB 14 as well as Valkey's format.
+    pub rdb_14: bool,
 }
 
 impl ReplicaCapabilities {
@@ -43,6 +45,7 @@ impl ReplicaCapabilities {
             dual_channel: self.dual_channel || other.dual_channel,
             rdb_channel_repl: self.rdb_channel_repl || other.rdb_channel_repl,
             interleaved: self.interleaved || other.interleaved,
+            rdb_14: self.rdb_14 || other.rdb_14,
         }
     }
 
@@ -54,11 +57,19 @@ impl ReplicaCapabilities {
             dual_channel: is("dual-channel"),
             rdb_channel_repl: is("rdb-channel-repl"),
             interleaved: is("ringfort-interleaved"),
+            rdb_14: is("ringfort-rdb-14"),
         }
     }
 
     pub(super) fn names(self) -> impl Iterator<Item = &'static str> {
-        let all = ["eof", "psync2", "dual-channel", "rdb-channel-repl", "ringfort-interleaved"];
+        let all = [
+            "eof",
+            "psync2",
+            "dual-channel",
+            "rdb-channel-repl",
+            "ringfort-interleaved",
+            "ringfort-rdb-14",
+        ];
         all.into_iter().filter(move |name| self.with(Self::named(name.as_bytes())) == self)
     }
 }

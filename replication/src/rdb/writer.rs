@@ -3,6 +3,7 @@
 //! All functions append to the caller's buffer. The caller computes the checksum over the bytes
 //! that it sends, in order.
 
+use ringfort_core::rdb::version::VALKEY_80;
 use ringfort_core::rdb::{crc64, length, opcode, string};
 
 /// The default RDB version. See [`ringfort_core::rdb`] for each version's features and the servers
@@ -11,11 +12,6 @@ pub const VERSION: u16 = 10;
 
 /// The RDB version written with `rdb-compat 9`.
 pub const COMPATIBLE_VERSION: u16 = 9;
-
-/// The RDB version that supports TTLs of hash fields. It is written only if some hash has such TTLs
-/// at the snapshot point, and only for readers that know it: by SAVE and BGSAVE, and in a full sync
-/// if all receiving replicas announce version 9 or newer. It is never written with `rdb-compat 9`.
-pub const FIELD_TIMES_VERSION: u16 = 80;
 
 /// Returns the RDB version for a file or an unknown peer. `rdb_compat_9` says whether
 /// `rdb-compat 9` is set.
@@ -46,7 +42,7 @@ pub struct ReplicationAuxFields<'a> {
 /// Appends the magic and version that start an RDB.
 pub fn write_header(out: &mut Vec<u8>, version: u16) {
     let header = match version {
-        FIELD_TIMES_VERSION.. => format!("VALKEY{version:03}"),
+        VALKEY_80.. => format!("VALKEY{version:03}"),
         _ => format!("REDIS{version:04}"),
     };
     out.extend_from_slice(header.as_bytes());

@@ -6,6 +6,8 @@
 //! copy-on-write maps ([`SortedChunks`]), so the cost of cloning a group depends on its consumers,
 //! not its pending entries.
 //!
+//! An entry that XNACK has **released** is pending without a consumer, and waits in a queue.
+//!
 //! Deliberately absent: the stream entries themselves (a pending entry may have been deleted),
 //! clocks, and the logic of XCLAIM.
 
@@ -22,6 +24,8 @@ use std::sync::Arc;
 const PENDING_PER_CHUNK: usize = 64;
 
 type Ids = SortedChunks<StreamId, (), PENDING_PER_CHUNK>;
+type ReleaseQueue = SortedChunks<ConsumerId, StreamId, PENDING_PER_CHUNK>;
+type DeliveryTimes = SortedChunks<(i64, StreamId), (), PENDING_PER_CHUNK>;
 
 /// Identifies a consumer within its group. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,6 +35,10 @@ pub struct ConsumerId(u64);
 /// loaded, between [`Group::add_unassigned_pending`] and [`Group::assign_pending`].
 const UNASSIGNED: ConsumerId = ConsumerId(u64::MAX);
 
+/// A released entry has this value plus its position in the release queue instead of a consumer,
+/// so that [`Pending`] needs no further field.
+const RELEASED: u64 = 1 << 63;
+
 /// The delivery state of a stream entry that a consumer has not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
@@ -39,8 +47,30 @@ pub struct Pending {
     pub delivered_at: i64,
     /// The number of times that a pending stream entry has been delivered.
     pub deliveries: u64,
-    /// The consumer to which a pending stream entry was last delivered.
+    /// The consumer to which a pending stream entry was last delivered. Meaningless if the entry
+    /// [is released](Pending::is_released).
     pub consumer: ConsumerId,
+}
+
+impl Pending {
+    pub const DELIVERIES_MAX: u64 = i64::MAX as u64;
+
+    /// Whether XNACK has released the entry, so that it has no consumer.
+    pub fn is_released(&self) -> bool {
+        self.consumer.0 >= RELEASED
+    }
+
+    /// The delivery count after one more delivery. It stops at the largest integer reply, which
+    /// XNACK FATAL uses as a mark.
+    pub fn next_deliveries(&self) -> u64 {
+        self.deliveries.saturating_add(1).min(Pending::DELIVERIES_MAX)
+    }
+
+    /// Whether the entry has been idle for `min_idle` milliseconds at `now`. A released entry
+    /// always has.
+    pub fn is_idle(&self, min_idle: i64, now: i64) -> bool {
+        min_idle == 0 || self.is_released() || now.saturating_sub(self.delivered_at) >= min_idle
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -98,6 +128,11 @@ pub struct Group {
     /// `last_delivered_id`, or `None` if unknown.
     pub entries_read: Option<u64>,
     pending: SortedChunks<StreamId, Pending, PENDING_PER_CHUNK>,
+    /// The released entries in the order of their release. `None` until the first one.
+    released: Option<Box<ReleaseQueue>>,
+    /// The entries that have a consumer, by delivery time. `None` until
+    /// [`Group::index_delivery_times`], so that only users of XREADGROUP CLAIM pay for it.
+    by_time: Option<Box<DeliveryTimes>>,
     names: BTreeMap<Arc<[u8]>, ConsumerId>,
     consumers: BTreeMap<ConsumerId, Box<Consumer>>,
     next_consumer: u64,
@@ -111,6 +146,8 @@ impl Group {
             last_delivered_id,
             entries_read,
             pending: SortedChunks::default(),
+            released: None,
+            by_time: None,
             names: BTreeMap::new(),
             consumers: BTreeMap::new(),
             next_consumer: 0,
@@ -188,7 +225,9 @@ impl Group {
         let consumer = self.consumers.remove(&id).expect("a named consumer exists");
         self.consumer_bytes -= consumer.memory_bytes();
         for entry in consumer.pending_ids() {
-            self.pending.remove(entry);
+            if let (Some(old), Some(by_time)) = (self.pending.remove(entry), &mut self.by_time) {
+                by_time.remove((old.delivered_at, entry));
+            }
         }
         Some(consumer.pending.len())
     }
@@ -233,12 +272,23 @@ impl Group {
     /// consumer was removed.
     pub fn set_pending(&mut self, id: StreamId, pending: Pending) {
         let old = self.pending.insert(id, pending);
+        if let Some(by_time) = &mut self.by_time {
+            if let Some(old) = old {
+                by_time.remove((old.delivered_at, id));
+            }
+            by_time.insert((pending.delivered_at, id), ());
+        }
         match old {
             Some(old) if old.consumer == pending.consumer => return,
-            Some(old) => self.detach(old.consumer, id),
+            Some(old) => self.detach(&old, id),
             None => {}
         }
         self.change_pending_of(pending.consumer, |ids| ids.insert(id, ()));
+    }
+
+    /// Returns the name of a pending entry's consumer, which is empty for a released entry.
+    pub fn owner_name(&self, pending: &Pending) -> &[u8] {
+        if pending.is_released() { b"" } else { self.consumer(pending.consumer).name() }
     }
 
     /// Adds a pending entry without a consumer, because an RDB lists all pending entries before the
@@ -265,9 +315,23 @@ impl Group {
         true
     }
 
-    /// Sets a pending entry's delivery time and count. Returns `false` if it is not pending.
+    /// Marks an unassigned pending entry as released. Returns `false` if it is not pending or is
+    /// already assigned.
+    pub fn assign_released(&mut self, id: StreamId) -> bool {
+        let pending = self.pending.get(id).filter(|pending| pending.consumer == UNASSIGNED);
+        let Some(&Pending { deliveries, .. }) = pending else { return false };
+        self.enqueue_released(id, deliveries);
+        true
+    }
+
+    /// Sets the delivery time and count of an entry that is not released. Returns `false` if it is
+    /// not pending.
     pub fn set_delivery(&mut self, id: StreamId, delivered_at: i64, deliveries: u64) -> bool {
         let Some(pending) = self.pending.get_mut(id) else { return false };
+        if let Some(by_time) = &mut self.by_time {
+            by_time.remove((pending.delivered_at, id));
+            by_time.insert((delivered_at, id), ());
+        }
         (pending.delivered_at, pending.deliveries) = (delivered_at, deliveries);
         true
     }
@@ -276,12 +340,19 @@ impl Group {
     /// its consumer. Returns `false` if it was not pending.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.pending.remove(id) else { return false };
-        self.detach(pending.consumer, id);
+        if let Some(by_time) = &mut self.by_time {
+            by_time.remove((pending.delivered_at, id));
+        }
+        self.detach(&pending, id);
         true
     }
 
-    fn detach(&mut self, consumer: ConsumerId, id: StreamId) {
-        self.change_pending_of(consumer, |ids| ids.remove(id));
+    /// Removes the entry `id` from its consumer, or from the release queue.
+    fn detach(&mut self, pending: &Pending, id: StreamId) {
+        match &mut self.released {
+            Some(queue) if pending.is_released() => queue.remove(pending.consumer).map(drop),
+            _ => self.change_pending_of(pending.consumer, |ids| ids.remove(id)),
+        };
     }
 
     fn change_pending_of<R>(
@@ -296,12 +367,80 @@ impl Group {
         result
     }
 
+    // Released and idle entries.
+
+    pub fn released_len(&self) -> usize {
+        self.released.as_ref().map_or(0, |queue| queue.len())
+    }
+
+    /// Iterates over the released entries, oldest release first, with their positions in the queue.
+    pub fn released_from(
+        &self,
+        start: Bound<ConsumerId>,
+    ) -> impl Iterator<Item = (ConsumerId, StreamId)> {
+        let queue = self.released.iter().flat_map(move |it| it.range((start, Bound::Unbounded)));
+        queue.map(|(position, id)| (position, *id))
+    }
+
+    /// Makes `id` pending without a consumer, at the end of the release queue.
+    pub fn release(&mut self, id: StreamId, deliveries: u64) {
+        self.acknowledge(id);
+        self.enqueue_released(id, deliveries);
+    }
+
+    fn enqueue_released(&mut self, id: StreamId, deliveries: u64) {
+        let queue = self.released.get_or_insert_default();
+        let last = queue.range(..).next_back();
+        let position = ConsumerId(last.map_or(RELEASED, |(last, _)| last.0 + 1));
+        queue.insert(position, id);
+        self.pending.insert(id, Pending { delivered_at: 0, deliveries, consumer: position });
+    }
+
+    /// Gives the released entries to a consumer with an empty name, for RDB types in which every
+    /// pending entry has one. Their delivery time of 0 still lets any claim succeed.
+    pub fn adopt_released(&mut self) {
+        let ids: Vec<_> = self.released_from(Bound::Unbounded).map(|(_, id)| id).collect();
+        for id in ids {
+            let nameless = self.find_consumer(b"").or_else(|| self.create_consumer(b"", 0));
+            if let (Some(consumer), Some(&old)) = (nameless, self.pending(id)) {
+                self.set_pending(id, Pending { consumer, ..old });
+            }
+        }
+    }
+
+    pub fn has_delivery_time_index(&self) -> bool {
+        self.by_time.is_some()
+    }
+
+    /// Starts to keep the pending entries sorted by delivery time. O(n log n) the first time.
+    pub fn index_delivery_times(&mut self) {
+        let all = &self.pending;
+        self.by_time.get_or_insert_with(|| {
+            let mut by_time = Box::<DeliveryTimes>::default();
+            for (id, pending) in all.range(..).filter(|(_, pending)| !pending.is_released()) {
+                by_time.insert((pending.delivered_at, id), ());
+            }
+            by_time
+        });
+    }
+
+    /// Iterates over the entries that were last delivered at or before `time`: the released ones,
+    /// whose time is 0, and then the others, oldest first. The others are only found after
+    /// [`Group::index_delivery_times`].
+    pub fn delivered_until(&self, time: i64) -> impl Iterator<Item = StreamId> {
+        let released = self.released_from(Bound::Unbounded).take_while(move |_| time >= 0);
+        let owned = self.by_time.iter().flat_map(move |it| it.range(..=(time, StreamId::MAX)));
+        released.map(|(_, id)| id).chain(owned.map(|((_, id), ())| id))
+    }
+
     // Memory.
 
     /// Approximate allocated memory in bytes, counting shared parts in full. O(1).
     pub fn memory_bytes(&self) -> usize {
         self.consumer_bytes
             + self.pending.memory_bytes()
+            + self.released.as_ref().map_or(0, |queue| queue.memory_bytes())
+            + self.by_time.as_ref().map_or(0, |by_time| by_time.memory_bytes())
             + tree_bytes::<Arc<[u8]>, ConsumerId>(self.names.len())
             + tree_bytes::<ConsumerId, Box<Consumer>>(self.consumers.len())
     }
@@ -315,7 +454,10 @@ impl Group {
     /// Frees about `budget` of a consumer group's pending entries or consumers and returns whether
     /// any remain, like [`Group::drop_some`], but also subtracts the work done from `budget`.
     pub(super) fn drop_parts(&mut self, budget: &mut usize) -> bool {
-        if self.pending.drop_some(budget) {
+        if self.pending.drop_some(budget)
+            || self.released.as_mut().is_some_and(|queue| queue.drop_some(budget))
+            || self.by_time.as_mut().is_some_and(|by_time| by_time.drop_some(budget))
+        {
             return true;
         }
         while *budget > 0 {
@@ -457,6 +599,51 @@ mod tests {
         assert_eq!((group.consumer(two).seen_at, group.consumer(two).active_at), (6, Some(9)));
         group.remove_consumer(b"one");
         assert_ne!(group.create_consumer(b"one", 5), Some(one));
+    }
+
+    proptest! {
+        #[test]
+        fn claim_order_follows_releases_and_delivery_times(
+            steps in prop::collection::vec((0u8..6, 0u64..20, 1i64..9), 1..200),
+        ) {
+            let mut group = Group::new(StreamId::MIN, None);
+            // Each pending entry with its sort key: the delivery time, then its rank among equals.
+            let mut model = BTreeMap::new();
+            for (number, (step, seq, at)) in (0u64..).zip(steps) {
+                let found = group.find_consumer(b"c");
+                let consumer = found.or_else(|| group.create_consumer(b"c", 0)).unwrap();
+                match step {
+                    0 => {
+                        group.release(id(seq), 1);
+                        model.insert(id(seq), (0, number));
+                    }
+                    1 => {
+                        let was_pending = model.remove(&id(seq)).is_some();
+                        prop_assert_eq!(group.acknowledge(id(seq)), was_pending);
+                    }
+                    2 if seq == 0 => {
+                        group.remove_consumer(b"c");
+                        model.retain(|_, (at, _)| *at == 0);
+                    }
+                    2 => group.index_delivery_times(),
+                    3 if model.get(&id(seq)).is_some_and(|(at, _)| *at > 0) => {
+                        group.set_delivery(id(seq), at, 2);
+                        model.insert(id(seq), (at, seq));
+                    }
+                    _ => {
+                        let pending = Pending { delivered_at: at, deliveries: 1, consumer };
+                        group.set_pending(id(seq), pending);
+                        model.insert(id(seq), (at, seq));
+                    }
+                }
+            }
+            group.index_delivery_times();
+            let mut expected: Vec<_> =
+                model.keys().copied().filter(|id| model[id].0 <= 5).collect();
+            expected.sort_by_key(|id| model[id]);
+            prop_assert_eq!(group.delivered_until(5).collect::<Vec<_>>(), expected);
+            prop_assert_eq!(group.pending_len(), model.len());
+        }
     }
 
     #[test]

@@ -27,9 +27,19 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("bitmap")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, block("range", &[integer("start"), integer("end"), BIT_UNIT]).optional()])
+        .arguments(&[
+            KEY,
+            block(
+                "range",
+                &[
+                    integer("start"),
+                    block("end-unit-block", &[integer("end"), BIT_UNIT]).optional(),
+                ],
+            )
+            .optional(),
+        ])
         .docs("2.6.0", "O(N)", "Counts the set bits in a string or a range of it.")
-        .history(&[("7.0.0", "`BYTE` and `BIT`.")]),
+        .history(&[("7.0.0", "`BYTE` and `BIT`."), ("8.0.0", "`end` is optional.")]),
     Spec::new("bitpos", -3)
         .run(bits::bitpos)
         .flags("readonly")

@@ -200,14 +200,15 @@ pub const COMMANDS: &[Spec] = &[
             "O(1) for a string, O(N) for a collection of N elements",
             "Stores a copy of a value under another key.",
         ),
-    Spec::new("move", 3)
+    Spec::new("move", -3)
         .run(keys::move_key)
         .flags("write fast")
         .other_database(OtherDatabase::OfKey)
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW access update")])
-        .arguments(&[KEY, integer("db")])
-        .docs("1.0.0", "O(1)", "Moves a key to another database."),
+        .arguments(&[KEY, integer("db"), token("replace", "REPLACE").since("9.2.0").optional()])
+        .docs("1.0.0", "O(1)", "Moves a key to another database.")
+        .history(&[("9.2.0", "`REPLACE`.")]),
     Spec::new("sort", -2)
         .run(sort::sort)
         .flags("write denyoom movablekeys pattern_keys")

@@ -14,6 +14,15 @@ const TARGET: Argument = key("destination").key_spec(1);
 
 const LEFT_OR_RIGHT: &[Argument] = &[token("left", "LEFT"), token("right", "RIGHT")];
 
+const HOW_MANY: Argument = block(
+    "how-many",
+    &[
+        one_of("selector", &[integer("count").token("COUNT"), integer("exactly").token("EXACTLY")]),
+        one_of("ordering", &[token("obo", "OBO"), token("bulk", "BULK")]),
+    ],
+)
+.optional();
+
 pub const COMMANDS: &[Spec] = &[
     Spec::new("lpush", -3)
         .run(lists::lpush)
@@ -197,6 +206,23 @@ pub const COMMANDS: &[Spec] = &[
             one_of("whereto", LEFT_OR_RIGHT),
         ])
         .docs("6.2.0", "O(1)", "Pops an element from one list and pushes it onto another."),
+    Spec::new("lmovem", -5)
+        .run(lists::lmovem)
+        .flags("write denyoom")
+        .acl("list")
+        .keys(SOURCE_AND_TARGET)
+        .arguments(&[
+            SOURCE,
+            TARGET,
+            one_of("wherefrom", LEFT_OR_RIGHT),
+            one_of("whereto", LEFT_OR_RIGHT),
+            HOW_MANY,
+        ])
+        .docs(
+            "8.10.0",
+            "O(N), where N is the number of elements moved",
+            "Moves several elements from one list to another.",
+        ),
     Spec::new("rpoplpush", 3)
         .run(lists::rpoplpush)
         .flags("write denyoom")
@@ -282,6 +308,25 @@ pub const COMMANDS: &[Spec] = &[
             "6.2.0",
             "O(1)",
             "Moves an element from one list to another, blocking while the source is empty.",
+        ),
+    Spec::new("blmovem", -6)
+        .run(lists::blmovem)
+        .flags("write denyoom blocking")
+        .waits_for(WaitsFor::ListToMove)
+        .acl("list")
+        .keys(SOURCE_AND_TARGET)
+        .arguments(&[
+            SOURCE,
+            TARGET,
+            one_of("wherefrom", LEFT_OR_RIGHT),
+            one_of("whereto", LEFT_OR_RIGHT),
+            double("timeout"),
+            HOW_MANY,
+        ])
+        .docs(
+            "8.10.0",
+            "O(N), where N is the number of elements moved",
+            "Moves several elements to another list, blocking while the source has too few.",
         ),
     Spec::new("brpoplpush", 4)
         .run(lists::brpoplpush)

@@ -123,6 +123,29 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::counted(1, "RO access")])
         .arguments(&[integer("numkeys"), KEYS, integer("limit").token("LIMIT").optional()])
         .docs("7.0.0", INTERSECTION_COST, "Counts the members in the intersection of sets."),
+    Spec::new("sunioncard", -3)
+        .run(set_algebra::sunioncard)
+        .flags("readonly movablekeys")
+        .acl("set")
+        .keys(&[KeySpec::counted(1, "RO access")])
+        .arguments(&[
+            integer("numkeys"),
+            KEYS,
+            token("approx", "APPROX").optional(),
+            integer("limit").token("LIMIT").optional(),
+        ])
+        .docs("8.10.0", ALL_MEMBERS_COST, "Counts the members in the union of sets."),
+    Spec::new("sdiffcard", -3)
+        .run(set_algebra::sdiffcard)
+        .flags("readonly movablekeys")
+        .acl("set")
+        .keys(&[KeySpec::counted(1, "RO access")])
+        .arguments(&[integer("numkeys"), KEYS, integer("limit").token("LIMIT").optional()])
+        .docs(
+            "8.10.0",
+            "O(N*M) in the worst case, for M sets of which the first has N members",
+            "Counts the members of a set that are in none of the other sets.",
+        ),
     Spec::new("sinterstore", -3)
         .run(set_algebra::sinterstore)
         .flags("write denyoom")

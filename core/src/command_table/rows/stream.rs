@@ -5,7 +5,8 @@ use crate::command_table::spec::{
     Argument, BeginSearch, FindKeys, KeySpec, SessionCommand, Spec, WaitsFor,
 };
 use crate::commands::streams::{
-    add, claim, consumers, delete, group, info, pending, range, read, set_id, trim,
+    add, claim, consumers, delete, group, idempotence, info, pending, range, read, release, set_id,
+    trim,
 };
 
 /// A key spec for the keys after STREAMS, which are followed by the same number of IDs.
@@ -24,6 +25,14 @@ const TRIM: &[Argument] = &[
     integer("count").token("LIMIT").since("6.2.0").optional(),
 ];
 
+const REFERENCES: Argument = one_of(
+    "condition",
+    &[token("keepref", "KEEPREF"), token("delref", "DELREF"), token("acked", "ACKED")],
+)
+.optional();
+
+const IDS: Argument = block("ids", &[integer("numids"), string("id").multiple()]).token("IDS");
+
 const STREAMS: Argument =
     block("streams", &[KEY.multiple(), string("id").multiple()]).token("STREAMS");
 
@@ -41,6 +50,16 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[
             KEY,
             token("nomkstream", "NOMKSTREAM").since("6.2.0").optional(),
+            REFERENCES.since("8.2.0"),
+            one_of(
+                "idmp",
+                &[
+                    string("pid").token("IDMPAUTO"),
+                    block("idmp", &[string("pid"), string("iid")]).token("IDMP"),
+                ],
+            )
+            .since("8.6.0")
+            .optional(),
             block("trim", TRIM).optional(),
             one_of("id-selector", &[token("auto-id", "*"), string("id")]),
             block("data", &[string("field"), string("value")]).multiple(),
@@ -53,6 +72,8 @@ pub const COMMANDS: &[Spec] = &[
         .history(&[
             ("6.2.0", "`NOMKSTREAM`, trimming by `MINID`, and `LIMIT`."),
             ("7.0.0", "IDs of the form `<ms>-*`."),
+            ("8.2.0", "`KEEPREF`, `DELREF` and `ACKED`."),
+            ("8.6.0", "`IDMP` and `IDMPAUTO`."),
         ])
         .tips(&["nondeterministic_output"]),
     Spec::new("xlen", 2)
@@ -93,18 +114,90 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, string("id").multiple()])
         .docs("5.0.0", "O(1) for each ID", "Deletes stream entries and returns how many were deleted."),
+    Spec::new("xdelex", -5)
+        .run(delete::xdelex)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, REFERENCES, IDS])
+        .docs(
+            "8.2.0",
+            "O(G) for each ID, for G groups",
+            "Deletes stream entries, taking consumer groups into account.",
+        ),
+    Spec::new("xackdel", -6)
+        .run(delete::xackdel)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update delete")])
+        .arguments(&[KEY, string("group"), REFERENCES, IDS])
+        .docs(
+            "8.2.0",
+            "O(G) for each ID, for G groups",
+            "Acknowledges stream entries and deletes them.",
+        ),
+    Spec::new("xnack", -7)
+        .run(release::xnack)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[
+            KEY,
+            string("group"),
+            one_of(
+                "mode",
+                &[token("silent", "SILENT"), token("fail", "FAIL"), token("fatal", "FATAL")],
+            ),
+            IDS,
+            integer("count").token("RETRYCOUNT").optional(),
+            token("force", "FORCE").optional(),
+        ])
+        .docs(
+            "8.8.0",
+            "O(1) for each ID",
+            "Releases pending entries, so that any consumer can claim them.",
+        ),
+    Spec::new("xcfgset", -2)
+        .run(idempotence::xcfgset)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[
+            KEY,
+            integer("idmp-duration").token("IDMP-DURATION").optional(),
+            integer("idmp-maxsize").token("IDMP-MAXSIZE").optional(),
+        ])
+        .docs(
+            "8.6.0",
+            "O(N) for N discarded records",
+            "Sets how long a stream remembers idempotent messages, and how many.",
+        ),
+    Spec::new("xidmprecord", 5)
+        .run(idempotence::xidmprecord)
+        .flags("write denyoom fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, string("pid"), string("iid"), string("stream-id")])
+        .docs(
+            "8.6.2",
+            "O(1)",
+            "Records the idempotent ID of a stream entry. Used for replication.",
+        ),
     Spec::new("xtrim", -4)
         .run(trim::xtrim)
         .flags("write")
         .acl("stream")
         .keys(&[KeySpec::at(1, "RW delete")])
-        .arguments(&[KEY, block("trim", TRIM)])
+        .arguments(&[KEY, block("trim", TRIM), REFERENCES.since("8.2.0")])
         .docs(
             "5.0.0",
             "O(N) for N entries removed, with a small constant because whole nodes are freed",
             "Removes the oldest entries of a stream, by maximum length or minimum ID.",
         )
-        .history(&[("6.2.0", "Trimming by `MINID`, and `LIMIT`.")])
+        .history(&[
+            ("6.2.0", "Trimming by `MINID`, and `LIMIT`."),
+            ("8.2.0", "`KEEPREF`, `DELREF` and `ACKED`."),
+        ])
         .tips(&["nondeterministic_output"]),
     Spec::new("xsetid", -3)
         .run(set_id::xsetid)
@@ -141,6 +234,7 @@ pub const COMMANDS: &[Spec] = &[
             block("group-block", &[string("group"), string("consumer")]).token("GROUP"),
             COUNT,
             BLOCK,
+            integer("min-idle-time").token("CLAIM").since("8.4.0").optional(),
             token("noack", "NOACK").optional(),
             STREAMS,
         ])

@@ -1,9 +1,9 @@
 //! The string commands.
 
 use crate::command_table::build::*;
-use crate::command_table::keys::flags_of_set;
+use crate::command_table::keys::{flags_of_delex, flags_of_set};
 use crate::command_table::spec::{KeySpec, Spec, Split};
-use crate::commands::{counters, lcs, string_ranges, strings};
+use crate::commands::{counters, increx, lcs, string_ranges, strings};
 use crate::store::PointRead;
 
 pub const COMMANDS: &[Spec] = &[
@@ -232,6 +232,71 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RW access delete")])
         .arguments(&[KEY, string("value")])
         .docs("9.0.0", "O(1)", "Removes a key if its value equals the given string."),
+    Spec::new("delex", -2)
+        .run(strings::delex)
+        .flags("write fast")
+        .acl("string")
+        .keys(&[KeySpec::at(1, "RW delete variable_flags").flags_in_use(flags_of_delex)])
+        .arguments(&[
+            KEY,
+            one_of(
+                "condition",
+                &[
+                    string("ifeq-value").token("IFEQ"),
+                    string("ifne-value").token("IFNE"),
+                    string("ifdeq-digest").token("IFDEQ"),
+                    string("ifdne-digest").token("IFDNE"),
+                ],
+            )
+            .optional(),
+        ])
+        .docs(
+            "8.4.0",
+            "O(1), or O(N) for a digest of N bytes",
+            "Removes a key, optionally depending on its value or digest.",
+        ),
+    Spec::new("digest", 2)
+        .run(strings::digest)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("string")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY])
+        .docs(
+            "8.4.0",
+            "O(N), where N is the length of the string",
+            "Returns the XXH3 hash of a string.",
+        ),
+    Spec::new("increx", -2)
+        .run(increx::increx)
+        .flags("write denyoom fast")
+        .acl("string")
+        .keys(&[KeySpec::at(1, "RW access update")])
+        .arguments(&[
+            KEY,
+            one_of("condition", &[token("nx", "NX"), token("xx", "XX")]).optional(),
+            one_of(
+                "increment",
+                &[double("float").token("BYFLOAT"), integer("integer").token("BYINT")],
+            )
+            .optional(),
+            token("saturate", "SATURATE").optional(),
+            string("lowerbound").token("LBOUND").optional(),
+            string("upperbound").token("UBOUND").optional(),
+            one_of(
+                "expiration",
+                &[
+                    integer("seconds").token("EX"),
+                    integer("milliseconds").token("PX"),
+                    unix_time("unix-time-seconds").token("EXAT"),
+                    unix_time("unix-time-milliseconds").token("PXAT"),
+                    token("persist", "PERSIST"),
+                ],
+            )
+            .optional(),
+            token("enx", "ENX").optional(),
+        ])
+        .docs("8.8.0", "O(1)", "Adds to a number within bounds, and optionally sets its expiry."),
     Spec::new("mget", -2)
         .run(strings::mget)
         .point_read(PointRead::Value)

@@ -84,6 +84,9 @@ pub fn hincrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
     keys.changed(&key, EventClasses::HASH, "hincrbyfloat");
     match expire_at {
         None => keys.propagate(&[b"HSET", key.bytes, name, new.as_bytes()]),
+        Some(_) if super::must_avoid_hsetex(keys) => {
+            super::propagate_without_hsetex(keys, &key, &[name, new.as_bytes()]);
+        }
         Some(at) => {
             let mut digits = itoa::Buffer::new();
             let at = digits.format(at).as_bytes();

@@ -282,6 +282,9 @@ fn propagate(keys: &mut Keys, key: &Key, expiry: FieldExpiry, pairs: &Args) {
     if !keys.keyspace.propagated.enabled {
         return;
     }
+    if super::must_avoid_hsetex(keys) {
+        return super::propagate_without_hsetex(keys, key, &pairs.iter().collect::<Vec<_>>());
+    }
     let (mut at_digits, mut count_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
     let count = count_digits.format(pairs.len() / 2).as_bytes();
     let mut parts: Vec<&[u8]> = match expiry {

@@ -22,6 +22,7 @@ use crate::collections::Growth;
 use crate::error::Error;
 use crate::keyspace::keys::{EditOutcome, Keys, NewCollection};
 use crate::keyspace::notify::EventClasses;
+use crate::rdb::NewerVersions;
 use crate::store::{Key, Packing, Type, Value};
 use crate::values::hash::{self, HashView};
 
@@ -97,6 +98,26 @@ pub fn fields_expired(keys: &mut Keys, key: &Key, names: &[&[u8]], hash_removed:
     if hash_removed {
         keys.notify(key, EventClasses::GENERIC, "del");
     }
+}
+
+/// Whether a replica may be Redis 7.4 (`rdb-compat 12`), which has field TTLs but no HSETEX.
+fn must_avoid_hsetex(keys: &Keys) -> bool {
+    keys.keyspace.settings.dump_newer_versions == NewerVersions::REDIS_12
+}
+
+/// Propagates the fields and values `pairs` that were just set as HSET, and each field's TTL as
+/// HPEXPIREAT.
+fn propagate_without_hsetex(keys: &mut Keys, key: &Key, pairs: &[&[u8]]) {
+    let (first, hasher) = (keys.keyspace.propagated.len(), keys.keyspace.hasher.clone());
+    propagate_on_fields(keys, &[b"HSET", key.bytes], pairs);
+    for name in pairs.iter().step_by(2) {
+        let hash = keys.peek(key).and_then(|entry| HashView::whole(entry.value()));
+        if let Some(at) = hash.and_then(|hash| hash.get(&hasher, name)?.expire_at) {
+            let at = at.to_string();
+            keys.propagate(&[b"HPEXPIREAT", key.bytes, at.as_bytes(), b"FIELDS", b"1", name]);
+        }
+    }
+    keys.keyspace.propagated.join_from(first);
 }
 
 /// Propagates the command that consists of `front` followed by the field `names`.

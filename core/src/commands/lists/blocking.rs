@@ -4,7 +4,7 @@
 //! variant.
 
 use super::ends::{multi_pop, pop_first};
-use super::{limit, moves, pop_name, popped};
+use super::{limit, move_many, moves, pop_name, popped};
 use crate::command_table::{Command, WaitsFor};
 use crate::commands::blocking::deadline_in_seconds;
 use crate::commands::context::{Cx, TimeoutReply};
@@ -12,7 +12,7 @@ use crate::error::CommandResult;
 use crate::keyspace::keys::Keys;
 use crate::resp::args::Args;
 use crate::store::{Key, Type};
-use crate::values::list::{self, End};
+use crate::values::list::{self, End, ListRef};
 
 /// Implements `BLPOP key [key …] timeout`.
 pub fn blpop(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -81,12 +81,14 @@ pub fn brpoplpush(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 /// Returns whether `key` can serve the blocked list command, because it holds a list that the
-/// command pops from. A value of another type does not unblock the client. Modifies no data, except
-/// to delete the key if it has expired.
+/// command pops from, with enough elements. A value of another type does not unblock the client.
+/// Modifies no data, except to delete the key if it has expired.
 pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
     let moves = command.spec.waits_for == WaitsFor::ListToMove;
     if moves && command.args.at(1) != key.bytes {
         return false;
     }
-    keys.peek(key).is_some_and(|entry| entry.value_type() == Type::List)
+    let awaited = if moves { move_many::elements_awaited(&command.args) } else { 1 };
+    let list = keys.peek(key).filter(|entry| entry.value_type() == Type::List);
+    list.is_some_and(|entry| ListRef::of(entry.value()).len() >= awaited)
 }

@@ -6,12 +6,14 @@
 mod blocking;
 mod elements;
 mod ends;
+mod move_many;
 mod moves;
 mod positions;
 
 pub use blocking::{blmove, blmpop, blpop, brpop, brpoplpush, is_ready};
 pub use elements::{lindex, linsert, llen, lrange, lrem, lset, ltrim};
 pub use ends::{lmpop, lpop, lpush, lpushx, rpop, rpush, rpushx};
+pub use move_many::{blmovem, lmovem};
 pub use moves::{lmove, rpoplpush};
 pub use positions::lpos;
 

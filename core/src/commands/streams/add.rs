@@ -1,27 +1,34 @@
 //! XADD: appends an entry to a stream, and optionally trims the stream.
 
-use super::reply;
 use super::trim_options::{ExactTrim, TrimOptions};
-use super::{look, with_stream};
+use super::{idempotence, look, propagation, reply, with_stream};
 use crate::collections::Growth;
-use crate::collections::stream::{AppendError, NewId, NodeLimits, StreamId};
+use crate::collections::stream::{AppendError, NewId, NodeLimits, StreamId, TrimPlan};
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::{Keys, NewCollection};
 use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
+use crate::store::Key;
 
 const ZERO: Error = Error::new("ERR The ID specified in XADD must be greater than 0-0");
 const EXHAUSTED: Error =
     Error::new("ERR The stream has exhausted the last possible ID, unable to add more items");
 const NOT_AFTER_LAST: Error =
     Error::new("ERR The ID specified in XADD is equal or smaller than the target stream top item");
+const NOT_AUTOMATIC: Error =
+    Error::new("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
 const TOO_LARGE: Error = Error::new("ERR Elements are too large to be stored");
 
-/// Implements `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT n]] * | id field
-/// value [field value …]`.
+/// Implements `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid]
+/// [MAXLEN | MINID [= | ~] threshold [LIMIT n]] * | id field value [field value …]`.
 pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let (options, new_id) = TrimOptions::of_xadd(args, cx.keys.now)?;
+    let is_automatic = matches!(new_id, NewId::Auto { .. });
+    // Redis propagates the option together with the generated ID.
+    if options.message.is_some() && !is_automatic && !cx.keys.caller.is_primary {
+        return Err(NOT_AUTOMATIC);
+    }
     let limits = cx.keys.keyspace.settings.limits;
     let trim = options.trim(cx.keys.caller.is_primary, limits.stream_node_max_entries)?;
     let pairs = args.from(options.id_at + 1);
@@ -34,6 +41,14 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     if options.no_create && look(&mut cx.keys, &key)?.is_none() {
         cx.reply.null();
+        return Ok(());
+    }
+    let message = options.message.map(|message| (message.producer, message.iid(&pairs)));
+    if let Some((producer, iid)) = &message
+        && is_automatic
+        && let Some(original) = idempotence::check_duplicate(&mut cx.keys, &key, producer, iid)?
+    {
+        reply::id(&mut cx.reply, original);
         return Ok(());
     }
     let limits = NodeLimits {
@@ -51,22 +66,56 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
                 AppendError::NotAfterLast => NOT_AFTER_LAST,
                 AppendError::TooLarge => TOO_LARGE,
             })?;
-            let trimmed = trim.map_or(0, |trim| log.trim(&trim));
-            let settled = if is_propagating { options.settle(log) } else { None };
+            if let Some(producers) = &mut stream.producers {
+                producers.expire_some(id.ms);
+            }
+            if let Some((producer, iid)) = &message {
+                stream.producers.get_or_insert_default().record(producer, iid, id);
+            }
+            let references = options.references.unwrap_or_default();
+            let trimmed = trim.map(|trim| stream.trim(&trim, references)).unwrap_or_default();
+            let settled = if is_propagating { options.settle(&stream.log) } else { None };
             Ok((id, trimmed, settled))
         })
     });
     let (id, trimmed, settled) = edited?.result?;
     reply::id(&mut cx.reply, id);
     cx.keys.changed(&key, EventClasses::STREAM, "xadd");
-    if trimmed > 0 {
+    if trimmed.removed() > 0 {
         cx.keys.notify(&key, EventClasses::STREAM, "xtrim");
     }
-    if is_propagating {
+    if is_propagating && options.has_newer_option() {
+        let message = message.as_ref().map(|(producer, iid)| (*producer, &iid[..]));
+        propagate_effects(&mut cx.keys, &key, id, &pairs, message, &trimmed);
+    } else if is_propagating {
         let id = (!matches!(new_id, NewId::Exact(_))).then_some((options.id_at, id));
         propagate(&mut cx.keys, args, id, settled);
     }
     Ok(())
+}
+
+/// Propagates an XADD with options that Redis 7.0 lacks: a plain XADD, the record of `message` (its
+/// producer and IID), and the trim.
+fn propagate_effects(
+    keys: &mut Keys,
+    key: &Key,
+    id: StreamId,
+    pairs: &Args,
+    message: Option<(&[u8], &[u8])>,
+    trimmed: &TrimPlan,
+) {
+    let (mut first, id) = (keys.keyspace.propagated.len(), id.to_string());
+    let parts: Vec<_> =
+        [b"XADD", key.bytes, id.as_bytes()].into_iter().chain(pairs.iter()).collect();
+    keys.propagate(&parts);
+    if let Some((producer, iid)) = message {
+        // A replica that does not know XIDMPRECORD would discard a transaction that contains it,
+        // and so lose the entry. It precedes the trim, because Redis requires the entry to exist.
+        keys.propagate(&[b"XIDMPRECORD", key.bytes, producer, iid, id.as_bytes()]);
+        first = keys.keyspace.propagated.len();
+    }
+    propagation::trim(keys, key, trimmed);
+    keys.keyspace.propagated.join_from(first);
 }
 
 /// Propagates XADD in a deterministic form. `id` is the position of the ID argument and the

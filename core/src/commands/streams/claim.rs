@@ -4,7 +4,7 @@
 //! pending list instead. That is propagated as an XCLAIM, which has the same result on replicas.
 
 use super::propagation::{self, Claim};
-use super::{count_group_changes, edit, group_changed, ids, no_group, read, reply};
+use super::{count_group_changes, edit, group_changed, ids, no_group, read, release, reply};
 use crate::collections::Stream;
 use crate::collections::stream::{ConsumerId, Group, GroupMut, Pending, StreamId};
 use crate::commands::context::Cx;
@@ -105,6 +105,9 @@ struct Changes {
     /// Whether XCLAIM or XAUTOCLAIM created the claiming consumer.
     created: bool,
     claims: Vec<Claim>,
+    /// The released entries that were dropped because they are deleted. They have no consumer for
+    /// an XCLAIM to name.
+    dropped: Vec<StreamId>,
     /// The consumer group's last delivered ID and read count, to be propagated separately. `None`
     /// unless XCLAIM's LASTID advanced the ID and no propagated XCLAIM carries it.
     progress: Option<(StreamId, Option<u64>)>,
@@ -117,9 +120,14 @@ pub fn xclaim(cx: &mut Cx, args: &Args) -> CommandResult {
     let (name, now) = (args.at(2), cx.keys.now);
     check_group(cx, &key, name)?;
     let options = XclaimOptions::parse(args, now)?;
+    if release::is_propagated_release(&cx.keys, args) {
+        release::apply_propagated(&mut cx.keys, &key, name, options.ids, options.deliveries)?;
+        cx.reply.array(0);
+        return Ok(());
+    }
     let reply = &mut cx.reply;
     let changes = edit(&mut cx.keys, &key, |stream| {
-        let Stream { log, groups } = stream;
+        let Stream { log, groups, .. } = stream;
         let mut changes = Changes::default();
         let Some(mut group) = groups.get_mut(name) else {
             reply.array(0);
@@ -137,11 +145,11 @@ pub fn xclaim(cx: &mut Cx, args: &Args) -> CommandResult {
             let Some(entry) = log.get(id) else {
                 if let Some(old) = old {
                     drop_deleted(&mut group, id, old, &mut changes);
-                    changes.progress = None;
+                    changes.progress = changes.progress.filter(|_| old.is_released());
                 }
                 continue;
             };
-            let is_idle = old.is_none_or(|old| is_idle(&old, options.min_idle, now));
+            let is_idle = old.is_none_or(|old| old.is_idle(options.min_idle, now));
             if !is_idle || old.is_none() && !options.force {
                 continue;
             }
@@ -149,7 +157,7 @@ pub fn xclaim(cx: &mut Cx, args: &Args) -> CommandResult {
             let deliveries = match options.deliveries {
                 Some(count) => count,
                 None if options.just_id => delivered,
-                None => delivered.saturating_add(1),
+                None => old.map_or(2, |old| old.next_deliveries()),
             };
             let pending = Pending { delivered_at: options.delivered_at, deliveries, consumer };
             claim(&mut group, id, pending, now, &mut changes);
@@ -214,8 +222,8 @@ pub fn xautoclaim(cx: &mut Cx, args: &Args) -> CommandResult {
             if !stream.log.contains(id) {
                 drop_deleted(&mut group, id, old, &mut changes);
                 deleted.push(id);
-            } else if is_idle(&old, min_idle, now) {
-                let deliveries = old.deliveries.saturating_add(u64::from(!just_id));
+            } else if old.is_idle(min_idle, now) {
+                let deliveries = if just_id { old.deliveries } else { old.next_deliveries() };
                 let pending = Pending { delivered_at: now, deliveries, consumer };
                 claim(&mut group, id, pending, now, &mut changes);
                 claimed.push(id);
@@ -273,10 +281,6 @@ fn claimer(group: &mut GroupMut, name: &[u8], now: i64, changes: &mut Changes) -
     consumer
 }
 
-fn is_idle(pending: &Pending, min_idle: i64, now: i64) -> bool {
-    min_idle == 0 || now.saturating_sub(pending.delivered_at) >= min_idle
-}
-
 fn claim(group: &mut Group, id: StreamId, pending: Pending, now: i64, changes: &mut Changes) {
     group.set_pending(id, pending);
     group.consumer_active(pending.consumer, now);
@@ -284,7 +288,10 @@ fn claim(group: &mut Group, id: StreamId, pending: Pending, now: i64, changes: &
 }
 
 fn drop_deleted(group: &mut Group, id: StreamId, old: Pending, changes: &mut Changes) {
-    changes.claims.push(Claim::of(group, id, old));
+    match old.is_released() {
+        true => changes.dropped.push(id),
+        false => changes.claims.push(Claim::of(group, id, old)),
+    }
     group.acknowledge(id);
 }
 
@@ -298,7 +305,8 @@ fn publish(keys: &mut Keys, key: &Key, args: &Args, changes: Changes) {
             propagation::consumer_created(keys, key, group, consumer);
         }
     }
-    count_group_changes(keys, key, changes.claims.len());
+    count_group_changes(keys, key, changes.claims.len() + changes.dropped.len());
+    propagation::with_ids(keys, &[b"XACK", key.bytes, group], &changes.dropped);
     propagation::claims(keys, key, group, &changes.claims);
     if let Some((last_delivered_id, entries_read)) = changes.progress {
         count_group_changes(keys, key, 1);

@@ -1,4 +1,7 @@
 //! XINFO STREAM, GROUPS and CONSUMERS.
+//!
+//! The fields that Redis 8.6 and 8.8 add appear only if the stream uses their feature, because
+//! older clients reject unknown fields.
 
 use super::{no_group_of_key, read, reply};
 use crate::collections::Stream;
@@ -15,6 +18,7 @@ const COUNT_DEFAULT: usize = 10;
 /// Implements `XINFO STREAM key [FULL [COUNT n]]`.
 pub fn stream(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
+    let now = cx.keys.now;
     let stream = read(&mut cx.keys, &key)?.ok_or(Error::NO_SUCH_KEY)?;
     let count = match args.len() {
         3 => None,
@@ -25,8 +29,8 @@ pub fn stream(cx: &mut Cx, args: &Args) -> CommandResult {
         _ => return Err(Error::subcommand_arity("XINFO", args.at(1))),
     };
     match count {
-        None => short(&mut cx.reply, stream),
-        Some(count) => full(&mut cx.reply, stream, count),
+        None => short(&mut cx.reply, stream, now),
+        Some(count) => full(&mut cx.reply, stream, count, now),
     }
     Ok(())
 }
@@ -73,9 +77,8 @@ pub fn consumers(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-fn short(reply: &mut Reply, stream: &Stream) {
-    reply.map(10);
-    counters(reply, &stream.log);
+fn short(reply: &mut Reply, stream: &Stream, now: i64) {
+    begin_stream(reply, stream, 3, now);
     reply.text("groups");
     reply.int(stream.groups.len() as i64);
     let all = StreamId::MIN..=StreamId::MAX;
@@ -92,27 +95,30 @@ fn short(reply: &mut Reply, stream: &Stream) {
     }
 }
 
-fn full(reply: &mut Reply, stream: &Stream, count: usize) {
-    reply.map(9);
-    counters(reply, &stream.log);
+fn full(reply: &mut Reply, stream: &Stream, count: usize, now: i64) {
+    begin_stream(reply, stream, 2, now);
     reply.text("entries");
     reply::entries(reply, stream.log.range(StreamId::MIN..=StreamId::MAX), count);
     reply.text("groups");
     reply.array(stream.groups.len());
     for (name, group) in stream.groups.iter() {
-        reply.map(7);
+        reply.map(7 + usize::from(group.released_len() > 0));
         reply.text("name");
         reply.bulk(name);
         progress(reply, group, &stream.log);
         reply.text("pel-count");
         reply.int(group.pending_len() as i64);
+        if group.released_len() > 0 {
+            reply.text("nacked-count");
+            reply.int(group.released_len() as i64);
+        }
         reply.text("pending");
         reply.array(group.pending_len().min(reply::limit(count)));
         let pending = group.pending_in(StreamId::MIN..=StreamId::MAX);
         for (id, pending) in pending.take(reply::limit(count)) {
             reply.array(4);
             reply::id(reply, id);
-            reply.bulk(group.consumer(pending.consumer).name());
+            reply.bulk(group.owner_name(pending));
             reply.int(pending.delivered_at);
             reply.int(pending.deliveries as i64);
         }
@@ -140,6 +146,28 @@ fn consumer(reply: &mut Reply, group: &Group, consumer: &Consumer, count: usize)
         reply::id(reply, id);
         reply.int(pending.map_or(0, |pending| pending.delivered_at));
         reply.int(pending.map_or(0, |pending| pending.deliveries as i64));
+    }
+}
+
+/// Writes the header of XINFO STREAM and the fields that both of its forms have. `more` fields must
+/// follow.
+fn begin_stream(reply: &mut Reply, stream: &Stream, more: usize, now: i64) {
+    let idempotence = stream.producers.as_ref().map(|producers| {
+        let (names, records) = producers.tracked(now.max(0) as u64);
+        [
+            ("idmp-duration", producers.limits().duration_seconds),
+            ("idmp-maxsize", producers.limits().records_max),
+            ("pids-tracked", names as u64),
+            ("iids-tracked", records as u64),
+            ("iids-added", producers.added),
+            ("iids-duplicates", producers.duplicates),
+        ]
+    });
+    reply.map(7 + idempotence.map_or(0, |fields| fields.len()) + more);
+    counters(reply, &stream.log);
+    for (name, value) in idempotence.into_iter().flatten() {
+        reply.text(name);
+        reply.int(value as i64);
     }
 }
 

@@ -5,13 +5,15 @@
 //!
 //! These follow the redis.io command reference, and were checked against redis-server 7.0.15. The
 //! changes in 7.2 were checked against Valkey 9.1: consumers are created on their first attempt,
-//! and XINFO has `inactive` and `active-time`.
+//! and XINFO has `inactive` and `active-time`. The additions of Redis 8.2 to 8.8 were checked
+//! against redis-server 8.8.
 
 pub mod add;
 pub mod claim;
 pub mod consumers;
 pub mod delete;
 pub mod group;
+pub mod idempotence;
 mod ids;
 pub mod info;
 pub mod pending;
@@ -19,6 +21,7 @@ mod propagation;
 pub mod range;
 pub mod read;
 mod read_options;
+pub mod release;
 mod reply;
 pub mod set_id;
 #[cfg(test)]
@@ -87,6 +90,13 @@ fn count_group_changes(keys: &mut Keys, key: &Key, changes: usize) {
 fn group_changed(keys: &mut Keys, key: &Key, event: &'static str) {
     count_group_changes(keys, key, 1);
     keys.notify(key, EventClasses::STREAM, event);
+}
+
+/// Lets the clients that are blocked on the stream check it again, without affecting WATCH.
+fn wake_readers(keys: &mut Keys, key: &Key) {
+    if keys.keyspace.followers.are_there() {
+        keys.keyspace.note_touched(keys.database, key.bytes);
+    }
 }
 
 fn no_group(key: &[u8], group: &[u8]) -> Error {

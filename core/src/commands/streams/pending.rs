@@ -107,15 +107,15 @@ fn summary(reply: &mut Reply, group: &Group) {
 
 fn list(reply: &mut Reply, group: &Group, filters: Filters, now: i64) {
     let Filters { range, count, min_idle, consumer } = filters;
-    let is_idle =
-        |pending: &Pending| min_idle == 0 || now.saturating_sub(pending.delivered_at) >= min_idle;
+    let is_idle = |pending: &Pending| pending.is_idle(min_idle, now);
     let deferred = reply.deferred();
     let mut written = 0;
     let mut write = |(id, pending): (StreamId, &Pending)| {
         reply.array(4);
         reply::id(reply, id);
-        reply.bulk(group.consumer(pending.consumer).name());
-        reply.int(now.saturating_sub(pending.delivered_at).max(0));
+        reply.bulk(group.owner_name(pending));
+        let idle = now.saturating_sub(pending.delivered_at).max(0);
+        reply.int(if pending.is_released() { -1 } else { idle });
         reply.int(pending.deliveries as i64);
         written += 1;
     };

@@ -1,10 +1,15 @@
 //! Propagates consumer group changes. Deliveries and claims become an XCLAIM with the full state of
-//! the pending entry. A group's read position becomes an XGROUP SETID.
+//! the pending entry. A group's read position becomes an XGROUP SETID. A trim with DELREF or
+//! ACKED becomes XACK, XTRIM and XDEL.
 
-use crate::collections::stream::{Group, Pending, StreamId};
+use super::stream_of;
+use crate::collections::stream::{Group, Pending, StreamId, TrimPlan};
 use crate::keyspace::keys::Keys;
 use crate::store::Key;
 use std::sync::Arc;
+
+/// The maximum number of IDs in one propagated XACK or XDEL.
+const IDS_PER_COMMAND: usize = 4096;
 
 /// The state of a consumer group's pending entry, to be propagated as XCLAIM: its new state, or its
 /// last state if the stream entry was deleted.
@@ -77,6 +82,44 @@ pub(super) fn progress(
         b"ENTRIESREAD",
         count.as_bytes(),
     ]);
+}
+
+/// Propagates the command that consists of `front` followed by `ids`, unless there are none.
+pub(super) fn with_ids(keys: &mut Keys, front: &[&[u8]], ids: &[StreamId]) {
+    if !keys.keyspace.propagated.enabled {
+        return;
+    }
+    for ids in ids.chunks(IDS_PER_COMMAND) {
+        let texts: Vec<String> = ids.iter().map(StreamId::to_string).collect();
+        let parts: Vec<_> =
+            front.iter().copied().chain(texts.iter().map(String::as_bytes)).collect();
+        keys.propagate(&parts);
+    }
+}
+
+/// Propagates the effects of a trim that was just applied to the stream at `key`.
+pub(super) fn trim(keys: &mut Keys, key: &Key, plan: &TrimPlan) {
+    let Some(stream) = keys.peek(key).and_then(|entry| stream_of(entry.value())) else { return };
+    let (last_id, max_deleted_id) = (stream.log.last_id, stream.log.max_deleted_id);
+    let length = stream.len() + plan.scattered.len();
+    for (group, ids) in &plan.acknowledged {
+        with_ids(keys, &[b"XACK", key.bytes, group], ids);
+    }
+    if plan.oldest > 0 {
+        keys.propagate(&[b"XTRIM", key.bytes, b"MAXLEN", length.to_string().as_bytes()]);
+    }
+    if !plan.scattered.is_empty() {
+        with_ids(keys, &[b"XDEL", key.bytes], &plan.scattered);
+        // XDEL raises the greatest deleted ID, which a trim does not.
+        let [last, deleted] = [last_id, max_deleted_id].map(|id| id.to_string());
+        keys.propagate(&[
+            b"XSETID",
+            key.bytes,
+            last.as_bytes(),
+            b"MAXDELETEDID",
+            deleted.as_bytes(),
+        ]);
+    }
 }
 
 pub(super) fn consumer_created(keys: &mut Keys, key: &Key, group: &[u8], consumer: &[u8]) {

@@ -46,22 +46,28 @@ pub fn xread(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Implements `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … id …`.
+/// Implements `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [CLAIM ms] [NOACK] STREAMS key
+/// … id …`.
 pub fn xreadgroup(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = XreadOptions::parse(args, true, cx.keys.now)?;
     let (group, consumer) = options.group.expect("the parser requires GROUP for XREADGROUP");
     let mut streams = Vec::new();
     let mut has_any = false;
+    let claim_until = options.claim.map(|min_idle| cx.keys.now.saturating_sub(min_idle));
     for (name, text) in options.streams() {
         let key = cx.keys.key(name);
+        if claim_until.is_some() {
+            index_delivery_times(&mut cx.keys, &key, group)?;
+        }
         let stream = super::read(&mut cx.keys, &key)?;
         let found = stream.and_then(|stream| Some((&stream.log, stream.groups.get(group)?)));
         let (log, found) = found.ok_or_else(|| no_group(name, group))?;
         let wanted = read_options::of_xreadgroup(text)?;
-        has_any = has_any || is_served(log, found, wanted);
+        has_any = has_any || is_served(log, found, wanted, claim_until);
         streams.push((key, wanted));
     }
-    let reader = Reader { group, consumer, count: options.count, no_ack: options.no_ack };
+    let reader =
+        Reader { group, consumer, count: options.count, no_ack: options.no_ack, claim_until };
     if !has_any {
         for (key, wanted) in streams {
             reader.read(cx, &key, wanted)?;
@@ -110,11 +116,25 @@ fn has_after(log: &EntryLog, id: StreamId) -> bool {
         && id.next().is_some_and(|start| log.range(start..=StreamId::MAX).next().is_some())
 }
 
-fn is_served(log: &EntryLog, group: &Group, wanted: GroupReadStart) -> bool {
-    match wanted {
-        GroupReadStart::After(_) => true,
-        GroupReadStart::New => has_after(log, group.last_delivered_id),
+/// Whether XREADGROUP has a reply for a stream. For `claim_until`, see [`Reader::claim_until`].
+fn is_served(
+    log: &EntryLog,
+    group: &Group,
+    wanted: GroupReadStart,
+    claim_until: Option<i64>,
+) -> bool {
+    wanted != GroupReadStart::New
+        || has_after(log, group.last_delivered_id)
+        || claim_until.is_some_and(|time| group.delivered_until(time).any(|id| log.contains(id)))
+}
+
+/// Prepares the group for finding its idle entries, if the stream and the group exist.
+fn index_delivery_times(keys: &mut Keys, key: &Key, group: &[u8]) -> CommandResult {
+    let stream = keys.peek(key).and_then(|entry| stream_of(entry.value()));
+    if stream.and_then(|it| it.groups.get(group)).is_some_and(|it| !it.has_delivery_time_index()) {
+        edit(keys, key, |it| it.groups.get_mut(group).map(|mut it| it.index_delivery_times()))?;
     }
+    Ok(())
 }
 
 fn no_group(key: &[u8], group: &[u8]) -> Error {
@@ -130,6 +150,8 @@ struct Reader<'a> {
     consumer: &'a [u8],
     count: usize,
     no_ack: bool,
+    /// With CLAIM: pending entries that were last delivered up to this time are taken over.
+    claim_until: Option<i64>,
 }
 
 /// The changes that XREADGROUP made to one stream.
@@ -142,7 +164,31 @@ struct Changes {
     /// The consumer group's new last delivered ID and `entries-read` counter (`None` if unknown),
     /// if XREADGROUP delivered new entries.
     progress: Option<(StreamId, Option<u64>)>,
+    /// Whether XREADGROUP took over idle entries.
+    has_claimed: bool,
     claims: Vec<Claim>,
+}
+
+/// The delivery of one stream's entries to a consumer.
+struct Delivery<'a, 'r> {
+    reply: &'a mut Reply<'r>,
+    log: &'a EntryLog,
+    group: &'a mut Group,
+    consumer: ConsumerId,
+    now: i64,
+    /// Collects the changes to pending entries, if they are propagated.
+    claims: Option<&'a mut Vec<Claim>>,
+}
+
+impl Delivery<'_, '_> {
+    fn set_pending(&mut self, id: StreamId, deliveries: u64) {
+        let pending = Pending { delivered_at: self.now, deliveries, consumer: self.consumer };
+        self.group.set_pending(id, pending);
+        self.group.consumer_active(self.consumer, self.now);
+        if let Some(claims) = &mut self.claims {
+            claims.push(Claim::of(self.group, id, pending));
+        }
+    }
 }
 
 impl Reader<'_> {
@@ -154,7 +200,7 @@ impl Reader<'_> {
         let (now, is_propagating) = (cx.keys.now, cx.keys.keyspace.propagated.enabled);
         let reply = &mut cx.reply;
         let changes = edit(&mut cx.keys, key, |stream| {
-            let Stream { log, groups } = stream;
+            let Stream { log, groups, .. } = stream;
             let mut changes = Changes::default();
             let Some(mut group) = groups.get_mut(self.group) else { return changes };
             let consumer = match group.find_consumer(self.consumer) {
@@ -169,7 +215,7 @@ impl Reader<'_> {
             group.consumer_seen(consumer, now);
             // Check again, because a stream that is listed twice may have no new entries the second
             // time.
-            changes.served = is_served(log, &group, wanted);
+            changes.served = is_served(log, &group, wanted, self.claim_until);
             if !changes.served {
                 return changes;
             }
@@ -179,9 +225,21 @@ impl Reader<'_> {
                     self.history(reply, log, &mut group, consumer, id, now)
                 }
                 GroupReadStart::New => {
-                    let claims = is_propagating.then_some(&mut changes.claims);
-                    self.deliver(reply, log, &mut group, consumer, now, claims);
-                    changes.progress = Some((group.last_delivered_id, group.entries_read));
+                    let deferred = reply.deferred();
+                    let mut delivery = Delivery {
+                        reply,
+                        log,
+                        group: &mut group,
+                        consumer,
+                        now,
+                        claims: is_propagating.then_some(&mut changes.claims),
+                    };
+                    let claimed = self.claim_idle(&mut delivery);
+                    let new = self.deliver(&mut delivery, reply::limit(self.count) - claimed);
+                    reply.finish_array(deferred, claimed + new);
+                    changes.has_claimed = claimed > 0;
+                    changes.progress =
+                        (new > 0).then_some((group.last_delivered_id, group.entries_read));
                 }
             }
             changes
@@ -191,36 +249,40 @@ impl Reader<'_> {
         Ok(changes.served)
     }
 
-    /// Runs XREADGROUP with `>`: replies with the entries after the group's last delivered ID, and
-    /// advances that ID. Unless NOACK is set, they become pending for `consumer`, and are added to
-    /// `claims`, if given, for propagation.
-    fn deliver(
-        &self,
-        reply: &mut Reply,
-        log: &EntryLog,
-        group: &mut Group,
-        consumer: ConsumerId,
-        now: i64,
-        mut claims: Option<&mut Vec<Claim>>,
-    ) {
-        let deferred = reply.deferred();
-        let mut written = 0;
-        let start = group.last_delivered_id.next().unwrap_or(StreamId::MAX);
-        for entry in log.range(start..=StreamId::MAX).take(reply::limit(self.count)) {
-            group.advance(entry.id, log);
-            reply::entry(reply, &entry);
-            written += 1;
-            if self.no_ack {
-                continue;
+    /// Runs the CLAIM option: replies with idle pending entries, longest idle first, and assigns
+    /// them to the consumer. Returns their number. As in Redis, deleted entries stay as they are.
+    fn claim_idle(&self, delivery: &mut Delivery) -> usize {
+        let Some(time) = self.claim_until else { return 0 };
+        let log = delivery.log;
+        let idle = delivery.group.delivered_until(time).filter_map(|id| log.get(id));
+        let entries: Vec<_> = idle.take(reply::limit(self.count)).collect();
+        for entry in &entries {
+            let old = *delivery.group.pending(entry.id).expect("an idle entry is pending");
+            let idle_ms = delivery.now.saturating_sub(old.delivered_at);
+            reply::claimed_entry(delivery.reply, entry, idle_ms, old.deliveries);
+            delivery.set_pending(entry.id, old.next_deliveries());
+        }
+        entries.len()
+    }
+
+    /// Runs XREADGROUP with `>`: replies with up to `count` entries after the group's last
+    /// delivered ID, advances that ID, and returns their number. Unless NOACK is set, they become
+    /// pending.
+    fn deliver(&self, delivery: &mut Delivery, count: usize) -> usize {
+        let Some(start) = delivery.group.last_delivered_id.next() else { return 0 };
+        let (log, mut written) = (delivery.log, 0);
+        for entry in log.range(start..=StreamId::MAX).take(count) {
+            delivery.group.advance(entry.id, log);
+            match self.claim_until {
+                Some(_) => reply::claimed_entry(delivery.reply, &entry, 0, 0),
+                None => reply::entry(delivery.reply, &entry),
             }
-            let pending = Pending { delivered_at: now, deliveries: 1, consumer };
-            group.set_pending(entry.id, pending);
-            group.consumer_active(consumer, now);
-            if let Some(claims) = &mut claims {
-                claims.push(Claim::of(group, entry.id, pending));
+            written += 1;
+            if !self.no_ack {
+                delivery.set_pending(entry.id, 1);
             }
         }
-        reply.finish_array(deferred, written);
+        written
     }
 
     /// Runs XREADGROUP with an explicit ID: replies with the consumer's pending entries after
@@ -238,7 +300,7 @@ impl Reader<'_> {
         let start = after.next().unwrap_or(StreamId::MAX);
         let pending: Vec<(StreamId, u64)> = group
             .pending_of(consumer, start..=StreamId::MAX)
-            .map(|(id, pending)| (id, pending.deliveries))
+            .map(|(id, pending)| (id, pending.next_deliveries()))
             .take(reply::limit(self.count))
             .collect();
         reply.array(pending.len());
@@ -246,7 +308,7 @@ impl Reader<'_> {
             match log.get(id) {
                 Some(entry) => {
                     reply::entry(reply, &entry);
-                    group.set_delivery(id, now, deliveries.saturating_add(1));
+                    group.set_delivery(id, now, deliveries);
                 }
                 None => {
                     reply.array(2);
@@ -261,13 +323,14 @@ impl Reader<'_> {
         if changes.created {
             group_changed(keys, key, "xgroup-createconsumer");
             // Otherwise, a propagated XCLAIM creates the consumer on replicas.
-            if changes.progress.is_none() || self.no_ack {
+            if changes.claims.is_empty() {
                 propagation::consumer_created(keys, key, self.group, self.consumer);
             }
         }
+        count_group_changes(keys, key, usize::from(changes.has_claimed));
+        propagation::claims(keys, key, self.group, &changes.claims);
         if let Some((last_delivered_id, entries_read)) = changes.progress {
             count_group_changes(keys, key, 1);
-            propagation::claims(keys, key, self.group, &changes.claims);
             propagation::progress(keys, key, self.group, last_delivered_id, entries_read);
         } else if changes.served {
             // Rereading pending entries changes their delivery time and count.
@@ -285,6 +348,13 @@ pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
     let Some((_, text)) = options.streams().find(|(name, _)| *name == key.bytes) else {
         return false;
     };
+    let claim_until = options.claim.map(|min_idle| keys.now.saturating_sub(min_idle));
+    // The stream may have been replaced since the client blocked.
+    if let (Some(_), Some((group, _))) = (claim_until, options.group)
+        && index_delivery_times(keys, key, group).is_err()
+    {
+        return true;
+    }
     let entry = keys.peek(key);
     let has_other_type = entry.is_some_and(|entry| entry.value_type() != Type::Stream);
     let stream = entry.and_then(|entry| stream_of(entry.value()));
@@ -300,10 +370,15 @@ pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
             let found = stream.and_then(|stream| Some((&stream.log, stream.groups.get(group)?)));
             found.is_none_or(|(log, group)| {
                 let wanted = read_options::of_xreadgroup(text);
-                wanted.map_or(true, |wanted| is_served(log, group, wanted))
+                wanted.map_or(true, |wanted| is_served(log, group, wanted, claim_until))
             })
         }
     }
+}
+
+/// Returns whether the XREADGROUP `args` has the CLAIM option.
+pub fn claims_idle_entries(args: &Args) -> bool {
+    XreadOptions::parse(args, true, 0).is_ok_and(|options| options.claim.is_some())
 }
 
 /// Returns the XREAD arguments with each `$` replaced by the stream's current last ID. A blocked

@@ -11,6 +11,10 @@ const GROUP_IN_XREAD: Error =
     Error::new("ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.");
 const NOACK_IN_XREAD: Error =
     Error::new("ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.");
+const CLAIM_IN_XREAD: Error =
+    Error::new("ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.");
+const IDLE_INVALID: Error = Error::new("ERR min-idle-time is not an integer or out of range");
+const IDLE_NEGATIVE: Error = Error::new("ERR min-idle-time must be a positive integer");
 const GROUP_MISSING: Error = Error::new("ERR Missing GROUP option for XREADGROUP");
 const NEW_IN_XREAD: Error = Error::new(
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
@@ -28,13 +32,16 @@ pub(super) struct XreadOptions<'a> {
     /// XREAD.
     pub group: Option<(&'a [u8], &'a [u8])>,
     pub no_ack: bool,
+    /// The CLAIM option of XREADGROUP: the idle time in milliseconds from which pending entries are
+    /// taken over.
+    pub claim: Option<i64>,
     streams: Args<'a>,
 }
 
 impl<'a> XreadOptions<'a> {
     pub fn parse(args: &Args<'a>, is_group: bool, now: i64) -> Result<XreadOptions<'a>, Error> {
         let (mut count, mut block, mut group, mut no_ack) = (0, None, None, false);
-        let mut at = 1;
+        let (mut claim, mut at) = (None, 1);
         loop {
             let follow = args.len().saturating_sub(at + 1);
             if follow > 0 && args.is(at, "block") {
@@ -42,6 +49,13 @@ impl<'a> XreadOptions<'a> {
                 at += 2;
             } else if follow > 0 && args.is(at, "count") {
                 count = usize::try_from(number::integer(args.at(at + 1))?).unwrap_or(0);
+                at += 2;
+            } else if follow > 0 && args.is(at, "claim") {
+                if !is_group {
+                    return Err(CLAIM_IN_XREAD);
+                }
+                let min_idle = number::parse_integer(args.at(at + 1)).ok_or(IDLE_INVALID)?;
+                claim = Some(Some(min_idle).filter(|ms| *ms >= 0).ok_or(IDLE_NEGATIVE)?);
                 at += 2;
             } else if follow > 0 && args.is(at, "streams") {
                 break;
@@ -71,7 +85,7 @@ impl<'a> XreadOptions<'a> {
         if is_group && group.is_none() {
             return Err(GROUP_MISSING);
         }
-        Ok(XreadOptions { count, block, group, no_ack, streams })
+        Ok(XreadOptions { count, block, group, no_ack, claim, streams })
     }
 
     /// Returns each stream key with its unparsed ID argument.

@@ -10,6 +10,19 @@ pub(super) fn id(reply: &mut Reply, id: StreamId) {
 /// Writes a stream entry as a two-element array: its ID, and a flat array of its fields and values.
 pub(super) fn entry(reply: &mut Reply, entry: &Entry) {
     reply.array(2);
+    id_and_fields(reply, entry);
+}
+
+/// Writes an entry for XREADGROUP with CLAIM, which adds its idle time in milliseconds and the
+/// number of its earlier deliveries.
+pub(super) fn claimed_entry(reply: &mut Reply, entry: &Entry, idle_ms: i64, deliveries: u64) {
+    reply.array(4);
+    id_and_fields(reply, entry);
+    reply.int(idle_ms);
+    reply.int(deliveries as i64);
+}
+
+fn id_and_fields(reply: &mut Reply, entry: &Entry) {
     id(reply, entry.id);
     reply.array(entry.len() * 2);
     for (field, value) in entry.fields() {

@@ -53,16 +53,22 @@ pub fn xsetid(cx: &mut Cx, args: &Args) -> CommandResult {
     if !log.is_empty() && entries_added.is_some_and(|count| count < log.len()) {
         return Err(BELOW_LENGTH);
     }
+    // Redis ignores a MAXDELETEDID of 0-0, but a propagated trim must be able to restore it.
+    let is_reset = args.len() == 5 && args.is(3, "maxdeletedid") && max_deleted_id == StreamId::MIN;
+    let resets = is_reset && cx.keys.caller.is_primary;
     edit(&mut cx.keys, &key, |stream| {
         let log = &mut stream.log;
         log.last_id = last_id;
         log.entries_added = entries_added.unwrap_or(log.entries_added);
-        if max_deleted_id != StreamId::MIN {
+        if max_deleted_id != StreamId::MIN || resets {
             log.max_deleted_id = max_deleted_id;
         }
     })?;
     cx.keys.changed(&key, EventClasses::STREAM, "xsetid");
-    cx.keys.propagate_verbatim(args);
+    match is_reset && !resets {
+        true => cx.keys.propagate(&[b"XSETID", key.bytes, args.at(2)]),
+        false => cx.keys.propagate_verbatim(args),
+    }
     cx.reply.ok();
     Ok(())
 }

@@ -1,13 +1,13 @@
 //! XTRIM: removes the oldest entries of a stream.
 
 use super::trim_options::TrimOptions;
-use super::{edit, look};
+use super::{edit, look, propagation};
 use crate::commands::context::Cx;
 use crate::error::CommandResult;
 use crate::keyspace::notify::EventClasses;
 use crate::resp::args::Args;
 
-/// Implements `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT n]`.
+/// Implements `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT n] [KEEPREF | DELREF | ACKED]`.
 pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = TrimOptions::of_xtrim(args)?;
     let node_entries = cx.keys.keyspace.settings.limits.stream_node_max_entries;
@@ -17,12 +17,19 @@ pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.int(0);
         return Ok(());
     };
-    let trimmed =
-        edit(&mut cx.keys, &key, |stream| (stream.log.trim(&trim), options.settle(&stream.log)))?;
-    let (removed, settled) = trimmed.unwrap_or_default();
+    let trimmed = edit(&mut cx.keys, &key, |stream| {
+        (stream.trim(&trim, options.references.unwrap_or_default()), options.settle(&stream.log))
+    })?;
+    let (plan, settled) = trimmed.unwrap_or_default();
+    let removed = plan.removed();
     if removed > 0 {
         cx.keys.changed_many(&key, EventClasses::STREAM, "xtrim", removed);
         match settled {
+            _ if options.has_newer_option() => {
+                let first = cx.keys.keyspace.propagated.len();
+                propagation::trim(&mut cx.keys, &key, &plan);
+                cx.keys.keyspace.propagated.join_from(first);
+            }
             None => cx.keys.propagate_verbatim(args),
             Some(settled) => {
                 let parts: Vec<&[u8]> = args

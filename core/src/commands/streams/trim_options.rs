@@ -1,7 +1,9 @@
-//! The options that XADD and XTRIM share: `MAXLEN | MINID [= | ~] threshold [LIMIT n]`.
+//! The options that XADD and XTRIM share: `MAXLEN | MINID [= | ~] threshold [LIMIT n]` and
+//! `KEEPREF | DELREF | ACKED`.
 
+use super::idempotence::Message;
 use super::ids;
-use crate::collections::stream::{EntryLog, NewId, StreamId, Trim, TrimThreshold};
+use crate::collections::stream::{EntryLog, NewId, References, StreamId, Trim, TrimThreshold};
 use crate::error::Error;
 use crate::resp::args::Args;
 use crate::text::number;
@@ -25,7 +27,10 @@ const LIMIT_MAX: u64 = 1_000_000;
 
 /// The parsed options of XADD or XTRIM.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct TrimOptions {
+pub(super) struct TrimOptions<'a> {
+    pub references: Option<References>,
+    /// XADD's IDMP or IDMPAUTO option.
+    pub message: Option<Message<'a>>,
     keep: Option<TrimThreshold>,
     approximate: bool,
     limit: Option<u64>,
@@ -36,10 +41,10 @@ pub(super) struct TrimOptions {
     pub id_at: usize,
 }
 
-impl TrimOptions {
+impl<'a> TrimOptions<'a> {
     /// Parses the options of XADD, and the entry ID that follows them.
     #[inline]
-    pub fn of_xadd(args: &Args, now_ms: i64) -> Result<(TrimOptions, NewId), Error> {
+    pub fn of_xadd(args: &Args<'a>, now_ms: i64) -> Result<(Self, NewId), Error> {
         let mut options = TrimOptions::default();
         let mut at = 2;
         let mut id = NewId::Auto { now_ms: now_ms.max(0) as u64 };
@@ -52,6 +57,9 @@ impl TrimOptions {
             } else if args.is(at, "nomkstream") {
                 options.no_create = true;
                 at += 1;
+            } else if let Some((message, next)) = Message::parse(args, at, options.message)? {
+                options.message = Some(message);
+                at = next;
             } else {
                 id = ids::of_new_entry(args.at(at))?;
                 break;
@@ -62,7 +70,7 @@ impl TrimOptions {
         Ok((options, id))
     }
 
-    pub fn of_xtrim(args: &Args) -> Result<TrimOptions, Error> {
+    pub fn of_xtrim(args: &Args) -> Result<Self, Error> {
         let mut options = TrimOptions::default();
         let mut at = 2;
         while at < args.len() {
@@ -75,9 +83,15 @@ impl TrimOptions {
         Ok(options)
     }
 
-    /// Parses the MAXLEN, MINID or LIMIT option at `at`. Returns the position after it, or `None`
-    /// if the argument is not one of these options.
+    /// Parses the option at `at`. Returns the position after it, or `None` if the argument is not
+    /// an option of both commands.
     fn option(&mut self, args: &Args, at: usize) -> Result<Option<usize>, Error> {
+        if self.references.is_none()
+            && let Some(references) = references_of(args, at)
+        {
+            self.references = Some(references);
+            return Ok(Some(at + 1));
+        }
         let follow = args.len() - 1 - at;
         if follow == 0 {
             return Ok(None);
@@ -105,6 +119,12 @@ impl TrimOptions {
             TrimThreshold::From(ids::strict(threshold)?)
         });
         Ok(Some(self.threshold_at + 1))
+    }
+
+    /// Whether an option is unknown to Redis 7.0, so that the command must be propagated as its
+    /// effects.
+    pub fn has_newer_option(&self) -> bool {
+        self.references.is_some() || self.message.is_some()
     }
 
     fn check_limit_has_strategy(&self) -> Result<(), Error> {
@@ -145,6 +165,16 @@ impl TrimOptions {
         };
         Some(ExactTrim { threshold_at: self.threshold_at, threshold })
     }
+}
+
+/// Parses the argument at `at` as KEEPREF, DELREF or ACKED.
+pub(super) fn references_of(args: &Args, at: usize) -> Option<References> {
+    const WORDS: [(&str, References); 3] = [
+        ("keepref", References::Keep),
+        ("delref", References::Delete),
+        ("acked", References::Acknowledged),
+    ];
+    WORDS.into_iter().find(|(word, _)| args.is(at, word)).map(|(_, references)| references)
 }
 
 /// The exact MAXLEN or MINID threshold that reproduces an approximate (`~`) stream trim on

@@ -8,17 +8,29 @@
 
 use super::{ENTRIES_READ_UNKNOWN, NEVER};
 use crate::collections::Stream;
-use crate::collections::stream::{Consumer, ConsumerId, Group, Pending, StreamId};
+use crate::collections::stream::{
+    Consumer, ConsumerId, Group, Pending, Producer, Producers, StreamId,
+};
 use crate::rdb::slices::Slices;
 use crate::rdb::value::{Format, type_byte};
 use crate::rdb::{length, string};
 use crate::store::DropSome;
+use std::borrow::Cow;
 use std::ops::Bound;
 
 /// Appends a stream's whole RDB encoding to `out`, without the type byte.
 pub fn write(out: &mut Vec<u8>, stream: &Stream, format: Format) {
-    let is_done = Cursor::default().write_some(out, stream, format, usize::MAX);
+    let stream = storable(Cow::Borrowed(stream), format);
+    let is_done = Cursor::default().write_some(out, &stream, format, usize::MAX);
     debug_assert!(is_done);
+}
+
+/// Returns the stream without released entries, if `format` cannot store them.
+fn storable(mut stream: Cow<'_, Stream>, format: Format) -> Cow<'_, Stream> {
+    if stream.groups.has_released() && super::type_byte(&stream, format) < type_byte::STREAM_5 {
+        stream.to_mut().groups.for_each_mut(|_, group| group.adopt_released());
+    }
+    stream
 }
 
 /// Serializes a clone of a stream incrementally, while the original keeps changing.
@@ -31,14 +43,15 @@ pub struct StreamSlices {
 
 impl StreamSlices {
     pub fn new(stream: Stream, format: Format) -> Self {
+        let stream = storable(Cow::Owned(stream), format).into_owned();
         StreamSlices { stream, format, cursor: Cursor::default() }
     }
 }
 
 impl Slices for StreamSlices {
     /// Serializes the next part of a stream, of about `bytes_max` bytes, and returns whether the
-    /// stream is complete. A part ends after a node, a pending entry, or the header of a group or
-    /// consumer.
+    /// stream is complete. A part ends after a node, a pending entry, a producer, or the header of
+    /// a group or consumer.
     fn write_some(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> bool {
         self.cursor.write_some(out, &self.stream, self.format, bytes_max)
     }
@@ -57,6 +70,8 @@ struct Cursor {
     /// The name of the consumer group being serialized or last serialized, as an exclusive lower
     /// bound for the next one.
     group: Bound<Box<[u8]>>,
+    /// The name of the last producer that was serialized.
+    producer: Bound<Box<[u8]>>,
 }
 
 /// The point at which the incremental RDB serialization of a stream resumes: its nodes, or a part
@@ -75,11 +90,16 @@ enum WritePhase {
     Consumer(Option<ConsumerId>),
     /// Serialize this consumer's pending IDs, from the bound onwards.
     Ids(ConsumerId, Bound<StreamId>),
+    /// Serialize the group's released entries, from this position in their queue onwards.
+    Released(Bound<ConsumerId>),
+    /// Serialize the producers after [`Cursor::producer`], then their counters.
+    Producers,
+    End,
 }
 
 impl Default for Cursor {
     fn default() -> Self {
-        Cursor { place: WritePhase::Start, group: Bound::Unbounded }
+        Cursor { place: WritePhase::Start, group: Bound::Unbounded, producer: Bound::Unbounded }
     }
 }
 
@@ -93,7 +113,10 @@ impl Cursor {
         format: Format,
         bytes_max: usize,
     ) -> bool {
-        let type_byte = super::type_byte(format);
+        let type_byte = super::type_byte(stream, format);
+        let is_extended = type_byte == type_byte::STREAM_5;
+        let unused = Producers::default();
+        let producers = stream.producers.as_deref().unwrap_or(&unused);
         let full = out.len().saturating_add(bytes_max.max(1));
         loop {
             self.place = match self.place {
@@ -119,7 +142,14 @@ impl Cursor {
                 WritePhase::Group => {
                     let start = self.group.as_ref().map(|name| &name[..]);
                     let Some((name, group)) = stream.groups.iter_from(start).next() else {
-                        return true;
+                        if !is_extended {
+                            return true;
+                        }
+                        length::write(out, producers.limits().duration_seconds);
+                        length::write(out, producers.limits().records_max);
+                        length::write(out, producers.count() as u64);
+                        self.place = WritePhase::Producers;
+                        continue;
                     };
                     if out.len() >= full {
                         return false;
@@ -150,6 +180,10 @@ impl Cursor {
                         Bound::Excluded(group.consumer(last).name())
                     });
                     match group.consumers_from(start).next() {
+                        None if is_extended => {
+                            length::write(out, group.released_len() as u64);
+                            WritePhase::Released(Bound::Unbounded)
+                        }
                         None => WritePhase::Group,
                         Some(_) if out.len() >= full => return false,
                         Some((id, consumer)) => {
@@ -170,6 +204,30 @@ impl Cursor {
                     }
                     WritePhase::Consumer(Some(consumer))
                 }
+                WritePhase::Released(start) => {
+                    for (position, id) in self.group(stream).released_from(start) {
+                        if out.len() >= full {
+                            return false;
+                        }
+                        out.extend_from_slice(&id.to_bytes());
+                        self.place = WritePhase::Released(Bound::Excluded(position));
+                    }
+                    WritePhase::Group
+                }
+                WritePhase::Producers => {
+                    let start = self.producer.clone();
+                    for (name, producer) in producers.iter_from(start.as_ref().map(|it| &it[..])) {
+                        if out.len() >= full {
+                            return false;
+                        }
+                        write_producer(out, name, producer, format);
+                        self.producer = Bound::Excluded(name.into());
+                    }
+                    length::write(out, producers.added);
+                    length::write(out, producers.duplicates);
+                    WritePhase::End
+                }
+                WritePhase::End => return true,
             };
         }
     }
@@ -223,6 +281,15 @@ fn write_consumer_head(out: &mut Vec<u8>, consumer: &Consumer, type_byte: u8) {
     length::write(out, consumer.pending_len() as u64);
 }
 
+fn write_producer(out: &mut Vec<u8>, name: &[u8], producer: &Producer, format: Format) {
+    string::write(out, name, format.compress);
+    length::write(out, producer.records().len() as u64);
+    for (iid, id) in producer.records() {
+        string::write(out, iid, format.compress);
+        write_id(out, id);
+    }
+}
+
 fn write_id(out: &mut Vec<u8>, id: StreamId) {
     length::write(out, id.ms);
     length::write(out, id.seq);
@@ -248,6 +315,8 @@ mod tests {
         Acknowledge(&'static [u8], u64, u64),
         RemoveConsumer(&'static [u8], &'static [u8]),
         RemoveGroup(&'static [u8]),
+        Release(&'static [u8], u64),
+        Record(&'static [u8], &'static [u8]),
     }
 
     /// Generates group and consumer names, including the empty name, which sorts first.
@@ -267,6 +336,8 @@ mod tests {
                 .prop_map(|(group, id, count)| Step::Acknowledge(group, id, count)),
             1 => (name(), name()).prop_map(|(group, name)| Step::RemoveConsumer(group, name)),
             1 => name().prop_map(Step::RemoveGroup),
+            3 => (name(), id()).prop_map(|(group, id)| Step::Release(group, id)),
+            2 => (name(), name()).prop_map(|(producer, iid)| Step::Record(producer, iid)),
         ]
     }
 
@@ -311,6 +382,13 @@ mod tests {
             Step::RemoveGroup(name) => {
                 stream.groups.remove(name);
             }
+            Step::Release(name, ms) => {
+                let Some(mut group) = stream.groups.get_mut(name) else { return };
+                group.release(id(ms), 1);
+            }
+            Step::Record(producer, iid) => {
+                stream.producers.get_or_insert_default().record(producer, iid, stream.log.last_id);
+            }
         }
     }
 
@@ -320,7 +398,7 @@ mod tests {
             steps in prop::collection::vec(step(), 0..120),
             slices_bytes_max in prop::collection::vec(
                 prop_oneof![0usize..60, 0usize..2000, Just(usize::MAX)], 1..9),
-            version in 9u16..12,
+            version in prop::sample::select(vec![9, 10, 11, 14]),
             compress: bool,
         ) {
             let format = Format { version, compress };

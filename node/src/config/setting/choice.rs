@@ -1,5 +1,7 @@
 //! Enumerated directive values. A variant may have several spellings; CONFIG GET shows the first.
 
+use ringfort_core::rdb::NewerVersions;
+
 use crate::config::directive::{Reason, Setting, ValueSyntax};
 
 macro_rules! choices {
@@ -195,6 +197,22 @@ choices! {
         Auto = "auto",
         /// Write RDB version 9, which Redis 5 and 6 can read.
         Nine = "9",
+        /// Write hash field TTLs in RDB version 12, which Redis 7.4 can read.
+        Twelve = "12",
+        /// Write hash field TTLs in RDB version 12, and streams that need it in Redis 8.8's 14.
+        Fourteen = "14",
+    }
+}
+
+impl RdbCompat {
+    /// Returns the RDB versions that may be written for data that the default version cannot store.
+    pub fn newer_versions(self) -> NewerVersions {
+        match self {
+            RdbCompat::Auto => NewerVersions::all(),
+            RdbCompat::Nine => NewerVersions::empty(),
+            RdbCompat::Twelve => NewerVersions::REDIS_12,
+            RdbCompat::Fourteen => NewerVersions::REDIS_12 | NewerVersions::REDIS_14,
+        }
     }
 }
 

@@ -14,8 +14,10 @@ directives! {
         /// Valkey's `lzf`, `lz4` and `zstd` are read as `yes`, which uses LZF.
         rdbcompression: bool = "rdbcompression", ValueSyntax::Own, 0, "yes";
         rdbchecksum: bool = "rdbchecksum", ValueSyntax::Own, IMMUTABLE, "yes";
-        /// Ringfort only. The oldest server that must be able to read the node's RDB files. `auto`:
-        /// Redis 7.0. `9`: Redis 5 and 6.
+        /// Ringfort only. The oldest server that must be able to read the node's RDB files, full
+        /// syncs and DUMP payloads. `auto`: Redis 7.0, unless the data needs
+        /// [a newer version](persistence.md#rdb-versions). `9`: Redis 5 and 6. `12`: Redis 7.4.
+        /// `14`: Redis 8.8.
         rdb_compat: RdbCompat = "rdb-compat", ValueSyntax::Own, 0, "auto";
         rdb_del_sync_files: bool = "rdb-del-sync-files", ValueSyntax::Own, INERT, "no";
         rdb_save_incremental_fsync: bool = "rdb-save-incremental-fsync", ValueSyntax::Own, INERT, "yes";

@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use ringfort_core::command_table::Command;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::rdb::dump;
 use ringfort_core::resp::Value;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::slot_of;
@@ -169,7 +168,7 @@ impl<'a> KeyDump<'a> {
             Some(at) if at < now => return None,
             Some(at) => (at - now).max(1),
         };
-        let payload = dump::dump(&entry, worker.keyspace().settings.dump_format());
+        let payload = worker.keyspace().settings.dump(&entry);
         Some(KeyDump { key, ttl_ms, payload })
     }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_core::rdb::NewerVersions;
 use ringfort_replication::primary::{Framing, SyncSettings};
 use ringfort_replication::snapshot::Owner;
 use ringfort_server::tasks::blocking;
@@ -62,10 +63,9 @@ async fn sync(worker: WorkerHandle, mut waiters: Vec<WaitingReplica>, diskless: 
     for waiting in waiters.iter_mut().filter(|_| !diskless) {
         waiting.framing = Framing::Length;
     }
-    let field_times = waiters.iter().all(|waiting| waiting.field_times);
+    let versions = waiters.iter().fold(NewerVersions::all(), |all, it| all & it.newer_versions);
     let omits = waiters.iter().all(|waiting| waiting.framing == Framing::Interleaved);
-    let options =
-        SnapshotOptions::for_replicas(&worker.borrow(), waiters.len(), field_times, omits);
+    let options = SnapshotOptions::for_replicas(&worker.borrow(), waiters.len(), versions, omits);
     let (filed, streamed): (Vec<_>, Vec<_>) =
         waiters.into_iter().partition(|waiting| waiting.framing == Framing::Length);
     let target = if streamed.is_empty() { "disk" } else { "replicas sockets" };

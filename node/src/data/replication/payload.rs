@@ -4,6 +4,7 @@ use std::fs::File;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ringfort_core::rdb::NewerVersions;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 use ringfort_replication::primary::{Framing, PAYLOAD_BYTES_MAX};
@@ -27,8 +28,8 @@ pub struct WaitingReplica {
     pub replica: Arc<Replica>,
     pub framing: Framing,
     pub channel: Channel,
-    /// The replica supports hash field expiry times.
-    pub field_times: bool,
+    /// The newer RDB versions that the replica reads.
+    pub newer_versions: NewerVersions,
     /// The replica sent SYNC instead of PSYNC, so it expects no FULLRESYNC line.
     pub by_sync: bool,
     pub since_ms: u64,

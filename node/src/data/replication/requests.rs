@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use ringfort_cluster::id::NodeId;
 use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::error::Error;
-use ringfort_core::rdb::crc64;
+use ringfort_core::rdb::{NewerVersions, crc64};
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_replication::failover::{PSYNC_REFUSED, may_take_over};
 use ringfort_replication::handshake::{ReplconfOption, parse_replconf};
@@ -19,6 +19,7 @@ use ringfort_replication::primary::{Feed, FeedAction, SyncKind};
 use ringfort_replication::rdb::writer;
 use ringfort_server::{ConnectionId, Flow, Role, lock};
 
+use crate::config::RdbCompat;
 use crate::data::cluster::feeds_replicas;
 use crate::data::persistence::snapshot::rdb_version;
 use crate::data::replication::ack::wake_ack_waiters;
@@ -233,13 +234,30 @@ fn synchronize(
         replica: Arc::clone(&replica),
         framing,
         channel,
-        field_times: session.version >= READS_FIELD_TIMES,
+        newer_versions: newer_versions_of(worker, session),
         by_sync: asked.is_none(),
         since_ms: worker.server().now().mono_ms(),
     };
     attach(worker, connection, replica, asked.is_some(), "");
     wait_for_snapshot(worker, waiting);
     Ok(())
+}
+
+/// Returns the RDB versions after 10 that a replica is known to read. Redis does not announce its
+/// version, so `rdb-compat` can supply it.
+fn newer_versions_of(worker: &Worker, session: &ReplicaSession) -> NewerVersions {
+    let is_redis_8 = session.capabilities.rdb_channel_repl
+        || matches!(session.channel, Channel::Snapshot { main_id: Some(_) });
+    match worker.node().config.persistence.rdb_compat {
+        RdbCompat::Nine => NewerVersions::empty(),
+        _ if session.capabilities.rdb_14 => NewerVersions::all(),
+        _ if session.version >= READS_FIELD_TIMES => NewerVersions::VALKEY_80,
+        // Only Valkey announces a version, and it reads none of Redis's newer formats.
+        _ if session.version != [0; 3] => NewerVersions::empty(),
+        RdbCompat::Auto if is_redis_8 => NewerVersions::REDIS_12,
+        RdbCompat::Auto => NewerVersions::empty(),
+        configured => configured.newer_versions(),
+    }
 }
 
 fn describe_replica(worker: &Worker, connection: &mut Connection) -> Option<Arc<Replica>> {

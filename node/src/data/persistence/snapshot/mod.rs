@@ -35,7 +35,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::rdb::Format;
+use ringfort_core::rdb::{Format, NewerData, NewerVersions};
 use ringfort_core::store::{DetachedTables, SnapshotPart};
 use ringfort_engine::BackgroundWork;
 use ringfort_engine::locks::{TaskGuard, lock_all};
@@ -245,9 +245,9 @@ impl FrozenDataset {
 pub struct SnapshotOptions {
     purpose: SnapshotPurpose,
     options: snapshot::Options,
-    /// The snapshot's recipients support hash field expiry times, so the newer RDB version is used
-    /// if any field has one.
-    field_times: bool,
+    /// The newer RDB versions that the snapshot's recipients read. One is used if the data needs
+    /// it.
+    newer_versions: NewerVersions,
     /// Start the replication log at the snapshot point if it is not active.
     log_it: bool,
     /// The number of replication log readers to create at the snapshot point: one per replica, or
@@ -259,18 +259,18 @@ pub struct SnapshotOptions {
 }
 
 impl SnapshotOptions {
-    /// Returns the options for a full sync of this many `replicas`. `field_times` says whether they
-    /// all support hash field expiry times, and `omits` whether all use an interleaved sync.
+    /// Returns the options for a full sync of this many `replicas`. They all read
+    /// `newer_versions`, and `omits` says whether all use an interleaved sync.
     pub fn for_replicas(
         worker: &Worker,
         replicas: usize,
-        field_times: bool,
+        newer_versions: NewerVersions,
         omits: bool,
     ) -> SnapshotOptions {
         SnapshotOptions {
             purpose: SnapshotPurpose::Sync,
             options: capture_options(worker, false),
-            field_times: field_times && !is_rdb_compat_9(worker),
+            newer_versions,
             log_it: true,
             readers: replicas,
             omits,
@@ -304,10 +304,12 @@ async fn snapshot_frozen(
     still: &FrozenDataset,
     snapshot_options: SnapshotOptions,
 ) -> SnapshotPoint {
-    let SnapshotOptions { purpose, mut options, field_times, log_it, readers, omits } =
+    let SnapshotOptions { purpose, mut options, newer_versions, log_it, readers, omits } =
         snapshot_options;
-    if field_times && on_all_workers(worker, has_field_times).await.contains(&true) {
-        options.format.version = writer::FIELD_TIMES_VERSION;
+    if !newer_versions.is_empty() {
+        let parts = on_all_workers(worker, newer_data).await;
+        let data = parts.into_iter().fold(NewerData::default(), NewerData::union);
+        options.format.version = newer_versions.best_for(data).unwrap_or(options.format.version);
     }
     let version = options.format.version;
     let shared = Arc::clone(&worker.borrow().node().shared);
@@ -367,13 +369,15 @@ async fn snapshot_frozen(
     SnapshotPoint { offset, replid, database, is_resumable, sizes, version, dirty, readers }
 }
 
-/// Returns whether any hash field on this worker has an expiry time, including in slots being
+/// Returns the kinds of data on this worker that need a newer RDB version, including in slots being
 /// imported.
-fn has_field_times(worker: &mut Worker) -> bool {
-    let has_some =
-        |keyspace: &Keyspace| keyspace.databases.iter().any(|it| it.field_expiries() > 0);
-    has_some(worker.keyspace())
-        || DataNode::imported_keys(worker).any(|keyspace| has_some(keyspace))
+fn newer_data(worker: &mut Worker) -> NewerData {
+    let data_of = |keyspace: &Keyspace| NewerData {
+        field_ttls: keyspace.databases.iter().any(|it| it.field_expiries() > 0),
+        extended_streams: keyspace.databases.iter().any(|it| it.extended_streams() > 0),
+    };
+    let own = data_of(worker.keyspace());
+    DataNode::imported_keys(worker).fold(own, |data, keyspace| data.union(data_of(keyspace)))
 }
 
 /// Starts the replication log on this primary, if it is not active.
@@ -612,14 +616,10 @@ fn take_end(worker: &mut Worker) {
     update_merger(worker, |merger| merger.handle_worker_ended(log_end));
 }
 
-/// Returns the RDB version to write unless hash fields have expiry times. Nothing else needs a
-/// newer version, whatever the reader announces.
+/// Returns the RDB version to write unless the data needs a newer one ([`NewerData`]), whatever
+/// the reader announces.
 pub fn rdb_version(worker: &Worker) -> u16 {
     worker.settings().keyspace.dump_version
-}
-
-fn is_rdb_compat_9(worker: &Worker) -> bool {
-    worker.node().config.persistence.rdb_compat == crate::config::RdbCompat::Nine
 }
 
 /// Creates a file sink for a snapshot. Also returns a future for the result of writing the file.

@@ -14,8 +14,8 @@ use crate::data::persistence::load::is_data_partial;
 use crate::data::persistence::snapshot::sinks::Sink;
 use crate::data::persistence::snapshot::timeline::SnapshotPurpose;
 use crate::data::persistence::snapshot::{
-    FrozenDataset, SnapshotOptions, capture_options, cut, file_sink, give_up, interrupt,
-    is_rdb_compat_9, release, snapshot_frozen, stream, try_reserve,
+    FrozenDataset, SnapshotOptions, capture_options, cut, file_sink, give_up, interrupt, release,
+    snapshot_frozen, stream, try_reserve,
 };
 use crate::data::worker::{Worker, WorkerHandle};
 
@@ -136,11 +136,10 @@ fn snapshot_options_for_file(
     is_logged: bool,
 ) -> SnapshotOptions {
     let options = capture_options(worker, worker.node().config.persistence.rdbcompression);
-    let field_times = !is_rdb_compat_9(worker);
     SnapshotOptions {
         purpose,
         options,
-        field_times,
+        newer_versions: worker.node().config.persistence.rdb_compat.newer_versions(),
         log_it: is_logged,
         readers: usize::from(is_logged),
         omits: false,

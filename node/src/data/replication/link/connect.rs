@@ -89,7 +89,7 @@ fn handshake_config(worker: &Worker, ask: SyncRequest) -> ReplicaHandshakeConfig
         announce_ip: text(&settings.replica_announce_ip.to_string()),
         version: ANNOUNCED_VERSION,
         cluster_node_id: None,
-        offers: ReplicaCapabilities::default(),
+        offers: ReplicaCapabilities { rdb_14: true, ..ReplicaCapabilities::default() },
         ask,
         failover: false,
     }
@@ -140,6 +140,7 @@ fn main_config(worker: &mut Worker, request: LinkRequest) -> ReplicaHandshakeCon
         interleaved: config.replication.repl_interleaved_sync && request.accepts_omissions,
         rdb_channel_repl: config.replication.repl_rdb_channel,
         dual_channel: config.valkey.dual_channel_replication,
+        rdb_14: true,
         ..ReplicaCapabilities::default()
     };
     ReplicaHandshakeConfig {

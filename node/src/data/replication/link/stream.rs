@@ -36,8 +36,8 @@ use crate::data::replication::link::{PrimaryLink, break_link};
 use crate::data::worker::{Connection, Worker};
 
 /// Commands of newer Redis versions that are skipped, because they set metadata that this node does
-/// not store: eviction exemptions and the producer state of streams.
-const IGNORED_COMMANDS: [&str; 3] = ["bless", "xcfgset", "xidmprecord"];
+/// not store: eviction exemptions.
+const IGNORED_COMMANDS: [&str; 1] = ["bless"];
 
 enum StreamAction {
     Data,

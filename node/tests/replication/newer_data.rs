@@ -1,0 +1,166 @@
+//! Data and writes that Redis 7.0 does not know: what replicas and files of each kind receive.
+
+use crate::common::newer_peers::NewerPeer;
+use crate::common::replication::{
+    Server, assert_same_data, config_set, follow, number, replica_of, wait_until_caught_up,
+};
+use crate::common::{Node, Reply, Start, eventually};
+
+const FAR: &str = "32503680000123";
+
+/// Creates a stream whose group has released the entries 3-0 and 1-0, in that order.
+const RELEASES: &[&str] = &[
+    "XADD s 1 f v",
+    "XADD s 2 f v",
+    "XADD s 3 f v",
+    "XGROUP CREATE s g 0",
+    "XREADGROUP GROUP g c STREAMS s >",
+    "XNACK s g FAIL IDS 2 3 1 RETRYCOUNT 7",
+];
+
+/// Creates a stream with an idempotent message, whose record expires after the year 3000.
+const MESSAGES: &[&str] =
+    &["XADD once 32503680000000 f v", "XCFGSET once IDMP-MAXSIZE 5", "XADD once IDMP p i * f v"];
+
+fn run_all(node: &Node, lines: &[&str]) {
+    let mut client = node.connect();
+    for line in lines {
+        let reply = client.run(line);
+        assert!(!reply.is_error(), "{line}: {reply}");
+    }
+}
+
+fn write_newer_data(node: &Node) {
+    run_all(node, &[RELEASES, MESSAGES].concat());
+    run_all(node, &[&format!("HSETEX h PXAT {FAR} FIELDS 1 f v")]);
+}
+
+#[track_caller]
+fn assert_field_ttl(node: &Node, key: &str) {
+    let times = node.connect().run(&format!("HPEXPIRETIME {key} FIELDS 1 f"));
+    assert_eq!(times.to_string(), format!("[:{FAR}]"));
+}
+
+#[track_caller]
+fn assert_newer_data(node: &Node) {
+    let mut client = node.connect();
+    assert_eq!(client.run("XPENDING s g").to_string(), r#"[:3, "1-0", "3-0", [["c", "1"]]]"#);
+    assert_eq!(client.run("XPENDING s g - + 1").to_string(), r#"[["1-0", "", :-1, :7]]"#);
+    let info = client.run("XINFO STREAM once");
+    assert_eq!(["idmp-maxsize", "iids-tracked"].map(|name| info.field(name).integer()), [5, 1]);
+    assert_field_ttl(node, "h");
+}
+
+fn saved(node: &Node) -> Vec<u8> {
+    assert_eq!(node.connect().run("SAVE"), Reply::ok());
+    std::fs::read(node.directory().join("dump.rdb")).unwrap()
+}
+
+#[test]
+fn newer_data_survives_replication_and_files() {
+    for preamble in ["yes", "no"] {
+        let start = Server::Ours(4).start().option("--appendonly", "yes");
+        let mut primary = start.option("--aof-use-rdb-preamble", preamble).node();
+        let streamed = replica_of(&primary, Server::Ours(1));
+        write_newer_data(&primary);
+        let synced = Server::Ours(2).start().option("--repl-interleaved-sync", preamble).node();
+        follow(&synced, &primary);
+        for replica in [&streamed, &synced] {
+            wait_until_caught_up(&primary, replica);
+            assert_newer_data(replica);
+        }
+        let file = saved(&primary);
+        assert!(file.starts_with(b"REDIS0014"));
+        assert_newer_data(&Start::ringfort(1).with_file("dump.rdb", &file).node());
+        // Their full syncs after a restart would make SAVE fail.
+        drop((streamed, synced));
+        // The first restart replays the commands, and the second one loads a rewritten base.
+        for _ in 0..2 {
+            let mut client = primary.connect();
+            client.send_command(&["SHUTDOWN", "NOSAVE"]);
+            assert_eq!(client.read_to_close(), b"");
+            assert!(primary.wait().success());
+            primary.start_again();
+            assert_newer_data(&primary);
+            let before = number(&primary, "aof_rewrites");
+            run_all(&primary, &["BGREWRITEAOF"]);
+            eventually("the rewrite has ended", || {
+                let has_begun = number(&primary, "aof_rewrites") > before;
+                (has_begun && number(&primary, "aof_rewrite_in_progress") == 0).then_some(())
+            });
+        }
+        let retry = primary.connect().run("XADD once IDMP p i * f v");
+        assert_eq!(retry, Reply::bulk("32503680000000-1"));
+        run_all(&primary, &["DEL once h", "XACK s g 1 3"]);
+        assert!(saved(&primary).starts_with(b"REDIS0010"));
+    }
+}
+
+#[test]
+fn redis_7_follows_the_newer_commands() {
+    let primary = Server::Ours(4).node();
+    let streamed = replica_of(&primary, Server::Redis);
+    run_all(&primary, RELEASES);
+    run_all(
+        &primary,
+        &[
+            "XADD s ACKED MAXLEN 1 4 f v",
+            "XADD s 5 f v",
+            "XREADGROUP GROUP g d COUNT 1 CLAIM 100000 STREAMS s >",
+            "XREADGROUP GROUP g d STREAMS s 0",
+            "XACKDEL s g ACKED IDS 1 2",
+            "XTRIM s MAXLEN 0 ACKED",
+            "XDELEX s DELREF IDS 2 3 5",
+            "INCREX n BYFLOAT 1.5 EX 1000",
+            "SET m 1",
+            "DELEX m IFEQ 1",
+            "RPUSH a 1 2 3 4",
+            "LMOVEM a b LEFT LEFT COUNT 3 BULK",
+            "BLMOVEM b b LEFT LEFT 0 EXACTLY 3 OBO",
+            "COPY a b DB 1",
+            "MOVE b 1 REPLACE",
+        ],
+    );
+    let synced = replica_of(&primary, Server::Redis);
+    assert_same_data(&[&primary, &streamed, &synced]);
+    for replica in [&streamed, &synced] {
+        // The released entry belongs to a consumer with an empty name.
+        assert_eq!(
+            replica.connect().run("XPENDING s g").to_string(),
+            r#"[:1, "1-0", "1-0", [["", "1"]]]"#
+        );
+        assert_eq!(number(replica, "unexpected_error_replies"), 0);
+    }
+    // The record of an idempotent message is lost, but not its entry.
+    run_all(&primary, MESSAGES);
+    assert_same_data(&[&primary, &streamed]);
+}
+
+#[test]
+fn newer_data_reaches_redis_8() {
+    let Some(redis) = NewerPeer::Redis.start() else { return };
+    let primary = Server::Ours(2).node();
+    write_newer_data(&primary);
+    assert_newer_data(&redis.clone().with_file("dump.rdb", &saved(&primary)).node());
+    // Redis 8 is recognized by its second connection. Without that it looks like Redis 7.4.
+    for (compat, has_channel) in [("auto", "yes"), ("12", "no"), ("14", "no")] {
+        config_set(&primary, "rdb-compat", compat);
+        let replica = redis.clone().option("--repl-rdb-channel", has_channel).node();
+        follow(&replica, &primary);
+        wait_until_caught_up(&primary, &replica);
+        run_all(&primary, &[&format!("HSETEX {compat} PXAT {FAR} FIELDS 1 f v")]);
+        wait_until_caught_up(&primary, &replica);
+        assert_field_ttl(&replica, "h");
+        assert_field_ttl(&replica, compat);
+        if compat == "14" {
+            assert_newer_data(&replica);
+        }
+    }
+    config_set(&primary, "rdb-compat", "12");
+    let file = saved(&primary);
+    assert!(file.starts_with(b"REDIS0012"));
+    let loaded = redis.with_file("dump.rdb", &file).node();
+    run_all(&primary, &[&format!("MIGRATE 127.0.0.1 {} h 0 60000 REPLACE", loaded.port())]);
+    assert_field_ttl(&loaded, "auto");
+    assert_field_ttl(&loaded, "h");
+}
