@@ -65,9 +65,11 @@ impl DryRun {
 /// Returns whether an error from running a command against an empty scratch database (a dry run) is
 /// caused by that database's missing keys or its limits, and not by the arguments.
 fn depends_on_node(error: &Error) -> bool {
-    const PREFIXES: [&str; 5] = [
+    const PREFIXES: [&str; 6] = [
         // Only a primary may combine it with an explicit ID.
         "ERR syntax error, IDMP/IDMPAUTO can be used only",
+        // A propagated trim has `=` instead of `~`, and keeps its LIMIT.
+        "ERR syntax error, LIMIT cannot be used without the special ~",
         "NOGROUP",
         "ERR The XGROUP subcommand requires the key to exist",
         "ERR The specified key does not exist",
@@ -146,6 +148,8 @@ mod tests {
             "COPY a a DB 3 REPLACE",
             "SETRANGE k 100000000 v",
             "BITFIELD k SET u8 4000000000000 1",
+            "XADD s MAXLEN = 1 LIMIT 100 1-1 f v",
+            "XTRIM s MINID = 1-1 LIMIT 100",
             "XADD s 1-1 f v",
             "XADD s 1-1 f v",
             "XCLAIM s g c 0 1-1 TIME 5 RETRYCOUNT 1 FORCE JUSTID LASTID 1-1",
