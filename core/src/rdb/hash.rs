@@ -43,6 +43,9 @@ use std::borrow::Cow;
 /// The expiry time that Valkey's RDB hash type 22 stores for a field without expiry.
 const NEVER: i64 = -1;
 
+/// The latest field expiry time that Redis loads, in the year 10889. It exits at a later one.
+const REDIS_TIME_MAX: i64 = (1 << 48) - 1;
+
 /// Returns the RDB type that [`write()`] uses for this hash.
 pub fn type_byte(value: &Value, format: Format) -> u8 {
     match value {
@@ -92,7 +95,7 @@ impl LargeLayout {
     fn of(hash: &Hash, format: Format) -> LargeLayout {
         LargeLayout {
             type_byte: type_byte(&Value::Hash(hash), format),
-            earliest: hash.next_expiry().unwrap_or(0),
+            earliest: hash.next_expiry().unwrap_or(0).min(REDIS_TIME_MAX),
             compress: format.compress,
         }
     }
@@ -106,7 +109,7 @@ impl LargeLayout {
 
     fn write_field(&self, out: &mut Vec<u8>, field: FieldRef) {
         if self.type_byte == type_byte::HASH_METADATA {
-            let behind = |at: i64| at.abs_diff(self.earliest).saturating_add(1);
+            let behind = |at: i64| at.min(REDIS_TIME_MAX).abs_diff(self.earliest).saturating_add(1);
             length::write(out, field.expire_at.map_or(0, behind));
         }
         string::write(out, field.name, self.compress);
@@ -460,6 +463,18 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
+    #[test]
+    fn field_times_in_the_format_of_redis_stop_at_its_limit() {
+        let written = |at| {
+            let (type_byte, mut out) = (type_byte::HASH_METADATA, Vec::new());
+            let layout = LargeLayout { type_byte, earliest: 1, compress: false };
+            layout.write_field(&mut out, FieldRef { name: b"f", value: b"v", expire_at: Some(at) });
+            out
+        };
+        assert_eq!(written(i64::MAX), written(REDIS_TIME_MAX));
+        assert_ne!(written(REDIS_TIME_MAX - 1), written(REDIS_TIME_MAX));
+    }
+
     /// Regression: a hash field name that a listpack stores once as a string and once as an integer
     /// is a duplicate.
     #[test]
@@ -579,7 +594,8 @@ mod tests {
                 Just(vec![b'x'; 70]),
             ]
         };
-        let expire_at = prop_oneof![4 => Just(None), 1 => (0..i64::MAX / 2).prop_map(Some)];
+        let at = prop_oneof![0..REDIS_TIME_MAX, 0..i64::MAX / 2];
+        let expire_at = prop_oneof![4 => Just(None), 1 => at.prop_map(Some)];
         prop::collection::btree_map(text(), (text(), expire_at), 1..40)
     }
 
@@ -596,8 +612,12 @@ mod tests {
             let mut body = vec![type_byte(&value, format)];
             write(&mut body, &value, format);
             let mut wanted = model;
-            if version < 12 {
-                wanted.values_mut().for_each(|(_, at)| *at = None);
+            for (_, at) in wanted.values_mut() {
+                *at = match version {
+                    ..REDIS_12 => None,
+                    VALKEY_80 => *at,
+                    _ => at.map(|at| at.min(REDIS_TIME_MAX)),
+                };
             }
             prop_assert_eq!(loaded(&dump::sealed(body, version)), Ok(wanted));
         }
