@@ -13,6 +13,8 @@ PRIMARIES ?= 500
 # The fuzz target that `make fuzz-parsers` runs, and for how long.
 TARGET ?= resp
 SECONDS ?= 180
+# The searches of `make model`: quick, all, or names from replication/model/searches.txt.
+SEARCHES ?= quick
 
 # Cargo's target directory, which its environment and configuration can change.
 TARGET_DIRECTORY = $(shell $(CARGO) metadata --no-deps --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
@@ -28,7 +30,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 # Cargo uses all CPUs already.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build package test tools lint unit audit test-shipping loom sim sim-fleets \
+.PHONY: help run cluster build package test tools lint unit audit test-shipping loom model sim sim-fleets \
 	sim-sentinels sim-large sim-node sim-replication sanitize fuzz fuzz-parsers manual bench compare instructions flamegraph clean
 
 help: ## list the targets
@@ -47,15 +49,16 @@ build: ## build the optimised binary, target/release/ringfort
 package: ## build a static binary as an archive and a .deb, in target/package
 	CARGO="$(CARGO)" packaging/build "$(TARGET_DIRECTORY)"
 
-test: tools lint unit ## install missing tools, then run the lints and all tests that need no root
+test: tools lint unit model ## install missing tools, then run the lints and all tests that need no root
 
 tools: ## install the tests' dependencies: Redis, client libraries, other projects' test suites
 	scripts/install-test-tools
 	scripts/fetch-test-suites
 
-lint: ## check the formatting, and run clippy with warnings denied
+lint: ## check the formatting, and run clippy and ShellCheck with warnings denied
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	shellcheck replication/model/check scripts/install-test-tools
 
 # The benchmarks also run once, so that they keep working and their results are checked.
 unit: export RINGFORT_SKIP_LOG = $(TARGET_DIRECTORY)/tmp/skipped-tests
@@ -81,6 +84,10 @@ test-shipping: tools package ## run the tests that need root: cgroups, the packa
 
 loom: ## run only the model-checked tests of shared memory (also part of `make unit`)
 	$(CARGO) test -p ringfort-core -p ringfort-net -p ringfort-replication --lib model
+
+model: ## model-check the design of synchronous replication with Spin; SEARCHES=all adds the large ones
+	command -v spin >/dev/null || scripts/install-packages spin
+	replication/model/check $(SEARCHES)
 
 sim: ## run SEEDS cluster simulations, or trace one with SEED=…
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib a_thousand_clusters -- --nocapture
