@@ -567,3 +567,20 @@ fn import_mode_suspends_expiry_and_eviction() {
         assert_eq!(tool.run("EXISTS old kept gone"), Reply::Integer(2));
     }
 }
+
+/// Regression: KEYS and SCAN must show expired keys to an import source, as other commands do.
+#[test]
+fn import_source_lists_expired_keys() {
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
+        let (mut tool, mut client) = (node.connect(), node.connect());
+        for line in ["CONFIG SET import-mode yes", "CLIENT IMPORT-SOURCE ON", "SET old 1 PXAT 1"] {
+            assert_eq!(tool.run(line), Reply::ok(), "{line}");
+        }
+        assert_eq!(tool.run("KEYS *").texts(), ["old"]);
+        assert_eq!(tool.run("SCAN 0 COUNT 1000").members()[1].texts(), ["old"]);
+        assert_eq!(tool.run("RANDOMKEY"), Reply::bulk("old"));
+        assert!(client.run("KEYS *").texts().is_empty());
+        assert!(client.run("SCAN 0 COUNT 1000").members()[1].texts().is_empty());
+    }
+}

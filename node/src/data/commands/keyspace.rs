@@ -5,6 +5,7 @@ use std::ops::Range;
 use ringfort_core::command_table::NodeCommand;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::flush;
+use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::scan::{self, KeyNames, ScanFilter, ScanProgress};
 use ringfort_core::resp::Reply;
 use ringfort_core::resp::args::{Args, OwnedArgs};
@@ -35,19 +36,25 @@ pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result
     }
 }
 
+/// Returns the time against which KEYS, SCAN and RANDOMKEY test expiry. For a caller that sees
+/// expired keys, it precedes every expiry time.
+fn expiry_clock(caller: Caller, now: i64) -> i64 {
+    if caller.sees_expired() { i64::MIN } else { now }
+}
+
 /// Answers DBSIZE or RANDOMKEY if that needs no wait, and returns whether it did.
 pub fn answer_at_once(
     worker: &mut Worker,
     connection: &mut Connection,
     which: NodeCommand,
 ) -> bool {
-    let database = connection.session().database;
+    let (database, caller) = (connection.session().database, connection.session().caller);
     let answered = match which {
         NodeCommand::Dbsize => {
             count_keys_unlocked(worker, database).map(|keys| connection.reply().int(keys as i64))
         }
         NodeCommand::Randomkey => {
-            draw_key_at_once(worker, database).map(|key| connection.reply().bulk(&key))
+            draw_key_at_once(worker, database, caller).map(|key| connection.reply().bulk(&key))
         }
         _ => None,
     };
@@ -67,7 +74,7 @@ async fn dbsize(client: &Client) -> Result<Vec<u8>, Error> {
 }
 
 async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
-    let (database, now) = (client.database, client.now);
+    let (database, now) = (client.database, expiry_clock(client.caller, client.now));
     let pattern: Box<[u8]> = args.args().at(1).into();
     let locked = client.enter(all_stripes()).await?;
     let find = move |worker: &mut Worker| {
@@ -130,9 +137,10 @@ pub(super) fn scan_locked(
     filter: &ScanFilter,
     progress: &mut ScanProgress,
 ) {
+    let now = expiry_clock(client.caller, client.now);
     let propagated = locked.with(&client.worker, |worker| {
         let keyspace = worker.keyspace_mut();
-        scan::scan_part(keyspace, client.database, client.now, slots, filter, progress);
+        scan::scan_part(keyspace, client.database, now, slots, filter, progress);
         worker.take_propagated()
     });
     if client.inside {
@@ -145,8 +153,9 @@ pub(super) fn scan_locked(
 
 /// Draws a key for RANDOMKEY with a single lock: picks a stripe, weighted by its number of keys,
 /// then one of its keys. Returns `None` if the lock is taken or that key is not visible.
-fn draw_key_at_once(worker: &mut Worker, database: usize) -> Option<Vec<u8>> {
-    let (random, now) = (worker.keyspace_mut().next_random(), worker.server().now().wall_ms);
+fn draw_key_at_once(worker: &mut Worker, database: usize, caller: Caller) -> Option<Vec<u8>> {
+    let random = worker.keyspace_mut().next_random();
+    let now = expiry_clock(caller, worker.server().now().wall_ms);
     let stripe = worker.keyspace().databases[database].random_stripe(random)?;
     let mut worker = worker.lock_one(stripe)?;
     scan::random_key_in(worker.keyspace_mut(), database, stripe, now)
@@ -179,7 +188,7 @@ async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
 /// Returns a random key of the client's database, or `None` if it is empty. Expired keys that it
 /// finds are deleted. All stripes must be locked.
 async fn draw_key(client: &Client, locked: &TaskGuard) -> Option<Vec<u8>> {
-    let (database, now) = (client.database, client.now);
+    let (database, now) = (client.database, expiry_clock(client.caller, client.now));
     let sizes =
         on_all_workers(&client.worker, move |worker| scan::size_part(worker.keyspace(), database))
             .await;
