@@ -23,8 +23,18 @@ pub struct CommandCounter {
     pub histogram: Vec<u64>,
 }
 
-/// The maximum number of distinct error codes counted, so that clients cannot exhaust memory.
+/// The number of distinct error codes from which only [`SERVER_ERROR_CODES`] get a new counter, so
+/// that scripts cannot exhaust memory.
 const ERROR_CODES_MAX: usize = 128;
+
+/// The counter for the errors whose code has none of its own. The name is Valkey's.
+const OVERFLOW_CODE: &str = "ERRORSTATS_OVERFLOW";
+
+/// The codes of the server's own errors, separated by spaces. Monitoring relies on their counters.
+const SERVER_ERROR_CODES: &str = "ASK BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT ERR EXECABORT \
+    INVALIDOBJ IOERR LOADING MASTERDOWN MISCONF MOVED NOAUTH NOGROUP NOMASTERLINK NOPERM NOPROTO \
+    NOREPLICAS NOSCRIPT NOTBUSY OOM READONLY REDIRECT TRYAGAIN UNBLOCKED UNKILLABLE WRONGPASS \
+    WRONGTYPE";
 
 /// One worker's command and error counters.
 ///
@@ -78,8 +88,12 @@ impl CommandStats {
         let code = String::from_utf8_lossy(code);
         if let Some(count) = self.errors.get_mut(&*code) {
             *count += 1;
-        } else if self.errors.len() < ERROR_CODES_MAX {
+        } else if self.errors.len() < ERROR_CODES_MAX
+            || SERVER_ERROR_CODES.split(' ').any(|known| known == &*code)
+        {
             self.errors.insert(code.into(), 1);
+        } else {
+            *self.errors.entry(OVERFLOW_CODE.into()).or_default() += 1;
         }
     }
 
@@ -203,7 +217,22 @@ mod tests {
             stats.error(format!("E{code} x").as_bytes());
         }
         assert_eq!(stats.errors["WRONGTYPE"], 1);
-        assert_eq!(stats.errors.len(), ERROR_CODES_MAX);
+        assert_eq!(stats.errors.len(), ERROR_CODES_MAX + 1);
         assert_eq!(stats.error_replies, 1001);
+    }
+
+    /// Regression: once scripts have used up the error codes, the server's own errors must still be
+    /// counted under their code, and the others as overflow.
+    #[test]
+    fn errors_beyond_the_limit_are_still_counted() {
+        let mut stats = CommandStats::new();
+        for code in 0..ERROR_CODES_MAX + 5 {
+            stats.error(format!("E{code} x").as_bytes());
+        }
+        stats.error(b"OOM command not allowed");
+        stats.error(b"E0 x");
+        assert_eq!(stats.errors["OOM"], 1);
+        assert_eq!(stats.errors["E0"], 2);
+        assert_eq!(stats.errors[OVERFLOW_CODE], 5);
     }
 }
