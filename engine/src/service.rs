@@ -21,6 +21,8 @@ use crate::worker::{Connection, Worker};
 impl<N: Node> Service for Worker<N> {
     type Prepared = Prepared;
 
+    const MOVES_CLIENTS: bool = true;
+
     #[inline]
     fn server(&self) -> &Server<Self> {
         Worker::server(self)

@@ -126,6 +126,11 @@ pub(crate) trait Driver {
     /// precede its [`Completion::Closed`].
     fn close(&mut self, index: u32);
 
+    /// Returns the socket of a paused connection that has no send in flight, and ends the
+    /// connection like [`Driver::close`]. Returns `None`, and changes nothing, while the driver may
+    /// still have input to deliver.
+    fn detach(&mut self, index: u32) -> Option<OwnedFd>;
+
     /// Starts accepting on `socket`. `listener` must be the number of earlier calls.
     fn listen(&mut self, listener: u32, socket: OwnedFd);
 

@@ -211,6 +211,21 @@ impl Driver for SimulatedDriver {
         self.completions.push_back(Completion::Closed { index });
     }
 
+    fn detach(&mut self, index: u32) -> Option<OwnedFd> {
+        let has_input = self.completions.iter().any(|completion| {
+            matches!(completion, Completion::Received { index: it, .. } if *it == index)
+        });
+        if has_input || !self.with_pipe(index, |pipe| pipe.is_paused && !pipe.has_ended) {
+            return None;
+        }
+        let inode = Some(inode_of(&self.attachment(index).1));
+        self.with_pipe(index, |pipe| {
+            (pipe.holder, pipe.unattached, pipe.is_paused) = (None, inode, false)
+        });
+        self.completions.push_back(Completion::Closed { index });
+        self.attached[index as usize].take().map(|(_, socket)| socket)
+    }
+
     fn listen(&mut self, _listener: u32, _socket: OwnedFd) {}
 
     fn unlisten(&mut self, _listener: u32) {}

@@ -7,7 +7,7 @@
 
 use std::io;
 
-use ringfort_tls::{Cipher, InputEnd, PLAIN_BYTES_MAX, TlsError};
+use ringfort_tls::{Cipher, Established, InputEnd, PLAIN_BYTES_MAX, TlsError};
 
 use super::event::EndReason;
 use crate::driver::{Payload, ReceiveBuffer, Unsent};
@@ -36,6 +36,12 @@ pub(super) struct Encrypted {
 impl Encrypted {
     pub(super) fn new(cipher: Cipher) -> Encrypted {
         Encrypted { cipher, sending: None }
+    }
+
+    /// Returns the state with which another thread continues the connection. The cipher keeps an
+    /// incomplete record.
+    pub(super) fn into_established(self) -> Established {
+        Established { cipher: self.cipher, unread: Vec::new(), peer: None }
     }
 
     /// Decrypts received bytes and passes the plaintext to `deliver`, in up to two parts. Returns

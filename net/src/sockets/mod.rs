@@ -161,10 +161,21 @@ impl Sockets {
     pub fn close(&mut self, slot: ConnectionSlot) {
         self.send_final_alert(slot);
         let Some(connection) = self.connection_mut(slot) else { return };
-        connection.generation = connection.generation.wrapping_add(1);
-        (connection.is_plain, connection.has_ended) = (false, true);
-        connection.encrypted = None;
+        connection.retire();
         self.driver.close(slot.index);
+    }
+
+    /// Gives up a [paused](Sockets::pause) connection, so that another thread can attach it. `slot`
+    /// becomes stale. Returns `None`, and changes nothing, if the connection has ended, or still has
+    /// a send in flight or input to deliver; the event that ends that state wakes this thread.
+    pub fn detach(&mut self, slot: ConnectionSlot) -> Option<Stream> {
+        self.connection(slot).filter(|it| !it.is_sending && !it.has_ended)?;
+        if self.ready.iter().any(|(of, _)| *of == slot) {
+            return None;
+        }
+        let socket = self.driver.detach(slot.index)?;
+        let encrypted = self.connections[slot.index as usize].retire();
+        Some(Stream { socket, tls: encrypted.map(|it| Box::new(it.into_established())) })
     }
 
     /// Shuts a connection's socket down in both directions, after sending the final TLS alert if
@@ -483,6 +494,13 @@ impl Sockets {
 }
 
 impl Connection {
+    /// Invalidates the connection's slot and ends its events. Returns its TLS state.
+    fn retire(&mut self) -> Option<Box<Encrypted>> {
+        self.generation = self.generation.wrapping_add(1);
+        (self.is_plain, self.has_ended) = (false, true);
+        self.encrypted.take()
+    }
+
     #[inline]
     fn finish_send(&mut self, payload: Payload, result: io::Result<()>) -> Event {
         self.is_sending = false;

@@ -113,6 +113,51 @@ fn long_send_fails_when_the_peer_closes_and_returns_its_buffer(backend: Backend)
     );
 }
 
+/// The connection changes drivers after every few bytes, so also in the middle of records.
+fn a_connection_continues_on_another_driver(backend: Backend) {
+    let ([mut client, server], (near, mut far)) = (established(), UnixStream::pair().unwrap());
+    let mut drivers = [(); 2].map(|()| crate::open(backend, DriverOptions::default()));
+    let sent: Vec<u8> = (0..=250).cycle().take(5000).collect();
+    let records: Vec<u8> =
+        sent.chunks(300).flat_map(|it| client.cipher.seal(&[it]).unwrap()).collect();
+    let (mut stream, mut received) = (Stream::with_tls(near, server), Vec::new());
+    for (turn, part) in records.chunks(97).enumerate() {
+        let sockets = &mut drivers[turn % 2];
+        let slot = sockets.attach(RECEIVER, stream);
+        assert!(sockets.detach(slot).is_none(), "it is not paused");
+        far.write_all(part).unwrap();
+        sockets.iterate().unwrap();
+        let mut receive = |sockets: &mut Sockets| {
+            while let Some(event) = sockets.next_event() {
+                let Event::Received { token: RECEIVER, buffer } = event else {
+                    panic!("{event:?}")
+                };
+                received.extend_from_slice(&buffer);
+            }
+        };
+        // Otherwise the input is either still in the socket, or delivered after the pause.
+        if turn % 3 == 0 {
+            receive(sockets);
+        }
+        sockets.pause(slot);
+        stream = loop {
+            receive(sockets);
+            match sockets.detach(slot) {
+                Some(stream) => break stream,
+                None => sockets.iterate_waiting().unwrap(),
+            }
+        };
+        receive(sockets);
+        assert_eq!((sockets.fd_of(slot), sockets.attached()), (None, 0));
+    }
+    drivers[0].attach(RECEIVER, stream);
+    while received.len() < sent.len() {
+        let Event::Received { buffer, .. } = next(&mut drivers[0]) else { panic!("it has ended") };
+        received.extend_from_slice(&buffer);
+    }
+    assert!(received == sent);
+}
+
 #[test]
 fn outgoing_handshake_fails_on_timeout_and_on_plaintext() {
     let context = CertificateDirectory::create().context("node");
@@ -129,6 +174,7 @@ fn outgoing_handshake_fails_on_timeout_and_on_plaintext() {
 }
 
 on_both_drivers! {
+    a_connection_continues_on_another_driver,
     buffers_and_pieces_of_any_length_arrive_through_buffers_of_any_size,
     data_read_with_the_handshake_is_delivered_until_close,
     long_send_fails_when_the_peer_closes_and_returns_its_buffer,

@@ -72,6 +72,7 @@ impl Config {
             latency_percentiles,
             http: self.http_settings(),
             spin_us: self.threading.io_spin_us.into(),
+            balances_connections: self.threading.connection_balancing,
             hz: self.process.hz as u64,
             ..Settings::default()
         }

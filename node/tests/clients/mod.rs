@@ -8,6 +8,7 @@ mod connections;
 mod hot_keys;
 mod long_values;
 mod monitor;
+mod moves;
 mod output_limits;
 mod pubsub;
 mod pubsub_churn;

@@ -154,7 +154,14 @@ impl Start {
     /// Adds the command-line option `name` with one `value` to the server's arguments.
     /// Ringfort-only options are dropped when starting Redis.
     pub fn option(mut self, name: &str, value: &str) -> Start {
-        let ours = ["--shards", "--io-backend", "--io-spin-us", "--pipeline-order"].contains(&name);
+        let ours = [
+            "--shards",
+            "--io-backend",
+            "--io-spin-us",
+            "--pipeline-order",
+            "--connection-balancing",
+        ]
+        .contains(&name);
         if !(ours && self.kind == ServerProgram::Redis) {
             self.options.extend([name.to_owned(), value.to_owned()]);
         }

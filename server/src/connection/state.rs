@@ -3,6 +3,8 @@
 //! A connection is a state machine in its worker's event loop, not a task. Replies are sent in
 //! command order.
 
+mod portable;
+
 use bytes::Bytes;
 use ringfort_core::clients::pubsub::Subscriber;
 use ringfort_core::clients::session::{ReplyMode, Session};
@@ -15,6 +17,8 @@ use crate::connection::invalidations::Invalidations;
 use crate::connection::kind::ConnectionKind;
 use crate::connection::peer_handler::{PeerHandler, PendingReplies};
 use crate::support::activity::Activity;
+
+pub(crate) use portable::PortableClient;
 
 /// The length of an incomplete command from which it is cheaper to read its last argument with an
 /// extra system call than to copy it from receive buffers.
@@ -87,6 +91,8 @@ pub struct Connection<R: PeerHandler> {
     /// The peer has shut down its sending side. Close once all its commands are answered.
     has_ended: bool,
     is_receiving_paused: bool,
+    /// The client has connected to its worker's own port, so it never moves to another worker.
+    is_bound: bool,
     peer: String,
     local: String,
     file: i32,
@@ -123,8 +129,12 @@ pub struct Connection<R: PeerHandler> {
     ///
     /// [`Connections::deferred_input_bytes`]: super::table::Connections::deferred_input_bytes
     deferred_input_bytes: usize,
+    /// The number of times that a command was dispatched, and how many of them were in vain.
     commands: u64,
+    retries: u64,
     input_bytes: u64,
+    /// The bytes of completed sends.
+    output_bytes: u64,
 }
 
 impl<R: PeerHandler> Connection<R> {
@@ -160,6 +170,7 @@ impl<R: PeerHandler> Connection<R> {
             is_closing: false,
             has_ended: false,
             is_receiving_paused: false,
+            is_bound: false,
             peer,
             local,
             file,
@@ -178,7 +189,9 @@ impl<R: PeerHandler> Connection<R> {
             measured_bytes: 0,
             deferred_input_bytes: 0,
             commands: 0,
+            retries: 0,
             input_bytes: 0,
+            output_bytes: 0,
         }
     }
 
@@ -673,6 +686,7 @@ impl<R: PeerHandler> Connection<R> {
     /// Records that the send in flight has completed.
     #[inline]
     pub fn end_send(&mut self) {
+        self.output_bytes += self.sending_bytes as u64;
         (self.is_sending, self.sending_bytes) = (false, 0);
         if let Some(invalidations) = &mut self.invalidations {
             invalidations.note_sent();
@@ -719,6 +733,20 @@ impl<R: PeerHandler> Connection<R> {
     #[inline]
     pub fn input_bytes(&self) -> u64 {
         self.input_bytes
+    }
+
+    pub(crate) fn output_bytes(&self) -> u64 {
+        self.output_bytes
+    }
+
+    /// Returns the number of commands that have started. One that had to wait counts once.
+    pub(crate) fn started_commands(&self) -> u64 {
+        self.commands.saturating_sub(self.retries)
+    }
+
+    /// Records that the last command has to wait, and will be dispatched again.
+    pub(crate) fn note_retry(&mut self) {
+        self.retries += 1;
     }
 
     #[inline]

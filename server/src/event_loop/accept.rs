@@ -8,6 +8,7 @@ use ringfort_core::clients::session::Session;
 use ringfort_net::{Stream, listen};
 use ringfort_tls::{PeerKind, TlsError};
 
+use crate::connection::id::ConnectionId;
 use crate::connection::kind::ConnectionKind;
 use crate::role::operations::Role;
 use crate::role::server::Server;
@@ -71,15 +72,17 @@ fn deal<R: Role>(role: &mut R, stream: Stream) {
 }
 
 impl<R: Role> Server<R> {
-    /// Admits a new connection on this worker, without load balancing.
+    /// Admits a new connection on this worker, where it stays whatever the load.
     pub fn keep_connection(&mut self, stream: Stream) {
         self.shared().workers[self.id()].connections.fetch_add(1, Relaxed);
-        self.admit_connection(stream);
+        if let Some(connection) = self.admit_connection(stream).and_then(|it| self.connection(it)) {
+            connection.forbid_moves();
+        }
     }
 
     /// Registers a client connection assigned to this worker, or rejects it because of `maxclients`
-    /// or protected mode.
-    pub fn admit_connection(&mut self, mut stream: Stream) {
+    /// or protected mode. Returns its index unless it was rejected.
+    pub fn admit_connection(&mut self, mut stream: Stream) -> Option<ConnectionId> {
         let fd = stream.as_raw_fd();
         let refusal = if !self.shared().admit_client(self.settings().maxclients) {
             Some(&b"-ERR max number of clients reached\r\n"[..])
@@ -92,7 +95,8 @@ impl<R: Role> Server<R> {
         if let Some(text) = refusal {
             self.stats_mut().connections_rejected += 1;
             self.shared().workers[self.id()].connections.fetch_sub(1, Relaxed);
-            return stream.refuse(text);
+            stream.refuse(text);
+            return None;
         }
         self.stats_mut().connections_received += 1;
         let mut session = Session::of_client(self.settings().users.default_user());
@@ -103,6 +107,7 @@ impl<R: Role> Server<R> {
             self.log_in_by(&certificate, &mut connection);
         }
         self.insert_connection(index, connection);
+        Some(index)
     }
 
     /// Returns whether protected mode rejects this socket: while the default user has no password,

@@ -8,6 +8,7 @@ use ringfort_net::Trim;
 use crate::connection::id::ConnectionId;
 use crate::connection::peer_handler::PendingReplies;
 use crate::connection::state::Wait;
+use crate::event_loop::balancing::Balancing;
 use crate::features::memory::{HeapMaintenance, trim_buffers};
 use crate::features::{eviction, outgoing, pause, tracking};
 use crate::role::operations::Role;
@@ -24,6 +25,7 @@ pub(crate) struct Maintenance {
     /// When unneeded buffers are freed next, in microseconds of the monotonic clock.
     trim_due_us: u64,
     heaps: HeapMaintenance,
+    balancing: Balancing,
 }
 
 impl Maintenance {
@@ -53,6 +55,7 @@ impl Maintenance {
         let period_us = (1_000_000 / server.settings().hz.max(1)).min(PERIOD_US_MAX);
         self.due_us = server.now().mono_us + period_us;
         measure(server);
+        self.balancing.run(role);
         pause::end_if_due(role);
         if role.server().is_maintenance_paused() {
             return;

@@ -1,6 +1,7 @@
 //! The event loop, from accepting a connection to sending its replies.
 
 pub mod accept;
+mod balancing;
 pub mod command_source;
 pub mod dispatch;
 pub mod input;

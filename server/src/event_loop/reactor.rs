@@ -85,6 +85,7 @@ impl<R: Role> EventLoop<R> {
         let role = &mut *self.handle.borrow_mut();
         output::flush(role);
         role.server_mut().renew_time_budgets();
+        role.server_mut().continue_moves();
         conditions::check(role);
         let server = role.server();
         server.publish_memory();
@@ -195,7 +196,10 @@ fn serve_mailbox<R: Role>(role: &mut R) -> bool {
         };
         match message {
             Message::Post(job) => job(role),
-            Message::Connection(stream) => role.server_mut().admit_connection(stream),
+            Message::Connection(stream) => {
+                role.server_mut().admit_connection(stream);
+            }
+            Message::Arrivals => role.server_mut().admit_arrivals(),
         }
     }
     false

@@ -7,6 +7,7 @@ pub mod conditions;
 pub mod connections;
 pub mod errors;
 pub mod facts;
+pub mod moves;
 pub mod notable_commands;
 pub mod operations;
 pub mod server;

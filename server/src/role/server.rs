@@ -20,6 +20,7 @@ use ringfort_tls::{PeerKind, TlsError};
 use crate::connection::id::ConnectionId;
 use crate::connection::state::{Connection, Wait};
 use crate::connection::table::Connections;
+use crate::role::moves::Departure;
 use crate::role::service::Service;
 use crate::state::handshakes::Handshakes;
 use crate::state::monitors::Monitors;
@@ -86,6 +87,9 @@ pub struct Server<R: Service> {
     truncated_clients: Vec<u64>,
     /// The worker that gets the next connection if several have equally few.
     next_worker: usize,
+    departures: Vec<Departure>,
+    /// DEBUG SHUFFLE-CLIENTS: every client keeps moving to the next worker.
+    shuffles_clients: bool,
     is_maintenance_paused: bool,
     is_stopped: bool,
     /// Scratch space for parsing and preparing commands, reused across iterations.
@@ -134,6 +138,8 @@ impl<R: Service> Server<R> {
             over_soft_limit: Vec::new(),
             truncated_clients: Vec::new(),
             next_worker: 0,
+            departures: Vec::new(),
+            shuffles_clients: false,
             is_maintenance_paused: false,
             is_stopped: false,
             batch: Batch::default(),
@@ -332,6 +338,11 @@ impl<R: Service> Server<R> {
         &mut self.truncated_clients
     }
 
+    #[inline]
+    pub(crate) fn departures_mut(&mut self) -> &mut Vec<Departure> {
+        &mut self.departures
+    }
+
     pub(crate) fn targets_and_connections(&mut self) -> (&mut Targets, &mut Connections<R>) {
         (&mut self.targets, &mut self.connections)
     }
@@ -422,6 +433,15 @@ impl<R: Service> Server<R> {
     #[inline]
     pub(crate) fn is_maintenance_paused(&self) -> bool {
         self.is_maintenance_paused
+    }
+
+    /// Sets whether all clients keep moving to the next worker, for DEBUG SHUFFLE-CLIENTS.
+    pub fn shuffle_clients(&mut self, is_on: bool) {
+        self.shuffles_clients = is_on;
+    }
+
+    pub(crate) fn shuffles_clients(&self) -> bool {
+        self.shuffles_clients
     }
 }
 

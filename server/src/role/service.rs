@@ -129,6 +129,10 @@ pub trait Service: PeerHandler {
     /// The kind of process, which determines the commands that clients are offered.
     const AUDIENCE: ProcessRole = ProcessRole::OfData;
 
+    /// Whether clients may move between workers. The role must then keep no state about an idle
+    /// client outside its connection, other than subscriptions and watches.
+    const MOVES_CLIENTS: bool = false;
+
     fn server(&self) -> &Server<Self>;
     fn server_mut(&mut self) -> &mut Server<Self>;
 

@@ -57,13 +57,15 @@ impl Steps {
     }
 
     /// Calls `look` for each of the worker's connections, yielding periodically. Connections that
-    /// open or close meanwhile may be missed.
+    /// open or close meanwhile may be missed, and so may those that move, unless the caller has
+    /// [blocked](crate::Shared::block_moves) that.
     pub async fn each_connection<R: Role>(
         &mut self,
         worker: &Handle<R>,
         mut look: impl FnMut(&Connection<R>),
     ) {
         const PER_STEP: u32 = 64;
+        worker.borrow_mut().server_mut().admit_arrivals();
         let places = worker.borrow().server().connections().capacity();
         for index in 0..places {
             if index % PER_STEP == 0 {
@@ -227,12 +229,17 @@ pub async fn on_workers<R: Role, T: Send + 'static>(
 }
 
 /// Runs `job` concurrently on every worker that serves clients, and returns the results in worker
-/// order.
+/// order. Each client is on exactly one worker for the whole operation.
 pub async fn on_all_workers<R: Role, T: Send + 'static>(
     worker: &Handle<R>,
     job: impl Fn(&mut R) -> T + Send + Clone + 'static,
 ) -> Vec<T> {
     let workers = worker.borrow().server().workers();
+    let _block = worker.borrow().server().shared().block_moves();
+    let job = move |role: &mut R| {
+        role.server_mut().admit_arrivals();
+        job(role)
+    };
     on_workers(worker, 0..workers, job).await
 }
 

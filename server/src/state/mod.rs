@@ -1,6 +1,7 @@
 //! The parts of a [`Server`](crate::Server) and the state that its workers share. None of them
 //! calls the role.
 
+pub mod balancer;
 pub mod certificates;
 pub mod handshakes;
 pub mod monitors;
@@ -10,3 +11,4 @@ pub mod shared;
 pub mod stalled;
 pub mod targets;
 pub mod time_budget;
+pub mod transit;

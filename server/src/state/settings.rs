@@ -97,6 +97,8 @@ pub struct Settings {
     pub http: HttpSettings,
     /// How many microseconds a worker spins for work before it sleeps.
     pub spin_us: u64,
+    /// Whether clients move between workers according to the load.
+    pub balances_connections: bool,
     /// The configured `hz`: the number of periodic maintenance ticks per second. Workers run at
     /// least 10.
     pub hz: u64,
@@ -210,6 +212,7 @@ impl Default for Settings {
             latency_percentiles: vec![50.0, 99.0, 99.9],
             http: Default::default(),
             spin_us: 0,
+            balances_connections: false,
             hz: 10,
         }
     }

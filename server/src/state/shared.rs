@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 
 use ringfort_net::{Backend, Drivers, RingError};
 
+use crate::state::balancer::Load;
 use crate::state::certificates::Certificates;
+use crate::state::transit::{MoveBlock, Transit};
 use crate::stats::acl_log::Log;
 use crate::support::mutex::lock;
 use crate::support::warning_limiter::WarningLimiter;
@@ -29,6 +31,7 @@ pub struct WorkerCounters {
     /// `maxmemory-clients` is set.
     pub clients_bytes: AtomicU64,
     pub largest_client_bytes: AtomicU64,
+    pub(crate) load: Mutex<Load>,
 }
 
 /// The state of HTTP requests that all workers share.
@@ -57,6 +60,7 @@ pub struct Shared {
     /// The number of connections in a TLS handshake, which do not count as clients yet.
     pub(crate) handshakes: AtomicUsize,
     pub certificates: Certificates,
+    pub(crate) transit: Transit,
     /// The number of MONITOR clients on all workers.
     pub monitors: AtomicUsize,
     /// For each worker, the MONITOR lines not yet delivered to its clients.
@@ -88,6 +92,7 @@ impl Shared {
             clients: AtomicUsize::new(0),
             handshakes: AtomicUsize::new(0),
             certificates: Certificates::default(),
+            transit: Transit::new(workers),
             monitors: AtomicUsize::new(0),
             monitor_lines: (0..workers).map(|_| Mutex::default()).collect(),
             refusals: Mutex::default(),
@@ -108,6 +113,12 @@ impl Shared {
 
     pub(crate) fn release_kept(&self) {
         *lock(&self.kept) = None;
+    }
+
+    /// Keeps all clients on their workers. A worker that has then run
+    /// [`Server::admit_arrivals`](crate::Server::admit_arrivals) has a stable set of clients.
+    pub fn block_moves(&self) -> MoveBlock {
+        self.transit.block()
     }
 
     /// Counts a new client. Returns false, without counting it, if there are already `maxclients`.

@@ -8,6 +8,8 @@ pub struct ServerStats {
     pub commands: u64,
     pub connections_received: u64,
     pub connections_rejected: u64,
+    /// The number of clients that have moved to this worker from another.
+    pub connections_moved: u64,
     pub input_bytes: u64,
     pub output_bytes: u64,
     pub iterations: u64,

@@ -19,6 +19,8 @@ pub enum Message {
     Post(Job),
     /// A new client connection that is assigned to the receiving worker.
     Connection(Stream),
+    /// Clients have moved to the receiving worker, which has yet to admit them.
+    Arrivals,
 }
 
 impl Message {

@@ -59,6 +59,15 @@ impl Connection {
         self.is_paused = !is_wanted;
     }
 
+    /// Whether the connection is paused and idle, so that epoll does not know its socket.
+    pub(super) fn is_unwatched(&self) -> bool {
+        self.interest == Interest::NONE && !self.has_ended && self.send.is_none()
+    }
+
+    pub(super) fn into_socket(self) -> OwnedFd {
+        self.socket
+    }
+
     fn is_receiving(&self) -> bool {
         !self.is_paused && !self.has_ended
     }

@@ -242,6 +242,12 @@ impl Driver for Epoll {
         }
     }
 
+    fn detach(&mut self, index: u32) -> Option<OwnedFd> {
+        let connection = self.connections[index as usize].take_if(|it| it.is_unwatched())?;
+        self.completions.push_back(Completion::Closed { index });
+        Some(connection.into_socket())
+    }
+
     fn listen(&mut self, listener: u32, socket: OwnedFd) {
         // Unlike recv and send, accept has no flag that prevents blocking. The call fails only for
         // an invalid descriptor.

@@ -395,6 +395,16 @@ impl Driver for Uring {
         }
     }
 
+    fn detach(&mut self, index: u32) -> Option<OwnedFd> {
+        let connection = &mut self.connections[index as usize];
+        if connection.wanted || connection.receiving || connection.send.is_some() {
+            return None;
+        }
+        connection.closing = true;
+        self.closed.push(index);
+        connection.socket.take()
+    }
+
     fn listen(&mut self, listener: u32, socket: OwnedFd) {
         make_blocking(&socket);
         self.start_accepting(listener, socket);

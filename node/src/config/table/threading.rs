@@ -14,6 +14,9 @@ directives! {
         io_backend: IoBackend = "io-backend", ValueSyntax::Own, IMMUTABLE, "auto";
         /// Ringfort only. How long an idle worker polls for work before it sleeps, in microseconds.
         io_spin_us: u32 = "io-spin-us", number(0, 1_000_000), 0, "50";
+        /// Ringfort only. Move clients between workers [according to the
+        /// load](operations.md#workers).
+        connection_balancing: bool = "connection-balancing", ValueSyntax::Own, 0, "yes";
         /// Ringfort only. Deprecated and ignored: a connection's commands always take effect in the
         /// order they were sent.
         pipeline_order: PipelineOrder = "pipeline-order", ValueSyntax::Own, 0, "strict";

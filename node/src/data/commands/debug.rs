@@ -54,6 +54,11 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
             .await;
         return ok();
     }
+    if words.is(1, "shuffle-clients") && count == 3 {
+        let on = &words[2] != b"0";
+        on_all_workers(&client.worker, move |worker| worker.server_mut().shuffle_clients(on)).await;
+        return ok();
+    }
     if words.is(1, "replybuffer") && count == 4 && words.is(2, "resizing") {
         return ok();
     }
@@ -365,6 +370,8 @@ fn help(client: &Client) -> Vec<u8> {
         "    Disable or enable the background removal of expired keys.",
         "SET-DISABLE-DENY-SCRIPTS <0|1>",
         "    Allow scripts to call DEBUG and CLIENT LIST.",
+        "SHUFFLE-CLIENTS <0|1>",
+        "    Keep moving every client to the next worker, whatever the load.",
         "SLEEP <seconds>",
         "    Block all workers for the given time.",
         "SLOTMIGRATION PREVENT-PAUSE <0|1>",

@@ -70,6 +70,8 @@ struct Scenario {
     has_tracking: bool,
     has_acl_changes: bool,
     has_disconnects: bool,
+    /// Whether the clients keep moving between workers.
+    has_moves: bool,
 }
 
 impl Scenario {
@@ -96,6 +98,7 @@ impl Scenario {
             has_tracking: random.percent(40),
             has_acl_changes: random.percent(30),
             has_disconnects: random.percent(40),
+            has_moves: random.percent(50),
         }
     }
 
@@ -109,6 +112,9 @@ impl Scenario {
             &format!("maxmemory-policy {}", self.policy.unwrap_or("noeviction")),
             "save \"\"",
             "io-spin-us 0",
+            // Balancing depends on the thread's real CPU time.
+            "connection-balancing no",
+            "enable-debug-command yes",
             "repl-diskless-sync yes",
             "repl-diskless-sync-delay 0",
             "repl-backlog-size 64kb",
@@ -199,6 +205,10 @@ impl Run {
             let maxmemory = self.node.counted_bytes() + CACHE_BYTES;
             self.administer(&format!("CONFIG SET maxmemory {maxmemory}"));
             self.maxmemory = Some(maxmemory);
+        }
+        if self.scenario.has_moves {
+            self.administer("CONFIG SET hz 500");
+            self.administer("DEBUG SHUFFLE-CLIENTS 1");
         }
         self.add_clients();
         let halfway = self.clients.iter().map(Client::planned_len).sum::<usize>() / 2;

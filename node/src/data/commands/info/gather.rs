@@ -122,10 +122,12 @@ impl Summary {
         is_by_command: bool,
         steps: fn() -> Steps,
     ) -> Summary {
+        let block = worker.borrow().server().shared().block_moves();
         let parts = tasks_on_all_workers(worker, move |worker| {
             Summary::of_worker(worker, is_by_command, steps())
         })
         .await;
+        drop(block);
         let tracking = worker.borrow().keyspace().tracking.figures();
         let mut steps = steps();
         let mut whole = Summary { tracking, ..Summary::default() };

@@ -474,6 +474,7 @@ impl Info<'_> {
             "sleeps": summary.total(|worker| worker.server.sleeps),
             // Deprecated: the former name of `sleeps`.
             "parks": summary.total(|worker| worker.server.sleeps),
+            "connections_moved": summary.total(|worker| worker.server.connections_moved),
             "spins": summary.total(|worker| worker.server.spins),
             "spins_fruitful": summary.total(|worker| worker.server.spins_fruitful),
         );

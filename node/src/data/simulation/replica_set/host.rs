@@ -236,6 +236,7 @@ impl Host {
 
 const COMMON: &str = "databases 3
 io-spin-us 0
+connection-balancing no
 replica-announce-ip host
 repl-diskless-sync-delay 0
 repl-timeout 3

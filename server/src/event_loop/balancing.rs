@@ -1,0 +1,99 @@
+//! A worker's part in balancing connections: it publishes its load, and moves clients when told to.
+//! Worker 0 also runs the [`Balancer`].
+
+use crate::connection::id::ConnectionId;
+use crate::role::operations::Role;
+use crate::role::server::Server;
+use crate::state::balancer::{Balancer, Load, Order, PERIOD_US};
+use crate::stats::counters::ServerStats;
+use crate::support::mutex::lock;
+
+/// The most clients that one order moves, which bounds the delay for the others.
+const MOVED_CLIENTS_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub(crate) struct Balancing {
+    /// The start of the current period in monotonic microseconds, and the counters at that time.
+    started_us: u64,
+    at_start: ServerStats,
+    balancer: Balancer,
+}
+
+impl Balancing {
+    /// Called in the periodic maintenance, after the worker's CPU time has been sampled.
+    pub(crate) fn run<R: Role>(&mut self, role: &mut R) {
+        let server = role.server_mut();
+        if !R::MOVES_CLIENTS || server.workers() == 1 {
+            return;
+        }
+        let now_us = server.now().mono_us;
+        let is_period_over = now_us - self.started_us >= PERIOD_US;
+        if is_period_over {
+            // A client that is not idle by now may be waiting for its worker to read.
+            server.cancel_moves();
+            let load =
+                Load::between(&self.at_start, server.stats(), now_us - self.started_us, now_us);
+            *lock(&server.shared().workers[server.id()].load) = load;
+            (self.started_us, self.at_start) = (now_us, *server.stats());
+        }
+        if server.shuffles_clients() {
+            move_clients(server, &[((server.id() + 1) % server.workers(), 1.0)], 0);
+        } else if is_period_over && server.id() == 0 && server.settings().balances_connections {
+            let workers = &server.shared().workers[..server.workers()];
+            let loads: Vec<Load> = workers.iter().map(|worker| *lock(&worker.load)).collect();
+            for Order { from, shares } in self.balancer.plan(&loads, now_us) {
+                let active_since_ms = (now_us - PERIOD_US) / 1000;
+                role.post(from, move |role| {
+                    move_clients(role.server_mut(), &shares, active_since_ms)
+                });
+            }
+        }
+    }
+}
+
+/// Starts to move shares of the clients that have been active since `active_since_ms`.
+fn move_clients<R: Role>(server: &mut Server<R>, shares: &[(usize, f64)], active_since_ms: u64) {
+    server.cancel_moves();
+    let connections = server.connections().iter();
+    let active = connections.filter(|(_, it)| it.active_ms() >= active_since_ms && it.is_movable());
+    let mut clients: Vec<(ConnectionId, u64)> =
+        active.map(|(index, it)| (index, it.id())).collect();
+    // The cost of a client is unknown. If two demanding ones move together, a different choice
+    // separates them the next time.
+    let salt = server.now().mono_us;
+    clients.sort_unstable_by_key(|(_, id)| (id ^ salt).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let counts = client_counts(shares, clients.len());
+    let targets = shares.iter().zip(counts).flat_map(|((to, _), n)| std::iter::repeat_n(*to, n));
+    clients.into_iter().zip(targets).for_each(|((index, _), to)| server.begin_move(index, to));
+}
+
+/// Converts shares of `clients` to numbers. The last client moves only if all are to move.
+fn client_counts(shares: &[(usize, f64)], clients: usize) -> Vec<usize> {
+    let total: f64 = shares.iter().map(|(_, share)| share).sum();
+    let moved = (total * clients as f64).round() as usize;
+    let moved = moved.min(clients.saturating_sub(usize::from(total < 1.0))).min(MOVED_CLIENTS_MAX);
+    let (mut share_so_far, mut count_so_far) = (0.0, 0);
+    let count = |(_, share): &(usize, f64)| {
+        share_so_far += share;
+        let count = (share_so_far / total * moved as f64).round() as usize - count_so_far;
+        count_so_far += count;
+        count
+    };
+    shares.iter().map(count).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_become_whole_clients() {
+        let quarters = [(1, 0.25), (2, 0.25), (3, 0.25)];
+        assert_eq!(client_counts(&quarters, 8), [2, 2, 2]);
+        assert_eq!(client_counts(&quarters, 2), [0, 1, 0]);
+        assert_eq!(client_counts(&quarters, 1), [0, 0, 0], "moving the only client gains nothing");
+        assert_eq!(client_counts(&quarters, 10_000).iter().sum::<usize>(), MOVED_CLIENTS_MAX);
+        assert_eq!(client_counts(&[(1, 1.0)], 1), [1]);
+        assert_eq!(client_counts(&[(1, 1.0)], 0), [0]);
+    }
+}

@@ -1,0 +1,103 @@
+//! Moving a client to another worker, between two of its commands.
+//!
+//! The old worker stops receiving from the socket, runs what it has already received, and sends the
+//! replies. Then it passes the socket and the session on. Requests that arrive meanwhile wait in the
+//! kernel, so the client notices nothing but a short delay.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::connection::id::ConnectionId;
+use crate::connection::state::Connection;
+use crate::role::server::Server;
+use crate::role::service::Service;
+use crate::state::transit::{Arrival, Blocked};
+use crate::support::message::Message;
+
+/// A client that moves to worker `to` as soon as it is idle.
+pub(crate) struct Departure {
+    index: ConnectionId,
+    generation: u32,
+    to: usize,
+}
+
+impl<R: Service> Server<R> {
+    /// Starts to move a [movable](Connection::is_movable) client to worker `to`.
+    pub(crate) fn begin_move(&mut self, index: ConnectionId, to: usize) {
+        let departure = Departure { index, generation: self.generation(index), to };
+        self.departures_mut().push(departure);
+    }
+
+    /// Passes on the departing clients that have become idle. Called at the end of an iteration.
+    #[inline]
+    pub(crate) fn continue_moves(&mut self) {
+        if !self.departures_mut().is_empty() {
+            let mut departures = std::mem::take(self.departures_mut());
+            departures.retain(|departure| self.continue_move(departure));
+            *self.departures_mut() = departures;
+            self.mailbox_mut().flush();
+        }
+    }
+
+    /// Gives up the unfinished moves, so that their clients are read again.
+    pub(crate) fn cancel_moves(&mut self) {
+        for departure in std::mem::take(self.departures_mut()) {
+            self.cancel_move(&departure);
+        }
+    }
+
+    /// Adds the clients that other workers have passed to this one.
+    pub fn admit_arrivals(&mut self) {
+        for Arrival { stream, client } in self.shared().transit.take_arrivals(self.id()) {
+            let (index, token) = self.connections_mut().reserve();
+            let slot = self.sockets_mut().attach(token, stream);
+            self.insert_connection(index, Box::new(Connection::from_portable(client, token, slot)));
+            self.stats_mut().connections_moved += 1;
+        }
+    }
+
+    /// Returns whether the move is still unfinished.
+    #[cold]
+    fn continue_move(&mut self, departure: &Departure) -> bool {
+        let &Departure { index, generation, to } = departure;
+        let Some(connection) = self.connection_of(index, generation) else { return false };
+        if !connection.is_movable() {
+            self.cancel_move(departure);
+            return false;
+        }
+        let (slot, is_idle) = (connection.slot(), connection.is_idle());
+        // Repeated, because the end of a wait resumes receiving.
+        self.sockets_mut().pause(slot);
+        if !is_idle || self.connections().is_resumed(index) {
+            return true;
+        }
+        let shared = Arc::clone(self.shared());
+        match shared.transit.send(to, || self.take_client(index)) {
+            Ok(true) => {
+                shared.workers[self.id()].connections.fetch_sub(1, Relaxed);
+                shared.workers[to].connections.fetch_add(1, Relaxed);
+                self.mailbox_mut().send(to, Message::Arrivals);
+            }
+            Ok(false) => return true,
+            Err(Blocked) => self.cancel_move(departure),
+        }
+        false
+    }
+
+    /// Removes an idle client from this worker, unless the driver is still receiving from it.
+    fn take_client(&mut self, index: ConnectionId) -> Option<Arrival> {
+        let slot = self.connection(index)?.slot();
+        let stream = self.sockets_mut().detach(slot)?;
+        let mut connection = self.take_connection(index)?;
+        self.connections_mut().set_deferred_input(&mut connection, 0);
+        self.connections_mut().remove(&connection);
+        Some(Arrival { stream, client: connection.into_portable() })
+    }
+
+    fn cancel_move(&mut self, departure: &Departure) {
+        let connection = self.connection_of(departure.index, departure.generation);
+        if let Some(slot) = connection.filter(|it| !it.is_receiving_paused()).map(|it| it.slot()) {
+            self.sockets_mut().resume(slot);
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Decides when clients move between workers. It has no clock and does no I/O: worker 0 passes it
+//! the loads that the workers have published, and forwards its orders.
+//!
+//! A worker that sleeps after every few requests spends much of its time on waking up. Merging the
+//! busy clients of two such workers saves that time. A saturated worker passes some of its clients
+//! to workers with spare capacity, which undoes a merge, and also separates demanding clients that
+//! happen to share a worker.
+
+use crate::stats::counters::ServerStats;
+
+/// The time over which a load is measured.
+pub(crate) const PERIOD_US: u64 = 100_000;
+
+/// Below this share of a CPU, a merge saves too little.
+const MERGED_BUSY_MIN: f64 = 0.1;
+/// The limit on the sum of two merged loads. The result is lower, because it has fewer wake-ups.
+const MERGED_BUSY_MAX: f64 = 1.1;
+/// A worker is merged only if its mean time from a wake-up to the next sleep is shorter than this.
+const MERGED_RUN_US_MAX: f64 = 150.0;
+
+/// A worker is saturated if it is this busy and rarely runs out of work. Busy alone is not enough:
+/// until requests queue up, more of them only make each wake-up serve more.
+const SATURATED_BUSY_MIN: f64 = 0.9;
+const SATURATED_RUN_US_MIN: f64 = 200.0;
+/// A worker that has to share its CPU is never very busy, but its runs are even longer.
+const STARVED_BUSY_MIN: f64 = 0.3;
+const STARVED_RUN_US_MIN: f64 = 5000.0;
+
+/// A worker takes clients from a saturated one only if it is less busy by this much.
+const SPARE_MIN: f64 = 0.25;
+
+/// The pause between the undoing of a merge and the next merge. It doubles each time, unless the
+/// merge has lasted longer than the maximum.
+const BACKOFF_US_MIN: u64 = 1_000_000;
+const BACKOFF_US_MAX: u64 = 64_000_000;
+
+/// A worker's load in one period.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Load {
+    /// The end of the period, in monotonic microseconds.
+    at_us: u64,
+    /// The share of the period that the worker used a CPU, other than for spinning.
+    busy: f64,
+    /// The mean CPU time until the worker ran out of work.
+    run_us: f64,
+    /// Whether the worker mostly spun instead of sleeping. Its few clients then have the lowest
+    /// latency where they are.
+    spins: bool,
+}
+
+impl Load {
+    /// Computes the load of the `period_us` that end at `at_us`, from the counters at both ends.
+    pub(crate) fn between(
+        before: &ServerStats,
+        after: &ServerStats,
+        period_us: u64,
+        at_us: u64,
+    ) -> Load {
+        // CONFIG RESETSTAT lowers the counters.
+        let growth = |of: fn(&ServerStats) -> u64| of(after).saturating_sub(of(before)) as f64;
+        let (sleeps, spins) = (growth(|it| it.sleeps), growth(|it| it.spins_fruitful));
+        let busy_us = growth(|it| it.busy_us);
+        Load {
+            at_us,
+            busy: busy_us / period_us as f64,
+            run_us: busy_us / (sleeps + spins + 1.0),
+            spins: spins > sleeps,
+        }
+    }
+
+    fn is_saturated(&self) -> bool {
+        self.busy >= SATURATED_BUSY_MIN && self.run_us >= SATURATED_RUN_US_MIN
+            || self.busy >= STARVED_BUSY_MIN && self.run_us >= STARVED_RUN_US_MIN
+    }
+
+    fn is_mergeable(&self) -> bool {
+        self.busy >= MERGED_BUSY_MIN && self.run_us < MERGED_RUN_US_MAX && !self.spins
+    }
+}
+
+/// An instruction to worker `from` to pass on some of its recently active clients.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Order {
+    pub from: usize,
+    /// Each receiving worker, with its share of those clients.
+    pub shares: Vec<(usize, f64)>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Balancer {
+    /// Loads from before this time may not show the effect of the last orders.
+    settled_us: u64,
+    /// The workers whose clients were merged into others. Their load is background work, such as a
+    /// snapshot, which the others have too.
+    emptied: Vec<usize>,
+    merged_us: u64,
+    next_merge_us: u64,
+    backoff_us: u64,
+}
+
+impl Balancer {
+    /// Returns the moves to start now. `loads` has each worker's last period.
+    pub(crate) fn plan(&mut self, loads: &[Load], now_us: u64) -> Vec<Order> {
+        // A worker with an old load is stuck in a long command. It can neither give nor take.
+        let oldest_us = self.settled_us.max(now_us.saturating_sub(2 * PERIOD_US));
+        let mut workers: Vec<(usize, Load)> =
+            loads.iter().copied().enumerate().filter(|(_, load)| load.at_us >= oldest_us).collect();
+        workers.sort_by(|(_, left), (_, right)| left.busy.total_cmp(&right.busy));
+        let orders = match workers.iter().any(|(_, load)| load.is_saturated()) {
+            true => self.spread(workers, now_us),
+            false => self.merge(workers, now_us),
+        };
+        if !orders.is_empty() {
+            self.settled_us = now_us + PERIOD_US;
+        }
+        orders
+    }
+
+    /// Divides the other workers among the saturated ones, and evens out the load of each group.
+    fn spread(&mut self, mut workers: Vec<(usize, Load)>, now_us: u64) -> Vec<Order> {
+        for (_, load) in workers.iter_mut().filter(|(worker, _)| self.emptied.contains(worker)) {
+            *load = Load::default();
+        }
+        let (saturated, others): (Vec<_>, Vec<_>) =
+            workers.into_iter().partition(|(_, load)| load.is_saturated());
+        if !std::mem::take(&mut self.emptied).is_empty() {
+            let has_lasted = now_us - self.merged_us > BACKOFF_US_MAX;
+            let doubled_us = if has_lasted { 0 } else { 2 * self.backoff_us };
+            self.backoff_us = doubled_us.clamp(BACKOFF_US_MIN, BACKOFF_US_MAX);
+        }
+        self.next_merge_us = now_us + self.backoff_us.max(BACKOFF_US_MIN);
+        let order = |(turn, (from, load)): (usize, &(usize, Load))| {
+            let group = others.iter().skip(turn).step_by(saturated.len());
+            let takers: Vec<_> = group.filter(|(_, it)| it.busy + SPARE_MIN <= load.busy).collect();
+            let sum = load.busy + takers.iter().map(|(_, it)| it.busy).sum::<f64>();
+            let mean = sum / (takers.len() + 1) as f64;
+            let below: Vec<_> = takers.into_iter().filter(|(_, it)| it.busy < mean).collect();
+            let room: f64 = below.iter().map(|(_, it)| mean - it.busy).sum();
+            let surplus = (load.busy - mean) / load.busy;
+            let shares = below.iter().map(|(to, it)| (*to, surplus * (mean - it.busy) / room));
+            (!below.is_empty()).then(|| Order { from: *from, shares: shares.collect() })
+        };
+        saturated.iter().rev().enumerate().filter_map(order).collect()
+    }
+
+    /// Merges each of the least busy workers into the busiest one that has room for it.
+    fn merge(&mut self, mut workers: Vec<(usize, Load)>, now_us: u64) -> Vec<Order> {
+        let mut orders = Vec::new();
+        workers.retain(|(_, load)| load.is_mergeable());
+        while now_us >= self.next_merge_us && !workers.is_empty() {
+            let (from, load) = workers.remove(0);
+            let fits = |(_, other): &(usize, Load)| load.busy + other.busy <= MERGED_BUSY_MAX;
+            let Some(at) = workers.iter().rposition(fits) else { break };
+            let (to, _) = workers.remove(at);
+            self.emptied.retain(|worker| ![from, to].contains(worker));
+            self.emptied.push(from);
+            self.merged_us = now_us;
+            orders.push(Order { from, shares: vec![(to, 1.0)] });
+        }
+        orders
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const IDLE: (f64, f64) = (0.0, 10.0);
+    const LIGHT: (f64, f64) = (0.4, 15.0);
+    const SATURATED: (f64, f64) = (1.0, 50_000.0);
+
+    fn load((busy, run_us): (f64, f64), at_us: u64) -> Load {
+        Load { at_us, busy, run_us, spins: false }
+    }
+
+    fn plan(balancer: &mut Balancer, now_ms: u64, loads: &[(f64, f64)]) -> Vec<Order> {
+        let loads: Vec<Load> = loads.iter().map(|it| load(*it, now_ms * 1000)).collect();
+        balancer.plan(&loads, now_ms * 1000)
+    }
+
+    fn first_plan(loads: &[(f64, f64)]) -> Vec<Order> {
+        plan(&mut Balancer::default(), 1000, loads)
+    }
+
+    fn order(from: usize, shares: &[(usize, f64)]) -> Order {
+        Order { from, shares: shares.to_vec() }
+    }
+
+    #[test]
+    fn light_workers_merge_in_pairs_that_fit() {
+        assert_eq!(first_plan(&[LIGHT, IDLE, (0.3, 15.0)]), [order(2, &[(0, 1.0)])]);
+        assert_eq!(first_plan(&[LIGHT; 4]), [order(0, &[(3, 1.0)]), order(1, &[(2, 1.0)])]);
+        assert_eq!(first_plan(&[LIGHT, (0.85, 15.0)]), []);
+    }
+
+    #[test]
+    fn workers_that_gain_nothing_do_not_merge() {
+        assert_eq!(first_plan(&[(0.05, 15.0); 2]), [], "too little load");
+        assert_eq!(first_plan(&[(0.4, 500.0); 2]), [], "few wake-ups");
+        let spinning = Load { spins: true, ..load(LIGHT, 1_000_000) };
+        assert_eq!(Balancer::default().plan(&[spinning; 2], 1_000_000), []);
+    }
+
+    #[test]
+    fn a_saturated_worker_shares_with_all_that_have_spare_capacity() {
+        assert_eq!(
+            first_plan(&[IDLE, SATURATED, IDLE, (0.8, 20.0), IDLE]),
+            [order(1, &[(0, 0.25), (2, 0.25), (4, 0.25)])]
+        );
+        assert_eq!(first_plan(&[SATURATED, (0.5, 20.0)]), [order(0, &[(1, 0.25)])]);
+        assert_eq!(first_plan(&[SATURATED; 3]), []);
+        assert_eq!(first_plan(&[(0.97, 30.0), IDLE]), [], "it still keeps up");
+    }
+
+    #[test]
+    fn a_stuck_worker_gets_no_clients() {
+        let loads = [load(SATURATED, 9_000_000), load(IDLE, 1_000_000)];
+        assert_eq!(Balancer::default().plan(&loads, 9_000_000), []);
+    }
+
+    #[test]
+    fn background_work_on_all_workers_undoes_a_merge() {
+        let mut balancer = Balancer::default();
+        assert_eq!(plan(&mut balancer, 1000, &[LIGHT; 2]), [order(0, &[(1, 1.0)])]);
+        assert_eq!(plan(&mut balancer, 1050, &[SATURATED; 2]), [], "measured during the move");
+        assert_eq!(plan(&mut balancer, 2000, &[SATURATED; 2]), [order(1, &[(0, 0.5)])]);
+        assert_eq!(plan(&mut balancer, 3000, &[SATURATED; 2]), []);
+    }
+
+    #[test]
+    fn a_merge_that_keeps_failing_is_tried_ever_more_rarely() {
+        let (mut balancer, mut is_merged) = (Balancer::default(), false);
+        let mut merges_s = Vec::new();
+        for now_ms in (0..200_000).step_by(100) {
+            let loads = if is_merged { [IDLE, SATURATED] } else { [LIGHT; 2] };
+            if !plan(&mut balancer, now_ms, &loads).is_empty() {
+                is_merged = !is_merged;
+                merges_s.extend(is_merged.then_some(now_ms / 1000));
+            }
+        }
+        assert_eq!(merges_s, [0, 1, 3, 7, 15, 31, 63, 127, 191]);
+    }
+
+    proptest! {
+        #[test]
+        fn no_worker_is_in_two_orders_and_none_gives_more_than_it_has(
+            rounds in prop::collection::vec(
+                prop::collection::vec((0.0..1.05, prop_oneof![1.0..300.0, 1e3..1e5]), 6),
+                1..10,
+            ),
+        ) {
+            let mut balancer = Balancer::default();
+            for (round, loads) in (1..).zip(&rounds) {
+                let mut involved = std::collections::BTreeSet::new();
+                for Order { from, shares } in plan(&mut balancer, round * 700, loads) {
+                    prop_assert!(involved.insert(from));
+                    prop_assert!(shares.iter().all(|(to, it)| involved.insert(*to) && *it > 0.0));
+                    prop_assert!(shares.iter().map(|(_, share)| share).sum::<f64>() <= 1.0);
+                }
+            }
+        }
+    }
+}
