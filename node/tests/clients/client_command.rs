@@ -77,6 +77,22 @@ fn client_info_has_all_fields() {
 }
 
 #[test]
+fn client_list_shows_totals_and_takes_the_filters_of_valkey() {
+    let node = Node::ringfort(4);
+    let [mut client, mut admin] = [(); 2].map(|()| node.connect());
+    client.send(b"CLIENT CAPA redirect\r\nCLIENT PAUSE 20\r\nPING\r\n");
+    assert_eq!(client.read_bytes(17), b"+OK\r\n+OK\r\n+PONG\r\n");
+    let totals = ["tot-net-in", "tot-net-out", "tot-cmds", "capa"];
+    eventually("the send has completed", || {
+        let line = list(&mut admin, "CAPA r NOT-DB 1");
+        (totals.map(|name| fields(&line)[name]) == ["45", "17", "3", "r"]).then_some(())
+    });
+    assert_eq!(admin.run("CLIENT KILL NOT-CAPA r"), Reply::Integer(0));
+    assert_eq!(admin.run("CLIENT KILL IP 127.0.0.1 FLAGS N"), Reply::Integer(1));
+    assert!(is_closed(&mut client));
+}
+
+#[test]
 fn client_list_covers_all_workers() {
     let node = Node::ringfort(4);
     let mut clients: Vec<Client> = (0..12).map(|_| node.connect()).collect();

@@ -1,6 +1,7 @@
 //! Commands that all roles share, because they concern clients rather than data.
 
 mod client;
+mod client_filter;
 mod clients;
 mod command_log;
 mod latency;

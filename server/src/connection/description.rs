@@ -1,4 +1,5 @@
-//! A connection's line in CLIENT LIST. The fields follow Redis 7.2.
+//! A connection's line in CLIENT LIST. The fields follow Redis 7.2, and later ones come last, so that
+//! no field changes its position.
 
 use ringfort_core::error::Error;
 use ringfort_core::resp::Protocol;
@@ -6,7 +7,7 @@ use ringfort_core::tracking::TrackingMode;
 
 use crate::connection::kind::ConnectionKind;
 use crate::connection::peer_handler::{PeerHandler, PendingReplies};
-use crate::connection::state::Connection;
+use crate::connection::state::{Connection, Wait};
 use crate::support::clock::Now;
 
 /// The client types of CLIENT LIST TYPE and CLIENT KILL TYPE.
@@ -66,10 +67,12 @@ impl<R: PeerHandler> Connection<R> {
         let is_beyond = unsent_bytes > REPLY_BUFFER_BYTES;
         let waiting_bytes = output_bytes - buffer_bytes;
         let total_bytes = self.memory_bytes() + argument_bytes;
+        let is_running = argument_bytes > 0 || self.wait() == Wait::Task;
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
              multi={} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={} \
-             tot-mem={} events={} cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
+             tot-mem={} events={} cmd={} user={} redir={} resp={} lib-name={} lib-ver={} \
+             tot-net-in={} tot-net-out={} tot-cmds={} capa={}",
             self.id(),
             self.peer(),
             self.local(),
@@ -103,12 +106,16 @@ impl<R: PeerHandler> Connection<R> {
             if session.protocol == Protocol::Resp3 { 3 } else { 2 },
             session.library_name,
             session.library_version,
+            self.input_bytes(),
+            self.output_bytes(),
+            self.started_commands().saturating_sub(u64::from(is_running)),
+            if session.follows_redirects { "r" } else { "" },
         )
     }
 }
 
 /// Returns the `flags` field of CLIENT LIST: one letter per special state, or N for none.
-fn flags<R: PeerHandler>(connection: &Connection<R>) -> String {
+pub(crate) fn flags<R: PeerHandler>(connection: &Connection<R>) -> String {
     let session = connection.session();
     let letters = [
         (ClientType::of(connection) == ClientType::Replica, 'S'),
@@ -122,6 +129,7 @@ fn flags<R: PeerHandler>(connection: &Connection<R>) -> String {
         (session.tracking().is_some_and(|it| it.mode == TrackingMode::Broadcast), 'B'),
         (connection.is_closing(), 'c'),
         (connection.is_unix(), 'U'),
+        (session.caller.reads_copies, 'r'),
         (session.no_evict, 'e'),
         (session.caller.no_touch, 'T'),
         (session.caller.is_import_source, 'I'),

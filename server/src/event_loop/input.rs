@@ -294,7 +294,13 @@ fn run_input<R: Role, S: CommandSource<R>>(
                     (Wait::NextIteration, batch.end(at))
                 }
                 Flow::Next => continue,
-                Flow::Wait(wait) => (wait, if at == 0 { 0 } else { batch.end(at - 1) }),
+                Flow::Wait(wait) => {
+                    // The wait for output begins before the command is dispatched.
+                    if wait != Wait::Output {
+                        connection.note_retry();
+                    }
+                    (wait, if at == 0 { 0 } else { batch.end(at - 1) })
+                }
                 Flow::Taken(wait) => (wait, batch.end(at)),
                 Flow::Close => {
                     connection.close_after_reply();
