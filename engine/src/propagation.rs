@@ -53,6 +53,7 @@ impl<N: Node> Worker<N> {
         if propagated.is_empty() {
             return;
         }
+        propagated.guard_optional();
         self.shared().log.append_transaction(propagated.len(), propagated.runs());
         propagated.clear();
         N::Replication::on_log_grown(self);

@@ -593,6 +593,12 @@ impl<'a> Keys<'a> {
         self.keyspace.propagated.command(self.database, parts);
     }
 
+    /// Propagates a command that older replicas do not know and can do without; see
+    /// [`PropagatedCommands::optional`](crate::propagation::commands::PropagatedCommands::optional).
+    pub fn propagate_optional(&mut self, parts: &[&[u8]]) {
+        self.keyspace.propagated.optional(self.database, parts);
+    }
+
     /// Propagates commands that recreate the current value of `key`, or a DEL if it is missing, as
     /// one atomic group. Used instead of the client's command if that has options that older
     /// replicas do not know.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use crate::clients::observers::KeyObservers;
 use crate::clients::waiters::WaitedKey;
 use crate::collections::Limits;
+use crate::collections::stream::ProducerLimits;
 use crate::keyspace::guards::AbandonedStripes;
 use crate::keyspace::notify::{self, KeyEvents};
 use crate::maintenance::defrag::DefragStats;
@@ -40,6 +41,8 @@ pub struct KeyspaceSettings {
     /// The size limits of collections: mainly those up to which they keep a compact encoding
     /// (listpack or intset), but also their maximum size and that of stream nodes.
     pub limits: Limits,
+    /// The limits of idempotent XADD for a stream that has none of its own yet.
+    pub producer_limits: ProducerLimits,
     /// The RDB version that DUMP writes (`rdb-compat`).
     pub dump_version: u16,
     /// The versions that DUMP may use for a value that `dump_version` cannot store.
@@ -89,6 +92,7 @@ impl Default for KeyspaceSettings {
             string_bytes_max: 512 << 20,
             reply_bytes_max: usize::MAX,
             limits: Limits::default(),
+            producer_limits: ProducerLimits::DEFAULT,
             dump_version: dump::VERSION,
             dump_newer_versions: NewerVersions::all(),
             dump_compress: true,

@@ -8,7 +8,8 @@
 //!
 //! - A propagated command is deterministic: a TTL becomes an absolute time, and a random choice is
 //!   replaced by its outcome.
-//! - It uses only commands and options that Redis 7.0 knows, except for TTLs of hash fields.
+//! - It uses only commands and options that Redis 7.0 knows, except for TTLs of hash fields and
+//!   [optional](PropagatedCommands::optional) commands.
 //! - A command that changed nothing is not propagated.
 //!
 //! The tests in `commands/replay.rs` run random commands on one key space and their propagated
@@ -17,6 +18,7 @@
 use std::ops::Range;
 
 use crate::resp::args::Args;
+use crate::text::number::parse_integer;
 
 /// A worker's buffer of propagated commands that are not in the replication log yet, in order and
 /// encoded as RESP.
@@ -30,6 +32,8 @@ pub struct PropagatedCommands {
     /// because one client command produced them. A transaction is atomic as a whole, so its ranges
     /// are not needed and are dropped.
     joined: Vec<Range<usize>>,
+    /// The indexes of the [optional](PropagatedCommands::optional) commands, in ascending order.
+    optional: Vec<usize>,
 }
 
 impl PropagatedCommands {
@@ -54,6 +58,37 @@ impl PropagatedCommands {
         }
     }
 
+    /// Like [`PropagatedCommands::command`], for a command that only newer servers know. An older
+    /// one logs an error and continues, unless the command is in a transaction; see
+    /// [`PropagatedCommands::guard_optional`].
+    pub fn optional(&mut self, db: usize, parts: &[&[u8]]) {
+        if self.enabled {
+            self.optional.push(self.len());
+            self.append(db, parts.iter().copied());
+        }
+    }
+
+    /// Wraps each optional command in a script that ignores its failure. Call this for the commands
+    /// of a transaction, because an unknown one would make a server discard them all.
+    pub fn guard_optional(&mut self) {
+        const SCRIPT: [&[u8]; 3] = [b"EVAL", b"redis.pcall(unpack(ARGV))", b"0"];
+        if self.optional.is_empty() {
+            return;
+        }
+        let unguarded = self.take();
+        for (index, (database, command)) in unguarded.iter().enumerate() {
+            if unguarded.optional.binary_search(&index).is_err() {
+                self.append_frame(database, command);
+                continue;
+            }
+            let line_end = memchr::memchr(b'\r', command).expect("a command has a header");
+            let count = parse_integer(&command[1..line_end]).expect("the header is a count");
+            push_line(&mut self.bytes, b'*', SCRIPT.len() + count as usize);
+            SCRIPT.iter().for_each(|part| push_argument(&mut self.bytes, part));
+            self.append_frame(database, &command[line_end + 2..]);
+        }
+    }
+
     #[inline(never)]
     fn append_frame(&mut self, db: usize, frame: &[u8]) {
         self.bytes.extend_from_slice(frame);
@@ -73,6 +108,7 @@ impl PropagatedCommands {
         self.ends.truncate(count);
         self.bytes.truncate(self.ends.last().map_or(0, |(_, end)| *end));
         self.joined.retain(|joined| joined.end <= count);
+        self.optional.retain(|index| *index < count);
     }
 
     /// Marks the buffered propagated commands from index `first` onward as a group that a replica
@@ -138,6 +174,7 @@ impl PropagatedCommands {
             bytes: std::mem::take(&mut self.bytes),
             ends: std::mem::take(&mut self.ends),
             joined: std::mem::take(&mut self.joined),
+            optional: std::mem::take(&mut self.optional),
         }
     }
 
@@ -145,6 +182,7 @@ impl PropagatedCommands {
     /// commands a replica must apply atomically.
     pub fn append_all(&mut self, later: PropagatedCommands) {
         self.joined.clear();
+        self.optional.extend(later.optional.iter().map(|index| self.ends.len() + index));
         if self.is_empty() {
             (self.bytes, self.ends) = (later.bytes, later.ends);
             return;
@@ -162,6 +200,7 @@ impl PropagatedCommands {
         self.bytes.clear();
         self.ends.clear();
         self.joined.clear();
+        self.optional.clear();
     }
 
     /// Frees the unused capacity of the buffer of propagated commands, which an earlier large
@@ -170,6 +209,7 @@ impl PropagatedCommands {
         self.bytes.shrink_to_fit();
         self.ends.shrink_to_fit();
         self.joined.shrink_to_fit();
+        self.optional.shrink_to_fit();
     }
 }
 
@@ -186,11 +226,14 @@ pub fn write_command<'p>(
     let bytes: usize = parts.clone().map(|part| part.len() + FRAME_BYTES_MAX).sum();
     out.reserve(bytes + FRAME_BYTES_MAX);
     push_line(out, b'*', parts.len());
-    for part in parts {
-        push_line(out, b'$', part.len());
-        out.extend_from_slice(part);
-        out.extend_from_slice(b"\r\n");
-    }
+    parts.for_each(|part| push_argument(out, part));
+}
+
+#[inline(always)]
+fn push_argument(out: &mut Vec<u8>, argument: &[u8]) {
+    push_line(out, b'$', argument.len());
+    out.extend_from_slice(argument);
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Appends a RESP header line to `out`: the type byte `kind`, `number` in decimal, and CRLF. Has
@@ -214,6 +257,23 @@ fn push_line(out: &mut Vec<u8>, kind: u8, number: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_optional_commands_are_guarded() {
+        let enabled = || PropagatedCommands { enabled: true, ..Default::default() };
+        let (mut propagated, mut later, mut expected) = (enabled(), enabled(), enabled());
+        propagated.optional(0, &[b"ROLLED", b"BACK"]);
+        propagated.truncate(0);
+        propagated.command(0, &[b"DEL", b"a"]);
+        later.optional(3, &[b"NEW", b"a"]);
+        later.command(3, &[b"DEL", b"b"]);
+        propagated.append_all(later);
+        propagated.guard_optional();
+        expected.command(0, &[b"DEL", b"a"]);
+        expected.command(3, &[b"EVAL", b"redis.pcall(unpack(ARGV))", b"0", b"NEW", b"a"]);
+        expected.command(3, &[b"DEL", b"b"]);
+        assert!(propagated.iter().eq(expected.iter()));
+    }
 
     #[test]
     fn commands_are_buffered_in_order_only_when_enabled() {

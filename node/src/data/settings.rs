@@ -179,6 +179,10 @@ fn keyspace_settings(config: &Config) -> KeyspaceSettings {
         string_bytes_max: config.clients.proto_max_bulk_len_bytes as usize,
         reply_bytes_max: reply_bytes_max(&config.clients.client_output_buffer_limit),
         limits: collection_limits(config),
+        producer_limits: collections::stream::ProducerLimits {
+            duration_seconds: config.redis.stream_idmp_duration_seconds.into(),
+            records_max: config.redis.stream_idmp_maxsize.into(),
+        },
         dump_version: writer::version(persistence.rdb_compat == RdbCompat::Nine),
         dump_newer_versions: match persistence.rdb_compat {
             // An old server then rejects the payload, instead of losing a part of it.

@@ -136,6 +136,48 @@ fn redis_7_follows_the_newer_commands() {
     assert_same_data(&[&primary, &streamed]);
 }
 
+/// Regression: a server that does not know XIDMPRECORD or XCFGSET must not discard the transaction
+/// or script that they are part of, and one that knows them must still apply them.
+#[test]
+fn idempotent_messages_in_transactions_reach_every_replica() {
+    let start = Server::Ours(4).start().option("--appendonly", "yes");
+    let mut primary = start.option("--stream-idmp-duration", "86400").node();
+    let [ours, redis] = [Server::Ours(4), Server::Redis].map(|kind| replica_of(&primary, kind));
+    let newer = NewerPeer::Redis.start().map(Start::node);
+    newer.iter().for_each(|replica| follow(replica, &primary));
+    let replicas = || [&ours, &redis].into_iter().chain(&newer);
+    replicas().for_each(|replica| wait_until_caught_up(&primary, replica));
+    run_all(
+        &primary,
+        &[
+            "MULTI",
+            "INCR n",
+            "XADD s 1 f v",
+            "XCFGSET s IDMP-MAXSIZE 5",
+            "XADD s IDMP p 1 * f v",
+            "EXEC",
+        ],
+    );
+    let script = "redis.call('XADD', KEYS[1], 'IDMP', 'p', 1, '*', 'f', 'v') return redis.call('INCR', KEYS[2])";
+    assert_eq!(primary.connect().call(&["EVAL", script, "2", "t", "n"]), Reply::Integer(2));
+    assert_same_data(&[&primary, &ours, &redis]);
+    for replica in replicas() {
+        wait_until_caught_up(&primary, replica);
+        assert_eq!(replica.connect().run("GET n"), Reply::bulk("2"));
+        assert_eq!(number(replica, "unexpected_error_replies"), 0);
+    }
+    primary.signal(libc::SIGKILL);
+    primary.wait();
+    primary.start_again();
+    for node in [&primary, &ours].into_iter().chain(&newer) {
+        for (key, size) in [("s", 5), ("t", 100)] {
+            let info = node.connect().run(&format!("XINFO STREAM {key}"));
+            let fields = ["idmp-duration", "idmp-maxsize", "iids-tracked"];
+            assert_eq!(fields.map(|name| info.field(name).integer()), [86_400, size, 1], "{key}");
+        }
+    }
+}
+
 #[test]
 fn newer_data_reaches_redis_8() {
     let Some(redis) = NewerPeer::Redis.start() else { return };

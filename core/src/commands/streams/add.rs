@@ -3,7 +3,9 @@
 use super::trim_options::{ExactTrim, TrimOptions};
 use super::{idempotence, look, propagation, reply, with_stream};
 use crate::collections::Growth;
-use crate::collections::stream::{AppendError, NewId, NodeLimits, StreamId, TrimPlan};
+use crate::collections::stream::{
+    AppendError, NewId, NodeLimits, ProducerLimits, StreamId, TrimPlan,
+};
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::{Keys, NewCollection};
@@ -56,6 +58,8 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
         entries: limits.stream_node_max_entries as u64,
     };
     let is_propagating = cx.keys.keyspace.propagated.enabled;
+    let message = message.as_ref().map(|(producer, iid)| (*producer, &iid[..]));
+    let (configured, mut adopted) = (cx.keys.keyspace.settings.producer_limits, None);
     let edited = cx.keys.edit_or_create(&key, NewCollection::Stream, Growth::NONE, |entry, _| {
         with_stream(entry, |stream| {
             let log = &mut stream.log;
@@ -69,9 +73,7 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
             if let Some(producers) = &mut stream.producers {
                 producers.expire_some(id.ms);
             }
-            if let Some((producer, iid)) = &message {
-                stream.producers.get_or_insert_default().record(producer, iid, id);
-            }
+            adopted = message.and_then(|it| idempotence::record(stream, configured, it, id));
             let references = options.references.unwrap_or_default();
             let trimmed = trim.map(|trim| stream.trim(&trim, references)).unwrap_or_default();
             let settled = if is_propagating { options.settle(&stream.log) } else { None };
@@ -85,8 +87,7 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.keys.notify(&key, EventClasses::STREAM, "xtrim");
     }
     if is_propagating && options.has_newer_option() {
-        let message = message.as_ref().map(|(producer, iid)| (*producer, &iid[..]));
-        propagate_effects(&mut cx.keys, &key, id, &pairs, message, &trimmed);
+        propagate_effects(&mut cx.keys, &key, id, &pairs, message, adopted, &trimmed);
     } else if is_propagating {
         let id = (!matches!(new_id, NewId::Exact(_))).then_some((options.id_at, id));
         propagate(&mut cx.keys, args, id, settled);
@@ -95,23 +96,24 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 /// Propagates an XADD with options that Redis 7.0 lacks: a plain XADD, the record of `message` (its
-/// producer and IID), and the trim.
+/// producer and IID) with the limits that the stream has `adopted` for it, and the trim.
 fn propagate_effects(
     keys: &mut Keys,
     key: &Key,
     id: StreamId,
     pairs: &Args,
     message: Option<(&[u8], &[u8])>,
+    adopted: Option<ProducerLimits>,
     trimmed: &TrimPlan,
 ) {
-    let (mut first, id) = (keys.keyspace.propagated.len(), id.to_string());
+    let (mut first, text) = (keys.keyspace.propagated.len(), id.to_string());
     let parts: Vec<_> =
-        [b"XADD", key.bytes, id.as_bytes()].into_iter().chain(pairs.iter()).collect();
+        [b"XADD", key.bytes, text.as_bytes()].into_iter().chain(pairs.iter()).collect();
     keys.propagate(&parts);
-    if let Some((producer, iid)) = message {
-        // A replica that does not know XIDMPRECORD would discard a transaction that contains it,
-        // and so lose the entry. It precedes the trim, because Redis requires the entry to exist.
-        keys.propagate(&[b"XIDMPRECORD", key.bytes, producer, iid, id.as_bytes()]);
+    if let Some(message) = message {
+        // An optional command is cheaper outside a transaction. It precedes the trim, because Redis
+        // requires the entry to exist.
+        idempotence::propagate_record(keys, key, adopted, message, id);
         first = keys.keyspace.propagated.len();
     }
     propagation::trim(keys, key, trimmed);

@@ -1,14 +1,14 @@
 //! Idempotent XADD: its options IDMP and IDMPAUTO, XCFGSET and XIDMPRECORD.
 //!
 //! The state is in [`Producers`]. Redis before 8.6 has no form for it, so XCFGSET and XIDMPRECORD
-//! are propagated as they are.
+//! are propagated as optional commands, which such a replica skips.
 
 use std::borrow::Cow;
 
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{count_group_changes, edit, ids, look};
-use crate::collections::stream::{ProducerLimits, Producers, StreamId};
+use crate::collections::stream::{ProducerLimits, Producers, Stream, StreamId};
 use crate::commands::context::Cx;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::keys::Keys;
@@ -98,12 +98,55 @@ pub(super) fn check_duplicate(
     Ok(found.or(keys.caller.is_primary.then_some(StreamId::MIN)))
 }
 
+/// Records that a producer's message `iid` became the entry `id`. If that is the stream's first such
+/// message, it adopts the `configured` limits. Returns them if replicas must be told.
+pub(super) fn record(
+    stream: &mut Stream,
+    configured: ProducerLimits,
+    (producer, iid): (&[u8], &[u8]),
+    id: StreamId,
+) -> Option<ProducerLimits> {
+    let is_first = stream.producers.is_none();
+    let producers = stream.producers.get_or_insert_with(|| Box::new(Producers::new(configured)));
+    producers.record(producer, iid, id);
+    (is_first && configured != ProducerLimits::DEFAULT).then_some(configured)
+}
+
+/// Propagates a [`record`], after the limits that it has returned.
+pub(super) fn propagate_record(
+    keys: &mut Keys,
+    key: &Key,
+    adopted: Option<ProducerLimits>,
+    (producer, iid): (&[u8], &[u8]),
+    id: StreamId,
+) {
+    if let Some(limits) = adopted {
+        propagate_limits(keys, key, limits);
+    }
+    keys.propagate_optional(&[b"XIDMPRECORD", key.bytes, producer, iid, id.to_string().as_bytes()]);
+}
+
+/// Propagates both limits, because a replica's configured ones may differ.
+fn propagate_limits(keys: &mut Keys, key: &Key, limits: ProducerLimits) {
+    let [duration, size] = [limits.duration_seconds, limits.records_max].map(|it| it.to_string());
+    let (duration, size) = (duration.as_bytes(), size.as_bytes());
+    keys.propagate_optional(&[
+        b"XCFGSET",
+        key.bytes,
+        b"IDMP-DURATION",
+        duration,
+        b"IDMP-MAXSIZE",
+        size,
+    ]);
+}
+
 /// Implements `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE n]`. A change discards all
 /// records.
 pub fn xcfgset(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
+    let configured = cx.keys.keyspace.settings.producer_limits;
     let stream = look(&mut cx.keys, &key)?.ok_or(Error::NO_SUCH_KEY)?;
-    let old = stream.producers.as_ref().map_or(ProducerLimits::DEFAULT, |it| it.limits());
+    let old = stream.producers.as_ref().map_or(configured, |it| it.limits());
     let limits = parse_limits(args, old)?;
     if limits != old {
         edit(&mut cx.keys, &key, |stream| {
@@ -111,10 +154,11 @@ pub fn xcfgset(cx: &mut Cx, args: &Args) -> CommandResult {
             if let Some(old) = &stream.producers {
                 (new.added, new.duplicates) = (old.added, old.duplicates);
             }
-            stream.producers = (!new.is_unused()).then(|| Box::new(new));
+            let is_implied = new.is_unused() && limits == configured;
+            stream.producers = (!is_implied).then(|| Box::new(new));
         })?;
         count_group_changes(&mut cx.keys, &key, 1);
-        cx.keys.propagate_verbatim(args);
+        propagate_limits(&mut cx.keys, &key, limits);
     }
     cx.reply.ok();
     Ok(())
@@ -173,11 +217,11 @@ pub fn xidmprecord(cx: &mut Cx, args: &Args) -> CommandResult {
             ));
         }
         None => {
-            edit(&mut cx.keys, &key, |stream| {
-                stream.producers.get_or_insert_default().record(producer, iid, id);
-            })?;
+            let (configured, message) =
+                (cx.keys.keyspace.settings.producer_limits, (producer, iid));
+            let adopted = edit(&mut cx.keys, &key, |it| record(it, configured, message, id))?;
             count_group_changes(&mut cx.keys, &key, 1);
-            cx.keys.propagate_verbatim(args);
+            propagate_record(&mut cx.keys, &key, adopted.flatten(), message, id);
         }
     }
     cx.reply.ok();

@@ -13,10 +13,11 @@ directives! {
         /// The bytes of each argument that an entry of a command log keeps.
         slowlog_entry_max_string_bytes: i64 = "slowlog-entry-max-string-len", memory(1, LONG_MAX),
             HIDDEN, "128";
-
-        stream_idmp_duration_seconds: u32 = "stream-idmp-duration", number(1, 86_400),
-            HIDDEN | INERT, "100";
-        stream_idmp_maxsize: u32 = "stream-idmp-maxsize", number(1, 10_000), HIDDEN | INERT, "100";
+        /// The seconds for which XADD IDMP remembers a message. A stream adopts this and the next
+        /// value at its first such message, unless XCFGSET has set others.
+        stream_idmp_duration_seconds: u32 = "stream-idmp-duration", number(1, 86_400), HIDDEN, "100";
+        /// The messages that XADD IDMP remembers per producer.
+        stream_idmp_maxsize: u32 = "stream-idmp-maxsize", number(1, 10_000), HIDDEN, "100";
 
         gopher_enabled: bool = "gopher-enabled", ValueSyntax::Own, HIDDEN | INERT, "no";
         lookahead: u32 = "lookahead", number(1, INT_MAX), HIDDEN | INERT, "16";
