@@ -217,6 +217,7 @@ fn write(cx: &mut Cx, args: &Args, operations: &[Operation]) -> CommandResult {
     } else if grown {
         // Every write failed, but the string grew. Redis does not propagate this, so its replicas
         // diverge. Propagate it here.
+        cx.keys.note_modified(&key);
         cx.keys.touch(&key);
         cx.keys.keyspace.stats.dirty += 1;
         cx.keys.propagate_verbatim(args);

@@ -46,6 +46,7 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     let LoadedPayload { value, version } =
         dump::load(payload, &keys.keyspace.builder()).map_err(refusal)?;
 
+    let old = keys.before_replacement(&key);
     let replaced = options.replace && keys.remove(&key);
     // On a replica this is never true: as with any expired key, it waits for the primary's DEL.
     if expire_at.is_some_and(|at| keys.is_past(at)) {
@@ -71,6 +72,7 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     keys.put(&key, entry);
     keys.notify(&key, EventClasses::NEW, "new");
     keys.changed(&key, EventClasses::GENERIC, "restore");
+    keys.notify_replaced(&key, old);
     propagate(keys, &key, expire_at, rewritten.as_deref().unwrap_or(payload), args);
     cx.reply.ok();
     Ok(())

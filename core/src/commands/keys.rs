@@ -106,11 +106,13 @@ fn rename_key(cx: &mut Cx, args: &Args, overwrite: bool) -> Result<bool, Error> 
         return Ok(false);
     }
     let Some(entry) = keys.take(&source) else { return Err(Error::NO_SUCH_KEY) };
+    let replaced = keys.before_replacement(&target);
     put_new(keys, &target, entry.with_key(target.bytes));
     keys.touch(&source);
     keys.touch(&target);
     keys.notify(&source, EventClasses::GENERIC, "rename_from");
     keys.notify(&target, EventClasses::GENERIC, "rename_to");
+    keys.notify_replaced(&target, replaced);
     keys.keyspace.stats.dirty += 1;
     keys.propagate_verbatim(args);
     Ok(true)
@@ -156,8 +158,10 @@ fn duplicate(keys: &mut Keys, source: &Key, database: usize, target: &Key) -> bo
     };
     entry.get().set_access(access);
     let mut there = keys.in_database(database);
+    let replaced = there.before_replacement(target);
     put_new(&mut there, target, entry);
     there.changed(target, EventClasses::GENERIC, "copy_to");
+    there.notify_replaced(target, replaced);
     true
 }
 
@@ -180,11 +184,13 @@ pub fn move_key(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.int(0);
         return Ok(());
     };
+    let replaced = keys.in_database(target_database).before_replacement(&key);
     put_new(&mut keys.in_database(target_database), &key, entry);
     keys.touch(&key);
     keys.in_database(target_database).touch(&key);
     keys.notify(&key, EventClasses::GENERIC, "move_from");
     keys.in_database(target_database).notify(&key, EventClasses::GENERIC, "move_to");
+    keys.in_database(target_database).notify_replaced(&key, replaced);
     keys.keyspace.stats.dirty += 1;
     let first = keys.keyspace.propagated.len();
     if is_taken {
@@ -199,6 +205,7 @@ pub fn move_key(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Stores `entry` at `key` and emits the `new` event, even if it replaces an existing key.
 fn put_new(keys: &mut Keys, key: &Key, entry: OwnedEntry) {
     keys.put(key, entry);
+    keys.note_modified(key);
     keys.notify(key, EventClasses::NEW, "new");
 }
 

@@ -3,6 +3,7 @@
 
 use super::replay;
 use super::testing::{NOW, TestKeyspace};
+use crate::keyspace::view::MaxmemoryPolicy;
 use crate::rdb::{NewerVersions, dump};
 use crate::resp::Protocol;
 
@@ -26,6 +27,74 @@ fn stream() -> TestKeyspace {
         "XGROUP CREATE s g 0",
         "XREADGROUP GROUP g c COUNT 3 STREAMS s >",
     ])
+}
+
+/// The expected events are those of redis-server 8.8.
+#[test]
+fn replacing_a_value_has_its_own_events() {
+    for (line, events) in [
+        ("SET k v", &["overwritten k", "set k"][..]),
+        ("SET new v", &["set new"]),
+        ("SETEX l 10 v", &["overwritten l", "type_changed l", "set l", "expire l"]),
+        ("INCR k", &["incrby k"]),
+        ("APPEND k 0", &["append k"]),
+        ("BITOP NOT l k", &["overwritten l", "type_changed l", "set l"]),
+        ("RENAME l k", &["rename_from l", "rename_to k", "overwritten k", "type_changed k"]),
+        ("COPY s z REPLACE", &["copy_to z", "overwritten z", "type_changed z"]),
+        ("SUNIONSTORE s s", &["overwritten s", "sunionstore s"]),
+        ("SINTERSTORE k s none", &["del k"]),
+        ("ZRANGESTORE k z 0 -1", &["overwritten k", "type_changed k", "zrangestore k"]),
+        ("SORT l STORE l", &["overwritten l", "sortstore l"]),
+    ] {
+        let mut test = TestKeyspace::with_events("EAoc");
+        for setup in ["SET k 1", "RPUSH l 1", "SADD s 1", "ZADD z 1 a"] {
+            test.run(setup);
+        }
+        test.check_events(line, events);
+    }
+}
+
+/// The expected idle times are those of redis-server 8.8.
+#[test]
+fn only_a_modification_counts_under_lrm() {
+    for (line, key, idle) in [
+        ("GET k", "k", "7"),
+        ("TOUCH k", "k", "7"),
+        ("SETNX k 2", "k", "7"),
+        ("SADD s 1", "s", "7"),
+        ("COPY k other", "k", "7"),
+        ("INCR k", "k", "0"),
+        ("EXPIRE k 100", "k", "0"),
+        ("SADD s 2", "s", "0"),
+        ("RENAME k other", "other", "0"),
+    ] {
+        let mut test = keyspace_with(&["SET k 1", "SADD s 1"]);
+        test.keyspace.settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLrm;
+        test.now += 7000;
+        test.run(line);
+        assert_eq!(test.run(&format!("OBJECT IDLETIME {key}")), idle, "{line}");
+    }
+}
+
+#[test]
+fn a_stream_adopts_the_configured_limits_at_its_first_idempotent_message() {
+    let mut test = keyspace_with(&[]);
+    test.keyspace.settings.producer_limits.records_max = 1;
+    let [first, second] = [0, 1].map(|sequence| format!("{NOW}-{sequence}"));
+    test.check_propagated(
+        "XADD s IDMP p a * f v",
+        &[
+            &format!("XADD s {first} f v"),
+            "XCFGSET s IDMP-DURATION 100 IDMP-MAXSIZE 1",
+            &format!("XIDMPRECORD s p a {first}"),
+        ],
+    );
+    test.check_propagated(
+        "XADD s IDMP p b * f v",
+        &[&format!("XADD s {second} f v"), &format!("XIDMPRECORD s p b {second}")],
+    );
+    test.run("XADD s IDMP p a * f v");
+    test.check(&[("XLEN s", "3")]);
 }
 
 #[test]

@@ -194,12 +194,14 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
 fn put(keys: &mut Keys, key: &Key, set: Collection, args: &Args, event: &'static str) {
     let is_empty = SetView::of(set.get()).is_empty();
     let access = keys.access_of_replacement(key);
+    let replaced = keys.before_replacement(key);
     let was_there = keys.remove(key);
     if !is_empty {
         if !was_there {
             keys.notify(key, EventClasses::NEW, "new");
         }
         keys.put(key, OwnedEntry::collection(key.bytes, set, None, access));
+        keys.notify_replaced(key, replaced);
         keys.changed(key, EventClasses::SET, event);
         keys.propagate_verbatim(args);
     } else if was_there {

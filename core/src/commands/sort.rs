@@ -413,6 +413,7 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: &[Element], gets: &[Patter
     }
     let key = keys.key(destination);
     let access = keys.access_of_replacement(&key);
+    let old = keys.before_replacement(&key);
     let replaced = keys.remove(&key);
     if replaced {
         keys.propagate_removal(&key, false);
@@ -429,6 +430,7 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: &[Element], gets: &[Patter
     let list = list::created(End::Right, texts, limit);
     keys.put(&key, OwnedEntry::collection(key.bytes, list, None, access));
     keys.notify(&key, EventClasses::NEW, "new");
+    keys.notify_replaced(&key, old);
     keys.changed_many(&key, EventClasses::LIST, "sortstore", elements.len() as u64);
     if keys.keyspace.propagated.enabled {
         for part in elements.chunks(ELEMENTS_PER_COMMAND) {

@@ -67,6 +67,10 @@ pub struct EditOutcome<R> {
     pub removed: bool,
 }
 
+/// The type of a value that a command replaces. `None` if there is none, or no event needs it.
+#[derive(Clone, Copy, Debug)]
+pub struct Replaced(Option<Type>);
+
 /// The initial representation of a newly created collection.
 #[derive(Clone, Copy, Debug)]
 pub enum NewCollection {
@@ -385,7 +389,11 @@ impl<'a> Keys<'a> {
     /// Stores a string, replacing any existing value. Overwriting a key counts as an access to it.
     #[inline]
     pub fn set(&mut self, key: &Key, value: &[u8], expiry: Expiry) {
-        let previous = if self.keyspace.settings.maxmemory_policy.is_lfu() || self.caller.no_touch {
+        let settings = &self.keyspace.settings;
+        let previous = if settings.maxmemory_policy.is_lfu()
+            || self.caller.no_touch
+            || settings.notify.intersects(EventClasses::REPLACEMENTS)
+        {
             self.set_keeping_history(key, value, expiry)
         } else {
             let Keys { keyspace, database, now, caller, .. } = self;
@@ -408,10 +416,10 @@ impl<'a> Keys<'a> {
 
     /// Stores a string for [`Keys::set`], deriving the new access clock (LRU time or LFU counter)
     /// from the old entry's. Returns the state in which it found the key. Writes nothing if the key
-    /// had expired.
+    /// had expired. Also emits the events of a replacement.
     #[inline(never)]
     fn set_keeping_history(&mut self, key: &Key, value: &[u8], expiry: Expiry) -> PreviousKeyState {
-        let (now, caller) = (self.now, self.caller);
+        let (now, caller, replaced) = (self.now, self.caller, self.before_replacement(key));
         let Keyspace { databases, settings, random, counted_uses, .. } = &mut *self.keyspace;
         let access = |old: OldAccess| match old.get() {
             None => eviction::first_access(settings, now),
@@ -419,7 +427,10 @@ impl<'a> Keys<'a> {
             Some(old) => eviction::renewed(old, settings, random, now, || counted_uses.insert(key)),
         };
         let is_expired = |at| now > at && !caller.sees_expired();
-        databases[self.database].set_string_with(key, value, expiry, access, is_expired)
+        let previous =
+            databases[self.database].set_string_with(key, value, expiry, access, is_expired);
+        self.notify_replaced(key, replaced);
+        previous
     }
 
     #[cold]
@@ -434,8 +445,10 @@ impl<'a> Keys<'a> {
     pub fn set_vec(&mut self, key: &Key, mut value: Vec<u8>) {
         value.shrink_to_fit();
         let access = self.access_of_replacement(key);
+        let replaced = self.before_replacement(key);
         self.notify_if_new(key);
         self.put(key, OwnedEntry::from_vec(key.bytes, value, None, access));
+        self.notify_replaced(key, replaced);
     }
 
     /// Stores a string as bytes, even if it looks like an integer. An existing key keeps its access
@@ -454,6 +467,24 @@ impl<'a> Keys<'a> {
         let access = eviction::first_access(&self.keyspace.settings, self.now);
         self.notify_if_new(key);
         self.keyspace.databases[self.database].set_integer(key, value, Expiry::Keep, access);
+    }
+
+    /// Notes what a command is about to replace at `key`, for [`Keys::notify_replaced`].
+    pub fn before_replacement(&self, key: &Key) -> Replaced {
+        if !self.keyspace.settings.notify.intersects(EventClasses::REPLACEMENTS) {
+            return Replaced(None);
+        }
+        Replaced(self.visible(key).map(|entry| entry.value_type()))
+    }
+
+    /// Emits `overwritten` and `type_changed` if they apply to the value now stored at `key`.
+    pub fn notify_replaced(&mut self, key: &Key, replaced: Replaced) {
+        let Replaced(Some(old)) = replaced else { return };
+        self.notify(key, EventClasses::OVERWRITTEN, "overwritten");
+        if self.keyspace.databases[self.database].get(key).is_some_and(|it| it.value_type() != old)
+        {
+            self.notify(key, EventClasses::TYPE_CHANGED, "type_changed");
+        }
     }
 
     fn notify_if_new(&mut self, key: &Key) {
@@ -524,8 +555,24 @@ impl<'a> Keys<'a> {
         if self.keyspace.settings.is_replica {
             self.note_own_expiry(key);
         }
+        self.note_modified(key);
         self.touch(key);
         self.notify(key, class, event);
+    }
+
+    /// Under an LRM policy, sets the access clock of a key that has been modified.
+    #[inline]
+    pub fn note_modified(&mut self, key: &Key) {
+        if self.keyspace.settings.maxmemory_policy.is_lrm() {
+            self.reset_access(key);
+        }
+    }
+
+    #[cold]
+    fn reset_access(&mut self, key: &Key) {
+        if let Some(entry) = self.keyspace.databases[self.database].get(key) {
+            entry.set_access(eviction::first_access(&self.keyspace.settings, self.now));
+        }
     }
 
     /// Records whether this replica must expire `key` itself. That is the case if a client of a

@@ -22,7 +22,15 @@ bitflags::bitflags! {
         const KEY_MISS = 1 << 11;
         const MODULE = 1 << 13;
         const NEW = 1 << 14;
-        /// The classes that the letter `A` enables: all except key misses and new keys.
+        /// o: a command has replaced a key's whole value.
+        const OVERWRITTEN = 1 << 15;
+        /// c: the new value has another type.
+        const TYPE_CHANGED = 1 << 16;
+        /// a: the events of Redis 8's arrays, which never occur here.
+        const ARRAY = 1 << 17;
+        const REPLACEMENTS = Self::OVERWRITTEN.bits() | Self::TYPE_CHANGED.bits();
+        /// The classes that the letter `A` enables: all except key misses, new keys and
+        /// replacements.
         const ALL = Self::GENERIC.bits() | Self::STRING.bits() | Self::LIST.bits()
             | Self::SET.bits() | Self::HASH.bits() | Self::ZSET.bits() | Self::EXPIRED.bits()
             | Self::EVICTED.bits() | Self::STREAM.bits() | Self::MODULE.bits();
@@ -32,7 +40,7 @@ bitflags::bitflags! {
 impl EventClasses {
     /// Each keyspace event class with its letter in `notify-keyspace-events`, in the order CONFIG
     /// GET writes them.
-    const LETTERS: [(EventClasses, char); 14] = [
+    const LETTERS: [(EventClasses, char); 17] = [
         (EventClasses::GENERIC, 'g'),
         (EventClasses::STRING, '$'),
         (EventClasses::LIST, 'l'),
@@ -43,7 +51,10 @@ impl EventClasses {
         (EventClasses::EVICTED, 'e'),
         (EventClasses::STREAM, 't'),
         (EventClasses::MODULE, 'd'),
+        (EventClasses::ARRAY, 'a'),
         (EventClasses::NEW, 'n'),
+        (EventClasses::OVERWRITTEN, 'o'),
+        (EventClasses::TYPE_CHANGED, 'c'),
         (EventClasses::KEYSPACE, 'K'),
         (EventClasses::KEYEVENT, 'E'),
         (EventClasses::KEY_MISS, 'm'),
@@ -101,6 +112,7 @@ mod tests {
             ("g$lshzxetdKE", "AKE"),
             ("KEm", "KEm"),
             ("En", "nE"),
+            ("Ecoa", "aocE"),
         ] {
             assert_eq!(EventClasses::parse(given).unwrap().letters(), canonical, "{given}");
         }

@@ -112,17 +112,25 @@ impl Default for KeyspaceSettings {
 pub enum MaxmemoryPolicy {
     NoEviction,
     AllKeysLru,
-    AllKeysLfu,
     AllKeysRandom,
     VolatileLru,
-    VolatileLfu,
     VolatileRandom,
     VolatileTtl,
+    // These four are adjacent, so that a read excludes them with one comparison.
+    AllKeysLfu,
+    VolatileLfu,
+    AllKeysLrm,
+    VolatileLrm,
 }
 
 impl MaxmemoryPolicy {
     pub fn is_lfu(self) -> bool {
         matches!(self, MaxmemoryPolicy::AllKeysLfu | MaxmemoryPolicy::VolatileLfu)
+    }
+
+    /// Whether the policy evicts the least recently modified keys, so that reads do not count.
+    pub fn is_lrm(self) -> bool {
+        matches!(self, MaxmemoryPolicy::AllKeysLrm | MaxmemoryPolicy::VolatileLrm)
     }
 
     /// Whether the policy evicts only keys with a TTL.
@@ -131,6 +139,7 @@ impl MaxmemoryPolicy {
             self,
             MaxmemoryPolicy::VolatileLru
                 | MaxmemoryPolicy::VolatileLfu
+                | MaxmemoryPolicy::VolatileLrm
                 | MaxmemoryPolicy::VolatileRandom
                 | MaxmemoryPolicy::VolatileTtl
         )

@@ -64,13 +64,14 @@ pub fn restored_access(hint: AccessHint, settings: &KeyspaceSettings, now: i64) 
 }
 
 /// Converts an access clock to the hint stored in an RDB file or sent to a replica: the idle time
-/// under LRU, the frequency under LFU, otherwise none.
+/// under LRU and LRM, the frequency under LFU, otherwise none.
 #[inline]
 pub fn access_hint(access: u32, settings: &KeyspaceSettings, now: i64) -> AccessHint {
     match settings.maxmemory_policy {
-        MaxmemoryPolicy::AllKeysLru | MaxmemoryPolicy::VolatileLru => {
-            AccessHint::IdleSeconds(idle_seconds(access, now))
-        }
+        MaxmemoryPolicy::AllKeysLru
+        | MaxmemoryPolicy::VolatileLru
+        | MaxmemoryPolicy::AllKeysLrm
+        | MaxmemoryPolicy::VolatileLrm => AccessHint::IdleSeconds(idle_seconds(access, now)),
         MaxmemoryPolicy::AllKeysLfu | MaxmemoryPolicy::VolatileLfu => {
             AccessHint::Frequency(frequency(access, settings, now) as u8)
         }
@@ -101,7 +102,7 @@ impl CountedUses {
 /// Returns an entry's new access clock after an access at `now`: the current time under LRU, or
 /// under LFU its counter, decayed and probabilistically incremented. `is_first_use` is called only
 /// under LFU, and returns whether the command has not counted this key yet; if it has, the clock is
-/// unchanged. `random` is the state of the random generator.
+/// unchanged. Under LRM it is always unchanged, because only a modification counts. `random` is the state of the random generator.
 #[inline]
 pub fn renewed(
     access: u32,
@@ -110,10 +111,11 @@ pub fn renewed(
     now: i64,
     is_first_use: impl FnOnce() -> bool,
 ) -> u32 {
-    if !settings.maxmemory_policy.is_lfu() {
+    let policy = settings.maxmemory_policy;
+    if !policy.is_lfu() && !policy.is_lrm() {
         return lru_clock(now);
     }
-    if !is_first_use() {
+    if policy.is_lrm() || !is_first_use() {
         return access;
     }
     let counter = frequency(access, settings, now);

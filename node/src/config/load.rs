@@ -541,7 +541,7 @@ mod tests {
         assert_eq!(value("rdbcompression LZ4"), "yes");
         assert_eq!(value("cluster-slot-stats-enabled \"net cpu\""), "cpu net");
         assert_eq!(value("cluster-slot-stats-enabled cpu net mem"), "yes");
-        for line in ["maxmemory-policy allkeys-lrm", "notify-keyspace-events Ko", "search.x 1"] {
+        for line in ["notify-keyspace-events Sh", "search.x 1"] {
             assert!(load(line).is_err(), "{line}");
         }
     }

@@ -165,6 +165,8 @@ fn keyspace_settings(config: &Config) -> KeyspaceSettings {
         maxmemory_policy: match memory.maxmemory_policy {
             EvictionPolicy::NoEviction => MaxmemoryPolicy::NoEviction,
             EvictionPolicy::AllkeysLru => MaxmemoryPolicy::AllKeysLru,
+            EvictionPolicy::AllkeysLrm => MaxmemoryPolicy::AllKeysLrm,
+            EvictionPolicy::VolatileLrm => MaxmemoryPolicy::VolatileLrm,
             EvictionPolicy::AllkeysLfu => MaxmemoryPolicy::AllKeysLfu,
             EvictionPolicy::AllkeysRandom => MaxmemoryPolicy::AllKeysRandom,
             EvictionPolicy::VolatileLru => MaxmemoryPolicy::VolatileLru,

@@ -128,8 +128,10 @@ fn config_set_and_get_match_redis() {
         for value in VALUES.iter().chain(&PHRASES) {
             let mut compare = |command: &[&str]| {
                 let (got, expected) = (our.call(command), their.call(command));
-                // Ringfort also accepts two `shutdown-on-sigterm` flags from Valkey 9.
-                let known = got.to_string().replace(", safe, failover", "");
+                // Ringfort also accepts two `shutdown-on-sigterm` flags from Valkey 9, and two
+                // eviction policies from Redis 8.
+                let newer = [", safe, failover", ", volatile-lrm", ", allkeys-lrm"];
+                let known = newer.iter().fold(got.to_string(), |text, it| text.replace(it, ""));
                 if known != expected.to_string() {
                     differences.push(format!("{command:?} ({value:?}): {got}, not {expected}"));
                 }

@@ -412,7 +412,7 @@ fn bad_calls_get_redis_error_texts() {
         CONFIG SET nosuch x
         CONFIG SET maxmemory x
         CONFIG SET maxmemory -1
-        CONFIG SET maxmemory-policy nosuch
+        CONFIG SET appendfsync nosuch
         CONFIG SET maxmemory 100mb maxmemory 200mb
         CONFIG SET maxmemory 100mb nosuch 1
         CONFIG GET maxmemory

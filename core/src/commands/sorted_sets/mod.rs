@@ -79,6 +79,7 @@ pub(super) fn store(
     let limits = keys.keyspace.settings.limits;
     limits.check_room(0, Growth::of(members.len(), members.text_bytes()))?;
     let access = keys.access_of_replacement(key);
+    let replaced = keys.before_replacement(key);
     let was_there = keys.remove(key);
     if members.is_empty() {
         if was_there {
@@ -91,6 +92,7 @@ pub(super) fn store(
     if !was_there {
         keys.notify(key, EventClasses::NEW, "new");
     }
+    keys.notify_replaced(key, replaced);
     keys.changed(key, EventClasses::ZSET, event);
     Ok(true)
 }

@@ -13,9 +13,9 @@ impl Setting for EventClasses {
 
     fn show(&self, _: &ValueSyntax) -> Vec<u8> {
         let mut letters = self.letters().into_bytes();
-        // Redis omits `n` when `A` is set, and clients compare against its output.
+        // Redis omits these when `A` is set, and clients compare against its output.
         if self.contains(Self::ALL) {
-            letters.retain(|letter| *letter != b'n');
+            letters.retain(|letter| !b"anoc".contains(letter));
         }
         letters
     }
@@ -47,6 +47,8 @@ mod tests {
         check("g$lshzxetdKE", "AKE");
         check("KEAmnd", "AKEm");
         check("Knx", "xnK");
+        check("KEAocnm", "AKEm");
+        check("EdaocnmK", "danocKEm");
         check("Emlg", "glEm");
     }
 

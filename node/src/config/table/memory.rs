@@ -9,6 +9,7 @@ directives! {
         /// The limit for the whole node; 0 means no limit. Either bytes or a percentage, such as
         /// `75%`, of the container's memory limit or else the machine's RAM.
         maxmemory: MaxMemory = "maxmemory", memory(0, ULONG_MAX), 0, "0";
+        /// Includes Redis 8's `allkeys-lrm` and `volatile-lrm`, for which only writes count.
         maxmemory_policy: EvictionPolicy = "maxmemory-policy", ValueSyntax::Own, 0, "noeviction";
         maxmemory_samples: u32 = "maxmemory-samples", number(1, INT_MAX), 0, "5";
         maxmemory_eviction_tenacity: u32 = "maxmemory-eviction-tenacity", number(0, 100), 0, "10";

@@ -32,8 +32,10 @@ const SNAPSHOT_LINGER_US: u64 = 500_000;
 /// The longest time in which no checked client may finish an operation.
 const STANDSTILL_US_MAX: u64 = 60_000_000;
 
-const POLICIES: [&str; 8] = [
+const POLICIES: [&str; 10] = [
     "noeviction",
+    "allkeys-lrm",
+    "volatile-lrm",
     "allkeys-lru",
     "allkeys-lfu",
     "allkeys-random",
