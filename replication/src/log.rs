@@ -52,6 +52,8 @@ pub struct Log {
     end: AtomicU64,
     first: AtomicU64,
     active: AtomicBool,
+    /// See [`Log::only_writes_from`].
+    only_writes_from: AtomicU64,
     /// The total size in bytes of the replication log's allocated blocks.
     memory: Arc<AtomicU64>,
 }
@@ -70,6 +72,7 @@ impl Log {
             end: AtomicU64::new(0),
             first: AtomicU64::new(0),
             active: AtomicBool::new(false),
+            only_writes_from: AtomicU64::new(0),
             memory: Arc::default(),
         }
     }
@@ -107,6 +110,13 @@ impl Log {
         self.end.load(Ordering::Acquire)
     }
 
+    /// Returns an offset from which the log has nothing but writes and SELECTs, up to any
+    /// [`Log::end`] that was read before. Earlier bytes may also be commands for replicas only, such
+    /// as PING or PUBLISH. It never decreases, so it also holds for readers of earlier contents.
+    pub fn only_writes_from(&self) -> u64 {
+        self.only_writes_from.load(Ordering::Relaxed)
+    }
+
     /// The oldest offset from which the replication log can still be read.
     pub fn first(&self) -> u64 {
         self.first.load(Ordering::Acquire)
@@ -135,27 +145,27 @@ impl Log {
 
     /// Atomically appends `runs`, pairs of a database number and RESP-encoded commands, to the
     /// replication log. Inserts SELECT wherever the database changes. Returns the new end offset.
-    /// `runs` is consumed under the lock, so it must be cheap to iterate.
+    /// `runs` must have only writes. It is consumed under the lock, so it must be cheap to iterate.
     pub fn append_propagated<'b>(&self, runs: impl Iterator<Item = (usize, &'b [u8])>) -> u64 {
-        self.append(|piece| runs.for_each(|(database, bytes)| piece.propagate(database, bytes)))
+        self.append(Contents::Writes, |piece| piece.propagate_all(runs))
     }
 
     /// Like [`Log::append_propagated`], for a transaction of `commands` commands. Wraps them in
-    /// MULTI and EXEC if there is more than one.
+    /// MULTI and EXEC if there is more than one. They need not be writes.
     pub fn append_transaction<'b>(
         &self,
         commands: usize,
         runs: impl Iterator<Item = (usize, &'b [u8])>,
     ) -> u64 {
-        if commands <= 1 {
-            return self.append_propagated(runs);
-        }
-        self.append(|piece| {
+        self.append(Contents::Any, |piece| {
+            if commands <= 1 {
+                return piece.propagate_all(runs);
+            }
             let mut runs = runs.peekable();
             let Some(&(database, _)) = runs.peek() else { return };
             piece.select(database);
             piece.chain.write(MULTI);
-            runs.for_each(|(database, bytes)| piece.propagate(database, bytes));
+            piece.propagate_all(runs);
             piece.chain.write(EXEC);
         })
     }
@@ -164,7 +174,7 @@ impl Log {
     /// offset. The caller must report the selected database with [`Log::set_database`] before this
     /// node appends commands of its own.
     pub fn append_raw(&self, bytes: &[u8]) -> u64 {
-        self.append(|piece| piece.chain.write(bytes))
+        self.append(Contents::Any, |piece| piece.chain.write(bytes))
     }
 
     /// Appends a command that needs no database (PING, REPLCONF GETACK) to the replication log,
@@ -217,7 +227,7 @@ impl Log {
         Some(Reader { inner: self.lock().chain.as_ref()?.reader_at(offset)? })
     }
 
-    fn append(&self, write: impl FnOnce(&mut AtomicAppend<'_>)) -> u64 {
+    fn append(&self, contents: Contents, write: impl FnOnce(&mut AtomicAppend<'_>)) -> u64 {
         // Check before locking, so that a node without replicas pays only one load.
         if !self.is_active() {
             return self.end();
@@ -231,6 +241,9 @@ impl Log {
         write(&mut piece);
         *database = piece.database;
         let end = chain.commit();
+        if contents == Contents::Any {
+            self.only_writes_from.fetch_max(end, Ordering::Relaxed);
+        }
         self.end.store(end, Ordering::Release);
         end
     }
@@ -258,6 +271,13 @@ impl fmt::Debug for Log {
     }
 }
 
+/// The kind of commands in one append.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Contents {
+    Writes,
+    Any,
+}
+
 /// The writer for one atomic append to the replication log. Readers see none of its bytes until it
 /// is committed.
 struct AtomicAppend<'c> {
@@ -266,9 +286,11 @@ struct AtomicAppend<'c> {
 }
 
 impl AtomicAppend<'_> {
-    fn propagate(&mut self, database: usize, bytes: &[u8]) {
-        self.select(database);
-        self.chain.write(bytes);
+    fn propagate_all<'b>(&mut self, runs: impl Iterator<Item = (usize, &'b [u8])>) {
+        for (database, bytes) in runs {
+            self.select(database);
+            self.chain.write(bytes);
+        }
     }
 
     fn select(&mut self, database: usize) {

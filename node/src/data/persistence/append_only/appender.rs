@@ -369,7 +369,7 @@ impl Appender {
             // next file repeats them.
             let cut = lock(&self.next).front().map(IncrementWriter::offset);
             let bytes_before = output.file_bytes;
-            let written = output.write(cut.unwrap_or(end), now_s);
+            let written = output.write(&self.log, cut.unwrap_or(end), now_s);
             self.figures.open_bytes.store(output.file_bytes, Relaxed);
             let mut unsynced = lock(&self.unsynced);
             let is_known = unsynced.last().is_some_and(|last| Arc::ptr_eq(last, &output.file));

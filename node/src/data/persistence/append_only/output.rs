@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use ringfort_core::rdb::crc64;
 use ringfort_replication::append_only::{AofFilter, scan};
-use ringfort_replication::log::Reader;
+use ringfort_replication::log::{Log, Reader};
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 
@@ -41,6 +41,9 @@ pub struct IncrementWriter {
     written_bytes: u64,
     reader: Reader,
     sieve: AofFilter,
+    /// The end of the part of the log that is being read, and whether it must pass the filter.
+    part_end: u64,
+    is_filtered: bool,
     /// Data read from the replication log but not yet written to the AOF.
     rest: VecDeque<Bytes>,
     /// The last timestamp annotation written, in Unix seconds (`aof-timestamp-enabled`).
@@ -62,6 +65,8 @@ impl IncrementWriter {
             checksum_before: 0,
             written_crc: 0,
             written_bytes: 0,
+            part_end: reader.offset(),
+            is_filtered: true,
             reader,
             sieve: AofFilter::default(),
             rest: VecDeque::new(),
@@ -89,9 +94,9 @@ impl IncrementWriter {
     /// Writes the replication log to the AOF up to offset `end`, which must be a record boundary.
     /// `now_s` is the timestamp to annotate, if any. After an error, the next call continues with
     /// the unwritten data.
-    pub fn write(&mut self, end: u64, now_s: Option<i64>) -> io::Result<()> {
+    pub fn write(&mut self, log: &Log, end: u64, now_s: Option<i64>) -> io::Result<()> {
         loop {
-            self.read(end, now_s);
+            self.read(log, end, now_s);
             if self.rest.is_empty() {
                 self.is_whole = true;
                 return Ok(());
@@ -122,17 +127,23 @@ impl IncrementWriter {
         let _ = self.file.metadata().and_then(|metadata| self.file.set_len(metadata.len()));
     }
 
-    fn read(&mut self, end: u64, now_s: Option<i64>) {
-        while self.rest.len() < WRITE_PIECES_MAX
-            && let Some(piece) = self.reader.read(self.reader.available(end) as usize)
-        {
-            self.sieve.sift(piece, &mut |data| {
+    fn read(&mut self, log: &Log, end: u64, now_s: Option<i64>) {
+        while self.rest.len() < WRITE_PIECES_MAX {
+            // The filter parses every command. It can be bypassed only from one boundary to another.
+            if self.reader.offset() >= self.part_end {
+                self.part_end = end;
+                self.is_filtered = self.reader.offset() < log.only_writes_from();
+            }
+            let available = self.reader.available(self.part_end.min(end));
+            let Some(piece) = self.reader.read(available as usize) else { return };
+            let mut keep = |data| {
                 if std::mem::take(&mut self.is_whole) && self.stamped_s != now_s {
                     self.stamped_s = now_s;
                     self.rest.extend(now_s.map(|now_s| scan::stamp(now_s).into()));
                 }
                 self.rest.push_back(data);
-            });
+            };
+            if self.is_filtered { self.sieve.sift(piece, &mut keep) } else { keep(piece) }
         }
     }
 
@@ -168,5 +179,55 @@ pub fn reserve(file: &File, end: u64, room_bytes: u64) -> io::Result<u64> {
         Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
         // Not every file system supports preallocation. Other errors will show up in the writes.
         _ => Ok(end + 2 * room_bytes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use proptest::prelude::*;
+    use ringfort_core::propagation::commands::write_command;
+    use rustix::fs::{MemfdFlags, memfd_create};
+
+    use super::*;
+
+    fn command(words: &[&[u8]]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        write_command(&mut bytes, words.iter().copied());
+        bytes
+    }
+
+    proptest! {
+        #[test]
+        fn the_file_has_only_the_writes_however_they_are_batched(
+            steps in prop::collection::vec((0..4, 0..200_000usize, any::<bool>()), 1..12),
+        ) {
+            let log = Log::new();
+            log.start(0);
+            log.set_database(0);
+            let file = File::from(memfd_create("aof", MemfdFlags::CLOEXEC).unwrap());
+            let mut writer = IncrementWriter::new(file, 0, log.reader_at(0).unwrap());
+            let mut expected = Vec::new();
+            for (kind, bytes, writes_now) in steps {
+                let (before, value) = (log.end(), vec![b'v'; bytes]);
+                let [set, publish] = [&b"SET"[..], b"PUBLISH"].map(|it| command(&[it, b"k", &value]));
+                match kind {
+                    0 => _ = log.append_keyless(&publish),
+                    1 => _ = log.append_transaction(1, [(0, &publish[..])].into_iter()),
+                    _ => {
+                        log.append_propagated([(0, &set[..])].into_iter());
+                        expected.extend(set);
+                    }
+                }
+                if writes_now {
+                    writer.write(&log, before, None).unwrap();
+                }
+            }
+            writer.write(&log, log.end(), None).unwrap();
+            let mut written = vec![0; writer.file_bytes as usize];
+            writer.file.read_exact_at(&mut written, 0).unwrap();
+            prop_assert!(written == expected);
+        }
     }
 }
