@@ -136,6 +136,7 @@ compare-%: build
 # These lines only list the scenarios in `make help`. They must not be .PHONY, or make skips the pattern rule.
 compare-basic: ## WHAT=basic: GET and SET throughput, latency, memory per key
 compare-workers: ## WHAT=workers: CPU per request on 1 to 16 workers
+compare-balancing: ## WHAT=balancing: one and two workers under light and uneven loads
 compare-cache: ## WHAT=cache: hit rate, bytes per key, RSS under maxmemory
 compare-types: ## WHAT=types: collections and scripts
 compare-commands: ## WHAT=commands: CPU per request across the whole command set

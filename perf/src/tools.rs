@@ -159,6 +159,29 @@ impl Tool {
         self.run_with(&[], load, requests, port, cpus)
     }
 
+    /// Runs this load tool with its default settings, except that redis-benchmark runs only SET and
+    /// GET, and memtier only for `seconds`. Returns the name and requests per second of each test.
+    pub fn run_defaults(
+        self,
+        port: u16,
+        cpus: &[usize],
+        seconds: u64,
+    ) -> Result<Vec<(&'static str, f64)>, Failure> {
+        let options = match self {
+            Tool::RedisBenchmark => "-t set,get --csv".to_owned(),
+            Tool::Memtier => format!("--test-time={seconds} --hide-histogram"),
+        };
+        let line = format!("{} -p {port} {options}", self.name());
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let output = run_bounded(&words, cpus, RUN_MAX)?;
+        let rate_of = |test| Some((test, parse_redis_benchmark_csv(&output, test)?));
+        let rates = match self {
+            Tool::RedisBenchmark => ["SET", "GET"].into_iter().map(rate_of).collect(),
+            Tool::Memtier => parse_memtier_totals(&output).map(|rate| vec![("requests", rate)]),
+        };
+        rates.ok_or_else(|| Failure::tool(self.name(), format!("'{line}' printed no result")))
+    }
+
     /// Like [`Tool::run`], runs this load tool against `port` and returns the requests per second
     /// that it reports, but appends `options` to its command line.
     pub fn run_with(

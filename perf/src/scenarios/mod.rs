@@ -1,6 +1,7 @@
 //! The benchmarks. To add one, implement [`Scenario`] and list it in `ALL`.
 
 mod aof;
+mod balancing;
 mod basic;
 mod cache;
 mod cluster;
@@ -35,6 +36,7 @@ const fn entry<S: Scenario>() -> Entry {
 const ALL: &[Entry] = &[
     entry::<Basic>(),
     entry::<workers::Workers>(),
+    entry::<balancing::Balancing>(),
     entry::<cache::Cache>(),
     entry::<types::DataTypes>(),
     entry::<commands::Commands>(),
