@@ -21,6 +21,7 @@ pub struct Frames {
     /// The number of bytes yet to arrive of an unsupported cluster bus message, which are
     /// discarded.
     passing: usize,
+    last_message_bytes: usize,
     message_bytes_max: usize,
     announced: NodeFlags,
 }
@@ -36,6 +37,7 @@ impl Frames {
             bytes: Vec::new(),
             taken: 0,
             passing: 0,
+            last_message_bytes: 0,
             message_bytes_max,
             announced: NodeFlags::default(),
         }
@@ -73,11 +75,17 @@ impl Frames {
             let Some(message) = rest.get(LIGHT_HEADER_BYTES..start.length) else { return Ok(None) };
             let received = decode(start, Reader(message))?;
             self.taken += start.length;
+            self.last_message_bytes = start.length;
             if let Received::Message(message) = &received {
                 self.announced = announced(self.announced, &message.header);
             }
             return Ok(Some(received));
         }
+    }
+
+    /// Returns the encoded size of the message that [`Frames::take`] returned last.
+    pub fn last_message_bytes(&self) -> usize {
+        self.last_message_bytes
     }
 
     pub fn held_bytes(&self) -> usize {

@@ -156,6 +156,14 @@ impl<D: Data> Control<D> {
                         }
                         link.node = Some(message.header.sender);
                     }
+                    let body = match &received {
+                        Received::Message(message) => &message.body,
+                        Received::Light(body) => body,
+                    };
+                    if is_published(body) {
+                        self.traffic.published_bytes_received +=
+                            link.frames.last_message_bytes() as u64;
+                    }
                     self.received.push((link.id, received));
                 }
                 Ok(None) if link.frames.held_bytes() <= STRANGER_BYTES_MAX => return,

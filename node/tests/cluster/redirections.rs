@@ -1,6 +1,6 @@
 //! Cluster redirections, and reads from replicas.
 
-use crate::common::cluster::{OURS, cluster, id};
+use crate::common::cluster::{OURS, cluster, cluster_field, id};
 use crate::common::replication::config_set;
 use crate::common::{Client, Node, Reply, eventually};
 
@@ -133,4 +133,20 @@ fn messages_reach_subscribers_at_other_nodes() {
     for client in &mut group {
         assert_eq!(client.read().texts(), ["smessage", "bar", "group"]);
     }
+}
+
+/// Regression: CLUSTER INFO counts the bytes of received Pub/Sub messages, as it does for sent
+/// ones.
+#[test]
+fn published_bytes_are_counted_at_both_ends() {
+    let nodes = cluster(&[OURS; 2], &[]);
+    let (mut sender, mut receiver) = (nodes[0].connect(), nodes[1].connect());
+    eventually("a message is sent", || {
+        sender.run("PUBLISH news hello");
+        (cluster_field(&mut sender, "cluster_stats_pubsub_bytes_sent") != "0").then_some(())
+    });
+    eventually("its bytes are counted", || {
+        let sent = cluster_field(&mut sender, "cluster_stats_pubsub_bytes_sent");
+        (cluster_field(&mut receiver, "cluster_stats_pubsub_bytes_received") == sent).then_some(())
+    });
 }
