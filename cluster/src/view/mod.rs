@@ -59,10 +59,13 @@ pub struct Client {
 }
 
 impl View<'_> {
-    /// Returns the address of `node` for MOVED and ASK redirections.
+    /// Returns the address of `node` for MOVED and ASK redirections, for all kinds of clients.
     pub fn address(&self, node: &Node) -> Address {
+        let endpoint =
+            |is_ipv6| View { client: Client { is_ipv6, ..self.client }, ..*self }.endpoint(node);
         Address {
-            endpoint: self.endpoint(node),
+            endpoint: endpoint(false),
+            ipv6_endpoint: endpoint(true),
             port: plain_port(node),
             tls_port: tls_port(node),
             shard_ports: node.announced.shard_ports,
@@ -147,6 +150,8 @@ impl View<'_> {
 #[derive(Clone, Debug)]
 pub struct Address {
     endpoint: String,
+    /// The endpoint for clients that are connected over IPv6.
+    ipv6_endpoint: String,
     port: u16,
     tls_port: u16,
     shard_ports: Option<ShardPorts>,
@@ -154,10 +159,11 @@ pub struct Address {
 
 impl Address {
     /// Formats the redirection target for `slot` as `<endpoint>:<port>`.
-    pub fn of(&self, slot: Slot, is_tls: bool) -> String {
+    pub fn of(&self, slot: Slot, client: Client) -> String {
         let plain = self.shard_ports.map_or(self.port, |ports| ports.of(slot));
-        let port = if is_tls { self.tls_port } else { plain };
-        format!("{}:{port}", self.endpoint)
+        let port = if client.is_tls { self.tls_port } else { plain };
+        let endpoint = if client.is_ipv6 { &self.ipv6_endpoint } else { &self.endpoint };
+        format!("{endpoint}:{port}")
     }
 }
 

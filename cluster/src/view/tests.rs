@@ -155,15 +155,12 @@ fn redirections_name_the_endpoint_that_the_client_can_reach() {
     let state = state(captured!("valkey9_endpoints.conf"));
     let node = state.owner(ringfort_core::slot::Slot::new(12_182).unwrap()).unwrap();
     let slot = Slot::new(1).unwrap();
-    let redirect = |endpoint| view(&state, endpoint).address(node).of(slot, false);
+    let redirect = |endpoint| view(&state, endpoint).address(node).of(slot, Client::default());
     assert_eq!(redirect(Endpoint::Ip), "127.0.0.9:11112");
     assert_eq!(redirect(Endpoint::HostName), "two.example:11112");
     assert_eq!(redirect(Endpoint::Unknown), ":11112");
     let by_ipv6 = Client { is_ipv6: true, is_tls: false };
-    assert_eq!(
-        View { client: by_ipv6, ..view(&state, Endpoint::Ip) }.address(node).of(slot, false),
-        "::1:11112"
-    );
+    assert_eq!(view(&state, Endpoint::Ip).address(node).of(slot, by_ipv6), "::1:11112");
 }
 
 #[test]

@@ -42,6 +42,8 @@ pub struct Caller {
     pub is_script: bool,
     /// The client is connected with TLS, so cluster redirections name TLS ports.
     pub is_tls: bool,
+    /// The client is connected over IPv6, so cluster redirections name announced IPv6 addresses.
+    pub is_ipv6: bool,
     /// The client's ID in the client-side caching tables, or `None` if CLIENT TRACKING is off.
     pub tracker: Option<TrackerId>,
     /// Whether the keys that this command reads are recorded for client-side caching (CLIENT

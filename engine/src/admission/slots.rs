@@ -188,7 +188,12 @@ impl<N: Node> Worker<N> {
             return Err(Error::CROSS_SLOT);
         }
         // A replica serves the channels of its primary.
-        let caller = Caller { reads_copies: true, is_tls: caller.is_tls, ..Caller::default() };
+        let caller = Caller {
+            reads_copies: true,
+            is_tls: caller.is_tls,
+            is_ipv6: caller.is_ipv6,
+            ..Caller::default()
+        };
         map.refusal(slot, false, caller).map_or(Ok(()), Err)
     }
 }

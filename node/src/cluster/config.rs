@@ -79,6 +79,7 @@ pub fn machine_config(config: &Config, workers: usize, bus_port: u16) -> machine
             human_name: cluster.cluster_announce_human_nodename.to_string(),
             availability_zone: valkey.availability_zone.to_string(),
             client_ipv4: valkey.cluster_announce_client_ipv4.to_string().parse().ok(),
+            client_ipv6: valkey.cluster_announce_client_ipv6.to_string().parse().ok(),
             client_port: Some(valkey.cluster_announce_client_port).filter(|port| *port > 0),
             client_tls_port: Some(valkey.cluster_announce_client_tls_port).filter(|port| *port > 0),
             shard_ports: shard_ports(config, client, workers),

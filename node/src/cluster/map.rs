@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use ringfort_cluster::machine::{Machine, Service};
 use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::state::Node;
-use ringfort_cluster::view::{Address, View};
+use ringfort_cluster::view::{Address, Client, View};
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::slot::{SLOTS, Slot};
@@ -49,6 +49,10 @@ pub struct SlotMap {
 }
 
 const NOBODY: u16 = u16::MAX;
+
+fn client_of(caller: Caller) -> Client {
+    Client { is_ipv6: caller.is_ipv6, is_tls: caller.is_tls }
+}
 
 impl SlotMap {
     pub fn new(number: u64, machine: &Machine, view: &View) -> SlotMap {
@@ -158,7 +162,7 @@ impl ringfort_engine::SlotMap for SlotMap {
             Some(address) if !here => Some(Error::text(format!(
                 "ASK {} {}",
                 slot.number(),
-                address.of(slot, caller.is_tls)
+                address.of(slot, client_of(caller))
             ))),
             None if !several => None,
             _ => Some(Error::TRY_AGAIN),
@@ -194,7 +198,7 @@ impl ringfort_engine::SlotMap for SlotMap {
         {
             return None;
         }
-        let address = self.nodes[usize::from(owner)].of(slot, caller.is_tls);
+        let address = self.nodes[usize::from(owner)].of(slot, client_of(caller));
         Some(Error::text(format!("MOVED {} {address}", slot.number())))
     }
 }

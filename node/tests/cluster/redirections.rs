@@ -1,7 +1,10 @@
 //! Cluster redirections, and reads from replicas.
 
-use crate::common::cluster::{OURS, cluster, cluster_field, id};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener};
+
+use crate::common::cluster::{OURS, cluster, cluster_field, id, join, member};
 use crate::common::replication::config_set;
+use crate::common::skip::skip;
 use crate::common::{Client, Node, Reply, eventually};
 
 /// Starts two primaries and a replica of the first. The first primary owns `bar` and the second
@@ -59,6 +62,28 @@ fn redirections_use_the_announced_client_address() {
     for (name, value) in [("cluster-announce-client-ipv4", "10.9"), ("availability-zone", "a,b")] {
         assert!(client.call(&["CONFIG", "SET", name, value]).is_error(), "{name} {value}");
     }
+}
+
+/// Regression: a client gets the announced address of the IP version that it is connected with.
+#[test]
+fn ipv6_clients_get_the_announced_ipv6_address() {
+    if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
+        skip("this machine has no IPv6 loopback");
+        return;
+    }
+    let nodes = [member(OURS).words(&["--bind", "127.0.0.1", "-::1"]).node(), member(OURS).node()];
+    join(&nodes, &[]);
+    let mut client = Client::connect(SocketAddr::from((Ipv6Addr::LOCALHOST, nodes[0].port())));
+    config_set(&nodes[1], "cluster-announce-client-ipv6", "2001:db8::7");
+    let expected = format!("MOVED 12182 2001:db8::7:{}", nodes[1].port());
+    eventually("MOVED names the announced address", || {
+        (client.run("GET foo").error() == expected).then_some(())
+    });
+    client.run("RESET");
+    assert_eq!(client.run("SSUBSCRIBE foo").error(), expected);
+    assert!(client.run("CLUSTER SLOTS").to_string().contains("2001:db8::7"));
+    assert_eq!(nodes[0].connect().run("GET foo").error(), moved(12182, &nodes[1]));
+    assert!(client.run("CONFIG SET cluster-announce-client-ipv6 10.9.8.7").is_error());
 }
 
 /// Regression: the single-slot rule also covers shard channels and the keys that a script declares.

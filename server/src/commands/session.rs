@@ -82,9 +82,10 @@ fn reset<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     forget_session(role, connection);
     let new = Session::of_client(role.server().settings().users.default_user());
     let old = std::mem::replace(connection.session_mut(), new);
-    // RESET keeps the library's name, version and capabilities, and the TLS flag.
+    // RESET keeps the library's name, version and capabilities, and the kind of connection.
     connection.session_mut().follows_redirects = old.follows_redirects;
     connection.session_mut().caller.is_tls = old.caller.is_tls;
+    connection.session_mut().caller.is_ipv6 = old.caller.is_ipv6;
     connection.session_mut().library_name = old.library_name;
     connection.session_mut().library_version = old.library_version;
     connection.reply().simple("RESET");

@@ -103,6 +103,8 @@ impl<R: Role> Server<R> {
         session.caller.is_tls = stream.is_tls();
         let certificate = stream.take_certificate();
         let (index, mut connection) = self.attach(stream, session, ConnectionKind::Client);
+        let is_ipv6 = connection.peer().starts_with('[');
+        connection.session_mut().caller.is_ipv6 = is_ipv6;
         if let Some(certificate) = certificate {
             self.log_in_by(&certificate, &mut connection);
         }

@@ -192,6 +192,14 @@ pub mod check {
         Err("Invalid IPv4 address".into())
     }
 
+    pub fn ipv6(address: &[u8]) -> Result<(), Reason> {
+        let address = String::from_utf8_lossy(address);
+        if address.is_empty() || address.parse::<std::net::Ipv6Addr>().is_ok() {
+            return Ok(());
+        }
+        Err("Invalid IPv6 address".into())
+    }
+
     /// Validates `proc-title-template`: braces must be balanced and enclose known variables.
     pub fn proc_title_template(template: &[u8]) -> Result<(), Reason> {
         const VARIABLES: [&[u8]; 7] = [

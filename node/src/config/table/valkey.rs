@@ -76,7 +76,8 @@ directives! {
             number(-1, LONG_MAX), HIDDEN | INERT, "0";
         cluster_announce_client_ipv4: Text = "cluster-announce-client-ipv4", checked_optional_text(check::ipv4),
             HIDDEN, "";
-        cluster_announce_client_ipv6: Text = "cluster-announce-client-ipv6", OPTIONAL_TEXT, HIDDEN | INERT, "";
+        cluster_announce_client_ipv6: Text = "cluster-announce-client-ipv6", checked_optional_text(check::ipv6),
+            HIDDEN, "";
         cluster_announce_client_port: u16 = "cluster-announce-client-port", number(0, 65535), HIDDEN, "0";
         cluster_announce_client_tls_port: u16 = "cluster-announce-client-tls-port", number(0, 65535),
             HIDDEN, "0";

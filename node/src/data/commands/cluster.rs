@@ -92,7 +92,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     };
     let keys = KeyCounts { in_all, in_slot };
     let (copy, protocol) = (args.clone(), client.protocol);
-    let asker = view::Client { is_tls: client.caller.is_tls, ..view::Client::default() };
+    let asker = view::Client { is_ipv6: client.caller.is_ipv6, is_tls: client.caller.is_tls };
     let answer = move |control| cluster::answer(control, copy, protocol, asker, keys);
     let answer = task_at(worker, control, answer).await;
     if answer.is_ok() && words.is(1, "setslot") {
