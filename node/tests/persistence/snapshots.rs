@@ -728,3 +728,24 @@ fn flushall_cancels_bgsave_without_an_error_status() {
     assert_eq!(node.info("rdb_last_bgsave_status"), "ok");
     assert!(!node.directory().join("dump.rdb").exists());
 }
+
+#[test]
+fn bgsave_cancel_stops_a_running_or_scheduled_save() {
+    let node =
+        Start::ringfort(2).option("--save", "").option("--rdb-key-save-delay", "100000000").node();
+    let mut client = node.connect();
+    for line in ["DEBUG POPULATE 10000", "BGSAVE"] {
+        assert!(!client.run(line).is_error(), "{line}");
+    }
+    assert_eq!(client.run("BGSAVE CANCEL").to_string(), "+Background saving cancelled");
+    eventually("it ends", || (node.info("rdb_bgsave_in_progress") == "0").then_some(()));
+    assert_eq!(node.info("rdb_last_bgsave_status"), "ok");
+    assert!(!node.directory().join("dump.rdb").exists());
+
+    for line in ["BGREWRITEAOF", "BGSAVE SCHEDULE"] {
+        assert!(!client.run(line).is_error(), "{line}");
+    }
+    let reply = client.run("BGSAVE CANCEL").to_string();
+    assert!(reply.ends_with("saving cancelled"), "{reply}");
+    assert!(client.run("BGSAVE CANCEL").error().contains("not in progress or scheduled"));
+}

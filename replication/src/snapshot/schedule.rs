@@ -53,8 +53,8 @@ impl Schedule {
         self.cancel_as(Cancellation::OutOfMemory)
     }
 
-    /// Handles FLUSHALL. A BGSAVE would keep the flushed data in memory, and restore it at the next
-    /// startup.
+    /// Handles FLUSHALL and BGSAVE CANCEL. After FLUSHALL, a BGSAVE would keep the flushed data in
+    /// memory, and restore it at the next startup.
     pub fn handle_flush(&mut self) -> bool {
         self.owner == Some(Owner::BackgroundSave) && self.cancel()
     }

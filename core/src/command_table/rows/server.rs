@@ -137,9 +137,16 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("bgsave", -1)
         .node(NodeCommand::Bgsave)
         .flags("admin noscript no_async_loading")
-        .arguments(&[token("schedule", "SCHEDULE").since("3.2.2").optional()])
+        .arguments(&[one_of(
+            "operation",
+            &[
+                token("schedule", "SCHEDULE").since("3.2.2"),
+                token("cancel", "CANCEL").since("8.1.0"),
+            ],
+        )
+        .optional()])
         .docs("1.0.0", "O(1)", "Starts saving an RDB snapshot in the background.")
-        .history(&[("3.2.2", "`SCHEDULE`.")]),
+        .history(&[("3.2.2", "`SCHEDULE`."), ("8.1.0", "`CANCEL`.")]),
     Spec::new("bgrewriteaof", 1)
         .node(NodeCommand::Bgrewriteaof)
         .flags("admin noscript no_async_loading")

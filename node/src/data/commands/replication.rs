@@ -22,6 +22,10 @@ use crate::data::restrictions::INCONSISTENT;
 use crate::data::worker::{Client, Connection, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    if matches!(which, NodeCommand::Bgsave) && args.args().len() == 2 && args.args().is(1, "cancel")
+    {
+        return cancel_background_save(&client);
+    }
     let takes_snapshot =
         matches!(which, NodeCommand::Save | NodeCommand::Bgsave | NodeCommand::Bgrewriteaof);
     if takes_snapshot && !client.inside {
@@ -297,6 +301,20 @@ fn background_save(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
         return Ok(client.reply(|reply| reply.simple("Background saving scheduled")));
     }
     Ok(client.reply(|reply| reply.simple("Background saving started")))
+}
+
+/// Handles BGSAVE CANCEL. It leaves the snapshots of SAVE, full syncs and AOF rewrites running.
+fn cancel_background_save(client: &Client) -> Result<Vec<u8>, Error> {
+    let was_running = snapshot::give_up_background_save(&mut client.worker.borrow_mut());
+    if was_running {
+        return Ok(client.reply(|reply| reply.simple("Background saving cancelled")));
+    }
+    let was_scheduled =
+        lock(&client.worker.borrow().node().shared.persistence.snapshot).saves.take_scheduled();
+    if !was_scheduled {
+        return Err(Error::new("ERR Background saving is currently not in progress or scheduled"));
+    }
+    Ok(client.reply(|reply| reply.simple("Scheduled background saving cancelled")))
 }
 
 fn background_rewrite(client: &Client) -> Result<Vec<u8>, Error> {

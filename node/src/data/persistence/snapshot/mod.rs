@@ -412,9 +412,9 @@ pub fn abort_for_memory(worker: &mut Worker) -> bool {
     cancel_if(worker, Schedule::abort_for_memory)
 }
 
-/// Cancels a running BGSAVE for FLUSHALL.
-pub fn give_up_background_save(worker: &mut Worker) {
-    cancel_if(worker, Schedule::handle_flush);
+/// Cancels a running BGSAVE for FLUSHALL or BGSAVE CANCEL. Returns whether there was one.
+pub fn give_up_background_save(worker: &mut Worker) -> bool {
+    cancel_if(worker, Schedule::handle_flush)
 }
 
 /// Removes the replica with client ID `id` from the running snapshot, and cancels the snapshot if
