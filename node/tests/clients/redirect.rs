@@ -61,6 +61,26 @@ fn failover_redirects_blocked_writers_and_keeps_readonly_readers() {
     assert_eq!(popper.run("PING").text(), "PONG");
 }
 
+/// Regression: a write that CLIENT PAUSE delays keeps waiting when FAILOVER ends. A sentinel relies
+/// on that to disconnect the client before it gets a READONLY error.
+#[test]
+fn client_pause_outlasts_a_failover() {
+    let old = Server::Ours(2).node();
+    let _new = replica_of(&old, Server::Ours(1));
+    let (mut admin, mut writer) = (old.connect(), old.connect());
+    assert_eq!(admin.run("CLIENT PAUSE 600000 WRITE"), Reply::ok());
+    writer.send_command(&["SET", "key", "1"]);
+    wait_until_blocked(&old, "1");
+
+    assert_eq!(admin.run("FAILOVER"), Reply::ok());
+    eventually("the failover's pause ends", || {
+        (old.info("role") == "slave" && old.info("paused_reason") == "client_pause").then_some(())
+    });
+    assert_eq!(old.info("blocked_clients"), "1");
+    assert_eq!(admin.run("CLIENT UNPAUSE"), Reply::ok());
+    assert!(writer.read().error().starts_with("READONLY"));
+}
+
 #[test]
 fn replicaof_redirects_only_the_blocked_clients_that_asked_for_it() {
     let (old, new) = (Server::Ours(2).node(), Server::Ours(1).node());

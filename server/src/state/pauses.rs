@@ -103,8 +103,16 @@ impl Pause {
     }
 
     /// Ends the pause with this cause. Returns the waiting connections, if there was one.
+    ///
+    /// After a failover, they keep waiting for the end of CLIENT PAUSE. A retry would fail with
+    /// READONLY, which a sentinel prevents by pausing the clients until it disconnects them.
     pub(crate) fn end(&mut self, by: PauseBy) -> Option<Vec<ConnectionId>> {
-        self.end_where(|cause, _| cause == by as usize)
+        let waiters = self.end_where(|cause, _| cause == by as usize)?;
+        if by == PauseBy::Failover && self.is_by(PauseBy::Client) {
+            self.waiters = waiters;
+            return Some(Vec::new());
+        }
+        Some(waiters)
     }
 
     /// Ends the pauses whose time is up. Returns the waiting connections, if there were any such.
