@@ -127,6 +127,7 @@ impl Machine {
                         self.set_as_primary(primary);
                         self.state.node_mut(&primary).expect("a member").config_epoch =
                             header.config_epoch;
+                        self.end_moves(&slots, primary);
                         self.state.assign_all(&slots, Some(primary));
                     }
                 }
@@ -458,5 +459,38 @@ impl Machine {
         // When paused writes resume, they must already see this node as a replica.
         self.push(Action::SlotsChanged);
         self.end_manual_failover();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::{Config, DataFacts};
+
+    /// Regression: migrating and importing slots follow a failover of the other shard, even if the
+    /// former primary reports it first. ASK would otherwise keep sending clients to a replica.
+    #[test]
+    fn open_slots_follow_a_failover_that_the_former_primary_reports() {
+        let [myself, old, new] = [1, 2, 3].map(|number| NodeId::from_random([number; 20]));
+        let node = |id, flags, shard_id, primary| {
+            let mut node = Node::new(id, flags);
+            (node.shard_id, node.primary) = (shard_id, primary);
+            node
+        };
+        let mut state = ClusterState::new(node(myself, NodeFlags::PRIMARY, myself, None));
+        state.insert(node(old, NodeFlags::PRIMARY, old, None));
+        state.insert(node(new, NodeFlags::REPLICA, old, Some(old)));
+        let [ours, theirs] = [0, 1].map(|number| Slot::new(number).unwrap());
+        state.assign_all(&SlotSet::from_iter([ours]), Some(myself));
+        state.assign_all(&SlotSet::from_iter([theirs]), Some(old));
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        machine.state.migrating.insert(ours, old);
+        machine.state.importing.insert(theirs, old);
+
+        let header =
+            Header { sender: old, primary: Some(new), config_epoch: 5, ..machine.header() };
+        assert!(machine.update_replica(old, new, &header));
+        assert_eq!(machine.state.migrating.get(&ours), Some(&new));
+        assert_eq!(machine.state.importing.get(&theirs), Some(&new));
     }
 }
