@@ -414,9 +414,11 @@ impl Machine {
         let of_primary =
             node.primary.and_then(|id| self.state.node(&id)).map(|primary| primary.shard_id);
         let Some(shard_id) = of_primary.or(told) else { return };
-        if node.shard_id != shard_id {
+        let is_my_primary = self.myself().primary == Some(sender);
+        // A nodes.conf from Redis or Valkey may give this replica a shard ID of its own.
+        if node.shard_id != shard_id || is_my_primary && self.myself().shard_id != shard_id {
             self.state.node_mut(&sender).expect("a member").shard_id = shard_id;
-            if self.myself().primary == Some(sender) {
+            if is_my_primary {
                 self.state.myself_mut().shard_id = shard_id;
             }
             self.todo.slots_changed = true;
@@ -467,16 +469,29 @@ mod tests {
     use super::*;
     use crate::machine::{Config, DataFacts};
 
+    fn node(id: NodeId, flags: NodeFlags, shard_id: NodeId, primary: Option<NodeId>) -> Node {
+        let mut node = Node::new(id, flags);
+        (node.shard_id, node.primary) = (shard_id, primary);
+        node
+    }
+
+    /// Regression: a replica that starts with another shard ID than its primary's adopts the
+    /// primary's.
+    #[test]
+    fn replica_adopts_the_shard_id_of_its_primary() {
+        let [myself, primary] = [1, 2].map(|number| NodeId::from_random([number; 20]));
+        let mut state = ClusterState::new(node(myself, NodeFlags::REPLICA, myself, Some(primary)));
+        state.insert(node(primary, NodeFlags::PRIMARY, primary, None));
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        machine.update_shard_id(primary, Some(primary));
+        assert_eq!(machine.myself().shard_id, primary);
+    }
+
     /// Regression: migrating and importing slots follow a failover of the other shard, even if the
     /// former primary reports it first. ASK would otherwise keep sending clients to a replica.
     #[test]
     fn open_slots_follow_a_failover_that_the_former_primary_reports() {
         let [myself, old, new] = [1, 2, 3].map(|number| NodeId::from_random([number; 20]));
-        let node = |id, flags, shard_id, primary| {
-            let mut node = Node::new(id, flags);
-            (node.shard_id, node.primary) = (shard_id, primary);
-            node
-        };
         let mut state = ClusterState::new(node(myself, NodeFlags::PRIMARY, myself, None));
         state.insert(node(old, NodeFlags::PRIMARY, old, None));
         state.insert(node(new, NodeFlags::REPLICA, old, Some(old)));
