@@ -27,12 +27,19 @@ async fn sync_later<D: Data>(control: &Handle<Control<D>>) {
 }
 
 impl<D: Data> Control<D> {
+    /// Moves the cluster state machine's actions to the queue. A change of primary is pending from
+    /// now on: it may wait there for an fsync, while the old primary's stream still arrives.
+    pub(super) fn queue_actions(&mut self) {
+        while let Some(action) = self.machine.poll_action() {
+            self.follows_ordered += usize::from(matches!(action, Action::Follow { .. }));
+            self.actions.push_back(action);
+        }
+    }
+
     /// Carries out the cluster state machine's actions, stopping at one that must wait until
     /// nodes.conf is fsynced.
     pub(super) fn carry_out(&mut self) {
-        while let Some(action) = self.machine.poll_action() {
-            self.actions.push_back(action);
-        }
+        self.queue_actions();
         while !self.writing.holds_actions
             && let Some(action) = self.actions.pop_front()
         {
@@ -51,7 +58,6 @@ impl<D: Data> Control<D> {
             Action::SlotsChanged => self.order_map(),
             // The two nodes find out from their replication IDs whether they share a history.
             Action::Follow { ip, ports, .. } => {
-                self.follows_ordered += 1;
                 let port = ports.for_clients(self.machine.config().tls_replication);
                 D::order(self, Order::Follow { host: ip.to_string(), port });
             }

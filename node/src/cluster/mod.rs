@@ -144,8 +144,8 @@ pub struct Control<D: Data> {
     /// The sequence numbers of the latest slot map sent to the data workers, and of the latest in
     /// effect on all of them.
     maps: (u64, u64),
-    /// The number of pending requests to the data workers to replicate from another primary. Until
-    /// they are done, the reported sync state refers to the previous primary.
+    /// The number of queued or running requests to the data workers to replicate from another
+    /// primary. Until they are done, the reported sync state refers to the previous primary.
     follows_ordered: usize,
     /// The call IDs of tasks that are waiting for a cluster state change to be written to
     /// nodes.conf and to take effect.
@@ -220,6 +220,7 @@ impl<D: Data> Control<D> {
     /// actions.
     fn advance(&mut self) {
         let now_ms = self.now_ms();
+        self.queue_actions();
         let mut facts = self.data.facts();
         facts.in_step_ms = facts.in_step_ms.filter(|_| self.follows_ordered == 0);
         self.machine.set_facts(now_ms, facts);

@@ -101,6 +101,21 @@ fn primary_that_dies_before_the_first_sync_keeps_its_data() {
     assert_eq!(replica.connect().run("DBSIZE"), Reply::Integer(keys));
 }
 
+/// Regression: a replica that moves to another shard must not take over before it syncs there.
+/// Its copy of the former shard's keys would replace the data of the new one.
+#[test]
+fn replica_from_another_shard_does_not_take_over_before_its_sync() {
+    let nodes = cluster(&[OURS; 2], &[(OURS, 0)]);
+    assert_eq!(nodes[0].connect().run("SET bar 1"), Reply::ok());
+    wait_until_caught_up(&nodes[0], &nodes[2]);
+    assert_eq!(nodes[1].connect().run("CONFIG SET repl-diskless-sync-delay 600"), Reply::ok());
+
+    let mut replica = nodes[2].connect();
+    assert_eq!(replica.call(&["CLUSTER", "REPLICATE", &id(&nodes[1])]), Reply::ok());
+    let refused = replica.run("CLUSTER FAILOVER TAKEOVER").to_string();
+    assert!(refused.contains("has not finished a sync"), "{refused}");
+}
+
 fn wait_until_caught_up_either_way(one: &Node, other: &Node) {
     eventually("one node replicates the other", || {
         (follows(one, other) || follows(other, one)).then_some(())
