@@ -83,7 +83,6 @@ pub fn machine_config(config: &Config, workers: usize, bus_port: u16) -> machine
             client_port: Some(valkey.cluster_announce_client_port).filter(|port| *port > 0),
             client_tls_port: Some(valkey.cluster_announce_client_tls_port).filter(|port| *port > 0),
             shard_ports: shard_ports(config, client, workers),
-            ..Announced::default()
         },
     }
 }
