@@ -115,6 +115,13 @@ pub fn open_listeners(
                 return Err(CannotListen);
             }
         }
+        let group = config.valkey.unixsocketgroup.to_string();
+        if !group.is_empty()
+            && let Err(error) = super::socket_group::assign(path, &group)
+        {
+            crate::warning!("Failed giving the Unix socket to the group '{group}': {error}");
+            return Err(CannotListen);
+        }
         listening.push("unix");
     }
     Ok((sockets, listening))

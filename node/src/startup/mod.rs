@@ -14,6 +14,7 @@ mod open_files;
 mod pid_file;
 pub mod pinning;
 mod signals;
+mod socket_group;
 mod supervision;
 pub mod temporary_files;
 

@@ -3,7 +3,7 @@
 
 use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::process::{Command, Output, Stdio};
 
 use crate::common::client::frame;
@@ -231,6 +231,20 @@ fn protected_mode_rejects_non_loopback_clients() {
     assert_eq!(stranger.run("AUTH secret"), Reply::ok());
     assert_eq!(client.run("CONFIG SET requirepass \"\" protected-mode no"), Reply::ok());
     assert_eq!(Client::connect(outside).run("PING"), Reply::Simple("PONG".into()));
+}
+
+#[test]
+fn unixsocketgroup_sets_the_group_or_stops_the_startup() {
+    let start = |group: &str| {
+        Start::ringfort(1).option("--unixsocket", "socket").option("--unixsocketgroup", group)
+    };
+    // Only root may choose a group that it is not a member of.
+    let own = std::fs::metadata("/proc/self").unwrap();
+    let group = if own.uid() == 0 { 4711 } else { own.gid() };
+    let node = start(&group.to_string()).node();
+    assert_eq!(std::fs::metadata(node.directory().join("socket")).unwrap().gid(), group);
+    let (_, log) = start("no-such-group").refused();
+    assert!(log.contains("no such group"), "{log}");
 }
 
 #[test]

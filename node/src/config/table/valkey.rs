@@ -49,7 +49,8 @@ directives! {
             number(0, INT_MAX), HIDDEN | INERT, "65536";
         active_defrag_cycle_us: u32 = "active-defrag-cycle-us", number(0, 100_000), HIDDEN, "500";
 
-        unixsocketgroup: Text = "unixsocketgroup", OPTIONAL_TEXT, IMMUTABLE | HIDDEN | INERT, "";
+        /// The group of the Unix socket: a name in /etc/group, or a number.
+        unixsocketgroup: Text = "unixsocketgroup", OPTIONAL_TEXT, IMMUTABLE | HIDDEN, "";
         mptcp: bool = "mptcp", ValueSyntax::Own, IMMUTABLE | HIDDEN | INERT, "no";
         repl_mptcp: bool = "repl-mptcp", ValueSyntax::Own, HIDDEN | INERT, "no";
         max_new_connections_per_cycle: u32 = "max-new-connections-per-cycle", number(1, 1000), HIDDEN | INERT, "10";
