@@ -1,8 +1,7 @@
 //! Maps a channel to its home worker, based on its name and the number of workers.
 //!
-//! The home is the worker that owns the slot of the name. A `__keyspace@<db>__:<key>` channel uses
-//! the owner of its key instead, so that events from active expiry, which runs there, need no
-//! message to another worker.
+//! The home is the worker that owns the slot of the name. The channels of keyspace events all have
+//! one home instead, because a subscriber of several relies on their order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +13,11 @@ use ringfort_core::store::number_set::NumberSet;
 /// Returns the home worker of a pub/sub channel or shard channel: the worker that registers its
 /// subscriptions and routes its messages.
 pub fn home_of(channel: &[u8], workers: usize) -> usize {
-    if workers == 1 {
-        return 0;
+    if workers == 1 || is_for_events(channel) {
+        // The first worker has other special duties.
+        return workers - 1;
     }
-    owner_of(slot_of(watched_key(channel).unwrap_or(channel)), workers)
+    owner_of(slot_of(channel), workers)
 }
 
 /// Returns the workers that register a subscription: the channel's home, or all workers for a
@@ -51,11 +51,8 @@ pub fn by_home(
     homes.into_iter().map(|(home, names)| (home, Arc::new(names))).collect()
 }
 
-/// Extracts the key from a `__keyspace@<db>__:<key>` channel name.
-fn watched_key(channel: &[u8]) -> Option<&[u8]> {
-    let rest = channel.strip_prefix(b"__keyspace@")?;
-    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    rest[digits..].strip_prefix(b"__:")
+fn is_for_events(channel: &[u8]) -> bool {
+    channel.starts_with(b"__keyspace@") || channel.starts_with(b"__keyevent@")
 }
 
 #[cfg(test)]
@@ -63,19 +60,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keyspace_channel_has_the_home_of_its_key() {
+    fn only_the_channels_of_events_share_a_home() {
         for workers in [1, 2, 3, 8] {
             for number in 0..100 {
                 let key = format!("key:{number}");
-                let channel = format!("__keyspace@{}__:{key}", number % 16);
-                let owner = owner_of(slot_of(key.as_bytes()), workers);
-                assert_eq!(home_of(channel.as_bytes(), workers), owner);
-                assert_eq!(home_of(key.as_bytes(), workers), owner);
+                assert_eq!(
+                    home_of(key.as_bytes(), workers),
+                    owner_of(slot_of(key.as_bytes()), workers)
+                );
+                for kind in ["keyspace", "keyevent"] {
+                    let channel = format!("__{kind}@{}__:{key}", number % 16);
+                    assert_eq!(home_of(channel.as_bytes(), workers), workers - 1);
+                }
             }
         }
-        assert_eq!(watched_key(b"__keyevent@0__:del"), None);
-        assert_eq!(watched_key(b"__keyspace@0__"), None);
-        assert_eq!(watched_key(b"__keyspace@0__:"), Some(&b""[..]));
     }
 
     #[test]

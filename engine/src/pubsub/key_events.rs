@@ -1,10 +1,9 @@
 //! Publishes keyspace events in the order in which they happened.
 //!
-//! Commands do not wait for the home workers of their events' channels, and a home may receive
-//! events from several workers. So each event gets a node-wide sequence number, by which the home
-//! sorts. The home publishes only after draining its mailbox. If one event caused another (for
-//! example through a client's next command), the cause has a lower number and is already in the
-//! mailbox.
+//! Commands do not wait for the home worker of the events' channels, which receives events from all
+//! workers. So each event gets a node-wide sequence number, by which the home sorts. The home
+//! publishes only after draining its mailbox. If one event caused another (for example through a
+//! client's next command), the cause has a lower number and is already in the mailbox.
 //!
 //! Source: redis.io, "Redis keyspace notifications".
 

@@ -477,14 +477,14 @@ fn a_subscriber_that_does_not_read_is_dropped_at_its_limit() {
 }
 
 /// Sets `notify-keyspace-events` to `classes`, runs each line of `script` as a command, and returns
-/// each channel's notifications in order. Order across channels is unspecified. `expected` is the
-/// number of messages to wait for, if known.
+/// the notifications in order, each with its channel. `expected` is the number of messages to wait
+/// for, if known.
 fn events(
     node: &Node,
     classes: &str,
     script: &[&str],
     expected: Option<usize>,
-) -> BTreeMap<String, Vec<String>> {
+) -> Vec<(String, String)> {
     let mut client = node.connect();
     assert_eq!(client.call(&["CONFIG", "SET", "notify-keyspace-events", classes]), Reply::ok());
     let mut subscriber = node.connect();
@@ -492,23 +492,21 @@ fn events(
     for line in script {
         client.run(line);
     }
-    let mut received: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let mut count = 0;
+    let mut received = Vec::new();
     // Redis sends all notifications before it replies to a later PING. A node with several workers
     // only has to send the same number, and no more.
     if expected.is_none() {
         subscriber.send_command(&["PING"]);
     }
     loop {
-        if expected == Some(count) {
+        if expected == Some(received.len()) {
             subscriber.send_command(&["PING"]);
         }
         let parts = subscriber.read().texts();
         if parts[0] == "pong" {
             break;
         }
-        received.entry(parts[2].clone()).or_default().push(parts[3].clone());
-        count += 1;
+        received.push((parts[2].clone(), parts[3].clone()));
     }
     received
 }
@@ -571,19 +569,9 @@ fn keyspace_events_match_redis() {
     for classes in ["KEA", "K$g", "Exg", "KEn", "KEm", "KEAn", ""] {
         for workers in [1, 4] {
             let (ours, theirs) = (Node::ringfort(workers), Start::redis().node());
-            let mut expected = events(&theirs, classes, &script, None);
+            let expected = events(&theirs, classes, &script, None);
             assert_eq!(expected.is_empty(), classes.is_empty());
-            let count = expected.values().map(Vec::len).sum();
-            let mut got = events(&ours, classes, &script, Some(count));
-            if workers > 1 {
-                // Events for one key are ordered; events for keys of different workers are not.
-                for channels in [&mut expected, &mut got] {
-                    let by_event = channels
-                        .iter_mut()
-                        .filter(|(channel, _)| channel.starts_with("__keyevent"));
-                    by_event.for_each(|(_, keys)| keys.sort());
-                }
-            }
+            let got = events(&ours, classes, &script, Some(expected.len()));
             assert_eq!(got, expected, "{classes}, {workers} shards");
         }
     }
@@ -611,4 +599,21 @@ fn expired_event_is_sent_once_per_key() {
     assert!(seen.len() == 50 && seen.keys().all(|key| key.starts_with("short:")), "{seen:?}");
     assert_eq!(client.run("DBSIZE"), Reply::Integer(50));
     assert_eq!(subscriber.run("PING").texts(), ["pong", ""]);
+}
+
+/// Regression: a subscriber of several event channels gets their messages in the order of the
+/// writes, on any number of workers.
+#[test]
+fn events_keep_their_order_across_channels() {
+    let node = Node::ringfort(4);
+    let (mut subscriber, mut writer) = (node.connect(), node.connect());
+    writer.run("CONFIG SET notify-keyspace-events KEA");
+    subscriber.run("PSUBSCRIBE __key*");
+    let keys: Vec<String> = (0..200).map(|number| format!("key{number}")).collect();
+    let commands = keys.iter().flat_map(|key| [vec!["SETEX", key, "100", "v"], vec!["DEL", key]]);
+    writer.pipeline(&commands.collect::<Vec<_>>());
+    for (key, event) in keys.iter().flat_map(|key| ["set", "expire", "del"].map(|it| (key, it))) {
+        assert_eq!(subscriber.read().texts()[2..], [&*format!("__keyspace@0__:{key}"), event]);
+        assert_eq!(subscriber.read().texts()[2..], [&*format!("__keyevent@0__:{event}"), key]);
+    }
 }
