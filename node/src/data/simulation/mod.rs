@@ -75,7 +75,7 @@ fn child_process() {
     ringfort_net::simulation::begin();
     eprintln!("seed {seed}");
     match kind == Kind::Node as u64 {
-        true => scenario::run(random, &directory.0, is_traced == 1),
+        true => scenario::run(seed, random, &directory.0, is_traced == 1),
         false => replica_set::run(random),
     }
     eprintln!("{PASSED}");

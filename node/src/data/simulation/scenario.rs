@@ -32,10 +32,8 @@ const SNAPSHOT_LINGER_US: u64 = 500_000;
 /// The longest time in which no checked client may finish an operation.
 const STANDSTILL_US_MAX: u64 = 60_000_000;
 
-const POLICIES: [&str; 10] = [
+const POLICIES: [&str; 8] = [
     "noeviction",
-    "allkeys-lrm",
-    "volatile-lrm",
     "allkeys-lru",
     "allkeys-lfu",
     "allkeys-random",
@@ -77,7 +75,14 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn pick(random: &mut Random) -> Scenario {
+    /// Another draw from `random` would change the scenario of every seed, including those of
+    /// regression tests. So some features depend on `seed` directly.
+    fn pick(seed: u64, random: &mut Random) -> Scenario {
+        let with_lrm = |policy| match policy {
+            "allkeys-lru" if seed.is_multiple_of(3) => "allkeys-lrm",
+            "volatile-lru" if seed.is_multiple_of(3) => "volatile-lrm",
+            other => other,
+        };
         let appendfsync = random.pick(&[None, None, Some("always"), Some("everysec")]);
         let rewrite = if appendfsync.is_some() { "BGREWRITEAOF" } else { "BGSAVE" };
         let saves = ["SAVE", "BGSAVE", rewrite].map(Snapshot::Command);
@@ -93,14 +98,14 @@ impl Scenario {
                 blocking: random.percent(50),
                 flushes: random.percent(30),
             },
-            policy: random.percent(40).then(|| random.pick(&POLICIES)),
+            policy: random.percent(40).then(|| with_lrm(random.pick(&POLICIES))),
             appendfsync,
             snapshot: random.pick(&[saves, others, interleaved].concat()),
             greedy_clients: if random.percent(10) { random.within(2..=6) } else { 0 },
             has_tracking: random.percent(40),
             has_acl_changes: random.percent(30),
             has_disconnects: random.percent(40),
-            has_moves: random.percent(50),
+            has_moves: seed.is_multiple_of(2),
         }
     }
 
@@ -144,9 +149,9 @@ impl Scenario {
 }
 
 /// Runs and checks one seed on the current thread, whose current directory is the empty `directory`.
-pub fn run(mut random: Random, directory: &Path, is_traced: bool) {
+pub fn run(seed: u64, mut random: Random, directory: &Path, is_traced: bool) {
     ringfort_server::log::set_level(None);
-    let scenario = Scenario::pick(&mut random);
+    let scenario = Scenario::pick(seed, &mut random);
     eprintln!("{scenario:?}");
     Run::new(scenario, random, directory.to_owned(), is_traced).finish();
 }
