@@ -125,7 +125,9 @@ fn config_set_and_get_match_redis() {
     assert!(names.len() > 150, "{names:?}");
     let mut differences = Vec::new();
     for name in &names {
-        for value in VALUES.iter().chain(&PHRASES) {
+        // Since Redis 8, each letter of this word is an event class.
+        let is_newer = |value: &str| name == "notify-keyspace-events" && value == "local";
+        for value in VALUES.iter().chain(&PHRASES).filter(|value| !is_newer(value)) {
             let mut compare = |command: &[&str]| {
                 let (got, expected) = (our.call(command), their.call(command));
                 // Ringfort also accepts two `shutdown-on-sigterm` flags from Valkey 9, and two
