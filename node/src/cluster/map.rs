@@ -50,7 +50,8 @@ pub struct SlotMap {
 
 const NOBODY: u16 = u16::MAX;
 
-fn client_of(caller: Caller) -> Client {
+/// Returns the properties of a caller that decide which addresses it is told.
+pub fn client_of(caller: Caller) -> Client {
     Client { is_ipv6: caller.is_ipv6, is_tls: caller.is_tls }
 }
 

@@ -46,7 +46,7 @@ pub use config::{shard_ports, validate_ports};
 use connecting::Attempts;
 pub use faults::FAULTS;
 use faults::Faults;
-pub use map::SlotMap;
+pub use map::{SlotMap, client_of};
 pub use member::Member;
 pub use state_file::StateFile;
 

@@ -1,7 +1,6 @@
 //! CLUSTER. Subcommands that access keys are handled here; the rest go to the control thread.
 
 use ringfort_cluster::slots::SlotSet;
-use ringfort_cluster::view;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::scan;
 use ringfort_core::keyspace::view::Keyspace;
@@ -92,7 +91,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     };
     let keys = KeyCounts { in_all, in_slot };
     let (copy, protocol) = (args.clone(), client.protocol);
-    let asker = view::Client { is_ipv6: client.caller.is_ipv6, is_tls: client.caller.is_tls };
+    let asker = cluster::client_of(client.caller);
     let answer = move |control| cluster::answer(control, copy, protocol, asker, keys);
     let answer = task_at(worker, control, answer).await;
     if answer.is_ok() && words.is(1, "setslot") {
