@@ -471,7 +471,8 @@ impl<'a> Keys<'a> {
         self.keyspace.databases[self.database].set_integer(key, value, Expiry::Keep, access);
     }
 
-    /// Notes what a command is about to replace at `key`, for [`Keys::notify_replaced`].
+    /// Returns the type of the value that a command is about to replace at `key`, for
+    /// [`Keys::notify_replaced`].
     pub fn before_replacement(&self, key: &Key) -> Replaced {
         if !self.keyspace.settings.notify.intersects(EventClasses::REPLACEMENTS) {
             return Replaced(None);

@@ -102,7 +102,8 @@ impl CountedUses {
 /// Returns an entry's new access clock after an access at `now`: the current time under LRU, or
 /// under LFU its counter, decayed and probabilistically incremented. `is_first_use` is called only
 /// under LFU, and returns whether the command has not counted this key yet; if it has, the clock is
-/// unchanged. Under LRM it is always unchanged, because only a modification counts. `random` is the state of the random generator.
+/// unchanged. Under LRM it is always unchanged, because only a modification counts. `random` is the
+/// state of the random generator.
 #[inline]
 pub fn renewed(
     access: u32,

@@ -1,8 +1,8 @@
 //! Moving a client to another worker, between two of its commands.
 //!
-//! The old worker stops receiving from the socket, runs what it has already received, and sends the
-//! replies. Then it passes the socket and the session on. Requests that arrive meanwhile wait in the
-//! kernel, so the client notices nothing but a short delay.
+//! The old worker stops receiving from the socket, runs the buffered commands, and sends the
+//! replies. Then it passes the socket and the session on. Requests that arrive meanwhile wait in
+//! the kernel, so the client notices only a short delay.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
