@@ -282,6 +282,13 @@ impl Failover {
         }
     }
 
+    /// Aborts a FAILOVER that waits for a replica, because another node has become the primary.
+    pub fn handle_deposed(&mut self) {
+        if self.stage == FailoverStage::WaitingForSync {
+            self.abort("This node is no longer the primary");
+        }
+    }
+
     fn check(
         &self,
         request: &FailoverRequest,

@@ -19,4 +19,5 @@ pub mod primary;
 pub mod rdb;
 pub mod replica;
 pub mod snapshot;
+pub mod synchronous;
 pub mod throttle;

@@ -14,6 +14,7 @@ use ringfort_core::text::plain::is_plain;
 
 use crate::identity::Replid;
 use crate::interleaved::{ResumePoint, Token};
+use crate::synchronous::{Ticket, Words};
 
 /// The value of `REPLCONF ip-address` must be shorter than this many bytes, as in Redis.
 const ADDRESS_BYTES_LIMIT: usize = 256;
@@ -34,6 +35,8 @@ pub struct ReplicaCapabilities {
     pub interleaved: bool,
     /// The replica is Ringfort, and reads RDB 14 as well as Valkey's format.
     pub rdb_14: bool,
+    /// The replica can be a member in [synchronous replication](crate::synchronous).
+    pub quorum: bool,
 }
 
 impl ReplicaCapabilities {
@@ -46,6 +49,7 @@ impl ReplicaCapabilities {
             rdb_channel_repl: self.rdb_channel_repl || other.rdb_channel_repl,
             interleaved: self.interleaved || other.interleaved,
             rdb_14: self.rdb_14 || other.rdb_14,
+            quorum: self.quorum || other.quorum,
         }
     }
 
@@ -58,6 +62,7 @@ impl ReplicaCapabilities {
             rdb_channel_repl: is("rdb-channel-repl"),
             interleaved: is("ringfort-interleaved"),
             rdb_14: is("ringfort-rdb-14"),
+            quorum: is("ringfort-quorum"),
         }
     }
 
@@ -69,6 +74,7 @@ impl ReplicaCapabilities {
             "rdb-channel-repl",
             "ringfort-interleaved",
             "ringfort-rdb-14",
+            "ringfort-quorum",
         ];
         all.into_iter().filter(move |name| self.with(Self::named(name.as_bytes())) == self)
     }
@@ -110,6 +116,8 @@ pub enum ReplconfOption {
     Resume(ResumePoint),
     /// The replica gives up its interleaved sync, and will not resume it.
     Cancel,
+    /// The following PSYNC comes from a member of a synchronous shard.
+    Ticket(Ticket),
 }
 
 /// A parsed REPLCONF command.
@@ -150,6 +158,8 @@ pub fn parse_replconf(args: &Args<'_>) -> Result<ReplconfRequest, Error> {
             ReplconfOption::Resume(resume_point(value).ok_or(Error::SYNTAX)?)
         } else if args.is(at, "ringfort-cancel") {
             ReplconfOption::Cancel
+        } else if args.is(at, "ringfort-ticket") {
+            ReplconfOption::Ticket(Ticket::decode(value).ok_or(Error::SYNTAX)?)
         } else if args.is(at, "rdb-only") {
             ReplconfOption::RdbOnly(flag(value)?)
         } else if args.is(at, "rdb-filter-only") {

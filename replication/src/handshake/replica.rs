@@ -30,6 +30,7 @@ use ringfort_core::text::number::parse_integer;
 use super::ReplicaCapabilities;
 use crate::identity::Replid;
 use crate::interleaved::{ResumePoint, Token};
+use crate::synchronous::{Ticket, Words};
 
 /// The maximum length in bytes of a primary's reply line in the replication handshake.
 const LINE_BYTES_MAX: usize = 1024;
@@ -55,6 +56,8 @@ pub struct ReplicaHandshakeConfig {
     pub ask: SyncRequest,
     /// Send PSYNC FAILOVER: the peer is a replica that should replace this node as primary.
     pub failover: bool,
+    /// Set in a synchronous shard. The handshake then fails unless the peer accepts it.
+    pub ticket: Option<Ticket>,
 }
 
 /// The kind of resynchronization that the replica requests.
@@ -107,6 +110,8 @@ pub enum HandshakeError {
     TryLater(String),
     /// The primary denied PSYNC for lack of permissions. Holds its reply.
     Refused(String),
+    /// The primary replicates synchronously, and wants this replica to join its shard first.
+    Invited,
     /// The target refused to take over. Holds its reply to PSYNC FAILOVER.
     FailoverRefused(String),
     /// The primary's reply to the replication handshake command `to` was not understood.
@@ -128,6 +133,7 @@ impl fmt::Display for HandshakeError {
                 "Master is currently unable to PSYNC but should be in the future: {answer}"
             ),
             HandshakeError::Refused(answer) => write!(f, "Master refuses PSYNC: {answer}"),
+            HandshakeError::Invited => f.write_str("The master replicates synchronously"),
             HandshakeError::FailoverRefused(answer) => {
                 write!(f, "Failover target rejected psync request: {answer}")
             }
@@ -352,6 +358,9 @@ impl Handshake {
         if let Some(id) = &cluster_node_id {
             self.replconf("REPLCONF set-cluster-node-id", &["set-cluster-node-id", id]);
         }
+        if let Some(ticket) = self.config.ticket {
+            self.require("REPLCONF ringfort-ticket", &["ringfort-ticket", &ticket.encode()]);
+        }
         let channel = ["rdb-only", "1", "rdb-channel", "1"];
         match self.config.ask {
             SyncRequest::Fresh | SyncRequest::Continue { .. } => {}
@@ -388,6 +397,9 @@ impl Handshake {
             let code = line[1..].split(|byte| *byte == b' ').next().unwrap_or_default();
             codes.iter().any(|expected| code == expected.as_bytes())
         };
+        if says(&["JOINQUORUM"]) {
+            return Err(HandshakeError::Invited);
+        }
         if self.config.failover {
             return Err(HandshakeError::FailoverRefused(text));
         }
@@ -396,7 +408,7 @@ impl Handshake {
         }
         // SYNC would be denied as well.
         let is_main = matches!(self.config.ask, SyncRequest::Fresh | SyncRequest::Continue { .. });
-        if says(&["NOAUTH", "NOPERM"]) || !is_main {
+        if says(&["NOAUTH", "NOPERM"]) || !is_main || self.config.ticket.is_some() {
             return Err(HandshakeError::Refused(text));
         }
         self.ignored.push_back(IgnoredAnswer { to: Command::Psync.name(), answer: text });
@@ -475,6 +487,7 @@ mod tests {
             offers: ReplicaCapabilities::default(),
             ask: SyncRequest::Fresh,
             failover: false,
+            ticket: None,
         }
     }
 

@@ -397,6 +397,15 @@ impl Follower {
         self.state() == LinkState::Connected
     }
 
+    /// Returns whether `attempt` is still wanted, and has no connection yet.
+    pub fn is_connecting(&self, attempt: u64) -> bool {
+        self.is_at(Stage::Connecting, attempt)
+    }
+
+    pub fn asks_takeover(&self) -> bool {
+        self.asks_takeover
+    }
+
     pub fn is_following(&self) -> bool {
         self.is_following
     }

@@ -1,0 +1,111 @@
+//! What the [`Machine`](super::Machine) is told about its node, and what it asks the node to do.
+
+use super::membership::Address;
+use super::message::{Record, Request, Ticket};
+use super::state::State;
+use crate::identity::Replid;
+
+/// The node's current state, passed with each input that may cause actions.
+#[derive(Clone, Copy, Debug)]
+pub struct Facts {
+    pub now_ms: u64,
+    /// `min-sync-replicas`.
+    pub k: usize,
+    /// How long a replica may fail to advance before it no longer counts as connected.
+    pub timeout_ms: u64,
+    /// The replication ID and the end of the log.
+    pub replid: Replid,
+    pub offset: u64,
+    /// Whether the data is exactly what the log describes.
+    pub is_exact: bool,
+    pub is_empty: bool,
+    /// Whether the node applies the live stream of another node.
+    pub is_linked: bool,
+    /// Whether a pause forbids advancing the replication offset.
+    pub is_stream_held: bool,
+    /// False while the cluster has not confirmed that this node is a primary.
+    pub may_lead: bool,
+}
+
+/// The node performs each action to its end before the next, and before any further input with
+/// [`Facts`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Stop changing the data: end the role of primary, fail the replies that are not committed, and
+    /// disconnect the replicas; or else close the link and wait for what it has started.
+    Freeze,
+    /// Write and sync the state file. Then call `handle_stored` or `handle_store_failed`.
+    Store(State),
+    /// Send a request, and pass its reply or failure to `handle_reply`. Do not wait for that.
+    Send { to: Address, round: u64, request: Request },
+    /// Replicate from this member with the ticket that `fetch_ticket` returns.
+    Fetch(Address),
+    /// Connect to the node's primary again, after [`Action::Freeze`].
+    Resume,
+    /// Set `min-sync-replicas`, so that a node without the setting does not end the guarantee by
+    /// being promoted.
+    Configure(usize),
+    /// Become a primary whose replies wait for `commit_offset`. Disconnect all replicas that could
+    /// join.
+    Lead,
+    /// Call `handle_appending`, publish `commit_offset`, append the record to the log, and then call
+    /// `handle_appended`.
+    Append(Record),
+    /// Become an asynchronous primary, and disconnect the members.
+    Release,
+    /// Write this line to the server log.
+    Log(String),
+}
+
+/// How a replica's attempt to connect continues, after its primary has answered its join request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Join {
+    /// Start the handshake. There is no ticket if the node now replicates asynchronously.
+    Proceed(Option<Ticket>),
+    Retry {
+        after_ms: u64,
+    },
+    /// Follow this address instead, if the node may choose its primary. Otherwise retry.
+    Redirect(Address),
+    /// Give up this attempt, for this reason.
+    Refuse(String),
+}
+
+/// A node's part in synchronous replication, for INFO.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    Off,
+    Replica,
+    /// The node was told to be the primary, and is being elected.
+    Candidate,
+    /// The node was told to be the primary, but cannot be elected now.
+    Waiting,
+    /// The node is the elected primary, but too few members are connected.
+    NoQuorum,
+    Ok,
+    /// An operator has made the node serve without a quorum.
+    Forced,
+}
+
+impl Status {
+    pub fn name(self) -> &'static str {
+        match self {
+            Status::Off => "off",
+            Status::Replica => "replica",
+            Status::Candidate => "candidate",
+            Status::Waiting => "waiting",
+            Status::NoQuorum => "no-quorum",
+            Status::Ok => "ok",
+            Status::Forced => "forced",
+        }
+    }
+}
+
+/// Which commands on the dataset synchronous replication allows, from the most to the fewest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Service {
+    #[default]
+    Everything,
+    Reads,
+    Nothing,
+}

@@ -1,0 +1,231 @@
+//! A candidate's progress towards being elected (rules 7 to 10).
+//!
+//! A candidate first *probes*: it asks the members for their status, which disturbs nobody. Only if
+//! those that answer could elect it does it ask for promises, which depose the current primary.
+//!
+//! A nomination is *fresh* for a few seconds. Afterwards, and after a restart or after being deposed,
+//! a candidate yields to a successor. Otherwise two nodes that were both told to be the primary
+//! would depose each other forever.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::membership::{Address, Membership};
+use super::message::{Activity, Report};
+use super::term::{MemberId, Term};
+
+const FRESH_MS: u64 = 3000;
+
+/// How long a round waits for a quorum. A promise includes an fsync.
+const PROBE_MS: u64 = 500;
+const PROMISE_MS: u64 = 2000;
+
+/// How long a round with a quorum waits for the other members. One may report a successor, or a
+/// longer log, which spares it a full sync.
+const GRACE_MS: u64 = 50;
+
+/// How often a fetch is checked for its end, and its source for being alive.
+const FETCH_CHECK_MS: u64 = 5;
+const SOURCE_CHECK_MS: u64 = 250;
+const SOURCE_TIMEOUT_MS: u64 = 2000;
+
+#[derive(Debug)]
+pub(super) struct Election {
+    fresh_until_ms: u64,
+    /// The last term in which this node led or followed. A member that follows a later one has a
+    /// successor.
+    base_term: Term,
+    pub phase: Phase,
+    /// Why the last attempt failed.
+    pub obstacle: Option<String>,
+    /// The addresses of the nodes that have asked to follow this one, which may be newer than those
+    /// in any membership.
+    pub joiners: BTreeMap<MemberId, Address>,
+}
+
+#[derive(Debug)]
+pub(super) enum Phase {
+    Resting { until_ms: u64 },
+    Asking(Round),
+    Fetching(Fetch),
+}
+
+impl Election {
+    pub fn new(base_term: Term, start_ms: u64) -> Election {
+        Election {
+            fresh_until_ms: 0,
+            base_term,
+            phase: Phase::Resting { until_ms: start_ms },
+            obstacle: None,
+            joiners: BTreeMap::new(),
+        }
+    }
+
+    pub fn nominate(&mut self, now_ms: u64) {
+        self.fresh_until_ms = now_ms + FRESH_MS;
+        if let Phase::Resting { until_ms } = &mut self.phase {
+            *until_ms = now_ms;
+        }
+    }
+
+    pub fn is_fresh(&self, now_ms: u64) -> bool {
+        now_ms < self.fresh_until_ms
+    }
+
+    /// Returns whether the candidate has asked for promises, and may still win with them.
+    pub fn is_under_way(&self) -> bool {
+        match &self.phase {
+            Phase::Resting { .. } => false,
+            Phase::Asking(round) => round.term.is_some(),
+            Phase::Fetching(_) => true,
+        }
+    }
+
+    /// Returns the address of a member that has reported a successor, unless the nomination is fresh.
+    pub fn successor(&self, now_ms: u64) -> Option<&Address> {
+        let Phase::Asking(round @ Round { term: None, .. }) = &self.phase else { return None };
+        let is_evidence = |report: &Report| match report.activity {
+            Activity::Leading => true,
+            Activity::Following => report.term > self.base_term,
+            Activity::Idle => false,
+        };
+        let found = round.reports.values().find(|(_, report)| is_evidence(report));
+        found.filter(|_| !self.is_fresh(now_ms)).map(|(address, _)| address)
+    }
+
+    pub fn next_timeout_ms(&self) -> u64 {
+        match &self.phase {
+            Phase::Resting { until_ms } => *until_ms,
+            Phase::Asking(round) => round.deadline_ms,
+            Phase::Fetching(fetch) => fetch.check_ms,
+        }
+    }
+}
+
+/// One request to all members, and their replies.
+#[derive(Debug)]
+pub(super) struct Round {
+    pub number: u64,
+    /// The term to be promised, or `None` in a probe.
+    pub term: Option<Term>,
+    asked: BTreeSet<Address>,
+    outstanding: usize,
+    reports: BTreeMap<MemberId, (Address, Report)>,
+    deadline_ms: u64,
+}
+
+pub(super) enum Outcome {
+    Undecided,
+    /// The replies are a promise quorum of the best log. `source` has it, or else the candidate.
+    Quorum {
+        best: Report,
+        source: Option<Address>,
+    },
+    Failed(String),
+}
+
+impl Round {
+    pub fn new(number: u64, term: Option<Term>, now_ms: u64) -> Round {
+        let deadline_ms = now_ms + if term.is_some() { PROMISE_MS } else { PROBE_MS };
+        let (asked, reports) = Default::default();
+        Round { number, term, asked, outstanding: 0, reports, deadline_ms }
+    }
+
+    /// Records a request to `address`. Returns false if none is to be sent.
+    pub fn ask(&mut self, address: &Address) -> bool {
+        let is_new = address.is_known() && self.asked.insert(address.clone());
+        self.outstanding += usize::from(is_new);
+        is_new
+    }
+
+    pub fn asked(&self) -> impl Iterator<Item = &Address> {
+        self.asked.iter()
+    }
+
+    /// Records the end of a request, with the report if there was one.
+    pub fn handle_reply(&mut self, from: Address, report: Option<Report>) {
+        self.outstanding = self.outstanding.saturating_sub(1);
+        if let Some(report) = report.filter(|it| self.term.is_none_or(|term| it.term == term)) {
+            self.reports.insert(report.id, (from, report));
+        }
+    }
+
+    /// Applies rule 9 to the replies so far and the candidate's `own` report. With `hurries`, a
+    /// quorum does not wait for the other members.
+    pub fn decide(&mut self, own: &Report, hurries: bool, now_ms: u64) -> Outcome {
+        let others = self.reports.values().map(|(address, report)| (report, Some(address)));
+        // The last of equal logs is chosen, so the candidate prefers its own.
+        let complete: Vec<_> = others.chain([(own, None)]).filter(|it| it.0.is_complete).collect();
+        let best = complete.iter().max_by_key(|(report, _)| report.position());
+        let has_promised = |id| complete.iter().any(|(report, _)| report.id == id);
+        let membership = best.map_or(&own.membership, |(best, _)| &best.membership).as_ref();
+        let has_quorum = membership.is_some_and(|it| it.missing_promises(has_promised) == 0);
+        if has_quorum {
+            self.deadline_ms = self.deadline_ms.min(now_ms + if hurries { 0 } else { GRACE_MS });
+        }
+        match best.filter(|_| has_quorum) {
+            _ if self.outstanding > 0 && now_ms < self.deadline_ms => Outcome::Undecided,
+            Some((best, source)) => {
+                Outcome::Quorum { best: (*best).clone(), source: source.cloned() }
+            }
+            None => Outcome::Failed(self.describe_failure(own, membership, has_promised)),
+        }
+    }
+
+    fn describe_failure(
+        &self,
+        own: &Report,
+        membership: Option<&Membership>,
+        has_promised: impl Fn(MemberId) -> bool,
+    ) -> String {
+        let Some(membership) = membership else {
+            return "this node has no complete log, and has reached no member that has one".into();
+        };
+        let absent = membership.members().filter(|member| !has_promised(member.id)).map(|member| {
+            let has_answered = member.id == own.id || self.reports.contains_key(&member.id);
+            let why = if has_answered { "may have lost writes" } else { "is unreachable" };
+            format!("{} {why}", member.address)
+        });
+        let absent = absent.collect::<Vec<_>>().join(" and ");
+        let missing = membership.missing_promises(&has_promised);
+        format!("an election needs {missing} more of the members but {absent}")
+    }
+}
+
+/// The transfer of the best log to the candidate.
+#[derive(Debug)]
+pub(super) struct Fetch {
+    pub round: u64,
+    pub source: Address,
+    pub best: Report,
+    check_ms: u64,
+    asked_ms: u64,
+    confirmed_ms: u64,
+}
+
+impl Fetch {
+    pub fn new(round: u64, source: Address, best: Report, now_ms: u64) -> Fetch {
+        let check_ms = now_ms + FETCH_CHECK_MS;
+        Fetch { round, source, best, check_ms, asked_ms: now_ms, confirmed_ms: now_ms }
+    }
+
+    /// Handles the source's status. It must still have the promised term and log (rule 10).
+    pub fn handle_report(&mut self, report: &Report, now_ms: u64) {
+        if (Report { activity: self.best.activity, ..report.clone() }) == self.best {
+            self.confirmed_ms = now_ms;
+        }
+    }
+
+    pub fn has_lost_source(&self, now_ms: u64) -> bool {
+        now_ms > self.confirmed_ms + SOURCE_TIMEOUT_MS
+    }
+
+    /// Schedules the next check. Returns whether to ask for the source's status.
+    pub fn poll_status(&mut self, now_ms: u64) -> bool {
+        self.check_ms = now_ms + FETCH_CHECK_MS;
+        let is_due = now_ms >= self.asked_ms + SOURCE_CHECK_MS;
+        if is_due {
+            self.asked_ms = now_ms;
+        }
+        is_due
+    }
+}

@@ -1,0 +1,347 @@
+//! An elected primary's state: its replicas' acknowledgements, the commit offset, and the choice of
+//! the next membership (rules 1, 17 and 18).
+//!
+//! A replica becomes a member once it has caught up. An absent member is removed only if another
+//! node has taken its address, if the operator says so, or while there are more than 2K + 1. With
+//! fewer, it would be needed as soon as it returns.
+
+use std::collections::BTreeMap;
+
+use super::action::Facts;
+use super::membership::{Address, Member, MemberSet, Membership};
+use super::message::Record;
+use super::term::{MemberId, Term};
+
+/// How long a surplus member is absent before it is removed.
+const ABSENT_MS: u64 = 5000;
+
+/// A replica has caught up if it reaches, within this time, an offset that was the log's end.
+const CATCH_UP_MS: u64 = 1000;
+
+/// An idle replica acknowledges every second. After this long it no longer counts as up to date.
+const SILENT_MS: u64 = 2500;
+
+#[derive(Debug)]
+pub(super) struct Leadership {
+    id: MemberId,
+    term: Term,
+    /// The membership of the last record, or of the first one before that is appended.
+    membership: Membership,
+    address: Address,
+    serial: u64,
+    /// The end of the term's first record, once it is appended.
+    begun_at: Option<u64>,
+    /// The end of the record that set `membership`.
+    changed_at: u64,
+    /// Whether the record that is being appended changes the membership.
+    is_changing: bool,
+    commit: u64,
+    peers: BTreeMap<MemberId, Peer>,
+}
+
+#[derive(Debug)]
+struct Peer {
+    address: Address,
+    /// The highest offset that the replica has acknowledged in this term, on any link.
+    acknowledged: u64,
+    link: Option<Link>,
+    /// When the replica was last connected, or has asked to join.
+    seen_ms: u64,
+    is_forgotten: bool,
+}
+
+#[derive(Debug)]
+struct Link {
+    id: u64,
+    offset: u64,
+    heard_ms: u64,
+    /// When the replica last advanced, or had nothing left to receive.
+    current_ms: u64,
+    is_responsive: bool,
+    progress: Progress,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    /// The replica needs a record to become complete (rule 15).
+    NeedsRecord,
+    Chasing {
+        goal: u64,
+        since_ms: u64,
+    },
+    CaughtUp,
+}
+
+/// A member as its primary sees it, for INFO.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberReport {
+    pub member: Member,
+    /// `None` unless this node is the primary.
+    pub is_connected: Option<bool>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ForgetError {
+    #[error("this node is not a primary with a quorum")]
+    NoQuorum,
+    #[error("no such member")]
+    Unknown,
+    #[error("the member is connected")]
+    Connected,
+    #[error("too few members would remain for min-sync-replicas")]
+    TooFew,
+}
+
+impl Peer {
+    fn new(address: Address, now_ms: u64) -> Peer {
+        Peer { address, acknowledged: 0, link: None, seen_ms: now_ms, is_forgotten: false }
+    }
+
+    fn is_responsive(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| link.is_responsive)
+    }
+
+    fn has(&self, progress: Progress) -> bool {
+        self.link.as_ref().is_some_and(|link| link.is_responsive && link.progress == progress)
+    }
+}
+
+impl Leadership {
+    pub fn new(id: MemberId, term: Term, membership: Membership, now_ms: u64) -> Leadership {
+        let own = membership.members().find(|member| member.id == id);
+        let others = membership.members().filter(|member| member.id != id);
+        Leadership {
+            id,
+            term,
+            address: own.map_or_else(Address::unknown, |own| own.address.clone()),
+            peers: others.map(|it| (it.id, Peer::new(it.address.clone(), now_ms))).collect(),
+            membership,
+            serial: 0,
+            begun_at: None,
+            changed_at: 0,
+            is_changing: false,
+            commit: 0,
+        }
+    }
+
+    pub fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    pub fn serial(&self) -> u64 {
+        self.serial
+    }
+
+    pub fn commit_offset(&self) -> u64 {
+        self.commit
+    }
+
+    pub fn has_begun(&self) -> bool {
+        self.begun_at.is_some()
+    }
+
+    /// Returns whether the inherited log is committed (rule 5).
+    pub fn is_established(&self) -> bool {
+        self.begun_at.is_some_and(|begun_at| self.commit >= begun_at)
+    }
+
+    pub fn is_connected(&self, id: MemberId) -> bool {
+        id == self.id || self.peers.get(&id).is_some_and(Peer::is_responsive)
+    }
+
+    /// Returns whether a write would be committed with at least `k` replicas.
+    pub fn has_quorum(&self, k: usize) -> bool {
+        self.membership.k() >= k && self.membership.is_commit_quorum(|id| self.is_connected(id))
+    }
+
+    /// Says why [`Leadership::has_quorum`] is false.
+    pub fn describe_shortage(&self, k: usize) -> String {
+        let absent = self.membership.members().filter(|member| !self.is_connected(member.id));
+        let absent: Vec<_> = absent.map(|member| member.address.to_string()).collect();
+        if self.membership.is_commit_quorum(|id| self.is_connected(id)) {
+            let ready = self.peers.values().filter(|peer| peer.has(Progress::CaughtUp)).count();
+            format!("min-sync-replicas is {k} but {ready} Ringfort replicas have caught up")
+        } else {
+            format!("too few members are connected; no answer from {}", absent.join(" and "))
+        }
+    }
+
+    pub fn solitary(&self) -> MemberSet {
+        MemberSet::solitary(Member { id: self.id, address: self.address.clone() })
+    }
+
+    pub fn handle_join(&mut self, replica: Member, own_address: Address, now_ms: u64) {
+        self.address = own_address;
+        let new = || Peer::new(replica.address.clone(), now_ms);
+        let peer = self.peers.entry(replica.id).or_insert_with(new);
+        (peer.address, peer.seen_ms, peer.is_forgotten) = (replica.address, now_ms, false);
+    }
+
+    /// Handles an acknowledgement on the link with ID `link`. Later links have higher IDs. Returns
+    /// whether [`Leadership::tick`] may have new work.
+    pub fn handle_ack(&mut self, id: MemberId, link: u64, offset: u64, now_ms: u64) -> bool {
+        let Some(peer) = self.peers.get_mut(&id) else { return false };
+        peer.acknowledged = peer.acknowledged.max(offset);
+        let mut has_news = match &mut peer.link {
+            Some(current) if current.id > link => false,
+            Some(current) if current.id == link => {
+                if offset > current.offset {
+                    current.current_ms = now_ms;
+                }
+                (current.offset, current.heard_ms) = (offset, now_ms);
+                !current.is_responsive
+                    || matches!(current.progress, Progress::Chasing { goal, .. } if offset >= goal)
+            }
+            other => {
+                let (heard_ms, current_ms, progress) = (now_ms, now_ms, Progress::NeedsRecord);
+                *other = Some(Link {
+                    id: link,
+                    offset,
+                    heard_ms,
+                    current_ms,
+                    is_responsive: true,
+                    progress,
+                });
+                true
+            }
+        };
+        let before = self.commit;
+        self.advance_commit();
+        has_news |= before < self.changed_at && self.commit >= self.changed_at;
+        has_news
+    }
+
+    pub fn handle_link_closed(&mut self, id: MemberId, link: u64) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.link.take_if(|current| current.id == link);
+        }
+    }
+
+    fn advance_commit(&mut self) {
+        let acknowledged = |id| match id == self.id {
+            true => u64::MAX,
+            false => self.peers.get(&id).map_or(0, |peer| peer.acknowledged),
+        };
+        let committed = self.membership.committed(acknowledged);
+        // A replica without the term's first record has an older log term (rule 13).
+        if self.begun_at.is_some_and(|begun_at| committed >= begun_at) {
+            self.commit = self.commit.max(committed);
+        }
+    }
+
+    pub fn record(&self, membership: Membership) -> Record {
+        Record { term: self.term, serial: self.serial + 1, membership }
+    }
+
+    /// Adopts the membership of a record that is about to be appended at `offset`.
+    pub fn handle_appending(&mut self, record: &Record, offset: u64) {
+        self.is_changing = self.begun_at.is_none() || record.membership != self.membership;
+        (self.serial, self.membership) = (record.serial, record.membership.clone());
+        // A solitary primary has committed all offsets in advance.
+        if !self.membership.is_only(self.id) {
+            self.commit = self.commit.min(offset);
+        }
+    }
+
+    pub fn handle_appended(&mut self, end: u64, now_ms: u64) {
+        self.begun_at.get_or_insert(end);
+        if self.is_changing {
+            self.changed_at = end;
+        }
+        for link in self.peers.values_mut().filter_map(|peer| peer.link.as_mut()) {
+            if link.progress == Progress::NeedsRecord {
+                link.progress = Progress::Chasing { goal: end, since_ms: now_ms };
+            }
+        }
+        self.advance_commit();
+    }
+
+    pub fn forget(&mut self, id: MemberId, k: usize) -> Result<(), ForgetError> {
+        if !self.is_established() || !self.has_quorum(0) {
+            return Err(ForgetError::NoQuorum);
+        } else if !self.membership.contains(id) {
+            return Err(ForgetError::Unknown);
+        } else if self.is_connected(id) {
+            return Err(ForgetError::Connected);
+        } else if self.membership.members().count() <= k + 1 {
+            return Err(ForgetError::TooFew);
+        }
+        self.peers.entry(id).and_modify(|peer| peer.is_forgotten = true);
+        Ok(())
+    }
+
+    /// Updates the replicas' states. Returns the membership of a record to append, if one is due.
+    pub fn tick(&mut self, facts: &Facts) -> Option<Membership> {
+        self.review_links(facts);
+        if facts.is_stream_held {
+            return None;
+        }
+        let mut links = self.peers.values().filter_map(|peer| peer.link.as_ref());
+        let needs_record = links.any(|link| link.progress == Progress::NeedsRecord);
+        self.next_membership(facts).or_else(|| needs_record.then(|| self.membership.clone()))
+    }
+
+    fn review_links(&mut self, facts: &Facts) {
+        let now_ms = facts.now_ms;
+        for peer in self.peers.values_mut() {
+            let Some(link) = &mut peer.link else { continue };
+            if link.offset >= facts.offset && now_ms <= link.heard_ms + SILENT_MS {
+                link.current_ms = now_ms;
+            }
+            link.is_responsive = now_ms <= link.current_ms + facts.timeout_ms;
+            if link.is_responsive {
+                peer.seen_ms = now_ms;
+            }
+            if let Progress::Chasing { goal, since_ms } = link.progress
+                && link.offset >= goal
+            {
+                link.progress = match now_ms <= since_ms + CATCH_UP_MS {
+                    true => Progress::CaughtUp,
+                    false => Progress::Chasing { goal: facts.offset, since_ms: now_ms },
+                };
+            }
+        }
+    }
+
+    fn next_membership(&self, facts: &Facts) -> Option<Membership> {
+        if !self.is_established() || self.commit < self.changed_at {
+            return None;
+        }
+        let current = &self.membership.current;
+        if let Some(next) = &self.membership.next {
+            return Some(Membership::of(next.clone()));
+        }
+        let wanted = if facts.k == 0 { self.solitary() } else { self.wanted_members(facts)? };
+        // No election can succeed without a solitary primary, so it needs no joint membership.
+        if wanted.has_quorums_of(current) || self.membership.is_only(self.id) {
+            return (wanted != *current).then(|| Membership::of(wanted));
+        }
+        let joint = Membership { current: current.clone(), next: Some(wanted) };
+        joint.is_commit_quorum(|id| self.is_connected(id)).then_some(joint)
+    }
+
+    /// Returns the set that the membership should have, or `None` if there are too few nodes.
+    fn wanted_members(&self, facts: &Facts) -> Option<MemberSet> {
+        let is_replaced = |peer: &Peer| {
+            let is_heir = |it: &Peer| it.has(Progress::CaughtUp) && it.address == peer.address;
+            !peer.is_responsive() && self.peers.values().any(is_heir)
+        };
+        let is_wanted = |(id, peer): &(&MemberId, &Peer)| match self.membership.contains(**id) {
+            // A wiped primary finds its own former ID at its address.
+            true if !peer.is_responsive() && peer.address == self.address => false,
+            true => !peer.is_forgotten && !is_replaced(peer),
+            false => peer.has(Progress::CaughtUp),
+        };
+        let mut peers: Vec<_> = self.peers.iter().filter(is_wanted).collect();
+        peers.sort_by_key(|(_, peer)| std::cmp::Reverse(peer.seen_ms));
+        while peers.len() > 2 * facts.k
+            && peers.last().is_some_and(|(_, peer)| facts.now_ms > peer.seen_ms + ABSENT_MS)
+        {
+            peers.pop();
+        }
+        let members = peers.iter().map(|(id, peer)| (**id, &peer.address));
+        let members = members.chain([(self.id, &self.address)]);
+        let members = members.map(|(id, address)| Member { id, address: address.clone() });
+        MemberSet::new(facts.k, members.collect())
+    }
+}

@@ -1,0 +1,253 @@
+//! One node's state machine for synchronous replication.
+//!
+//! The node's role follows what it was last told: to replicate from an address, or to be the
+//! primary. In a shard, the latter makes it a candidate until it is elected, and again whenever it
+//! is deposed.
+//!
+//! Inputs that take [`Facts`] may queue [`Action`]s. The node serializes them: it performs the
+//! actions before it passes the next such input. The other inputs may come at any time.
+
+mod candidate;
+mod leader;
+mod replica;
+mod requests;
+mod status;
+
+use std::collections::VecDeque;
+
+use super::action::{Action, Facts};
+use super::election::Election;
+use super::leadership::Leadership;
+use super::membership::Address;
+use super::state::State;
+use super::term::{MemberId, Random, Term};
+use replica::Following;
+
+/// The pause after the state file could not be written.
+const STORE_RETRY_MS: u64 = 1000;
+
+#[derive(Debug)]
+pub struct Machine {
+    state: State,
+    /// The last state that is known to be on disk.
+    stored: State,
+    /// Why the last attempt to store the state failed, and when to try again.
+    store_failure: Option<(String, u64)>,
+    role: Role,
+    stage: Stage,
+    /// Whether the node has everything that it acknowledged under its ID (rule 15).
+    is_complete: bool,
+    /// The node had no data when it became its shard's only member. It may be a wiped primary, so it
+    /// serves nothing, and takes over the shard of a replica that asks to follow it.
+    is_blank: bool,
+    /// An operator allows writes until the membership has enough replicas.
+    is_forced: bool,
+    /// The last value of [`Facts::k`].
+    k: usize,
+    /// The highest term that another member has reported.
+    highest_term: Term,
+    rounds: u64,
+    random: Random,
+    actions: VecDeque<Action>,
+}
+
+#[derive(Debug)]
+enum Role {
+    /// A primary without a shard.
+    Asynchronous,
+    /// A replica, with or without a shard.
+    Replica(Following),
+    Candidate(Election),
+    Leader(Leadership),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Loading,
+    Running,
+    /// The node is about to exit, and its state must not change any more.
+    Sealed,
+}
+
+impl Machine {
+    /// Creates the machine of a node that is starting. `stored` is the content of its state file,
+    /// `primary` its configured primary, and `k` its `min-sync-replicas`.
+    pub fn new(stored: Option<State>, primary: Option<Address>, k: usize, seed: u64) -> Machine {
+        let mut random = Random(seed);
+        let state = stored.unwrap_or_else(|| State::new(MemberId(random.next())));
+        let role = match primary {
+            Some(primary) => Role::Replica(Following::new(primary, false)),
+            // Rule 14.
+            None if state.shard.is_some() => Role::Candidate(Election::new(state.log_term, 0)),
+            None => Role::Asynchronous,
+        };
+        Machine {
+            stored: state.clone(),
+            state,
+            store_failure: None,
+            role,
+            stage: Stage::Loading,
+            is_complete: false,
+            is_blank: false,
+            is_forced: false,
+            k,
+            highest_term: Term::default(),
+            rounds: 0,
+            random,
+            actions: VecDeque::new(),
+        }
+    }
+
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub fn has_shard(&self) -> bool {
+        self.state.shard.is_some()
+    }
+
+    pub fn poll_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// Handles the end of loading the stored data at startup.
+    pub fn handle_loaded(&mut self, facts: &Facts) {
+        self.stage = Stage::Running;
+        let is_sealed = self.state.seal.take() == Some((facts.replid, facts.offset));
+        // No other node depends on what a solitary primary has acknowledged.
+        let is_alone = self.state.is_solitary() && self.state.log_term == self.state.term;
+        self.is_complete = is_sealed || is_alone;
+        self.is_blank = is_alone && facts.is_empty;
+        self.tick(facts);
+    }
+
+    /// Handles a shutdown whose data is saved, and can no longer change. Further inputs are ignored.
+    pub fn handle_shutdown(&mut self, facts: &Facts) {
+        if self.stage == Stage::Running && self.has_shard() && self.is_complete && facts.is_exact {
+            self.state.seal = Some((facts.replid, facts.offset));
+            self.store();
+        }
+        self.stage = Stage::Sealed;
+    }
+
+    /// Handles an order to be the primary. Returns false if the node replicates asynchronously, so
+    /// that the caller must promote it.
+    pub fn handle_nomination(&mut self, facts: &Facts) -> bool {
+        self.k = facts.k;
+        match &mut self.role {
+            Role::Leader(_) => {}
+            Role::Candidate(election) => election.nominate(facts.now_ms),
+            _ if self.state.shard.is_none() => {
+                self.role = Role::Asynchronous;
+                return false;
+            }
+            _ => {
+                let mut election = Election::new(self.state.term, facts.now_ms);
+                election.nominate(facts.now_ms);
+                self.role = Role::Candidate(election);
+                self.actions.push_back(Action::Freeze);
+            }
+        }
+        true
+    }
+
+    /// Handles an order to replicate from `primary`. The caller connects after the actions. With
+    /// `may_leave`, the node leaves its shard if that primary does not belong to it.
+    pub fn handle_follow(&mut self, primary: Address, may_leave: bool) {
+        if matches!(self.role, Role::Leader(_) | Role::Candidate(_)) {
+            self.actions.push_back(Action::Freeze);
+        }
+        self.role = Role::Replica(Following::new(primary, may_leave));
+        (self.is_blank, self.is_forced) = (false, false);
+    }
+
+    /// Does the work that is due. Call it about ten times per second, at
+    /// [`Machine::next_timeout_ms`], after the actions of any other input, and when an input asks
+    /// for it.
+    pub fn tick(&mut self, facts: &Facts) {
+        self.k = facts.k;
+        let may_store = self.store_failure.as_ref().is_none_or(|(_, at_ms)| facts.now_ms >= *at_ms);
+        if self.stage != Stage::Running {
+            return;
+        }
+        match self.role {
+            Role::Leader(_) => self.tick_leader(facts, may_store),
+            _ if !may_store => {}
+            Role::Asynchronous if facts.k > 0 && facts.may_lead => self.found_shard(facts),
+            Role::Candidate(_) => self.tick_candidate(facts),
+            Role::Asynchronous | Role::Replica(_) => {}
+        }
+        if may_store && self.actions.is_empty() {
+            self.store();
+            self.store_failure.take_if(|_| self.actions.is_empty());
+        }
+    }
+
+    /// Returns when an election needs a tick.
+    pub fn next_timeout_ms(&self) -> Option<u64> {
+        let Role::Candidate(election) = &self.role else { return None };
+        let retry_ms = self.store_failure.as_ref().map_or(0, |(_, at_ms)| *at_ms);
+        (self.stage == Stage::Running).then(|| election.next_timeout_ms().max(retry_ms))
+    }
+
+    /// Returns whether periodic ticks have nothing to do while `min-sync-replicas` is 0.
+    pub fn is_idle(&self) -> bool {
+        !self.has_shard() && self.k == 0 && self.state == self.stored
+    }
+
+    pub fn handle_stored(&mut self, state: State) {
+        (self.stored, self.store_failure) = (state, None);
+    }
+
+    /// Handles a failed [`Action::Store`], and drops the actions that depend on it.
+    pub fn handle_store_failed(&mut self, error: &str, now_ms: u64) {
+        let reason = format!("the state file cannot be written: {error}");
+        self.actions.retain(|action| matches!(action, Action::Resume | Action::Release));
+        if matches!(self.role, Role::Candidate(_)) {
+            self.rest(reason.clone(), now_ms);
+        }
+        self.store_failure = Some((reason, now_ms + STORE_RETRY_MS));
+    }
+
+    /// Queues a write of the state, if it has changed.
+    fn store(&mut self) {
+        if self.state != self.stored {
+            self.actions.push_back(Action::Store(self.state.clone()));
+        }
+    }
+
+    /// Returns whether the state that other nodes rely on is on disk.
+    fn is_durable(&self) -> bool {
+        let relied_on = |state: &State| (state.id, state.shard, state.term, state.seal);
+        relied_on(&self.state) == relied_on(&self.stored)
+    }
+
+    fn log(&mut self, text: String) {
+        self.actions.push_back(Action::Log(text));
+    }
+
+    /// Forgets the shard, which has ended if it `is_dissolved`.
+    fn leave_shard(&mut self, is_dissolved: bool) {
+        let id = MemberId(self.random.next());
+        if is_dissolved {
+            self.state.dissolve(id)
+        } else {
+            self.state.leave(id)
+        }
+        (self.is_complete, self.is_blank, self.is_forced) = (false, false, false);
+        self.highest_term = Term::default();
+    }
+
+    /// Turns a candidate or a leader into an asynchronous primary.
+    fn dissolve_as_primary(&mut self) {
+        self.leave_shard(true);
+        self.role = Role::Asynchronous;
+        self.store();
+        self.actions.push_back(Action::Release);
+    }
+
+    fn begin_term(&mut self) -> Term {
+        self.state.term = self.state.term.max(self.highest_term).next(self.random.next());
+        self.state.term
+    }
+}

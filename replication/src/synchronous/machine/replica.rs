@@ -1,0 +1,139 @@
+//! The machine's inputs as a replica: joining a primary's term, and applying its records (rules 11
+//! to 15).
+
+use super::{Machine, Role, Stage};
+use crate::synchronous::action::{Action, Join};
+use crate::synchronous::membership::Address;
+use crate::synchronous::message::{Ask, JoinRequest, Record, Reply, Request, Ticket};
+use crate::synchronous::term::Term;
+
+/// The pauses between join requests, to a node that is being elected and to any other.
+const ELECTING_RETRY_MS: u64 = 10;
+const WAITING_RETRY_MS: u64 = 100;
+
+#[derive(Debug)]
+pub(super) struct Following {
+    pub primary: Address,
+    may_leave: bool,
+    /// The primary's term, and the serial of its last record before this node's latest handshake.
+    pub joined: Option<(Term, u64)>,
+    /// Why this node does not follow its primary.
+    pub obstacle: Option<String>,
+}
+
+impl Following {
+    pub fn new(primary: Address, may_leave: bool) -> Following {
+        Following { primary, may_leave, joined: None, obstacle: None }
+    }
+}
+
+impl Machine {
+    /// Returns the request that must precede a handshake, if the node has a shard or its primary has
+    /// invited it. `address` is this node's own.
+    pub fn join_request(&self, address: Address, asks_takeover: bool) -> Option<Request> {
+        let Role::Replica(following) = &self.role else { return None };
+        Some(self.request(Ask::Join(JoinRequest {
+            term: self.state.term,
+            address,
+            primary: following.primary.clone(),
+            asks_takeover,
+            membership: self.state.membership.clone(),
+        })))
+    }
+
+    /// Handles the reply to the join request of the current attempt to connect. After the actions,
+    /// pass the result to [`Machine::confirm_join`].
+    pub fn handle_join_reply(&mut self, reply: Reply) -> Join {
+        let wait = Join::Retry { after_ms: WAITING_RETRY_MS };
+        let may_leave = self.state.is_solitary() || !self.has_shard();
+        let Role::Replica(following) = &mut self.role else { return wait };
+        if self.stage != Stage::Running {
+            return wait;
+        }
+        let primary = following.primary.clone();
+        let (join, obstacle) = match reply {
+            Reply::Joined { shard, term, serial }
+                if self.state.shard.is_none_or(|own| own == shard) && term >= self.state.term =>
+            {
+                (following.joined, following.may_leave) = (Some((term, serial)), false);
+                (self.state.shard, self.state.term) = (Some(shard), term);
+                (Join::Proceed(Some(Ticket { id: self.state.id, term, is_fetch: false })), None)
+            }
+            Reply::Dissolved => {
+                self.leave_shard(true);
+                (Join::Proceed(None), None)
+            }
+            Reply::Stranger | Reply::Asynchronous if may_leave || following.may_leave => {
+                self.leave_shard(false);
+                (Join::Proceed(None), None)
+            }
+            Reply::Stranger | Reply::Asynchronous => {
+                let reason = format!(
+                    "{primary} is not in this node's synchronous shard and may lack committed \
+                     writes; QUORUM LEAVE makes this node follow it anyway"
+                );
+                (Join::Refuse(reason.clone()), Some(reason))
+            }
+            Reply::Redirect(other) => {
+                (Join::Redirect(other), Some(format!("{primary} is a replica")))
+            }
+            Reply::Electing => (Join::Retry { after_ms: ELECTING_RETRY_MS }, None),
+            _ => (wait, Some(format!("{primary} has not been elected"))),
+        };
+        if let Role::Replica(following) = &mut self.role {
+            following.obstacle = obstacle;
+        }
+        if matches!(join, Join::Proceed(_)) {
+            self.store();
+        }
+        join
+    }
+
+    /// Returns `join`, unless it would take data although the state could not be stored.
+    pub fn confirm_join(&self, join: Join) -> Join {
+        match (&join, &self.store_failure) {
+            (Join::Proceed(_), Some((reason, _))) if !self.is_durable() => {
+                Join::Refuse(reason.clone())
+            }
+            _ => join,
+        }
+    }
+
+    /// Handles a record in the stream that this node applies.
+    pub fn handle_record(&mut self, record: Record) {
+        if !self.has_shard() || self.stage != Stage::Running {
+            return;
+        }
+        if !self.is_complete {
+            let Role::Replica(Following { joined: Some((term, serial)), .. }) = self.role else {
+                return;
+            };
+            if record.term != term {
+                return;
+            }
+            // Only a record from after the handshake follows everything that this node can have
+            // acknowledged before.
+            self.is_complete = record.serial > serial;
+        }
+        (self.state.log_term, self.state.membership) = (record.term, Some(record.membership));
+    }
+
+    /// Handles data that is about to be replaced, or no longer matches the log (rule 12).
+    pub fn handle_data_lost(&mut self) {
+        self.is_complete = false;
+    }
+
+    /// Makes a replica forget its shard. Returns false if this node is not a replica in one.
+    pub fn handle_leave(&mut self) -> bool {
+        let Role::Replica(following) = &mut self.role else { return false };
+        if self.state.shard.is_none() || self.stage != Stage::Running {
+            return false;
+        }
+        (following.joined, following.obstacle) = (None, None);
+        self.leave_shard(false);
+        self.actions.push_back(Action::Freeze);
+        self.store();
+        self.actions.push_back(Action::Resume);
+        true
+    }
+}

@@ -1,0 +1,84 @@
+//! What the machine allows clients to do, and its description for operators.
+
+use super::{Machine, Role};
+use crate::synchronous::action::{Service, Status};
+use crate::synchronous::leadership::MemberReport;
+use crate::synchronous::membership::Membership;
+
+impl Machine {
+    pub fn status(&self) -> Status {
+        match &self.role {
+            Role::Asynchronous if self.k > 0 => Status::Waiting,
+            Role::Replica(_) if self.has_shard() => Status::Replica,
+            Role::Asynchronous | Role::Replica(_) => Status::Off,
+            Role::Candidate(it) if it.is_under_way() || it.obstacle.is_none() => Status::Candidate,
+            Role::Candidate(_) => Status::Waiting,
+            Role::Leader(leadership) if !leadership.has_begun() => Status::Candidate,
+            Role::Leader(leadership) if !leadership.is_established() => Status::NoQuorum,
+            Role::Leader(leadership) if leadership.has_quorum(self.k) => Status::Ok,
+            Role::Leader(leadership) if self.is_forced && leadership.has_quorum(0) => {
+                Status::Forced
+            }
+            Role::Leader(_) => Status::NoQuorum,
+        }
+    }
+
+    pub fn service(&self) -> Service {
+        match (self.status(), &self.role) {
+            (Status::Off | Status::Replica | Status::Ok | Status::Forced, _) => Service::Everything,
+            (_, Role::Leader(it)) if it.is_established() && !self.is_blank => Service::Reads,
+            _ => Service::Nothing,
+        }
+    }
+
+    /// Returns whether the node was told to be the primary, but has not been elected.
+    pub fn is_candidate(&self) -> bool {
+        matches!(self.role, Role::Candidate(_))
+    }
+
+    /// Returns whether a primary should have a replica that could join do so.
+    pub fn invites_replicas(&self) -> bool {
+        matches!(self.role, Role::Leader(_))
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Says why the state file could not be written, until it has been.
+    pub fn store_error(&self) -> Option<&str> {
+        self.store_failure.as_ref().map(|(reason, _)| reason.as_str())
+    }
+
+    /// Explains the status in a phrase, or returns an empty string if nothing is wrong.
+    pub fn reason(&self) -> String {
+        if let Some(reason) = self.store_error() {
+            return reason.to_owned();
+        }
+        match (self.status(), &self.role) {
+            (Status::Off | Status::Ok, _) => String::new(),
+            (Status::Candidate, _) => "this node is being elected".to_owned(),
+            (Status::Forced, _) => {
+                "QUORUM FORCE allows writes without replicas until enough have caught up".to_owned()
+            }
+            (_, Role::Asynchronous) => "this node is starting".to_owned(),
+            (_, Role::Replica(following)) => following.obstacle.clone().unwrap_or_default(),
+            (_, Role::Candidate(election)) => election.obstacle.clone().unwrap_or_default(),
+            (_, Role::Leader(leadership)) if leadership.has_quorum(self.k) => {
+                "the members are catching up with the new primary".to_owned()
+            }
+            (_, Role::Leader(leadership)) => leadership.describe_shortage(self.k),
+        }
+    }
+
+    pub fn members(&self) -> Vec<MemberReport> {
+        let is_connected = |id| match &self.role {
+            Role::Leader(leadership) => Some(leadership.is_connected(id)),
+            _ => None,
+        };
+        let members = self.state.membership.iter().flat_map(Membership::members);
+        members
+            .map(|it| MemberReport { member: it.clone(), is_connected: is_connected(it.id) })
+            .collect()
+    }
+}

@@ -1,0 +1,208 @@
+//! What members tell each other: requests and replies, the ticket in a replica's handshake, and
+//! records in the replication log.
+
+use ringfort_core::propagation::commands::write_command;
+
+use super::membership::{Address, Membership};
+use super::term::{MemberId, ShardId, Term};
+use super::words::{Input, Words, fields_in_order, write_word};
+use crate::identity::Replid;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Request {
+    pub from: MemberId,
+    /// `None` only if a node without a shard asks to join one.
+    pub shard: Option<ShardId>,
+    pub ask: Ask,
+}
+
+fields_in_order!(Request: from, shard, ask);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Ask {
+    /// Asks for a [`Report`], without any effect.
+    Status,
+    /// Asks the member to reject all older terms, and then for its [`Report`] (rule 8).
+    Promise(Term),
+    /// Asks a primary for its term, before a replica's handshake (rule 11).
+    Join(JoinRequest),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinRequest {
+    pub term: Term,
+    /// The replica's own address. The receiver fills in an unknown host.
+    pub address: Address,
+    /// The address at which the replica has reached the receiver.
+    pub primary: Address,
+    /// The sender was the primary, and asks the receiver to take over (FAILOVER).
+    pub asks_takeover: bool,
+    /// The replica's membership, from which a wiped primary learns whom to ask for the data.
+    pub membership: Option<Membership>,
+}
+
+fields_in_order!(JoinRequest: term, address, primary, asks_takeover, membership);
+
+impl Words for Ask {
+    fn write(&self, text: &mut String) {
+        match self {
+            Ask::Status => write_word("status", text),
+            Ask::Promise(term) => write_tagged("promise", term, text),
+            Ask::Join(join) => write_tagged("join", join, text),
+        }
+    }
+
+    fn read(input: &mut Input) -> Option<Self> {
+        match input.next()? {
+            "status" => Some(Ask::Status),
+            "promise" => Words::read(input).map(Ask::Promise),
+            "join" => Words::read(input).map(Ask::Join),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// Answers a status request. It is a promise if its term is the requested one.
+    Report(Report),
+    /// The replica may follow this primary. `serial` is that of the primary's latest record.
+    Joined { shard: ShardId, term: Term, serial: u64 },
+    /// The node is likely to be the primary in a moment.
+    Electing,
+    /// The node cannot answer now, or is neither a primary nor connected to one.
+    Waiting,
+    /// The node is a replica of this primary.
+    Redirect(Address),
+    /// The node belongs to another shard.
+    Stranger,
+    /// Synchronous replication was turned off in the sender's shard.
+    Dissolved,
+    /// The node belongs to no shard, or does not know this protocol.
+    Asynchronous,
+}
+
+impl Words for Reply {
+    fn write(&self, text: &mut String) {
+        match self {
+            Reply::Report(report) => write_tagged("report", report, text),
+            Reply::Joined { shard, term, serial } => {
+                write_tagged("joined", &(*shard, (*term, *serial)), text)
+            }
+            Reply::Electing => write_word("electing", text),
+            Reply::Waiting => write_word("waiting", text),
+            Reply::Redirect(primary) => write_tagged("redirect", primary, text),
+            Reply::Stranger => write_word("stranger", text),
+            Reply::Dissolved => write_word("dissolved", text),
+            Reply::Asynchronous => write_word("asynchronous", text),
+        }
+    }
+
+    fn read(input: &mut Input) -> Option<Self> {
+        Some(match input.next()? {
+            "report" => Reply::Report(Words::read(input)?),
+            "joined" => {
+                let (shard, (term, serial)) = Words::read(input)?;
+                Reply::Joined { shard, term, serial }
+            }
+            "electing" => Reply::Electing,
+            "waiting" => Reply::Waiting,
+            "redirect" => Reply::Redirect(Words::read(input)?),
+            "stranger" => Reply::Stranger,
+            "dissolved" => Reply::Dissolved,
+            "asynchronous" => Reply::Asynchronous,
+            _ => return None,
+        })
+    }
+}
+
+fn write_tagged(tag: &str, value: &impl Words, text: &mut String) {
+    write_word(tag, text);
+    value.write(text);
+}
+
+/// A member's state, for a candidate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    pub id: MemberId,
+    pub term: Term,
+    pub activity: Activity,
+    /// Whether the member has everything that it ever acknowledged (rule 15).
+    pub is_complete: bool,
+    pub log_term: Term,
+    pub replid: Replid,
+    pub offset: u64,
+    pub membership: Option<Membership>,
+}
+
+fields_in_order!(Report: id, term, activity, is_complete, log_term, replid, offset, membership);
+
+impl Report {
+    pub(super) fn position(&self) -> (Term, u64) {
+        (self.log_term, self.offset)
+    }
+}
+
+/// A member's part in the current term. It lets a former primary see that it has a successor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activity {
+    /// The member is the primary, or is about to be elected.
+    Leading,
+    /// The member is connected to its term's primary.
+    Following,
+    Idle,
+}
+
+impl Words for Activity {
+    fn write(&self, text: &mut String) {
+        let word = match self {
+            Activity::Leading => "leading",
+            Activity::Following => "following",
+            Activity::Idle => "idle",
+        };
+        write_word(word, text);
+    }
+
+    fn read(input: &mut Input) -> Option<Self> {
+        match input.next()? {
+            "leading" => Some(Activity::Leading),
+            "following" => Some(Activity::Following),
+            "idle" => Some(Activity::Idle),
+            _ => None,
+        }
+    }
+}
+
+/// Sent before PSYNC, so that the replica gets data only from the node and term that it expects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    pub id: MemberId,
+    pub term: Term,
+    /// The sender is a candidate that fetches the best log (rule 10).
+    pub is_fetch: bool,
+}
+
+fields_in_order!(Ticket: id, term, is_fetch);
+
+/// An entry of the replication log that sets the log term and the membership of whoever applies it.
+///
+/// A primary appends one at the start of its term, for each membership change, and for each replica
+/// that connects. It is the argument of a `REPLCONF GETACK`, which other servers ignore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    pub term: Term,
+    /// Counts the term's records from 1.
+    pub serial: u64,
+    pub membership: Membership,
+}
+
+fields_in_order!(Record: term, serial, membership);
+
+impl Record {
+    /// Returns the record as a command of the replication stream.
+    pub fn command(&self) -> Vec<u8> {
+        let (mut command, text) = (Vec::new(), self.encode());
+        write_command(&mut command, [&b"REPLCONF"[..], b"GETACK", text.as_bytes()].into_iter());
+        command
+    }
+}

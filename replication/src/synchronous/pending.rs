@@ -1,0 +1,88 @@
+//! An index of the uncommitted part of the log: for each slot, the end of its last write.
+//!
+//! A read must wait only for the writes that it can have seen (rule 4). The index is built from the
+//! log when a read needs it, so writes do not pay for it.
+
+use ringfort_core::command_table::{self, Command, Handler};
+use ringfort_core::resp::{Batch, Limits, Parser};
+use ringfort_core::slot::{SLOTS, Slot, slot_of};
+
+use crate::log::Log;
+
+/// More unindexed bytes than this count as a write to every slot, because parsing them would stall
+/// the worker.
+pub const INDEXED_BYTES_MAX: u64 = 4 << 20;
+
+#[derive(Debug, Default)]
+pub struct PendingWrites {
+    indexed_to: u64,
+    /// Empty until it is first needed.
+    by_slot: Vec<u64>,
+    /// The end of the last write that may have changed any slot, such as FLUSHALL.
+    of_all_slots: u64,
+    last: u64,
+}
+
+impl PendingWrites {
+    /// Indexes the writes between `commit` and the end of `log`. `commit` must be the end of a
+    /// command, and must not decrease.
+    pub fn update(&mut self, log: &Log, commit: u64) {
+        let (from, end) = (self.indexed_to.max(commit), log.end());
+        if from >= end {
+            return;
+        }
+        self.indexed_to = end;
+        let reader = (end - from <= INDEXED_BYTES_MAX).then(|| log.reader_at(from)).flatten();
+        let Some(mut reader) = reader else { return self.add_to_all_slots(end) };
+        let mut bytes = Vec::with_capacity((end - from) as usize);
+        while let Some(piece) = reader.read(reader.available(end) as usize) {
+            bytes.extend_from_slice(&piece);
+        }
+        if self.add_commands(&bytes, from) != end {
+            self.add_to_all_slots(end);
+        }
+    }
+
+    /// Returns the offset that must be committed before a read of `slot` is answered.
+    pub fn of_slot(&self, slot: Slot) -> u64 {
+        let own = self.by_slot.get(usize::from(slot.number())).copied();
+        own.unwrap_or(0).max(self.of_all_slots)
+    }
+
+    /// Returns the offset that must be committed before a read of unknown keys is answered.
+    pub fn of_any_slot(&self) -> u64 {
+        self.last
+    }
+
+    /// Indexes `bytes`, which start at `offset`. Returns the offset after the last whole command.
+    fn add_commands(&mut self, mut bytes: &[u8], mut offset: u64) -> u64 {
+        const BATCH_COMMANDS: usize = 64;
+        let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
+        let mut batch = Batch::default();
+        self.by_slot.resize(SLOTS, 0);
+        loop {
+            batch.clear();
+            let _ = Parser::default().parse(bytes, &limits, BATCH_COMMANDS, &mut batch);
+            let Some(last) = batch.len().checked_sub(1) else { return offset };
+            for at in 0..=last {
+                let (args, end) = (batch.args(at, bytes), offset + batch.end(at) as u64);
+                match command_table::resolve(&args) {
+                    Ok(spec) if !spec.uses_data() => {}
+                    Ok(spec) if matches!(spec.handler, Handler::Keys(_)) => {
+                        let command = Command { spec, args };
+                        for key in command.keys() {
+                            self.by_slot[usize::from(slot_of(key).number())] = end;
+                        }
+                        self.last = end;
+                    }
+                    _ => self.add_to_all_slots(end),
+                }
+            }
+            (bytes, offset) = (&bytes[batch.end(last)..], offset + batch.end(last) as u64);
+        }
+    }
+
+    fn add_to_all_slots(&mut self, end: u64) {
+        (self.of_all_slots, self.last) = (end, end);
+    }
+}

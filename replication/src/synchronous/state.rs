@@ -1,0 +1,111 @@
+//! What a node stores for synchronous replication, and the format of that file.
+//!
+//! The file has one line per field, in a fixed order. The last line is `end`, so that a truncated
+//! file is not mistaken for a shorter one.
+
+use super::membership::Membership;
+use super::term::{MemberId, ShardId, Term};
+use super::words::Words;
+use crate::identity::Replid;
+
+const HEADER: &str = "ringfort-quorum 1";
+
+/// The number of dissolved shards that a node remembers.
+const DISSOLVED_MAX: usize = 16;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct State {
+    pub id: MemberId,
+    /// `None` while the node replicates asynchronously.
+    pub shard: Option<ShardId>,
+    /// The highest term that the node has promised or followed.
+    pub term: Term,
+    /// The term and the membership of the last record in the node's log.
+    pub log_term: Term,
+    pub membership: Option<Membership>,
+    /// The replication ID and offset at which a complete node shut down. The node is still complete
+    /// if it loads exactly that data (rule 15).
+    pub seal: Option<(Replid, u64)>,
+    /// The shards in which synchronous replication was turned off, so that members which were
+    /// absent then can be told.
+    pub dissolved: Vec<ShardId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StateError {
+    #[error("the first line is not '{HEADER}'")]
+    Header,
+    #[error("the '{0}' line is missing or invalid")]
+    Line(&'static str),
+}
+
+impl State {
+    /// Returns the state of a node that belongs to no shard.
+    pub fn new(id: MemberId) -> State {
+        State {
+            id,
+            shard: None,
+            term: Term::default(),
+            log_term: Term::default(),
+            membership: None,
+            seal: None,
+            dissolved: Vec::new(),
+        }
+    }
+
+    /// Returns whether `text` is meant to be a state file, valid or not.
+    pub fn is_file(text: &[u8]) -> bool {
+        text.starts_with(b"ringfort-quorum ")
+    }
+
+    /// Forgets the shard. The node gets the new `id`, because it forgets its promises too.
+    pub(super) fn leave(&mut self, id: MemberId) {
+        *self = State { dissolved: std::mem::take(&mut self.dissolved), ..State::new(id) };
+    }
+
+    /// Leaves the shard, and remembers that it has ended.
+    pub(super) fn dissolve(&mut self, id: MemberId) {
+        self.dissolved.extend(self.shard);
+        self.dissolved.drain(..self.dissolved.len().saturating_sub(DISSOLVED_MAX));
+        self.leave(id);
+    }
+
+    /// Returns whether this node is its shard's only member.
+    pub(super) fn is_solitary(&self) -> bool {
+        self.membership.as_ref().is_some_and(|membership| membership.is_only(self.id))
+    }
+
+    pub fn to_file(&self) -> String {
+        format!(
+            "{HEADER}\nid {}\nshard {}\nterm {}\nlog-term {}\nmembership {}\nseal {}\ndissolved {}\nend\n",
+            self.id,
+            self.shard.encode(),
+            self.term,
+            self.log_term,
+            self.membership.encode(),
+            self.seal.encode(),
+            self.dissolved.encode()
+        )
+    }
+
+    pub fn from_file(text: &str) -> Result<State, StateError> {
+        fn field<T: Words>(line: Option<&str>, name: &'static str) -> Result<T, StateError> {
+            let value = line.and_then(|line| line.strip_prefix(name)?.strip_prefix(' '));
+            value.and_then(|value| T::decode(value.as_bytes())).ok_or(StateError::Line(name))
+        }
+        let mut lines = text.lines();
+        if lines.next() != Some(HEADER) {
+            return Err(StateError::Header);
+        }
+        let state = State {
+            id: field(lines.next(), "id")?,
+            shard: field(lines.next(), "shard")?,
+            term: field(lines.next(), "term")?,
+            log_term: field(lines.next(), "log-term")?,
+            membership: field(lines.next(), "membership")?,
+            seal: field(lines.next(), "seal")?,
+            dissolved: field(lines.next(), "dissolved")?,
+        };
+        (lines.next() == Some("end")).then_some(state).ok_or(StateError::Line("end"))
+    }
+}
