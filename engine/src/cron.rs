@@ -25,6 +25,8 @@ pub struct CronState {
     /// time slice of this worker ended. `None` again once the node is under its limit. Writes evict
     /// for longer while the excess is above this.
     pub unevicted_bytes: Option<u64>,
+    /// See [`Worker::hold_deletions`].
+    pub holds_deletions: bool,
 }
 
 /// The number of entries that active expiry examines between clock readings.
@@ -82,7 +84,7 @@ impl<N: Node> Worker<N> {
     fn run_active_expiry(&mut self, loan: Option<&Loan>) {
         self.cron_mut().expiry_unfinished = false;
         // An AOF that is being loaded may still contain commands for keys that have since expired.
-        let rests = self.server().pause().holds_writes() || N::Replication::is_data_partial(self);
+        let rests = self.keyspace().settings.writes_held || N::Replication::is_data_partial(self);
         if !self.keyspace().settings.active_expire || rests {
             return;
         }
@@ -111,6 +113,12 @@ impl<N: Node> Worker<N> {
         if !self.keyspace().events.list.is_empty() {
             self.publish_key_events();
         }
+    }
+
+    /// Suspends or resumes expiry and eviction, as a pause of clients does.
+    pub fn hold_deletions(&mut self, holds: bool) {
+        self.cron_mut().holds_deletions = holds;
+        self.keyspace_mut().settings.writes_held = holds || self.server().pause().holds_writes();
     }
 
     /// Frees the tables of flushed databases in steps, over the next iterations.

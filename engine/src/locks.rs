@@ -313,6 +313,7 @@ impl<N: Node> Worker<N> {
 
     /// Unlocks a task's stripes after serving the clients blocked on their keys.
     fn unlock_parked(&mut self, parked: ParkedStripes) {
+        self.publish_logged_events();
         if self.keyspace().has_touched() {
             parked.loan().with(self, |worker| {
                 worker.serve_waiters();

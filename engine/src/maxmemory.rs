@@ -104,7 +104,7 @@ impl<N: Node> Worker<N> {
             true => !N::Replication::may_evict_as_replica(self),
             false => self.keyspace().settings.import_mode,
         };
-        if is_forbidden || self.server().pause().holds_writes() {
+        if is_forbidden || self.keyspace().settings.writes_held {
             return false;
         }
         let (started_us, slice_us) = (monotonic_us(), self.settings().eviction_slice_us);

@@ -8,6 +8,7 @@ use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::slot::Slot;
+use ringfort_net::Token;
 use ringfort_script::FunctionFlags;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;
@@ -17,6 +18,7 @@ use crate::client::Client;
 use crate::execute::Context;
 use crate::memory_use::AccountedMemory;
 use crate::peers::PeerHooks;
+use crate::prepare::Prepared;
 use crate::worker::{Connection, Worker};
 
 /// One worker's state outside the engine: configuration, replication, persistence and the cluster.
@@ -47,6 +49,14 @@ pub trait Node: Sized + 'static {
 
     /// Acts on an event, after the engine has.
     fn handle(worker: &mut Worker<Self>, event: ServiceEvent<Worker<Self>>);
+
+    /// See [`Service::may_keep_output`](ringfort_server::Service::may_keep_output).
+    fn may_keep_output(
+        worker: &mut Worker<Self>,
+        connection: &Connection<Self>,
+        bytes: usize,
+        acknowledges_writes: bool,
+    ) -> bool;
 
     /// See [`Service::keep_output`](ringfort_server::Service::keep_output).
     fn keep_output(
@@ -104,13 +114,18 @@ pub trait ReplicationHooks<N: Node> {
     /// Returns whether a snapshot is running, or its output is yet to be sent or written.
     fn holds_snapshot_data(worker: &Worker<N>) -> bool;
 
-    /// Makes the connection wait if its command writes while a replica is too far behind.
-    fn throttle(
+    /// Called before a command is routed. Makes the connection wait if the command writes while a
+    /// replica is too far behind.
+    fn before_command(
         worker: &mut Worker<N>,
         index: ConnectionId,
         connection: &Connection<N>,
         command: &Command,
+        prepared: &Prepared,
     ) -> Option<Flow>;
+
+    /// Called for each subscriber that gets a keyspace event, after [`Worker::order_events`].
+    fn on_key_event(worker: &mut Worker<N>, subscriber: Token);
 
     /// Returns whether this node is a replica that may evict keys now.
     fn may_evict_as_replica(worker: &Worker<N>) -> bool;

@@ -29,7 +29,9 @@ impl<N: Node> Worker<N> {
         {
             return flow;
         }
-        if let Some(flow) = N::Replication::throttle(self, index, connection, command) {
+        if let Some(flow) =
+            N::Replication::before_command(self, index, connection, command, prepared)
+        {
             return flow;
         }
         if let Handler::Keys(handler) = spec.handler {

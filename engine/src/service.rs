@@ -13,7 +13,6 @@ use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, Server, Service, ServiceEvent, Wait};
 
-use crate::admission::restriction;
 use crate::node::Node;
 use crate::prepare::Prepared;
 use crate::worker::{Connection, Worker};
@@ -92,7 +91,7 @@ impl<N: Node> Service for Worker<N> {
             ServiceEvent::Sending => self.publish_propagated(),
             ServiceEvent::TrimBuffers => self.trim_buffers(),
             ServiceEvent::PauseChanged { is_active } => {
-                self.keyspace_mut().settings.writes_held = *is_active
+                self.keyspace_mut().settings.writes_held = *is_active || self.cron().holds_deletions
             }
             ServiceEvent::UsersChanged => self.refuse_forbidden_waiters(),
             ServiceEvent::TransactionDiscarded(connection) => self.unwatch(connection),
@@ -107,6 +106,11 @@ impl<N: Node> Service for Worker<N> {
             | ServiceEvent::PrimaryCommandFailed { .. } => {}
         }
         N::handle(self, event);
+    }
+
+    #[inline]
+    fn may_keep_output(&mut self, connection: &Connection<N>, bytes: usize, writes: bool) -> bool {
+        N::may_keep_output(self, connection, bytes, writes)
     }
 
     #[inline]
@@ -128,7 +132,7 @@ impl<N: Node> Service for Worker<N> {
 
     fn mode(&self) -> (&'static str, Option<&'static str>) {
         let mode = if self.is_clustered() { "cluster" } else { "standalone" };
-        let is_replica = self.shared().restrictions.has(restriction::REPLICA);
+        let is_replica = self.shared().restrictions.shows_replica();
         (mode, Some(if is_replica { "replica" } else { "master" }))
     }
 

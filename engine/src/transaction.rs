@@ -23,7 +23,7 @@ use ringfort_net::Ticks;
 use ringfort_server::access::{Context, Sender, changes_users};
 use ringfort_server::{ConnectionId, Flow, Role, Service, monitor};
 
-use crate::admission::Permit;
+use crate::admission::{Permit, restriction};
 use crate::client::Client;
 use crate::locks::{TaskGuard, all_stripes, lock_all};
 use crate::node::Node;
@@ -430,11 +430,19 @@ fn run_on_keys<N: Node>(
         worker.server_mut().clock_mut().start_timing();
         let admitted = match permit {
             Some(permit) => Ok(permit.admit(command, handler, context)),
+            None if command.spec.flags.contains(Flags::WRITE)
+                && worker.shared().restrictions.has(restriction::MEMBER) =>
+            {
+                Err(Error::READ_ONLY)
+            }
             None => worker.admit(command, handler, context, None),
         };
         match admitted {
             Ok(admitted) => worker.run_admitted(&admitted, &mut reply),
-            Err(error) => reply = client.error(error),
+            Err(error) => {
+                worker.server_mut().command_stats_mut().error(error.0.as_bytes());
+                reply = client.reply(|reply| reply.error(&error));
+            }
         }
         worker.take_propagated()
     });

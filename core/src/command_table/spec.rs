@@ -254,6 +254,9 @@ pub enum NodeCommand {
     Bgrewriteaof,
     Replicaof,
     Failover,
+    QuorumForce,
+    QuorumForget,
+    QuorumLeave,
     Role,
     Wait,
     Waitaof,
@@ -298,6 +301,16 @@ impl Spec {
     #[inline]
     pub const fn may_write(&self) -> bool {
         self.flags.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE))
+    }
+
+    /// Returns whether the command reads or changes the dataset.
+    #[inline]
+    pub fn uses_data(&self) -> bool {
+        match self.handler {
+            Handler::Keys(_) | Handler::Script(_) | Handler::Node(NodeCommand::Clusterscan) => true,
+            Handler::Node(_) => self.flags.intersects(Flags::WRITE.union(Flags::READONLY)),
+            Handler::Session(_) | Handler::Container => false,
+        }
     }
 
     #[inline]

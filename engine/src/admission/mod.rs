@@ -21,6 +21,7 @@ use ringfort_core::command_table::{
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::store::Key;
+use ringfort_server::pause::PauseBy;
 use ringfort_server::{Flow, Role, abort_exec, discard_transaction, pause};
 
 use super::execute::Context;
@@ -189,8 +190,10 @@ impl<N: Node> Worker<N> {
             self.check_restrictions_of_scripts(queued.clone(), caller)
         };
         let error = busy.or_else(|| refused().err())?;
-        if error == Error::LOADING && pause::holds(self, command, connection) {
-            // Let the command wait with the paused clients: the load may finish in a moment.
+        let is_temporary = error == Error::LOADING || self.server().pause().is_by(PauseBy::Quorum);
+        if is_temporary && pause::holds(self, command, connection) {
+            // Let the command wait with the paused clients: a load or an election may finish in a
+            // moment.
             return None;
         }
         // A cluster redirection takes precedence over a local restriction.

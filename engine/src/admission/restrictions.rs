@@ -30,9 +30,16 @@ pub mod restriction {
     pub const REPLICA: u32 = 128;
     /// The node is a replica whose data is not a state that its primary has had.
     pub const INCONSISTENT: u32 = 256;
+    /// The node is a synchronous primary that could not commit a write.
+    pub const NO_QUORUM: u32 = 512;
+    /// The node was told to be a synchronous primary, but may not serve its data yet. It presents
+    /// itself as a primary, even while it is a replica internally.
+    pub const UNELECTED: u32 = 1024;
+    /// The node is a replica in a synchronous shard, so its data must not differ from its log.
+    pub const MEMBER: u32 = 2048;
 
     /// The mask of the node's restriction flags that affect only write commands.
-    pub const OF_WRITES: u32 = READ_ONLY | FEW_REPLICAS | REPLICA;
+    pub const OF_WRITES: u32 = READ_ONLY | FEW_REPLICAS | REPLICA | NO_QUORUM | MEMBER;
 }
 
 /// The node's current [`restriction`] flags, which all workers share.
@@ -47,6 +54,11 @@ impl Restrictions {
 
     pub fn has(&self, bit: u32) -> bool {
         self.bits() & bit != 0
+    }
+
+    /// Returns whether the node tells its clients that it is a replica.
+    pub fn shows_replica(&self) -> bool {
+        self.bits() & (restriction::REPLICA | restriction::UNELECTED) == restriction::REPLICA
     }
 
     pub fn set(&self, bit: u32, is_on: bool) {

@@ -11,10 +11,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::notify::{EventClasses, KeyEvent};
+use ringfort_net::Token;
 use ringfort_server::Role;
 
 use super::home::home_of;
-use crate::node::Node;
+use crate::node::{Node, ReplicationHooks};
 use crate::worker::Worker;
 
 /// A keyspace event with its sequence number, sent to the home worker of its channel.
@@ -42,6 +43,10 @@ impl<N: Node> Worker<N> {
             self.keyspace_mut().events.list.clear();
             return;
         }
+        if self.pubsub().orders_events && self.is_inside() {
+            let mut events = std::mem::take(&mut self.keyspace_mut().events.list);
+            return self.pubsub_mut().unlogged_events.append(&mut events);
+        }
         let classes = self.keyspace().settings.notify;
         for event in std::mem::take(&mut self.keyspace_mut().events.list) {
             let KeyEvent { database, name, key } = event;
@@ -54,6 +59,29 @@ impl<N: Node> Worker<N> {
                 let channel = format!("__keyevent@{database}__:{name}").into_bytes();
                 self.publish_at_home(channel, &key);
             }
+        }
+    }
+
+    /// Sets whether the node may have to delay keyspace events until their writes are committed. If
+    /// so, no event is published before its write is logged, and the node is told each receiver.
+    pub fn order_events(&mut self, is_on: bool) {
+        self.pubsub_mut().orders_events = is_on;
+    }
+
+    /// Publishes the keyspace events that have waited for a task's writes to be logged.
+    pub(crate) fn publish_logged_events(&mut self) {
+        let events = std::mem::take(&mut self.pubsub_mut().unlogged_events);
+        self.publish_events(events);
+    }
+
+    /// Tells the node which of this worker's clients have received an event on `channel`.
+    #[cold]
+    pub(super) fn report_event_receivers(&mut self, home: usize, channel: &[u8]) {
+        let subscribers = &self.pubsub().subscribers;
+        let by_name = subscribers.receivers(SubscriptionKind::Channel, channel, home);
+        let by_pattern = subscribers.matching(channel, home).flat_map(|(_, listeners)| listeners);
+        for subscriber in by_name.chain(by_pattern).collect::<Vec<_>>() {
+            N::Replication::on_key_event(self, Token(subscriber.0));
         }
     }
 

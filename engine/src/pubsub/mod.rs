@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, SubscriptionKind};
 use ringfort_core::clients::session::ReplyMode;
 use ringfort_core::command_table::{Command, NodeCommand};
+use ringfort_core::keyspace::notify::KeyEvent;
 use ringfort_core::resp::args::Args;
 use ringfort_server::{BACKLOG_MESSAGES_MAX, ConnectionId, Flow, Role, Wait, subscribe};
 
@@ -32,6 +33,10 @@ pub struct PubSub {
     events: Vec<StampedEvent>,
     /// Keyspace events are being collected, not published: see [`Worker::collect_key_events`].
     collects_events: bool,
+    /// See [`Worker::order_events`].
+    orders_events: bool,
+    /// The keyspace events of a task whose writes are not in the log yet.
+    unlogged_events: Vec<KeyEvent>,
     /// The connections whose PUBLISH waits because the mailbox of some worker is full.
     backlogged: Vec<ConnectionId>,
 }
@@ -202,6 +207,9 @@ impl<N: Node> Worker<N> {
     ) {
         let (pubsub, server) = self.pubsub_and_server();
         subscribe::deliver(server, &pubsub.subscribers, home, kind, channel, message);
+        if pubsub.orders_events && channel.starts_with(b"__key") {
+            self.report_event_receivers(home, channel);
+        }
     }
 
     /// Ends all subscriptions of a connection that is closed or reset.

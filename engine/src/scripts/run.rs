@@ -237,7 +237,8 @@ async fn run_locked<N: Node>(
     };
     let progress = worker.borrow_mut().finish_script(run);
     end_propagated(client, progress.propagated);
-    worker.borrow_mut().publish_events(progress.events);
+    // The caller logs the script's writes.
+    worker.borrow_mut().as_part_of_unit(|worker| worker.publish_events(progress.events));
     reply
 }
 

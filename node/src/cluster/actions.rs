@@ -57,9 +57,10 @@ impl<D: Data> Control<D> {
             Action::Send { link, message } => self.send_on(link, message),
             Action::SlotsChanged => self.order_map(),
             // The two nodes find out from their replication IDs whether they share a history.
-            Action::Follow { ip, ports, .. } => {
+            Action::Follow { ip, ports, keeps_history, .. } => {
                 let port = ports.for_clients(self.machine.config().tls_replication);
-                D::order(self, Order::Follow { host: ip.to_string(), port });
+                let (host, changes_shard) = (ip.to_string(), !keeps_history);
+                D::order(self, Order::Follow { host, port, changes_shard });
             }
             Action::BecomePrimary => D::order(self, Order::BecomePrimary),
             Action::PauseWrites { until_ms } => {

@@ -65,7 +65,11 @@ pub fn machine_config(config: &Config, workers: usize, bus_port: u16) -> machine
         replica_validity_factor: cluster.cluster_replica_validity_factor.into(),
         replica_no_failover: cluster.cluster_replica_no_failover,
         allow_replica_migration: cluster.cluster_allow_replica_migration,
-        migration_barrier: cluster.cluster_migration_barrier as usize,
+        // A replica that left for an orphaned primary would be missing from its shard's quorum.
+        migration_barrier: match config.replication.min_sync_replicas {
+            0 => cluster.cluster_migration_barrier as usize,
+            _ => usize::MAX,
+        },
         manual_failover_timeout_ms: valkey.cluster_manual_failover_timeout_ms.into(),
         moves_remembered: valkey.cluster_slot_migration_log_max_len as usize,
         ping_replica_period_ms: u64::from(config.replication.repl_ping_replica_period_seconds)

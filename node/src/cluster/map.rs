@@ -41,6 +41,7 @@ pub struct SlotMap {
     /// Whether replicas may sync from this node. It is `false` for a restarted primary that may
     /// have less data than they do.
     pub feeds_replicas: bool,
+    pub is_primary: bool,
     service: Service,
     /// For each slot, the index of its owner in `nodes`.
     owners: Box<[u16; SLOTS]>,
@@ -69,6 +70,7 @@ impl SlotMap {
             withheld: machine.withheld(),
             holds_writes: machine.is_unconfirmed() && service == Service::Everything,
             feeds_replicas: machine.feeds_replicas(),
+            is_primary: !myself.is_replica(),
             service,
             owners: Box::new([NOBODY; SLOTS]),
             nodes: Vec::new(),

@@ -61,6 +61,8 @@ pub enum Order {
     Follow {
         host: String,
         port: u16,
+        /// Whether the primary is in another shard than this node has been in.
+        changes_shard: bool,
     },
     BecomePrimary,
     /// Pause writes for a manual failover, for at most `for_ms`. Then call

@@ -27,13 +27,14 @@ use ringfort_engine::pubsub::home_of;
 use ringfort_engine::{Context, Permit, SlotMap as _};
 use ringfort_server::conditions::until;
 use ringfort_server::pause::{self, Pause, PauseBy, PauseMode};
-use ringfort_server::tasks::{next_iteration, on_all_workers};
+use ringfort_server::tasks::{next_iteration, on_all_workers, on_worker};
 use ringfort_server::{Message, Role, Service, WorkerId};
 
 use crate::cluster::{self, Data, Order, SlotMap};
 use crate::data::commands::leave_channels;
 use crate::data::persistence::load::is_data_partial;
-use crate::data::replication::{become_primary, follow, forget_data, writes_settled};
+use crate::data::replication::synchronous::driver::step;
+use crate::data::replication::{Follow, become_primary, follow, forget_data, writes_settled};
 use crate::data::shared::Shared;
 use crate::data::slot_moves::source::{begin_export, end_export};
 use crate::data::slot_moves::target::{
@@ -115,6 +116,12 @@ impl WorkerCluster {
 /// [`SlotMap::feeds_replicas`].
 pub fn feeds_replicas(worker: &Worker) -> bool {
     worker.node().cluster.as_ref().is_none_or(|cluster| cluster.map.feeds_replicas)
+}
+
+/// Returns whether the cluster has this node as a primary that cannot have been replaced during a
+/// restart. Always true outside cluster mode.
+pub fn is_confirmed_primary(worker: &Worker) -> bool {
+    feeds_replicas(worker) && worker.node().cluster.as_ref().is_none_or(|it| it.map.is_primary)
 }
 
 /// Returns whether this node or its primary owns the slot. False outside cluster mode.
@@ -348,18 +355,14 @@ async fn execute_orders(worker: WorkerHandle) {
                 }
                 tell_control(&mut worker.borrow_mut(), move |control| control.map_in_force(number));
             }
-            Order::Follow { host, port } => {
-                follow(&worker, host, port, false).await;
+            Order::Follow { host, port, changes_shard } => {
+                let how = if changes_shard { Follow::IntoOtherShard } else { Follow::Plain };
+                follow(&worker, host, port, how).await;
                 tell_control(&mut worker.borrow_mut(), Control::follows);
             }
             Order::BecomePrimary => {
-                let was_replica = worker.borrow().node().shared.history.is_replica();
-                become_primary(&worker).await;
-                if was_replica {
-                    // Slot migrations from or to the former primary may have left keys in other
-                    // nodes' slots.
-                    forget_moves_at_primary(&mut worker.borrow_mut());
-                    report_slots_with_keys(&worker).await;
+                if become_primary(&worker).await {
+                    after_promotion(&worker).await;
                 }
             }
             Order::PauseWrites { for_ms } => {
@@ -379,6 +382,7 @@ async fn execute_orders(worker: WorkerHandle) {
             }
             Order::DropKeys(slots) => remove_lost(&worker, slots),
             Order::DropAllKeys => {
+                step(&worker, |machine, _| machine.handle_leave()).await;
                 become_primary(&worker).await;
                 forget_moves_at_primary(&mut worker.borrow_mut());
                 forget_data(&worker).await;
@@ -404,6 +408,13 @@ async fn execute_orders(worker: WorkerHandle) {
             }
         }
     }
+}
+
+/// Cleans up after the slot migrations of the former primary, which may have left keys in other
+/// nodes' slots.
+pub async fn after_promotion(worker: &WorkerHandle) {
+    on_worker(worker, 0, forget_moves_at_primary).await;
+    report_slots_with_keys(worker).await;
 }
 
 /// Tells the cluster's control thread which slots have keys on this node, so that it can decide

@@ -15,6 +15,7 @@ use crate::data::replication::link::watch_link;
 use crate::data::replication::progress::measure_rate;
 use crate::data::replication::role::update_restrictions;
 use crate::data::replication::serve::watch_replicas;
+use crate::data::replication::synchronous::{driver, gate};
 use crate::data::replication::transfers::expire_transfers;
 use crate::data::replication::upkeep::{ping_replicas, trim_log};
 use crate::data::slot_moves::gives_slots;
@@ -23,6 +24,7 @@ use crate::data::worker::Worker;
 
 pub fn run_periodic_work(worker: &mut Worker) {
     watch_replicas(worker);
+    gate::fail_overdue(worker);
     let has_waiting_replicas = !lock(&worker.node().shared.replication.waiting).is_empty();
     drop_stalled_replicas(worker, has_waiting_replicas);
     run_pace_cron(worker);
@@ -30,6 +32,7 @@ pub fn run_periodic_work(worker: &mut Worker) {
     throttle_link_load(worker, worker.node().config.persistence.key_load_delay);
     if worker.server().id() == 0 {
         watch_link(worker);
+        driver::tick_if_enabled(worker);
         expire_transfers(worker);
         watch_channels(worker);
         measure_rate(worker);

@@ -5,7 +5,8 @@ use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::resp::args::Args;
-use ringfort_engine::{AccountedMemory, ClusterHooks, Context, ReplicationHooks};
+use ringfort_engine::{AccountedMemory, ClusterHooks, Context, Prepared, ReplicationHooks};
+use ringfort_net::Token;
 use ringfort_replication::snapshot::SnapshotOutput;
 use ringfort_script::FunctionFlags;
 use ringfort_server::{ConnectionId, Flow};
@@ -23,6 +24,7 @@ use crate::data::replication::link::incoming::load_settled;
 use crate::data::replication::payload::{add_payload, fail_payload};
 use crate::data::replication::publish::log_grew;
 use crate::data::replication::requests::{psync, replconf};
+use crate::data::replication::synchronous::gate;
 use crate::data::replication::throttle::delay_write;
 use crate::data::replication::{WorkerReplication, link};
 use crate::data::restrictions::{check_restrictions, check_restrictions_of_script, check_role};
@@ -41,9 +43,7 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
         args: &Args,
     ) -> Result<Flow, Error> {
         match which {
-            SessionCommand::Replconf => {
-                replconf(worker, index, connection, args).map(|()| Flow::Next)
-            }
+            SessionCommand::Replconf => replconf(worker, index, connection, args),
             _ => psync(worker, index, connection, args),
         }
     }
@@ -85,14 +85,22 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
     }
 
     #[inline]
-    fn throttle(
+    fn before_command(
         worker: &mut Worker,
         index: ConnectionId,
         connection: &Connection,
         command: &Command,
+        prepared: &Prepared,
     ) -> Option<Flow> {
+        if worker.node().replication.gate.is_open() {
+            gate::note_command(worker, index, connection, command, prepared);
+        }
         let must_check = worker.node().replication.writers.must_check();
         must_check.then(|| delay_write(worker, index, connection, command)).flatten()
+    }
+
+    fn on_key_event(worker: &mut Worker, subscriber: Token) {
+        gate::note_event(worker, subscriber);
     }
 
     fn may_evict_as_replica(worker: &Worker) -> bool {

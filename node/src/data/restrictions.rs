@@ -9,6 +9,7 @@ use ringfort_engine::restriction;
 use ringfort_script::FunctionFlags;
 
 use crate::data::persistence::load::check_loading;
+use crate::data::replication::synchronous::service::refusal;
 use crate::data::worker::Worker;
 
 pub const INCONSISTENT: Error = Error::new(
@@ -34,6 +35,12 @@ pub fn check_restrictions<'s>(
     let writes = all().any(|spec| spec.flags.contains(Flags::WRITE));
     let is_ping = matches!(spec.handler, Handler::Session(SessionCommand::Ping));
     let follows = worker.node().shared.history.is_replica();
+    if has(restriction::UNELECTED) {
+        if has(restriction::LOADING) {
+            all().try_for_each(|spec| check_loading(worker, spec))?;
+        }
+        return if all().any(Spec::uses_data) { Err(refusal(worker)) } else { Ok(()) };
+    }
     if has(restriction::UNSAVED) && !follows && (writes || is_ping) {
         return Err(Error::UNSAVED);
     }
@@ -42,6 +49,9 @@ pub fn check_restrictions<'s>(
     }
     if has(restriction::FEW_REPLICAS) && writes {
         return Err(Error::NO_REPLICAS);
+    }
+    if has(restriction::NO_QUORUM) && writes {
+        return Err(refusal(worker));
     }
     if has(restriction::READ_ONLY) && writes {
         return Err(Error::READ_ONLY);
@@ -89,6 +99,9 @@ pub fn check_restrictions_of_script(
     if has(restriction::FEW_REPLICAS) && writes {
         return Err(Error::NO_REPLICAS);
     }
+    if has(restriction::NO_QUORUM) && writes {
+        return Err(refusal(worker));
+    }
     Ok(())
 }
 
@@ -97,7 +110,9 @@ pub fn check_restrictions_of_script(
 /// replica while the command waited, and the write would not be logged.
 pub fn check_role(worker: &Worker, caller: Caller, writes: bool) -> Result<(), Error> {
     if writes && !caller.is_primary && worker.node().shared.history.is_replica() {
-        if worker.node().config.replication.replica_read_only {
+        if worker.node().config.replication.replica_read_only
+            || worker.node().shared.synchronous.is_member()
+        {
             return Err(Error::READ_ONLY);
         }
         worker.node().shared.history.has_local_writes.store(true, Relaxed);

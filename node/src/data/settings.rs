@@ -19,6 +19,7 @@ use crate::data::maxmemory_warnings;
 use crate::data::persistence::append_only::maintenance::configure_appender;
 use crate::data::persistence::{Loading, append_only};
 use crate::data::replication::role::update_restrictions;
+use crate::data::replication::synchronous::driver::step;
 use crate::data::usage::update_measuring;
 use crate::data::worker::Worker;
 use crate::reconfigure::{Reconfigure, could_not_apply};
@@ -73,6 +74,7 @@ impl Reconfigure for Worker {
         // These counters are process-wide, so only one worker resets them.
         if self.server().id() == 0 {
             self.node().shared.replication.counters.reset();
+            self.node().shared.synchronous.uncommitted_replies.store(0, Relaxed);
             self.shared().scripts.reset_statistics();
         }
     }
@@ -119,6 +121,13 @@ impl Reconfigure for Worker {
         }
         if has_changed("appendonly") {
             append_only::reconfigure(worker, client.inside, turn).await;
+        } else {
+            drop(turn);
+        }
+        // A step may need the configuration's lock and all stripes, so a transaction leaves the
+        // change to the next periodic one.
+        if has_changed("min-sync-replicas") && !client.inside {
+            step(worker, |_, _| ()).await;
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The state of the data role that all workers share. Everything else is exchanged by message.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, Mutex};
 
 use ringfort_net::files::FileExecutor;
@@ -9,6 +10,7 @@ use crate::config::Config;
 use crate::data::history::History;
 use crate::data::persistence::Persistence;
 use crate::data::replication::Replication;
+use crate::data::replication::synchronous::Synchronous;
 use crate::data::shutdown::Shutdown;
 use crate::data::usage::hot_keys::HotKeySession;
 use crate::startup::Signals;
@@ -25,12 +27,14 @@ pub struct Shared {
     pub files: FileExecutor,
     pub history: History,
     pub replication: Replication,
+    pub synchronous: Synchronous,
     pub persistence: Persistence,
     /// The current or last HOTKEYS session.
     pub hot_keys: Mutex<Option<Arc<HotKeySession>>>,
 }
 
 impl Shared {
+    /// Fails, with a message for the log, if the state of synchronous replication cannot be loaded.
     pub fn new(
         server: Arc<ringfort_server::Shared>,
         workers: usize,
@@ -39,14 +43,18 @@ impl Shared {
         replid: &str,
         signals: Signals,
         files: FileExecutor,
-    ) -> Self {
+    ) -> Result<Self, String> {
+        // Member IDs are public, so they must not reveal a seed of the key hasher.
+        let seed = BuildHasherDefault::<DefaultHasher>::default().hash_one(hash_seeds);
+        let synchronous = Synchronous::open(&config, workers, seed)?;
         let engine = ringfort_engine::Shared::new(
             Arc::clone(&server),
             workers,
             config.databases(),
             hash_seeds,
         );
-        Shared {
+        Ok(Shared {
+            synchronous,
             history: History::new(replid, &engine),
             replication: Replication::new(workers),
             persistence: Persistence::new(&engine.restrictions, server.started_ms / 1000),
@@ -57,6 +65,6 @@ impl Shared {
             hot_keys: Mutex::default(),
             signals,
             files,
-        }
+        })
     }
 }

@@ -20,7 +20,8 @@ use crate::config::{NO_SHUTDOWN, ShutdownOn};
 use crate::data::persistence::load::is_data_partial;
 use crate::data::persistence::{append_only, snapshot};
 use crate::data::replication::ack::{request_last_acks, wake_ack_waiters};
-use crate::data::replication::{self, next_ack};
+use crate::data::replication::synchronous::driver::step;
+use crate::data::replication::{self, link, next_ack};
 use crate::data::shared::Shared;
 use crate::data::worker::{Client, Worker, WorkerHandle};
 use crate::startup::ShutdownSignal;
@@ -180,13 +181,25 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     let save_points = !worker.borrow().node().config.persistence.save.0.is_empty();
     // A partially loaded dataset must not overwrite the RDB file.
     let partial = is_data_partial(&worker.borrow());
-    if (how.save || save_points) && !how.nosave && !partial {
+    let saves = (how.save || save_points) && !how.nosave && !partial;
+    // A member that stores exactly what it has acknowledged can vote again after its restart.
+    let seals = shared.synchronous.is_member()
+        && (saves || shared.persistence.append_only.appender().is_some())
+        && lock(&shared.engine.running).is_empty();
+    if seals {
+        hold_writes(worker).await;
+        link::hold(worker).await;
+    }
+    if saves {
         crate::notice!("Saving the final RDB snapshot before exiting.");
         // Later writes would not be in any file.
         hold_writes(worker).await;
         if let Err(error) = snapshot::save_before_all(worker).await {
             if !how.force {
                 crate::warning!("Error trying to save the DB, can't exit: {error}");
+                if seals {
+                    on_worker(worker, 0, link::end_hold).await;
+                }
                 return false;
             }
             crate::warning!("Error trying to save the DB. Exit anyway.");
@@ -199,6 +212,9 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     if shared.persistence.append_only.appender().is_some() {
         hold_writes(worker).await;
         append_only::end(worker).await;
+    }
+    if seals {
+        step(worker, |machine, facts| machine.handle_shutdown(facts)).await;
     }
     // Stop accepting first, so that a client that sees its connection close cannot connect again.
     on_worker(worker, 0, |worker| worker.server_mut().sockets_mut().unlisten_all()).await;

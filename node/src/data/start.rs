@@ -18,6 +18,8 @@ use crate::config::{Config, LoadedConfig};
 use crate::data::cluster::{Control, NodeData, WorkerCluster, report_slots_with_keys};
 use crate::data::persistence::{Loading, PersistenceError, stored};
 use crate::data::replication::role::{begin_as_replica, update_restrictions};
+use crate::data::replication::synchronous::driver::step;
+use crate::data::replication::synchronous::service::restrict_at_start;
 use crate::data::settings::engine_settings;
 use crate::data::shared::Shared;
 use crate::data::usage::update_measuring;
@@ -76,7 +78,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         Ok(member) => member,
         Err(error) => return fail(format_args!("{error}")),
     };
-    let shared = Arc::new(Shared::new(
+    let shared = Shared::new(
         server,
         workers,
         loaded.config.clone(),
@@ -84,7 +86,11 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         &random::hex(),
         process.signals.clone(),
         files,
-    ));
+    );
+    let shared = match shared {
+        Ok(shared) => Arc::new(shared),
+        Err(error) => return fail(format_args!("{error}")),
+    };
     restrict_until_loaded(&shared);
     let (loading, loaded_all) = mpsc::channel();
     let mut listeners = Some(listeners);
@@ -157,6 +163,7 @@ pub(super) fn restrict_until_loaded(shared: &Shared) {
     if let Some((host, port)) = &config.replication.replicaof.0 {
         begin_as_replica(shared, host.to_string(), *port);
     }
+    restrict_at_start(shared);
     if config.persistence.appendonly {
         shared.persistence.loading.begin(Loading::REFUSING, 0, shared.server.started_ms / 1000);
         shared.persistence.update_loading();
@@ -217,9 +224,10 @@ async fn begin(worker: WorkerHandle, loaded: mpsc::Sender<Result<(), Persistence
         worker.borrow_mut().post_all(|worker| worker.server_mut().stop());
     } else {
         report_slots_with_keys(&worker).await;
+        step(&worker, |machine, facts| machine.handle_loaded(facts)).await;
         let primary = worker.borrow().node().config.replication.replicaof.0.clone();
         if let Some((host, port)) = primary {
-            replication::follow(&worker, host.to_string(), port, false).await;
+            replication::follow(&worker, host.to_string(), port, replication::Follow::Plain).await;
         }
         maxmemory_warnings::warn_at_startup(&worker).await;
     }

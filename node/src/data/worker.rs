@@ -26,6 +26,7 @@ use crate::data::replication::link::errors::note_primary_error;
 use crate::data::replication::link::forget_link;
 use crate::data::replication::publish::{append_held, replicate_keyless};
 use crate::data::replication::serve::{forget_replica, has_log_to_send, list_readers};
+use crate::data::replication::synchronous::gate;
 use crate::data::shared::Shared;
 use crate::data::shutdown::signalled;
 use crate::data::usage::{WorkerUsage, count_usage};
@@ -98,6 +99,7 @@ impl ringfort_engine::Node for DataNode {
             }
             ServiceEvent::BeforeFlush => {
                 list_readers(worker);
+                gate::release_committed(worker);
                 serve_append_only(worker);
             }
             ServiceEvent::AfterFlush if worker.node().persistence.snapshot().has_work() => {
@@ -120,11 +122,22 @@ impl ringfort_engine::Node for DataNode {
     }
 
     #[inline]
+    fn may_keep_output(
+        worker: &mut Worker,
+        connection: &Connection,
+        bytes: usize,
+        acknowledges_writes: bool,
+    ) -> bool {
+        gate::may_keep(worker, connection, bytes, acknowledges_writes) || acknowledges_writes
+    }
+
+    #[inline]
     fn keep_output(
         worker: &mut Worker,
         connection: &mut Connection,
         output: Vec<u8>,
     ) -> Option<Vec<u8>> {
+        let output = gate::keep(worker, connection, output)?;
         keep_replies(worker, connection, output)
     }
 
@@ -133,16 +146,19 @@ impl ringfort_engine::Node for DataNode {
         let DataNode { shared, persistence, .. } = worker.node();
         persistence.snapshot().has_work()
             || has_log_to_send(worker)
+            || gate::has_work(worker)
             || persistence.held_replies().has_news(&shared.persistence.append_only)
     }
 
     fn sleep(worker: &mut Worker, until_us: u64, tasks: &Tasks) -> io::Result<()> {
+        let is_committed = gate::wakes(worker);
         let (node, server, _) = worker.parts();
         let (shared, replication) = (&node.shared, &node.replication);
         let (reads, seen) = (!replication.readers.is_empty(), replication.log_end_seen);
         let (kept, id) = (node.persistence.held_replies(), server.id());
         let is_woken = || {
             reads && shared.history.log.end() != seen
+                || is_committed(&shared.synchronous)
                 || kept.has_news_or_waits(&shared.persistence.append_only, id)
         };
         server.sleep(until_us, tasks, is_woken)

@@ -24,6 +24,8 @@ pub struct Target {
     /// from this process's own commands to the same server.
     pub is_for_clients: bool,
     pub protocol: Protocol,
+    /// Whether a failure starts no backoff, for a caller that paces its own attempts.
+    pub skips_backoff: bool,
 }
 
 /// The reason why an outgoing command got no reply.

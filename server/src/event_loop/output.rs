@@ -86,15 +86,16 @@ fn flush_connection<R: Role>(role: &mut R, index: ConnectionId) {
 #[inline]
 fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     let (mut output, acknowledges_writes) = connection.begin_send();
+    let may_keep = role.may_keep_output(connection, output.len(), acknowledges_writes);
     match connection.take_sent_insertions() {
         // The role can hold back only a plain buffer.
-        Some(insertions) if acknowledges_writes => insertions.copy_into(&mut output),
+        Some(insertions) if may_keep => insertions.copy_into(&mut output),
         Some(insertions) => {
             return role.server_mut().submit_spliced(connection.slot(), output, insertions);
         }
         None => {}
     }
-    let output = match acknowledges_writes {
+    let output = match may_keep {
         true => role.keep_output(connection, output),
         false => Some(output),
     };

@@ -183,8 +183,20 @@ pub trait Service: PeerHandler {
     #[inline]
     fn handle(&mut self, _event: ServiceEvent<Self>) {}
 
-    /// Lets the role delay output that may acknowledge a write. Returns the output to send now, or
-    /// `None` if the role keeps it and later calls [`Server::send_kept`].
+    /// Returns whether the send of `bytes` that is beginning must pass through
+    /// [`Service::keep_output`]. `acknowledges_writes` says whether it may have a reply to a write.
+    #[inline]
+    fn may_keep_output(
+        &mut self,
+        _connection: &Connection<Self>,
+        _bytes: usize,
+        _acknowledges_writes: bool,
+    ) -> bool {
+        false
+    }
+
+    /// Lets the role delay output. Returns the output to send now, or `None` if the role keeps it
+    /// and later calls [`Server::send_kept`].
     fn keep_output(
         &mut self,
         _connection: &mut Connection<Self>,

@@ -34,10 +34,13 @@ pub enum PauseBy {
     /// Writes are paused while a replica is promoted to primary, including while a writable replica
     /// stores its clients' earlier writes in its AOF.
     Promotion,
+    /// Commands on the dataset wait briefly for an election or a quorum of synchronous replicas,
+    /// before they get errors.
+    Quorum,
 }
 
 impl PauseBy {
-    const ALL: [PauseBy; 7] = [
+    const ALL: [PauseBy; 8] = [
         PauseBy::Client,
         PauseBy::Failover,
         PauseBy::Shutdown,
@@ -45,6 +48,7 @@ impl PauseBy {
         PauseBy::SlotMove,
         PauseBy::Loading,
         PauseBy::Promotion,
+        PauseBy::Quorum,
     ];
 
     /// Returns the `paused_reason` of INFO, which is Valkey's word where it has one.
@@ -56,6 +60,7 @@ impl PauseBy {
             PauseBy::Doubt => "role_unconfirmed",
             PauseBy::SlotMove => "slot_migration_in_progress",
             PauseBy::Loading => "loading",
+            PauseBy::Quorum => "awaiting_quorum",
         }
     }
 }
@@ -178,6 +183,11 @@ impl Pause {
         let loading = pauses[PauseBy::Loading as usize].take();
         if loading.is_some_and(|pause| goes_on(&pause))
             && concerns(&|command| !command.spec.flags.contains(Flags::LOADING))
+        {
+            return true;
+        }
+        if let Some((_, mode)) = pauses[PauseBy::Quorum as usize].take().filter(goes_on)
+            && concerns(&|it| it.spec.uses_data() && (mode == PauseMode::All || may_write(it)))
         {
             return true;
         }

@@ -145,7 +145,7 @@ impl Targets {
     /// connection get this error, and so do all others until the next attempt.
     pub(crate) fn failed(&mut self, target: &Target, reason: &str) {
         let Some(link) = self.links.get_mut(target) else { return };
-        let until_ms = now_ms() + link.backoff.pause_ms();
+        let until_ms = now_ms() + if target.skips_backoff { 0 } else { link.backoff.pause_ms() };
         link.backoff.failed();
         link.state = TargetState::Resting { until_ms, reason: reason.to_owned() };
         for (_, call) in std::mem::take(&mut link.unsent) {

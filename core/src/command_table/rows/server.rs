@@ -173,6 +173,9 @@ pub const COMMANDS: &[Spec] = &[
             integer("milliseconds").token("TIMEOUT").optional(),
         ])
         .docs("6.2.0", "O(1)", "Hands the role of primary over to a replica."),
+    Spec::new("quorum", -2)
+        .docs("7.2.0", "Depends on the subcommand", "Administers synchronous replication.")
+        .subcommands_of(QUORUM_SUBCOMMANDS),
     Spec::new("replconf", -1)
         .session(SessionCommand::Replconf)
         .flags("admin noscript loading stale allow_busy")
@@ -464,6 +467,27 @@ const HOTKEYS_SUBCOMMANDS: &[Spec] = &[
         .flags("admin noscript")
         .docs("8.6.0", "O(1)", "Stops tracking keys, and keeps the results.")
         .tips(&["request_policy:special"]),
+];
+
+const QUORUM_SUBCOMMANDS: &[Spec] = &[
+    Spec::new("quorum|force", 2)
+        .node(NodeCommand::QuorumForce)
+        .flags("admin noscript stale no_multi")
+        .docs("7.2.0", "O(1)", "Serves without a quorum, and accepts that writes may be lost."),
+    Spec::new("quorum|forget", 3)
+        .node(NodeCommand::QuorumForget)
+        .flags("admin noscript stale no_multi")
+        .arguments(&[string("member-id")])
+        .docs("7.2.0", "O(1)", "Removes a disconnected member from the shard."),
+    Spec::new("quorum|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
+        "7.2.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
+    Spec::new("quorum|leave", 2)
+        .node(NodeCommand::QuorumLeave)
+        .flags("admin noscript stale no_multi")
+        .docs("7.2.0", "O(1)", "Makes a replica forget its shard, so that it can follow any node."),
 ];
 
 const MODULE_SUBCOMMANDS: &[Spec] = &[

@@ -24,6 +24,14 @@ directives! {
             "0";
         min_replicas_max_lag_seconds: u32 = "min-replicas-max-lag" / "min-slaves-max-lag", number(0, INT_MAX),
             0, "10";
+        /// Ringfort only. The number of Ringfort replicas that must have a write before it is
+        /// acknowledged; see [Durability](durability.md). 0 replicates asynchronously.
+        min_sync_replicas: u32 = "min-sync-replicas", number(0, 16), 0, "0";
+        /// Ringfort only. The milliseconds that a reply waits for those replicas before it becomes
+        /// an UNCOMMITTED error.
+        min_sync_replicas_timeout_ms: u32 = "min-sync-replicas-timeout", number(100, INT_MAX), 0, "5000";
+        /// Ringfort only. The file with the term and the members of synchronous replication.
+        quorum_state_file: Text = "quorum-state-file", TEXT, IMMUTABLE, "quorum.conf";
         repl_backlog_size_bytes: i64 = "repl-backlog-size", memory(1, LONG_MAX), 0, "1mb";
         /// Seconds without replicas after which the backlog is freed; 0 keeps it forever.
         repl_backlog_ttl_seconds: i64 = "repl-backlog-ttl", number(0, LONG_MAX), 0, "3600";

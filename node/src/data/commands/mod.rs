@@ -10,6 +10,7 @@ mod keyspace;
 mod memory;
 mod migrate;
 mod pubsub;
+mod quorum;
 mod replication;
 mod scripts;
 mod slot_stats;
@@ -88,6 +89,7 @@ pub async fn answer(
         Replicaof | Failover | Wait | Waitaof | Role | Save | Bgsave | Lastsave | Bgrewriteaof => {
             replication::run(client, which, args).await
         }
+        QuorumForce | QuorumForget | QuorumLeave => quorum::run(&client, which, &args.args()).await,
         Debug => debug::run(client, args).await,
         Script => scripts::script(client, args).await,
         Function => scripts::function(client, args).await,

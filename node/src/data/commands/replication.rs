@@ -58,7 +58,7 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
     };
     let user = client.with_connection(describe).unwrap_or_default();
     if args.is(1, "no") && args.is(2, "one") {
-        let was_replica = shared.history.is_replica();
+        let was_replica = shared.history.restrictions.shows_replica();
         if !replication::become_primary_if_consistent(&client.worker).await {
             return Err(INCONSISTENT);
         }
@@ -77,7 +77,7 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
         let link = shared.replication.follower().report().clone();
         let is_same = link.host.eq_ignore_ascii_case(&host) && link.port == port;
         // Repeating the command on a replica that has given up makes it retry.
-        if shared.history.is_replica() && is_same && link.refused.is_none() {
+        if shared.history.restrictions.shows_replica() && is_same && link.refused.is_none() {
             crate::notice!(
                 "REPLICAOF would result into synchronization with the master we are already connected with. No operation performed."
             );
@@ -87,7 +87,7 @@ async fn replica_of(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error>
         }
     }
     crate::notice!("REPLICAOF {host}:{port} enabled (user request from '{user}')");
-    replication::follow(&client.worker, host, port, false).await;
+    replication::follow(&client.worker, host, port, replication::Follow::Plain).await;
     Ok(client.reply(|reply| reply.ok()))
 }
 
@@ -233,7 +233,7 @@ fn role(client: &Client) -> Vec<u8> {
     let worker = client.worker.borrow();
     let shared = &worker.node().shared;
     let offset = shared.history.log.end() as i64;
-    if shared.history.is_replica() {
+    if shared.history.restrictions.shows_replica() {
         let follower = shared.replication.follower();
         let link = follower.report();
         return client.reply(|reply| {

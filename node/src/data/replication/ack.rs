@@ -11,7 +11,7 @@ use ringfort_server::calls::Answer;
 use ringfort_server::{Role, lock};
 
 use crate::data::replication::ReplicaStage;
-use crate::data::replication::publish::{append_keyless, log_grew};
+use crate::data::replication::publish::{append_during_pause, append_keyless};
 use crate::data::shared::Shared;
 use crate::data::worker::{Worker, WorkerHandle};
 
@@ -61,8 +61,7 @@ pub fn request_acks(worker: &mut Worker) {
 /// stream itself. The request advances the log's end, which the caller must account for.
 pub fn request_last_acks(worker: &mut Worker) {
     worker.publish_propagated();
-    worker.node().shared.history.log.append_keyless(GETACK);
-    log_grew(worker);
+    append_during_pause(worker, GETACK);
 }
 
 /// A wait for the next acknowledgement from any replica; see [`next_ack`].

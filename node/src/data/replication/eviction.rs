@@ -69,6 +69,7 @@ pub(super) fn drop_keys_of_failed(worker: &mut Worker, command: &Command, contex
 fn is_evicting_replica(worker: &Worker) -> bool {
     worker.keyspace().settings.is_replica
         && !worker.node().config.replication.replica_ignore_maxmemory
+        && !worker.node().shared.synchronous.is_member()
         && worker.settings().maxmemory > 0
         && worker.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
 }

@@ -24,8 +24,11 @@ pub fn failover_word(worker: &Worker) -> &'static str {
 
 /// Returns the connected replicas in the form that the state machine of the FAILOVER command takes.
 fn replicas(shared: &Shared) -> Vec<Replica> {
+    // A synchronous shard is never handed to a replica that is not part of it.
+    let is_synchronous = shared.synchronous.is_member();
     let all = shared.replication.replicas();
     all.iter()
+        .filter(|replica| !is_synchronous || replica.ticket.is_some())
         .map(|replica| Replica {
             host: lock(&replica.address).clone(),
             port: replica.port.load(Relaxed),
@@ -95,6 +98,13 @@ pub fn answered(worker: &mut Worker, granted: bool) {
     worker.server_mut().spawn(async move { run_actions(&handle).await });
 }
 
+/// Aborts a FAILOVER that still waits for a replica, because this node has been deposed.
+pub fn abort_if_waiting(worker: &mut Worker) {
+    lock(&worker.node().shared.replication.failover).handle_deposed();
+    let handle = worker.server().handle();
+    worker.server_mut().spawn(async move { run_actions(&handle).await });
+}
+
 /// Executes the pending actions of the FAILOVER command's state machine until none is left. They
 /// are serialized across workers, so that the end of a pause cannot overtake its start.
 async fn run_actions(worker: &WorkerHandle) {
@@ -119,9 +129,9 @@ async fn run_actions(worker: &WorkerHandle) {
                 on_all_workers(worker, |worker| pause::end(worker, PauseBy::Failover)).await;
             }
             Some(FailoverAction::BecomeReplica { host, port }) => {
-                super::follow(worker, host, port, true).await;
+                super::follow(worker, host, port, super::Follow::WithTakeover).await;
             }
-            Some(FailoverAction::BecomePrimary) => super::become_primary(worker).await,
+            Some(FailoverAction::BecomePrimary) => _ = super::become_primary(worker).await,
         }
     }
 }

@@ -42,7 +42,10 @@ pub fn start_sync_if_due(worker: &mut Worker) {
         let mut waiting = lock(&worker.node().shared.replication.waiting);
         let Some(first) = waiting.first() else { return };
         let waited = worker.server().now().mono_ms().saturating_sub(first.since_ms);
-        let is_due = settings.is_due(waiting.len(), waited) && !is_data_partial(worker);
+        // An election or a quorum may be waiting for a synchronous replica.
+        let is_urgent = waiting.iter().any(|waiting| waiting.replica.ticket.is_some());
+        let is_due =
+            (is_urgent || settings.is_due(waiting.len(), waited)) && !is_data_partial(worker);
         let ids = || waiting.iter().map(|waiting| waiting.replica.id).collect();
         if !is_due || !try_reserve(worker, Owner::Replicas(ids())) {
             return;

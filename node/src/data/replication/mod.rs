@@ -14,6 +14,7 @@
 //! | `eviction` | eviction on a replica |
 //! | `role` | REPLICAOF, promotion, and the resulting restrictions |
 //! | `failover`, `successor` | FAILOVER, SHUTDOWN FAILOVER |
+//! | `synchronous` | `min-sync-replicas`: elections, and replies that wait for a commit |
 //! | `ack` | waits for acknowledgements from replicas |
 
 pub mod ack;
@@ -31,6 +32,7 @@ pub mod role;
 pub mod serve;
 pub mod session;
 pub mod successor;
+pub mod synchronous;
 pub mod throttle;
 pub mod transfers;
 pub mod upkeep;
@@ -42,6 +44,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use ringfort_cluster::id::NodeId;
 use ringfort_replication::failover::Failover;
 use ringfort_replication::replica::Follower;
+use ringfort_replication::synchronous::Ticket;
 use ringfort_replication::throttle::Throttle;
 use ringfort_server::ConnectionId;
 use ringfort_server::tasks::AsyncMutex;
@@ -51,7 +54,7 @@ pub use failover::{command as failover, failover_word, writes_settled};
 pub use link::{PrimaryLink, take_output as take_link_output, validate_stored};
 pub use ringfort_replication::primary::ReplicaStage;
 pub use ringfort_server::lock;
-pub use role::{become_primary, become_primary_if_consistent, follow, forget_data};
+pub use role::{Follow, become_primary, become_primary_if_consistent, follow, forget_data};
 pub use session::ReplicaSession;
 pub use successor::name_successor;
 
@@ -121,6 +124,7 @@ pub struct WorkerReplication {
     /// pause ends; see [`publish::append_keyless`].
     held: Vec<u8>,
     pub writers: throttle::Writers,
+    pub gate: synchronous::gate::Gate,
     /// The connection to the primary. This and the fields below are used only on worker 0.
     link_index: Option<ConnectionId>,
     /// The second connection to the primary, which receives only a snapshot.
@@ -213,6 +217,8 @@ pub struct Replica {
     pub takes_successors: bool,
     /// The replica's cluster node ID, if it announced one.
     pub member: Option<NodeId>,
+    /// Set if the replica takes part in synchronous replication.
+    pub ticket: Option<Ticket>,
     pub throttle: Mutex<Throttle>,
 }
 

@@ -12,6 +12,7 @@ use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_server::lock;
 use ringfort_server::tasks::call_on;
 
+use crate::data::replication::synchronous::commit;
 use crate::data::replication::throttle;
 use crate::data::worker::Worker;
 
@@ -48,6 +49,7 @@ pub fn trim_backlog(worker: &Worker) {
     let transfers = lock(&shared.replication.transfers);
     let slowest = transfers.iter().map(|it| it.replica.position.load(Relaxed)).chain(slowest).min();
     drop(transfers);
+    let slowest = slowest.into_iter().chain(commit::retained_offset(worker)).min();
     let backlog_bytes = worker.node().config.replication.repl_backlog_size_bytes as u64;
     match slowest {
         Some(slowest) => shared.history.log.trim_before(slowest, backlog_bytes),
@@ -113,8 +115,16 @@ pub fn append_keyless(worker: &mut Worker, command: &[u8]) {
         worker.node_mut().replication.held.extend_from_slice(command);
         return;
     }
-    worker.node().shared.history.log.append_keyless(command);
-    log_grew(worker);
+    append_during_pause(worker, command);
+}
+
+/// Like [`append_keyless`], even while the stream is paused.
+pub fn append_during_pause(worker: &mut Worker, command: &[u8]) {
+    // The node may have been demoted while the caller waited, and the log is then its primary's.
+    if !worker.keyspace().settings.is_replica {
+        worker.node().shared.history.log.append_keyless(command);
+        log_grew(worker);
+    }
 }
 
 /// Appends the commands that [`append_keyless`] has buffered, if the stream is no

@@ -17,6 +17,7 @@ use ringfort_replication::interleaved::ResumePoint;
 use ringfort_replication::log::Reader;
 use ringfort_replication::primary::{Feed, FeedAction, SyncKind};
 use ringfort_replication::rdb::writer;
+use ringfort_replication::synchronous::{Record, Words};
 use ringfort_server::{ConnectionId, Flow, Role, lock};
 
 use crate::config::RdbCompat;
@@ -31,8 +32,10 @@ use crate::data::replication::payload::{WaitingReplica, full_resync_line};
 use crate::data::replication::publish::trim_backlog;
 use crate::data::replication::serve::{add_reader, address_of, perform_feed_action};
 use crate::data::replication::session::ReplicaSession;
+use crate::data::replication::synchronous::join::check_ticket;
+use crate::data::replication::synchronous::{commit, members};
 use crate::data::replication::transfers::{self, Transfer};
-use crate::data::replication::{Replica, ReplicaStage};
+use crate::data::replication::{PrimaryLink, Replica, ReplicaStage};
 use crate::data::worker::{Connection, Worker};
 
 /// Replicas that announce at least this version can read the RDB format of Valkey 9.
@@ -48,19 +51,25 @@ const TAKES_SUCCESSORS: [u8; 3] = [9, 0, 0];
 const OUTPUT_MAX: usize = 1 << 16;
 
 /// Handles `REPLCONF option value ...`: stores what a replica announces, processes its ACK, or
-/// records a GETACK from the primary.
+/// records a GETACK from the primary. It also carries the requests of synchronous replication.
 pub fn replconf(
     worker: &mut Worker,
     index: ConnectionId,
     connection: &mut Connection,
     args: &Args,
-) -> Result<(), Error> {
-    if connection.kind().link().is_some() {
+) -> Result<Flow, Error> {
+    if let Some(is_file) = connection.kind().link().map(PrimaryLink::is_file) {
         // GETACK from the primary requests this node's offset.
         if args.is(1, "getack") {
             acknowledge(connection);
+            if let Some(record) = args.get(2).and_then(Record::decode).filter(|_| !is_file) {
+                worker.node().shared.synchronous.machine().handle_record(record);
+            }
         }
-        return Ok(());
+        return Ok(Flow::Next);
+    }
+    if args.len() == 3 && args.is(1, members::OPTION) {
+        return members::answer(worker, index, connection, args.at(2));
     }
     let request = parse_replconf(args)?;
     for option in request.options {
@@ -82,7 +91,7 @@ pub fn replconf(
     if request.answered {
         connection.reply().ok();
     }
-    Ok(())
+    Ok(Flow::Next)
 }
 
 fn announce(
@@ -98,6 +107,7 @@ fn announce(
         }
         ReplconfOption::Version(version) => replica.version = version,
         ReplconfOption::ClusterNodeId(id) => replica.member = NodeId::parse(&id),
+        ReplconfOption::Ticket(ticket) => replica.ticket = Some(ticket),
         ReplconfOption::RdbOnly(only) => replica.rdb_only = only,
         ReplconfOption::RdbFilter { .. } => replica.without_keys = true,
         ReplconfOption::Resume(point) => {
@@ -150,7 +160,11 @@ pub fn psync(
         return Err(Error::new("ERR Can't SYNC while the server is shutting down"));
     }
     let state = Arc::clone(&worker.node().shared);
-    if is_failing_over(worker) {
+    let Some(session) = connection.kind_mut().announced() else { return Ok(Flow::Next) };
+    check_ticket(worker, session)?;
+    // The ticket proves that this node has the data which a member needs.
+    let has_ticket = session.ticket.is_some();
+    if is_failing_over(worker) && !session.ticket.is_some_and(|ticket| ticket.is_fetch) {
         return Err(PSYNC_REFUSED);
     }
     let takes_over = args.len() == 4 && args.is(3, "failover");
@@ -159,10 +173,10 @@ pub fn psync(
         may_take_over(&request, state.history.is_replica(), &state.history.identity().replid())?;
         return Ok(take_over(worker, index, connection, args));
     }
-    if state.history.is_replica() && !state.replication.follower().is_up() {
+    if state.history.is_replica() && !state.replication.follower().is_up() && !has_ticket {
         return Err(Error::new("NOMASTERLINK Can't SYNC while not connected with my master"));
     }
-    if !feeds_replicas(worker) {
+    if !feeds_replicas(worker) && !has_ticket {
         // Replicas retry later after this error code.
         return Err(Error::new(
             "NOMASTERLINK Can't SYNC while the cluster has not confirmed that this is still a primary",
@@ -260,10 +274,15 @@ fn newer_versions_of(worker: &Worker, session: &ReplicaSession) -> NewerVersions
     }
 }
 
-fn describe_replica(worker: &Worker, connection: &mut Connection) -> Option<Arc<Replica>> {
-    let (id, peer) = (connection.id(), connection.peer());
+/// Returns the IP address that `connection` comes from.
+pub fn host_of(connection: &Connection) -> &str {
+    let peer = connection.peer();
     let host = peer.rsplit_once(':').map_or(peer, |(ip, _)| ip);
-    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    host.trim_start_matches('[').trim_end_matches(']')
+}
+
+fn describe_replica(worker: &Worker, connection: &mut Connection) -> Option<Arc<Replica>> {
+    let (id, host) = (connection.id(), host_of(connection).to_owned());
     let session = connection.kind_mut().announced()?;
     Some(Arc::new(Replica {
         id,
@@ -279,6 +298,7 @@ fn describe_replica(worker: &Worker, connection: &mut Connection) -> Option<Arc<
         reads_open_slots: session.version >= READS_OPEN_SLOTS,
         takes_successors: session.version >= TAKES_SUCCESSORS,
         member: session.member,
+        ticket: session.ticket,
         throttle: Mutex::default(),
     }))
 }
@@ -466,7 +486,11 @@ fn acknowledged(
     replica.ack.fetch_max(offset, Relaxed);
     replica.synced.fetch_max(synced, Relaxed);
     replica.ack_ms.store(worker.server().now().mono_ms(), Relaxed);
-    if let Some(action) = end_full_sync(worker, index, session) {
+    let action = end_full_sync(worker, index, session);
+    if let Some(ticket) = session.ticket.filter(|_| session.stage() == ReplicaStage::Online) {
+        commit::acknowledged(worker, &ticket, connection.id(), offset);
+    }
+    if let Some(action) = action {
         perform_feed_action(worker, connection, action);
         worker.server_mut().mark_dirty(index, connection);
     }

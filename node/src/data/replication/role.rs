@@ -11,6 +11,7 @@ use ringfort_core::store::Database;
 use ringfort_engine::locks::lock_all;
 use ringfort_engine::restriction;
 use ringfort_net::clock::monotonic_us;
+use ringfort_replication::synchronous::{Address, Machine};
 use ringfort_server::conditions::until_on;
 use ringfort_server::facts;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
@@ -24,6 +25,7 @@ use crate::data::replication::ack::wake_ack_waiters;
 use crate::data::replication::link::{self, update_follower};
 use crate::data::replication::publish::replicate_keyless;
 use crate::data::replication::serve::close_replicas;
+use crate::data::replication::synchronous::driver::step_locked;
 use crate::data::settings;
 use crate::data::shared::Shared;
 use crate::data::worker::{Worker, WorkerHandle};
@@ -54,7 +56,10 @@ pub fn update_restrictions(worker: &Worker) {
     let is_up = shared.replication.follower().is_up();
     update_stale(&worker.node().shared, is_up);
     let is_replica = shared.history.is_replica();
-    shared.history.restrictions.set(restriction::READ_ONLY, is_replica && config.replica_read_only);
+    let is_member = is_replica && shared.synchronous.is_member();
+    shared.history.restrictions.set(restriction::MEMBER, is_member);
+    let is_read_only = is_member || is_replica && config.replica_read_only;
+    shared.history.restrictions.set(restriction::READ_ONLY, is_read_only);
     count_good_replicas(worker);
     update_save_restriction(worker);
 }
@@ -86,15 +91,20 @@ pub async fn forget_data(worker: &WorkerHandle) {
 
 /// Stops replicating. Returns once the link has closed, and its started commands or a received
 /// snapshot have been applied.
-async fn stop_following(worker: &WorkerHandle) {
+pub(super) async fn close_link(worker: &WorkerHandle) {
     on_worker(worker, 0, link::stop).await;
     until_on(worker, 0, |worker| worker.node().shared.replication.follower().is_idle()).await;
+}
+
+/// Like [`close_link`], when the node leaves its primary for good.
+async fn stop_following(worker: &WorkerHandle) {
+    close_link(worker).await;
     // Reset this here, not whenever a link ends: the cluster may not have read it yet, and would
     // conclude that a replica that has just finished its first sync has no data.
     worker.borrow().node().shared.replication.in_step_ms.store(0, Relaxed);
 }
 
-async fn remember_primary(worker: &WorkerHandle, primary: Option<(String, u16)>) {
+pub(super) async fn remember_primary(worker: &WorkerHandle, primary: Option<(String, u16)>) {
     let fact = Arc::clone(&worker.borrow().node().shared.config);
     let change = facts::begin(&fact).await;
     let mut config = Config::clone(&change.current());
@@ -103,36 +113,48 @@ async fn remember_primary(worker: &WorkerHandle, primary: Option<(String, u16)>)
     change.put(worker, config, settings::configure).await;
 }
 
-/// Promotes this replica, for REPLICAOF NO ONE or a failover. The link to the primary closes once
-/// its started commands have been applied. With all stripes locked, the log's end is then the
-/// offset where the histories diverge: the node gets a new replid, the old one stays valid up to
+/// Makes this node a primary, for REPLICAOF NO ONE or a failover. In a synchronous shard, it only
+/// becomes a candidate. Returns whether this call has promoted an asynchronous replica.
+pub async fn become_primary(worker: &WorkerHandle) -> bool {
+    nominate(worker, true).await == Some(true)
+}
+
+/// Like [`become_primary`], but an asynchronous replica whose data is inconsistent stays one.
+/// Returns false in that case.
+pub async fn become_primary_if_consistent(worker: &WorkerHandle) -> bool {
+    nominate(worker, false).await.is_some()
+}
+
+async fn nominate(worker: &WorkerHandle, accepts_inconsistent: bool) -> Option<bool> {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let _alone = shared.replication.role_changes.lock().await;
+    if shared.history.is_replica() && !shared.synchronous.is_member() {
+        stop_following(worker).await;
+        // Check only now, because the link's last commands may have failed.
+        if shared.history.is_inconsistent() && !accepts_inconsistent {
+            on_worker(worker, 0, |worker| update_follower(worker, |it, _| it.start(false))).await;
+            return None;
+        }
+    }
+    let is_candidate = step_locked(worker, Machine::handle_nomination).await;
+    let promotes = !is_candidate && shared.history.is_replica();
+    if promotes {
+        promote(worker).await;
+    }
+    Some(promotes)
+}
+
+/// Promotes this replica, whose link must have closed. With all stripes locked, the log's end is then
+/// the offset where the histories diverge: the node gets a new replid, the old one stays valid up to
 /// there, and the next write is preceded by SELECT. The node's own replicas are disconnected, and
 /// get the new replid with a partial resynchronization.
 ///
 /// A replica that has evicted keys, or whose clients have written to it, has data that the log
 /// never described. It rewrites its AOF first, and drops the old replid, so that other nodes get
 /// that data by a full sync.
-pub async fn become_primary(worker: &WorkerHandle) {
-    promote(worker, true).await;
-}
-
-/// Like [`become_primary`], but a replica whose data is inconsistent stays one and returns false.
-pub async fn become_primary_if_consistent(worker: &WorkerHandle) -> bool {
-    promote(worker, false).await
-}
-
-async fn promote(worker: &WorkerHandle, accepts_inconsistent: bool) -> bool {
+pub(super) async fn promote(worker: &WorkerHandle) {
     let shared = Arc::clone(&worker.borrow().node().shared);
-    let _alone = shared.replication.role_changes.lock().await;
-    if !shared.history.is_replica() {
-        return true;
-    }
-    stop_following(worker).await;
-    // Check only now, because the link's last commands may have failed.
-    if shared.history.is_inconsistent() && !accepts_inconsistent {
-        on_worker(worker, 0, |worker| update_follower(worker, |it, _| it.start(false))).await;
-        return false;
-    }
+    shared.replication.in_step_ms.store(0, Relaxed);
     shared.history.set_inconsistent(false);
     let pause_writes =
         |worker: &mut Worker| pause::start(worker, PauseBy::Promotion, u64::MAX, PauseMode::Write);
@@ -184,49 +206,76 @@ async fn promote(worker: &WorkerHandle, accepts_inconsistent: bool) -> bool {
         pause::end(worker, PauseBy::Promotion);
     };
     on_all_workers(worker, resume).await;
-    true
 }
 
-/// Makes this node a replica of `host:port`. With `failover`, that node is asked to take over as
-/// primary. A former primary stops logging its writes while all stripes are locked, and keeps its
-/// log so that it can request a partial resynchronization.
-pub async fn follow(worker: &WorkerHandle, host: String, port: u16, failover: bool) {
+/// How a node starts to follow a primary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Follow {
+    Plain,
+    /// This node was the primary, and asks the other to take over (FAILOVER).
+    WithTakeover,
+    /// The cluster has moved this node, so it may leave its synchronous shard.
+    IntoOtherShard,
+}
+
+/// Makes this node a replica of `host:port`.
+pub async fn follow(worker: &WorkerHandle, host: String, port: u16, how: Follow) {
     let shared = Arc::clone(&worker.borrow().node().shared);
     let _alone = shared.replication.role_changes.lock().await;
-    let was_replica = shared.history.is_replica();
-    if was_replica {
+    follow_locked(worker, host, port, how).await;
+}
+
+/// Like [`follow`], for a caller that holds the lock on role changes.
+pub(super) async fn follow_locked(worker: &WorkerHandle, host: String, port: u16, how: Follow) {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    // A candidate reports this address as soon as it is a replica.
+    if shared.history.restrictions.has(restriction::UNELECTED) {
+        close_link(worker).await;
+        shared.replication.follower().set_primary(host.clone(), port, monotonic_us() / 1000);
+    }
+    let (primary, may_leave) = (Address::new(&host, port), how == Follow::IntoOtherShard);
+    step_locked(worker, |machine, _| machine.handle_follow(primary, may_leave)).await;
+    // A replica keeps its sub-replicas until its data or replid changes: the new primary may never
+    // answer, or may share the same history.
+    if shared.history.is_replica() {
         stop_following(worker).await;
     } else {
-        crate::notice!(
-            "Before turning into a replica, using my own master parameters to synthesize a cached master: I may be able \
-             to synchronize with the new master with just a partial transfer."
-        );
-        // Clients cannot start new writes from here on. Writes already started still go into this
-        // primary's log.
-        let has_keys =
-            |worker: &Worker| worker.shared().workers.iter().any(|it| it.keys.load(Relaxed) > 0);
-        shared.history.is_whole.fetch_or(has_keys(&worker.borrow()), Relaxed);
-        shared.history.set_replica(true);
-        update_restrictions(&worker.borrow());
-        // Otherwise clients in WAIT would block forever.
-        wake_ack_waiters(&mut worker.borrow_mut());
-        super::failover::writes_settled(worker).await;
-        let locked = lock_all(worker).await;
-        let end = |worker: &mut Worker| {
-            worker.keyspace_mut().settings.is_replica = true;
-            worker.unblock_key_waits();
-            worker.keyspace_mut().propagated.enabled = false;
-        };
-        locked.on_all_workers(worker, end).await;
-        locked.release(worker);
+        demote(worker).await;
     }
     shared.replication.follower().set_primary(host.clone(), port, monotonic_us() / 1000);
     remember_primary(worker, Some((host, port))).await;
     update_restrictions(&worker.borrow());
-    // A replica keeps its sub-replicas until its data or replid changes: the new primary may never
-    // answer, or may share the same history.
-    if !was_replica {
-        on_all_workers(worker, close_replicas).await;
-    }
-    on_worker(worker, 0, move |worker| update_follower(worker, |it, _| it.start(failover))).await;
+    let asks_takeover = how == Follow::WithTakeover;
+    let start = move |worker: &mut Worker| update_follower(worker, |it, _| it.start(asks_takeover));
+    on_worker(worker, 0, start).await;
+}
+
+/// Makes this primary a replica without a link, and disconnects its replicas. It stops logging its
+/// writes while all stripes are locked, and keeps its log so that it can request a partial
+/// resynchronization.
+pub(super) async fn demote(worker: &WorkerHandle) {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    crate::notice!(
+        "Before turning into a replica, using my own master parameters to synthesize a cached master: I may be able \
+         to synchronize with the new master with just a partial transfer."
+    );
+    // Clients cannot start new writes from here on. Writes already started still go into this
+    // primary's log.
+    let has_keys =
+        |worker: &Worker| worker.shared().workers.iter().any(|it| it.keys.load(Relaxed) > 0);
+    shared.history.is_whole.fetch_or(has_keys(&worker.borrow()), Relaxed);
+    shared.history.set_replica(true);
+    update_restrictions(&worker.borrow());
+    // Otherwise clients in WAIT would block forever.
+    wake_ack_waiters(&mut worker.borrow_mut());
+    super::failover::writes_settled(worker).await;
+    let locked = lock_all(worker).await;
+    let end = |worker: &mut Worker| {
+        worker.keyspace_mut().settings.is_replica = true;
+        worker.unblock_key_waits();
+        worker.keyspace_mut().propagated.enabled = false;
+    };
+    locked.on_all_workers(worker, end).await;
+    locked.release(worker);
+    on_all_workers(worker, close_replicas).await;
 }

@@ -17,7 +17,8 @@ use crate::data::persistence::snapshot;
 use crate::data::persistence::snapshot::sinks::{sink_failed, sink_sent};
 use crate::data::replication::ack::wake_ack_waiters;
 use crate::data::replication::publish::{repeat_open_slots, trim_backlog};
-use crate::data::replication::{channels, throttle, transfers};
+use crate::data::replication::synchronous::commit;
+use crate::data::replication::{ReplicaSession, channels, throttle, transfers};
 use crate::data::worker::{Connection, Worker};
 
 pub(super) fn address_of(worker: &Worker, index: ConnectionId) -> ReplicaAddress {
@@ -218,6 +219,9 @@ pub fn forget_replica(worker: &mut Worker, index: ConnectionId, connection: &mut
         worker.server_mut().calls_mut().finish(call, ());
     }
     let Some(replica) = session.shared.clone() else { return };
+    if let Some(ticket) = &session.ticket {
+        commit::link_closed(worker, ticket, connection.id());
+    }
     let address = address_of(worker, index);
     channels::forget(worker, &session, address, replica.id);
     // The reader may be the last reference to a large part of the log, so free it
@@ -252,6 +256,16 @@ pub fn drop_replica(worker: &mut Worker, index: ConnectionId) {
         transfer.cancel(worker);
     }
     worker.close_connection(index);
+}
+
+/// Applies [`drop_replica`] to those replicas of this worker that `is_dropped` selects.
+pub fn drop_replicas_where(worker: &mut Worker, is_dropped: fn(&ReplicaSession) -> bool) {
+    for index in replica_connections(worker) {
+        let connection = worker.server_mut().connection(index);
+        if connection.and_then(|it| it.kind().replica()).is_some_and(is_dropped) {
+            drop_replica(worker, index);
+        }
+    }
 }
 
 /// Disconnects all replicas on this worker, and cancels what they could resume or join.

@@ -9,6 +9,7 @@ use ringfort_cluster::id::NodeId;
 use ringfort_replication::handshake::ReplicaCapabilities;
 use ringfort_replication::interleaved::ResumePoint;
 use ringfort_replication::primary::{Feed, ReplicaStage};
+use ringfort_replication::synchronous::Ticket;
 
 use crate::data::persistence::ReplicaAddress;
 use crate::data::replication::Replica;
@@ -25,6 +26,8 @@ pub struct ReplicaSession {
     /// The version that the replica announced, or zeros.
     pub version: [u8; 3],
     pub member: Option<NodeId>,
+    /// Set if the replica takes part in synchronous replication.
+    pub ticket: Option<Ticket>,
     /// The replica wants only a snapshot, without the stream.
     pub rdb_only: bool,
     /// The replica wants a snapshot without keys, containing at most the functions.

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::propagation::commands::write_command;
 
 use crate::data::replication::ack::request_last_acks;
+use crate::data::replication::publish::append_during_pause;
 use crate::data::replication::{Replica, next_ack};
 use crate::data::worker::WorkerHandle;
 
@@ -32,7 +33,10 @@ pub async fn name_successor(worker: &WorkerHandle) {
     }
     let end = shared.history.log.end();
     request_last_acks(&mut worker.borrow_mut());
-    let has_all = |replica: &Replica| replica.member.is_some() && replica.ack.load(Relaxed) >= end;
+    let has_all = |replica: &Replica| {
+        let is_eligible = replica.ticket.is_some() || !shared.synchronous.is_member();
+        is_eligible && replica.member.is_some() && replica.ack.load(Relaxed) >= end
+    };
     let Some(successor) = wait_for_replica(worker, has_all).await else {
         crate::notice!("Unable to find a replica to perform the auto failover on shutdown.");
         return;
@@ -43,7 +47,7 @@ pub async fn name_successor(worker: &WorkerHandle) {
     let words = [&b"CLUSTER"[..], b"FAILOVER", b"FORCE", b"REPLICAID", member.as_bytes()];
     write_command(&mut order, words.into_iter());
     // Append directly, because the stream is paused and will never resume.
-    shared.history.log.append_keyless(&order);
+    append_during_pause(&mut worker.borrow_mut(), &order);
     let told = shared.history.log.end();
     request_last_acks(&mut worker.borrow_mut());
     let knows = |replica: &Replica| replica.id == successor.id && replica.ack.load(Relaxed) >= told;

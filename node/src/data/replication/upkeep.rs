@@ -44,6 +44,7 @@ pub fn trim_log(worker: &mut Worker, is_exporting: bool) {
         || !shared.history.log.is_active()
         || ttl_ms == 0
         || is_exporting
+        || shared.synchronous.is_member()
         || !shared.replication.replicas().is_empty()
         || !lock(&shared.replication.waiting).is_empty()
         || !transfers::all(worker).is_empty()

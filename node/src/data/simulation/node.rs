@@ -90,7 +90,7 @@ impl Node {
         let (executor, files) = FileExecutor::simulated();
         let shared =
             Shared::new(server.into(), workers, config, seeds, &id, Default::default(), executor);
-        let (shared, network) = (Arc::new(shared), Network::default());
+        let (shared, network) = (Arc::new(shared.unwrap()), Network::default());
         restrict_until_loaded(&shared);
         let (loading, loaded) = mpsc::channel();
         let mut loading = Some(loading);

@@ -76,6 +76,7 @@ impl Replica {
             offers: ReplicaCapabilities { interleaved, ..ReplicaCapabilities::default() },
             ask,
             failover: false,
+            ticket: None,
         });
         node.network.write(self.pipe, &handshake.poll_send().expect("a PING"));
         self.handshake = Some(handshake);

@@ -36,6 +36,8 @@ pub(super) enum ExportError {
     Unsupported,
     #[error("Timed out before streaming completed")]
     PauseExpired,
+    #[error("The source's synchronous replicas did not confirm its writes")]
+    Uncommitted,
     #[error(
         "The writes queued for the target exceeded the {kind} limit of \
          client-output-buffer-limit replica ({limit_bytes} bytes)"

@@ -26,6 +26,8 @@ use ringfort_server::{Role, WorkerId, lock};
 use super::export::ExportError;
 use crate::data::cluster::tell_control;
 use crate::data::persistence::snapshot::begin_log;
+use crate::data::replication::link::target_of;
+use crate::data::replication::synchronous::commit;
 use crate::data::replication::writes_settled;
 use crate::data::slot_moves::target::tell_replicas_of_leave;
 use crate::data::slot_moves::throttle::{is_export_behind, retry_throttled};
@@ -65,16 +67,7 @@ pub async fn give(worker: WorkerHandle, name: NodeId, slots: SlotSet, host: Stri
     let Some(export) = export_named(&mut worker.borrow_mut(), name) else { return };
     let destination = {
         let worker = worker.borrow();
-        let replication = &worker.node().config.replication;
-        let user = replication.masteruser.to_string().into_bytes();
-        let target = Target {
-            host,
-            port,
-            is_tls: worker.node().config.tls.tls_replication,
-            user: Some(user).filter(|user| !user.is_empty()),
-            password: replication.masterauth.as_option().map(<[u8]>::to_vec),
-            ..Target::default()
-        };
+        let target = target_of(&worker, host, port);
         let timeout_ms = worker.node().config.cluster.cluster_node_timeout_ms.max(1_000) as u64;
         Destination { name, export, target: Arc::new(target), timeout_ms }
     };
@@ -119,7 +112,7 @@ impl Destination {
     }
 
     async fn send_all(&self, worker: &WorkerHandle, slots: SlotSet) -> Result<(), ExportError> {
-        let name = self.name;
+        let (name, period) = (self.name, commit::period(&worker.borrow()));
         let queues = self.establish(worker, &slots).await?;
         // The migration tracks changes through propagated commands, so the log must be active.
         begin_log(worker).await;
@@ -144,6 +137,8 @@ impl Destination {
         on_all_workers(worker, move |worker| hold_writes(worker, name, until_ms)).await;
         writes_settled(worker).await;
         self.catch_up(worker).await?;
+        // A primary that has been replaced would hand over outdated keys.
+        commit::confirm(worker, period).await.map_err(|_| ExportError::Uncommitted)?;
         self.ask(worker, &[b"READY", name.as_bytes()]).await?;
         while halts(&worker.borrow()).before_grant {
             self.halt(worker, MigrationStage::Holding).await?;

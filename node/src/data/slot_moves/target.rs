@@ -30,6 +30,7 @@ use crate::data::persistence::snapshot::bring;
 use crate::data::replication::ack::{replicas_at, request_acks};
 use crate::data::replication::next_ack;
 use crate::data::replication::publish::{publish_apart, replicate_keyless};
+use crate::data::replication::synchronous::commit;
 use crate::data::worker::{Client, Worker, WorkerHandle};
 
 pub struct IncomingMigration {
@@ -41,6 +42,8 @@ pub struct IncomingMigration {
     told_ms: u64,
     /// The incoming slot migration has failed, and its keys are being deleted.
     is_over: bool,
+    /// The imported keys are in the log only if this node has been the primary throughout.
+    period: commit::Period,
 }
 
 /// The maximum milliseconds that the target of a slot migration waits for its replicas to
@@ -184,8 +187,9 @@ async fn begin(
     let locked = lock_all(worker).await;
     let begin = move |worker: &mut Worker| {
         let arrival = SlotImporter::new(worker.keyspace_mut());
+        let (slots, period) = (slots.clone(), commit::period(worker));
         let arriving =
-            IncomingMigration { name, slots: slots.clone(), arrival, told_ms: 0, is_over: false };
+            IncomingMigration { name, slots, arrival, told_ms: 0, is_over: false, period };
         if let Some(cluster) = &mut worker.node_mut().cluster {
             cluster.moves.arriving.push(arriving);
         }
@@ -202,12 +206,14 @@ async fn begin(
 
 /// Handles CLUSTER SYNCSLOTS READY, with which the source of slot migration `name` says that it has
 /// sent everything. Returns once the AOF has the imported keys, and the replicas too unless they
-/// take more than [`REPLICAS_MS`].
+/// take more than [`REPLICAS_MS`]. With synchronous replication, it fails unless they are committed.
 async fn finish(worker: &WorkerHandle, name: NodeId) -> Result<(), Error> {
     let is_here = move |worker: &mut Worker| arriving(worker, name).is_some();
     if on_all_workers(worker, is_here).await.contains(&false) {
         return Err(NO_MOVE);
     }
+    let period = arriving(&mut worker.borrow_mut(), name).ok_or(NO_MOVE)?.period;
+    commit::confirm(worker, period).await?;
     let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + REPLICAS_MS;
     let (end, online) = {
         let mut worker = worker.borrow_mut();

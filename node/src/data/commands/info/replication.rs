@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_replication::identity::Replid;
+use ringfort_replication::synchronous::{MemberReport, Membership, Status};
 use ringfort_server::{fields, lock};
 
 use crate::data::commands::info::Info;
@@ -16,7 +17,7 @@ impl Info<'_> {
         let config = &self.config.replication;
         let now_ms = self.worker.server().now().mono_ms();
         let log = &shared.history.log;
-        let follows = shared.history.is_replica();
+        let follows = shared.history.restrictions.shows_replica();
         fields!(text, "role": if follows { "slave" } else { "master" });
         if follows {
             let follower = shared.replication.follower();
@@ -98,6 +99,46 @@ impl Info<'_> {
             "repl_backlog_first_byte_offset": if active { log.first() + 1 } else { 0 },
             "repl_backlog_histlen": if active { log.backlog_bytes() } else { 0 },
         );
+        self.quorum(text);
+    }
+
+    /// Writes the fields of synchronous replication, unless it is off.
+    fn quorum(&self, text: &mut String) {
+        let shared = &self.worker.node().shared;
+        let machine = shared.synchronous.machine();
+        let (state, members) = (machine.state(), machine.members());
+        if machine.status() == Status::Off {
+            return;
+        }
+        fields!(text,
+            "quorum_status": machine.status().name(),
+            "quorum_reason": machine.reason(),
+            "quorum_sync_replicas": state.membership.as_ref().map_or(0, Membership::k),
+            "quorum_member_id": state.id,
+            "quorum_term": state.term.counter,
+            "quorum_log_term": state.log_term.counter,
+            "quorum_log_complete": u8::from(machine.is_complete()),
+            "quorum_uncommitted_replies": shared.synchronous.uncommitted_replies.load(Relaxed),
+            "quorum_members": members.len(),
+        );
+        if let Some(offset) = machine.commit_offset() {
+            fields!(text,
+                "quorum_connected_members":
+                    members.iter().filter(|it| it.is_connected == Some(true)).count(),
+                "quorum_commit_offset": offset.min(shared.history.log.end()),
+            );
+        }
+        for (number, MemberReport { member, is_connected }) in members.iter().enumerate() {
+            let state = match is_connected {
+                _ if member.id == state.id => "myself",
+                Some(true) => "connected",
+                Some(false) => "disconnected",
+                None => "unknown",
+            };
+            let (id, ip, port) = (member.id, member.address.host(), member.address.port());
+            let _ =
+                write!(text, "quorum_member{number}:id={id},ip={ip},port={port},state={state}\r\n");
+        }
     }
 
     pub(super) fn persistence(&self, text: &mut String) {

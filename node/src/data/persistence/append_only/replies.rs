@@ -111,6 +111,17 @@ pub fn keep_replies(
     None
 }
 
+/// Sends replies that were held back for another reason, once the AOF has the log up to `offset`.
+pub fn send_when_stored(worker: &mut Worker, token: Token, offset: u64, bytes: Vec<u8>) {
+    let kept = &mut worker.node_mut().persistence.kept;
+    let Some(appender) = kept.appender.as_ref().filter(|it| it.stored() < offset) else {
+        return worker.server_mut().send_kept(token, bytes);
+    };
+    let at = kept.replies.partition_point(|reply| reply.offset <= offset);
+    kept.replies.insert(at, Reply { offset, token, bytes });
+    appender.gather.note_kept();
+}
+
 /// Arranges for WAITAOF clients and the primary to be notified of each AOF fsync, until the
 /// current end of the replication log is synced.
 pub fn await_sync(worker: &mut Worker) {

@@ -14,6 +14,7 @@ use ringfort_replication::handshake::{
 use ringfort_replication::identity::Replid;
 use ringfort_replication::interleaved::Receiver;
 use ringfort_replication::replica::LinkRequest;
+use ringfort_replication::synchronous::{Address, Ticket};
 use ringfort_server::outgoing;
 use ringfort_server::tasks::call_on;
 use ringfort_server::{ConnectionId, ConnectionKind, Role};
@@ -27,6 +28,7 @@ use crate::data::replication::link::{
     LinkPhase, PrimaryLink, become_streaming, close_link, main_link,
 };
 use crate::data::replication::serve::close_replicas;
+use crate::data::replication::synchronous::join;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 /// The version announced to the primary: the newest release whose RDB format this node reads.
@@ -82,17 +84,25 @@ fn handshake_config(worker: &Worker, ask: SyncRequest) -> ReplicaHandshakeConfig
     ReplicaHandshakeConfig {
         user: text(&settings.masteruser.to_string()),
         password: settings.masterauth.as_option().map(<[u8]>::to_vec),
-        listening_port: match settings.replica_announce_port {
-            0 => config.port_or_other(config.tls.tls_replication),
-            port => port,
-        },
+        listening_port: announced_address(worker).port(),
         announce_ip: text(&settings.replica_announce_ip.to_string()),
         version: ANNOUNCED_VERSION,
         cluster_node_id: None,
         offers: ReplicaCapabilities { rdb_14: true, ..ReplicaCapabilities::default() },
         ask,
         failover: false,
+        ticket: None,
     }
+}
+
+/// Returns the address at which other nodes reach this one. The host is known only if configured.
+fn announced_address(worker: &Worker) -> Address {
+    let config = &worker.node().config;
+    let port = match config.replication.replica_announce_port {
+        0 => config.port_or_other(config.tls.tls_replication),
+        port => port,
+    };
+    Address::new(&config.replication.replica_announce_ip.to_string(), port)
 }
 
 /// Connects to the primary for the follower's `attempt`, and starts the handshake.
@@ -103,7 +113,12 @@ pub(super) async fn connect(worker: WorkerHandle, attempt: u64) {
     let (worker, (host, port)) = (&worker, primary_address(&worker.borrow()));
     crate::notice!("Connecting to MASTER {host}:{port}");
     crate::notice!("MASTER <-> REPLICA sync started");
-    let Some(socket) = open_socket(worker).await else {
+    let own = announced_address(&worker.borrow());
+    let opened = match join::obtain_ticket(worker, attempt, own).await {
+        Ok(ticket) => open_socket(worker).await.map(|socket| (socket, ticket)),
+        Err(join::NotJoined) => None,
+    };
+    let Some((socket, ticket)) = opened else {
         return update_follower(&mut worker.borrow_mut(), |follower, now_ms| {
             follower.handle_connect_failed(attempt, now_ms);
         });
@@ -118,13 +133,18 @@ pub(super) async fn connect(worker: WorkerHandle, attempt: u64) {
     let worker = &mut *worker.borrow_mut();
     if let Some(request) = update_follower(worker, |follower, _| follower.handle_connected(attempt))
     {
-        let config = ReplicaHandshakeConfig { cluster_node_id, ..main_config(worker, request) };
+        let config =
+            ReplicaHandshakeConfig { cluster_node_id, ..main_config(worker, request, ticket) };
         worker.node_mut().replication.link_index = Some(attach(worker, socket, config, false));
     }
 }
 
 /// Returns the configuration of the main connection's handshake.
-fn main_config(worker: &mut Worker, request: LinkRequest) -> ReplicaHandshakeConfig {
+fn main_config(
+    worker: &mut Worker,
+    request: LinkRequest,
+    ticket: Option<Ticket>,
+) -> ReplicaHandshakeConfig {
     let shared = Arc::clone(&worker.node().shared);
     let suspended = incoming(worker).filter(|_| request.resumes);
     let ask = match suspended.and_then(|sync| sync.resume_point()) {
@@ -138,14 +158,18 @@ fn main_config(worker: &mut Worker, request: LinkRequest) -> ReplicaHandshakeCon
     let config = &worker.node().config;
     let offers = ReplicaCapabilities {
         interleaved: config.replication.repl_interleaved_sync && request.accepts_omissions,
-        rdb_channel_repl: config.replication.repl_rdb_channel,
-        dual_channel: config.valkey.dual_channel_replication,
+        // A ticket covers one connection.
+        rdb_channel_repl: config.replication.repl_rdb_channel && ticket.is_none(),
+        dual_channel: config.valkey.dual_channel_replication && ticket.is_none(),
         rdb_14: true,
+        quorum: true,
         ..ReplicaCapabilities::default()
     };
     ReplicaHandshakeConfig {
         offers,
-        failover: request.asks_takeover,
+        // With a ticket, the other node has taken over already.
+        failover: request.asks_takeover && ticket.is_none(),
+        ticket,
         ..handshake_config(worker, ask)
     }
 }
@@ -173,6 +197,7 @@ fn attach(
 ) -> ConnectionId {
     let mut session = Session::own();
     session.caller.is_primary = true;
+    let is_synchronous = config.ticket.is_some();
     let mut handshake = Handshake::new(config);
     let output = handshake.poll_send().unwrap_or_default();
     let pending = PendingHandshake {
@@ -183,7 +208,7 @@ fn attach(
     };
     let (phase, now_ms) =
         (LinkPhase::Handshake(Box::new(pending)), worker.server().now().mono_ms());
-    let link = PrimaryLink { output, ..PrimaryLink::new(phase, now_ms) };
+    let link = PrimaryLink { output, is_synchronous, ..PrimaryLink::new(phase, now_ms) };
     let server = worker.server_mut();
     let (index, connection) = server.attach_own(socket, session, ConnectionKind::Link(link.into()));
     server.insert_connection(index, connection);
@@ -284,8 +309,10 @@ fn is_channel(worker: &Worker, index: ConnectionId) -> bool {
 }
 
 fn note_failure(worker: &mut Worker, error: &HandshakeError) {
-    if matches!(error, HandshakeError::FailoverRefused(_)) {
-        failover::answered(worker, false);
+    match error {
+        HandshakeError::Invited => return join::accept_invitation(worker),
+        HandshakeError::FailoverRefused(_) => failover::answered(worker, false),
+        _ => {}
     }
     crate::warning!("{error}");
     update_follower(worker, |follower, _| follower.handle_handshake_error(error.to_string()));

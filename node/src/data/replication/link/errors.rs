@@ -175,6 +175,7 @@ pub(super) fn break_link_after_error(worker: &mut Worker, connection: &mut Conne
         );
         worker.node().shared.history.identity().replace(crate::random::replid());
         worker.node().shared.history.is_whole.store(false, Relaxed);
+        worker.node().shared.synchronous.machine().handle_data_lost();
     }
     true
 }

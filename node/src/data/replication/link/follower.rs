@@ -68,21 +68,24 @@ pub(super) fn primary_address(worker: &Worker) -> (String, u16) {
     (follower.report().host.clone(), follower.report().port)
 }
 
+/// Describes another node as a server to send commands to, with the replication credentials.
+pub fn target_of(worker: &Worker, host: String, port: u16) -> Target {
+    let config = &worker.node().config;
+    let user = config.replication.masteruser.to_string();
+    Target {
+        host,
+        port,
+        is_tls: config.tls.tls_replication,
+        user: (!user.is_empty()).then(|| user.into_bytes()),
+        password: config.replication.masterauth.as_option().map(<[u8]>::to_vec),
+        ..Target::default()
+    }
+}
+
 /// Fetches the primary's replication ID from its INFO. Returns `None` if that fails.
 async fn ask_replid(worker: &WorkerHandle) -> Option<Replid> {
-    let target = {
-        let worker = worker.borrow();
-        let (config, (host, port)) = (&worker.node().config, primary_address(&worker));
-        let user = config.replication.masteruser.to_string();
-        Target {
-            host,
-            port,
-            is_tls: config.tls.tls_replication,
-            user: (!user.is_empty()).then(|| user.into_bytes()),
-            password: config.replication.masterauth.as_option().map(<[u8]>::to_vec),
-            ..Target::default()
-        }
-    };
+    let (host, port) = primary_address(&worker.borrow());
+    let target = target_of(&worker.borrow(), host, port);
     let answer = ask(worker, &target, [&b"INFO"[..], b"replication"], ASK_TIMEOUT_MS).await.ok()?;
     let Value::Bulk(text) = answer else { return None };
     let value =

@@ -166,6 +166,7 @@ async fn install(
             return Err(error);
         }
     };
+    worker.borrow().node().shared.synchronous.machine().handle_data_lost();
     // A snapshot taken from here until the data is consistent would not match its offset.
     snapshot::interrupt(worker).await;
     let mut result = match source {
@@ -284,6 +285,8 @@ async fn take_over(
         shared.history.log.start(point.offset);
         shared.history.is_whole.store(!point.is_partial(), Relaxed);
         shared.history.has_evicted.store(false, Relaxed);
+        // A member accepts no further local writes.
+        shared.history.has_local_writes.fetch_and(!shared.synchronous.is_member(), Relaxed);
         shared.history.set_inconsistent(false);
         worker.node_mut().stream_database = position.database.unwrap_or(0) as usize;
         worker.post_all(close_replicas);
@@ -305,6 +308,7 @@ async fn make_consistent(
         };
         if result.is_err() {
             shared.history.identity().replace(crate::random::replid());
+            shared.synchronous.machine().handle_data_lost();
             update_follower(&mut worker.borrow_mut(), |follower, _| follower.refuse_omissions());
             load::empty_data(worker).await;
             return result;

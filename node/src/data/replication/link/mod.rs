@@ -13,7 +13,7 @@
 //! including PING and GETACK, which is all that sub-replicas need.
 //!
 //! An acknowledgement is sent every second, when the primary requests one (GETACK), and when the
-//! stream begins.
+//! stream begins. A synchronous replica also sends one whenever it has applied something.
 //!
 //! **Closing.** A link ends only after every command it has started has been applied. Until then
 //! its connection remains, without a socket. Input that was received but not started, including a
@@ -48,7 +48,7 @@ use incoming::{incoming, receive_sync};
 use replay::ReplayState;
 
 pub use errors::StreamErrors;
-pub use follower::update_follower;
+pub use follower::{target_of, update_follower};
 pub use incoming::{IncomingSync, SyncReport};
 pub use replay::Replay;
 pub use stream::validate_stored;
@@ -71,6 +71,8 @@ pub struct PrimaryLink {
     closing: bool,
     /// The link sends its output before it closes.
     has_farewell: bool,
+    /// The link was opened with a ticket of synchronous replication.
+    is_synchronous: bool,
     sent_ms: u64,
     last_io_ms: u64,
     /// The start of the log, if it has overtaken the snapshot on the second connection.
@@ -105,6 +107,7 @@ impl PrimaryLink {
             held: false,
             closing: false,
             has_farewell: false,
+            is_synchronous: false,
             sent_ms: now_ms,
             last_io_ms: now_ms,
             early_log: Vec::new(),
@@ -291,6 +294,11 @@ pub fn settle_link(worker: &mut Worker, connection: &mut Connection) -> bool {
             update_follower(worker, |follower, _| follower.handle_applied());
         }
         log_grew(worker);
+        // The primary's clients wait for a synchronous replica, so it does not wait to be asked.
+        if link.is_synchronous {
+            link.sent_ms = worker.server().now().mono_ms();
+            push_ack(&mut link.output, &worker.node().shared);
+        }
     }
     if link.cursor.poll_ack() {
         link.sent_ms = worker.server().now().mono_ms();

@@ -1,0 +1,69 @@
+//! Requests between the members of a shard. They are `REPLCONF ringfort-member` commands on the
+//! client port, so they use the replication credentials and TLS settings.
+
+use std::sync::Arc;
+
+use ringfort_core::error::Error;
+use ringfort_core::resp::Value;
+use ringfort_replication::synchronous::{Address, Ask, Reply, Request, Words};
+use ringfort_server::outgoing::{Target, ask};
+use ringfort_server::{ConnectionId, Flow};
+
+use crate::data::replication::link::target_of;
+use crate::data::replication::requests::host_of;
+use crate::data::replication::synchronous::driver::{step_locked, with_facts};
+use crate::data::worker::{Connection, Worker, WorkerHandle};
+
+pub const OPTION: &str = "ringfort-member";
+
+const TIMEOUT_MS: u64 = 2000;
+
+/// Sends a request and waits for its reply. The error describes the failure.
+pub(super) async fn send(
+    worker: &WorkerHandle,
+    to: &Address,
+    request: &Request,
+) -> Result<Reply, String> {
+    let target = target_of(&worker.borrow(), to.host().to_owned(), to.port());
+    let (target, text) = (Target { skips_backoff: true, ..target }, request.encode());
+    let command = [&b"REPLCONF"[..], OPTION.as_bytes(), text.as_bytes()];
+    match ask(worker, &target, command, TIMEOUT_MS).await.map_err(|error| error.to_string())? {
+        Value::Bulk(text) => Reply::decode(&text).ok_or_else(|| "an invalid reply".to_owned()),
+        Value::Error(text) if text.starts_with(b"ERR Unrecognized REPLCONF option") => {
+            Ok(Reply::Asynchronous)
+        }
+        Value::Error(text) => Err(String::from_utf8_lossy(&text).into_owned()),
+        _ => Err("an invalid reply".to_owned()),
+    }
+}
+
+/// Answers the request in `text`.
+pub fn answer(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    text: &[u8],
+) -> Result<Flow, Error> {
+    let mut request = Request::decode(text).ok_or(Error::SYNTAX)?;
+    if connection.last_command() == "exec" || !connection.kind().is_client() {
+        return Err(Error::new("ERR Command not allowed inside a transaction"));
+    }
+    match &mut request.ask {
+        Ask::Status => {
+            let reply = with_facts(worker, |machine, facts| machine.reply(&request, facts));
+            connection.reply().bulk(reply.encode().as_bytes());
+            return Ok(Flow::Next);
+        }
+        Ask::Join(join) if !join.address.is_known() => {
+            join.address = Address::new(host_of(connection), join.address.port());
+        }
+        Ask::Join(_) | Ask::Promise(_) => {}
+    }
+    let shared = Arc::clone(&worker.node().shared);
+    Ok(worker.start_task(index, connection, |client| async move {
+        let _alone = shared.replication.role_changes.lock().await;
+        step_locked(&client.worker, |machine, facts| machine.handle_request(&request, facts)).await;
+        let answer = with_facts(&client.worker.borrow(), |it, facts| it.reply(&request, facts));
+        client.reply(|reply| reply.bulk(answer.encode().as_bytes()))
+    }))
+}
