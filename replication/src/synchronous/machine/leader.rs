@@ -109,7 +109,7 @@ impl Machine {
         self.state.shard = Some(ShardId(self.random.next()));
         self.state.membership = Some(self.solitary());
         self.state.log_term = self.begin_term();
-        (self.is_complete, self.is_blank) = (true, facts.is_empty);
+        (self.is_complete, self.is_blank) = (true, self.is_blank || facts.is_empty);
         self.lead(self.solitary(), facts);
     }
 
@@ -152,12 +152,13 @@ impl Machine {
 
     pub(super) fn tick_leader(&mut self, facts: &Facts, may_store: bool) {
         let Role::Leader(leadership) = &mut self.role else { return };
-        if !leadership.has_begun() {
+        // This comes first, so that a node that cannot store its first term can be turned off.
+        if facts.k == 0 && leadership.membership().is_only(self.state.id) {
+            self.dissolve_as_primary();
+        } else if !leadership.has_begun() {
             if may_store {
                 self.append_first_record(facts);
             }
-        } else if facts.k == 0 && leadership.membership().is_only(self.state.id) {
-            self.dissolve_as_primary();
         } else if let Some(membership) = leadership.tick(facts)
             && (may_store || membership == *leadership.membership())
         {

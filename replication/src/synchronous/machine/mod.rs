@@ -37,8 +37,8 @@ pub struct Machine {
     stage: Stage,
     /// Whether the node has everything that it acknowledged under its ID (rule 15).
     is_complete: bool,
-    /// The node had no data when it became its shard's only member. It may be a wiped primary, so it
-    /// serves nothing, and takes over the shard of a replica that asks to follow it.
+    /// The node had no data of its own when it became its shard's only member. It may have been
+    /// wiped, so it serves nothing, and takes over the shard of a replica that asks to follow it.
     is_blank: bool,
     /// An operator allows writes until the membership has enough replicas.
     is_forced: bool,
@@ -114,8 +114,10 @@ impl Machine {
     pub fn handle_loaded(&mut self, facts: &Facts) {
         self.stage = Stage::Running;
         let is_sealed = self.state.seal.take() == Some((facts.replid, facts.offset));
-        // No other node depends on what a solitary primary has acknowledged.
-        let is_alone = self.state.is_solitary() && self.state.log_term == self.state.term;
+        // No other node depends on what a solitary primary has acknowledged. A replica does not
+        // store a membership before it acknowledges it, so its stored one may be out of date.
+        let State { id, term, log_term, .. } = self.state;
+        let is_alone = self.state.is_solitary() && log_term == term && term.was_begun_by(id);
         self.is_complete = is_sealed || is_alone;
         self.is_blank = is_alone && facts.is_empty;
         self.tick(facts);
@@ -138,6 +140,7 @@ impl Machine {
             Role::Leader(_) => {}
             Role::Candidate(election) => election.nominate(facts.now_ms),
             _ if self.state.shard.is_none() => {
+                self.is_blank |= facts.k > 0 && matches!(self.role, Role::Replica(_));
                 self.role = Role::Asynchronous;
                 return false;
             }
@@ -158,7 +161,7 @@ impl Machine {
             self.actions.push_back(Action::Freeze);
         }
         self.role = Role::Replica(Following::new(primary, may_leave));
-        (self.is_blank, self.is_forced) = (false, false);
+        self.is_forced = false;
     }
 
     /// Does the work that is due. Call it about ten times per second, at
@@ -247,7 +250,8 @@ impl Machine {
     }
 
     fn begin_term(&mut self) -> Term {
-        self.state.term = self.state.term.max(self.highest_term).next(self.random.next());
+        let highest = self.state.term.max(self.highest_term);
+        self.state.term = highest.next(self.state.id, self.random.next());
         self.state.term
     }
 }

@@ -3,7 +3,7 @@
 
 use super::{Machine, Role, Stage};
 use crate::synchronous::action::{Action, Join};
-use crate::synchronous::membership::Address;
+use crate::synchronous::membership::{Address, Membership};
 use crate::synchronous::message::{Ask, JoinRequest, Record, Reply, Request, Ticket};
 use crate::synchronous::term::Term;
 
@@ -37,7 +37,8 @@ impl Machine {
             address,
             primary: following.primary.clone(),
             asks_takeover,
-            membership: self.state.membership.clone(),
+            // A new primary would take a node that moves to its shard for one of its own replicas.
+            membership: self.state.membership.clone().filter(|_| !following.may_leave),
         })))
     }
 
@@ -45,7 +46,7 @@ impl Machine {
     /// pass the result to [`Machine::confirm_join`].
     pub fn handle_join_reply(&mut self, reply: Reply) -> Join {
         let wait = Join::Retry { after_ms: WAITING_RETRY_MS };
-        let may_leave = self.state.is_solitary() || !self.has_shard();
+        let may_leave = !self.state.membership.as_ref().is_some_and(Membership::needs_replicas);
         let Role::Replica(following) = &mut self.role else { return wait };
         if self.stage != Stage::Running {
             return wait;
@@ -57,12 +58,14 @@ impl Machine {
             {
                 (following.joined, following.may_leave) = (Some((term, serial)), false);
                 (self.state.shard, self.state.term) = (Some(shard), term);
+                self.is_blank = false;
                 (Join::Proceed(Some(Ticket { id: self.state.id, term, is_fetch: false })), None)
             }
             Reply::Dissolved => {
                 self.leave_shard(true);
                 (Join::Proceed(None), None)
             }
+            Reply::Asynchronous if !has_shard => (Join::Proceed(None), None),
             Reply::Stranger | Reply::Asynchronous if may_leave || following.may_leave => {
                 self.leave_shard(false);
                 (Join::Proceed(None), None)

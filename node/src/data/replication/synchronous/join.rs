@@ -1,8 +1,8 @@
 //! A replica's request to join its primary's term, which precedes each handshake in a synchronous
 //! shard, and the primary's check of the resulting ticket.
 //!
-//! A replica without a shard sends an ordinary PSYNC. A synchronous primary answers that with an
-//! invitation, so replicas need no configuration, and other primaries see nothing new.
+//! A replica with neither a shard nor `min-sync-replicas` sends an ordinary PSYNC. A synchronous
+//! primary answers that with an invitation, so other primaries see nothing new.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,7 +34,8 @@ pub async fn obtain_ticket(
     let (synchronous, follower) = (&shared.synchronous, || shared.replication.follower());
     let is_invited = synchronous.is_invited.swap(false, Relaxed);
     let fetch_ticket = synchronous.machine().fetch_ticket();
-    if fetch_ticket.is_some() || !(is_invited || synchronous.is_member()) {
+    let is_configured = worker.borrow().node().config.replication.min_sync_replicas > 0;
+    if fetch_ticket.is_some() || !(is_invited || is_configured || synchronous.is_member()) {
         return Ok(fetch_ticket);
     }
     while follower().is_connecting(attempt) {
