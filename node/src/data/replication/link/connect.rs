@@ -14,7 +14,7 @@ use ringfort_replication::handshake::{
 use ringfort_replication::identity::Replid;
 use ringfort_replication::interleaved::Receiver;
 use ringfort_replication::replica::LinkRequest;
-use ringfort_replication::synchronous::{Address, Ticket};
+use ringfort_replication::synchronous::Ticket;
 use ringfort_server::outgoing;
 use ringfort_server::tasks::call_on;
 use ringfort_server::{ConnectionId, ConnectionKind, Role};
@@ -84,7 +84,10 @@ fn handshake_config(worker: &Worker, ask: SyncRequest) -> ReplicaHandshakeConfig
     ReplicaHandshakeConfig {
         user: text(&settings.masteruser.to_string()),
         password: settings.masterauth.as_option().map(<[u8]>::to_vec),
-        listening_port: announced_address(worker).port(),
+        listening_port: match settings.replica_announce_port {
+            0 => config.port_or_other(config.tls.tls_replication),
+            port => port,
+        },
         announce_ip: text(&settings.replica_announce_ip.to_string()),
         version: ANNOUNCED_VERSION,
         cluster_node_id: None,
@@ -95,16 +98,6 @@ fn handshake_config(worker: &Worker, ask: SyncRequest) -> ReplicaHandshakeConfig
     }
 }
 
-/// Returns the address at which other nodes reach this one. The host is known only if configured.
-fn announced_address(worker: &Worker) -> Address {
-    let config = &worker.node().config;
-    let port = match config.replication.replica_announce_port {
-        0 => config.port_or_other(config.tls.tls_replication),
-        port => port,
-    };
-    Address::new(&config.replication.replica_announce_ip.to_string(), port)
-}
-
 /// Connects to the primary for the follower's `attempt`, and starts the handshake.
 pub(super) async fn connect(worker: WorkerHandle, attempt: u64) {
     if !worker.borrow().node().shared.replication.follower().is_following() {
@@ -113,8 +106,7 @@ pub(super) async fn connect(worker: WorkerHandle, attempt: u64) {
     let (worker, (host, port)) = (&worker, primary_address(&worker.borrow()));
     crate::notice!("Connecting to MASTER {host}:{port}");
     crate::notice!("MASTER <-> REPLICA sync started");
-    let own = announced_address(&worker.borrow());
-    let opened = match join::obtain_ticket(worker, attempt, own).await {
+    let opened = match join::obtain_ticket(worker, attempt).await {
         Ok(ticket) => open_socket(worker).await.map(|socket| (socket, ticket)),
         Err(join::NotJoined) => None,
     };

@@ -24,11 +24,10 @@ const REDIRECTED_MS: u64 = 20;
 pub struct NotJoined;
 
 /// Returns the ticket for the follower's `attempt`, or `None` if this node replicates
-/// asynchronously. `own` is the address that this node announces.
+/// asynchronously.
 pub async fn obtain_ticket(
     worker: &WorkerHandle,
     attempt: u64,
-    own: Address,
 ) -> Result<Option<Ticket>, NotJoined> {
     let shared = Arc::clone(&worker.borrow().node().shared);
     let (synchronous, follower) = (&shared.synchronous, || shared.replication.follower());
@@ -44,7 +43,8 @@ pub async fn obtain_ticket(
             (follower.asks_takeover(), follower.report().clone())
         };
         let primary = Address::new(&link.host, link.port);
-        let request = synchronous.machine().join_request(own.clone(), asks_takeover);
+        let own = members::own_address(&worker.borrow().node().config);
+        let request = synchronous.machine().join_request(own, asks_takeover);
         let reply = members::send(worker, &primary, &request.ok_or(NotJoined)?).await;
         let alone = shared.replication.role_changes.lock().await;
         if !follower().is_connecting(attempt) {

@@ -9,6 +9,7 @@ use ringfort_replication::synchronous::{Address, Ask, Reply, Request, Words};
 use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::{ConnectionId, Flow};
 
+use crate::config::Config;
 use crate::data::replication::link::target_of;
 use crate::data::replication::requests::host_of;
 use crate::data::replication::synchronous::driver::{step_locked, with_facts};
@@ -17,6 +18,22 @@ use crate::data::worker::{Connection, Worker, WorkerHandle};
 pub const OPTION: &str = "ringfort-member";
 
 const TIMEOUT_MS: u64 = 2000;
+
+/// Returns the address at which other members reach this node. The host is known only if it is
+/// configured.
+pub(super) fn own_address(config: &Config) -> Address {
+    let (replication, cluster) = (&config.replication, &config.cluster);
+    let is_tls = config.tls.tls_replication;
+    let mut announced = vec![(&replication.replica_announce_ip, replication.replica_announce_port)];
+    if cluster.cluster_enabled {
+        let port =
+            if is_tls { cluster.cluster_announce_tls_port } else { cluster.cluster_announce_port };
+        announced.push((&cluster.cluster_announce_ip, port));
+    }
+    let host = announced.iter().map(|(host, _)| host.to_string()).find(|host| !host.is_empty());
+    let port = announced.iter().map(|(_, port)| *port).find(|port| *port != 0);
+    Address::new(&host.unwrap_or_default(), port.unwrap_or(config.port_or_other(is_tls)))
+}
 
 /// Sends a request and waits for its reply. The error describes the failure.
 pub(super) async fn send(
@@ -54,10 +71,17 @@ pub fn answer(
             connection.reply().bulk(reply.encode().as_bytes());
             return Ok(Flow::Next);
         }
-        Ask::Join(join) if !join.address.is_known() => {
-            join.address = Address::new(host_of(connection), join.address.port());
+        Ask::Join(join) => {
+            if !join.address.is_known() {
+                join.address = Address::new(host_of(connection), join.address.port());
+            }
+            // The replica may have used a name that always points at the current primary.
+            let own = own_address(&worker.node().config);
+            if own.is_known() {
+                join.primary = own;
+            }
         }
-        Ask::Join(_) | Ask::Promise(_) => {}
+        Ask::Promise(_) => {}
     }
     let shared = Arc::clone(&worker.node().shared);
     Ok(worker.start_task(index, connection, |client| async move {
