@@ -47,6 +47,7 @@ struct Peer {
     link: Option<Link>,
     /// When the replica was last connected, or has asked to join.
     seen_ms: u64,
+    has_joined: bool,
     is_forgotten: bool,
 }
 
@@ -94,7 +95,8 @@ pub enum ForgetError {
 
 impl Peer {
     fn new(address: Address, now_ms: u64) -> Peer {
-        Peer { address, acknowledged: 0, link: None, seen_ms: now_ms, is_forgotten: false }
+        let (has_joined, is_forgotten) = (false, false);
+        Peer { address, acknowledged: 0, link: None, seen_ms: now_ms, has_joined, is_forgotten }
     }
 
     fn is_responsive(&self) -> bool {
@@ -175,6 +177,11 @@ impl Leadership {
         let new = || Peer::new(replica.address.clone(), now_ms);
         let peer = self.peers.entry(replica.id).or_insert_with(new);
         (peer.address, peer.seen_ms, peer.is_forgotten) = (replica.address, now_ms, false);
+        peer.has_joined = true;
+    }
+
+    pub fn has_joined(&self, id: MemberId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.has_joined)
     }
 
     /// Handles an acknowledgement on the link with ID `link`. Later links have higher IDs. Returns

@@ -158,6 +158,11 @@ impl Membership {
         self.sets().map(MemberSet::k).max().unwrap_or(0)
     }
 
+    /// Returns whether writes wait for replicas. Otherwise the shard has no guarantee to protect.
+    pub fn needs_replicas(&self) -> bool {
+        self.k() > 0
+    }
+
     /// Returns whether `id` is the only member.
     pub fn is_only(&self, id: MemberId) -> bool {
         self.next.is_none() && self.members().all(|member| member.id == id)

@@ -43,8 +43,14 @@ pub struct Term {
 }
 
 impl Term {
-    pub(super) fn next(self, nonce: u64) -> Term {
+    /// Returns a higher term. The lower half of its nonce is that of the `candidate`'s ID.
+    pub(super) fn next(self, candidate: MemberId, random: u64) -> Term {
+        let nonce = random << 32 | u64::from(candidate.0 as u32);
         Term { counter: self.counter.saturating_add(1), nonce }
+    }
+
+    pub(super) fn was_begun_by(self, candidate: MemberId) -> bool {
+        self.nonce as u32 == candidate.0 as u32
     }
 }
 

@@ -74,6 +74,14 @@ impl Machine {
                 match round.decide(&own, is_fresh && round.term.is_none(), now_ms) {
                     Outcome::Undecided => {}
                     Outcome::Failed(reason) => self.rest(reason, now_ms),
+                    // The only member needs no promises. It stores its term together with its log
+                    // term, because a crash in between would leave it incomplete.
+                    Outcome::Quorum { best, source: None }
+                        if round.term.is_none() && self.state.is_solitary() =>
+                    {
+                        self.begin_term();
+                        self.win(best, facts);
+                    }
                     Outcome::Quorum { .. } if round.term.is_none() => {
                         let members = round.asked().cloned().collect();
                         let term = self.begin_term();

@@ -65,7 +65,7 @@ impl Machine {
                 self.leave_shard(true);
                 (Join::Proceed(None), None)
             }
-            Reply::Asynchronous if !has_shard => (Join::Proceed(None), None),
+            Reply::Asynchronous if self.state.shard.is_none() => (Join::Proceed(None), None),
             Reply::Stranger | Reply::Asynchronous if may_leave || following.may_leave => {
                 self.leave_shard(false);
                 (Join::Proceed(None), None)

@@ -5,7 +5,7 @@
 
 use super::{Machine, Role, Stage};
 use crate::synchronous::action::{Action, Facts};
-use crate::synchronous::membership::Member;
+use crate::synchronous::membership::{Member, Membership};
 use crate::synchronous::message::{Activity, Ask, JoinRequest, Reply, Report, Request};
 use crate::synchronous::term::Term;
 
@@ -28,6 +28,10 @@ impl Machine {
             (Ask::Promise(_), ..) if !self.is_durable() => Reply::Waiting,
             (Ask::Status | Ask::Promise(_), ..) => Reply::Report(self.report(facts)),
             (_, Role::Leader(leadership), Some(shard)) if leadership.has_begun() => {
+                // The election may have ended after the request was handled.
+                if !leadership.has_joined(request.from) {
+                    return Reply::Electing;
+                }
                 Reply::Joined { shard, term: self.state.term, serial: leadership.serial() }
             }
             (_, Role::Candidate(election), _)
@@ -125,7 +129,7 @@ impl Machine {
     /// Lets a primary that has lost its data and state stand for election in the shard of a replica
     /// that still follows it. It takes a new ID, and fetches the data (rule 16).
     fn adopt_shard(&mut self, request: &Request, join: &JoinRequest, facts: &Facts) {
-        let has_commits = join.membership.as_ref().is_some_and(|it| !it.is_only(request.from));
+        let has_commits = join.membership.as_ref().is_some_and(Membership::needs_replicas);
         if !self.is_blank || !has_commits || !matches!(self.role, Role::Leader(_)) {
             return;
         }

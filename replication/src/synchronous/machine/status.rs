@@ -36,9 +36,12 @@ impl Machine {
         matches!(self.role, Role::Candidate(_))
     }
 
-    /// Returns whether a primary should have a replica that could join do so.
+    /// Returns whether a replica that could join the shard must do so before it gets data.
+    ///
+    /// This includes the replicas of a replica, which are then redirected. A node with the data but
+    /// without the shard could be nominated, and would found a shard that no member follows.
     pub fn invites_replicas(&self) -> bool {
-        matches!(self.role, Role::Leader(_))
+        self.has_shard()
     }
 
     pub fn is_complete(&self) -> bool {
