@@ -82,6 +82,8 @@ impl Client {
     /// Like [`Client::step`], but gives up the remaining operations if the node has disconnected.
     pub fn step_if_open(&mut self, node: &Node) -> bool {
         if self.is_closed(node) {
+            node.network.read(self.pipe, usize::MAX, &mut self.received);
+            self.parse_replies(node);
             self.planned.clear();
             self.pending.clear();
         }

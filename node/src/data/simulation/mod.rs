@@ -43,6 +43,7 @@ const PASSED: &str = "all checks passed";
 enum Kind {
     Node,
     ReplicaSet,
+    Synchronous,
 }
 
 fn number_in(variable: &str) -> Option<u64> {
@@ -76,7 +77,7 @@ fn child_process() {
     eprintln!("seed {seed}");
     match kind == Kind::Node as u64 {
         true => scenario::run(seed, random, &directory.0, is_traced == 1),
-        false => replica_set::run(random),
+        false => replica_set::run(random, kind == Kind::Synchronous as u64),
     }
     eprintln!("{PASSED}");
 }
@@ -85,6 +86,7 @@ fn run_part(kind: Kind, part: u64) {
     let (target, count) = match kind {
         Kind::Node => ("sim-node", 320),
         Kind::ReplicaSet => ("sim-replication", 240),
+        Kind::Synchronous => ("sim-replication", 40),
     };
     let (traced, count) = (number_in("SEED"), number_in("SEEDS").unwrap_or(count));
     let seeds = traced.map_or(0..count, |seed| seed..seed + 1).filter(|seed| seed % PARTS == part);
@@ -137,6 +139,26 @@ fn every_replica_set_passes_2() {
 #[test]
 fn every_replica_set_passes_3() {
     run_part(Kind::ReplicaSet, 3);
+}
+
+#[test]
+fn every_replica_set_passes_synchronously_0() {
+    run_part(Kind::Synchronous, 0);
+}
+
+#[test]
+fn every_replica_set_passes_synchronously_1() {
+    run_part(Kind::Synchronous, 1);
+}
+
+#[test]
+fn every_replica_set_passes_synchronously_2() {
+    run_part(Kind::Synchronous, 2);
+}
+
+#[test]
+fn every_replica_set_passes_synchronously_3() {
+    run_part(Kind::Synchronous, 3);
 }
 
 /// Regression: the output of a finished snapshot counted against `maxmemory` while a slow replica

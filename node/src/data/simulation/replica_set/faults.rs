@@ -27,11 +27,12 @@ impl Run {
                 self.follow(host, other);
             }
             10 => self.administer(self.primary, "FAILOVER TIMEOUT 500"),
-            11..=13 if self.hosts[host].node.is_some() => {
+            11..=13 if self.hosts[host].node.is_some() && self.survives_crash() => {
                 let stop = self.random.pick(&[Stop::Kill, Stop::PowerLoss]);
                 self.stop(host, stop);
             }
-            14 => {
+            14 if self.survives_crash() => {
+                self.members[host].is_stopping = true;
                 let line = self.random.pick(&["SHUTDOWN", "SHUTDOWN SAVE"]);
                 self.administer(host, line);
             }
@@ -98,15 +99,19 @@ impl Run {
     pub(super) fn repair(&mut self) {
         let count = self.hosts.len();
         let order: Vec<_> = (0..count).map(|at| (self.primary + at) % count).collect();
-        let parents: Vec<_> =
-            (0..count).map(|at| (at > 0).then(|| order[self.random.within(0..=at - 1)])).collect();
+        // The members of a synchronous shard form no chains.
+        let depth_max = if self.ledger.is_some() { 1 } else { count };
+        let mut parent_of = |at: usize| order[self.random.within(0..=at.min(depth_max) - 1)];
+        let parents: Vec<_> = (0..count).map(|at| (at > 0).then(|| parent_of(at))).collect();
         let deadline_us = now_us() + REPAIR_US_MAX;
         loop {
             let mut is_done = true;
             for (host, parent) in order.iter().zip(&parents) {
                 is_done &= self.repair_host(*host, *parent);
             }
-            if is_done {
+            if is_done
+                && self.hosts[self.primary].node.as_ref().is_some_and(|it| it.data().is_some())
+            {
                 return;
             }
             assert!(now_us() < deadline_us, "the replicas do not catch up");
@@ -126,7 +131,7 @@ impl Run {
             return false;
         }
         let (shared, follower) = (&node.shared, node.shared.replication.follower());
-        let followed = shared.history.is_replica().then(|| follower.report().port);
+        let followed = shared.history.restrictions.shows_replica().then(|| follower.report().port);
         let is_up = follower.is_up();
         drop(follower);
         if node.is_failing_over() {
@@ -143,7 +148,9 @@ impl Run {
             let is_caught_up = is_up && node.position() == primary.position();
             let is_stored = !shared.config.current().persistence.appendonly
                 || shared.persistence.append_only.synced().is_some();
-            return (parent.is_none() || is_caught_up) && is_stored && self.check_data(host);
+            let has_quorum = !shared.engine.restrictions.has(restriction::NO_QUORUM);
+            let is_repaired = (parent.is_none() || is_caught_up) && has_quorum;
+            return is_repaired && is_stored && self.check_data(host);
         }
         false
     }

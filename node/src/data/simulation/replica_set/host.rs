@@ -142,6 +142,11 @@ impl Host {
         }
     }
 
+    pub fn synchronous(mut self) -> Host {
+        self.fixed += "min-sync-replicas 1\nmin-sync-replicas-timeout 500\n";
+        self
+    }
+
     pub fn set_disk(&self, disk: Disk) {
         self.devices.disk.set(disk);
     }

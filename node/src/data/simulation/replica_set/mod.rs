@@ -11,11 +11,15 @@
 //! - **Durability.** A node always restarts, with at least the writes that its AOF has promised.
 //! - **Liveness.** After the last fault, every replica gets the primary's data.
 //!
+//! A synchronous run has three nodes with `min-sync-replicas 1`, of which at most one at a time has
+//! lost data. It also checks that no acknowledged write and no read is taken back ([`ledger`]).
+//!
 //! Keys may expire on a node without a log, so runs with expiry check only nodes with a known ID.
 
 mod faults;
 mod histories;
 mod host;
+mod ledger;
 mod wire;
 mod writer;
 
@@ -36,20 +40,28 @@ use super::workload::{Features, Operation};
 use crate::config::AppendFsync;
 use histories::Histories;
 use host::{Disk, Host, Listening};
+use ledger::Ledger;
 use wire::{End, Wire};
 use writer::Writer;
 
 /// The most bursts of writes in a run.
 const BURSTS_MAX: usize = 60;
 
+/// The time in which a synchronous shard gets its members, although their first syncs may break.
+const FORMING_US_MAX: u64 = 100_000_000;
+
 /// Runs and checks one seed on the current thread, in an empty current directory.
-pub fn run(mut random: Random) {
+pub fn run(mut random: Random, is_synchronous: bool) {
     // A write beyond the size limit of a full disk then fails, instead of ending the process.
     signal_hook::flag::register(libc::SIGXFSZ, Arc::default()).unwrap();
     // Killed nodes keep their files open.
     let (_, files_max) = Resource::NOFILE.get().unwrap();
     Resource::NOFILE.set(files_max, files_max).unwrap();
-    let mut run = Run::new(random.fork());
+    let mut run = Run::new(random.fork(), is_synchronous);
+    while run.ledger.as_ref().is_some_and(|it| !it.has_entries() || !run.survives_crash()) {
+        assert!(now_us() < run.began_us + FORMING_US_MAX, "the shard does not form");
+        run.step();
+    }
     for _ in 0..random.within(3..=12) {
         let until_us = now_us() + random.pick(&[20_000, 200_000, 1_200_000]);
         // Faults are more likely during a full sync.
@@ -60,6 +72,10 @@ pub fn run(mut random: Random) {
     }
     run.fragile_wires = 0;
     run.repair();
+    if let Some(ledger) = run.ledger.take() {
+        let primary = run.hosts[run.primary].node.as_ref().expect("it was repaired");
+        ledger.check(&primary.data().expect("the repair has just read the data"));
+    }
     assert!(run.checks > 0, "no node had a known history");
     let nodes = run.hosts.iter().filter_map(|host| host.node.as_ref());
     let parallel = nodes.map(|it| it.shared.replication.counters.parallel_commands.load(Relaxed));
@@ -77,6 +93,8 @@ enum Stop {
 #[derive(Default)]
 struct Member {
     has_loaded: bool,
+    /// The node has been sent a SHUTDOWN.
+    is_stopping: bool,
     /// When a stopped node restarts, or a faulty disk recovers.
     repair_at_us: u64,
     administrator: Option<Client>,
@@ -98,6 +116,9 @@ struct Run {
     /// The size of the largest values. Large ones make a replica buffer the log on disk.
     value_bytes_max: usize,
     histories: Histories,
+    /// Set in a synchronous run.
+    ledger: Option<Ledger>,
+    began_us: u64,
     /// The host that was promoted last. Others may be primaries too.
     primary: usize,
     writers_connected: usize,
@@ -109,14 +130,15 @@ struct Run {
 }
 
 impl Run {
-    fn new(mut random: Random) -> Run {
+    fn new(mut random: Random, is_synchronous: bool) -> Run {
         let log = std::io::pipe().unwrap();
         ringfort_server::log::set_file(Some(format!("/proc/self/fd/{}", log.1.as_raw_fd()).into()));
         let listening = Listening::default();
-        let hosts: Vec<_> = (0..random.within(2..=4))
+        let hosts: Vec<_> = (0..if is_synchronous { 3 } else { random.within(2..=4) })
             .map(|number| {
                 let primary = (number > 0).then(|| random.within(0..=number - 1));
-                Host::new(number, primary, listening.clone(), random.fork())
+                let host = Host::new(number, primary, listening.clone(), random.fork());
+                if is_synchronous { host.synchronous() } else { host }
             })
             .collect();
         let mut members: Vec<_> = hosts.iter().map(|_| Member::default()).collect();
@@ -129,7 +151,7 @@ impl Run {
                 scripts: random.percent(30),
                 transactions: random.percent(60),
                 blocking: random.percent(30),
-                flushes: random.percent(30),
+                flushes: random.percent(30) && !is_synchronous,
             },
             fragile_wires: random.within(0..=8),
             value_bytes_max: if random.percent(5) { 200_000 } else { 10_000 },
@@ -138,6 +160,8 @@ impl Run {
             members,
             wires: Vec::new(),
             histories: Histories::new(expiry),
+            ledger: is_synchronous.then(Ledger::default),
+            began_us: now_us(),
             primary: 0,
             writers_connected: 0,
             bursts: 0,
@@ -162,6 +186,20 @@ impl Run {
     fn is_syncing(&self) -> bool {
         let mut nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
         nodes.any(|node| lock(&node.shared.replication.incoming).is_some())
+    }
+
+    /// Returns whether any node may lose its data without stopping a synchronous shard for good.
+    fn survives_crash(&self) -> bool {
+        let is_safe = |host: &Host| {
+            host.node.as_ref().is_some_and(|node| {
+                let machine = node.shared.synchronous.machine();
+                machine.is_complete() && machine.members().len() == self.hosts.len()
+            })
+        };
+        // A full sync will make its replica incomplete.
+        let is_stopping = self.members.iter().any(|member| member.is_stopping);
+        self.ledger.is_none()
+            || self.hosts.iter().all(is_safe) && !self.is_syncing() && !is_stopping
     }
 
     fn is_busy(&self) -> bool {
@@ -209,7 +247,7 @@ impl Run {
                 member.writers.push(Writer::connect(node, number, self.features, random));
             }
             let at = self.random.within(0..=member.writers.len() - 1);
-            member.writers[at].plan_burst(self.value_bytes_max);
+            member.writers[at].plan_burst(self.value_bytes_max, self.ledger.is_none());
             self.bursts += 1;
         }
     }
@@ -228,6 +266,10 @@ impl Run {
 
     fn step_clients(&mut self, host: usize) -> bool {
         let Some(node) = &self.hosts[host].node else { return false };
+        if let Some(ledger) = &mut self.ledger {
+            let leads = node.shared.synchronous.machine().commit_offset().is_some();
+            ledger.step(host, node, leads, &mut self.random);
+        }
         let Member { administrator, writers, .. } = &mut self.members[host];
         administrator.take_if(|client| client.is_closed(node));
         if !self.histories.is_recording(host) {
@@ -280,6 +322,7 @@ impl Run {
         self.hosts[host].stop(stop == Stop::PowerLoss);
         self.wires.iter_mut().for_each(|wire| wire.kill(host, stop == Stop::PowerLoss));
         self.histories.stop_recording(host);
+        self.ledger.iter_mut().for_each(|ledger| ledger.forget_host(host));
         let repair_at_us = now_us() + self.downtime_us();
         self.members[host] = Member { promised, repair_at_us, ..Member::default() };
     }

@@ -26,11 +26,11 @@ impl Writer {
         writer
     }
 
-    pub fn plan_burst(&mut self, value_bytes_max: usize) {
+    pub fn plan_burst(&mut self, value_bytes_max: usize, may_flush: bool) {
         let is_bulk = self.random.percent(30);
         for _ in 0..self.random.within(1..=12) {
             match self.random.within(0..=199) {
-                0 => self.plan("FLUSHALL"),
+                0 if may_flush => self.plan("FLUSHALL"),
                 1..=3 => self.plan("SWAPDB 0 1"),
                 4..=6 => self.plan("WAIT 1 20"),
                 _ if is_bulk => self.plan_bulk(value_bytes_max),
