@@ -101,7 +101,10 @@ pub struct Requests {
     /// The byte offsets in the request batch at which random numbers are filled in. Each has
     /// [`BENCHMARK_KEY_DIGITS`] digits.
     digits_at: Vec<usize>,
-    count: usize,
+    /// The byte offset at which each command of the batch ends.
+    ends: Vec<usize>,
+    /// Whether the commands are sent together, instead of each after the previous one's reply.
+    is_pipelined: bool,
     /// The exclusive upper bound of the random numbers that are filled into benchmark requests,
     /// such as key numbers.
     numbers: u64,
@@ -111,7 +114,7 @@ pub struct Requests {
 }
 
 impl Requests {
-    fn of_load(load: &Load) -> Requests {
+    pub fn of_load(load: &Load) -> Requests {
         let value = vec![b'x'; load.value_bytes];
         let words: &[&[u8]] = match load.operation {
             Operation::Get => &[b"GET", b"key:#"],
@@ -131,7 +134,7 @@ impl Requests {
     pub fn of_commands(commands: &[&[&[u8]]], numbers: u64) -> Requests {
         let placeholder = [b'0'; BENCHMARK_KEY_DIGITS];
         let mut batch = Vec::new();
-        let mut digits_at = Vec::new();
+        let (mut digits_at, mut ends) = (Vec::new(), Vec::new());
         for words in commands {
             let filled: Vec<Vec<u8>> = words
                 .iter()
@@ -142,6 +145,7 @@ impl Requests {
                 .collect();
             let start = batch.len();
             encode_command(&mut batch, &filled.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            ends.push(batch.len());
             // In RESP, each argument follows its length line and ends with CRLF.
             let mut at = start + format!("*{}\r\n", words.len()).len();
             for (word, filled) in words.iter().zip(&filled) {
@@ -158,7 +162,21 @@ impl Requests {
                 at += filled.len() + 2;
             }
         }
-        Requests { batch, digits_at, count: commands.len(), numbers, greeting: Vec::new() }
+        Requests { batch, digits_at, ends, is_pipelined: true, numbers, greeting: Vec::new() }
+    }
+
+    /// Makes each connection wait for a command's reply before it sends the batch's next command.
+    pub fn one_at_a_time(self) -> Requests {
+        Requests { is_pipelined: false, ..self }
+    }
+
+    /// Returns the end of the part of the batch that is sent from offset `start`, and the number of
+    /// commands in it.
+    fn part_from(&self, start: usize) -> (usize, u64) {
+        match self.is_pipelined {
+            true => (self.batch.len(), self.ends.len() as u64),
+            false => (self.ends[self.ends.partition_point(|end| *end <= start)], 1),
+        }
     }
 
     /// Makes each connection of the load generator send the command `words` once, before its first
@@ -216,6 +234,8 @@ struct Connection {
     /// change.
     batch: Vec<u8>,
     sent: usize,
+    /// The end of the part of `batch` that may be written before the next reply.
+    end: usize,
     replies_due: u64,
     counter: ReplyCounter,
 }
@@ -256,6 +276,7 @@ impl<'a> Generator<'a> {
                 stream,
                 batch: requests.batch.clone(),
                 sent: 0,
+                end: requests.batch.len(),
                 replies_due: 0,
                 counter: ReplyCounter::default(),
             });
@@ -327,12 +348,14 @@ impl<'a> Generator<'a> {
 
     fn next_batch(&mut self, index: usize) -> Result<(), Failure> {
         let connection = &mut self.connections[index];
-        for at in &self.requests.digits_at {
-            let digits = &mut connection.batch[*at..*at + BENCHMARK_KEY_DIGITS];
-            write_digits(self.random.below(self.requests.numbers), digits);
+        if connection.end == connection.batch.len() {
+            for at in &self.requests.digits_at {
+                let digits = &mut connection.batch[*at..*at + BENCHMARK_KEY_DIGITS];
+                write_digits(self.random.below(self.requests.numbers), digits);
+            }
+            connection.sent = 0;
         }
-        connection.sent = 0;
-        connection.replies_due = self.requests.count as u64;
+        (connection.end, connection.replies_due) = self.requests.part_from(connection.sent);
         connection.send()
     }
 }
@@ -347,8 +370,8 @@ fn write_digits(mut number: u64, digits: &mut [u8]) {
 impl Connection {
     /// Writes as much of the unsent part of the request batch as the non-blocking socket accepts.
     fn send(&mut self) -> Result<(), Failure> {
-        while self.sent < self.batch.len() {
-            match self.stream.write(&self.batch[self.sent..]) {
+        while self.sent < self.end {
+            match self.stream.write(&self.batch[self.sent..self.end]) {
                 Ok(count) => self.sent += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -443,6 +466,14 @@ mod tests {
         encode_command(&mut expected, &[b"SET", b"key:000000000000", b"xxxxxxxx"]);
         encode_command(&mut expected, &[b"SET", b"key:000000000042", b"xxxxxxxx"]);
         assert_eq!(batch, expected);
+    }
+
+    #[test]
+    fn a_batch_is_sent_whole_or_one_command_at_a_time() {
+        let requests = Requests::of_words(&[b"PING"], 2, 1);
+        assert_eq!(requests.part_from(0), (28, 2));
+        let requests = requests.one_at_a_time();
+        assert_eq!([requests.part_from(0), requests.part_from(14)], [(14, 1), (28, 1)]);
     }
 
     #[test]

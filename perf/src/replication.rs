@@ -15,6 +15,7 @@ use crate::generator::Random;
 use crate::keys::KeyShape;
 use crate::process::tree_pss_bytes;
 use crate::server::Server;
+use crate::wait::wait_until;
 
 pub const WRITER_PIPELINE: usize = 16;
 
@@ -41,6 +42,17 @@ pub fn wait_for_link(replica: &Server, began: Instant) -> Result<(), Failure> {
         thread::sleep(Duration::from_millis(10));
     }
     Ok(())
+}
+
+/// Waits until a synchronous primary has a quorum and `count` connected members, including itself.
+/// Returns at once if it replicates asynchronously.
+pub fn wait_for_members(primary: &Server, count: usize) -> Result<(), Failure> {
+    let (mut client, count) = (primary.client()?, count.to_string());
+    wait_until("all replicas are members", || {
+        let info = client.info("replication")?;
+        let has_all = info_field(&info, "quorum_connected_members") == Some(&count);
+        Ok(info_field(&info, "quorum_status").is_none_or(|status| status == "ok" && has_all))
+    })
 }
 
 /// Waits until both servers have the same replication offset. The timeout counts from `began`.

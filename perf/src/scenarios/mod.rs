@@ -6,6 +6,7 @@ mod basic;
 mod cache;
 mod cluster;
 mod commands;
+mod durability;
 mod metrics;
 mod proxy;
 mod sentinel;
@@ -44,6 +45,7 @@ const ALL: &[Entry] = &[
     entry::<aof::Aof>(),
     entry::<cluster::Cluster>(),
     entry::<sentinel::Sentinel>(),
+    entry::<durability::Durability>(),
     entry::<proxy::Proxy>(),
     entry::<tls::Tls>(),
     entry::<tracking::Tracking>(),

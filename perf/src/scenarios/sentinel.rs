@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::client::{Client, Reply, ask, expect_ok};
 use crate::compare::{Figure, Measurement, Round, Scenario, Setup};
 use crate::error::Failure;
-use crate::replication::{replicate, wait_for_link};
+use crate::replication::{replicate, wait_for_link, wait_for_members};
 use crate::server::{Program, Server};
 use crate::wait::{poll_until, wait_until};
 
@@ -63,8 +63,9 @@ impl Scenario for Sentinel {
     }
 }
 
-fn start_node(setup: &Setup, program: &Program) -> Result<Server, Failure> {
-    setup.start_on(program, &setup.both_cpus(), 1, &["--repl-diskless-sync-delay", "0"])
+fn start_node(setup: &Setup, program: &Program, extra: &[&str]) -> Result<Server, Failure> {
+    let options = [&["--repl-diskless-sync-delay", "0"], extra].concat();
+    setup.start_on(program, &setup.both_cpus(), 1, &options)
 }
 
 fn start_sentinel(setup: &Setup, program: &Program, config: &str) -> Result<Server, Failure> {
@@ -83,16 +84,28 @@ fn failover_config(primary_port: &str) -> String {
 }
 
 fn failover(setup: &Setup, program: &Program, round: usize) -> Measurement {
-    let primary = start_node(setup, program)?;
+    Ok(vec![Figure::cost("failover, s", 2, write_outage(setup, program, round, &[])?)])
+}
+
+/// Kills a primary, and returns the seconds until a write succeeds again. The data nodes get the
+/// `extra` options.
+pub(super) fn write_outage(
+    setup: &Setup,
+    program: &Program,
+    round: usize,
+    extra: &[&str],
+) -> Result<f64, Failure> {
+    let primary = start_node(setup, program, extra)?;
     let mut replicas = Vec::new();
     for _ in 0..REPLICAS {
-        let replica = start_node(setup, program)?;
+        let replica = start_node(setup, program, extra)?;
         replicate(&replica, &primary)?;
         replicas.push(replica);
     }
     for replica in &replicas {
         wait_for_link(replica, Instant::now())?;
     }
+    wait_for_members(&primary, REPLICAS + 1)?;
     let config = failover_config(&primary.port.to_string());
     let sentinels = (0..SENTINELS).map(|_| start_sentinel(setup, program, &config));
     let sentinels = sentinels.collect::<Result<Vec<_>, _>>()?;
@@ -114,7 +127,7 @@ fn failover(setup: &Setup, program: &Program, round: usize) -> Measurement {
     let killed = Instant::now();
     primary.kill()?;
     poll_until("a write succeeds again", RETRY_DELAY, || Ok(try_write(&sentinels)))?;
-    Ok(vec![Figure::cost("failover, s", 2, killed.elapsed().as_secs_f64())])
+    Ok(killed.elapsed().as_secs_f64())
 }
 
 /// Writes a key as described in "Guidelines for Redis clients with support for Redis Sentinel":
@@ -139,7 +152,7 @@ fn primary_port(sentinel: &mut Client) -> Option<u16> {
 }
 
 fn monitoring(setup: &Setup, program: &Program) -> Measurement {
-    let node = start_node(setup, program)?;
+    let node = start_node(setup, program, &[])?;
     let line = |number| format!("sentinel monitor p{number} 127.0.0.{number} {} 1\n", node.port);
     let sentinel = start_sentinel(setup, program, &(1..=MONITORED).map(line).collect::<String>())?;
     let mut client = node.client()?;

@@ -11,6 +11,7 @@ use crate::compare::{Figure, Measurement, Round, Scenario, Setup, Spread};
 use crate::error::Failure;
 use crate::generator;
 use crate::keys::{self, KeyShape};
+use crate::replication::wait_for_members;
 use crate::server::{Program, Server, free_port};
 use crate::tools::{Load, Operation};
 use crate::wait::wait_until;
@@ -19,6 +20,8 @@ use crate::wait::wait_until;
 const RANGES: [(u16, u16); 3] = [(0, 5460), (5461, 10922), (10923, 16383)];
 /// How many short measurements `alternate` takes from each of the two nodes under comparison.
 const REPEATS: u32 = 5;
+/// The default `cluster-node-timeout` of the nodes.
+pub(super) const NODE_TIMEOUT_MS: u64 = 2_000;
 
 /// Cluster: failover time, the cost of cluster mode and slot migration.
 #[derive(clap::Args)]
@@ -27,7 +30,7 @@ pub struct Cluster {
     #[arg(long, default_value_t = 16)]
     pipeline: usize,
     /// The cluster-node-timeout of all nodes, in milliseconds.
-    #[arg(long, default_value_t = 2_000)]
+    #[arg(long, default_value_t = NODE_TIMEOUT_MS)]
     cluster_node_timeout: u64,
 }
 
@@ -113,31 +116,59 @@ impl Trial<'_> {
 }
 
 fn failover(trial: &Trial) -> Measurement {
-    let nodes = (0..2 * RANGES.len()).map(|_| trial.start(&trial.setup.both_cpus(), 1, &[]));
-    let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+    Ok(vec![Figure::cost("write outage, s", 2, kill_primary(trial, 1, &[])?)])
+}
+
+/// Runs [`kill_primary`] with the default node timeout, for another scenario.
+pub(super) fn write_outage(
+    setup: &Setup,
+    program: &Program,
+    round: usize,
+    replicas: usize,
+    extra: &[&str],
+) -> Result<f64, Failure> {
+    let options = &Cluster { pipeline: 1, cluster_node_timeout: NODE_TIMEOUT_MS };
+    kill_primary(&Trial { options, setup, program, round }, replicas, extra)
+}
+
+/// Starts a cluster with `replicas` per primary and the `extra` options, and kills a primary.
+/// Returns the seconds until one of its replicas accepts a write.
+fn kill_primary(trial: &Trial, replicas: usize, extra: &[&str]) -> Result<f64, Failure> {
+    let start = |_| trial.start(&trial.setup.both_cpus(), 1, extra);
+    let nodes = (0..(1 + replicas) * RANGES.len()).map(start).collect::<Result<Vec<_>, _>>()?;
     form_cluster(&nodes)?;
+    for primary in &nodes[..RANGES.len()] {
+        wait_for_members(primary, 1 + replicas)?;
+    }
     // Wait for the extra gossip of a newly formed cluster to subside.
     sleep(Duration::from_millis(trial.options.cluster_node_timeout));
 
     let victim = trial.round % RANGES.len();
-    let mut replica = nodes[RANGES.len() + victim].client()?;
-    let key = key_within(&mut replica, RANGES[victim])?;
+    let replicas = nodes[RANGES.len() + victim..].iter().step_by(RANGES.len());
+    let mut replicas = replicas.map(Server::client).collect::<Result<Vec<_>, _>>()?;
+    let key = key_within(&mut replicas[0], RANGES[victim])?;
     expect_ok(&mut nodes[victim].client()?, &["SET", &key, "before"])?;
-    expect_ok(&mut replica, &["READONLY"])?;
-    wait_until("the replica has the key", || {
-        Ok(ask(&mut replica, &["GET", &key])? == Reply::Bulk(Some(b"before".to_vec())))
-    })?;
+    for replica in &mut replicas {
+        expect_ok(replica, &["READONLY"])?;
+        wait_until("the replica has the key", || {
+            Ok(ask(replica, &["GET", &key])? == Reply::Bulk(Some(b"before".to_vec())))
+        })?;
+    }
     let killed = Instant::now();
     nodes[victim].kill()?;
-    wait_until("the replica accepts writes", || {
-        Ok(ask(&mut replica, &["SET", &key, "value"])? == Reply::Simple("OK".to_owned()))
+    wait_until("a replica accepts writes", || {
+        for replica in &mut replicas {
+            if ask(replica, &["SET", &key, "value"])? == Reply::Simple("OK".to_owned()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     })?;
-
-    Ok(vec![Figure::cost("write outage, s", 2, killed.elapsed().as_secs_f64())])
+    Ok(killed.elapsed().as_secs_f64())
 }
 
-/// Joins `nodes` into a cluster and waits until it is up. The first half become primaries that
-/// share the slots, and the second half their replicas in the same order.
+/// Joins `nodes` into a cluster and waits until it is up. The first three become primaries that
+/// share the slots, and the others their replicas in rotation.
 fn form_cluster(nodes: &[Server]) -> Result<(), Failure> {
     let mut clients = nodes.iter().map(Server::client).collect::<Result<Vec<_>, _>>()?;
     let (port, bus) = (nodes[0].port.to_string(), bus_port(&mut clients[0])?);
@@ -160,7 +191,7 @@ fn form_cluster(nodes: &[Server]) -> Result<(), Failure> {
         })?;
     }
     for index in RANGES.len()..nodes.len() {
-        let primary = text(&mut clients[index - RANGES.len()], &["CLUSTER", "MYID"])?;
+        let primary = text(&mut clients[index % RANGES.len()], &["CLUSTER", "MYID"])?;
         // This fails until the handshake is complete and the real node ID is known.
         wait_until("a node becomes a replica", || {
             let reply = ask(&mut clients[index], &["CLUSTER", "REPLICATE", &primary])?;
@@ -174,8 +205,8 @@ fn form_cluster(nodes: &[Server]) -> Result<(), Failure> {
     }
     for client in &mut clients {
         wait_until("all nodes know the replicas", || {
-            let nodes = text(client, &["CLUSTER", "NODES"])?;
-            Ok(nodes.matches("slave ").count() == RANGES.len())
+            let listed = text(client, &["CLUSTER", "NODES"])?;
+            Ok(listed.matches("slave ").count() == nodes.len() - RANGES.len())
         })?;
     }
     Ok(())
