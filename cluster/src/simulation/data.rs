@@ -145,6 +145,12 @@ impl Data {
         }
     }
 
+    /// Reports the state of data that another simulation models, now and after a restart.
+    pub(super) fn imitate(&mut self, offset: u64, is_whole: bool) {
+        (self.now.offset, self.is_whole) = (offset, is_whole);
+        (self.file.offset, self.file.history) = (offset, is_whole.into());
+    }
+
     pub(super) fn facts(&self) -> DataFacts {
         DataFacts { offset: self.now.offset, in_step_ms: self.in_step_ms, is_whole: self.is_whole }
     }

@@ -7,6 +7,7 @@
 //! - `seeds`: a thousand small clusters with random faults
 //! - `slot_moves`: the same, while slots migrate with their keys
 //! - `fleets`: clusters with data that lose one node at a time
+//! - `synchronous`: a shard with synchronous replication, under overlapping faults
 //! - `large`: a large cluster that loses a third of its primaries
 //! - `fuzz`: random messages
 
@@ -19,6 +20,7 @@ mod rules;
 mod scenarios;
 pub(crate) mod seeds;
 mod slot_moves;
+pub(crate) mod synchronous;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};

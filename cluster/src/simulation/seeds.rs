@@ -55,7 +55,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
 }
 
 impl World {
-    fn trouble(&mut self, random: &mut Random, victims: &[Host]) {
+    pub(super) fn trouble(&mut self, random: &mut Random, victims: &[Host]) {
         let hosts = self.hosts.len();
         let host = victims[random.below(victims.len() as u64) as usize];
         if self.is_loud {

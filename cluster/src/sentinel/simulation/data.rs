@@ -12,7 +12,7 @@ use super::{Event, PORT, World};
 
 /// The simulated time after which a simulated replica considers the link to a silent primary down.
 const REPL_TIMEOUT_MS: u64 = 10_000;
-const WORK_MS: u64 = 50;
+pub(super) const WORK_MS: u64 = 50;
 
 type Command = Vec<Vec<u8>>;
 
@@ -28,7 +28,7 @@ pub(super) struct Node {
     pub(super) priority: u32,
     pub(super) is_linked: bool,
     /// When the simulated replica last received data from its primary.
-    heard_ms: u64,
+    pub(super) heard_ms: u64,
     /// The time until which the simulated node is loading its data and answers some commands with
     /// LOADING.
     pub(super) loads_until_ms: u64,
@@ -36,7 +36,7 @@ pub(super) struct Node {
     paused_until_ms: u64,
     /// The target and catch-up deadline of the simulated node's running FAILOVER, which also blocks
     /// writes and PUBLISH.
-    fails_over: Option<(IpAddr, u64)>,
+    pub(super) fails_over: Option<(IpAddr, u64)>,
     pub(super) refuses_failover: bool,
     /// The number of SLAVEOF commands that have pointed the simulated node at a primary.
     pub(super) orders: u32,
@@ -326,7 +326,7 @@ impl World {
         }
     }
 
-    fn serve_waiting(&mut self, node: usize) {
+    pub(super) fn serve_waiting(&mut self, node: usize) {
         let clients = &mut self.nodes[node].clients;
         let waiting = clients.iter_mut().filter(|(_, client)| !client.waiting.is_empty());
         let waiting: Vec<_> =

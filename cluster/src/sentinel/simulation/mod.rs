@@ -6,6 +6,7 @@
 //! - `rules`: invariants that are checked after every step and at the end
 //! - `scenarios`: tests of individual behaviours
 //! - `seeds`: a thousand groups of sentinels with random faults
+//! - `synchronous`: sentinels that monitor a shard with synchronous replication
 //! - `data`: a simulated data node
 
 mod data;
@@ -13,6 +14,7 @@ mod network;
 mod rules;
 mod scenarios;
 mod seeds;
+mod synchronous;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};

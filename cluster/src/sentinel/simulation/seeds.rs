@@ -10,8 +10,9 @@ use super::*;
 
 /// SENTINEL DEBUG arguments that shorten the sentinels' intervals, so that simulation runs spend
 /// little time waiting.
-const PERIODS: &str = "info-period 1000 publish-period 500 tilt-period 2000 election-timeout 2000 \
-                       slave-reconf-timeout 2000 min-link-reconnect-period 1000";
+pub(super) const PERIODS: &str = "info-period 1000 publish-period 500 tilt-period 2000 \
+                                  election-timeout 2000 slave-reconf-timeout 2000 \
+                                  min-link-reconnect-period 1000";
 
 fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let mut random = Random::new(seed ^ 0x5e47);
@@ -71,7 +72,7 @@ impl World {
 
     /// Injects one random fault into the sentinel simulation (a kill, freeze or partition), or
     /// heals all partitions. If `has_operator` is set, it may instead run SENTINEL FAILOVER.
-    fn trouble(&mut self, random: &mut Random, has_operator: bool) {
+    pub(super) fn trouble(&mut self, random: &mut Random, has_operator: bool) {
         let hosts = self.processes.len() as u64;
         let host = random.below(hosts) as usize;
         match random.below(if has_operator { 10 } else { 8 }) {
