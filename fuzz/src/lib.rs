@@ -13,6 +13,7 @@ pub mod config;
 mod fixtures;
 pub mod full_sync;
 mod keyspace;
+pub mod quorum;
 pub mod rdb;
 pub mod resp;
 mod split;

@@ -4,7 +4,9 @@
 use std::panic::catch_unwind;
 
 use ringfort_core::keyspace::view::next_random;
-use ringfort_fuzz::{aof, cluster_bus, commands, config, full_sync, rdb, resp, tls_records};
+use ringfort_fuzz::{
+    aof, cluster_bus, commands, config, full_sync, quorum, rdb, resp, tls_records,
+};
 
 fn check(run: fn(&[u8]), seeds: &[Vec<u8>], mutations: usize) {
     let mut state = 1;
@@ -48,6 +50,11 @@ fn config_survives_seeds_and_mutations() {
 #[test]
 fn full_sync_survives_seeds_and_mutations() {
     check(full_sync::run, &full_sync::seeds(), 2000);
+}
+
+#[test]
+fn quorum_survives_seeds_and_mutations() {
+    check(quorum::run, &quorum::seeds(), 2000);
 }
 
 #[test]

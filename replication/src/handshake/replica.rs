@@ -537,6 +537,25 @@ mod tests {
     }
 
     #[test]
+    fn a_member_never_falls_back_to_asynchronous_replication() {
+        let member = ReplicaHandshakeConfig { ticket: Ticket::decode(b"1 7-0 false"), ..config() };
+        let (mut handshake, _) = introduced(member.clone(), &"+OK\r\n".repeat(4));
+        assert!(matches!(handshake.receive(b"-ERR no\r\n"), Err(HandshakeError::Refused(_))));
+
+        let (mut handshake, psync) = introduced(member, &"+OK\r\n".repeat(3));
+        assert_eq!(psync, "");
+        assert!(handshake.receive(b"-ERR Unrecognized REPLCONF option\r\n").is_err());
+    }
+
+    #[test]
+    fn an_invitation_ends_the_handshake() {
+        check(
+            "-JOINQUORUM This primary replicates synchronously\r\n",
+            Err(HandshakeError::Invited),
+        );
+    }
+
+    #[test]
     fn handshake_order_matches_redis() {
         let mut handshake = Handshake::new(ReplicaHandshakeConfig {
             user: Some("u".into()),

@@ -229,3 +229,71 @@ impl Fetch {
         is_due
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::synchronous::testing::{address, membership, report, term};
+
+    /// Returns member 1's round for term 9, in which members 2 and 3 have been asked.
+    fn round_with(replies: &[Report]) -> Round {
+        let mut round = Round::new(1, Some(term(9)), 0);
+        assert!(round.ask(&address(2)) && round.ask(&address(3)) && !round.ask(&address(2)));
+        for reply in replies {
+            round.handle_reply(address(reply.id.0), Some(reply.clone()));
+        }
+        round
+    }
+
+    /// Returns the port of the best log's source, or the reason for a failure, at the deadline.
+    fn outcome(own: Report, replies: &[Report]) -> Result<Option<u16>, String> {
+        match round_with(replies).decide(&own, false, PROMISE_MS) {
+            Outcome::Quorum { source, .. } => Ok(source.map(|it| it.port())),
+            Outcome::Failed(reason) => Err(reason),
+            Outcome::Undecided => panic!("the round is undecided at its deadline"),
+        }
+    }
+
+    #[test]
+    fn the_best_log_has_the_latest_term_and_then_the_highest_offset() {
+        assert_eq!(outcome(report(1, 5, 10), &[report(2, 5, 10)]), Ok(None));
+        assert_eq!(outcome(report(1, 5, 10), &[report(2, 5, 11)]), Ok(Some(2)));
+        assert_eq!(outcome(report(1, 5, 10), &[report(2, 5, 99), report(3, 6, 1)]), Ok(Some(3)));
+    }
+
+    #[test]
+    fn incomplete_members_and_other_terms_do_not_count() {
+        let crashed = Report { is_complete: false, ..report(2, 5, 10) };
+        let reason = "an election needs 1 more of the members but host:2 may have lost writes and \
+                      host:3 is unreachable";
+        assert_eq!(outcome(report(1, 5, 10), &[crashed]), Err(reason.to_owned()));
+        let refusal = Report { term: term(10), ..report(2, 5, 10) };
+        assert!(outcome(report(1, 5, 10), &[refusal]).is_err());
+    }
+
+    #[test]
+    fn the_quorum_is_that_of_the_best_log() {
+        let newer = Report { membership: Some(membership(1, &[2, 3, 4])), ..report(2, 6, 1) };
+        assert!(outcome(report(1, 5, 10), std::slice::from_ref(&newer)).is_err());
+        assert_eq!(outcome(report(1, 5, 10), &[newer, report(3, 5, 1)]), Ok(Some(2)));
+    }
+
+    #[test]
+    fn a_quorum_waits_only_briefly_for_the_other_members() {
+        let (mut round, own) = (round_with(&[report(2, 5, 10)]), report(1, 5, 10));
+        assert!(matches!(round.decide(&own, false, 0), Outcome::Undecided));
+        assert!(matches!(round.decide(&own, false, GRACE_MS), Outcome::Quorum { .. }));
+    }
+
+    #[test]
+    fn only_a_fresh_nomination_ignores_a_successor() {
+        let mut probe = Round::new(1, None, 0);
+        let leader = Report { activity: Activity::Leading, ..report(2, 9, 10) };
+        probe.handle_reply(address(2), Some(leader));
+        let mut election = Election::new(term(5), 0);
+        election.nominate(0);
+        election.phase = Phase::Asking(probe);
+        assert_eq!(election.successor(FRESH_MS - 1), None);
+        assert_eq!(election.successor(FRESH_MS), Some(&address(2)));
+    }
+}

@@ -352,3 +352,123 @@ impl Leadership {
         MemberSet::new(facts.k, members.collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::synchronous::testing::{address, facts, member, membership, set, term};
+
+    const RECORD_BYTES: u64 = 10;
+
+    /// Member 1 as the leader, and the end of its log. It has inherited 100 bytes.
+    struct Leader {
+        leadership: Leadership,
+        end: u64,
+    }
+
+    impl Leader {
+        fn new(members: Membership) -> Leader {
+            let leadership = Leadership::new(MemberId(1), term(2), members.clone(), 0);
+            let mut leader = Leader { leadership, end: 100 };
+            leader.append(members, 0);
+            leader
+        }
+
+        fn append(&mut self, members: Membership, now_ms: u64) {
+            self.leadership.handle_appending(&self.leadership.record(members), self.end);
+            self.end += RECORD_BYTES;
+            self.leadership.handle_appended(self.end, now_ms);
+        }
+
+        fn ack(&mut self, id: u64, offset: u64) -> u64 {
+            self.leadership.handle_ack(MemberId(id), id, offset, 0);
+            self.leadership.commit_offset()
+        }
+
+        /// Has `replicas` acknowledge everything until no record is due. Returns the changes of
+        /// the membership.
+        fn settle(&mut self, replicas: &[u64], now_ms: u64) -> Vec<Membership> {
+            let mut changes = Vec::new();
+            loop {
+                for id in replicas {
+                    self.leadership.handle_ack(MemberId(*id), *id, self.end, now_ms);
+                }
+                let Some(next) = self.leadership.tick(&facts(now_ms, self.end)) else {
+                    return changes;
+                };
+                changes.extend((next != self.leadership.membership).then(|| next.clone()));
+                self.append(next, now_ms);
+            }
+        }
+    }
+
+    fn change(from: &[u64], to: &[u64]) -> [Membership; 2] {
+        [Membership { current: set(1, from), next: Some(set(1, to)) }, membership(1, to)]
+    }
+
+    #[test]
+    fn nothing_is_committed_before_the_first_record_of_the_term() {
+        let mut leader = Leader::new(membership(1, &[1, 2, 3]));
+        assert_eq!(leader.ack(2, 109), 0);
+        assert!(!leader.leadership.is_established());
+        assert_eq!(leader.ack(3, 110), 110);
+        assert!(leader.leadership.is_established());
+    }
+
+    #[test]
+    fn only_members_commit() {
+        let mut leader = Leader::new(membership(2, &[1, 2, 3]));
+        leader.leadership.handle_join(member(4), address(1), 0);
+        assert_eq!([leader.ack(2, 130), leader.ack(4, 130), leader.ack(3, 120)], [0, 0, 120]);
+    }
+
+    #[test]
+    fn the_only_member_stops_committing_alone_at_the_record_that_adds_another() {
+        let mut leader = Leader::new(membership(0, &[1]));
+        assert_eq!(leader.leadership.commit_offset(), u64::MAX);
+        leader.leadership.handle_join(member(2), address(1), 0);
+        leader.append(membership(1, &[1, 2]), 0);
+        assert_eq!(leader.leadership.commit_offset(), 110);
+    }
+
+    #[test]
+    fn a_replica_that_has_caught_up_is_added_through_a_joint_membership() {
+        let mut leader = Leader::new(membership(1, &[1, 2]));
+        leader.leadership.handle_join(member(3), address(1), 0);
+        assert_eq!(leader.settle(&[2], 0), []);
+        assert_eq!(leader.settle(&[2, 3], 0), change(&[1, 2], &[1, 2, 3]));
+    }
+
+    #[test]
+    fn an_absent_member_is_removed_only_while_there_are_more_than_2k_plus_1() {
+        let mut leader = Leader::new(membership(1, &[1, 2, 3, 4]));
+        assert_eq!(leader.settle(&[2, 3], ABSENT_MS), []);
+        assert_eq!(leader.settle(&[2, 3], ABSENT_MS + 1), change(&[1, 2, 3, 4], &[1, 2, 3]));
+        leader.leadership.handle_link_closed(MemberId(3), 3);
+        assert_eq!(leader.settle(&[2], 100 * ABSENT_MS), []);
+    }
+
+    #[test]
+    fn only_an_absent_member_that_is_not_needed_can_be_forgotten() {
+        let mut leader = Leader::new(membership(1, &[1, 2, 3]));
+        assert_eq!(leader.leadership.forget(MemberId(3), 1), Err(ForgetError::NoQuorum));
+        leader.settle(&[2], 0);
+        assert_eq!(leader.leadership.forget(MemberId(2), 1), Err(ForgetError::Connected));
+        assert_eq!(leader.leadership.forget(MemberId(4), 1), Err(ForgetError::Unknown));
+        assert_eq!(leader.leadership.forget(MemberId(3), 2), Err(ForgetError::TooFew));
+        assert_eq!(leader.leadership.forget(MemberId(3), 1), Ok(()));
+        assert_eq!(leader.settle(&[2], 0), change(&[1, 2, 3], &[1, 2]));
+    }
+
+    #[test]
+    fn a_replica_that_stops_advancing_no_longer_counts() {
+        let mut leader = Leader::new(membership(1, &[1, 2]));
+        leader.settle(&[2], 0);
+        let timeout_ms = facts(0, 0).timeout_ms;
+        for (now_ms, has_quorum) in [(timeout_ms, true), (timeout_ms + 1, false)] {
+            leader.leadership.handle_ack(MemberId(2), 2, leader.end, now_ms);
+            leader.leadership.tick(&facts(now_ms, leader.end + 1));
+            assert_eq!(leader.leadership.has_quorum(1), has_quorum);
+        }
+    }
+}

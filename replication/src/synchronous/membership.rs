@@ -106,9 +106,9 @@ impl MemberSet {
     }
 
     fn committed(&self, acknowledged: impl Fn(MemberId) -> u64) -> u64 {
-        let offsets = self.members.iter().map(|member| acknowledged(member.id));
-        let is_committed = |offset: &u64| self.count(|id| acknowledged(id) >= *offset) > self.k;
-        offsets.filter(is_committed).max().unwrap_or(0)
+        let mut offsets: Vec<_> = self.members.iter().map(|it| acknowledged(it.id)).collect();
+        offsets.sort_unstable();
+        offsets[offsets.len() - 1 - self.k]
     }
 }
 
@@ -192,5 +192,78 @@ impl fmt::Display for Membership {
             write!(f, "{}{names} (K = {})", if at > 0 { ", changing to " } else { "" }, set.k)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::synchronous::testing::{member, set};
+
+    const IDS: u64 = 6;
+
+    fn any_set() -> impl Strategy<Value = MemberSet> {
+        (prop::collection::vec(0..IDS, 1..6), 0..3usize).prop_filter_map("too few", |(ids, k)| {
+            MemberSet::new(k, ids.into_iter().map(member).collect())
+        })
+    }
+
+    fn any_membership() -> impl Strategy<Value = Membership> {
+        (any_set(), prop::option::of(any_set()))
+            .prop_map(|(current, next)| Membership { current, next })
+    }
+
+    fn among(bits: u64) -> impl Fn(MemberId) -> bool {
+        move |id| bits >> id.0 & 1 == 1
+    }
+
+    proptest! {
+        #[test]
+        fn promise_quorums_meet_the_commit_quorums_of_each_set(membership in any_membership()) {
+            for promised in (0..1 << IDS).filter(|it| membership.missing_promises(among(*it)) == 0) {
+                for set in membership.sets() {
+                    let others = among(!promised);
+                    prop_assert!(!Membership::of(set.clone()).is_commit_quorum(others));
+                }
+            }
+        }
+
+        #[test]
+        fn the_commit_offset_is_the_highest_that_a_quorum_has(
+            membership in any_membership(),
+            offsets in prop::array::uniform6(0..5u64),
+        ) {
+            let offset_of = |id: MemberId| offsets[id.0 as usize];
+            let has_quorum = |at: &u64| membership.is_commit_quorum(|id| offset_of(id) >= *at);
+            prop_assert_eq!(Some(membership.committed(offset_of)), (0..5).rfind(has_quorum));
+        }
+
+        #[test]
+        fn memberships_round_trip(membership in any_membership()) {
+            prop_assert_eq!(Membership::decode(membership.encode().as_bytes()), Some(membership));
+        }
+    }
+
+    #[test]
+    fn a_set_needs_more_than_k_distinct_members() {
+        assert_eq!(MemberSet::new(1, vec![member(1), member(1)]), None);
+        assert_eq!(MemberSet::decode(b"2 2 1 host:1 2 host:2"), None);
+        assert_eq!(MemberSet::decode(b"1 2 2 host:2 1 host:1"), Some(set(1, &[1, 2])));
+    }
+
+    #[test]
+    fn a_joint_membership_lists_each_member_once() {
+        let joint = Membership { current: set(1, &[1, 2]), next: Some(set(2, &[1, 2, 3])) };
+        assert_eq!(joint.members().map(|it| it.id.0).collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(joint.k(), 2);
+    }
+
+    #[test]
+    fn a_host_that_would_break_the_encoding_is_unknown() {
+        for host in ["", "two words", "line\r\nbreak"] {
+            assert!(!Address::new(host, 1).is_known(), "{host:?}");
+        }
     }
 }

@@ -206,3 +206,52 @@ impl Record {
         command
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::synchronous::testing::{address, membership, report, term};
+
+    /// Members of different releases must understand each other, so the text is fixed too.
+    #[track_caller]
+    fn check<T: Words + PartialEq + std::fmt::Debug>(value: T, text: &str) {
+        assert_eq!(value.encode().replace("000000000000000", ""), text);
+        let with_new_field = format!("{} later", value.encode());
+        assert_eq!(T::decode(with_new_field.as_bytes()), Some(value));
+        let (cut, _) = text.rsplit_once(' ').unwrap_or_default();
+        assert_eq!(T::decode(cut.as_bytes()), None);
+    }
+
+    #[test]
+    fn requests_keep_their_encoding() {
+        let request = |shard, ask| Request { from: MemberId(1), shard, ask };
+        check(request(Some(ShardId(5)), Ask::Status), "1 5 status");
+        check(request(Some(ShardId(5)), Ask::Promise(term(7))), "1 5 promise 7-0");
+        let (term, address, primary) = (term(7), address(1), address(2));
+        let join = JoinRequest { term, address, primary, asks_takeover: true, membership: None };
+        check(request(None, Ask::Join(join)), "1 none join 7-0 host:1 host:2 true none");
+    }
+
+    #[test]
+    fn replies_keep_their_encoding() {
+        let report = Report { replid: Replid::parse(&[b'a'; 40]).unwrap(), ..report(2, 8, 100) };
+        let members = "1 3 1 host:1 2 host:2 3 host:3 none";
+        let text = format!("report 2 9-0 idle true 8-0 {} 100 {members}", report.replid);
+        check(Reply::Report(report), &text);
+        check(Reply::Joined { shard: ShardId(5), term: term(7), serial: 3 }, "joined 5 7-0 3");
+        check(Reply::Redirect(address(2)), "redirect host:2");
+        check(Reply::Electing, "electing");
+        check(Reply::Waiting, "waiting");
+        check(Reply::Stranger, "stranger");
+        check(Reply::Dissolved, "dissolved");
+        check(Reply::Asynchronous, "asynchronous");
+    }
+
+    #[test]
+    fn tickets_and_records_keep_their_encoding() {
+        check(Ticket { id: MemberId(1), term: term(7), is_fetch: false }, "1 7-0 false");
+        let record = Record { term: term(7), serial: 2, membership: membership(1, &[1, 2]) };
+        check(record, "7-0 2 1 2 1 host:1 2 host:2 none");
+        assert_eq!(Record::decode(b"*"), None, "an ordinary GETACK is not a record");
+    }
+}

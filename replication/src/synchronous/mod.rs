@@ -24,6 +24,8 @@ mod message;
 mod pending;
 mod state;
 mod term;
+#[cfg(test)]
+mod testing;
 mod words;
 
 pub use action::{Action, Facts, Join, Service, Status};

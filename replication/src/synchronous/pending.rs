@@ -86,3 +86,76 @@ impl PendingWrites {
         (self.of_all_slots, self.last) = (end, end);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use ringfort_core::propagation::commands::write_command;
+
+    use super::*;
+
+    const KEYS: [&str; 3] = ["a", "b", "c"];
+
+    /// Commands, and the keys that they may change.
+    const COMMANDS: [(&str, &[&str]); 8] = [
+        ("SET a 1", &["a"]),
+        ("DEL b", &["b"]),
+        ("RENAME b c", &["b", "c"]),
+        ("MSET a 1 c 2", &["a", "c"]),
+        ("FLUSHALL", &KEYS),
+        ("NOSUCHCOMMAND a", &KEYS),
+        ("PING", &[]),
+        ("REPLCONF GETACK *", &[]),
+    ];
+
+    fn started_log() -> Log {
+        let log = Log::new();
+        log.start(0);
+        log
+    }
+
+    fn append(log: &Log, line: &str) -> u64 {
+        let mut bytes = Vec::new();
+        write_command(
+            &mut bytes,
+            line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(),
+        );
+        log.append_raw(&bytes)
+    }
+
+    proptest! {
+        #[test]
+        fn a_read_waits_exactly_for_the_last_uncommitted_write_to_its_slot(
+            steps in prop::collection::vec((0..COMMANDS.len(), 0..4usize, any::<bool>()), 1..200),
+        ) {
+            let (log, mut pending) = (started_log(), PendingWrites::default());
+            let (mut ends, mut last_write, mut commit) = (vec![0], [0; KEYS.len()], 0);
+            for (command, lag, reads) in steps {
+                let (line, changed) = COMMANDS[command];
+                ends.push(append(&log, line));
+                for (key, last) in KEYS.iter().zip(&mut last_write) {
+                    *last = if changed.contains(key) { log.end() } else { *last };
+                }
+                commit = commit.max(ends[ends.len().saturating_sub(1 + lag)]);
+                if !reads {
+                    continue;
+                }
+                pending.update(&log, commit);
+                for (key, last) in KEYS.iter().zip(last_write) {
+                    let awaited = pending.of_slot(slot_of(key.as_bytes()));
+                    prop_assert_eq!(awaited.max(commit), last.max(commit));
+                }
+                let last = last_write.into_iter().fold(commit, u64::max);
+                prop_assert_eq!(pending.of_any_slot().max(commit), last);
+            }
+        }
+    }
+
+    #[test]
+    fn a_long_uncommitted_log_holds_every_slot() {
+        let (log, mut pending) = (started_log(), PendingWrites::default());
+        let end = append(&log, &format!("SET a {}", "x".repeat(INDEXED_BYTES_MAX as usize)));
+        pending.update(&log, 0);
+        assert_eq!(pending.of_slot(slot_of(b"b")), end);
+    }
+}

@@ -109,3 +109,42 @@ impl State {
         (lines.next() == Some("end")).then_some(state).ok_or(StateError::Line("end"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A file of the first release with this format. It must open in every later release.
+    const VERSION_1: &str = include_str!("fixtures/version1.conf");
+
+    #[test]
+    fn the_first_released_format_opens() {
+        let state = State::from_file(VERSION_1).unwrap();
+        assert_eq!(state.id, MemberId(0x1f0c5a9e7b3d2c41));
+        assert_eq!((state.term.counter, state.log_term.counter), (7, 6));
+        assert_eq!(state.seal.map(|(_, offset)| offset), Some(40961));
+        let members = state.membership.iter().flat_map(Membership::members);
+        let hosts: Vec<_> = members.map(|member| member.address.host()).collect();
+        assert_eq!(hosts, ["10.0.0.1", "fd00::2", "node3.example"]);
+        assert_eq!(state.to_file(), VERSION_1);
+    }
+
+    #[test]
+    fn every_truncation_is_detected() {
+        for length in 0..VERSION_1.trim_end().len() {
+            assert!(State::from_file(&VERSION_1[..length]).is_err(), "{length} bytes");
+        }
+    }
+
+    #[test]
+    fn only_the_latest_dissolved_shards_are_remembered() {
+        let mut state = State::new(MemberId(0));
+        for number in 1..=20 {
+            state.shard = Some(ShardId(number));
+            state.dissolve(MemberId(number));
+        }
+        assert_eq!(state.dissolved, (5..=20).map(ShardId).collect::<Vec<_>>());
+        assert_eq!((state.id, state.shard), (MemberId(20), None));
+        assert_eq!(State::from_file(&state.to_file()), Ok(state));
+    }
+}
