@@ -15,6 +15,8 @@ pub struct Target {
     pub host: String,
     pub port: u16,
     pub is_tls: bool,
+    /// The local address to connect from, if any.
+    pub source: Option<std::net::IpAddr>,
     /// The user to authenticate as, or `None` for the default user.
     pub user: Option<Vec<u8>>,
     /// The password to authenticate with at the other server. `None` if it needs none.

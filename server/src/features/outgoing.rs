@@ -91,7 +91,8 @@ pub async fn ask<'a, R: Role>(
 /// Connects and authenticates to `target`, then sends the queued commands.
 async fn connect_target<R: Role>(worker: Handle<R>, target: Target, timeout_ms: u64) {
     let timeout = Duration::from_millis(timeout_ms);
-    let opened = open(&worker, &target.host, target.port, target.is_tls, None, timeout).await;
+    let opened =
+        open(&worker, &target.host, target.port, target.is_tls, target.source, timeout).await;
     let mut role = worker.borrow_mut();
     let server = role.server_mut();
     let stream = match opened {
