@@ -460,6 +460,21 @@ pub async fn drop_keys(worker: &WorkerHandle, slots: &SlotSet) {
     drop_keys_while(worker, slots, |_| true).await;
 }
 
+/// Performs CLUSTER FLUSHSLOT. It fails if a failover makes this node a synchronous replica, whose
+/// data must match its log.
+pub async fn flush_slot(worker: &WorkerHandle, slot: Slot) -> Result<(), Error> {
+    fn may_write(worker: &Worker) -> bool {
+        let shared = &worker.node().shared;
+        !(shared.history.is_replica() && shared.synchronous.is_member())
+    }
+    drop_keys_while(worker, &SlotSet::from_iter([slot]), may_write).await;
+    if may_write(&worker.borrow()) {
+        Ok(())
+    } else {
+        Err(Error::new("UNCOMMITTED This node is no longer the primary. Some keys may remain"))
+    }
+}
+
 /// Returns whether `pause` stops the deletion of this node's leftover keys in slots that other
 /// nodes own. Only a failover pause does, because the DELs would go past the offset promised to the
 /// replica. Some other pauses end only with a map that itself waits for the deletion.

@@ -9,6 +9,7 @@ use ringfort_engine::restriction;
 use ringfort_script::FunctionFlags;
 
 use crate::data::persistence::load::check_loading;
+use crate::data::replication::synchronous::gate::reveals_data;
 use crate::data::replication::synchronous::service::refusal;
 use crate::data::worker::Worker;
 
@@ -39,7 +40,9 @@ pub fn check_restrictions<'s>(
         if has(restriction::LOADING) {
             all().try_for_each(|spec| check_loading(worker, spec))?;
         }
-        return if all().any(Spec::uses_data) { Err(refusal(worker)) } else { Ok(()) };
+        // SETSLOT gives a slot away only if it is empty, which an unelected node cannot know.
+        let needs_data = |spec: &Spec| reveals_data(spec) || spec.name == "cluster|setslot";
+        return if all().any(needs_data) { Err(refusal(worker)) } else { Ok(()) };
     }
     if has(restriction::UNSAVED) && !follows && (writes || is_ping) {
         return Err(Error::UNSAVED);

@@ -1,6 +1,5 @@
 //! CLUSTER. Subcommands that access keys are handled here; the rest go to the control thread.
 
-use ringfort_cluster::slots::SlotSet;
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::scan;
 use ringfort_core::keyspace::view::Keyspace;
@@ -11,7 +10,7 @@ use ringfort_core::text::number;
 use ringfort_server::tasks::{call_on, on_all_workers, task_at};
 
 use crate::cluster::{self, KeyCounts};
-use crate::data::cluster::{Control, close_slot, drop_keys, parse_slot, tell_control};
+use crate::data::cluster::{Control, close_slot, flush_slot, parse_slot, tell_control};
 use crate::data::commands::slot_stats;
 use crate::data::replication::publish::replicate_set_slot;
 use crate::data::slot_moves::sync_slots;
@@ -78,7 +77,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         if words.len() > 3 && !words.is(3, "sync") && !words.is(3, "async") {
             return Err(Error::SYNTAX);
         }
-        drop_keys(worker, &SlotSet::from_iter([parse_slot(words.at(2))?])).await;
+        flush_slot(worker, parse_slot(words.at(2))?).await?;
         return Ok(client.reply(|reply| reply.ok()));
     }
     let in_all: usize =

@@ -20,6 +20,12 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let words = args.args();
     let count = words.len();
     let ok = || Ok(client.reply(|reply| reply.ok()));
+    let bypasses_log = words.is(1, "populate")
+        || words.is(1, "loadaof")
+        || words.is(1, "reload") && words.is(2, "nosave");
+    if bypasses_log && client.worker.borrow().node().shared.synchronous.is_member() {
+        return Err(Error::new("ERR A synchronous member changes its data only through its log"));
+    }
     if words.is(1, "sleep") && count == 3 {
         return sleep(&client, &words).await;
     }

@@ -17,6 +17,7 @@ use ringfort_engine::locks::TaskGuard;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 
 use crate::data::cluster::delete;
+use crate::data::replication::synchronous::commit;
 use crate::data::worker::{Client, Worker};
 
 /// The number of keys that MIGRATE sends per batch. This limits the memory for their serialized
@@ -121,6 +122,12 @@ async fn migrate(
     let caller = Caller { asking: true, ..client.caller };
     client.worker.borrow().check_slots(std::iter::once(command), caller)?;
     client.check_role(!order.keeps)?;
+    // The target must not get a value that a failover here can take back. A transaction's own
+    // writes are not logged yet, so it cannot wait for them.
+    if !client.inside {
+        let period = commit::period(&client.worker.borrow());
+        commit::confirm(&client.worker, period).await?;
+    }
     let (mut found, mut refused) = (false, None);
     for keys in order.keys.chunks(KEYS_TOGETHER) {
         let dumps: Vec<KeyDump> = locks.with(&client.worker, |worker| {

@@ -119,7 +119,10 @@ fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupp
     if !is_file {
         shared.replication.counters.unexpected_errors.fetch_add(1, Relaxed);
     }
-    if is_unsupported {
+    // A synchronous member must not acknowledge a write that it has skipped.
+    let is_required =
+        !is_file && shared.synchronous.is_member() && spec.flags.contains(Flags::WRITE);
+    if is_unsupported || is_required {
         let reason = unsupported(spec, &text);
         worker.node_mut().replication.errors.pending.get_or_insert(FatalError {
             reason,

@@ -16,7 +16,7 @@ use ringfort_core::resp::ReplyFrame;
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_engine::{Prepared, restriction};
 use ringfort_net::Token;
-use ringfort_server::{ConnectionId, Role, Wait};
+use ringfort_server::{ConnectionId, Role, Unblock, Wait};
 
 use crate::data::persistence::append_only::replies::send_when_stored;
 use crate::data::replication::ack::request_acks;
@@ -24,9 +24,6 @@ use crate::data::worker::{Connection, Worker};
 
 /// A connection with more unanswered reads than this waits for the writes to all slots.
 const SLOTS_MAX: usize = 1024;
-
-const TIMED_OUT: &str = "Too few replicas confirmed within min-sync-replicas-timeout";
-const DEPOSED: &str = "This node is no longer the primary";
 
 #[derive(Default)]
 pub struct Gate {
@@ -62,12 +59,18 @@ enum Scope {
     Slots,
     AnySlot,
     Write,
-    Failed(&'static str),
+    Failed(Failure),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Failure {
+    TimedOut,
+    Deposed,
 }
 
 enum Verdict {
     Hold { offset: u64, start: usize, writes: bool },
-    Fail { start: usize, reason: &'static str },
+    Fail { start: usize, reason: Failure },
 }
 
 struct Held {
@@ -103,11 +106,11 @@ impl Gate {
     }
 
     /// Widens a connection's mark to `scope`. `start` is the current length of its output.
-    #[inline]
+    #[inline(always)]
     fn mark(&mut self, index: ConnectionId, token: Token, start: usize, scope: Scope) -> &mut Mark {
         let at = index.number();
         if at >= self.marks.len() {
-            self.marks.resize_with(at + 1, Mark::default);
+            return self.add_mark(at, Mark { token: token.0, scope, start, slots: Vec::new() });
         }
         let mark = &mut self.marks[at];
         if mark.scope == Scope::Nothing || mark.token != token.0 {
@@ -117,6 +120,13 @@ impl Gate {
             mark.scope = scope;
         }
         mark
+    }
+
+    #[cold]
+    fn add_mark(&mut self, at: usize, mark: Mark) -> &mut Mark {
+        self.marks.resize_with(at, Mark::default);
+        self.marks.push(mark);
+        &mut self.marks[at]
     }
 }
 
@@ -175,7 +185,8 @@ fn note_other_command(
     }
 }
 
-fn reveals_data(spec: &Spec) -> bool {
+/// Returns whether the reply to a command can depend on the dataset.
+pub fn reveals_data(spec: &Spec) -> bool {
     match spec.handler {
         Handler::Node(NodeCommand::Function) => true,
         Handler::Node(NodeCommand::Cluster) => {
@@ -279,7 +290,7 @@ fn fail(
     connection: &mut Connection,
     mut bytes: Vec<u8>,
     start: usize,
-    reason: &'static str,
+    reason: Failure,
 ) -> Vec<u8> {
     let (mut replies, mut rest) = (0, &bytes[start..]);
     while let Ok(Some(length)) = ReplyFrame::default().length(rest) {
@@ -287,7 +298,11 @@ fn fail(
         rest = &rest[length..];
     }
     bytes.truncate(start);
-    let text = format!("UNCOMMITTED {reason}. The outcome of this command is unknown");
+    let cause = match reason {
+        Failure::TimedOut => "Too few replicas confirmed within min-sync-replicas-timeout",
+        Failure::Deposed => "This node is no longer the primary",
+    };
+    let text = format!("UNCOMMITTED {cause}. The outcome of this command is unknown");
     for _ in 0..replies {
         worker.server_mut().command_stats_mut().error(text.as_bytes());
         bytes.extend([b"-", text.as_bytes(), b"\r\n"].into_iter().flatten());
@@ -295,6 +310,10 @@ fn fail(
     worker.node().shared.synchronous.uncommitted_replies.fetch_add(replies as u64, Relaxed);
     gate(worker).mark(connection.index(), connection.token(), 0, Scope::Failed(reason)).start = 0;
     connection.close_after_reply();
+    // A client that stayed blocked would pop an element that it can no longer receive.
+    if let Some(call) = connection.unblock(Unblock::Timeout) {
+        worker.server_mut().calls_mut().finish(call, ());
+    }
     bytes
 }
 
@@ -341,11 +360,11 @@ pub fn wakes(worker: &Worker) -> impl Fn(&super::Synchronous) -> bool + use<> {
 pub fn fail_overdue(worker: &mut Worker) {
     let now_ms = worker.server().now().mono_ms();
     if gate(worker).held.first().is_some_and(|first| first.deadline_ms <= now_ms) {
-        fail_held(worker, now_ms, TIMED_OUT);
+        fail_held(worker, now_ms, Failure::TimedOut);
     }
 }
 
-fn fail_held(worker: &mut Worker, deadline_ms: u64, reason: &'static str) {
+fn fail_held(worker: &mut Worker, deadline_ms: u64, reason: Failure) {
     release_up_to(worker, commit_offset(worker));
     let due = gate(worker).held.extract_if(.., |reply| reply.deadline_ms <= deadline_ms);
     for Held { token, bytes, start, .. } in due.collect::<Vec<_>>() {
@@ -382,7 +401,7 @@ fn reveals_last_command(connection: &Connection) -> bool {
 /// Stops holding back replies, and fails those that are not committed. `is_clean` says whether all
 /// writes in the log are committed.
 pub(super) fn close(worker: &mut Worker, is_clean: bool) {
-    fail_held(worker, u64::MAX, DEPOSED);
+    fail_held(worker, u64::MAX, Failure::Deposed);
     worker.order_events(false);
     let is_solitary = commit_offset(worker) == u64::MAX;
     let (node, server, _) = worker.parts();
@@ -395,9 +414,9 @@ pub(super) fn close(worker: &mut Worker, is_clean: bool) {
         mark.scope = match mark.scope {
             Scope::Nothing | Scope::Failed(_) => continue,
             // No replica has confirmed that this node was still the primary when the write ran.
-            Scope::Write if has_reply && !is_solitary => Scope::Failed(DEPOSED),
+            Scope::Write if has_reply && !is_solitary => Scope::Failed(Failure::Deposed),
             _ if is_clean => Scope::Nothing,
-            _ => Scope::Failed(DEPOSED),
+            _ => Scope::Failed(Failure::Deposed),
         };
     }
 }
