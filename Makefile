@@ -10,6 +10,8 @@ SEEDS ?= 100
 # The seed of the one simulation that `make sim` traces. If empty, it runs SEEDS simulations.
 SEED ?=
 PRIMARIES ?= 500
+# The seconds that `make soak` runs. Its SEED is the current time unless one is given.
+DURATION ?= 3600
 # The fuzz target that `make fuzz-parsers` runs, and for how long.
 TARGET ?= resp
 SECONDS ?= 180
@@ -31,7 +33,8 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
 .PHONY: help run cluster build package test tools lint unit audit test-shipping loom model sim sim-fleets \
-	sim-sentinels sim-large sim-node sim-replication sanitize fuzz fuzz-parsers manual bench compare instructions flamegraph clean
+	sim-sentinels sim-large sim-node sim-replication sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare \
+	instructions flamegraph clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -107,6 +110,13 @@ sim-node: ## run SEEDS simulations of a whole node, or trace one with SEED=…
 sim-replication: ## the same for real primaries and replicas, with broken links, restarts and failing disks
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --lib every_replica_set_passes -- --nocapture
 
+sim-synchronous: ## the same for synchronous replication, in a cluster and under sentinels
+	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib shard_loses_nothing -- --nocapture --test-threads 1
+
+soak: ## check synchronous replication with real processes under random faults; DURATION=3600 SEED=…
+	RINGFORT_SOAK_SECONDS=$(DURATION) RINGFORT_SOAK_SEED=$(or $(SEED),$$(date +%s)) $(CARGO) test --workspace --test node -- \
+		durability::no_acknowledged_write --nocapture --test-threads 2
+
 # Sanitizers are not yet stable, but the stable toolchain has their runtimes.
 sanitize: ## race lock-free reads against a writer under AddressSanitizer
 	RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address ROUNDS=$${ROUNDS:-20} $(CARGO) test -p ringfort-core --test point_reads \
@@ -144,6 +154,7 @@ compare-sync: ## WHAT=sync: full sync and live replicas
 compare-aof: ## WHAT=aof: AOF writes, startup and rewrites
 compare-cluster: ## WHAT=cluster: failover, cost of cluster mode, slot migration
 compare-sentinel: ## WHAT=sentinel: failover and monitoring cost
+compare-durability: ## WHAT=durability: the cost of synchronous replication
 compare-proxy: ## WHAT=proxy: the proxy compared with nutcracker
 compare-tls: ## WHAT=tls: GETs, handshakes and a full sync over TLS
 compare-tracking: ## WHAT=tracking: client-side caching

@@ -12,6 +12,7 @@ mod clients;
 mod cluster;
 mod commands;
 mod differential;
+mod durability;
 mod http;
 mod memory;
 mod persistence;
@@ -21,6 +22,7 @@ mod proxy;
 mod replication;
 mod scripts;
 mod sentinel;
+mod synchronous;
 mod tls;
 mod tracking;
 

@@ -160,6 +160,9 @@ impl Start {
             "--io-spin-us",
             "--pipeline-order",
             "--connection-balancing",
+            "--min-sync-replicas",
+            "--min-sync-replicas-timeout",
+            "--quorum-state-file",
         ]
         .contains(&name);
         if !(ours && self.kind == ServerProgram::Redis) {

@@ -1,0 +1,138 @@
+//! Synchronous shards in a cluster: failovers, and replicas that change shards.
+
+use super::shard::{
+    assert_error, assert_keys, crash_ahead_of, field, held, run_when_served, synchronous,
+    wait_for_field, wait_for_members, wait_for_status, write_keys,
+};
+use crate::common::append_only::{kill, run_all};
+use crate::common::cluster::{
+    Application, OURS, join, member, replicate, wait_until_primary, wait_until_replica_of,
+};
+use crate::common::replication::{Server, Stopped, assert_same_data, config_set};
+use crate::common::{Node, Reply, eventually};
+
+fn node(workers: usize) -> Node {
+    synchronous(member(Server::Ours(workers))).node()
+}
+
+/// Starts a cluster of one shard with two replicas.
+fn single_shard() -> [Node; 3] {
+    let nodes = [4, 4, 1].map(node);
+    join(&nodes, &[0, 0]);
+    wait_for_members(&nodes.each_ref());
+    nodes
+}
+
+/// Starts a cluster of a synchronous shard with two replicas, and two primaries of kind `voters`.
+fn shard_with_voters(voters: Server) -> ([Node; 3], [Node; 2]) {
+    let nodes = [node(1), member(voters).node(), member(voters).node(), node(4), node(1)];
+    join(&nodes, &[0, 0]);
+    let [primary, first_voter, second_voter, one, other] = nodes;
+    wait_for_members(&[&primary, &one, &other]);
+    ([primary, one, other], [first_voter, second_voter])
+}
+
+fn check_automatic_failover(voters: Server) {
+    let ([mut old, new, other], _voters) = shard_with_voters(voters);
+    config_set(&other, "cluster-replica-no-failover", "yes");
+    assert_eq!(run_when_served(&old, "SET {b}ready 1"), Reply::ok());
+    crash_ahead_of(&mut old, &new, |old| write_keys(old, "kept"));
+    wait_until_primary(&new);
+    assert_keys(&new, "kept");
+    assert_eq!(run_when_served(&new, "SET {b}later 1"), Reply::ok());
+    old.start_again();
+    wait_for_members(&[&new, &old, &other]);
+    assert_same_data(&[&new, &old, &other]);
+}
+
+#[test]
+fn ringfort_voters_elect_a_lagging_replica_without_loss() {
+    check_automatic_failover(OURS);
+}
+
+#[test]
+fn redis_voters_elect_a_lagging_replica_without_loss() {
+    check_automatic_failover(Server::Redis);
+}
+
+#[test]
+fn every_kind_of_manual_failover_keeps_acknowledged_writes() {
+    let nodes = single_shard();
+    let mut application = Application::start(&nodes[0], 0);
+    for (number, how) in ["", "FORCE", "TAKEOVER"].into_iter().enumerate() {
+        let [old, new, other] = [0, 1, 2].map(|at| &nodes[(number + at) % 3]);
+        run_all(&mut new.connect(), &[&format!("CLUSTER FAILOVER {how}")]);
+        wait_for_members(&[new, old, other]);
+        application.wait_for_more();
+    }
+    application.assert_confirmed_writes_survive();
+}
+
+#[test]
+fn a_primary_that_restarts_empty_loses_no_write() {
+    let mut nodes = single_shard();
+    write_keys(&nodes[0], "kept");
+    kill(&mut nodes[0]);
+    nodes[0].start_again();
+    let leader = eventually("a member leads", || {
+        nodes.iter().position(|node| field(node, "quorum_status") == "ok")
+    });
+    nodes.swap(0, leader);
+    wait_for_members(&nodes.each_ref());
+    assert_keys(&nodes[0], "kept");
+    assert_same_data(&nodes.each_ref());
+}
+
+#[test]
+fn a_cluster_resumes_after_a_clean_shutdown() {
+    let start = || synchronous(member(OURS)).option("--appendonly", "yes").node();
+    let mut nodes = [start(), start(), start()];
+    join(&nodes, &[0, 0]);
+    wait_for_members(&nodes.each_ref());
+    write_keys(&nodes[0], "kept");
+    for node in &mut nodes {
+        node.signal(15);
+        node.wait();
+    }
+    nodes.iter_mut().for_each(Node::start_again);
+    let leader = eventually("a member leads", || {
+        nodes.iter().position(|node| field(node, "quorum_status") == "ok")
+    });
+    assert_keys(&nodes[leader], "kept");
+}
+
+#[test]
+fn a_shard_without_a_quorum_answers_clusterdown() {
+    let mut nodes = [node(4), node(1)];
+    join(&nodes, &[0]);
+    wait_for_members(&nodes.each_ref());
+    write_keys(&nodes[0], "kept");
+    kill(&mut nodes[1]);
+    wait_for_status(&nodes[0], "no-quorum");
+    let refusal = nodes[0].connect().run("SET key value");
+    assert_error(&refusal, "CLUSTERDOWN Synchronous replication has no quorum: too few members");
+    assert_keys(&nodes[0], "kept");
+}
+
+#[test]
+fn cluster_replicate_moves_a_member_into_another_shard() {
+    let nodes = [1; 5].map(node);
+    join(&nodes, &[0, 0, 1]);
+    let [from, to, moved, staying, other] = &nodes;
+    wait_for_members(&[from, moved, staying]);
+    wait_for_members(&[to, other]);
+    write_keys(from, "old");
+    run_all(&mut to.connect(), &["SET a value"]);
+    let former_id = field(moved, "quorum_member_id");
+    replicate(moved, to);
+    wait_until_replica_of(moved, to);
+    wait_for_members(&[to, other, moved]);
+    assert_ne!(field(moved, "quorum_member_id"), former_id);
+    assert_same_data(&[to, moved]);
+
+    // The node now commits the writes of its new shard, and not those of the old one.
+    wait_for_field(from, "quorum_connected_members", "2");
+    let _frozen = [staying, other].map(Stopped::stop);
+    assert_eq!(to.connect().run("SET a later"), Reply::ok());
+    held(from, "SET b later");
+}
