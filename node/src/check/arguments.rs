@@ -17,7 +17,7 @@ Usage: ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE
 The type of FILE is detected automatically:
   RDB snapshot
   append-only file (AOF), AOF manifest, or AOF directory (appendonlydir)
-  cluster nodes.conf
+  cluster nodes.conf, or the quorum state of synchronous replication (quorum.conf)
   node, sentinel or proxy configuration, or ACL file
 
 Repair options (AOF only; stop the node first):

@@ -4,6 +4,7 @@ use std::io;
 
 use ringfort_cluster::id::NodeId;
 use ringfort_replication::append_only::scan;
+use ringfort_replication::synchronous::State;
 
 use super::input::CheckedFile;
 use crate::config::is_first_word;
@@ -18,6 +19,7 @@ pub enum FileKind {
     AppendOnly,
     Manifest,
     NodesConf,
+    QuorumState,
     Configuration,
     Users,
 }
@@ -32,6 +34,9 @@ pub fn of(input: &CheckedFile) -> io::Result<FileKind> {
     }
     if is_command(&head) {
         return Ok(FileKind::AppendOnly);
+    }
+    if State::is_file(&head) {
+        return Ok(FileKind::QuorumState);
     }
     let text = head.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&head);
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
@@ -57,9 +62,9 @@ pub fn of(input: &CheckedFile) -> io::Result<FileKind> {
             Err(io::Error::other("the file is empty and its name does not indicate its type"))
         }
         None => Err(io::Error::other(
-            "unknown file type: not an RDB, AOF, manifest, nodes.conf, configuration or ACL file. \
-             If its start is damaged, give it a name that ends in .rdb, .aof, .manifest, .conf or \
-             .acl",
+            "unknown file type: not an RDB, AOF, manifest, nodes.conf, quorum state, configuration \
+             or ACL file. If its start is damaged, give it a name that ends in .rdb, .aof, \
+             .manifest, .conf or .acl",
         )),
     }
 }
@@ -93,6 +98,7 @@ fn by_name(name: &str) -> Option<FileKind> {
         "manifest" => Some(FileKind::Manifest),
         "acl" => Some(FileKind::Users),
         "conf" if name.starts_with("nodes") => Some(FileKind::NodesConf),
+        "conf" if name.starts_with("quorum") => Some(FileKind::QuorumState),
         "conf" => Some(FileKind::Configuration),
         _ => None,
     })

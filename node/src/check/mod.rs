@@ -14,6 +14,7 @@ mod kind;
 mod live;
 mod manifest;
 mod nodes_conf;
+mod quorum_state;
 mod rdb;
 mod redis_tools;
 mod repair;
@@ -92,6 +93,7 @@ fn check(path: &Path, action: CheckAction) -> io::Result<bool> {
             rdb.report(&input)
         }
         FileKind::NodesConf => nodes_conf::report(path)?,
+        FileKind::QuorumState => quorum_state::report(path)?,
         FileKind::Configuration => configuration::report(path),
         FileKind::Users => configuration::report_users(path)?,
     };

@@ -32,6 +32,7 @@ fn by_name(name: &str) -> Option<FileKind> {
         (stem, "conf") if stem.strip_prefix("nodes-").is_some_and(is_port) => {
             Some(FileKind::NodesConf)
         }
+        ("quorum", "conf") => Some(FileKind::QuorumState),
         ("redis" | "valkey" | "ringfort" | "sentinel" | "proxy", "conf") => {
             Some(FileKind::Configuration)
         }

@@ -1,10 +1,10 @@
-//! `ringfort check` on nodes.conf, configurations and ACL files.
+//! `ringfort check` on nodes.conf, quorum state files, configurations and ACL files.
 
 use std::fs;
 
 use crate::common::check::{CheckDirectory, fixture};
 use crate::common::ports::free_port;
-use crate::common::{Client, Start};
+use crate::common::{Client, Start, eventually};
 
 const NODES_FILES: &str = "../../cluster/src/nodes_conf/fixtures";
 
@@ -37,6 +37,36 @@ fn nodes_conf_summary_lists_unassigned_slots() {
         "current 5, last vote 4",
         "16000 of 16384 covered",
         "No node serves 384 slots: 100, 16001-16383.",
+    ];
+    CheckDirectory::new().check("state", text).is(0, &facts);
+}
+
+#[test]
+fn quorum_state_is_valid_and_truncation_also_stops_startup() {
+    let node = Start::ringfort(1).option("--min-sync-replicas", "1").node();
+    let text = eventually("it is stored", || fs::read(node.directory().join("quorum.conf")).ok());
+    let (desk, id) = (CheckDirectory::new(), node.info("quorum_member_id"));
+    desk.check("copy", &text).is(0, &["quorum state", &format!("this node     {id}")]);
+    let cut = &text[..text.len() - "end\n".len()];
+    desk.check("copy", cut).is(1, &["the 'end' line is missing", "Never restore a copy"]);
+    let (_, log) = Start::ringfort(1).with_file("quorum.conf", cut).refused();
+    assert!(log.contains("the 'end' line is missing"), "{log}");
+    for damaged in [&b""[..], b"port 7000\n", b"\xff"] {
+        desk.check("quorum.conf", damaged).is(1, &["quorum state"]);
+    }
+}
+
+#[test]
+fn quorum_state_summary_lists_both_sets_of_a_membership_change() {
+    let text = "ringfort-quorum 1\nid a\nshard f\nterm 7-1\nlog-term 6-1\n\
+                membership 1 2 a 127.0.0.1:1 b 127.0.0.1:2 1 2 a 127.0.0.1:1 c 127.0.0.1:3\n\
+                seal none\ndissolved 0\nend\n";
+    let facts = [
+        "current 7, log 6",
+        "members       000000000000000a at 127.0.0.1:1",
+        "changing to   000000000000000a",
+        "000000000000000c at 127.0.0.1:3",
+        "(K = 1)",
     ];
     CheckDirectory::new().check("state", text).is(0, &facts);
 }

@@ -3,6 +3,7 @@
 
 use std::process::Command;
 
+use super::synchronous_pair;
 use crate::common::cluster::{OURS, cluster};
 use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::{Server, replica_of};
@@ -34,6 +35,14 @@ fn dashboard_shows_cluster_sentinel_and_proxy_state() {
     let sentinel = watch(Server::Ours(1), node.port(), &Settings::with_quorum(1));
     let proxy = proxy_for_servers(&[&node], &[]);
     look("roles", &[&members[0], &members[3], &node, &sentinel, &proxy]);
+}
+
+#[test]
+fn dashboard_shows_the_quorum_and_why_writes_are_refused() {
+    let (primary, mut replica) = synchronous_pair();
+    look("quorum", &[&primary, &replica]);
+    replica.signal(9);
+    look("noQuorum", &[&primary, &replica]);
 }
 
 #[test]

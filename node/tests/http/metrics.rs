@@ -6,6 +6,7 @@ use std::io::Write;
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 
+use super::synchronous_pair;
 use crate::common::cluster::{OURS, cluster};
 use crate::common::http::{AS_ANN, Metrics, get, request};
 use crate::common::node::Process;
@@ -149,6 +150,24 @@ fn proxy_reports_backend_health_but_no_key_counts() {
     };
     assert_eq!([is_up(&one), is_up(&other)], [1.0, 0.0]);
     assert!(!metrics.has("redis_db_keys"));
+}
+
+#[test]
+fn a_synchronous_primary_reports_whether_it_has_a_quorum() {
+    let (primary, mut replica) = synchronous_pair();
+    let of = |node: &Node, name: &str| Metrics::of(node).sum(&format!("ringfort_quorum_{name}"));
+    let names = ["up", "sync_replicas", "members", "connected_members"];
+    assert_eq!(names.map(|name| of(&primary, name)), [1.0, 1.0, 2.0, 2.0]);
+    assert!(of(&primary, "commit_offset_bytes") > 0.0);
+    check_with_exporter_and_prometheus(&primary, &[]);
+    assert_eq!(of(&replica, r#"status_info{status="replica"}"#), 1.0);
+    assert!(!Metrics::of(&replica).has("ringfort_quorum_up"));
+
+    replica.signal(9);
+    eventually("the quorum is lost", || (of(&primary, "up") == 0.0).then_some(()));
+    assert_eq!(names.map(|name| of(&primary, name)), [0.0, 1.0, 2.0, 1.0]);
+    assert_eq!(of(&primary, r#"status_info{status="no-quorum"}"#), 1.0);
+    assert!(!Metrics::of(&Node::ringfort(1)).has("ringfort_quorum_status_info"));
 }
 
 #[test]

@@ -90,6 +90,26 @@ const scenes = {
     }
   },
 
+  async quorum() {
+    const [page, replica] = [await open(ports[0]), await open(ports[1])];
+    await shows(page, '#figures div', /^quorumok$/);
+    await shows(page, '#quorum tr', new RegExp(`^${address(ports[1])}[0-9a-f]{16}connected$`));
+    await shows(replica, '#quorum', 'Status: replica.');
+    for (const healthy of [page, replica]) {
+      assert(await healthy.locator('#alarm').isHidden());
+      assert.doesNotMatch(await healthy.innerText('body'), /undefined|NaN/);
+    }
+  },
+
+  async noQuorum() {
+    const page = await open(ports[0]);
+    await shows(page, '#alarm', new RegExp(`^Writes are refused: .*${address(ports[1])}`));
+    await shows(page, '#quorum .bad', 'disconnected');
+    await picture(page, 'quorum');
+    await client.call('QUORUM', 'FORCE');
+    await shows(page, '#alarm', 'Acknowledged writes can be lost');
+  },
+
   async markup() {
     const markup = '</script><img/src=x/onerror=alert(1)><b>bold</b>';
     await client.config('SET', 'slowlog-log-slower-than', '0');

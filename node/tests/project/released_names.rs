@@ -134,6 +134,10 @@ fn names_of_a_node() {
     seen.add(&loading);
     kill(&mut loading);
 
+    let synchronous = Start::ringfort(1).option("--min-sync-replicas", "1").node();
+    eventually("it leads", || (synchronous.info("quorum_status") == "no-quorum").then_some(()));
+    seen.add(&synchronous);
+
     let clustered = member(OURS).node();
     seen.add(&clustered);
     seen.add_fields(&format!("# cluster-info\n{}", clustered.connect().run("CLUSTER INFO").text()));

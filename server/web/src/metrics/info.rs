@@ -88,7 +88,7 @@ impl<'t> InfoConverter<'t> {
     }
 
     /// Adds the Prometheus metrics that do not come from a single INFO field: `redis_up`, the
-    /// instance, build and replica information, and zero key counts for empty databases.
+    /// instance, build, replica and quorum information, and zero key counts for empty databases.
     /// `databases` is the configured number of databases.
     pub fn finish(self, databases: usize, out: &mut Exposition) {
         let mut describe =
@@ -118,9 +118,21 @@ impl<'t> InfoConverter<'t> {
             let labels = [host, port, ("read_only", self.field("slave_read_only"))];
             describe("redis_slave_info", "Information about this replica's primary.", &labels);
         }
+        self.add_quorum_status(out);
         let databases = (0..databases.min(EMPTY_DATABASES_MAX)).map(|number| format!("db{number}"));
         for empty in databases.filter(|name| self.field(name).is_empty()) {
             InfoConverter::default().read_line(&format!("{empty}:keys=0,expires=0"), out);
+        }
+    }
+
+    fn add_quorum_status(&self, out: &mut Exposition) {
+        let Some(&status) = self.fields.get("quorum_status") else { return };
+        out.metric("ringfort_quorum_status_info", Gauge, "The INFO field quorum_status.")
+            .add(&[("status", status)], 1.0);
+        // A replica does not know whether its primary has a quorum.
+        if status != "replica" {
+            let help = "Whether this primary has a quorum of synchronous replicas.";
+            out.metric("ringfort_quorum_up", Gauge, help).add(&[], f64::from(status == "ok"));
         }
     }
 

@@ -51,14 +51,15 @@ const REGULAR: &[(&str, MetricKind, &[&str])] = &[
     ("redis_*_usec_total", Counter, &["eventloop_duration_cmd_sum", "eventloop_duration_sum"]),
     ("ringfort_*", Gauge, &[
         "full_sync_buffered_bytes", "full_sync_bytes_per_second", "full_sync_percent", "full_syncs_in_progress",
-        "full_syncs_suspended",
+        "full_syncs_suspended", "quorum_connected_members", "quorum_log_complete", "quorum_log_term", "quorum_members",
+        "quorum_sync_replicas", "quorum_term",
         "replication_log_bytes", "shards", "snapshot_handed_over_bytes", "tls_ca_cert_expires_in_seconds",
         "tls_client_cert_expires_in_seconds", "tls_server_cert_expires_in_seconds",
     ]),
     ("ringfort_*_total", Counter, &[
         "acl_access_denied_db", "acl_access_denied_tls_cert", "aof_rewrites", "proxy_commands_sent_again", "proxy_failed_commands",
         "proxy_forwarded_commands", "snapshot_cuts", "full_sync_resumes", "replication_parallel_commands",
-        "replication_throttled_writes",
+        "replication_throttled_writes", "quorum_uncommitted_replies",
     ]),
 ];
 
@@ -111,6 +112,7 @@ fn irregular(field: &str) -> Option<(&'static str, MetricKind, f64)> {
         "maxclients" => gauge("redis_max_clients"),
         "maxmemory" => gauge("redis_memory_max_bytes"),
         "mem_not_counted_for_evict" => gauge("redis_mem_not_counted_for_eviction_bytes"),
+        "quorum_commit_offset" => gauge("ringfort_quorum_commit_offset_bytes"),
         "rdb_current_bgsave_time_sec" => gauge("redis_rdb_current_bgsave_duration_sec"),
         "rdb_last_bgsave_time_sec" => gauge("redis_rdb_last_bgsave_duration_sec"),
         "rdb_last_load_keys_expired" => gauge("redis_rdb_last_load_expired_keys"),

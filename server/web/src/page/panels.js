@@ -18,6 +18,17 @@ const withheld = command => [note(`Not shown: this user may not run ${command}.`
 // Quotes a key or an argument if it is empty, or has spaces or control characters.
 const word = text => /^[^\s\p{C}]+$/u.test(text) ? text : JSON.stringify(text);
 
+// A replica has a reason only while it cannot follow its primary.
+const quorumVerdict = info => verdict(info.quorum_status, ['ok', 'replica'].includes(info.quorum_status) && !info.quorum_reason);
+
+// The consequence of each `quorum_status` that needs an operator's attention.
+const QUORUM_ALARMS = {
+  'candidate': 'Reads and writes are refused',
+  'waiting': 'Reads and writes are refused',
+  'no-quorum': 'Writes are refused',
+  'forced': 'Acknowledged writes can be lost',
+};
+
 const panels = {
   rate() {
     const peak = Math.max(...rates);
@@ -74,6 +85,21 @@ const panels = {
       element('p', {}, ...role, `, at offset ${count(info.master_repl_offset)}.`),
       ...sync,
       rows.length ? table(['replica', 'state', '#unacknowledged', '#lag'], rows) : note('No replicas.'),
+    ];
+  },
+
+  quorum({ info }) {
+    if (!info.quorum_status) return;
+    const rows = records(info, 'quorum_member').map(it =>
+      [`${it.ip}:${it.port}`, it.id, verdict(it.state, it.state !== 'disconnected')]);
+    const facts = [`Term ${info.quorum_term}.`, `Replicas that must have a write: ${info.quorum_sync_replicas}.`,
+      info.quorum_commit_offset && `Uncommitted: ${bytes(Math.max(0, info.master_repl_offset - info.quorum_commit_offset))}.`,
+      `UNCOMMITTED replies: ${count(info.quorum_uncommitted_replies)}.`,
+      !+info.quorum_log_complete && 'This node cannot vote until it has caught up.'];
+    return [
+      element('p', {}, 'Status: ', quorumVerdict(info), info.quorum_reason ? ` (${info.quorum_reason}).` : '.'),
+      rows.length ? table(['member', 'ID', 'state'], rows) : note('No members.'),
+      note(facts.filter(Boolean).join(' ')),
     ];
   },
 
@@ -168,7 +194,12 @@ function showHeadline(info) {
     'hit rate': reads && `${(100 * info.keyspace_hits / reads).toFixed(1)} %`,
     'loading': info.loading_loaded_perc && `${info.loading_loaded_perc} %`,
     'cluster': info.cluster_state && verdict(info.cluster_state, info.cluster_state === 'ok'),
+    'quorum': info.quorum_status && quorumVerdict(info),
   };
+  const alarm = QUORUM_ALARMS[info.quorum_status];
+  const alarmText = alarm ? `${alarm}: ${info.quorum_reason}.` : '';
+  // A screen reader announces an alert again whenever its text is replaced.
+  if (byId('alarm').textContent !== alarmText) Object.assign(byId('alarm'), { textContent: alarmText, hidden: !alarm });
   byId('figures').replaceChildren(...Object.entries(figures).filter(([, value]) => value).map(([name, value]) =>
     element('div', {}, element('dt', {}, name), element('dd', {}, value))));
 }
