@@ -89,6 +89,11 @@ fn replication_examples_work() {
 }
 
 #[test]
+fn durability_examples_work() {
+    check("docs/durability.md");
+}
+
+#[test]
 fn cluster_examples_work() {
     check("docs/cluster.md");
 }
