@@ -60,3 +60,17 @@ fn a_client_whose_write_has_timed_out_does_not_stay_blocked() {
         (primary.info("blocked_clients") == "0").then_some(())
     });
 }
+
+#[test]
+fn a_write_that_waits_for_a_quorum_does_not_run_when_the_node_is_demoted() {
+    let [primary, _replica] = pair();
+    for workers in [4, 1] {
+        let lone = member(workers).node();
+        let mut writer = lone.connect();
+        writer.send(b"SET key value\r\n");
+        let order = format!("REPLICAOF 127.0.0.1 {}", primary.port());
+        assert_eq!(lone.connect().run(&order), Reply::ok());
+        let reply = writer.read();
+        assert!(reply.is_error(), "the write was acknowledged with {reply}");
+    }
+}
