@@ -15,6 +15,7 @@
 //! | `role` | REPLICAOF, promotion, and the resulting restrictions |
 //! | `failover`, `successor` | FAILOVER, SHUTDOWN FAILOVER |
 //! | `synchronous` | `min-sync-replicas`: elections, and replies that wait for a commit |
+//! | `join` | a synchronous replica's request before its handshake |
 //! | `ack` | waits for acknowledgements from replicas |
 
 pub mod ack;
@@ -23,6 +24,7 @@ pub mod channels;
 pub mod eviction;
 pub mod failover;
 pub mod full_sync;
+mod join;
 pub mod link;
 pub mod payload;
 pub mod progress;

@@ -20,6 +20,7 @@ use ringfort_server::tasks::call_on;
 use ringfort_server::{ConnectionId, ConnectionKind, Role};
 
 use crate::data::replication::failover;
+use crate::data::replication::join;
 use crate::data::replication::link::follower::{primary_address, update_follower};
 use crate::data::replication::link::incoming::{
     Framing, begin_sync, incoming, link_resumed, receive_sync, resume_receiving,
@@ -28,7 +29,6 @@ use crate::data::replication::link::{
     LinkPhase, PrimaryLink, become_streaming, close_link, main_link,
 };
 use crate::data::replication::serve::close_replicas;
-use crate::data::replication::synchronous::join;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 
 /// The version announced to the primary: the newest release whose RDB format this node reads.

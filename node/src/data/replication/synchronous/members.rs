@@ -21,7 +21,7 @@ const TIMEOUT_MS: u64 = 2000;
 
 /// Returns the address at which other members reach this node. The host is known only if it is
 /// configured.
-pub(super) fn own_address(config: &Config) -> Address {
+pub fn own_address(config: &Config) -> Address {
     let (replication, cluster) = (&config.replication, &config.cluster);
     let is_tls = config.tls.tls_replication;
     let mut announced = vec![(&replication.replica_announce_ip, replication.replica_announce_port)];
@@ -36,11 +36,7 @@ pub(super) fn own_address(config: &Config) -> Address {
 }
 
 /// Sends a request and waits for its reply. The error describes the failure.
-pub(super) async fn send(
-    worker: &WorkerHandle,
-    to: &Address,
-    request: &Request,
-) -> Result<Reply, String> {
+pub async fn send(worker: &WorkerHandle, to: &Address, request: &Request) -> Result<Reply, String> {
     let target = target_of(&worker.borrow(), to.host().to_owned(), to.port());
     let (target, text) = (Target { skips_backoff: true, ..target }, request.encode());
     let command = [&b"REPLCONF"[..], OPTION.as_bytes(), text.as_bytes()];

@@ -10,13 +10,12 @@
 //! | `commit` | acknowledgements, and the commit offset |
 //! | `gate` | one worker's held replies |
 //! | `service` | pausing or refusing commands without a quorum |
-//! | `members`, `join` | requests between members; a replica's request before its handshake |
+//! | `members` | requests between members |
 //! | `state_file` | the file with the term and the membership |
 
 pub mod commit;
 pub mod driver;
 pub mod gate;
-pub mod join;
 pub mod members;
 pub mod service;
 mod state_file;
@@ -45,7 +44,7 @@ pub struct Synchronous {
     /// Whether the machine has a shard, for readers that must not lock.
     is_member: AtomicBool,
     /// The primary has asked this replica to join its shard.
-    is_invited: AtomicBool,
+    pub(super) is_invited: AtomicBool,
     is_tick_queued: AtomicBool,
     /// When the latest timer for the machine fires, in monotonic milliseconds.
     timer_ms: AtomicU64,
