@@ -88,14 +88,12 @@ fn migrate_deletes_a_key_only_after_the_target_has_committed_it() {
     };
     run_all(&mut source.connect(), &["MSET a 1 b 2"]);
 
-    let frozen = Stopped::stop(&target_replica);
-    assert_error(&source.connect().run(&migrate("a", 200)), "IOERR");
+    // This has its own target, because the source backs off from one that has timed out.
+    let [stalled, stalled_replica] = pair();
+    let _frozen = Stopped::stop(&stalled_replica);
+    let line = format!("MIGRATE 127.0.0.1 {} a 0 200", stalled.port());
+    assert_error(&source.connect().run(&line), "IOERR");
     assert_eq!(source.connect().run("GET a").text(), "1");
-    drop(frozen);
-    eventually("the source connects to the target again", || {
-        (source.connect().run(&format!("{} COPY", migrate("a", 60_000))) == Reply::ok())
-            .then_some(())
-    });
 
     let frozen = Stopped::stop(&source_replica);
     let mut mover = held(&source, &migrate("a", 60_000));
