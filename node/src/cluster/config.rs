@@ -1,7 +1,5 @@
 //! Converts the cluster directives of the configuration into settings for the state machine.
 
-use std::net::IpAddr;
-
 use ringfort_cluster::ip_or_name::IpOrName;
 use ringfort_cluster::machine;
 use ringfort_cluster::message::{Ports, ShardPorts};
@@ -89,11 +87,6 @@ pub fn machine_config(config: &Config, workers: usize, bus_port: u16) -> machine
             shard_ports: shard_ports(config, client, workers),
         },
     }
-}
-
-/// Returns the source address for connections to other nodes, if `bind-source-addr` is set.
-pub fn source_ip(config: &Config) -> Option<IpAddr> {
-    config.network.bind_source_addr.to_string().parse().ok()
 }
 
 pub fn endpoint(config: &Config) -> Endpoint {

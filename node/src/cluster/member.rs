@@ -14,7 +14,7 @@ use ringfort_cluster::view::{Client, Endpoint, View};
 use ringfort_net::clock;
 use ringfort_server::listeners::{self, Listen};
 
-use super::{SlotMap, StateFile, endpoint, machine_config, source_ip, validate_ports};
+use super::{SlotMap, StateFile, endpoint, machine_config, validate_ports};
 use crate::config::Config;
 
 pub struct Member {
@@ -80,7 +80,7 @@ impl Member {
             machine,
             file,
             endpoint: endpoint(config),
-            source_ip: source_ip(config),
+            source_ip: config.network.source_ip(),
             listeners,
             bus_port: port,
         }))

@@ -41,7 +41,7 @@ use crate::config::Config;
 use bus::BusLink;
 
 pub use commands::{KeyCounts, answer};
-use config::{endpoint, machine_config, source_ip};
+use config::{endpoint, machine_config};
 pub use config::{shard_ports, validate_ports};
 use connecting::Attempts;
 pub use faults::FAULTS;
@@ -197,7 +197,7 @@ impl<D: Data> Control<D> {
 
     pub fn configure(&mut self, config: &Config) {
         let was_told = std::mem::replace(&mut self.endpoint, endpoint(config));
-        self.source_ip = source_ip(config);
+        self.source_ip = config.network.source_ip();
         self.server.configure(Settings {
             spin_us: self.server.settings().spin_us,
             ..config.server_settings()

@@ -33,8 +33,7 @@ impl Sentinel {
         /// hanging attempt would only delay the retry.
         const TIMEOUT: Duration = Duration::from_secs(1);
         self.connections.insert(id, None);
-        let source = &self.config.network.bind_source_addr;
-        let source = String::from_utf8_lossy(source.as_bytes()).parse().ok();
+        let source = self.config.network.source_ip();
         let is_tls = self.config.tls.tls_replication;
         let handle = self.server.handle();
         self.server.spawn(async move {

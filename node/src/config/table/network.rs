@@ -1,5 +1,7 @@
 //! Network directives.
 
+use std::net::IpAddr;
+
 use ringfort_server::listeners::Listen;
 
 use crate::config::directive::*;
@@ -24,6 +26,11 @@ directives! {
 }
 
 impl Network {
+    /// Returns the source address for connections to other nodes, if `bind-source-addr` is set.
+    pub fn source_ip(&self) -> Option<IpAddr> {
+        self.bind_source_addr.to_string().parse().ok()
+    }
+
     /// Returns the addresses, port and backlog of the plain TCP listeners.
     pub fn listen(&self) -> Listen {
         Listen {

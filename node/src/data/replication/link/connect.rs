@@ -67,7 +67,7 @@ impl PendingHandshake {
 async fn open_socket(worker: &WorkerHandle) -> Option<Stream> {
     let config = worker.borrow().node().config.clone();
     let timeout = Duration::from_secs(config.replication.repl_timeout_seconds.into());
-    let source = config.network.bind_source_addr.to_string().parse().ok();
+    let source = config.network.source_ip();
     let ((host, port), is_tls) = (primary_address(&worker.borrow()), config.tls.tls_replication);
     let socket = outgoing::open(worker, &host, port, is_tls, source, timeout).await;
     let text = ringfort_server::os_error_text;

@@ -76,7 +76,7 @@ pub fn target_of(worker: &Worker, host: String, port: u16) -> Target {
         host,
         port,
         is_tls: config.tls.tls_replication,
-        source: config.network.bind_source_addr.to_string().parse().ok(),
+        source: config.network.source_ip(),
         user: (!user.is_empty()).then(|| user.into_bytes()),
         password: config.replication.masterauth.as_option().map(<[u8]>::to_vec),
         ..Target::default()
