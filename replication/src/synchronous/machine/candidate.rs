@@ -66,7 +66,7 @@ impl Machine {
                 members.extend(election.joiners.values().cloned());
                 self.begin_round(None, members, now_ms);
                 if self.actions.is_empty() {
-                    // There is nobody to wait for.
+                    // No replies are outstanding.
                     self.tick_candidate(facts);
                 }
             }

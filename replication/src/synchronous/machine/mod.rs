@@ -1,6 +1,6 @@
 //! One node's state machine for synchronous replication.
 //!
-//! The node's role follows what it was last told: to replicate from an address, or to be the
+//! The node's role follows its latest order: to replicate from an address, or to be the
 //! primary. In a shard, the latter makes it a candidate until it is elected, and again whenever it
 //! is deposed.
 //!
@@ -15,7 +15,7 @@ mod status;
 
 use std::collections::VecDeque;
 
-use super::action::{Action, Facts};
+use super::action::{Action, Facts, Status};
 use super::election::Election;
 use super::leadership::Leadership;
 use super::membership::Address;
@@ -114,7 +114,7 @@ impl Machine {
     pub fn handle_loaded(&mut self, facts: &Facts) {
         self.stage = Stage::Running;
         let is_sealed = self.state.seal.take() == Some((facts.replid, facts.offset));
-        // No other node depends on what a solitary primary has acknowledged. A replica does not
+        // No other node depends on a solitary primary's acknowledgements. A replica does not
         // store a membership before it acknowledges it, so its stored one may be out of date.
         let State { id, term, log_term, .. } = self.state;
         let is_alone = self.state.is_solitary() && log_term == term && term.was_begun_by(id);
@@ -157,7 +157,7 @@ impl Machine {
     /// Handles an order to replicate from `primary`. The caller connects after the actions. With
     /// `may_leave`, the node leaves its shard if that primary does not belong to it.
     pub fn handle_follow(&mut self, primary: Address, may_leave: bool) {
-        if matches!(self.role, Role::Leader(_) | Role::Candidate(_)) {
+        if !matches!(self.status(), Status::Off | Status::Replica) {
             self.actions.push_back(Action::Freeze);
         }
         self.role = Role::Replica(Following::new(primary, may_leave));

@@ -1,7 +1,8 @@
-//! What the machine allows clients to do, and its description for operators.
+//! The machine's status: the commands that it allows, and a description for operators.
 
 use super::{Machine, Role};
 use crate::synchronous::action::{Service, Status};
+use crate::synchronous::election::{Election, Phase};
 use crate::synchronous::leadership::MemberReport;
 use crate::synchronous::membership::Membership;
 
@@ -60,6 +61,9 @@ impl Machine {
         }
         match (self.status(), &self.role) {
             (Status::Off | Status::Ok, _) => String::new(),
+            (_, Role::Candidate(Election { phase: Phase::Fetching(fetch), .. })) => {
+                format!("this node is fetching the most recent log from {}", fetch.source)
+            }
             (Status::Candidate, _) => "this node is being elected".to_owned(),
             (Status::Forced, _) => {
                 "QUORUM FORCE allows writes without replicas until enough have caught up".to_owned()

@@ -108,8 +108,9 @@ fn set_timer(worker: &mut Worker) {
 async fn perform_actions(worker: &WorkerHandle) -> bool {
     let shared = Arc::clone(&worker.borrow().node().shared);
     let next = || shared.synchronous.machine().poll_action();
-    // A primary stops serving before it is frozen.
-    service::announce(worker).await;
+    // Restrictions begin before the actions and end after them. Otherwise a primary that is told to
+    // follow would run the waiting writes before it is frozen, and could acknowledge them alone.
+    service::announce_if_stricter(worker).await;
     let mut has_acted = false;
     while let Some(action) = next() {
         perform(worker, action).await;

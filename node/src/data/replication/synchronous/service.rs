@@ -52,6 +52,16 @@ pub fn refusal(worker: &Worker) -> Error {
     Error::text(format!("{code} Synchronous replication has no quorum: {reason}"))
 }
 
+/// Like [`announce`], but only if that restricts clients further.
+pub(super) async fn announce_if_stricter(worker: &WorkerHandle) {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let before = lock(&shared.synchronous.announced).service.unwrap_or(Service::Everything);
+    let service = shared.synchronous.machine().service();
+    if service > before {
+        announce(worker).await;
+    }
+}
+
 /// Brings the restrictions, the pause and the log up to date with the machine.
 pub(super) async fn announce(worker: &WorkerHandle) {
     let shared = Arc::clone(&worker.borrow().node().shared);
@@ -59,13 +69,6 @@ pub(super) async fn announce(worker: &WorkerHandle) {
         let machine = shared.synchronous.machine();
         (machine.service(), (machine.status(), machine.reason()), machine.has_shard())
     };
-    // A primary that was told to follow keeps its restrictions until it is demoted. Otherwise the
-    // only member of a shard would run the waiting writes, and acknowledge them alone.
-    let is_configured = worker.borrow().node().config.replication.min_sync_replicas > 0;
-    let follows = status.0 == Status::Replica || status.0 == Status::Off && is_configured;
-    if follows && !shared.history.is_replica() {
-        return;
-    }
     if shared.synchronous.is_member.swap(is_member, Relaxed) != is_member {
         update_restrictions(&worker.borrow());
     }
