@@ -5,7 +5,7 @@ use crate::common::cluster::{
     redis_cli_cluster, slots, wait_until_primary, wait_until_replica_of,
 };
 use crate::common::replication::{Server, assert_same_data, wait_until_caught_up};
-use crate::common::{Node, Reply, eventually};
+use crate::common::{Node, Reply, eventually, field_in};
 
 /// Returns a primary with all slots and 1,000 keys, and a replica just added by
 /// `redis-cli --cluster add-node`. `sync_delay` is the primary's `repl-diskless-sync-delay`, in
@@ -126,5 +126,5 @@ fn wait_until_caught_up_either_way(one: &Node, other: &Node) {
 
 fn cluster_field_if_any(node: &Node, field: &str) -> Option<String> {
     let info = node.connect().run("CLUSTER INFO").text();
-    Some(info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?.to_owned())
+    field_in(&info, field).map(str::to_owned)
 }

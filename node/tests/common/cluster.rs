@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use super::client::Client;
-use super::node::{Node, Process, Start, eventually};
+use super::node::{Node, Process, Start, eventually, field_in};
 use super::ports::free_port;
 use super::replication::Server;
 use super::reply::Reply;
@@ -96,7 +96,7 @@ pub fn id(node: &Node) -> String {
 /// Returns a field of CLUSTER INFO.
 pub fn cluster_field(client: &mut Client, field: &str) -> String {
     let info = client.run("CLUSTER INFO").text();
-    let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    let value = field_in(&info, field);
     value.unwrap_or_else(|| panic!("CLUSTER INFO has no field {field}:\n{info}")).to_owned()
 }
 

@@ -50,6 +50,6 @@ pub mod words;
 
 pub use barrier::TimedBarrier;
 pub use client::{Client, transcript};
-pub use node::{Node, Start, eventually};
+pub use node::{Node, Start, eventually, field_in};
 pub use random::Random;
 pub use reply::Reply;

@@ -574,7 +574,7 @@ impl Node {
     pub fn status_bytes(&self, field: &str) -> u64 {
         let path = format!("/proc/{}/status", self.pid());
         let status = fs::read_to_string(path).expect("read status");
-        let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+        let value = field_in(&status, field);
         value.unwrap().trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
     }
 
@@ -603,9 +603,14 @@ impl Drop for Node {
     }
 }
 
+/// Returns the value in the line `field:value` of `text`.
+pub fn field_in<'a>(text: &'a str, field: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
+}
+
 /// Returns one INFO field. Panics if it is missing.
 pub fn info_field(client: &mut Client, field: &str) -> String {
     let info = client.run("INFO everything").text();
-    let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    let value = field_in(&info, field);
     value.unwrap_or_else(|| panic!("INFO has no field {field}:\n{info}")).to_owned()
 }

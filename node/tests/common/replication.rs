@@ -11,7 +11,7 @@ use super::client::{Client, frame, show};
 use super::hash_commands::hashes;
 use super::key_commands::{keys, transactions};
 use super::list_commands::lists;
-use super::node::{Node, Start, eventually, info_field};
+use super::node::{Node, Start, eventually, field_in, info_field};
 use super::random::Random;
 use super::reply::Reply;
 use super::set_commands::set_writes;
@@ -79,8 +79,7 @@ pub fn number(node: &Node, field: &str) -> i64 {
 /// Returns a field of `INFO replication`, or an empty string if it is missing.
 pub fn replication_field(client: &mut Client, field: &str) -> String {
     let info = client.run("INFO replication").text();
-    let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    value.unwrap_or_default().to_owned()
+    field_in(&info, field).unwrap_or_default().to_owned()
 }
 
 /// A primary's counts of full syncs, accepted partial resyncs and rejected partial resyncs.

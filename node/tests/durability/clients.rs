@@ -44,7 +44,7 @@ const CLIENTS: [Habit; 7] = {
 /// The number of operations with each outcome.
 pub type Tally = BTreeMap<String, u64>;
 
-/// What the clients have achieved so far in a round.
+/// The clients' progress in a round.
 #[derive(Default)]
 pub struct Progress {
     acknowledged: [AtomicU64; MEMBERS],

@@ -11,7 +11,7 @@ use super::network::Cut;
 use super::schedule::{Fault, FaultKind, Round};
 use crate::common::sentinel::GROUP;
 
-/// What the end of a fault has to undo.
+/// The effect of a fault, which is undone when it ends.
 #[derive(Debug)]
 enum Damage {
     Killed(usize),

@@ -4,6 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::deployment::{Deployment, MEMBERS, Topology};
+use crate::common::field_in;
 use crate::common::node::DEADLINE;
 use crate::common::sentinel::GROUP;
 
@@ -27,7 +28,7 @@ pub fn wait_until<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -
     }
 }
 
-/// Succeeds if the shard is healthy, and the arbiters agree. The error says what is wrong.
+/// Succeeds if the shard is healthy, and the arbiters agree. The error names the problem.
 pub fn inspect(deployment: &Deployment) -> Result<HealthyShard, String> {
     let info = |host| deployment.info(host).ok_or(format!("host {host} does not answer"));
     let infos = (0..MEMBERS).map(info).collect::<Result<Vec<_>, _>>()?;
@@ -73,7 +74,7 @@ pub fn inspect(deployment: &Deployment) -> Result<HealthyShard, String> {
 }
 
 fn field<'a>(info: &'a str, name: &str) -> &'a str {
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or("")
+    field_in(info, name).unwrap_or("")
 }
 
 fn sentinel_agrees(deployment: &Deployment, host: usize, port: &str) -> Option<bool> {

@@ -20,6 +20,9 @@ const KEPT_ROUNDS: usize = 4;
 /// A long run reports its progress after this many rounds.
 const REPORT_ROUNDS: u64 = 50;
 
+/// A recovery that takes longer is reported with its causes.
+const SLOW_RECOVERY: Duration = Duration::from_secs(5);
+
 /// The values of each key of a round.
 type Contents = Vec<Vec<Value>>;
 
@@ -79,12 +82,7 @@ impl Run {
         workload.progress.wait_for_write("the shard serves", |_| true);
         self.injector.inject(round, &mut self.deployment, &workload.progress);
 
-        let healed = Instant::now();
-        wait_until("the shard recovers", || {
-            self.deployment.assert_running();
-            inspect(&self.deployment)
-        });
-        self.slowest_recovery = self.slowest_recovery.max(healed.elapsed());
+        self.wait_for_recovery(round);
         workload.progress.wait_for_write("the shard serves again", |_| true);
         let history = workload.finish(&mut self.tally);
 
@@ -103,6 +101,20 @@ impl Run {
             println!("{}", self.headline());
         }
         Ok(())
+    }
+
+    fn wait_for_recovery(&mut self, round: &Round) {
+        let (healed, mut obstacles) = (Instant::now(), Vec::new());
+        wait_until("the shard recovers", || {
+            self.deployment.assert_running();
+            inspect(&self.deployment).inspect_err(|why| obstacles.push(why.clone()))
+        });
+        self.slowest_recovery = self.slowest_recovery.max(healed.elapsed());
+        if healed.elapsed() > SLOW_RECOVERY {
+            obstacles.dedup();
+            let (headline, elapsed) = (self.headline(), healed.elapsed());
+            println!("{headline}: {elapsed:.1?} to recover from {round:?}: {obstacles:#?}");
+        }
     }
 
     /// Reads the keys of the kept rounds, and then `current`, from a healthy shard's primary.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::common::append_only::kill;
 use crate::common::client::{frame, words};
 use crate::common::replication::{Server, Stopped, replication_field};
-use crate::common::{Client, Node, Reply, Start, eventually};
+use crate::common::{Client, Node, Reply, Start, eventually, field_in};
 
 /// A `min-sync-replicas-timeout` that no test reaches.
 pub const NEVER_MS: &str = "3600000";
@@ -56,8 +56,7 @@ pub fn field(node: &Node, name: &str) -> String {
     eventually("the node answers INFO", || {
         let mut client = node.try_connect().ok()?;
         let info = client.try_call(&["INFO", "replication"]).ok()?.text();
-        let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        Some(value.unwrap_or_default().to_owned())
+        Some(field_in(&info, name).unwrap_or_default().to_owned())
     })
 }
 
