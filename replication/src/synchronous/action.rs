@@ -1,4 +1,4 @@
-//! What the [`Machine`](super::Machine) is told about its node, and what it asks the node to do.
+//! The [`Machine`](super::Machine)'s view of its node, and the actions that it asks for.
 
 use super::membership::Address;
 use super::message::{Record, Request, Ticket};
@@ -16,7 +16,7 @@ pub struct Facts {
     /// The replication ID and the end of the log.
     pub replid: Replid,
     pub offset: u64,
-    /// Whether the data is exactly what the log describes.
+    /// Whether the data matches the log exactly.
     pub is_exact: bool,
     pub is_empty: bool,
     /// Whether the node applies the live stream of another node.
@@ -32,7 +32,7 @@ pub struct Facts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Stop changing the data: end the role of primary, fail the replies that are not committed, and
-    /// disconnect the replicas; or else close the link and wait for what it has started.
+    /// disconnect the replicas; or else close the link and wait for its running commands.
     Freeze,
     /// Write and sync the state file. Then call `handle_stored` or `handle_store_failed`.
     Store(State),

@@ -1,6 +1,6 @@
 //! A candidate's progress towards being elected (rules 7 to 10).
 //!
-//! A candidate first *probes*: it asks the members for their status, which disturbs nobody. Only if
+//! A candidate first *probes*: it asks the members for their status, which changes nothing. Only if
 //! those that answer could elect it does it ask for promises, which depose the current primary.
 //!
 //! A nomination is *fresh* for a few seconds. Afterwards, and after a restart or after being deposed,

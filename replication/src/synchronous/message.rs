@@ -184,7 +184,7 @@ pub struct Ticket {
 
 fields_in_order!(Ticket: id, term, is_fetch);
 
-/// An entry of the replication log that sets the log term and the membership of whoever applies it.
+/// A log entry that sets the log term and the membership of each node that applies it.
 ///
 /// A primary appends one at the start of its term, for each membership change, and for each replica
 /// that connects. It is the argument of a `REPLCONF GETACK`, which other servers ignore.

@@ -11,7 +11,7 @@
 //! | `machine` | a node's role, and the inputs and actions of all roles |
 //! | `election`, `leadership` | the state of a candidate and of an elected primary |
 //! | `membership` | the member sets and their quorums |
-//! | `term`, `state` | IDs and terms; what a node stores |
+//! | `term`, `state` | IDs and terms; a node's stored state |
 //! | `message`, `words` | requests, replies and log records; their encoding |
 //! | `pending` | which slots have uncommitted writes |
 

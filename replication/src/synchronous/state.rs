@@ -1,4 +1,4 @@
-//! What a node stores for synchronous replication, and the format of that file.
+//! A node's stored state for synchronous replication, and the format of that file.
 //!
 //! The file has one line per field, in a fixed order. The last line is `end`, so that a truncated
 //! file is not mistaken for a shorter one.

@@ -1,4 +1,4 @@
-//! A simulated data node: its log and disk, what it is told to do, and its crashes and restarts.
+//! A simulated data node: its log and disk, its orders, and its crashes and restarts.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -36,7 +36,7 @@ pub(crate) struct Node {
     /// `min-sync-replicas`. It is in the configuration file, so it survives restarts.
     pub(super) k: usize,
     pub(super) state_file: Option<State>,
-    /// While the node is down, these two are what it will load.
+    /// While the node is down, these two describe its stored data.
     pub(super) log: Vec<EntryId>,
     pub(super) identity: Identity,
     /// The oldest offset from which the node can serve a partial resync.
@@ -59,7 +59,7 @@ pub(crate) struct Node {
     pub(super) disk_fails_until_ms: u64,
 }
 
-/// What a node loses when its process ends.
+/// The data that a node loses when its process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
     /// The node saves its data and shuts down.

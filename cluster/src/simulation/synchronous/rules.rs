@@ -1,4 +1,4 @@
-//! What must hold in a synchronous shard, and the counts of what the runs have exercised.
+//! The invariants of a synchronous shard, and counters of the cases that the runs have covered.
 
 use std::collections::BTreeMap;
 
