@@ -54,7 +54,6 @@ pub trait Node: Sized + 'static {
     fn may_keep_output(
         worker: &mut Worker<Self>,
         connection: &Connection<Self>,
-        bytes: usize,
         acknowledges_writes: bool,
     ) -> bool;
 
@@ -124,7 +123,10 @@ pub trait ReplicationHooks<N: Node> {
         prepared: &Prepared,
     ) -> Option<Flow>;
 
-    /// Called for each subscriber that gets a keyspace event, after [`Worker::order_events`].
+    /// Returns whether this worker holds back output until replicas have the writes that it reveals.
+    fn is_synchronous_primary(worker: &Worker<N>) -> bool;
+
+    /// Called on a synchronous primary for each subscriber that gets a keyspace event.
     fn on_key_event(worker: &mut Worker<N>, subscriber: Token);
 
     /// Returns whether this node is a replica that may evict keys now.

@@ -109,8 +109,8 @@ impl<N: Node> Service for Worker<N> {
     }
 
     #[inline]
-    fn may_keep_output(&mut self, connection: &Connection<N>, bytes: usize, writes: bool) -> bool {
-        N::may_keep_output(self, connection, bytes, writes)
+    fn may_keep_output(&mut self, connection: &Connection<N>, writes: bool) -> bool {
+        N::may_keep_output(self, connection, writes)
     }
 
     #[inline]

@@ -303,11 +303,16 @@ impl Spec {
         self.flags.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE))
     }
 
-    /// Returns whether the command reads or changes the dataset.
+    /// Returns whether the command reads or changes the dataset, which includes the functions.
     #[inline]
     pub fn uses_data(&self) -> bool {
         match self.handler {
             Handler::Keys(_) | Handler::Script(_) | Handler::Node(NodeCommand::Clusterscan) => true,
+            // KILL and STATS concern only the running function.
+            Handler::Node(NodeCommand::Function) => !self.flags.contains(Flags::ALLOW_BUSY),
+            Handler::Node(NodeCommand::Cluster) => {
+                self.name.ends_with("keysinslot") || self.name.ends_with("flushslot")
+            }
             Handler::Node(_) => self.flags.intersects(Flags::WRITE.union(Flags::READONLY)),
             Handler::Session(_) | Handler::Container => false,
         }

@@ -43,7 +43,8 @@ impl<N: Node> Worker<N> {
             self.keyspace_mut().events.list.clear();
             return;
         }
-        if self.pubsub().orders_events && self.is_inside() {
+        // A synchronous primary can hold back an event only if its write is in the log.
+        if N::Replication::is_synchronous_primary(self) && self.is_inside() {
             let mut events = std::mem::take(&mut self.keyspace_mut().events.list);
             return self.pubsub_mut().unlogged_events.append(&mut events);
         }
@@ -62,13 +63,9 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Sets whether the node may have to delay keyspace events until their writes are committed. If
-    /// so, no event is published before its write is logged, and the node is told each receiver.
-    pub fn order_events(&mut self, is_on: bool) {
-        self.pubsub_mut().orders_events = is_on;
-    }
-
-    /// Publishes the keyspace events that have waited for a task's writes to be logged.
+    /// Publishes the keyspace events that have waited for a task's writes to be logged. They
+    /// belong to the task that is unlocking, because a task that writes and then awaits must hold
+    /// all stripes, or collect its events.
     pub(crate) fn publish_logged_events(&mut self) {
         let events = std::mem::take(&mut self.pubsub_mut().unlogged_events);
         self.publish_events(events);

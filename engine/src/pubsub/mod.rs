@@ -18,7 +18,7 @@ use ringfort_core::keyspace::notify::KeyEvent;
 use ringfort_core::resp::args::Args;
 use ringfort_server::{BACKLOG_MESSAGES_MAX, ConnectionId, Flow, Role, Wait, subscribe};
 
-use crate::node::Node;
+use crate::node::{Node, ReplicationHooks};
 use crate::worker::{Connection, Worker};
 use key_events::StampedEvent;
 
@@ -33,8 +33,6 @@ pub struct PubSub {
     events: Vec<StampedEvent>,
     /// Keyspace events are being collected, not published: see [`Worker::collect_key_events`].
     collects_events: bool,
-    /// See [`Worker::order_events`].
-    orders_events: bool,
     /// The keyspace events of a task whose writes are not in the log yet.
     unlogged_events: Vec<KeyEvent>,
     /// The connections whose PUBLISH waits because the mailbox of some worker is full.
@@ -207,7 +205,7 @@ impl<N: Node> Worker<N> {
     ) {
         let (pubsub, server) = self.pubsub_and_server();
         subscribe::deliver(server, &pubsub.subscribers, home, kind, channel, message);
-        if pubsub.orders_events && channel.starts_with(b"__key") {
+        if N::Replication::is_synchronous_primary(self) && channel.starts_with(b"__key") {
             self.report_event_receivers(home, channel);
         }
     }

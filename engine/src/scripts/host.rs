@@ -306,7 +306,9 @@ impl<N: Node> Host for ScriptHost<'_, N> {
     }
 
     fn set_replicated(&mut self, is_replicated: bool) {
-        self.progress.is_replicated = is_replicated;
+        // A failover would take back a write that is not replicated.
+        self.progress.is_replicated =
+            is_replicated || N::Replication::is_synchronous_primary(self.worker);
     }
 
     fn allows(&self, args: &Args) -> Option<bool> {

@@ -11,14 +11,13 @@
 //!    while the script is suspended.
 
 use ringfort_core::command_table::{Command, Handler, OwnedCommand, ScriptCommand};
-use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_core::store::number_set::NumberSet;
 use ringfort_net::Ticks;
 use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionId, Flow, Role, Service};
 
 use super::effects::EffectCounts;
-use super::host::{DeferredCommand, TURN_NS};
+use super::host::{DeferredCommand, ScriptState, TURN_NS};
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
 use crate::client::Client;
 use crate::locks::{Locked, TaskGuard, all_stripes};
@@ -81,7 +80,7 @@ pub fn start<N: Node>(
         SliceOutcome::Ended(outcome) => {
             locked.count_script(&run, command, &outcome);
             let progress = locked.finish_script(run);
-            connection.note_writes(false, !progress.propagated.is_empty());
+            connection.note_writes(false, progress.has_written || !progress.propagated.is_empty());
             locked.publish_script(progress);
             drop(locked);
             connection.reply_buffer().extend_from_slice(&outcome.reply);
@@ -151,7 +150,7 @@ async fn resume_as_task<N: Node>(
     let reply = reply.ok_or(run.progress.effects.published());
     let mut progress = client.worker.borrow_mut().finish_script(run);
     // The writes of commands that the task ran come first, in order.
-    end_propagated(client, std::mem::take(&mut progress.propagated));
+    end_propagated(client, &mut progress);
     progress.propagated = client.propagated.take();
     client.worker.borrow_mut().publish_script(progress);
     locked.release(&client.worker);
@@ -159,10 +158,10 @@ async fn resume_as_task<N: Node>(
 }
 
 /// Adds the last propagated commands of a script that runs as a task to the client's. If there are
-/// any, marks the connection so that its reply waits for the AOF.
-fn end_propagated<N: Node>(client: &Client<N>, propagated: PropagatedCommands) {
-    client.add_all_propagated(propagated);
-    if !client.propagated.borrow().is_empty() {
+/// any, or the script has called a write command, its reply is marked as acknowledging a write.
+fn end_propagated<N: Node>(client: &Client<N>, progress: &mut ScriptState) {
+    client.add_all_propagated(std::mem::take(&mut progress.propagated));
+    if progress.has_written || !client.propagated.borrow().is_empty() {
         client.with_connection(|_, connection| connection.note_writes(false, true));
     }
 }
@@ -235,8 +234,8 @@ async fn run_locked<N: Node>(
             .await
             .expect("a script with all stripes locked never restarts"),
     };
-    let progress = worker.borrow_mut().finish_script(run);
-    end_propagated(client, progress.propagated);
+    let mut progress = worker.borrow_mut().finish_script(run);
+    end_propagated(client, &mut progress);
     // The caller logs the script's writes.
     worker.borrow_mut().as_part_of_unit(|worker| worker.publish_events(progress.events));
     reply

@@ -24,7 +24,7 @@ use ringfort_core::text::number;
 use ringfort_core::tracking::parts_of;
 use ringfort_engine::locks::{lock, lock_all, write_with};
 use ringfort_engine::pubsub::home_of;
-use ringfort_engine::{Context, Permit, SlotMap as _};
+use ringfort_engine::{Context, Permit, SlotMap as _, restriction};
 use ringfort_server::conditions::until;
 use ringfort_server::pause::{self, Pause, PauseBy, PauseMode};
 use ringfort_server::tasks::{next_iteration, on_all_workers, on_worker};
@@ -464,8 +464,7 @@ pub async fn drop_keys(worker: &WorkerHandle, slots: &SlotSet) {
 /// data must match its log.
 pub async fn flush_slot(worker: &WorkerHandle, slot: Slot) -> Result<(), Error> {
     fn may_write(worker: &Worker) -> bool {
-        let shared = &worker.node().shared;
-        !(shared.history.is_replica() && shared.synchronous.is_member())
+        !worker.shared().restrictions.has(restriction::MEMBER)
     }
     drop_keys_while(worker, &SlotSet::from_iter([slot]), may_write).await;
     if may_write(&worker.borrow()) {

@@ -99,6 +99,11 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
         must_check.then(|| delay_write(worker, index, connection, command)).flatten()
     }
 
+    #[inline]
+    fn is_synchronous_primary(worker: &Worker) -> bool {
+        worker.node().replication.gate.is_open()
+    }
+
     fn on_key_event(worker: &mut Worker, subscriber: Token) {
         gate::note_event(worker, subscriber);
     }

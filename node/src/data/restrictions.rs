@@ -9,7 +9,6 @@ use ringfort_engine::restriction;
 use ringfort_script::FunctionFlags;
 
 use crate::data::persistence::load::check_loading;
-use crate::data::replication::synchronous::gate::reveals_data;
 use crate::data::replication::synchronous::service::refusal;
 use crate::data::worker::Worker;
 
@@ -41,7 +40,7 @@ pub fn check_restrictions<'s>(
             all().try_for_each(|spec| check_loading(worker, spec))?;
         }
         // SETSLOT gives a slot away only if it is empty, which an unelected node cannot know.
-        let needs_data = |spec: &Spec| reveals_data(spec) || spec.name == "cluster|setslot";
+        let needs_data = |spec: &Spec| spec.uses_data() || spec.name == "cluster|setslot";
         return if all().any(needs_data) { Err(refusal(worker)) } else { Ok(()) };
     }
     if has(restriction::UNSAVED) && !follows && (writes || is_ping) {

@@ -125,10 +125,9 @@ impl ringfort_engine::Node for DataNode {
     fn may_keep_output(
         worker: &mut Worker,
         connection: &Connection,
-        bytes: usize,
         acknowledges_writes: bool,
     ) -> bool {
-        gate::may_keep(worker, connection, bytes, acknowledges_writes) || acknowledges_writes
+        gate::may_keep(worker, connection, acknowledges_writes) || acknowledges_writes
     }
 
     #[inline]

@@ -6,7 +6,7 @@ use super::shard::{
 };
 use crate::common::append_only::{kill, run_all};
 use crate::common::cluster::{
-    Application, OURS, join, member, replicate, wait_until_primary, wait_until_replica_of,
+    Application, OURS, id, join, member, replicate, wait_until_primary, wait_until_replica_of,
 };
 use crate::common::replication::{Server, Stopped, assert_same_data, config_set};
 use crate::common::{Node, Reply, eventually};
@@ -112,6 +112,39 @@ fn a_shard_without_a_quorum_answers_clusterdown() {
     let refusal = nodes[0].connect().run("SET key value");
     assert_error(&refusal, "CLUSTERDOWN Synchronous replication has no quorum: too few members");
     assert_keys(&nodes[0], "kept");
+}
+
+#[test]
+fn an_unelected_node_does_not_take_its_slots_for_empty() {
+    let [mut primary, mut second, third] = single_shard();
+    write_keys(&primary, "kept");
+    kill(&mut primary);
+    kill(&mut second);
+    let mut client = third.connect();
+    run_all(&mut client, &["CLUSTER FAILOVER TAKEOVER"]);
+    wait_for_status(&third, "waiting");
+    let give_away = format!("SETSLOT 3300 NODE {}", id(&third));
+    for line in ["COUNTKEYSINSLOT 3300", "GETKEYSINSLOT 3300 1", "FLUSHSLOT 3300", &give_away] {
+        let reply = client.run(&format!("CLUSTER {line}"));
+        assert_error(&reply, "CLUSTERDOWN Synchronous replication has no quorum");
+    }
+}
+
+#[test]
+fn flushslot_does_not_continue_on_a_demoted_primary() {
+    let nodes = single_shard();
+    let [old, new, other] = &nodes;
+    let fill = "for i = 1, 100000 do redis.call('SET', '{b}' .. i, i) end";
+    assert_eq!(old.connect().call(&["EVAL", fill, "1", "{b}"]), Reply::NullBulk);
+    assert_same_data(&nodes.each_ref());
+    let mut flusher = old.connect();
+    flusher.send(b"CLUSTER FLUSHSLOT 3300\r\n");
+    run_all(&mut new.connect(), &["CLUSTER FAILOVER"]);
+    wait_for_members(&[new, old, other]);
+    // Either may finish first.
+    let (reply, left) = (flusher.read(), new.connect().run("DBSIZE").integer());
+    assert!(reply.is_error() || left == 0, "{reply} with {left} keys left");
+    assert_same_data(&[new, old, other]);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! A reply waits until the writes that it reveals are committed. Frozen replicas delay the commit.
 
+use std::net::TcpListener;
+
 use super::shard::{
     assert_replies, assert_silent, field, held, member, pair, shard_of, submit, trio,
 };
@@ -175,6 +177,41 @@ fn scripts_and_functions_wait_for_the_commit() {
     for (client, reply) in &mut waiting {
         assert_replies(client, &[reply]);
     }
+}
+
+#[test]
+fn reads_without_keys_do_not_see_a_running_transaction() {
+    for workers in [1, 4] {
+        let [primary, _replica] = shard_of([member(workers), member(1)]);
+        // The transaction runs until this target of its MIGRATE disconnects, or for a second.
+        let target = TcpListener::bind("127.0.0.1:0").unwrap();
+        let migrate = format!("MIGRATE 127.0.0.1 {} b 0 1000", target.local_addr().unwrap().port());
+        let mut writer = primary.connect();
+        run_all(&mut writer, &["MSET a 1 b 1", "MULTI", "DEL a", LOAD_FUNCTION, &migrate]);
+        run_all(&mut writer, &["SET a 2", "FUNCTION FLUSH"]);
+        writer.send(b"EXEC\r\n");
+        let stalled = target.accept().unwrap();
+        let [mut scanner, mut lister] =
+            ["SCAN 0 MATCH a COUNT 100000", "FUNCTION LIST"].map(|line| {
+                let mut client = primary.connect();
+                submit(&primary, &mut client, &[line]);
+                client
+            });
+        drop((stalled, target));
+        assert_replies(&mut scanner, &[r#"["0", ["a"]]"#]);
+        assert_replies(&mut lister, &["[]"]);
+    }
+}
+
+#[test]
+fn psync_does_not_release_the_reply_to_an_earlier_write() {
+    let [primary, replica] = pair();
+    let frozen = Stopped::stop(&replica);
+    let mut client = primary.connect();
+    submit(&primary, &mut client, &["SET a 1", "PSYNC ? -1"]);
+    assert_silent(&mut client);
+    drop(frozen);
+    assert_eq!(client.read(), Reply::ok());
 }
 
 #[test]

@@ -5,7 +5,9 @@ use super::shard::{
     trio, wait_for_field, wait_for_members, wait_for_reason, wait_for_status, write_keys,
 };
 use crate::common::append_only::{kill, run_all};
-use crate::common::replication::{assert_same_data, follow, promote, syncs, write_bytes};
+use crate::common::replication::{
+    assert_same_data, config_set, follow, number, promote, syncs, write_bytes,
+};
 use crate::common::tls::CertificateDirectory;
 use crate::common::users::logged_in;
 use crate::common::{Node, Reply, eventually};
@@ -39,6 +41,41 @@ fn a_lagging_replica_fetches_the_missing_writes_when_promoted() {
 #[test]
 fn a_replica_behind_the_backlog_fetches_a_snapshot_when_promoted() {
     assert_eq!(promote_lagging_replica(5 << 20), 1);
+}
+
+#[test]
+fn a_full_cache_that_is_being_saved_keeps_its_persistent_keys_in_a_failover() {
+    let [mut old, new, other] = shard_of([4; 3].map(|workers| {
+        member(workers).option("--maxmemory-policy", "volatile-lru").option("--appendonly", "yes")
+    }));
+    let (limit, value) = (number(&old, "used_memory") + (16 << 20), "v".repeat(50_000));
+    let overfill = |node: &Node| {
+        let (mut client, evicted) = (node.connect(), number(node, "evicted_keys"));
+        for number in 0..500 {
+            let key = format!("cached:{}:{number}", node.port());
+            assert_eq!(client.call(&["SET", &key, &value, "EX", "3600"]), Reply::ok());
+        }
+        assert!(number(node, "evicted_keys") > evicted);
+    };
+    write_keys(&old, "old");
+    for node in [&old, &new, &other] {
+        config_set(node, "maxmemory", &limit.to_string());
+        config_set(node, "rdb-key-save-delay", "100000000");
+        run_all(&mut node.connect(), &["BGSAVE"]);
+    }
+    overfill(&old);
+    crash_ahead_of(&mut old, &new, |old| write_keys(old, "new"));
+    promote(&new);
+    follow(&other, &new);
+    wait_for_status(&new, "ok");
+    assert_eq!(new.info("rdb_bgsave_in_progress"), "1");
+    overfill(&new);
+    assert_keys(&new, "new");
+    for node in [&new, &other] {
+        config_set(node, "rdb-key-save-delay", "0");
+        config_set(node, "maxmemory", "0");
+    }
+    assert_same_data(&[&new, &other]);
 }
 
 #[test]

@@ -32,6 +32,22 @@ fn set_overdue_key(node: &Node) {
     eventually("the key is overdue", || (now_us() > set_us + 5000).then_some(()));
 }
 
+/// Asserts that neither `read` nor an event reveals the deletion of `key` before the commit.
+#[track_caller]
+fn assert_deletion_waits(
+    primary: &Node,
+    frozen: Stopped,
+    mut subscribers: [Client; 4],
+    read: &str,
+    reply: Reply,
+) {
+    let mut reader = held(primary, read);
+    subscribers.iter_mut().for_each(assert_silent);
+    drop(frozen);
+    assert_eq!(reader.read(), reply);
+    assert_eq!(subscribers.each_mut().map(next_key), ["key"; 4]);
+}
+
 #[test]
 fn blocked_clients_are_served_after_the_commit() {
     let [primary, replica] = pair();
@@ -63,44 +79,32 @@ fn blocked_clients_are_served_after_the_commit() {
 #[test]
 fn a_read_that_expires_a_key_waits_for_the_deletion() {
     let [primary, replica] = pair();
-    let mut subscribers = subscribers(&primary, "expired");
+    let subscribers = subscribers(&primary, "expired");
     set_overdue_key(&primary);
     let frozen = Stopped::stop(&replica);
-    let mut reader = held(&primary, "GET key");
-    subscribers.iter_mut().for_each(assert_silent);
-    drop(frozen);
-    assert_eq!(reader.read(), Reply::NullBulk);
-    assert_eq!(subscribers.each_mut().map(next_key), ["key"; 4]);
+    assert_deletion_waits(&primary, frozen, subscribers, "GET key", Reply::NullBulk);
 }
 
 #[test]
 fn active_expiry_is_invisible_until_it_is_committed() {
     let [primary, replica] = pair();
-    let mut subscribers = subscribers(&primary, "expired");
+    let subscribers = subscribers(&primary, "expired");
     set_overdue_key(&primary);
     let frozen = Stopped::stop(&replica);
     run_all(&mut primary.connect(), &["DEBUG SET-ACTIVE-EXPIRE 1"]);
     wait_for_info(&primary, "expired_keys", "1");
-    let mut reader = held(&primary, "DBSIZE");
-    subscribers.iter_mut().for_each(assert_silent);
-    drop(frozen);
-    assert_eq!(reader.read(), Reply::Integer(0));
-    assert_eq!(subscribers.each_mut().map(next_key), ["key"; 4]);
+    assert_deletion_waits(&primary, frozen, subscribers, "DBSIZE", Reply::Integer(0));
 }
 
 #[test]
 fn eviction_is_invisible_until_it_is_committed() {
     let [primary, replica] = pair();
-    let mut subscribers = subscribers(&primary, "evicted");
+    let subscribers = subscribers(&primary, "evicted");
     run_all(&mut primary.connect(), &["SET key value"]);
     let frozen = Stopped::stop(&replica);
     run_all(&mut primary.connect(), &["CONFIG SET maxmemory-policy allkeys-lru maxmemory 1"]);
     wait_for_info(&primary, "evicted_keys", "1");
-    let mut reader = held(&primary, "GET key");
-    subscribers.iter_mut().for_each(assert_silent);
-    drop(frozen);
-    assert_eq!(reader.read(), Reply::NullBulk);
-    assert_eq!(subscribers.each_mut().map(next_key), ["key"; 4]);
+    assert_deletion_waits(&primary, frozen, subscribers, "GET key", Reply::NullBulk);
 }
 
 #[test]

@@ -102,8 +102,16 @@ fn a_cut_off_primary_acknowledges_nothing_and_loses_its_pending_writes() {
 #[test]
 fn writes_that_change_nothing_do_not_succeed_on_a_cut_off_primary() {
     let ([old, new, _other], _relay) = cut_off_primary();
-    let mut clients = ["SETNX lock mine", "SET lock mine NX", "DEL missing", "LPOP missing"]
-        .map(|line| held(&old, line));
+    let mut clients = [
+        "SETNX lock mine",
+        "SET lock mine NX",
+        "DEL missing",
+        "LPOP missing",
+        "EVAL \"return redis.call('SETNX', KEYS[1], 'mine')\" 1 lock",
+        // DBSIZE makes the script run as a task.
+        "EVAL \"redis.call('DBSIZE') return redis.call('SETNX', 'lock', 'mine')\" 0",
+    ]
+    .map(|line| held(&old, line));
     let mut transaction = old.connect();
     run_all(&mut transaction, &["MULTI", "SETNX lock mine"]);
     submit(&old, &mut transaction, &["EXEC"]);

@@ -1,10 +1,15 @@
 //! Data must not change, or leave a member, other than through the committed log.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
 use super::shard::{
-    assert_error, held, member, pair, shard_of, submit, wait_for_status, write_keys,
+    assert_error, assert_silent, held, member, pair, shard_of, submit, wait_for_status, write_keys,
 };
-use crate::common::append_only::kill;
-use crate::common::replication::Stopped;
+use crate::common::append_only::{kill, run_all};
+use crate::common::client::{frame, words};
+use crate::common::ports::free_port;
+use crate::common::replication::{Stopped, config_set};
 use crate::common::{Reply, Start, eventually};
 
 #[test]
@@ -34,18 +39,71 @@ fn an_unelected_node_does_not_list_its_functions() {
     assert_eq!(third.connect().run("REPLICAOF NO ONE"), Reply::ok());
     wait_for_status(&third, "waiting");
     assert_error(&third.connect().run("FUNCTION LIST"), "NOREPLICAS");
+    assert_error(&third.connect().run("FUNCTION KILL"), "NOTBUSY");
 }
 
 #[test]
 fn migrate_sends_only_committed_values() {
     let ([primary, replica], target) = (pair(), Start::ringfort(1).node());
-    let frozen = Stopped::stop(&replica);
-    let _writer = held(&primary, "SET key value");
-    let mut mover = held(&primary, &format!("MIGRATE 127.0.0.1 {} key 0 30000", target.port()));
-    assert_eq!(target.connect().run("EXISTS key"), Reply::Integer(0));
-    drop(frozen);
+    let port = target.port();
+    let migrate = format!("MIGRATE 127.0.0.1 {port} key 0 30000");
+    let script = format!("EVAL \"redis.call('MIGRATE', '127.0.0.1', {port}, 'key', 0, 1000)\" 0");
+    for lines in [&[&*migrate][..], &["MULTI", &migrate, "EXEC"], &[&script]] {
+        let (mut mover, (last, queued)) = (primary.connect(), lines.split_last().unwrap());
+        run_all(&mut mover, queued);
+        let frozen = Stopped::stop(&replica);
+        let _writer = held(&primary, "SET key value");
+        submit(&primary, &mut mover, &[last]);
+        assert_silent(&mut mover);
+        assert_eq!(target.connect().run("EXISTS key"), Reply::Integer(0), "{lines:?}");
+        drop(frozen);
+        assert!(!mover.read().is_error(), "{lines:?}");
+        assert_eq!(target.connect().run("GETDEL key"), Reply::bulk("value"), "{lines:?}");
+    }
+}
+
+#[test]
+fn migrate_publishes_no_deletion_while_it_still_sends_keys() {
+    let [primary, _replica] = shard_of([member(1), member(1)]);
+    let target = TcpListener::bind("127.0.0.1:0").unwrap();
+    let keys: Vec<_> = (0..257).map(|number| format!("{{a}}{number}")).collect();
+    let [mut mover, mut subscriber, mut other] = [0; 3].map(|_| primary.connect());
+    run_all(&mut mover, &[&format!("MSET {} 1 b 1", keys.join(" 1 "))]);
+    config_set(&primary, "notify-keyspace-events", "EA");
+    run_all(&mut subscriber, &["SUBSCRIBE __keyevent@0__:del"]);
+    let port = target.local_addr().unwrap().port();
+    let line = format!("MIGRATE 127.0.0.1 {port} \"\" 0 60000 KEYS {}", keys.join(" "));
+    mover.send(&frame(&words(&line)));
+
+    // The target confirms every key but the last, which is in the second batch.
+    let mut stream = BufReader::new(target.accept().unwrap().0);
+    let mut line = Vec::new();
+    while line != b"{a}256\r\n" {
+        if line == b"SELECT\r\n" || line.starts_with(b"{a}") {
+            stream.get_mut().write_all(b"+OK\r\n").unwrap();
+        }
+        line.clear();
+        assert!(stream.read_until(b'\n', &mut line).unwrap() > 0, "the source has disconnected");
+    }
+    // Another task unlocks its stripes meanwhile.
+    let unused = free_port();
+    assert_eq!(other.run(&format!("MIGRATE 127.0.0.1 {unused} missing 0 1000")).text(), "NOKEY");
+    assert_eq!(other.run("INCR b"), Reply::Integer(2));
+    assert_silent(&mut subscriber);
+    stream.get_mut().write_all(b"+OK\r\n").unwrap();
     assert_eq!(mover.read(), Reply::ok());
-    assert_eq!(target.connect().run("GET key"), Reply::bulk("value"));
+    let deleted: Vec<_> = keys.iter().map(|_| subscriber.read().members()[2].text()).collect();
+    assert_eq!(deleted, keys);
+}
+
+#[test]
+fn a_script_cannot_keep_its_writes_from_the_replicas() {
+    let [primary, replica] = pair();
+    for mode in ["REPL_NONE", "REPL_AOF"] {
+        let script = format!("redis.set_repl(redis.{mode}) return redis.call('INCR', '{mode}')");
+        assert_eq!(primary.connect().call(&["EVAL", &script, "0"]), Reply::Integer(1));
+        assert_eq!(replica.connect().call(&["GET", mode]), Reply::bulk("1"));
+    }
 }
 
 #[test]

@@ -363,7 +363,7 @@ impl<R: PeerHandler> Connection<R> {
 
     /// Returns the length of the next send.
     #[inline]
-    pub(crate) fn unsent_output_bytes(&self) -> usize {
+    pub fn unsent_output_bytes(&self) -> usize {
         self.output.len() + self.insertions.bytes()
     }
 }
@@ -652,7 +652,7 @@ impl<R: PeerHandler> Connection<R> {
     }
 
     #[inline]
-    pub(crate) fn sending_bytes(&self) -> usize {
+    pub fn sending_bytes(&self) -> usize {
         self.sending_bytes
     }
 
@@ -707,6 +707,11 @@ impl<R: PeerHandler> Connection<R> {
     #[inline]
     pub fn has_written(&self) -> bool {
         self.has_written
+    }
+
+    /// Returns whether the unsent or upcoming replies may acknowledge a write.
+    pub fn acknowledges_writes(&self) -> bool {
+        self.acknowledges_writes
     }
 
     /// Records that the client runs a command which WAIT must wait for if it `may_write`, and whose

@@ -86,7 +86,7 @@ fn flush_connection<R: Role>(role: &mut R, index: ConnectionId) {
 #[inline]
 fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
     let (mut output, acknowledges_writes) = connection.begin_send();
-    let may_keep = role.may_keep_output(connection, output.len(), acknowledges_writes);
+    let may_keep = role.may_keep_output(connection, acknowledges_writes);
     match connection.take_sent_insertions() {
         // The role can hold back only a plain buffer.
         Some(insertions) if may_keep => insertions.copy_into(&mut output),

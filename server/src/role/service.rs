@@ -183,13 +183,12 @@ pub trait Service: PeerHandler {
     #[inline]
     fn handle(&mut self, _event: ServiceEvent<Self>) {}
 
-    /// Returns whether the send of `bytes` that is beginning must pass through
+    /// Returns whether the send that is beginning must pass through
     /// [`Service::keep_output`]. `acknowledges_writes` says whether it may have a reply to a write.
     #[inline]
     fn may_keep_output(
         &mut self,
         _connection: &Connection<Self>,
-        _bytes: usize,
         _acknowledges_writes: bool,
     ) -> bool {
         false

@@ -16,7 +16,7 @@ use ringfort_core::store::number_set::NumberSet;
 use ringfort_engine::SlotMap;
 
 use crate::data::cluster::parse_slot;
-use crate::data::commands::keyspace::scan_locked;
+use crate::data::commands::keyspace::{may_skip_stripe, scan_locked};
 use crate::data::worker::Client;
 
 const INVALID_CURSOR: Error = Error::new("ERR Invalid cursor");
@@ -76,10 +76,10 @@ async fn scan_served(
         && progress.budget > 0
     {
         let stripe = first.stripe();
-        let keys =
-            client.worker.borrow().keyspace().databases[client.database].stripe_len(stripe, false);
-        let locked =
-            if keys == 0 { None } else { Some(client.enter(NumberSet::of(stripe)).await?) };
+        let locked = match may_skip_stripe(client, stripe) {
+            true => None,
+            false => Some(client.enter(NumberSet::of(stripe)).await?),
+        };
         // Check only now: a slot may have been handed over and emptied during the wait.
         let is_scanned =
             |slot: &Slot| usize::from(slot.number()) < end && check_served(client, *slot).is_ok();

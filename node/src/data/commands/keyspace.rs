@@ -98,7 +98,6 @@ async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 /// locking one at a time, until COUNT is used up.
 async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let options = scan::ScanOptions::parse(&args.args())?;
-    let database = client.database;
     let mut progress = ScanProgress {
         cursor: Cursor::from_number(options.cursor),
         budget: options.count,
@@ -109,8 +108,7 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     {
         let stripe = slot.stripe();
         let slots = stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS;
-        // In a small database most stripes are empty and can be skipped without locking.
-        if client.worker.borrow().keyspace().databases[database].stripe_len(stripe, false) == 0 {
+        if may_skip_stripe(client, stripe) {
             progress.cursor = Cursor::at_slot(slots.end);
             continue;
         }
@@ -127,6 +125,14 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     reply.array(found.clone().count());
     found.for_each(|key| reply.bulk(key));
     Ok(bytes)
+}
+
+/// Returns whether a scan can skip a stripe without locking it, because it is empty, as most are in
+/// a small database. A synchronous primary must not, because the deletions may be unlogged.
+pub(super) fn may_skip_stripe(client: &Client, stripe: usize) -> bool {
+    let worker = client.worker.borrow();
+    worker.keyspace().databases[client.database].stripe_len(stripe, false) == 0
+        && !worker.node().replication.gate.is_open()
 }
 
 /// Continues a scan within `slots`, whose stripe is `locked`.

@@ -122,20 +122,16 @@ async fn migrate(
     let caller = Caller { asking: true, ..client.caller };
     client.worker.borrow().check_slots(std::iter::once(command), caller)?;
     client.check_role(!order.keeps)?;
-    // The target must not get a value that a failover here can take back. A transaction's own
-    // writes are not logged yet, so it cannot wait for them.
-    if !client.inside {
-        let period = commit::period(&client.worker.borrow());
-        commit::confirm(&client.worker, period).await?;
-    }
-    let (mut found, mut refused) = (false, None);
+    // The target must not get a value that a failover here can take back.
+    let period = commit::period(&client.worker.borrow());
+    commit::confirm(&client.worker, period).await?;
+    let (mut found, mut restored, mut refused, mut lost) = (false, Vec::new(), None, None);
     for keys in order.keys.chunks(KEYS_TOGETHER) {
         let dumps: Vec<KeyDump> = locks.with(&client.worker, |worker| {
             keys.iter().filter_map(|key| KeyDump::read(worker, client.database, key)).collect()
         });
         found |= !dumps.is_empty();
         let replies = join_all(dumps.iter().map(|dump| dump.restore(client, order))).await;
-        let (mut restored, mut lost) = (Vec::new(), None);
         for (dump, reply) in dumps.iter().zip(replies) {
             match reply {
                 Ok(Value::Error(text)) => refused = refused.or(Some(text)),
@@ -143,16 +139,20 @@ async fn migrate(
                 Err(error) => lost = lost.or(Some(error)),
             }
         }
-        if !order.keeps && !restored.is_empty() {
-            client.check_role(true)?;
-            client.add_all_propagated(locks.with(&client.worker, |worker| {
-                delete(worker, client.database, &restored);
-                worker.take_propagated()
-            }));
+        if lost.is_some() {
+            break;
         }
-        if let Some(error) = lost {
-            return Err(lost_error(&error));
-        }
+    }
+    // No await follows, so the deletion is logged before its keyspace events are published.
+    if !order.keeps && !restored.is_empty() {
+        client.check_role(true)?;
+        client.add_all_propagated(locks.with(&client.worker, |worker| {
+            restored.chunks(KEYS_TOGETHER).for_each(|keys| delete(worker, client.database, keys));
+            worker.take_propagated()
+        }));
+    }
+    if let Some(error) = lost {
+        return Err(lost_error(&error));
     }
     refused.map_or(Ok(found), |text| Err(target_error(&String::from_utf8_lossy(&text))))
 }

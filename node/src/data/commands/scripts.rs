@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use ringfort_core::command_table::Command;
 use ringfort_core::error::Error;
 use ringfort_core::rdb::input::Input;
 use ringfort_core::rdb::{dump, opcode, string};
 use ringfort_core::resp::Reply;
 use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_core::text::glob::{self, Case};
+use ringfort_engine::locks::all_stripes;
 use ringfort_engine::scripts::{
     BUSY_EVAL, Functions, Library, LibraryPolicy, Source, SourceError, check_library, digest,
     read_digest, write_digest,
@@ -73,14 +75,28 @@ fn kill(client: &Client, functions: bool) -> Result<Vec<u8>, Error> {
     result.map(|()| client.reply(|reply| reply.ok()))
 }
 
-pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+pub async fn function(mut client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let spec = Command::of(args.args())?.spec;
+    let is_synchronous = client.worker.borrow().node().replication.gate.is_open();
+    if !is_synchronous || client.inside || !spec.uses_data() {
+        return run_subcommand(&client, args).await;
+    }
+    // The libraries have no stripe, so only all locks keep a change invisible until it is logged.
+    let locked = client.enter_late_if(all_stripes(), |_| spec.may_write()).await?;
+    client.run_inside(&locked);
+    let reply = run_subcommand(&client, args).await;
+    client.leave(locked);
+    reply
+}
+
+async fn run_subcommand(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let all = client.worker.borrow().shared().functions.current();
     let parts = args.args();
     let is_new = !client.caller.is_primary;
     match &parts[1].to_ascii_lowercase()[..] {
-        b"list" => list(&client, &parts, &all),
-        b"stats" => stats(&client, &all),
-        b"kill" => kill(&client, true),
+        b"list" => list(client, &parts, &all),
+        b"stats" => stats(client, &all),
+        b"kill" => kill(client, true),
         b"dump" => {
             let version = rdb_version(&client.worker.borrow());
             let mut payload = Vec::new();
@@ -109,7 +125,7 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
                 all.check_name(&name, policy)?;
                 all.with(vec![library], policy)
             };
-            change(&client, args, add).await?;
+            change(client, args, add).await?;
             Ok(client.reply(|reply| reply.text(&name)))
         }
         b"delete" => {
@@ -118,7 +134,7 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
                 let mut all = all.clone();
                 all.remove(&name).then_some(all).ok_or(SourceError::UnknownLibrary)
             };
-            change(&client, args, remove).await?;
+            change(client, args, remove).await?;
             Ok(client.reply(|reply| reply.ok()))
         }
         word @ (b"flush" | b"restore") if parts.len() > 3 + usize::from(word == b"restore") => {
@@ -126,7 +142,7 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
         }
         b"flush" => {
             check_flush_mode(&parts, "FUNCTION FLUSH only supports SYNC|ASYNC option")?;
-            change(&client, args, |_| Ok(Functions::default())).await?;
+            change(client, args, |_| Ok(Functions::default())).await?;
             Ok(client.reply(|reply| reply.ok()))
         }
         b"restore" => {
@@ -142,7 +158,7 @@ pub async fn function(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error
                 }
             };
             let libraries = libraries_of_dump(&parts[2], is_new)?;
-            change(&client, args, |all| all.with(libraries, policy)).await?;
+            change(client, args, |all| all.with(libraries, policy)).await?;
             Ok(client.reply(|reply| reply.ok()))
         }
         _ => unreachable!("the command table has no other FUNCTION subcommand"),

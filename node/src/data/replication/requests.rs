@@ -33,7 +33,7 @@ use crate::data::replication::payload::{WaitingReplica, full_resync_line};
 use crate::data::replication::publish::trim_backlog;
 use crate::data::replication::serve::{add_reader, address_of, perform_feed_action};
 use crate::data::replication::session::ReplicaSession;
-use crate::data::replication::synchronous::{commit, members};
+use crate::data::replication::synchronous::{commit, gate, members};
 use crate::data::replication::transfers::{self, Transfer};
 use crate::data::replication::{PrimaryLink, Replica, ReplicaStage};
 use crate::data::worker::{Connection, Worker};
@@ -182,7 +182,11 @@ pub fn psync(
             "NOMASTERLINK Can't SYNC while the cluster has not confirmed that this is still a primary",
         ));
     }
-    if !connection.output().is_empty() && connection.waiting_output_bytes() > OUTPUT_MAX {
+    // The gate does not hold a replica's output.
+    if !connection.output().is_empty()
+        && (connection.waiting_output_bytes() > OUTPUT_MAX
+            || gate::has_undecided_replies(worker, connection))
+    {
         return Err(Error::new("ERR SYNC and PSYNC are invalid with pending output"));
     }
     worker.publish_propagated();

@@ -11,7 +11,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use ringfort_core::command_table::{Command, Flags, Handler, SessionCommand, Spec};
 use ringfort_core::resp::ReplyFrame;
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_engine::{Prepared, restriction};
@@ -41,7 +41,7 @@ pub struct Gate {
     has_appended: bool,
 }
 
-/// What a connection's unsent and upcoming replies depend on.
+/// The data that a connection's unsent and upcoming replies depend on.
 #[derive(Default)]
 struct Mark {
     /// The mark is void for a later connection with the same index.
@@ -58,7 +58,6 @@ enum Scope {
     Nothing,
     Slots,
     AnySlot,
-    Write,
     Failed(Failure),
 }
 
@@ -138,7 +137,7 @@ fn commit_offset(worker: &Worker) -> u64 {
     worker.node().shared.synchronous.commit.offset()
 }
 
-/// Notes what a command's reply will depend on. The gate must be open.
+/// Records the data that a command's reply will depend on. The gate must be open.
 #[inline]
 pub fn note_command(
     worker: &mut Worker,
@@ -147,9 +146,9 @@ pub fn note_command(
     command: &Command,
     prepared: &Prepared,
 ) {
-    let (spec, token, start) = (command.spec, connection.token(), connection.output().len());
+    let (spec, token, start) = (command.spec, connection.token(), connection.unsent_output_bytes());
     if spec.flags.contains(Flags::WRITE) {
-        gate(worker).mark(index, token, start, Scope::Write);
+        gate(worker).mark(index, token, start, Scope::AnySlot);
     } else if spec.only_key().is_some() && prepared.first_key > 0 {
         gate(worker).mark(index, token, start, Scope::Slots).add(prepared.slot);
     } else {
@@ -164,7 +163,7 @@ fn note_other_command(
     connection: &Connection,
     command: &Command,
 ) {
-    let (token, start) = (connection.token(), connection.output().len());
+    let (token, start) = (connection.token(), connection.unsent_output_bytes());
     let reads = match (command.spec.handler, &connection.session().transaction) {
         // Hashing all keys is worth it only if some write is uncommitted.
         (Handler::Keys(_), _)
@@ -175,24 +174,13 @@ fn note_other_command(
             return command.keys().for_each(|key| mark.add(slot_of(key)));
         }
         (Handler::Session(SessionCommand::Exec), Some(transaction)) => {
-            transaction.queued.iter().any(|it| reveals_data(it.spec))
+            transaction.queued.iter().any(|it| it.spec.uses_data())
                 || !connection.session().watched.is_empty()
         }
-        _ => reveals_data(command.spec),
+        _ => command.spec.uses_data(),
     };
     if reads {
         gate(worker).mark(index, token, start, Scope::AnySlot);
-    }
-}
-
-/// Returns whether the reply to a command can depend on the dataset.
-pub fn reveals_data(spec: &Spec) -> bool {
-    match spec.handler {
-        Handler::Node(NodeCommand::Function) => true,
-        Handler::Node(NodeCommand::Cluster) => {
-            spec.name.ends_with("keysinslot") || spec.name.ends_with("flushslot")
-        }
-        _ => spec.uses_data(),
     }
 }
 
@@ -203,22 +191,23 @@ pub fn note_event(worker: &mut Worker, subscriber: Token) {
     }
 }
 
-/// Decides about the send of `bytes` that is beginning. Returns whether [`keep`] must get it.
+/// Returns whether the connection has unsent replies that the gate may have to hold.
+pub fn has_undecided_replies(worker: &Worker, connection: &Connection) -> bool {
+    let mark = worker.node().replication.gate.marks.get(connection.index().number());
+    mark.is_some_and(|it| it.token == connection.token().0 && it.scope != Scope::Nothing)
+}
+
+/// Decides about the send that is beginning. Returns whether [`keep`] must get it.
 #[inline]
-pub fn may_keep(worker: &mut Worker, connection: &Connection, bytes: usize, writes: bool) -> bool {
+pub fn may_keep(worker: &mut Worker, connection: &Connection, writes: bool) -> bool {
     if !gate(worker).marks.is_empty() {
-        gate(worker).verdict = decide(worker, connection, bytes, writes);
+        gate(worker).verdict = decide(worker, connection, writes);
     }
     gate(worker).verdict.is_some()
 }
 
 #[inline(never)]
-fn decide(
-    worker: &mut Worker,
-    connection: &Connection,
-    bytes: usize,
-    writes: bool,
-) -> Option<Verdict> {
+fn decide(worker: &mut Worker, connection: &Connection, writes: bool) -> Option<Verdict> {
     let (at, token) = (connection.index().number(), connection.token());
     let mark = gate(worker).marks.get_mut(at).filter(|mark| mark.token == token.0)?;
     let (scope, start) = (mark.scope, std::mem::take(&mut mark.start));
@@ -226,7 +215,10 @@ fn decide(
     if connection.wait() != Wait::Task {
         mark.scope = Scope::Nothing;
     }
-    if scope == Scope::Nothing || start >= bytes || !connection.kind().is_client() {
+    if scope == Scope::Nothing
+        || start >= connection.sending_bytes()
+        || !connection.kind().is_client()
+    {
         return None;
     }
     let offset = match scope {
@@ -385,24 +377,22 @@ pub(super) fn open(worker: &mut Worker) {
     let gate = &mut node.replication.gate;
     gate.is_open = true;
     // A blocked client, or one that waits for locks, has passed `note_command` already.
-    let is_running = |it: &Connection| it.wait() == Wait::Task && reveals_last_command(it);
+    let is_running = |it: &Connection| it.wait() == Wait::Task && last_command_uses_data(it);
     for (index, connection) in server.connections().iter().filter(|(_, it)| is_running(it)) {
-        gate.mark(index, connection.token(), connection.output().len(), Scope::AnySlot);
+        gate.mark(index, connection.token(), connection.unsent_output_bytes(), Scope::AnySlot);
     }
-    worker.order_events(true);
 }
 
-fn reveals_last_command(connection: &Connection) -> bool {
+fn last_command_uses_data(connection: &Connection) -> bool {
     let name = connection.last_command();
     name == "exec"
-        || ringfort_core::command_table::lookup(name.as_bytes()).is_some_and(reveals_data)
+        || ringfort_core::command_table::lookup(name.as_bytes()).is_some_and(Spec::uses_data)
 }
 
 /// Stops holding back replies, and fails those that are not committed. `is_clean` says whether all
 /// writes in the log are committed.
 pub(super) fn close(worker: &mut Worker, is_clean: bool) {
     fail_held(worker, u64::MAX, Failure::Deposed);
-    worker.order_events(false);
     let is_solitary = commit_offset(worker) == u64::MAX;
     let (node, server, _) = worker.parts();
     let gate = &mut node.replication.gate;
@@ -410,11 +400,12 @@ pub(super) fn close(worker: &mut Worker, is_clean: bool) {
     for mark in &mut gate.marks {
         let index = server.index_of(Token(mark.token));
         let connection = index.and_then(|index| server.connection(index));
-        let has_reply = connection.is_some_and(|it| it.output().len() > mark.start);
+        let answers_write = connection
+            .is_some_and(|it| it.acknowledges_writes() && it.unsent_output_bytes() > mark.start);
         mark.scope = match mark.scope {
             Scope::Nothing | Scope::Failed(_) => continue,
             // No replica has confirmed that this node was still the primary when the write ran.
-            Scope::Write if has_reply && !is_solitary => Scope::Failed(Failure::Deposed),
+            _ if answers_write && !is_solitary => Scope::Failed(Failure::Deposed),
             _ if is_clean => Scope::Nothing,
             _ => Scope::Failed(Failure::Deposed),
         };
