@@ -177,8 +177,8 @@ impl<N: Node> Worker<N> {
         }
         let caller = connection.session().caller;
         let is_exec = matches!(spec.handler, Handler::Session(SessionCommand::Exec));
-        let queued = connection.session().transaction.iter().flat_map(|it| &it.queued);
-        let queued = queued.filter(|_| is_exec).map(OwnedCommand::get);
+        let transaction = connection.session().transaction.as_ref().filter(|_| is_exec);
+        let queued = transaction.into_iter().flat_map(|it| &it.queued).map(OwnedCommand::get);
         let busy = self.busy_with_script(command).filter(|_| !caller.is_primary);
         let refused = || {
             N::Replication::check_restrictions(
