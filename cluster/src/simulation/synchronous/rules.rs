@@ -114,7 +114,7 @@ impl Shard {
     }
 
     /// Returns whether `state` is in a shard that a wiped or new node has founded by itself.
-    fn is_blank_shard(&self, state: &State) -> bool {
+    pub(super) fn is_blank_shard(&self, state: &State) -> bool {
         let members = self.nodes.iter().filter(|node| node.knows_members());
         !members.filter_map(|node| node.state_file.as_ref()).any(|it| it.shard == state.shard)
     }

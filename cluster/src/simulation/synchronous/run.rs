@@ -237,7 +237,8 @@ impl<C: Control> Run<C> {
     fn force(&mut self) -> bool {
         (0..self.plan.nodes).any(|node| {
             let data = &self.shard.nodes[node];
-            let is_chosen = data.is_active() && data.orders.may_lead && data.knows_members();
+            let is_in_shard = data.state_file.iter().any(|it| !self.shard.is_blank_shard(it));
+            let is_chosen = data.is_active() && data.orders.may_lead && is_in_shard;
             let is_forced = is_chosen && self.shard.step(node, Machine::handle_force) == Some(true);
             self.shard.rules.allows_loss |= is_forced;
             is_forced
