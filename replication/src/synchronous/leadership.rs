@@ -297,7 +297,7 @@ impl Leadership {
             }
             link.is_responsive = now_ms <= link.current_ms + facts.timeout_ms;
             if link.is_responsive {
-                peer.seen_ms = now_ms;
+                (peer.seen_ms, peer.is_forgotten) = (now_ms, false);
             }
             if let Progress::Chasing { goal, since_ms } = link.progress
                 && link.offset >= goal
@@ -458,6 +458,16 @@ mod tests {
         assert_eq!(leader.leadership.forget(MemberId(3), 2), Err(ForgetError::TooFew));
         assert_eq!(leader.leadership.forget(MemberId(3), 1), Ok(()));
         assert_eq!(leader.settle(&[2], 0), change(&[1, 2, 3], &[1, 2]));
+    }
+
+    #[test]
+    fn a_forgotten_member_stays_if_it_answers_before_it_is_removed() {
+        let mut leader = Leader::new(membership(1, &[1, 2, 3]));
+        leader.settle(&[2], 0);
+        assert_eq!(leader.leadership.forget(MemberId(3), 1), Ok(()));
+        leader.ack(3, leader.end);
+        assert_eq!(leader.leadership.tick(&facts(0, leader.end)), Some(membership(1, &[1, 2, 3])));
+        assert_eq!(leader.settle(&[2, 3], 0), []);
     }
 
     #[test]
