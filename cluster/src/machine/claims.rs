@@ -154,6 +154,9 @@ impl Machine {
             self.todo.slots_changed = true;
             self.todo.save = true;
             self.leave_replica();
+        } else if self.myself().primary == Some(sender) {
+            // An outdated view of a third node may have led this one back to `sender`.
+            self.leave_replica();
         }
         true
     }
@@ -267,7 +270,12 @@ impl Machine {
     /// is now confirmed, becomes its replica. This needs replica migration to be allowed, or the
     /// node to belong to this shard, which may take a while to learn.
     fn follow_heir(&mut self, sender: NodeId, header: &Header) {
-        if self.heir != Some(sender) || header.is_unconfirmed || header.primary.is_some() {
+        if self.heir != Some(sender) || header.is_unconfirmed {
+            return;
+        }
+        if header.primary.is_some() {
+            // The node was failed over before its claim was confirmed.
+            self.heir = header.primary;
             return;
         }
         let myself = self.myself();
@@ -485,6 +493,34 @@ mod tests {
         let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
         machine.update_shard_id(primary, Some(primary));
         assert_eq!(machine.myself().shard_id, primary);
+    }
+
+    /// Regression: a replica leaves a primary that it already knew to be a replica.
+    #[test]
+    fn replica_does_not_keep_following_a_replica() {
+        let [myself, old, new] = [1, 2, 3].map(|number| NodeId::from_random([number; 20]));
+        let mut state = ClusterState::new(node(myself, NodeFlags::REPLICA, old, Some(old)));
+        state.insert(node(old, NodeFlags::REPLICA, old, Some(new)));
+        state.insert(node(new, NodeFlags::PRIMARY, old, None));
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        let header = Header { sender: old, primary: Some(new), ..machine.header() };
+        assert!(machine.update_replica(old, new, &header));
+        assert_eq!(machine.myself().primary, Some(new));
+    }
+
+    /// Regression: a primary that has lost its last slots becomes a replica even if the node that
+    /// took them is failed over first.
+    #[test]
+    fn emptied_primary_follows_the_successor_of_the_node_that_took_its_slots() {
+        let [myself, old, new] = [1, 2, 3].map(|number| NodeId::from_random([number; 20]));
+        let mut state = ClusterState::new(node(myself, NodeFlags::PRIMARY, myself, None));
+        state.insert(node(old, NodeFlags::REPLICA, old, Some(new)));
+        state.insert(node(new, NodeFlags::PRIMARY, old, None));
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        machine.heir = Some(old);
+        machine.follow_heir(old, &Header { sender: old, primary: Some(new), ..machine.header() });
+        machine.follow_heir(new, &Header { sender: new, primary: None, ..machine.header() });
+        assert_eq!(machine.myself().primary, Some(new));
     }
 
     /// Regression: migrating and importing slots follow a failover of the other shard, even if the
