@@ -22,7 +22,9 @@ impl Machine {
     pub fn admits(&self, ticket: &Ticket) -> bool {
         let has_role = match &self.role {
             Role::Leader(leadership) => !ticket.is_fetch && leadership.has_begun(),
-            _ => ticket.is_fetch,
+            // After a crash, this node no longer has the log that it reported. The candidate would
+            // replace its own complete log with it, so one failure would cost two votes.
+            _ => ticket.is_fetch && self.is_complete,
         };
         has_role
             && self.stage == Stage::Running
@@ -171,5 +173,29 @@ impl Machine {
         self.role = Role::Candidate(Election::new(self.state.term, now_ms));
         self.actions.push_back(Action::Freeze);
         self.rest(reason, now_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::Replid;
+    use crate::synchronous::testing::{address, facts, membership, term};
+
+    #[test]
+    fn a_member_that_has_crashed_since_its_promise_does_not_serve_a_fetch() {
+        for (seal, is_served) in [(Some((Replid::NONE, 10)), true), (None, false)] {
+            let state = State {
+                shard: Some(ShardId(1)),
+                term: term(9),
+                membership: Some(membership(1, &[1, 2, 3])),
+                seal,
+                ..State::new(MemberId(2))
+            };
+            let mut machine = Machine::new(Some(state), Some(address(1)), 1, 0);
+            machine.handle_loaded(&facts(0, 10));
+            let ticket = Ticket { id: MemberId(1), term: term(9), is_fetch: true };
+            assert_eq!(machine.admits(&ticket), is_served);
+        }
     }
 }
