@@ -20,7 +20,7 @@ use crate::config::{NO_SHUTDOWN, ShutdownOn};
 use crate::data::persistence::load::is_data_partial;
 use crate::data::persistence::{append_only, snapshot};
 use crate::data::replication::ack::{request_last_acks, wake_ack_waiters};
-use crate::data::replication::synchronous::driver::step;
+use crate::data::replication::synchronous::driver::step_locked;
 use crate::data::replication::{self, link, next_ack};
 use crate::data::shared::Shared;
 use crate::data::worker::{Client, Worker, WorkerHandle};
@@ -186,9 +186,12 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     let seals = shared.synchronous.is_member()
         && (saves || shared.persistence.append_only.appender().is_some())
         && lock(&shared.engine.running).is_empty();
+    let mut role_lock = None;
     if seals {
         hold_writes(worker).await;
         link::hold(worker).await;
+        // A candidate that won its election now would have a log that differs from the saved one.
+        role_lock = Some(shared.replication.role_changes.lock().await);
     }
     if saves {
         crate::notice!("Saving the final RDB snapshot before exiting.");
@@ -214,8 +217,9 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         append_only::end(worker).await;
     }
     if seals {
-        step(worker, |machine, facts| machine.handle_shutdown(facts)).await;
+        step_locked(worker, |machine, facts| machine.handle_shutdown(facts)).await;
     }
+    drop(role_lock);
     // Stop accepting first, so that a client that sees its connection close cannot connect again.
     on_worker(worker, 0, |worker| worker.server_mut().sockets_mut().unlisten_all()).await;
     let mut worker = worker.borrow_mut();

@@ -4,11 +4,11 @@ use std::fs;
 
 use super::shard::{
     assert_error, assert_keys, field, member, pair, run_when_served, shard_of, state_file, trio,
-    wait_for_members, wait_for_reason, write_keys,
+    wait_for_field, wait_for_members, wait_for_reason, write_keys,
 };
 use crate::common::append_only::{kill, run_all};
-use crate::common::replication::{assert_same_data, follow, promote};
-use crate::common::{Node, Reply, Start};
+use crate::common::replication::{Stopped, assert_same_data, config_set, follow, promote};
+use crate::common::{Node, Reply, Start, eventually};
 
 fn wipe(node: &mut Node) {
     kill(node);
@@ -117,6 +117,24 @@ fn a_shard_resumes_from_rdb_files_after_a_clean_shutdown() {
 #[test]
 fn a_shard_resumes_from_aofs_after_a_clean_shutdown() {
     check_clean_restart(|start| start.option("--appendonly", "yes"));
+}
+
+#[test]
+fn a_candidate_that_could_win_during_its_shutdown_can_still_vote_afterwards() {
+    let [mut old, mut candidate, other] =
+        shard_of([1; 3].map(|workers| member(workers).option("--save", "3600 1")));
+    write_keys(&old, "kept");
+    assert_same_data(&[&old, &candidate, &other]);
+    kill(&mut old);
+    let frozen = Stopped::stop(&other);
+    promote(&candidate);
+    config_set(&candidate, "rdb-key-save-delay", "20000");
+    candidate.signal(15);
+    eventually("the candidate saves", || candidate.log().contains("the final RDB").then_some(()));
+    drop(frozen);
+    assert!(candidate.wait().success());
+    candidate.start_again();
+    wait_for_field(&candidate, "quorum_log_complete", "1");
 }
 
 #[test]
