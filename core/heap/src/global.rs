@@ -42,6 +42,15 @@ fn general_bytes(size: usize) -> isize {
     ((size + step - 1) & !(step - 1)) as isize
 }
 
+/// Returns the bytes that are counted for the block at `address`: its size, rounded up by its heap.
+#[inline]
+pub fn counted_bytes(address: usize, layout: Layout) -> usize {
+    match system::owns(address) {
+        true => allocated_bytes(layout),
+        false => general_bytes(layout.size()) as usize,
+    }
+}
+
 #[inline]
 fn fits_data_heap(layout: Layout) -> bool {
     allocated_bytes(layout) <= DATA_BYTES_MAX

@@ -33,7 +33,7 @@ use std::alloc::Layout;
 pub use class::{SMALL_BYTES_MAX, rounded_size};
 #[cfg(not(feature = "sanitize"))]
 pub use global::Allocator;
-pub use global::{allocate, collect_general, configure, deallocate};
+pub use global::{allocate, collect_general, configure, counted_bytes, deallocate};
 pub use local::{
     Scope, adjust_count, bytes_of_other_threads, flush_cache, register_worker, thread_bytes,
 };

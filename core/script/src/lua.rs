@@ -20,6 +20,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use mlua_sys::{self as ffi, lua_State};
+use ringfort_heap::counted_bytes;
 
 /// The Lua standard libraries that are exposed to scripts, at least in part.
 #[derive(Clone, Copy, Debug)]
@@ -139,15 +140,19 @@ unsafe extern "C" fn allocate(
     // No other reference to it exists while Lua calls the allocator.
     let memory = unsafe { &mut *memory.cast::<LuaStateData>() };
     let old_bytes = if old.is_null() { 0 } else { old_bytes };
+    // Count as the heap does, or its rounding would count against `maxmemory`.
+    let counted =
+        |block: usize, bytes| if bytes == 0 { 0 } else { counted_bytes(block, layout(bytes)) };
+    let other_bytes = memory.used_bytes - counted(old.addr(), old_bytes);
     if new_bytes == 0 {
         if old_bytes > 0 {
             // SAFETY: Lua only frees blocks from this allocator, and passes their original size.
             unsafe { dealloc(old.cast(), layout(old_bytes)) };
         }
-        memory.used_bytes -= old_bytes;
+        memory.used_bytes = other_bytes;
         return std::ptr::null_mut();
     }
-    let used_bytes = memory.used_bytes - old_bytes + new_bytes;
+    let used_bytes = other_bytes + new_bytes;
     let is_refused =
         !memory.is_limit_suspended && used_bytes > memory.limit_bytes && new_bytes > old_bytes;
     if is_refused || new_bytes > isize::MAX as usize - ALIGN {
@@ -162,7 +167,7 @@ unsafe extern "C" fn allocate(
         }
     };
     if !new.is_null() {
-        memory.used_bytes = used_bytes;
+        memory.used_bytes = other_bytes + counted(new.addr(), new_bytes);
     }
     new.cast()
 }

@@ -172,13 +172,10 @@ fn a_slow_replica_evicts_no_keys_after_its_snapshot() {
 
 #[test]
 fn a_seed_gives_the_same_run_each_time() {
-    for seed in 0..12 {
+    // In the last three, evictions change if Lua's garbage counts against `maxmemory`.
+    for seed in (0..12).chain([25, 26, 35]) {
         let trace = || run_in_child(Kind::Node, seed, true).unwrap();
-        // With scripts, the memory that counts against `maxmemory` varies by a few bytes, which can
-        // move an eviction. The likely cause is that Lua hashes by address.
-        let first = trace();
-        let can_vary = first.contains("scripts: true") && first.contains("policy: Some");
-        assert!(can_vary || first == trace(), "seed {seed}");
+        assert!(trace() == trace(), "seed {seed}");
         // The nodes' log lines have random IDs, so compare only the time of each line.
         let times = || -> Vec<String> {
             let trace = run_in_child(Kind::ReplicaSet, seed, true).unwrap();
