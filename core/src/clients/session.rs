@@ -3,7 +3,7 @@
 //! Owned by the connection's worker. The socket is kept elsewhere. No IO and no clock.
 
 use crate::acl::User;
-use crate::command_table::OwnedCommand;
+use crate::command_table::{Command, OwnedCommand, Spec};
 use crate::keyspace::keys::Caller;
 use crate::resp::Protocol;
 use crate::resp::args::OwnedArgs;
@@ -178,6 +178,20 @@ impl Session {
     /// Heap bytes of the commands queued since MULTI.
     pub fn queued_bytes(&self) -> usize {
         self.transaction.as_ref().map_or(0, Transaction::memory_bytes)
+    }
+
+    /// Returns the queued commands if `spec` is EXEC, and otherwise none.
+    pub fn queued_for(&self, spec: &Spec) -> impl Iterator<Item = Command<'_>> + Clone + use<'_> {
+        let transaction = self.transaction.as_ref().filter(|_| spec.is_exec());
+        transaction.map_or(&[][..], |it| &it.queued).iter().map(OwnedCommand::get)
+    }
+
+    /// Returns whether `test` holds for `command` or, if that is EXEC, for any queued command.
+    pub fn runs_any(&self, command: &Command, test: impl Fn(&Command) -> bool) -> bool {
+        match command.spec.is_exec() {
+            true => self.queued_for(command.spec).any(|it| test(&it)),
+            false => test(command),
+        }
     }
 
     pub fn in_transaction(&self) -> bool {

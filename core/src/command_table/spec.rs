@@ -319,6 +319,11 @@ impl Spec {
     }
 
     #[inline]
+    pub fn is_exec(&self) -> bool {
+        matches!(self.handler, Handler::Session(SessionCommand::Exec))
+    }
+
+    #[inline]
     pub fn is_container(&self) -> bool {
         self.subcommand_count != 0
     }

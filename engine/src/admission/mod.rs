@@ -15,9 +15,7 @@ mod restrictions;
 mod slots;
 
 use ringfort_core::command_table::spec::KeysHandler;
-use ringfort_core::command_table::{
-    Command, Flags, Handler, NodeCommand, OwnedCommand, SessionCommand, Spec,
-};
+use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::store::Key;
@@ -176,9 +174,7 @@ impl<N: Node> Worker<N> {
             return Some(Flow::Close);
         }
         let caller = connection.session().caller;
-        let is_exec = matches!(spec.handler, Handler::Session(SessionCommand::Exec));
-        let transaction = connection.session().transaction.as_ref().filter(|_| is_exec);
-        let queued = transaction.into_iter().flat_map(|it| &it.queued).map(OwnedCommand::get);
+        let queued = connection.session().queued_for(spec);
         let busy = self.busy_with_script(command).filter(|_| !caller.is_primary);
         let refused = || {
             N::Replication::check_restrictions(
@@ -198,10 +194,10 @@ impl<N: Node> Worker<N> {
         }
         // A cluster redirection takes precedence over a local restriction.
         let elsewhere = self.check_slots(std::iter::once(*command).chain(queued), caller).err();
-        if is_exec && elsewhere.is_none() {
+        if spec.is_exec() && elsewhere.is_none() {
             return Some(abort_exec(self, connection, &error));
         }
-        if is_exec {
+        if spec.is_exec() {
             discard_transaction(self, connection);
         }
         Some(self.reject(connection, spec, elsewhere.unwrap_or(error)))

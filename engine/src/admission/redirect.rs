@@ -2,7 +2,7 @@
 //!
 //! Only clients that have sent CLIENT CAPA redirect get it. Source: the behaviour of Valkey 9.1.
 
-use ringfort_core::command_table::{Command, Flags, Handler, SessionCommand};
+use ringfort_core::command_table::{Command, Flags};
 use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::resp::{Protocol, Reply};
@@ -28,17 +28,14 @@ impl<N: Node> Worker<N> {
         if !session.follows_redirects || !connection.kind().is_client() || !self.redirects() {
             return None;
         }
-        let is_exec = matches!(command.spec.handler, Handler::Session(SessionCommand::Exec));
-        let queued = session.transaction.iter().filter(|_| is_exec).flat_map(|it| &it.queued);
-        let mut commands = std::iter::once(*command).chain(queued.map(|it| it.get()));
-        if !commands.any(|command| self.needs_primary(&command, session.caller)) {
+        if !session.runs_any(command, |it| self.needs_primary(it, session.caller)) {
             return None;
         }
         if self.is_handing_over() {
             return Some(pause::wait(self, connection.index()));
         }
         let error = self.redirection()?;
-        if is_exec {
+        if command.spec.is_exec() {
             discard_transaction(self, connection);
         }
         Some(self.reject(connection, command.spec, error))

@@ -185,7 +185,7 @@ pub(crate) fn answer_unknown<R: Role>(
         return answer_error(role, connection, error);
     };
     role.server_mut().command_stats_mut().rejected(spec);
-    if matches!(spec.handler, Handler::Session(SessionCommand::Exec)) {
+    if spec.is_exec() {
         return abort_exec(role, connection, &error);
     }
     answer_error(role, connection, error)

@@ -1,7 +1,7 @@
 //! Pauses of clients, by CLIENT PAUSE, a failover, a shutdown and others: which commands wait, and
 //! until when.
 
-use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand};
+use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand};
 
 use crate::connection::id::ConnectionId;
 use crate::connection::peer_handler::PeerHandler;
@@ -172,13 +172,8 @@ impl Pause {
         if connection.session().caller.is_primary || !connection.kind().is_client() {
             return false;
         }
-        let concerns = |test: &dyn Fn(&Command) -> bool| match spec.handler {
-            Handler::Session(SessionCommand::Exec) => {
-                let transaction = connection.session().transaction.as_ref();
-                transaction.is_some_and(|it| it.queued.iter().any(|it| test(&it.get())))
-            }
-            _ => test(command),
-        };
+        let concerns =
+            |test: &dyn Fn(&Command) -> bool| connection.session().runs_any(command, test);
         let goes_on = |(until, _): &(u64, PauseMode)| now_ms < *until;
         let loading = pauses[PauseBy::Loading as usize].take();
         if loading.is_some_and(|pause| goes_on(&pause))

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::{Command, Handler, OwnedCommand, SessionCommand};
+use ringfort_core::command_table::Command;
 use ringfort_replication::throttle::{Pressure, Produced};
 use ringfort_server::conditions::{until, wake_all};
 use ringfort_server::{ConnectionId, Flow, Service, Wait, lock};
@@ -66,12 +66,7 @@ pub fn delay_write(
     connection: &Connection,
     command: &Command,
 ) -> Option<Flow> {
-    let writes = match (command.spec.handler, &connection.session().transaction) {
-        (Handler::Session(SessionCommand::Exec), Some(transaction)) => {
-            transaction.queued.iter().map(OwnedCommand::get).any(|it| worker.may_write(&it))
-        }
-        _ => worker.may_write(command),
-    };
+    let writes = connection.session().runs_any(command, |it| worker.may_write(it));
     if !writes || connection.session().caller.is_primary {
         return None;
     }

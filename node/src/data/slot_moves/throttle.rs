@@ -5,7 +5,7 @@
 //! slots are not delayed, except behind a delayed command on the same connection. A stalled target
 //! delays no client: its export fails at a limit instead ([`export`](super::export)).
 
-use ringfort_core::command_table::{Command, Handler, OwnedCommand, SessionCommand};
+use ringfort_core::command_table::{Command, Handler};
 use ringfort_core::propagation::migration::SlotExporter;
 use ringfort_core::slot::{Slot, slot_of};
 use ringfort_server::conditions::wake_all;
@@ -38,12 +38,7 @@ pub fn throttle_for_export(
 ) -> Option<Flow> {
     // With one worker, writes would otherwise reach the queues only once per iteration.
     worker.publish_propagated();
-    let must_wait = match (command.spec.handler, &connection.session().transaction) {
-        (Handler::Session(SessionCommand::Exec), Some(transaction)) => {
-            transaction.queued.iter().map(OwnedCommand::get).any(|it| must_wait(worker, &it))
-        }
-        _ => must_wait(worker, command),
-    };
+    let must_wait = connection.session().runs_any(command, |it| must_wait(worker, it));
     if !must_wait || connection.session().caller.is_primary {
         return None;
     }
