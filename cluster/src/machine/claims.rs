@@ -147,15 +147,16 @@ impl Machine {
         let Some(followed) = self.state.member(&primary) else { return true };
         let shard_id = followed.shard_id;
         let node = self.state.node_mut(&sender).expect("a member");
-        if node.primary != Some(primary) {
+        let is_news = node.primary != Some(primary);
+        if is_news {
             node.primary = Some(primary);
             node.shard_id = shard_id;
             self.state.node_mut(&primary).expect("a member").flags.set(NodeFlags::MIGRATE_TO, true);
             self.todo.slots_changed = true;
             self.todo.save = true;
-            self.leave_replica();
-        } else if self.myself().primary == Some(sender) {
-            // An outdated view of a third node may have led this one back to `sender`.
+        }
+        // An outdated view of a third node may have led this one back to a known replica.
+        if is_news || self.myself().primary == Some(sender) {
             self.leave_replica();
         }
         true
