@@ -222,6 +222,16 @@ impl Database {
         (is_settled && versions.into_iter().enumerate().all(is_unchanged)).then_some(len)
     }
 
+    /// Returns whether a stripe, which need not be locked, was empty at an instant when no atomic
+    /// unit was changing it.
+    pub fn is_consistently_empty(&self, stripe: usize) -> bool {
+        let (locks, is_empty) = (self.stripes.lock_set(), || self.stripe_len(stripe, false) == 0);
+        match locks.lock_of(stripe) {
+            Some(lock) => lock.begin_read().is_some_and(|it| is_empty() && lock.is_unchanged(it)),
+            None => locks.has(stripe) && is_empty(),
+        }
+    }
+
     /// Returns the bytes used by the entries of the owned stripes, including their values.
     pub fn entry_bytes(&self) -> usize {
         self.stripes.own_sums().map(|sums| sums.entry_bytes.get()).sum()

@@ -128,11 +128,9 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 }
 
 /// Returns whether a scan can skip a stripe without locking it, because it is empty, as most are in
-/// a small database. A synchronous primary must not, because the deletions may be unlogged.
+/// a small database.
 pub(super) fn may_skip_stripe(client: &Client, stripe: usize) -> bool {
-    let worker = client.worker.borrow();
-    worker.keyspace().databases[client.database].stripe_len(stripe, false) == 0
-        && !worker.node().replication.gate.is_open()
+    client.worker.borrow().keyspace().databases[client.database].is_consistently_empty(stripe)
 }
 
 /// Continues a scan within `slots`, whose stripe is `locked`.
