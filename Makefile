@@ -111,7 +111,7 @@ sim-replication: ## the same for real primaries and replicas, with broken links,
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --lib every_replica_set_passes -- --nocapture
 
 sim-synchronous: ## the same for synchronous replication, in a cluster and under sentinels
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib shard_loses_nothing -- --nocapture --test-threads 1
+	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib ::synchronous_shard -- --nocapture --test-threads 1
 
 soak: ## check synchronous replication with real processes under random faults; DURATION=3600 SEED=…
 	RINGFORT_SOAK_SECONDS=$(DURATION) RINGFORT_SOAK_SEED=$(or $(SEED),$$(date +%s)) $(CARGO) test --workspace --test node -- \

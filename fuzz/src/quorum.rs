@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use ringfort_replication::identity::Replid;
 use ringfort_replication::synchronous::{
-    Action, Address, Facts, Machine, Record, Reply, Request, State, Ticket, Words,
+    Action, Address, Facts, LogSummary, Machine, Record, Reply, Request, State, Ticket, Words,
 };
 
 use crate::fixtures;
@@ -29,7 +29,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     };
     let conversations = [
         format!("2 f status\n2 f promise 5-2\n3 f join 5-2 c:3 a:1 true {MEMBERS}"),
-        format!("joined f 5-2 1\n5-2 2 {MEMBERS}\nredirect c:3\nstranger\ndissolved"),
+        format!(
+            "joined f 5-2 1\nf 5-2 {MEMBERS}\n5-2 2 {MEMBERS}\nredirect c:3\nstranger\ndissolved"
+        ),
         format!("{}\n{}\n2 2-1 false", report("1-1", 0), report("2-1", 9)),
         "dissolved\n2 none join 0-0 b:2 a:1 false none\n2 1-1 false".to_owned(),
     ];
@@ -93,6 +95,10 @@ impl Member {
         }
         if let Some(record) = decode::<Record>(line) {
             self.machine.handle_record(record);
+        }
+        if let Some(summary) = decode::<LogSummary>(line) {
+            self.machine.handle_replacing(self.facts.offset);
+            self.machine.handle_replaced(Some(summary), self.facts.offset);
         }
         if let Some(ticket) = decode::<Ticket>(line) {
             self.machine.handle_ack(&ticket, 1, self.facts.offset, self.facts.now_ms);

@@ -29,6 +29,7 @@ mtype:flaw = {
   follow_anyone,              /* A node copies the log of a node that won no election. */
   resync_by_offset,           /* A partial resync does not compare histories. */
   stale_snapshot,             /* A full sync uses a snapshot from before the handshake. */
+  install_older_log,          /* A snapshot with a lower position leaves a node complete. */
   early_log_term,             /* A replica adopts the log term in the handshake. */
   ack_without_log_term,       /* A replica acknowledges without adopting the log term. */
 

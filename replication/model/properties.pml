@@ -76,6 +76,7 @@ mtype:goal = {
   election_during_change, /* A candidate wins under a joint membership. */
   partial_resync,         /* A replica continues its log under the primary of a later term. */
   divergent_full_sync,    /* A full sync replaces entries that the primary does not have. */
+  divergent_install,      /* A summarized snapshot does so, and the node stays complete. */
   late_entry,             /* An entry arrives after its primary has stepped down. */
   lost_acked_write,       /* A crash removes an acknowledged write from one node. */
   complete_again,         /* An incomplete replica catches up. */

@@ -377,6 +377,26 @@ inline follow(n, p, sync) {
   fi
 }
 
+/*
+ * A complete node installs the snapshot of any complete node, at any time, with its log term. It
+ * stays complete if its position does not fall (rule 12). This allows more than the server does.
+ */
+#define can_install(n, p) \
+  (p < NODES && p != n && node[n].role == REPLICA && node[n].complete && node[p].complete && \
+   node[n].log.length > 0 && node[p].log.length > 0 && node[p].log_term <= node[n].term && \
+   (node[p].log_term > node[n].log_term || flawed(install_older_log) || \
+    (node[p].log_term == node[n].log_term && node[p].log.length >= node[n].log.length)))
+
+inline install(n, p) {
+  trace("node %d installs the snapshot of node %d\n", n, p);
+  compare_logs(n, p);
+  reach(divergent_install, !is_prefix);
+  step_down(n);
+  copy_log(node[n].log, node[p].log);
+  node[n].log_term = node[p].log_term;
+  read_membership(n)
+}
+
 /* The log term is stored after the data, so a crash can separate the two (rule 13). */
 #define can_adopt(n) \
   (has_inherited_log(n) && node[n].log_term != node[n].link && !flawed(ack_without_log_term))
@@ -562,6 +582,12 @@ proctype run_node(byte me) {
       if :: variant = PARTIAL :: variant = FULL :: crashes < CRASHES -> variant = FAILED fi;
       d_step { follow(me, choice, variant); choice = 0; variant = 0 }
     }
+#ifdef INSTALLS
+  :: atomic {
+      choose_node(can_install);
+      d_step { install(me, choice); choice = 0 }
+    }
+#endif
 #if CRASHES > 0
   :: atomic {
       crashes < CRASHES;

@@ -8,8 +8,6 @@ use ringfort_script::{FunctionFlags, is_name};
 use rpds::RedBlackTreeMapSync;
 
 use super::error::SourceError;
-use crate::node::Node;
-use crate::worker::Worker;
 
 /// All function libraries of the node. Versions share their unchanged parts, so a change stays
 /// cheap however many libraries exist.
@@ -148,16 +146,14 @@ impl Functions {
     pub fn function_count(&self) -> usize {
         self.by_name.size()
     }
-}
 
-impl<N: Node> Worker<N> {
-    /// Appends all function libraries to `out` in RDB format. Writes nothing if `rdb_version` does
-    /// not support functions.
-    pub fn write_functions(&self, out: &mut Vec<u8>, rdb_version: u16) {
+    /// Appends all libraries to `out` in RDB format. Writes nothing if `rdb_version` does not
+    /// support functions.
+    pub fn write_rdb(&self, out: &mut Vec<u8>, rdb_version: u16) {
         /// The first RDB version that supports functions.
         const SINCE: u16 = 10;
         if rdb_version >= SINCE {
-            for library in self.shared().functions.current().libraries.values() {
+            for library in self.libraries.values() {
                 out.push(opcode::FUNCTION);
                 string::write(out, &library.source, false);
             }

@@ -9,7 +9,8 @@ use super::report::{Damage, Report};
 use crate::config::read_file;
 
 const ADVICE: &str = "A node does not start with this file. Delete it, and the node joins its \
-                      shard as a new member. Never restore a copy, which lacks later promises.";
+                      shard as a new member. If it was the primary, promote another member first. \
+                      Never restore a copy, which lacks later promises.";
 
 pub fn report(path: &Path) -> io::Result<Report> {
     let mut report = Report::new(path, "quorum state (quorum-state-file)");

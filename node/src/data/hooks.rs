@@ -8,6 +8,7 @@ use ringfort_core::resp::args::Args;
 use ringfort_engine::{AccountedMemory, ClusterHooks, Context, Prepared, ReplicationHooks};
 use ringfort_net::Token;
 use ringfort_replication::snapshot::SnapshotOutput;
+use ringfort_replication::synchronous::LogSummary;
 use ringfort_script::FunctionFlags;
 use ringfort_server::{ConnectionId, Flow};
 
@@ -24,7 +25,7 @@ use crate::data::replication::link::incoming::load_settled;
 use crate::data::replication::payload::{add_payload, fail_payload};
 use crate::data::replication::publish::log_grew;
 use crate::data::replication::requests::{psync, replconf};
-use crate::data::replication::synchronous::gate;
+use crate::data::replication::synchronous::{commit, gate};
 use crate::data::replication::throttle::delay_write;
 use crate::data::replication::{WorkerReplication, link};
 use crate::data::restrictions::{check_restrictions, check_restrictions_of_script, check_role};
@@ -181,6 +182,10 @@ impl Dependents for DataNode {
 
     fn end_link_hold(worker: &mut Worker) {
         link::end_hold(worker);
+    }
+
+    fn log_end(worker: &Worker) -> (u64, Option<LogSummary>) {
+        commit::log_end(worker)
     }
 
     fn send_snapshot(

@@ -20,8 +20,8 @@ use crate::config::{NO_SHUTDOWN, ShutdownOn};
 use crate::data::persistence::load::is_data_partial;
 use crate::data::persistence::{append_only, snapshot};
 use crate::data::replication::ack::{request_last_acks, wake_ack_waiters};
-use crate::data::replication::synchronous::driver::step_locked;
-use crate::data::replication::{self, link, next_ack};
+use crate::data::replication::synchronous::seal::PendingSeal;
+use crate::data::replication::{self, next_ack};
 use crate::data::shared::Shared;
 use crate::data::worker::{Client, Worker, WorkerHandle};
 use crate::startup::ShutdownSignal;
@@ -183,15 +183,17 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     let partial = is_data_partial(&worker.borrow());
     let saves = (how.save || save_points) && !how.nosave && !partial;
     // A member that stores exactly what it has acknowledged can vote again after its restart.
-    let seals = shared.synchronous.is_member()
+    let (mut seal, mut hands_over) = (None, how.failover && control.is_some());
+    if shared.synchronous.is_member()
         && (saves || shared.persistence.append_only.appender().is_some())
-        && lock(&shared.engine.running).is_empty();
-    let mut role_lock = None;
-    if seals {
+        && lock(&shared.engine.running).is_empty()
+    {
         hold_writes(worker).await;
-        link::hold(worker).await;
-        // A candidate that won its election now would have a log that differs from the saved one.
-        role_lock = Some(shared.replication.role_changes.lock().await);
+        seal = Some(PendingSeal::begin(worker, &shared).await);
+        // This appends to the log, so it cannot follow the save.
+        if std::mem::take(&mut hands_over) {
+            replication::name_successor(worker).await;
+        }
     }
     if saves {
         crate::notice!("Saving the final RDB snapshot before exiting.");
@@ -200,15 +202,15 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         if let Err(error) = snapshot::save_before_all(worker).await {
             if !how.force {
                 crate::warning!("Error trying to save the DB, can't exit: {error}");
-                if seals {
-                    on_worker(worker, 0, link::end_hold).await;
+                if let Some(seal) = seal {
+                    seal.cancel(worker).await;
                 }
                 return false;
             }
             crate::warning!("Error trying to save the DB. Exit anyway.");
         }
     }
-    if how.failover && control.is_some() {
+    if hands_over {
         hold_writes(worker).await;
         replication::name_successor(worker).await;
     }
@@ -216,10 +218,9 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         hold_writes(worker).await;
         append_only::end(worker).await;
     }
-    if seals {
-        step_locked(worker, |machine, facts| machine.handle_shutdown(facts)).await;
+    if let Some(seal) = seal {
+        seal.store(worker).await;
     }
-    drop(role_lock);
     // Stop accepting first, so that a client that sees its connection close cannot connect again.
     on_worker(worker, 0, |worker| worker.server_mut().sockets_mut().unlisten_all()).await;
     let mut worker = worker.borrow_mut();

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
+use crate::common::append_only::{kill, wait_for_info};
 use crate::common::replication::{
     PAIRS, Server, assert_same_data, follow, replica_of, wait_for_link, wait_until_caught_up,
 };
@@ -189,6 +190,28 @@ fn functions_survive_save_and_restart() {
         node.start_again();
         assert_eq!(libraries(&node), before);
         assert_eq!(version(&node, "second"), Reply::Integer(8));
+    }
+}
+
+/// Regression: a snapshot had the libraries of the moment when its header was written.
+#[test]
+fn a_snapshot_has_the_libraries_of_its_snapshot_point() {
+    const LOADS: usize = 400;
+    for workers in [1, 4] {
+        let mut node = Server::Ours(workers).node();
+        let mut commands = vec![words!["BGSAVE"]];
+        for number in 0..LOADS {
+            let load = words!["FUNCTION", "LOAD", library(&format!("library{number}"), 0)];
+            commands.extend([load, words!["INCR", "loads"]]);
+        }
+        assert!(!node.connect().pipeline(&commands).iter().any(Reply::is_error));
+        wait_for_info(&node, "rdb_bgsave_in_progress", "0");
+        kill(&mut node);
+        node.start_again();
+        let counted = node.connect().run("INCRBY loads 0").integer() as usize;
+        let loaded = libraries(&node).len();
+        assert!(counted < LOADS, "the snapshot point followed all loads");
+        assert!(loaded == counted || loaded == counted + 1, "{loaded} libraries for {counted}");
     }
 }
 

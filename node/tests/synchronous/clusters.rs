@@ -102,6 +102,22 @@ fn a_cluster_resumes_after_a_clean_shutdown() {
 }
 
 #[test]
+fn a_primary_that_hands_over_at_shutdown_can_vote_after_its_restart() {
+    let [mut old, one, other] = single_shard();
+    write_keys(&old, "kept");
+    old.connect().send_command(&["SHUTDOWN", "SAVE", "FAILOVER"]);
+    assert!(old.wait().success());
+    let new = eventually("a replica leads", || {
+        [&one, &other].into_iter().find(|node| field(node, "quorum_status") == "ok")
+    });
+    assert_keys(new, "kept");
+    // A primary would make the node complete anyway.
+    let _frozen = [&one, &other].map(Stopped::stop);
+    old.start_again();
+    wait_for_field(&old, "quorum_log_complete", "1");
+}
+
+#[test]
 fn a_shard_without_a_quorum_answers_clusterdown() {
     let mut nodes = [node(4), node(1)];
     join(&nodes, &[0]);

@@ -4,10 +4,11 @@ use std::net::TcpListener;
 
 use super::shard::{
     assert_replies, assert_silent, field, held, member, pair, shard_of, submit, trio,
+    wait_for_field,
 };
 use crate::common::append_only::{LOAD_FUNCTION, run_all, wait_for_info};
 use crate::common::replication::{Stopped, Writer, assert_same_data, config_set, offset};
-use crate::common::{Reply, eventually, transcript};
+use crate::common::{Node, Reply, eventually, transcript};
 
 #[test]
 fn a_write_waits_for_any_one_of_two_replicas() {
@@ -182,25 +183,30 @@ fn scripts_and_functions_wait_for_the_commit() {
 #[test]
 fn reads_without_keys_do_not_see_a_running_transaction() {
     for workers in [1, 4] {
-        let [primary, _replica] = shard_of([member(workers), member(1)]);
-        // The transaction runs until this target of its MIGRATE disconnects, or for a second.
-        let target = TcpListener::bind("127.0.0.1:0").unwrap();
-        let migrate = format!("MIGRATE 127.0.0.1 {} b 0 1000", target.local_addr().unwrap().port());
-        let mut writer = primary.connect();
-        run_all(&mut writer, &["MSET a 1 b 1", "MULTI", "DEL a", LOAD_FUNCTION, &migrate]);
-        run_all(&mut writer, &["SET a 2", "FUNCTION FLUSH"]);
-        writer.send(b"EXEC\r\n");
-        let stalled = target.accept().unwrap();
-        let [mut scanner, mut lister] =
-            ["SCAN 0 MATCH a COUNT 100000", "FUNCTION LIST"].map(|line| {
-                let mut client = primary.connect();
-                submit(&primary, &mut client, &[line]);
-                client
-            });
-        drop((stalled, target));
-        assert_replies(&mut scanner, &[r#"["0", ["a"]]"#]);
-        assert_replies(&mut lister, &["[]"]);
+        let [primary, replica] = shard_of([member(workers), member(1)]);
+        check_reads_without_keys(&primary);
+        config_set(&primary, "min-sync-replicas", "0");
+        wait_for_field(&primary, "quorum_status", "");
+        drop(replica);
+        check_reads_without_keys(&primary);
     }
+}
+
+fn check_reads_without_keys(node: &Node) {
+    // The transaction runs until this target of its MIGRATE disconnects.
+    let target = TcpListener::bind("127.0.0.1:0").unwrap();
+    let migrate = format!("MIGRATE 127.0.0.1 {} b 0 60000", target.local_addr().unwrap().port());
+    let mut writer = node.connect();
+    run_all(&mut writer, &["MSET a 1 b 1", "MULTI", "DEL a", LOAD_FUNCTION, &migrate]);
+    run_all(&mut writer, &["SET a 2", "FUNCTION FLUSH"]);
+    writer.send(b"EXEC\r\n");
+    let stalled = target.accept().unwrap();
+    let [mut scanner, mut lister] =
+        ["SCAN 0 MATCH a COUNT 100000", "FUNCTION LIST"].map(|line| held(node, line));
+    drop((stalled, target));
+    assert_replies(&mut scanner, &[r#"["0", ["a"]]"#]);
+    assert_replies(&mut lister, &["[]"]);
+    assert_eq!(writer.read().members().len(), 5);
 }
 
 #[test]

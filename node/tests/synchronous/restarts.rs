@@ -138,6 +138,16 @@ fn a_candidate_that_could_win_during_its_shutdown_can_still_vote_afterwards() {
 }
 
 #[test]
+fn a_replica_whose_final_save_fails_continues_to_confirm_writes() {
+    let [primary, replica] = pair();
+    let file = replica.directory().join("dump.rdb");
+    fs::remove_file(&file).unwrap();
+    fs::create_dir(&file).unwrap();
+    assert_error(&replica.connect().run("SHUTDOWN SAVE"), "ERR Errors trying to SHUTDOWN");
+    assert_eq!(run_when_served(&primary, "SET key value"), Reply::ok());
+}
+
+#[test]
 fn a_shard_needs_force_after_all_members_crash() {
     let mut nodes = shard_of([4, 1, 1].map(|workers| {
         member(workers).option("--appendonly", "yes").option("--appendfsync", "always")

@@ -156,7 +156,13 @@ pub fn assert_replies(client: &mut Client, expected: &[&str]) {
 
 /// Has `write` commit its writes without the replica `lagging`, and then kills the primary.
 pub fn crash_ahead_of(primary: &mut Node, lagging: &Node, write: impl FnOnce(&Node)) {
-    let _frozen = Stopped::stop(lagging);
+    let _frozen = leave_behind(primary, lagging, write);
+    kill(primary);
+}
+
+/// Has `write` commit its writes while the replica `lagging` is frozen and disconnected.
+pub fn leave_behind(primary: &Node, lagging: &Node, write: impl FnOnce(&Node)) -> Stopped {
+    let frozen = Stopped::stop(lagging);
     // Otherwise the replica would find the writes in its socket.
     let mut client = primary.connect();
     assert_eq!(client.run("CLIENT KILL TYPE replica"), Reply::Integer(2));
@@ -166,7 +172,7 @@ pub fn crash_ahead_of(primary: &mut Node, lagging: &Node, write: impl FnOnce(&No
     });
     assert_eq!(run_when_served(primary, "SET {b}probe 1"), Reply::ok());
     write(primary);
-    kill(primary);
+    frozen
 }
 
 /// The number of keys that [`write_keys`] sets.

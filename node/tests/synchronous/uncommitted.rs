@@ -1,8 +1,8 @@
 //! A reply whose write may or may not survive becomes an UNCOMMITTED error.
 
 use super::shard::{
-    assert_error, assert_silent, field, following, held, member, pair, run_when_served, submit,
-    wait_for_members, wait_for_status,
+    assert_error, assert_silent, field, following, held, member, pair, run_when_served, shard_of,
+    submit, wait_for_members, wait_for_status,
 };
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::client::{frame, words};
@@ -70,6 +70,21 @@ fn a_demoted_primary_fails_its_held_replies() {
     }
     assert_fails(&mut subscriber, 0, DEPOSED);
     assert_error(&idle.run("SET a 1"), "READONLY");
+}
+
+/// A long message is not copied into the output buffer, but counts for the position of later
+/// replies.
+#[test]
+fn a_long_push_before_a_failed_write_arrives_whole() {
+    let [primary, replica] = shard_of([member(1), member(1)]);
+    let (mut client, message) = (primary.connect_resp3(), "m".repeat(20_000));
+    run_all(&mut client, &["SUBSCRIBE news"]);
+    let _frozen = Stopped::stop(&replica);
+    submit(&primary, &mut client, &[&format!("PUBLISH news {message}"), "SET a 1"]);
+    follow(&primary, &replica);
+    let output = String::from_utf8(client.read_to_close()).unwrap();
+    let push = format!(">3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$20000\r\n{message}\r\n");
+    assert_eq!(output.replacen(&push, "<push>", 1).replacen(":1\r\n", "", 1), "<push>");
 }
 
 /// Starts a shard, cuts off its primary, and promotes a replica. Returns the old primary, the new

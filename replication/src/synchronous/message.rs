@@ -1,5 +1,5 @@
-//! What members tell each other: requests and replies, the ticket in a replica's handshake, and
-//! records in the replication log.
+//! What members tell each other: requests and replies, the ticket in a replica's handshake, records
+//! in the replication log, and their summary in a snapshot.
 
 use ringfort_core::propagation::commands::write_command;
 
@@ -207,6 +207,21 @@ impl Record {
     }
 }
 
+/// Stands in a snapshot for the records up to its offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogSummary {
+    pub shard: ShardId,
+    pub log_term: Term,
+    pub membership: Membership,
+}
+
+fields_in_order!(LogSummary: shard, log_term, membership);
+
+impl LogSummary {
+    /// The name of the RDB auxiliary field. Other servers ignore it.
+    pub const AUX_FIELD: &str = "ringfort-quorum";
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -253,5 +268,14 @@ mod tests {
         let record = Record { term: term(7), serial: 2, membership: membership(1, &[1, 2]) };
         check(record, "7-0 2 1 2 1 host:1 2 host:2 none");
         assert_eq!(Record::decode(b"*"), None, "an ordinary GETACK is not a record");
+    }
+
+    #[test]
+    fn summaries_keep_their_encoding() {
+        let (shard, membership) = (ShardId(5), membership(1, &[1, 2]));
+        check(
+            LogSummary { shard, log_term: term(7), membership },
+            "5 7-0 1 2 1 host:1 2 host:2 none",
+        );
     }
 }

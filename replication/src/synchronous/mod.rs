@@ -32,7 +32,7 @@ pub use action::{Action, Facts, Join, Service, Status};
 pub use leadership::{ForgetError, MemberReport};
 pub use machine::Machine;
 pub use membership::{Address, Member, MemberSet, Membership};
-pub use message::{Activity, Ask, JoinRequest, Record, Reply, Report, Request, Ticket};
+pub use message::{Activity, Ask, JoinRequest, LogSummary, Record, Reply, Report, Request, Ticket};
 pub use pending::{INDEXED_BYTES_MAX, PendingWrites};
 pub use state::{State, StateError};
 pub use term::{MemberId, ShardId, Term};

@@ -95,6 +95,7 @@ pub async fn sleep_ms<R: Role>(worker: &Handle<R>, ms: u64) {
 /// An async mutex for tasks on any worker. It serializes changes that span several awaits, in the
 /// order in which they were requested.
 pub type AsyncMutex = tokio::sync::Mutex<()>;
+pub type AsyncMutexGuard<'a> = tokio::sync::MutexGuard<'a, ()>;
 
 /// Runs blocking work, such as a file system call, on a separate thread. Fails if no thread can be
 /// spawned.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use crate::random::Random;
 use crate::simulation::synchronous::{
-    Control, NodeIndex, Orders, Plan, Shard, check_seeds, count_lost_writes,
+    Control, NodeIndex, Orders, Plan, Shard, check_seeds, check_tolerated_faults, count_lost_writes,
 };
 
 use super::seeds::PERIODS;
@@ -160,6 +160,11 @@ impl Control for Sentinels {
 #[test]
 fn synchronous_shard_loses_nothing_under_sentinels() {
     check_seeds::<Sentinels>(300, &["takeovers"]);
+}
+
+#[test]
+fn synchronous_shard_keeps_its_quorum_under_sentinels() {
+    check_tolerated_faults::<Sentinels>(100);
 }
 
 #[test]

@@ -9,7 +9,9 @@ use crate::random::Random;
 use crate::simulation::rules::GROUP_SLOTS;
 use crate::simulation::{BUS_PORT, Event, Host, World};
 
-use super::{Control, NodeIndex, Orders, Plan, Shard, check_seeds, count_lost_writes};
+use super::{
+    Control, NodeIndex, Orders, Plan, Shard, check_seeds, check_tolerated_faults, count_lost_writes,
+};
 
 const VOTERS: usize = 2;
 
@@ -150,6 +152,11 @@ impl Control for Cluster {
 #[test]
 fn synchronous_shard_loses_nothing_in_a_cluster() {
     check_seeds::<Cluster>(300, &[]);
+}
+
+#[test]
+fn synchronous_shard_keeps_its_quorum_in_a_cluster() {
+    check_tolerated_faults::<Cluster>(100);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! resync, so a misused replication ID corrupts the replica's log here too.
 
 use ringfort_replication::identity::{PsyncDecision, PsyncRequest, Replid};
-use ringfort_replication::synchronous::{Address, Join, Reply, Ticket};
+use ringfort_replication::synchronous::{Address, Join, LogSummary, Reply, Ticket};
 
 use super::driver::Call;
 use super::network::Message;
@@ -47,7 +47,7 @@ pub(super) enum ToSource {
 pub(super) enum ToReplica {
     Invitation,
     Continue(Replid, Vec<EntryId>),
-    Snapshot(Replid, Vec<EntryId>),
+    Snapshot(Replid, Vec<EntryId>, Option<LogSummary>),
     Stream(Vec<EntryId>),
     Close,
 }
@@ -181,7 +181,9 @@ impl Shard {
             PsyncDecision::Continue { from } => {
                 ToReplica::Continue(replid, data.log[from as usize..].to_vec())
             }
-            PsyncDecision::Full(_) => ToReplica::Snapshot(replid, data.log.clone()),
+            PsyncDecision::Full(_) => {
+                ToReplica::Snapshot(replid, data.log.clone(), machine.log_summary())
+            }
         }
     }
 
@@ -214,14 +216,14 @@ impl Shard {
                 }
                 self.apply(node, entries);
             }
-            ToReplica::Snapshot(replid, log) => {
+            ToReplica::Snapshot(replid, log, summary) => {
                 self.trace(node, || format!("loads a snapshot at offset {}", log.len()));
                 if self.chance(self.faults.disk) {
                     let replid = self.new_replid();
-                    self.replace_log(node, replid, Vec::new());
+                    self.replace_log(node, replid, Vec::new(), None);
                     return self.reconnect(node, RECONNECT_MS);
                 }
-                self.replace_log(node, replid, log);
+                self.replace_log(node, replid, log, summary);
             }
             ToReplica::Stream(entries) => self.apply(node, entries),
         }
@@ -230,11 +232,19 @@ impl Shard {
     }
 
     /// Replaces the node's data. Its machine does not see the records that a snapshot covers.
-    fn replace_log(&mut self, node: NodeIndex, replid: Replid, log: Vec<EntryId>) {
+    fn replace_log(
+        &mut self,
+        node: NodeIndex,
+        replid: Replid,
+        log: Vec<EntryId>,
+        summary: Option<LogSummary>,
+    ) {
         self.close_feeds(node, |_| true);
         let has_writes = self.has_writes(&log);
         let data = &mut self.nodes[node];
-        data.machine().handle_data_lost();
+        let old_end = data.offset();
+        data.machine().handle_replacing(old_end);
+        data.machine().handle_replaced(summary, log.len() as u64);
         data.identity.replace(replid);
         (data.backlog_start, data.has_writes, data.is_whole) =
             (log.len() as u64, has_writes, false);

@@ -36,7 +36,7 @@ use node::Node;
 use rules::{Counts, Rules};
 
 pub(crate) use node::Orders;
-pub(crate) use run::{Control, Plan, check_seeds, count_lost_writes};
+pub(crate) use run::{Control, Plan, check_seeds, check_tolerated_faults, count_lost_writes};
 
 /// The index of a data node in its shard. Node 0 is the first primary.
 pub(crate) type NodeIndex = usize;
@@ -65,6 +65,8 @@ pub(crate) struct Shard {
     rules: Rules,
     counts: Counts,
     faults: FaultRates,
+    /// How many more nodes may lose data, if that is limited.
+    losses_left: Option<usize>,
     /// The nodes that have crashed here, and that the other simulation has yet to kill.
     crashed: BTreeSet<NodeIndex>,
     is_loud: bool,
@@ -111,6 +113,7 @@ impl Shard {
             rules: Rules::default(),
             counts: Counts::default(),
             faults: FaultRates::default(),
+            losses_left: None,
             crashed: BTreeSet::new(),
             is_loud,
         };

@@ -197,7 +197,7 @@ impl Shard {
     /// Crashes the node with the chance of [`FaultRates::crash`](super::FaultRates). Returns whether
     /// it did.
     pub(super) fn maybe_crash(&mut self, node: NodeIndex) -> bool {
-        let crashes = self.chance(self.faults.crash);
+        let crashes = self.losses_left != Some(0) && self.chance(self.faults.crash);
         if crashes {
             self.counts.add("crashes between actions");
             let loss = self.choose_loss(node, false);
@@ -208,6 +208,9 @@ impl Shard {
     }
 
     fn choose_loss(&mut self, node: NodeIndex, may_shut_down: bool) -> Loss {
+        if self.losses_left == Some(0) {
+            return Loss::Nothing;
+        }
         let others = || self.nodes.iter().enumerate().filter(|(other, _)| *other != node);
         let is_healthy = |it: &Node| it.machine.as_ref().is_some_and(Machine::is_complete);
         let k = self.lowest_k();
@@ -236,6 +239,8 @@ impl Shard {
             let crash = std::mem::take(&mut self.faults.crash);
             self.step(node, Machine::handle_shutdown);
             self.faults.crash = crash;
+        } else if let Some(left) = &mut self.losses_left {
+            *left -= 1;
         }
         self.nodes[node].machine = None;
         self.close_link(node);

@@ -89,6 +89,13 @@ impl Shard {
                 .all(|it| it.knows_members() && it.machine.as_ref().is_some_and(is_member))
     }
 
+    /// Returns whether the primary still lists the former ID of a wiped node that has a new address.
+    /// That member counts as failed until it is removed.
+    pub(super) fn has_stale_member(&self) -> bool {
+        let mut leaders = self.machines().filter(|it| it.status() == Status::Ok);
+        leaders.any(|it| it.members().len() > self.nodes.len())
+    }
+
     /// Returns whether more was lost than the protocol tolerates, so that only QUORUM FORCE helps.
     /// All nodes must be running.
     ///

@@ -1,4 +1,6 @@
 //! The course of a run: the shard forms, suffers overlapping faults, and must recover.
+//!
+//! A run with any faults may need an operator. A run with tolerated faults must not.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -71,21 +73,35 @@ struct Run<C> {
     plan: Plan,
 }
 
-impl<C: Control> Run<C> {
-    fn new(seed: u64, is_synchronous: bool, is_loud: bool) -> Run<C> {
-        let mut random = Random::new(seed ^ 0x5c40);
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Asynchronous,
+    AnyFaults,
+    /// The shard has 2K + 1 nodes, of which at most K lose data between two recoveries.
+    ToleratedFaults,
+}
+
+impl Plan {
+    fn draw(random: &mut Random, kind: Kind) -> Plan {
         let (k, members) = [(1, 2), (1, 3), (1, 3), (1, 3), (1, 4), (2, 3), (2, 4), (2, 5)]
             [random.below(8) as usize];
         let has_spare = members < 5 && random.below(3) == 0;
-        let plan = Plan {
-            nodes: members + usize::from(has_spare),
-            has_spare,
-            delay_max_ms: random.below(30),
-            k: if is_synchronous { k } else { 0 },
-        };
+        let (nodes, delay_max_ms) = (members + usize::from(has_spare), random.below(30));
+        match kind {
+            Kind::Asynchronous => Plan { nodes, has_spare, delay_max_ms, k: 0 },
+            Kind::AnyFaults => Plan { nodes, has_spare, delay_max_ms, k },
+            Kind::ToleratedFaults => Plan { nodes: 2 * k + 1, has_spare: false, delay_max_ms, k },
+        }
+    }
+}
+
+impl<C: Control> Run<C> {
+    fn new(seed: u64, kind: Kind, is_loud: bool) -> Run<C> {
+        let mut random = Random::new(seed ^ 0x5c40);
+        let plan = Plan::draw(&mut random, kind);
         let mut shard = Shard::new(seed, &plan, is_loud);
         shard.trace(0, || format!("{plan:?}"));
-        shard.rules.allows_loss = !is_synchronous;
+        shard.rules.allows_loss = kind == Kind::Asynchronous;
         shard.network.follows_redirects = C::FOLLOWS_REDIRECTS;
         Run { control: C::new(seed, &plan, is_loud), shard, random, plan }
     }
@@ -133,20 +149,45 @@ impl<C: Control> Run<C> {
 
     /// Runs all phases, and returns the shard at the end.
     fn complete(mut self) -> Shard {
+        self.form();
+        let mut rate = |high: u64| [0, 0, high][self.random.below(3) as usize];
+        self.shard.faults = FaultRates { crash: rate(12), disk: rate(60), loss: rate(60) };
+        self.inject_faults();
+        self.recover();
+        self.shard
+    }
+
+    /// Like [`Run::complete`], for [`Kind::ToleratedFaults`].
+    fn complete_without_operator(mut self) -> Shard {
+        const ROUNDS: usize = 3;
+        self.form();
+        for _ in 0..ROUNDS {
+            let mut rate = |high: u64| [0, high][self.random.below(2) as usize];
+            self.shard.faults = FaultRates { crash: rate(30), disk: 0, loss: rate(60) };
+            self.shard.losses_left = Some(self.plan.k);
+            self.inject_faults();
+            let healed_ms = self.end_faults();
+            self.run_until("recover by itself", |run| {
+                run.shard.is_healthy(healed_ms, None) && !run.shard.has_stale_member()
+            });
+        }
+        self.shard
+    }
+
+    fn form(&mut self) {
         self.run_until("form", |run| run.with_control(|control, _| control.set_up()));
         let spare = self.plan.has_spare.then_some(self.plan.nodes - 1);
         self.run_until("form", |run| run.shard.is_healthy(0, spare));
         self.shard.rules.is_formed = true;
-        let mut rate = |high: u64| [0, 0, high][self.random.below(3) as usize];
-        self.shard.faults = FaultRates { crash: rate(12), disk: rate(60), loss: rate(60) };
+    }
+
+    fn inject_faults(&mut self) {
         for _ in 0..3 + self.random.below(8) {
             self.inject_fault();
             let pause_ms_max = [30, 500, 2000][self.random.below(3) as usize];
             let pause_ms = self.random.below(pause_ms_max);
             self.run_ms(pause_ms);
         }
-        self.recover();
-        self.shard
     }
 
     fn inject_fault(&mut self) {
@@ -166,6 +207,7 @@ impl<C: Control> Run<C> {
                 cuts.insert((first + primary.unwrap_or(0), first + any));
             }
             5 if self.shard.nodes[any].is_active() => self.shard.reconnect(any, 0),
+            6..=8 if self.shard.losses_left.is_some() => self.with_control(C::inject_fault),
             6 => self.shard.nodes[node].disk_fails_until_ms = self.shard.now_ms + for_ms,
             7 => self.change_k(),
             8 => self.forget_member(node),
@@ -209,16 +251,21 @@ impl<C: Control> Run<C> {
         }
     }
 
-    /// Ends the faults, and checks that the shard recovers. An operator helps only if more was lost
-    /// than the protocol tolerates.
-    fn recover(&mut self) {
+    /// Returns the time at which the faults have ended.
+    fn end_faults(&mut self) -> u64 {
         self.shard.trace(0, || "the faults end".to_owned());
         self.shard.faults = FaultRates::default();
         self.shard.nodes.iter_mut().for_each(|node| node.disk_fails_until_ms = 0);
         self.run_ms(0);
         self.with_control(|control, _| control.heal());
         self.copy_cuts();
-        let (healed_ms, mut is_forced) = (self.shard.now_ms, false);
+        self.shard.now_ms
+    }
+
+    /// Ends the faults, and checks that the shard recovers. An operator helps only if more was lost
+    /// than the protocol tolerates.
+    fn recover(&mut self) {
+        let (healed_ms, mut is_forced) = (self.end_faults(), false);
         let mut had_quorum_ms = healed_ms;
         self.run_until("recover", |run| {
             run.with_control(|control, _| control.add_spare());
@@ -251,7 +298,7 @@ impl<C: Control> Run<C> {
 pub(crate) fn check_seeds<C: Control>(usual: u64, also: &[&str]) {
     let total = Mutex::new(Counts::default());
     seeds(usual, |seed, is_loud| {
-        let shard = Run::<C>::new(seed, true, is_loud).complete();
+        let shard = Run::<C>::new(seed, Kind::AnyFaults, is_loud).complete();
         let mut total = total.lock().expect("the mutex is not poisoned");
         total.add("runs");
         for (name, count) in shard.counts.0 {
@@ -285,7 +332,14 @@ pub(crate) fn check_seeds<C: Control>(usual: u64, also: &[&str]) {
     assert!(total.get("automatic recoveries") * 4 > runs * 3, "too many runs lose their quorum");
 }
 
+/// Asserts that faults within the protocol's tolerance never cost the shard its quorum.
+pub(crate) fn check_tolerated_faults<C: Control>(usual: u64) {
+    seeds(usual, |seed, is_loud| {
+        Run::<C>::new(seed, Kind::ToleratedFaults, is_loud).complete_without_operator();
+    });
+}
+
 /// Returns the number of acknowledged writes that a run with `min-sync-replicas 0` loses.
 pub(crate) fn count_lost_writes<C: Control>(seed: u64) -> usize {
-    Run::<C>::new(seed, false, false).complete().rules.lost_writes
+    Run::<C>::new(seed, Kind::Asynchronous, false).complete().rules.lost_writes
 }

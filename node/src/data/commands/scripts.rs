@@ -18,7 +18,6 @@ use ringfort_server::tasks::on_all_workers;
 use ringfort_server::{facts, lock};
 
 use crate::data::persistence::snapshot::rdb_version;
-use crate::data::replication::publish::replicate_keyless;
 use crate::data::worker::Client;
 
 pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -77,11 +76,11 @@ fn kill(client: &Client, functions: bool) -> Result<Vec<u8>, Error> {
 
 pub async fn function(mut client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let spec = Command::of(args.args())?.spec;
-    let is_synchronous = client.worker.borrow().node().replication.gate.is_open();
-    if !is_synchronous || client.inside || !spec.uses_data() {
+    if client.inside || !spec.uses_data() {
         return run_subcommand(&client, args).await;
     }
-    // The libraries have no stripe, so only all locks keep a change invisible until it is logged.
+    // The libraries have no stripe, so only all locks order a change with transactions, snapshot
+    // points and the log.
     let locked = client.enter_late_if(all_stripes(), |_| spec.may_write()).await?;
     client.run_inside(&locked);
     let reply = run_subcommand(&client, args).await;
@@ -100,7 +99,7 @@ async fn run_subcommand(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         b"dump" => {
             let version = rdb_version(&client.worker.borrow());
             let mut payload = Vec::new();
-            client.worker.borrow().write_functions(&mut payload, dump::VERSION);
+            all.write_rdb(&mut payload, dump::VERSION);
             Ok(client.reply(|reply| reply.bulk(&dump::sealed(payload, version))))
         }
         b"load" => {
@@ -181,30 +180,21 @@ pub(super) fn check_stored_libraries(args: &Args) -> Result<(), Error> {
     Ok(())
 }
 
-/// Applies a change to the function libraries and propagates it to replicas.
+/// Applies a change to the function libraries and propagates it to replicas. All stripes must be
+/// locked.
 async fn change(
     client: &Client,
     args: &OwnedArgs,
     change: impl FnOnce(&Functions) -> Result<Functions, SourceError>,
 ) -> Result<(), Error> {
     let fact = Arc::clone(&client.worker.borrow().shared().functions);
-    let mut change_of = facts::begin(&fact).await;
-    while client.is_held() {
-        // Writes were paused while this change waited for earlier ones.
-        drop(change_of);
-        client.wait_for_write_pause().await;
-        change_of = facts::begin(&fact).await;
-    }
+    let change_of = facts::begin(&fact).await;
     client.check_role(true)?;
     let changed = change(&change_of.current())?;
     // No notification is needed: each worker reads the current libraries when it runs a function.
     change_of.store(changed);
     client.worker.borrow_mut().keyspace_mut().stats.dirty += 1;
-    if client.inside {
-        client.add_propagated(&args.args());
-    } else {
-        replicate_keyless(&mut client.worker.borrow_mut(), &args.args());
-    }
+    client.add_propagated(&args.args());
     Ok(())
 }
 

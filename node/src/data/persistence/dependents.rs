@@ -2,6 +2,7 @@
 
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_replication::snapshot::SnapshotOutput;
+use ringfort_replication::synchronous::LogSummary;
 use ringfort_server::{ConnectionId, Role};
 
 use crate::data::worker::{Worker, WorkerHandle};
@@ -36,6 +37,10 @@ pub trait Dependents {
 
     /// Ends one hold, on worker 0.
     fn end_link_hold(worker: &mut Worker);
+
+    /// Returns the offset of the log's end, and the summary of the log up to there if this node is
+    /// in a synchronous shard.
+    fn log_end(worker: &Worker) -> (u64, Option<LogSummary>);
 
     /// Queues the next part of a snapshot on the worker of `replica`. Worker `streamer` assembles
     /// the snapshot, and is told when the part has been sent.

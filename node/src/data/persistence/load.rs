@@ -29,6 +29,7 @@ use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::rdb::envelope::RdbEnd;
 use ringfort_replication::rdb::{Entry, RdbItem, Reader};
+use ringfort_replication::synchronous::{LogSummary, Words};
 use ringfort_server::calls::Answer;
 use ringfort_server::tasks::{blocking, next_iteration, on_all_workers};
 use ringfort_server::{Role, facts, lock};
@@ -117,6 +118,7 @@ pub struct StreamPosition {
     pub replid: Option<Replid>,
     pub offset: Option<u64>,
     pub database: Option<u32>,
+    pub log_summary: Option<LogSummary>,
 }
 
 /// Parses an RDB stream and distributes its entries to the workers.
@@ -297,6 +299,9 @@ impl Loader {
             b"repl-offset" => self.position.offset = number().and_then(|n| u64::try_from(n).ok()),
             b"repl-stream-db" => {
                 self.position.database = number().and_then(|n| u32::try_from(n).ok())
+            }
+            _ if name == LogSummary::AUX_FIELD.as_bytes() => {
+                self.position.log_summary = LogSummary::decode(value)
             }
             _ if self.verifies_only => {}
             b"redis-ver" | b"valkey-ver" => {

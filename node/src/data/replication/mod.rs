@@ -63,7 +63,7 @@ pub use successor::name_successor;
 /// The replication state that all workers share. It changes rarely, and its locks are held briefly.
 pub struct Replication {
     /// A lock that serializes changes between the primary and replica roles.
-    pub role_changes: AsyncMutex,
+    role_changes: AsyncMutex,
     /// A lock that serializes the actions of the FAILOVER command across workers.
     failover_steps: AsyncMutex,
     /// This node's replicas, whether waiting for a full sync, receiving one or online.

@@ -427,7 +427,7 @@ fn resume_transfer(
 fn send_functions(worker: &Worker, connection: &mut Connection, is_psync: bool) {
     let mut payload = Vec::new();
     writer::write_header(&mut payload, rdb_version(worker));
-    worker.write_functions(&mut payload, rdb_version(worker));
+    worker.shared().functions.current().write_rdb(&mut payload, rdb_version(worker));
     let checksum = crc64::checksum(0, &payload);
     writer::write_end(&mut payload, Some(checksum));
     let output = connection.reply_buffer();

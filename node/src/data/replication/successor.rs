@@ -19,7 +19,7 @@ const ANSWER_MS: u64 = 1_000;
 
 /// For SHUTDOWN FAILOVER, picks a replica that has the whole replication stream and tells it to
 /// take over. Gives up if none catches up in time or any is too old a version. Writes must stay
-/// paused from before this call until the process exits.
+/// paused from before this call until the process exits, unless replication is synchronous.
 pub async fn name_successor(worker: &WorkerHandle) {
     let shared = Arc::clone(&worker.borrow().node().shared);
     if shared.history.is_replica() {

@@ -11,6 +11,7 @@ mod candidate;
 mod leader;
 mod replica;
 mod requests;
+mod snapshots;
 mod status;
 
 use std::collections::VecDeque;
@@ -37,6 +38,8 @@ pub struct Machine {
     stage: Stage,
     /// Whether the node has everything that it acknowledged under its ID (rule 15).
     is_complete: bool,
+    /// The position of the complete log that a snapshot is replacing.
+    replaced: Option<(Term, u64)>,
     /// The node had no data of its own when it became its shard's only member. It may have been
     /// wiped, so it serves nothing, and takes over the shard of a replica that asks to follow it.
     is_blank: bool,
@@ -88,6 +91,7 @@ impl Machine {
             role,
             stage: Stage::Loading,
             is_complete: false,
+            replaced: None,
             is_blank: false,
             is_forced: false,
             k,
@@ -237,7 +241,8 @@ impl Machine {
         } else {
             self.state.leave(id)
         }
-        (self.is_complete, self.is_blank, self.is_forced) = (false, false, false);
+        self.handle_data_lost();
+        (self.is_blank, self.is_forced) = (false, false);
         self.highest_term = Term::default();
     }
 

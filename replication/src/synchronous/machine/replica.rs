@@ -121,9 +121,9 @@ impl Machine {
         (self.state.log_term, self.state.membership) = (record.term, Some(record.membership));
     }
 
-    /// Handles data that is about to be replaced, or no longer matches the log (rule 12).
+    /// Handles data that no longer matches the log.
     pub fn handle_data_lost(&mut self) {
-        self.is_complete = false;
+        (self.is_complete, self.replaced) = (false, None);
     }
 
     /// Makes a replica forget its shard. Returns false if this node is not a replica in one.

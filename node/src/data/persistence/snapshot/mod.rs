@@ -39,10 +39,12 @@ use ringfort_core::rdb::{Format, NewerData, NewerVersions};
 use ringfort_core::store::{DetachedTables, SnapshotPart};
 use ringfort_engine::BackgroundWork;
 use ringfort_engine::locks::{TaskGuard, lock_all};
+use ringfort_engine::scripts::Functions;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
 use ringfort_replication::snapshot::{Chunk, Merger, Owner, Saves, Schedule};
+use ringfort_replication::synchronous::{LogSummary, Words};
 use ringfort_server::conditions::{self, until};
 use ringfort_server::tasks::{Reply, ReplyTo, next_iteration, on_all_workers, on_worker};
 use ringfort_server::{Role, lock};
@@ -161,7 +163,9 @@ pub struct SnapshotPoint {
     /// Whether the RDB may include the replication offset, so that a restart from it can resume
     /// replication there.
     is_resumable: bool,
+    log_summary: Option<LogSummary>,
     sizes: Vec<DatabaseSize>,
+    functions: Functions,
     /// The RDB version that is written.
     version: u16,
     dirty: u64,
@@ -343,7 +347,8 @@ async fn snapshot_frozen(
     if primary {
         shared.history.log.forget_database();
     }
-    let offset = shared.history.log.end();
+    let (offset, log_summary) = DataNode::log_end(&worker.borrow());
+    let log_summary = log_summary.filter(|_| purpose == SnapshotPurpose::Sync);
     let replid = shared.history.identity().replid();
     // Create the readers now, before the log can be trimmed past this offset.
     let readers = (0..readers).map(|_| shared.history.log.reader_at(offset)).collect();
@@ -366,7 +371,19 @@ async fn snapshot_frozen(
     report.keys_total = sizes.iter().map(|size| size.keys).sum();
     // A replica that has evicted keys no longer has the data of its offset.
     let is_resumable = logged && (is_for_replicas || !shared.history.has_evicted.load(Relaxed));
-    SnapshotPoint { offset, replid, database, is_resumable, sizes, version, dirty, readers }
+    let functions = Functions::clone(&shared.engine.functions.current());
+    SnapshotPoint {
+        offset,
+        replid,
+        database,
+        is_resumable,
+        log_summary,
+        sizes,
+        functions,
+        version,
+        dirty,
+        readers,
+    }
 }
 
 /// Returns the kinds of data on this worker that need a newer RDB version, including in slots being
@@ -485,7 +502,10 @@ impl SnapshotPoint {
             replication,
         };
         writer::write_aux_fields(&mut out, &facts);
-        worker.write_functions(&mut out, self.version);
+        if let Some(summary) = &self.log_summary {
+            writer::write_aux(&mut out, LogSummary::AUX_FIELD, summary.encode().as_bytes());
+        }
+        self.functions.write_rdb(&mut out, self.version);
         out
     }
 }

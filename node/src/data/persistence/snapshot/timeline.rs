@@ -4,7 +4,7 @@ use ringfort_net::clock::{monotonic_us, wall_clock_ms};
 use ringfort_server::fields;
 use ringfort_server::info::write_field;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotPurpose {
     Save,
     Sync,

@@ -166,7 +166,9 @@ async fn install(
             return Err(error);
         }
     };
-    worker.borrow().node().shared.synchronous.machine().handle_data_lost();
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let old_end = shared.history.log.end();
+    shared.synchronous.machine().handle_replacing(old_end);
     // A snapshot taken from here until the data is consistent would not match its offset.
     snapshot::interrupt(worker).await;
     let mut result = match source {
@@ -288,6 +290,7 @@ async fn take_over(
         // A member accepts no further local writes.
         shared.history.has_local_writes.fetch_and(!shared.synchronous.is_member(), Relaxed);
         shared.history.set_inconsistent(false);
+        shared.synchronous.machine().handle_replaced(position.log_summary.clone(), point.offset);
         worker.node_mut().stream_database = position.database.unwrap_or(0) as usize;
         worker.post_all(close_replicas);
     })

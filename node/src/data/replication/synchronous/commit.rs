@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use ringfort_core::error::Error;
 use ringfort_replication::log::Log;
 use ringfort_replication::synchronous::{
-    INDEXED_BYTES_MAX, Machine, PendingWrites, Record, Ticket,
+    INDEXED_BYTES_MAX, LogSummary, Machine, PendingWrites, Record, Ticket,
 };
 use ringfort_server::lock;
 
@@ -120,6 +120,14 @@ pub(super) fn append(worker: &mut Worker, record: &Record) {
     publish(worker, &machine);
     drop(machine);
     log_grew(worker);
+}
+
+/// Returns the log's end and its summary. The machine's lock keeps [`append`] from separating them.
+pub fn log_end(worker: &Worker) -> (u64, Option<LogSummary>) {
+    let history = &worker.node().shared.history;
+    let is_exact = !(history.is_inconsistent() || history.has_diverged());
+    let machine = worker.node().shared.synchronous.machine();
+    (history.log.end(), machine.log_summary().filter(|_| is_exact))
 }
 
 /// Returns the offset from which the backlog must be kept for the index of uncommitted writes.

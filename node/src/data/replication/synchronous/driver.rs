@@ -140,11 +140,7 @@ async fn perform(worker: &WorkerHandle, action: Action) {
             };
             on_worker(worker, 0, fetch).await;
         }
-        Action::Resume => {
-            let resume =
-                |worker: &mut Worker| update_follower(worker, |it, _| it.start(it.asks_takeover()));
-            on_worker(worker, 0, resume).await;
-        }
+        Action::Resume => reopen_link(worker).await,
         Action::Configure(k) => configure(worker, k).await,
         Action::Lead => lead(worker).await,
         Action::Append(record) => commit::append(&mut worker.borrow_mut(), &record),
@@ -169,6 +165,11 @@ async fn freeze(worker: &WorkerHandle) {
     if has_primary && shared.synchronous.machine().is_candidate() {
         role::remember_primary(worker, None).await;
     }
+}
+
+pub(super) async fn reopen_link(worker: &WorkerHandle) {
+    let start = |worker: &mut Worker| update_follower(worker, |it, _| it.start(it.asks_takeover()));
+    on_worker(worker, 0, start).await;
 }
 
 async fn store(worker: &WorkerHandle, state: State) {

@@ -10,6 +10,7 @@
 //! | `commit` | acknowledgements, and the commit offset |
 //! | `gate` | one worker's held replies |
 //! | `service` | pausing or refusing commands without a quorum |
+//! | `seal` | marking the stored data as complete at shutdown |
 //! | `members` | requests between members |
 //! | `state_file` | the file with the term and the membership |
 
@@ -17,6 +18,7 @@ pub mod commit;
 pub mod driver;
 pub mod gate;
 pub mod members;
+pub mod seal;
 pub mod service;
 mod state_file;
 

@@ -46,7 +46,10 @@ impl QuorumFile {
         }
         let text = io::read_to_string(&file).map_err(io_failed)?;
         let state = State::from_file(&text).map_err(|error| {
-            failed(format!("{error}. Delete the file to start this node as a new member"))
+            failed(format!(
+                "{error}. Delete the file to start this node as a new member. If it was the \
+                 primary, promote another member first"
+            ))
         })?;
         *lock(&own.locked) = Some(file);
         Ok((own, Some(state)))
