@@ -193,25 +193,32 @@ fn functions_survive_save_and_restart() {
     }
 }
 
-/// Regression: a snapshot had the libraries of the moment when its header was written.
 #[test]
 fn a_snapshot_has_the_libraries_of_its_snapshot_point() {
-    const LOADS: usize = 400;
     for workers in [1, 4] {
         let mut node = Server::Ours(workers).node();
-        let mut commands = vec![words!["BGSAVE"]];
-        for number in 0..LOADS {
-            let load = words!["FUNCTION", "LOAD", library(&format!("library{number}"), 0)];
-            commands.extend([load, words!["INCR", "loads"]]);
-        }
-        assert!(!node.connect().pipeline(&commands).iter().any(Reply::is_error));
-        wait_for_info(&node, "rdb_bgsave_in_progress", "0");
+        let (next, is_saved) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let load_until_saved = |mut client: Client| {
+            while !is_saved.load(Ordering::Relaxed) {
+                let name = format!("library{}", next.fetch_add(1, Ordering::Relaxed));
+                let load = words!["FUNCTION", "LOAD", library(&name, 0)];
+                let commands = [words!["MULTI"], load, words!["INCR", "loads"], words!["EXEC"]];
+                assert!(!client.pipeline(&commands).iter().any(Reply::is_error));
+            }
+        };
+        thread::scope(|scope| {
+            for client in [0; 8].map(|_| node.connect()) {
+                scope.spawn(|| load_until_saved(client));
+            }
+            eventually("the clients load", || (next.load(Ordering::Relaxed) > 16).then_some(()));
+            let reply = node.connect().run("BGSAVE");
+            wait_for_info(&node, "rdb_bgsave_in_progress", "0");
+            is_saved.store(true, Ordering::Relaxed);
+            assert!(!reply.is_error(), "{reply}");
+        });
         kill(&mut node);
         node.start_again();
-        let counted = node.connect().run("INCRBY loads 0").integer() as usize;
-        let loaded = libraries(&node).len();
-        assert!(counted < LOADS, "the snapshot point followed all loads");
-        assert!(loaded == counted || loaded == counted + 1, "{loaded} libraries for {counted}");
+        assert_eq!(libraries(&node).len() as i64, node.connect().run("GET loads").number());
     }
 }
 

@@ -103,7 +103,8 @@ fn a_cluster_resumes_after_a_clean_shutdown() {
 
 #[test]
 fn a_primary_that_hands_over_at_shutdown_can_vote_after_its_restart() {
-    let [mut old, one, other] = single_shard();
+    let ([mut old, one, other], _voters) = shard_with_voters(OURS);
+    assert_eq!(run_when_served(&old, "SET {b}ready 1"), Reply::ok());
     write_keys(&old, "kept");
     old.connect().send_command(&["SHUTDOWN", "SAVE", "FAILOVER"]);
     assert!(old.wait().success());
