@@ -207,7 +207,7 @@ impl Record {
     }
 }
 
-/// Stands in a snapshot for the records up to its offset.
+/// A snapshot's summary of the records up to its offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSummary {
     pub shard: ShardId,
