@@ -75,6 +75,11 @@ impl History {
         self.has_local_writes.load(Relaxed) || self.has_evicted.load(Relaxed)
     }
 
+    /// Whether the data is exactly the result of the replication log, apart from a running load.
+    pub fn data_matches_log(&self) -> bool {
+        !self.is_inconsistent() && !self.has_diverged()
+    }
+
     /// Starts the replication log, if it is not active.
     pub fn start_log(&self) {
         if !self.log.is_active() {

@@ -125,7 +125,7 @@ pub(super) fn append(worker: &mut Worker, record: &Record) {
 /// Returns the log's end and its summary. The machine's lock keeps [`append`] from separating them.
 pub fn log_end(worker: &Worker) -> (u64, Option<LogSummary>) {
     let history = &worker.node().shared.history;
-    let is_exact = !(history.is_inconsistent() || history.has_diverged());
+    let is_exact = history.data_matches_log();
     let machine = worker.node().shared.synchronous.machine();
     (history.log.end(), machine.log_summary().filter(|_| is_exact))
 }

@@ -60,7 +60,7 @@ pub fn with_facts<T>(worker: &Worker, look: impl FnOnce(&mut Machine, &Facts) ->
         timeout_ms: config.min_sync_replicas_timeout_ms.into(),
         replid,
         offset: history.log.end(),
-        is_exact: !(history.is_inconsistent() || history.has_diverged() || is_data_partial(worker)),
+        is_exact: history.data_matches_log() && !is_data_partial(worker),
         is_empty: may_be_alone && databases.all(|it| it.total_len() == 0),
         is_linked,
         is_stream_held: worker.server().pause().holds_stream(),

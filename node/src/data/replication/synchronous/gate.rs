@@ -164,20 +164,17 @@ fn note_other_command(
     command: &Command,
 ) {
     let (token, start) = (connection.token(), connection.unsent_output_bytes());
-    let reads = match (command.spec.handler, &connection.session().transaction) {
+    let reads = match command.spec.handler {
         // Hashing all keys is worth it only if some write is uncommitted.
-        (Handler::Keys(_), _)
+        Handler::Keys(_)
             if !command.has_pattern_keys()
                 && commit_offset(worker) < worker.node().shared.history.log.end() =>
         {
             let mark = gate(worker).mark(index, token, start, Scope::Slots);
             return command.keys().for_each(|key| mark.add(slot_of(key)));
         }
-        (Handler::Session(SessionCommand::Exec), Some(transaction)) => {
-            transaction.queued.iter().any(|it| it.spec.uses_data())
-                || !connection.session().watched.is_empty()
-        }
-        _ => command.spec.uses_data(),
+        Handler::Session(SessionCommand::Exec) if !connection.session().watched.is_empty() => true,
+        _ => connection.session().runs_any(command, |it| it.spec.uses_data()),
     };
     if reads {
         gate(worker).mark(index, token, start, Scope::AnySlot);
