@@ -171,55 +171,8 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         }
         crate::warning!("{text} Exit anyway.");
     }
-    if append_only::is_awaiting_base(worker, how.force).await {
-        if !how.force {
-            crate::warning!("Writing initial AOF, can't exit.");
-            return false;
-        }
-        crate::warning!("Writing initial AOF. Exit anyway.");
-    }
-    let save_points = !worker.borrow().node().config.persistence.save.0.is_empty();
-    // A partially loaded dataset must not overwrite the RDB file.
-    let partial = is_data_partial(&worker.borrow());
-    let saves = (how.save || save_points) && !how.nosave && !partial;
-    // A member that stores exactly what it has acknowledged can vote again after its restart.
-    let (mut seal, mut hands_over) = (None, how.failover && control.is_some());
-    if shared.synchronous.is_member()
-        && (saves || shared.persistence.append_only.appender().is_some())
-        && lock(&shared.engine.running).is_empty()
-    {
-        hold_writes(worker).await;
-        seal = Some(PendingSeal::begin(worker, &shared).await);
-        // This appends to the log, so it cannot follow the save.
-        if std::mem::take(&mut hands_over) {
-            replication::name_successor(worker).await;
-        }
-    }
-    if saves {
-        crate::notice!("Saving the final RDB snapshot before exiting.");
-        // Later writes would not be in any file.
-        hold_writes(worker).await;
-        if let Err(error) = snapshot::save_before_all(worker).await {
-            if !how.force {
-                crate::warning!("Error trying to save the DB, can't exit: {error}");
-                if let Some(seal) = seal {
-                    seal.cancel(worker).await;
-                }
-                return false;
-            }
-            crate::warning!("Error trying to save the DB. Exit anyway.");
-        }
-    }
-    if hands_over {
-        hold_writes(worker).await;
-        replication::name_successor(worker).await;
-    }
-    if shared.persistence.append_only.appender().is_some() {
-        hold_writes(worker).await;
-        append_only::end(worker).await;
-    }
-    if let Some(seal) = seal {
-        seal.store(worker).await;
+    if !wait_for_initial_aof(worker, how).await || !store_data(worker, how).await {
+        return false;
     }
     // Stop accepting first, so that a client that sees its connection close cannot connect again.
     on_worker(worker, 0, |worker| worker.server_mut().sockets_mut().unlisten_all()).await;
@@ -230,6 +183,98 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         worker.server_mut().stop();
     });
     true
+}
+
+/// Returns whether the shutdown may continue.
+async fn wait_for_initial_aof(worker: &WorkerHandle, how: ShutdownOn) -> bool {
+    if !append_only::is_awaiting_base(worker, how.force).await {
+        return true;
+    }
+    if how.force {
+        crate::warning!("Writing initial AOF. Exit anyway.");
+    } else {
+        crate::warning!("Writing initial AOF, can't exit.");
+    }
+    how.force
+}
+
+/// Saves the final snapshot, hands over to a replica and closes the AOF, as far as each applies.
+/// Returns whether the shutdown may continue.
+async fn store_data(worker: &WorkerHandle, how: ShutdownOn) -> bool {
+    if should_seal(&worker.borrow(), how) {
+        return store_and_seal(worker, how).await;
+    }
+    // The handover follows the save, because writes resume if that fails.
+    if !save_snapshot(worker, how).await {
+        return false;
+    }
+    hand_over(worker, how).await;
+    close_aof(worker).await;
+    true
+}
+
+/// Returns whether this node is a synchronous member that can store exactly what it has
+/// acknowledged, and so vote again after its restart.
+fn should_seal(worker: &Worker, how: ShutdownOn) -> bool {
+    let shared = &worker.node().shared;
+    shared.synchronous.is_member()
+        && (wants_snapshot(worker, how) || worker.node().config.persistence.appendonly)
+        && lock(&shared.engine.running).is_empty()
+        && (!is_data_partial(worker) || shared.synchronous.machine().may_vote_after_load())
+}
+
+/// Like [`store_data`], for a synchronous member.
+async fn store_and_seal(worker: &WorkerHandle, how: ShutdownOn) -> bool {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    hold_writes(worker).await;
+    // This waits for the load of a full sync, after which the AOF needs a new base.
+    let seal = PendingSeal::begin(worker, &shared).await;
+    // The handover appends to the log, so it cannot follow the save. If the save fails, the
+    // successor's election deposes this node.
+    hand_over(worker, how).await;
+    if !wait_for_initial_aof(worker, how).await || !save_snapshot(worker, how).await {
+        seal.cancel(worker).await;
+        return false;
+    }
+    close_aof(worker).await;
+    seal.store(worker).await;
+    true
+}
+
+fn wants_snapshot(worker: &Worker, how: ShutdownOn) -> bool {
+    !how.nosave && (how.save || !worker.node().config.persistence.save.0.is_empty())
+}
+
+/// Returns whether the shutdown may continue.
+async fn save_snapshot(worker: &WorkerHandle, how: ShutdownOn) -> bool {
+    // A partially loaded dataset must not overwrite the RDB file.
+    if !wants_snapshot(&worker.borrow(), how) || is_data_partial(&worker.borrow()) {
+        return true;
+    }
+    crate::notice!("Saving the final RDB snapshot before exiting.");
+    // Later writes would not be in any file.
+    hold_writes(worker).await;
+    let Err(error) = snapshot::save_before_all(worker).await else { return true };
+    if how.force {
+        crate::warning!("Error trying to save the DB. Exit anyway.");
+    } else {
+        crate::warning!("Error trying to save the DB, can't exit: {error}");
+    }
+    how.force
+}
+
+async fn hand_over(worker: &WorkerHandle, how: ShutdownOn) {
+    if how.failover && worker.borrow().node().cluster.is_some() {
+        hold_writes(worker).await;
+        replication::name_successor(worker).await;
+    }
+}
+
+async fn close_aof(worker: &WorkerHandle) {
+    if worker.borrow().node().shared.persistence.append_only.appender().is_some() {
+        hold_writes(worker).await;
+        append_only::end(worker).await;
+    }
 }
 
 /// Pauses client writes and waits until running ones are in the log. It does not wait for a busy

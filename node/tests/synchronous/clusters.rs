@@ -1,7 +1,7 @@
 //! Synchronous shards in a cluster: failovers, and replicas that change shards.
 
 use super::shard::{
-    assert_error, assert_keys, crash_ahead_of, field, held, run_when_served, synchronous,
+    assert_error, assert_keys, crash_ahead_of, field, held, run_when_served, submit, synchronous,
     wait_for_field, wait_for_members, wait_for_status, write_keys,
 };
 use crate::common::append_only::{kill, run_all};
@@ -119,6 +119,25 @@ fn a_primary_that_hands_over_at_shutdown_can_vote_after_its_restart() {
 }
 
 #[test]
+fn a_primary_whose_save_fails_after_its_handover_follows_its_successor() {
+    let ([old, one, other], _voters) = shard_with_voters(OURS);
+    assert_eq!(run_when_served(&old, "SET {b}ready 1"), Reply::ok());
+    write_keys(&old, "kept");
+    let obstacle = old.directory().join("dump.rdb");
+    std::fs::create_dir(&obstacle).unwrap();
+    assert_error(&old.connect().run("SHUTDOWN SAVE FAILOVER"), "ERR Errors trying to SHUTDOWN");
+    std::fs::remove_dir(&obstacle).unwrap();
+    let [new, third] = eventually("a replica leads", || {
+        let orders = [[&one, &other], [&other, &one]];
+        orders.into_iter().find(|[node, _]| field(node, "quorum_status") == "ok")
+    });
+    wait_for_members(&[new, &old, third]);
+    assert_keys(new, "kept");
+    write_keys(new, "later");
+    assert_same_data(&[new, &old, third]);
+}
+
+#[test]
 fn a_shard_without_a_quorum_answers_clusterdown() {
     let mut nodes = [node(4), node(1)];
     join(&nodes, &[0]);
@@ -150,18 +169,27 @@ fn an_unelected_node_does_not_take_its_slots_for_empty() {
 #[test]
 fn flushslot_does_not_continue_on_a_demoted_primary() {
     let nodes = single_shard();
-    let [old, new, other] = &nodes;
-    let fill = "for i = 1, 100000 do redis.call('SET', '{b}' .. i, i) end";
-    assert_eq!(old.connect().call(&["EVAL", fill, "1", "{b}"]), Reply::NullBulk);
-    assert_same_data(&nodes.each_ref());
-    let mut flusher = old.connect();
-    flusher.send(b"CLUSTER FLUSHSLOT 3300\r\n");
-    run_all(&mut new.connect(), &["CLUSTER FAILOVER"]);
-    wait_for_members(&[new, old, other]);
-    // Either may finish first.
-    let (reply, left) = (flusher.read(), new.connect().run("DBSIZE").integer());
-    assert!(reply.is_error() || left == 0, "{reply} with {left} keys left");
-    assert_same_data(&[new, old, other]);
+    let [mut old, mut new, other] = nodes.each_ref();
+    // Nothing can suspend the deletion, so the slot grows until the failover interrupts it.
+    for keys in [100_000, 200_000, 400_000, 800_000] {
+        for first in (0..keys).step_by(10_000) {
+            let fill =
+                format!("for i = 1, 1e4 do redis.call('SET', '{{b}}' .. {first} + i, i) end");
+            assert_eq!(run_when_served(old, &format!("EVAL \"{fill}\" 1 {{b}}")), Reply::NullBulk);
+        }
+        assert_same_data(&[old, new, other]);
+        let mut flusher = old.connect();
+        submit(old, &mut flusher, &["CLUSTER FLUSHSLOT 3300"]);
+        run_all(&mut new.connect(), &["CLUSTER FAILOVER"]);
+        wait_for_members(&[new, old, other]);
+        let (reply, left) = (flusher.read(), new.connect().run("DBSIZE").integer());
+        assert_same_data(&[new, old, other]);
+        if left > 0 {
+            return assert_error(&reply, "UNCOMMITTED");
+        }
+        (old, new) = (new, old);
+    }
+    panic!("no failover interrupted the deletion");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod clusters;
 mod foreign_replicas;
+mod full_syncs;
 mod held_replies;
 mod lost_quorum;
 mod migration;

@@ -1,12 +1,12 @@
 //! REPLICAOF NO ONE and FAILOVER keep every acknowledged write.
 
 use super::shard::{
-    assert_error, assert_keys, crash_ahead_of, field, leave_behind, member, pair, run_when_served,
-    shard_of, trio, wait_for_field, wait_for_members, wait_for_reason, wait_for_status, write_keys,
+    assert_error, assert_keys, crash_ahead_of, field, member, pair, run_when_served, shard_of,
+    trio, wait_for_field, wait_for_members, wait_for_reason, wait_for_status, write_keys,
 };
-use crate::common::append_only::{kill, run_all, wait_for_info};
+use crate::common::append_only::{kill, run_all};
 use crate::common::replication::{
-    Stopped, assert_same_data, config_set, follow, number, promote, syncs, write_bytes,
+    assert_same_data, config_set, follow, number, promote, syncs, write_bytes,
 };
 use crate::common::tls::CertificateDirectory;
 use crate::common::users::logged_in;
@@ -41,57 +41,6 @@ fn a_lagging_replica_fetches_the_missing_writes_when_promoted() {
 #[test]
 fn a_replica_behind_the_backlog_fetches_a_snapshot_when_promoted() {
     assert_eq!(promote_lagging_replica(5 << 20), 1);
-}
-
-/// Waits until `source` has sent a whole snapshot to `receiver`, whose load is delayed.
-fn wait_for_stalled_load(source: &Node, receiver: &Node) {
-    let is_loading = || ["loading", "async_loading"].iter().any(|it| receiver.info(it) == "1");
-    eventually("the snapshot is being loaded", || is_loading().then_some(()));
-    wait_for_info(source, "rdb_bgsave_in_progress", "0");
-}
-
-/// Writes so much that an absent replica needs a full sync, but keeps the snapshot small.
-fn outrun_backlog(primary: &Node) {
-    write_bytes(primary, 5 << 20);
-    run_all(&mut primary.connect(), &["FLUSHALL"]);
-    write_keys(primary, "new");
-}
-
-#[test]
-fn a_replica_can_vote_if_its_primary_crashes_while_it_loads_a_snapshot() {
-    for is_interleaved in ["yes", "no"] {
-        let [mut old, loading, new] = shard_of([4, 4, 1].map(|workers| {
-            let start = member(workers).option("--repl-backlog-size", "64kb");
-            start.option("--repl-interleaved-sync", is_interleaved)
-        }));
-        config_set(&loading, "key-load-delay", "1000000");
-        drop(leave_behind(&old, &loading, outrun_backlog));
-        wait_for_stalled_load(&old, &loading);
-        kill(&mut old);
-        promote(&new);
-        config_set(&loading, "key-load-delay", "0");
-        assert_keys(&loading, "new");
-        follow(&loading, &new);
-        assert_keys(&new, "new");
-    }
-}
-
-#[test]
-fn a_candidate_can_vote_if_its_source_stops_while_it_loads_a_snapshot() {
-    let [mut old, new, other] =
-        shard_of([1, 4, 4].map(|workers| member(workers).option("--repl-backlog-size", "64kb")));
-    config_set(&new, "key-load-delay", "1000000");
-    crash_ahead_of(&mut old, &new, outrun_backlog);
-    promote(&new);
-    wait_for_stalled_load(&other, &new);
-    let frozen = Stopped::stop(&other);
-    wait_for_reason(&new, "stopped sending the most recent log");
-    config_set(&new, "key-load-delay", "0");
-    wait_for_reason(&new, &format!("{} is unreachable", other.address()));
-    drop(frozen);
-    follow(&other, &new);
-    assert_keys(&new, "new");
-    assert_eq!(syncs(&other).full, 1);
 }
 
 #[test]

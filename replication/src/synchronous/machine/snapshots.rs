@@ -21,6 +21,11 @@ impl Machine {
         self.replaced = was_complete.then_some((self.state.log_term, offset));
     }
 
+    /// Returns whether the log is complete, or was so before the snapshot that is being loaded.
+    pub fn may_vote_after_load(&self) -> bool {
+        self.is_complete || self.replaced.is_some()
+    }
+
     /// Handles the snapshot at `offset` that has replaced the log. Unless its position is below the
     /// old log's, it has every write of that log that can be committed.
     pub fn handle_replaced(&mut self, summary: Option<LogSummary>, offset: u64) {
@@ -55,6 +60,7 @@ mod tests {
         machine.handle_loaded(&facts(0, 10));
         machine.handle_replacing(10);
         assert_eq!(machine.log_summary(), None);
+        assert_eq!(machine.may_vote_after_load(), is_complete);
         machine
     }
 
