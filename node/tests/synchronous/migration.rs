@@ -1,14 +1,14 @@
 //! Keys move between synchronous shards only when both shards can commit.
 
 use super::shard::{
-    NEVER_MS, assert_error, assert_keys, held, pair, synchronous, wait_for_members,
+    NEVER_MS, assert_error, assert_keys, field, held, pair, synchronous, wait_for_members,
     wait_for_status, write_keys,
 };
 use crate::common::append_only::{kill, run_all};
 use crate::common::cluster::{
     Application, begin_move, join, member, outcome, wait_until_no_migration,
 };
-use crate::common::replication::{Server, Stopped, assert_same_data, config_set};
+use crate::common::replication::{Server, Stopped, assert_same_data, config_set, offset};
 use crate::common::{Node, Reply, eventually};
 
 /// The slot of the keys that `write_keys` sets.
@@ -46,6 +46,32 @@ fn slots_migrate_under_load_and_reach_the_replica_first() {
     eventually("the source drops the keys", || (keys_in_slot(source) == 0).then_some(()));
     assert_same_data(&[target, target_replica]);
     assert_same_data(&[source, source_replica]);
+}
+
+/// Regression: a snapshot that leaves out the keys of a running import is no base for a partial
+/// resynchronization. A replica's snapshot must not lose them either.
+#[test]
+fn imported_keys_survive_a_restart_from_a_snapshot_taken_during_the_import() {
+    for restarted in [1, 3] {
+        let mut nodes = two_shards();
+        let [source, target, _, target_replica] = &nodes;
+        run_all(&mut source.connect(), &["DEBUG SLOTMIGRATION PREVENT-PAUSE 1"]);
+        let before = offset(target);
+        begin_move(source, target, SLOT, SLOT);
+        eventually("keys are imported", || (offset(target_replica) > before + 3000).then_some(()));
+        run_all(&mut nodes[restarted].connect(), &["SAVE"]);
+        run_all(&mut source.connect(), &["DEBUG SLOTMIGRATION PREVENT-PAUSE 0"]);
+        assert_eq!(outcome(source).0, "success");
+        wait_until_no_migration(target);
+        kill(&mut nodes[restarted]);
+        nodes[restarted].start_again();
+        let [primary, replica] = eventually("a member leads", || {
+            let orders = [[&nodes[1], &nodes[3]], [&nodes[3], &nodes[1]]];
+            orders.into_iter().find(|[node, _]| field(node, "quorum_status") == "ok")
+        });
+        assert_keys(primary, "kept");
+        assert_same_data(&[primary, replica]);
+    }
 }
 
 /// Asserts that a migration fails while the replica of the primary at index `stalled` is frozen, and

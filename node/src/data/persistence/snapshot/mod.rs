@@ -336,8 +336,9 @@ async fn snapshot_frozen(
         worker.node_mut().persistence.snapshot.is_starting = true;
         worker.publish_memory_use();
         let mut sizes = snapshot::begin(worker.keyspace_mut(), options);
-        begin_arrivals_capture(worker, options, is_for_replicas, &mut sizes, primary && logged);
-        (sizes, worker.keyspace().stats.dirty)
+        let lacks_imports =
+            begin_arrivals_capture(worker, options, is_for_replicas, &mut sizes, primary && logged);
+        (sizes, worker.keyspace().stats.dirty, lacks_imports)
     };
     let parts = still.locked.on_all_workers(worker, begin).await;
     // A primary emits SELECT after the snapshot point. A replica's stream continues in its current
@@ -354,9 +355,10 @@ async fn snapshot_frozen(
     let readers = (0..readers).map(|_| shared.history.log.reader_at(offset)).collect();
     let cut_us = ringfort_net::clock::monotonic_us() - still.since_us;
     let mut sizes = vec![DatabaseSize::default(); parts[0].0.len()];
-    let mut dirty = 0;
-    for (part, changes) in parts {
+    let (mut dirty, mut lacks_keys) = (0, shared.history.has_evicted.load(Relaxed));
+    for (part, changes, lacks_imports) in parts {
         dirty += changes;
+        lacks_keys |= lacks_imports;
         for (sum, size) in sizes.iter_mut().zip(part) {
             sum.keys += size.keys;
             sum.expiring += size.expiring;
@@ -369,8 +371,9 @@ async fn snapshot_frozen(
         Some(Timeline::new(purpose, still.since_us, offset, worker.borrow().server().workers()));
     report.keys_done = 0;
     report.keys_total = sizes.iter().map(|size| size.keys).sum();
-    // A replica that has evicted keys no longer has the data of its offset.
-    let is_resumable = logged && (is_for_replicas || !shared.history.has_evicted.load(Relaxed));
+    // A partial resynchronization would not restore the keys that a replica has evicted, or the
+    // imported keys that a plain save leaves out.
+    let is_resumable = logged && (is_for_replicas || !lacks_keys);
     let functions = Functions::clone(&shared.engine.functions.current());
     SnapshotPoint {
         offset,
@@ -664,18 +667,20 @@ pub fn file_sink(worker: &mut Worker, path: PathBuf) -> (FileSink, Reply<FileRes
 /// Starts a snapshot of the keys imported by slot migrations. With `is_for_replicas` (for
 /// replicas or the AOF) it includes them and adds their counts to `sizes`, because the log
 /// continues from it. A plain save does not: after a restart the migration never happened.
-/// `is_logged` turns on the propagation of later imports.
+/// `is_logged` turns on the propagation of later imports. Returns whether any keys are left out.
 fn begin_arrivals_capture(
     worker: &mut Worker,
     options: snapshot::Options,
     is_for_replicas: bool,
     sizes: &mut [DatabaseSize],
     is_logged: bool,
-) {
+) -> bool {
+    let mut lacks_keys = false;
     for keyspace in DataNode::imported_keys(worker) {
         keyspace.propagated.enabled |= is_logged;
         let own = snapshot::begin(keyspace, options);
         if !is_for_replicas {
+            lacks_keys |= own.iter().any(|size| size.keys > 0);
             snapshot::give_up(keyspace);
             continue;
         }
@@ -684,6 +689,7 @@ fn begin_arrivals_capture(
             size.expiring += own.expiring;
         }
     }
+    lacks_keys
 }
 
 /// Returns the keys imported by a slot migration that the running snapshot has not finished
