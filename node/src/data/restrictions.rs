@@ -61,16 +61,19 @@ pub fn check_restrictions<'s>(
     if has(restriction::INCONSISTENT) && !all().all(|spec| spec.flags.contains(Flags::STALE)) {
         return Err(INCONSISTENT);
     }
-    if has(restriction::STALE) && !all().all(|spec| spec.flags.contains(Flags::STALE)) {
+    // A candidate fetches the log from a member whose link is down. PSYNC checks its ticket.
+    let may_be_fetch = has(restriction::MEMBER) && spec.name == "psync";
+    if has(restriction::STALE)
+        && !may_be_fetch
+        && !all().all(|spec| spec.flags.contains(Flags::STALE))
+    {
         return Err(Error::PRIMARY_DOWN);
     }
     if has(restriction::LOADING) {
         all().try_for_each(|spec| check_loading(worker, spec))?;
     }
-    if follows && writes {
-        worker.node().shared.history.has_local_writes.store(true, Relaxed);
-    }
-    Ok(())
+    // A node that is being demoted is a replica shortly before it has the READ_ONLY flag.
+    check_role(worker, caller, writes)
 }
 
 /// Fails if the node's state, such as read-only or stale, forbids a script with these declared

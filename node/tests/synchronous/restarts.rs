@@ -41,6 +41,18 @@ fn a_crashed_primary_fetches_its_data_from_its_only_replica() {
     check_empty_restart(pair(), kill);
 }
 
+/// Regression: members that refuse to serve stale data still serve a candidate's fetch.
+#[test]
+fn a_crashed_primary_fetches_its_data_from_replicas_that_serve_no_stale_data() {
+    for is_interleaved in ["yes", "no"] {
+        let nodes = shard_of([4, 4, 1].map(|workers| {
+            let start = member(workers).option("--replica-serve-stale-data", "no");
+            start.option("--repl-interleaved-sync", is_interleaved)
+        }));
+        check_empty_restart(nodes, kill);
+    }
+}
+
 #[test]
 fn a_wiped_primary_fetches_its_data_from_its_replicas() {
     check_empty_restart(trio(), wipe);

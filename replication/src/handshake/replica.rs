@@ -277,7 +277,11 @@ impl Handshake {
                 // These errors are fine: the primary wants AUTH, which comes next, or this user may
                 // not PING.
                 let passes = [&b"-NOAUTH"[..], b"-NOPERM", b"-ERR operation not permitted"];
-                if is_error && !passes.iter().any(|pass| line.starts_with(pass)) {
+                // The source of a fetch has no primary, and may refuse to serve stale data.
+                let is_stale_source = line.starts_with(b"-MASTERDOWN")
+                    && self.config.ticket.is_some_and(|ticket| ticket.is_fetch);
+                if is_error && !is_stale_source && !passes.iter().any(|pass| line.starts_with(pass))
+                {
                     return Err(HandshakeError::Ping(text()));
                 }
                 self.introduce();
