@@ -97,15 +97,20 @@ impl<N: Node> Worker<N> {
 
     /// Evicts keys for one time slice, and longer while the node is more than `excess_max` bytes
     /// over `maxmemory`. Returns whether a write may proceed: the node is under its limit, or keys
-    /// were evicted, or can be once their stripes are unlocked.
+    /// were evicted, or can be once their stripes are unlocked or writes resume.
     fn evict(&mut self, excess_max: u64) -> bool {
         let is_replica = self.keyspace().settings.is_replica;
         let is_forbidden = match is_replica {
             true => !N::Replication::may_evict_as_replica(self),
             false => self.keyspace().settings.import_mode,
         };
-        if is_forbidden || self.keyspace().settings.writes_held {
+        if is_forbidden {
             return false;
+        }
+        // Writes wait, or are refused for the real cause. An OOM error would hide that cause, and
+        // would also fail read-only transactions.
+        if self.keyspace().settings.writes_held {
+            return true;
         }
         let (started_us, slice_us) = (monotonic_us(), self.settings().eviction_slice_us);
         let mut steps = 0;

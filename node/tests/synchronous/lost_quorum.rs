@@ -66,6 +66,29 @@ fn a_primary_without_its_replica_serves_only_reads_and_says_why() {
     assert_same_data(&[&primary, &replica]);
 }
 
+/// Regression: a full cache does not answer OOM only because its eviction is suspended.
+#[test]
+fn a_full_cache_serves_read_only_transactions_while_paused_or_without_a_quorum() {
+    let [primary, mut replica] = pair();
+    let mut client = primary.connect();
+    let overfill = "CONFIG SET maxmemory-policy allkeys-lru maxmemory 1";
+    run_all(&mut client, &["SET key value", "CLIENT PAUSE 3600000 WRITE", overfill]);
+    let assert_readable = || {
+        let mut reader = primary.connect();
+        run_all(&mut reader, &["MULTI", "GET key"]);
+        assert_eq!(reader.run("EXEC").texts(), ["value"]);
+    };
+    assert_readable();
+    run_all(&mut client, &["CONFIG SET maxmemory 0", "CLIENT UNPAUSE"]);
+    kill(&mut replica);
+    wait_for_status(&primary, "no-quorum");
+    assert_error(&client.run("SET key other"), "NOREPLICAS");
+    run_all(&mut client, &[overfill]);
+    assert_readable();
+    let script = "return redis.call('SET', KEYS[1], 'other')";
+    assert_error(&client.call(&["EVAL", script, "1", "key"]), "NOREPLICAS");
+}
+
 #[test]
 fn a_silent_replica_stops_counting_after_the_timeout() {
     let [primary, replica] = pair();
