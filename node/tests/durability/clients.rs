@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use super::cache::CacheClient;
 use super::deployment::{COMMIT_TIMEOUT_MS, Deployment, MEMBERS};
 use super::history::{Call, History, Outcome, Read, Write};
 use super::keys::{self, Intent, Keys, Request};
@@ -82,7 +83,7 @@ impl Workload {
         let spawn = |(number, habit): (usize, Habit)| {
             let client = RecordingClient {
                 habit,
-                members: std::array::from_fn(|host| deployment.hosts[host].node.address()),
+                members: deployment.member_addresses(),
                 node: number % MEMBERS,
                 connection: None,
                 keys,
@@ -97,6 +98,15 @@ impl Workload {
         };
         let threads = CLIENTS.into_iter().enumerate().map(spawn).collect();
         Workload { progress, threads }
+    }
+
+    /// Also runs `cache` until the round ends.
+    pub fn add_cache_client(&mut self, cache: CacheClient) {
+        let progress = Arc::clone(&self.progress);
+        self.threads.push(thread::spawn(move || {
+            let writes = cache.run(|| progress.is_over.load(Relaxed));
+            (History::default(), Tally::from([("writes to the full cache".to_owned(), writes)]))
+        }));
     }
 
     /// Stops the clients, adds their outcomes to `total`, and returns their history.

@@ -147,6 +147,11 @@ impl Deployment {
         self.hosts.push(Host { node, announced });
     }
 
+    /// Returns the members' addresses for clients, which bypass the relays.
+    pub fn member_addresses(&self) -> [SocketAddr; MEMBERS] {
+        std::array::from_fn(|host| self.hosts[host].node.address())
+    }
+
     /// Returns a client that bypasses the relays, and gives up on a silent host.
     pub fn connect(&self, host: usize) -> Option<Client> {
         let client = self.hosts[host].node.try_connect().ok()?;
@@ -221,6 +226,7 @@ fn member_settings(k: usize, kind: u64) -> (usize, String) {
     // The save point only makes a clean shutdown write an RDB file.
     let settings = format!(
         "{storage}\nsave 86400 1\nshutdown-timeout 1\nrepl-diskless-sync-delay 0\n\
+         maxmemory 6mb\nmaxmemory-policy volatile-lru\nrepl-backlog-size 256kb\n\
          repl-ping-replica-period 1\nmin-sync-replicas {k}\n\
          min-sync-replicas-timeout {COMMIT_TIMEOUT_MS}\n"
     );

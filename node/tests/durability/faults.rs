@@ -11,6 +11,9 @@ use super::network::Cut;
 use super::schedule::{Fault, FaultKind, Round};
 use crate::common::sentinel::GROUP;
 
+/// With this delay per key, saving or loading the full cache takes about a second.
+const KEY_DELAY_US: u64 = 3000;
+
 /// The effect of a fault, which is undone when it ends.
 #[derive(Debug)]
 enum Damage {
@@ -63,6 +66,9 @@ impl Injector {
                         active.insert(at, self.begin(&faults[at], progress.primary(), deployment));
                     }
                 }
+                for member in 0..MEMBERS {
+                    delay_snapshots(deployment, member, 0);
+                }
             }
         }
     }
@@ -95,6 +101,11 @@ impl Injector {
                 return Damage::Nothing;
             }
             _ if self.down.contains(&victim) => return Damage::Nothing,
+            FaultKind::SlowSnapshots => {
+                delay_snapshots(deployment, victim, KEY_DELAY_US);
+                deployment.ask(victim, ["BGSAVE", "BGREWRITEAOF"][choice / 3]);
+                Damage::Nothing
+            }
             FaultKind::Crash | FaultKind::Wipe => Damage::Killed(victim),
             FaultKind::CleanRestart => Damage::Terminated(victim),
             FaultKind::Freeze | FaultKind::FreezeArbiter => Damage::Frozen(victim),
@@ -169,4 +180,11 @@ impl Injector {
         }
         self.note(&format!("end of {damage:?}"));
     }
+}
+
+fn delay_snapshots(deployment: &Deployment, member: usize, per_key_us: u64) {
+    let command = format!("CONFIG SET rdb-key-save-delay {per_key_us} key-load-delay {per_key_us}");
+    wait_until("the delay is set", || {
+        deployment.ask(member, &command).ok_or(format!("host {member} does not answer"))
+    });
 }

@@ -13,9 +13,11 @@
 //! | `health` | waiting until the shard has recovered |
 //! | `schedule`, `faults` | choosing faults, and injecting them |
 //! | `clients`, `keys`, `history` | the workload, its commands, and its record |
+//! | `cache` | further writes, which cause evictions and full syncs |
 //! | `checker` | the linearizability check |
 //! | `run` | the rounds, and the summary |
 
+mod cache;
 mod checker;
 mod clients;
 mod deployment;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use std::{env, fs, process, thread};
 
+use super::cache::CacheClient;
 use super::checker::{Anomaly, Violation, check};
 use super::clients::{Tally, Workload};
 use super::deployment::{Deployment, Topology};
@@ -64,9 +65,15 @@ impl Run {
             kept: VecDeque::new(),
             latest: Default::default(),
         };
-        run.shard = wait_until("the shard forms", || inspect(&run.deployment));
+        wait_until("the shard forms", || inspect(&run.deployment));
+        run.cache_client().fill();
+        run.shard = wait_until("the full shard is healthy", || inspect(&run.deployment));
         run.first_term = run.shard.term;
         run
+    }
+
+    fn cache_client(&mut self) -> CacheClient {
+        CacheClient::new(self.deployment.member_addresses(), Random::new(self.random.next()))
     }
 
     pub fn elapsed(&self) -> Duration {
@@ -78,7 +85,11 @@ impl Run {
         self.rounds += 1;
         self.injector.note(&format!("round {}: {round:?}", self.rounds));
         let keys = Keys { topology: self.deployment.topology, round: self.rounds };
-        let workload = Workload::start(&self.deployment, keys, &mut self.random);
+        let mut workload = Workload::start(&self.deployment, keys, &mut self.random);
+        // In the other rounds, the backlog is large enough for partial syncs.
+        if self.rounds % 2 == 1 {
+            workload.add_cache_client(self.cache_client());
+        }
         workload.progress.wait_for_write("the shard serves", |_| true);
         self.injector.inject(round, &mut self.deployment, &workload.progress);
 
@@ -155,8 +166,8 @@ impl Run {
     /// Asserts that the run has tested something.
     pub fn assert_progress(&self) {
         assert!(self.shard.term > self.first_term, "there was no election");
-        for outcome in ["writes acknowledged", "reads checked"] {
-            assert!(self.tally.contains_key(outcome), "there were no {outcome}");
+        for outcome in ["writes acknowledged", "reads checked", "writes to the full cache"] {
+            assert!(self.tally.get(outcome) > Some(&0), "there were no {outcome}");
         }
     }
 

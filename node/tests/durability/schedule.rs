@@ -32,12 +32,15 @@ pub enum FaultKind {
     ForcedFailover,
     /// REPLICAOF NO ONE, or CLUSTER FAILOVER TAKEOVER.
     Takeover,
+    /// A member starts BGSAVE or BGREWRITEAOF. Until the round ends, it saves and loads slowly, so
+    /// that other faults hit its snapshots and full syncs.
+    SlowSnapshots,
 }
 
 use FaultKind::*;
 
 /// Each kind occurs this often in a shuffled deck, so that a run of a few minutes has all of them.
-const DECK: [(FaultKind, usize); 13] = [
+const DECK: [(FaultKind, usize); 14] = [
     (Crash, 4),
     (Wipe, 2),
     (CleanRestart, 2),
@@ -51,6 +54,7 @@ const DECK: [(FaultKind, usize); 13] = [
     (CoordinatedFailover, 1),
     (ForcedFailover, 1),
     (Takeover, 1),
+    (SlowSnapshots, 4),
 ];
 
 impl FaultKind {
