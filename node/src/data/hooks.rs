@@ -93,9 +93,11 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
         command: &Command,
         prepared: &Prepared,
     ) -> Option<Flow> {
-        let replication = &worker.node().replication;
-        let has_work = replication.gate.is_open() | replication.writers.must_check();
-        has_work.then(|| note_and_throttle(worker, index, connection, command, prepared)).flatten()
+        if worker.node().replication.gate.is_open() {
+            gate::note_command(worker, index, connection, command, prepared);
+        }
+        let must_check = worker.node().replication.writers.must_check();
+        must_check.then(|| delay_write(worker, index, connection, command)).flatten()
     }
 
     #[inline]
@@ -131,24 +133,6 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
     fn on_memory_accounted(worker: &mut Worker, memory: AccountedMemory) {
         limit_buffers_to_container(worker, memory);
     }
-}
-
-/// The slow path of [`ReplicationHooks::before_command`]. Inlined, it would cost every command a
-/// few instructions, even with asynchronous replication.
-#[cold]
-#[inline(never)]
-fn note_and_throttle(
-    worker: &mut Worker,
-    index: ConnectionId,
-    connection: &Connection,
-    command: &Command,
-    prepared: &Prepared,
-) -> Option<Flow> {
-    if worker.node().replication.gate.is_open() {
-        gate::note_command(worker, index, connection, command, prepared);
-    }
-    let must_check = worker.node().replication.writers.must_check();
-    must_check.then(|| delay_write(worker, index, connection, command)).flatten()
 }
 
 impl ClusterHooks<DataNode> for WorkerCluster {

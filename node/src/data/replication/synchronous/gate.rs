@@ -156,6 +156,8 @@ pub fn note_command(
     }
 }
 
+/// Marked as cold so that the inlined caller keeps its registers for the common commands.
+#[cold]
 #[inline(never)]
 fn note_other_command(
     worker: &mut Worker,
@@ -197,9 +199,10 @@ pub fn has_undecided_replies(worker: &Worker, connection: &Connection) -> bool {
 /// Decides about the send that is beginning. Returns whether [`keep`] must get it.
 #[inline]
 pub fn may_keep(worker: &mut Worker, connection: &Connection, writes: bool) -> bool {
-    if !gate(worker).marks.is_empty() {
-        gate(worker).verdict = decide(worker, connection, writes);
+    if gate(worker).marks.is_empty() {
+        return false;
     }
+    gate(worker).verdict = decide(worker, connection, writes);
     gate(worker).verdict.is_some()
 }
 
@@ -255,6 +258,19 @@ fn offset_for_read(worker: &Worker, at: usize, scope: Scope) -> u64 {
 /// Carries out the decision of [`may_keep`]. Returns the bytes that the gate does not hold.
 #[inline]
 pub fn keep(worker: &mut Worker, connection: &mut Connection, bytes: Vec<u8>) -> Option<Vec<u8>> {
+    if gate(worker).verdict.is_none() {
+        Some(bytes)
+    } else {
+        apply_verdict(worker, connection, bytes)
+    }
+}
+
+#[inline(never)]
+fn apply_verdict(
+    worker: &mut Worker,
+    connection: &mut Connection,
+    bytes: Vec<u8>,
+) -> Option<Vec<u8>> {
     match gate(worker).verdict.take() {
         None => Some(bytes),
         Some(Verdict::Fail { start, reason }) => {
@@ -320,6 +336,7 @@ pub fn release_committed(worker: &mut Worker) {
     }
 }
 
+#[inline(never)]
 fn release_up_to(worker: &mut Worker, offset: u64) {
     let mut held = std::mem::take(&mut gate(worker).held);
     for reply in held.extract_if(.., |reply| reply.offset <= offset) {
