@@ -61,7 +61,7 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 lint: ## check the formatting, and run clippy and ShellCheck with warnings denied
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	shellcheck replication/model/check
+	shellcheck replication/model/check perf/durability-instructions.sh
 
 # The benchmarks also run once, so that they keep working and their results are checked.
 unit: export RINGFORT_SKIP_LOG = $(TARGET_DIRECTORY)/tmp/skipped-tests
