@@ -9,6 +9,7 @@ use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use ringfort_core::clients::session::Session;
 use ringfort_core::command_table::{Command, Spec};
@@ -190,5 +191,39 @@ fn kept_resource_is_released_before_connections_close() {
     shared.shutting_down.store(true, Relaxed);
     running.waker()();
     assert_eq!(outcome.recv(), Ok(Err(mpsc::TryRecvError::Disconnected)));
+    assert!(running.join().is_empty());
+}
+
+/// Regression: at shutdown, a task outlives the job that another worker is running for it.
+#[test]
+fn a_stopping_worker_keeps_its_tasks_until_the_others_have_stopped() {
+    let shared = Arc::new(Shared::new(2, ringfort_net::Backend::Auto, "f".repeat(40)).unwrap());
+    let (of_task, task_ended) = mpsc::channel::<()>();
+    let (told, outcome) = mpsc::channel();
+    let of_caller = Arc::clone(&shared);
+    let caller: Start = Box::new(move |sockets, mailbox| {
+        let waker = mailbox.waker().clone();
+        let job = move |callee: &mut Counter| {
+            callee.server.shared().shutting_down.store(true, Relaxed);
+            waker.wake();
+            // A slow machine can hide a failure, but not cause one.
+            told.send(task_ended.recv_timeout(Duration::from_millis(300))).unwrap();
+        };
+        let server = Server::new(1, of_caller, Settings::default(), sockets, mailbox);
+        let worker = Rc::new(RefCell::new(Tiny { server }));
+        let handle = Rc::clone(&worker);
+        worker.borrow_mut().server.spawn(async move {
+            call_on(&handle, WorkerId::<Counter>::new(1), job).await;
+            drop(of_task);
+        });
+        reactor::run(&worker)
+    });
+    let of_callee = Arc::clone(&shared);
+    let callee: Start = Box::new(move |sockets, mailbox| {
+        let server = Server::new(1, of_callee, Settings::default(), sockets, mailbox);
+        reactor::run(&Rc::new(RefCell::new(Counter { server, count: 0 })))
+    });
+    let running = launch("stop", &[], &shared, vec![caller, callee]).unwrap();
+    assert_eq!(outcome.recv(), Ok(Err(mpsc::RecvTimeoutError::Timeout)));
     assert!(running.join().is_empty());
 }

@@ -7,6 +7,7 @@
 
 use std::ops::ControlFlow;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_net::{EndReason, Event, Spin, Ticks};
@@ -31,7 +32,13 @@ const MESSAGES_PER_ITERATION: usize = 256;
 /// Runs the worker's event loop until the process shuts down. Fails if its driver breaks.
 pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
     let mut event_loop = EventLoop::new(Rc::clone(handle))?;
+    let shared = Arc::clone(handle.borrow().server().shared());
+    let running = shared.running_loops.read();
     while event_loop.iterate()?.is_continue() {}
+    drop(running);
+    // Keep the tasks until every loop has ended. Another worker may still run a job that depends
+    // on one of them, for example on its locks.
+    drop(shared.running_loops.write());
     Ok(())
 }
 

@@ -2,9 +2,9 @@
 //! by message.
 
 use std::fmt::Debug;
-use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
+use std::sync::{Mutex, RwLock};
 
 use ringfort_net::{Backend, Drivers, RingError};
 
@@ -70,6 +70,8 @@ pub struct Shared {
     pub(crate) requests: HttpRequests,
     /// The workers are stopping, and no new connections are accepted.
     pub shutting_down: AtomicBool,
+    /// Each running event loop holds a read lock, so a write lock waits until all have ended.
+    pub(crate) running_loops: RwLock<()>,
     /// A resource, such as the reservation of CPUs, that is held until the workers stop serving;
     /// see [`Shared::keep_while_serving`].
     kept: Mutex<Option<Box<dyn Debug + Send>>>,
@@ -98,6 +100,7 @@ impl Shared {
             refusals: Mutex::default(),
             requests: Default::default(),
             shutting_down: AtomicBool::new(false),
+            running_loops: RwLock::default(),
             kept: Mutex::new(None),
             run_id,
             started_ms: ringfort_net::clock::wall_clock_ms(),
