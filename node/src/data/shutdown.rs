@@ -213,8 +213,8 @@ async fn store_data(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     true
 }
 
-/// Returns whether this node is a synchronous member that can store exactly what it has
-/// acknowledged, and so vote again after its restart.
+/// Returns whether this node is a synchronous member that can store all its acknowledged
+/// writes, and therefore vote again after its restart.
 fn should_seal(worker: &Worker, how: ShutdownOn) -> bool {
     let shared = &worker.node().shared;
     shared.synchronous.is_member()

@@ -48,7 +48,7 @@ fn slots_migrate_under_load_and_reach_the_replica_first() {
     assert_same_data(&[source, source_replica]);
 }
 
-/// Regression: a snapshot that leaves out the keys of a running import is no base for a partial
+/// Regression: a snapshot that omits the keys of a running import must not allow a partial
 /// resynchronization. A replica's snapshot must not lose them either.
 #[test]
 fn imported_keys_survive_a_restart_from_a_snapshot_taken_during_the_import() {

@@ -207,8 +207,8 @@ impl<C: Control> Run<C> {
                 cuts.insert((first + primary.unwrap_or(0), first + any));
             }
             5 if self.shard.nodes[any].is_active() => self.shard.reconnect(any, 0),
-            // A run that must recover by itself skips the next three faults. Each of them can take
-            // away a vote in addition to the data losses that the run allows.
+            // A run that must recover automatically skips the next three faults. Each can cost a
+            // vote in addition to the data losses that the run allows.
             6..=8 if self.shard.losses_left.is_some() => self.with_control(C::inject_fault),
             6 => self.shard.nodes[node].disk_fails_until_ms = self.shard.now_ms + for_ms,
             7 => self.change_k(),
