@@ -4,16 +4,17 @@
 //!
 //! When run as a test, it only checks the results.
 
-use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
-use ringfort_core::collections::hash::FieldExpiry;
-use ringfort_core::collections::list::Limit;
-use ringfort_core::collections::listpack::Element;
-use ringfort_core::collections::{Hash, List, Set, SortedSet};
-use ringfort_core::rdb::Format;
-use ringfort_core::rdb::slices::{self, Slices};
-use ringfort_core::store::{Hasher, LargeValue};
 use std::cell::RefCell;
 use std::hint::black_box;
+
+use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
+use ringfort_collections::hash::FieldExpiry;
+use ringfort_collections::list::Limit;
+use ringfort_collections::listpack::Element;
+use ringfort_collections::{Hash, List, Set, SortedSet};
+use ringfort_store::rdb::Format;
+use ringfort_store::rdb::slices::{self, Slices};
+use ringfort_store::{Hasher, LargeValue};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -4,10 +4,11 @@
 //! Every byte that a worker receives goes through the parser. When run as a test, it only checks
 //! the results.
 
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use ringfort_core::resp::{Batch, Limits, Parser};
-use ringfort_core::slot::slot_of;
 use std::hint::black_box;
+
+use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use ringfort_resp::slot::slot_of;
+use ringfort_resp::{Batch, Limits, Parser};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -3,13 +3,14 @@
 //!
 //! When run as a test, it only checks the results.
 
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use ringfort_core::collections::Limits;
-use ringfort_core::rdb::entry::write_entry;
-use ringfort_core::rdb::{AccessHint, DecodeContext, Format, crc64, lzf};
-use ringfort_core::store::{Hasher, StringValue, Value};
-use ringfort_replication::rdb::{RdbItem, Reader, writer};
 use std::hint::black_box;
+
+use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use ringfort_collections::Limits;
+use ringfort_replication::rdb::{RdbItem, Reader, writer};
+use ringfort_store::rdb::entry::write_entry;
+use ringfort_store::rdb::{AccessHint, DecodeContext, Format, crc64, lzf};
+use ringfort_store::{Hasher, StringValue, Value};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -5,10 +5,11 @@
 //! caches, as on a busy node. When run as a test (`cargo test --benches`), it uses fewer keys and
 //! only checks the results.
 
-use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use ringfort_core::slot::{crc16, slot_of};
-use ringfort_core::store::{Cursor, Database, Expiry, Hasher, Key, StringValue};
 use std::hint::black_box;
+
+use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use ringfort_resp::slot::{crc16, slot_of};
+use ringfort_store::{Cursor, Database, Expiry, Hasher, Key, StringValue};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -2,7 +2,7 @@
 //! including table and allocator overhead. Optional arguments: the number of keys and the value
 //! size in bytes.
 
-use ringfort_core::store::{Database, Expiry, Hasher};
+use ringfort_store::{Database, Expiry, Hasher};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use ringfort_core::slot::Slot;
+use ringfort_resp::slot::Slot;
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;

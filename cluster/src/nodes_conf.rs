@@ -15,7 +15,7 @@ use std::fmt::{self, Display, Formatter, Write};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use ringfort_core::slot::Slot;
+use ringfort_resp::slot::Slot;
 
 use crate::announce::{is_host_name, is_name};
 use crate::id::NodeId;

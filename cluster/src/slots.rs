@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use ringfort_core::slot::{SLOTS, Slot};
+use ringfort_resp::slot::{SLOTS, Slot};
 
 /// The size of a slot bitmap, in bytes.
 pub const SET_BYTES: usize = SLOTS / 8;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use ringfort_core::slot::{SLOTS, Slot};
+use ringfort_resp::slot::{SLOTS, Slot};
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;

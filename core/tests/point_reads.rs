@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread;
 
 use ringfort_core::keyspace::guards::StripeGuard;
-use ringfort_core::keyspace::view::{Keyspace, next_random};
-use ringfort_core::slot::slot_of;
-use ringfort_core::store::number_set::NumberSet;
-use ringfort_core::store::{
-    Database, Databases, Expiry, Hasher, OwnedStripes, POINT_READ_BYTES_MAX, PointRead,
-    PointReadLimits,
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::keyspace::view::SharedKeyspace;
+use ringfort_resp::slot::slot_of;
+use ringfort_store::number_set::NumberSet;
+use ringfort_store::random::next_random;
+use ringfort_store::{
+    Database, Expiry, Hasher, OwnedStripes, POINT_READ_BYTES_MAX, PointRead, PointReadLimits,
 };
 
 /// Two keys in different stripes, which the writer always gives the same value.
@@ -24,7 +25,7 @@ fn hasher() -> Hasher {
     Hasher::new([1, 2, 3, 4])
 }
 
-fn worker(databases: &Databases, id: usize) -> Keyspace {
+fn worker(databases: &SharedKeyspace, id: usize) -> Keyspace {
     Keyspace::of_worker(hasher(), databases, OwnedStripes::of_worker(id, 3), 1)
 }
 
@@ -81,7 +82,7 @@ fn read_pair(database: &mut Database, clock: u32) -> bool {
 fn point_reads_see_whole_writes_and_no_freed_memory() {
     let rounds: u64 = std::env::var("ROUNDS").map_or(2, |it| it.parse().unwrap());
     let (databases, is_done, reads) =
-        (Databases::new(1), AtomicBool::new(false), AtomicU64::new(0));
+        (SharedKeyspace::new(1), AtomicBool::new(false), AtomicU64::new(0));
     let stripes: NumberSet = PAIR.iter().map(|name| slot_of(name).stripe()).collect();
     let (mut writer, mut random) = (worker(&databases, 0), 1);
     for key in PAIR.map(|name| hasher().key(name)) {

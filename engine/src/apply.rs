@@ -1,8 +1,8 @@
 //! Runs a share of the replication stream that the link's worker has handed to this one
 //! ([`ringfort_replication::apply`]).
 
-use ringfort_core::command_table::{Command, Handler};
-use ringfort_core::resp::{Batch, Limits, Parser};
+use ringfort_commands::table::{Command, Handler};
+use ringfort_resp::{Batch, Limits, Parser};
 
 use crate::admission::Permit;
 use crate::execute::Context;

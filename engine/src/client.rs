@@ -4,13 +4,13 @@ use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
 
-use ringfort_core::error::Error;
 use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::propagation::commands::PropagatedCommands;
-use ringfort_core::resp::args::Args;
-use ringfort_core::store::number_set::NumberSet;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
 use ringfort_server::conditions::until;
 use ringfort_server::{ConnectionId, Flow};
+use ringfort_store::number_set::NumberSet;
 
 use crate::execute::Context;
 use crate::locks::{TaskGuard, lock_unless_busy};

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::maintenance::active_expiry;
-use ringfort_core::store::{DetachedTables, epoch};
+use ringfort_store::{DetachedTables, epoch};
 
 use crate::background::BackgroundWork;
 use crate::node::{Node, ReplicationHooks};

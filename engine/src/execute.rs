@@ -1,14 +1,14 @@
 //! Runs key commands whose stripes are locked.
 
-use ringfort_core::command_table::Flags;
-use ringfort_core::commands::context::{Cx, Wait};
+use ringfort_commands::handlers::context::{Cx, Wait};
+use ringfort_commands::omission;
+use ringfort_commands::table::Flags;
 use ringfort_core::keyspace::keys::{Caller, Keys};
-use ringfort_core::keyspace::omission;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::resp::{Protocol, Reply};
-use ringfort_core::store::Key;
 use ringfort_heap::Scope;
+use ringfort_resp::{Protocol, Reply};
 use ringfort_server::Role;
+use ringfort_store::Key;
 
 use crate::admission::Admitted;
 use crate::node::{Node, ReplicationHooks};

@@ -1,7 +1,7 @@
 //! Blocked clients: BLPOP and similar commands, from the first attempt to the reply.
 //!
 //! 1. **Attempt.** The command runs like any other. If none of its keys has data, it changes
-//!    nothing and asks to wait ([`ringfort_core::commands::context::Cx::wait`]).
+//!    nothing and asks to wait ([`ringfort_commands::handlers::context::Cx::wait`]).
 //! 2. **Block.** The client becomes a task on its *home* worker and joins the queue of each key
 //!    ([`ringfort_core::clients::observers`]). The keys' stripes stay locked from the attempt until
 //!    then, so no write can intervene.
@@ -29,21 +29,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::{Either, select};
+use ringfort_commands::handlers::context::Wait as KeyWait;
+use ringfort_commands::table::spec::KeysHandler;
+use ringfort_commands::table::{Command, OwnedCommand, WaitsFor};
 use ringfort_core::clients::waiters::Waiter;
 use ringfort_core::clients::watch::Presence;
-use ringfort_core::command_table::spec::KeysHandler;
-use ringfort_core::command_table::{Command, OwnedCommand, WaitsFor};
-use ringfort_core::commands::context::Wait as KeyWait;
-use ringfort_core::error::Error;
-use ringfort_core::resp::Reply;
-use ringfort_core::slot::slot_of;
-use ringfort_core::store::Key;
-use ringfort_core::store::number_set::NumberSet;
 use ringfort_core::tracking::Inbox;
+use ringfort_resp::Reply;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::slot_of;
 use ringfort_server::access::{self, Sender};
 use ringfort_server::calls::Answer;
 use ringfort_server::tasks::{Reply as Served, ReplyTo, sleep_ms};
 use ringfort_server::{ConnectionId, Flow, Role, Unblock, lock};
+use ringfort_store::Key;
+use ringfort_store::number_set::NumberSet;
 
 use crate::admission::{Admitted, Permit};
 use crate::client::Client;

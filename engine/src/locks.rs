@@ -6,20 +6,20 @@
 //! can lend each stripe to its owner worker. Parking all stripes stops all key access on the node.
 
 use futures_channel::oneshot;
-use ringfort_core::command_table::Command;
-use ringfort_core::error::Error;
+use ringfort_commands::table::Command;
 use ringfort_core::keyspace::guards::{Loan, ParkedStripes, StripeGuard};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::propagation::commands::PropagatedCommands;
-use ringfort_core::slot::{STRIPES, slot_of};
-use ringfort_core::store::Priority;
-use ringfort_core::store::lock_queue::LockQueue;
-use ringfort_core::store::number_set::NumberSet;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{STRIPES, slot_of};
 use ringfort_server::conditions::until;
 use ringfort_server::pause::Pause;
 use ringfort_server::tasks::{on_all_workers, on_worker, task_on_worker};
 use ringfort_server::{ConnectionId, Flow, Role, Wait, input};
+use ringfort_store::Priority;
+use ringfort_store::lock_queue::LockQueue;
+use ringfort_store::number_set::NumberSet;
 
 use crate::node::Node;
 use crate::worker::{Worker, WorkerHandle};

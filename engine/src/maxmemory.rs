@@ -3,11 +3,11 @@
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_core::maintenance::eviction;
 use ringfort_net::clock::monotonic_us;
+use ringfort_resp::error::Error;
 
 use crate::node::{Node, ReplicationHooks};
 use crate::worker::Worker;

@@ -17,8 +17,8 @@ use std::cell::Cell;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::store::{garbage, thread_dataset_bytes};
 use ringfort_core::tracking::InFlightBytes;
+use ringfort_store::{garbage, thread_dataset_bytes};
 
 use crate::node::{ClusterHooks, Node, ReplicationHooks};
 use crate::worker::Worker;

@@ -2,13 +2,13 @@
 
 use std::io;
 
+use ringfort_commands::table::{Command, NodeCommand, SessionCommand, Spec};
 use ringfort_core::clients::pubsub::SubscriptionKind;
-use ringfort_core::command_table::{Command, NodeCommand, SessionCommand, Spec};
-use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::slot::Slot;
 use ringfort_net::Token;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::Slot;
 use ringfort_script::FunctionFlags;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;

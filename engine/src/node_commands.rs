@@ -1,7 +1,7 @@
 //! Runs the commands that involve other workers or the node's configuration, as tasks. Their
 //! handlers belong to the node ([`Node::run_command`]).
 
-use ringfort_core::command_table::{Command, Flags, NodeCommand, OwnedCommand};
+use ringfort_commands::table::{Command, Flags, NodeCommand, OwnedCommand};
 use ringfort_server::{ConnectionId, Flow, Role};
 
 use crate::client::Client;

@@ -2,12 +2,12 @@
 //! worker does not delay them, and a hot key's lock does not move between CPU cores. The store
 //! copies their entries ([`Database::begin_point_read`]).
 //!
-//! [`Database::begin_point_read`]: ringfort_core::store::Database::begin_point_read
+//! [`Database::begin_point_read`]: ringfort_store::Database::begin_point_read
 
-use ringfort_core::command_table::{Command, Handler};
+use ringfort_commands::table::{Command, Handler};
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::store::{POINT_READ_BYTES_MAX, POINT_READ_KEYS_MAX, PointRead, PointReadLimits};
+use ringfort_store::{POINT_READ_BYTES_MAX, POINT_READ_KEYS_MAX, PointRead, PointReadLimits};
 
 use crate::admission::Permit;
 use crate::node::{Node, SlotMap};

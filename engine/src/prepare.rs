@@ -1,14 +1,14 @@
 //! Prepares a batch of commands before it runs: looks each one up in the command table, hashes its
 //! first key, and prefetches that key's memory.
 
-use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{self, Command, Flags, Handler, Spec};
-use ringfort_core::resp::Batch;
-use ringfort_core::resp::args::Args;
-use ringfort_core::slot::Slot;
-use ringfort_core::store::{HomeBucket, Key};
+use ringfort_commands::table::{self, Command, Flags, Handler, Spec};
 use ringfort_core::tracking::TrackingMode;
+use ringfort_resp::Batch;
+use ringfort_resp::args::Args;
+use ringfort_resp::slot::Slot;
 use ringfort_server::PreparedCommand;
+use ringfort_server::session::Session;
+use ringfort_store::{HomeBucket, Key};
 
 use crate::node::Node;
 use crate::worker::Worker;
@@ -50,7 +50,7 @@ impl<N: Node> Worker<N> {
     /// any. Returns the default value if it is unknown or has the wrong number of arguments.
     #[inline(always)]
     fn prepare_one(&self, args: &Args) -> Prepared {
-        let Some(spec) = command_table::lookup::resolve_quietly(args) else {
+        let Some(spec) = table::lookup::resolve_quietly(args) else {
             return Prepared::default();
         };
         let mut prepared = Prepared { spec: Some(spec), ..Prepared::default() };

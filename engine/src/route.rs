@@ -1,10 +1,10 @@
 //! Routes a command by its kind: checks whether it may run now, locks its stripes, and runs it or
 //! starts its task.
 
-use ringfort_core::clients::session::ReplyMode;
-use ringfort_core::command_table::spec::KeysHandler;
-use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand};
-use ringfort_core::error::Error;
+use ringfort_commands::table::spec::KeysHandler;
+use ringfort_commands::table::{Command, Flags, Handler, NodeCommand, SessionCommand};
+use ringfort_resp::error::Error;
+use ringfort_server::session::ReplyMode;
 use ringfort_server::{ConnectionId, Flow, Role};
 
 use crate::locks::{Locked, end_command};

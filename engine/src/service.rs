@@ -2,16 +2,16 @@
 
 use std::io;
 
+use ringfort_commands::table::{Command, Spec};
 use ringfort_core::clients::pubsub::Subscribers;
-use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{Command, Spec};
-use ringfort_core::resp::Batch;
-use ringfort_core::store::{epoch, garbage};
 use ringfort_core::tracking::Tracking;
+use ringfort_resp::Batch;
 use ringfort_script::FunctionFlags;
 use ringfort_server::http::{Description, Observer};
+use ringfort_server::session::Session;
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, Server, Service, ServiceEvent, Wait};
+use ringfort_store::{epoch, garbage};
 
 use crate::node::Node;
 use crate::prepare::Prepared;

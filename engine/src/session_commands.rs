@@ -1,13 +1,13 @@
 //! The data role's session commands, which need only their own connection: MULTI, WATCH, SELECT and
 //! others.
 
-use ringfort_core::clients::session::Transaction;
+use ringfort_commands::table::{Command, SessionCommand};
 use ringfort_core::clients::watch::Watcher;
-use ringfort_core::command_table::{Command, SessionCommand};
-use ringfort_core::error::Error;
-use ringfort_core::resp::Reply;
-use ringfort_core::text::number;
+use ringfort_resp::Reply;
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
 use ringfort_server::commands::run_session_command;
+use ringfort_server::session::Transaction;
 use ringfort_server::{ConnectionId, Flow, Role};
 
 use crate::node::{Node, ReplicationHooks};

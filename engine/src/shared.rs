@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
-use ringfort_core::store::Databases;
+use ringfort_core::keyspace::view::SharedKeyspace;
 use ringfort_replication::log::Log;
 use ringfort_server::facts::Fact;
 
@@ -50,7 +50,7 @@ pub struct Shared {
     /// The seeds of the key hash, which are the same on every worker.
     pub(crate) hash_seeds: [u64; 4],
     /// The databases that all workers share. Empty with a single worker, which keeps its own.
-    pub(crate) databases: Databases,
+    pub(crate) databases: SharedKeyspace,
     pub key_waits: KeyWaits,
 }
 
@@ -75,7 +75,7 @@ impl Shared {
             subscriptions: AtomicUsize::new(0),
             event_stamps: AtomicU64::new(0),
             hash_seeds,
-            databases: Databases::new(if workers > 1 { databases } else { 0 }),
+            databases: SharedKeyspace::new(if workers > 1 { databases } else { 0 }),
             key_waits: KeyWaits::default(),
         }
     }

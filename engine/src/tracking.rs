@@ -2,7 +2,7 @@
 //!
 //! Key changes are reported through [`ringfort_core::keyspace::keys::Keys`].
 
-use ringfort_core::command_table::Flags;
+use ringfort_commands::table::Flags;
 
 use crate::admission::Admitted;
 use crate::node::Node;

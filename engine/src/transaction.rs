@@ -6,22 +6,22 @@
 //! Permissions are checked again for each command. They may have changed since it was queued, even
 //! through an earlier command of the same transaction.
 
-use ringfort_core::clients::session::Transaction;
-use ringfort_core::clients::watch::Watcher;
-use ringfort_core::command_table::spec::KeysHandler;
-use ringfort_core::command_table::{
+use ringfort_commands::table::spec::KeysHandler;
+use ringfort_commands::table::{
     Command, Flags, Handler, NodeCommand, OwnedCommand, SessionCommand, Spec,
 };
-use ringfort_core::error::Error;
+use ringfort_core::clients::watch::Watcher;
 use ringfort_core::keyspace::notify::KeyEvent;
-use ringfort_core::resp::Reply;
-use ringfort_core::resp::args::OwnedArgs;
-use ringfort_core::slot::slot_of;
-use ringfort_core::store::number_set::NumberSet;
-use ringfort_core::text::number;
 use ringfort_net::Ticks;
+use ringfort_resp::Reply;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::slot_of;
+use ringfort_resp::text::number;
 use ringfort_server::access::{Context, Sender, changes_users};
+use ringfort_server::session::Transaction;
 use ringfort_server::{ConnectionId, Flow, Role, Service, monitor};
+use ringfort_store::number_set::NumberSet;
 
 use crate::admission::{Permit, restriction};
 use crate::client::Client;

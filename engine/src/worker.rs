@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::store::{Hasher, LockSet, OwnedStripes};
 use ringfort_server::{Server, tasks};
+use ringfort_store::{Hasher, LockSet, OwnedStripes};
 
 use crate::admission::restriction;
 use crate::background::QueuedWork;

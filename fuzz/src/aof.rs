@@ -3,10 +3,10 @@
 
 use std::hint::black_box;
 
-use ringfort_core::resp::{Batch, Limits, Parser};
 use ringfort_replication::append_only::{
     AofPosition, Manifest, ScannedBytes, Scanner, damage, scan,
 };
+use ringfort_resp::{Batch, Limits, Parser};
 
 use crate::{fixtures, split};
 

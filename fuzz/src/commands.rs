@@ -2,7 +2,7 @@
 //!
 //! Each line of the input is an inline command. The keyspace starts with a key of every type.
 
-use ringfort_core::resp::Protocol;
+use ringfort_resp::Protocol;
 
 use crate::keyspace::{FuzzKeyspace, check_round_trip};
 

@@ -2,8 +2,8 @@
 //! sentinel writes must load with the same values.
 
 use ringfort_cluster::sentinel::{Machine, SentinelOptions};
-use ringfort_core::resp::request::split_words;
 use ringfort_node::parse_config;
+use ringfort_resp::request::split_words;
 
 use crate::fixtures;
 

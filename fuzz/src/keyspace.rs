@@ -1,16 +1,16 @@
 //! A small keyspace that runs data commands and checks their replies and the values they leave.
 
-use ringfort_core::collections::Limits;
-use ringfort_core::command_table::{Command, Handler};
-use ringfort_core::commands::context::Cx;
+use ringfort_collections::Limits;
+use ringfort_commands::handlers::context::Cx;
+use ringfort_commands::table::{Command, Handler};
 use ringfort_core::keyspace::digest;
 use ringfort_core::keyspace::keys::{Caller, Keys};
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::rdb::{DecodeContext, Format, StoredValue, dump};
-use ringfort_core::resp::args::OwnedArgs;
-use ringfort_core::resp::request::split_words;
-use ringfort_core::resp::{Protocol, Reply, ReplyFrame};
-use ringfort_core::store::{EntryRef, Hasher, OwnedEntry};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::request::split_words;
+use ringfort_resp::{Protocol, Reply, ReplyFrame};
+use ringfort_store::rdb::{DecodeContext, Format, StoredValue, dump};
+use ringfort_store::{EntryRef, Hasher, OwnedEntry};
 
 /// The maximum size of a string value or a reply while fuzzing, which a short command could
 /// otherwise make gigabytes long. It leaves room for a dense HyperLogLog.

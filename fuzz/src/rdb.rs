@@ -5,10 +5,10 @@
 //! checksum, which the target appends, because a fuzzer cannot guess it.
 
 use ringfort_core::keyspace::digest;
-use ringfort_core::rdb::{crc64, dump};
-use ringfort_core::resp::args::OwnedArgs;
-use ringfort_core::store::{EntryRef, OwnedEntry};
 use ringfort_replication::rdb::{RdbItem, Reader};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_store::rdb::{crc64, dump};
+use ringfort_store::{EntryRef, OwnedEntry};
 
 use crate::keyspace::{FORMATS, FuzzKeyspace, check_round_trip, decode_context, entry_of};
 use crate::{commands, fixtures, split};

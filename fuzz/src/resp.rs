@@ -1,10 +1,8 @@
 //! RESP requests and replies. The result must not depend on how the input is split, a request must
 //! survive encoding, and the reply framer must agree with the reply parser.
 
-use ringfort_core::propagation::commands::write_command;
-use ringfort_core::resp::{
-    Batch, Limits, Parser, ProtocolError, ReplyFrame, ReplyLimits, ReplyParser,
-};
+use ringfort_resp::encode::write_command;
+use ringfort_resp::{Batch, Limits, Parser, ProtocolError, ReplyFrame, ReplyLimits, ReplyParser};
 
 use crate::{fixtures, split};
 

@@ -1,7 +1,7 @@
 //! Splits an input as a socket or a file might deliver it.
 
-use ringfort_core::keyspace::view::next_random;
-use ringfort_core::rdb::crc64;
+use ringfort_store::random::next_random;
+use ringfort_store::rdb::crc64;
 
 /// Splits a fuzz input into non-empty chunks of pseudo-random length, to simulate partial reads.
 /// The lengths derive from a checksum of the input, so that a failure is reproducible and a fixture

@@ -3,10 +3,10 @@
 
 use std::panic::catch_unwind;
 
-use ringfort_core::keyspace::view::next_random;
 use ringfort_fuzz::{
     aof, cluster_bus, commands, config, full_sync, quorum, rdb, resp, tls_records,
 };
+use ringfort_store::random::next_random;
 
 fn check(run: fn(&[u8]), seeds: &[Vec<u8>], mutations: usize) {
     let mut state = 1;

@@ -1,11 +1,11 @@
 //! The ACL command, for every role. Users are part of the configuration, so a change reaches all
 //! workers before the client gets its reply.
 
-use ringfort_core::acl::{BadRule, DEFAULT_NAME, RuleErrorKind, User, Users};
-use ringfort_core::command_table::{Acl, NodeCommand, rows};
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::text::number;
+use ringfort_acl::{BadRule, DEFAULT_NAME, RuleErrorKind, User, Users};
+use ringfort_commands::table::{Acl, NodeCommand, rows};
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
 use ringfort_server::facts::Change;
 use ringfort_server::tasks::blocking_io;
 use ringfort_server::{Client, Role, lock};

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use ringfort_core::command_table::Spec;
-use ringfort_core::command_table::rows;
+use ringfort_commands::table::Spec;
+use ringfort_commands::table::rows;
 
 /// Asserts that the text between the markers of `part` in `page` equals `wanted`. Writes it instead
 /// if `RINGFORT_WRITE_MANUAL` is set.

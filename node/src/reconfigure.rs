@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::OwnedArgs;
+use ringfort_commands::table::NodeCommand;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
 use ringfort_server::facts::{self, Fact, Version};
 use ringfort_server::listeners::{self, CannotListen};
 use ringfort_server::tasks::{blocking, blocking_io, on_all_workers, on_worker};

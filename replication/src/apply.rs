@@ -7,12 +7,12 @@
 //! A plan ends before a command that is not a plain write, or whose keys are in different shares.
 //! That command runs on the link's own worker.
 
-use ringfort_core::command_table::{self, Command, Flags, Handler, SessionCommand};
-use ringfort_core::commands::dry_run::has_options_or_payload;
-use ringfort_core::resp::{Batch, Limits, Parser};
-use ringfort_core::slot::slot_of;
-use ringfort_core::store::number_set::NumberSet;
-use ringfort_core::text::number::parse_integer;
+use ringfort_commands::handlers::dry_run::has_options_or_payload;
+use ringfort_commands::table::{self, Command, Flags, Handler, SessionCommand};
+use ringfort_resp::slot::slot_of;
+use ringfort_resp::text::number::parse_integer;
+use ringfort_resp::{Batch, Limits, Parser};
+use ringfort_store::number_set::NumberSet;
 
 /// A plan ends once it has this many bytes. One worker applies them in about a millisecond, during
 /// which the replica's clients wait.
@@ -93,7 +93,7 @@ impl Planner {
                 let range = start..first + batch.end(at);
                 start = range.end;
                 let args = batch.args(at, rest);
-                let command = command_table::resolve(&args).ok().map(|spec| Command { spec, args });
+                let command = table::resolve(&args).ok().map(|spec| Command { spec, args });
                 let step =
                     command.filter(|_| input[range.start] == b'*').and_then(|it| self.step(&it));
                 match (step, is_in_transaction) {
@@ -189,7 +189,7 @@ fn is_plain_write(command: &Command) -> bool {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use ringfort_core::propagation::commands::write_command;
+    use ringfort_resp::encode::write_command;
 
     use super::*;
 

@@ -251,7 +251,7 @@ fn parse_header(line: &[u8]) -> Result<BulkState, BulkError> {
             Ok(mark) => Ok(BulkState::Mark(Box::new(EofMarker::new(mark)))),
             Err(_) => Err(BulkError::WrongHeader(text())),
         },
-        [b'$', digits @ ..] => match ringfort_core::text::number::parse_integer(digits) {
+        [b'$', digits @ ..] => match ringfort_resp::text::number::parse_integer(digits) {
             Some(announced @ 0..) => {
                 let announced = announced as u64;
                 Ok(BulkState::Length { announced, missing: announced })
@@ -309,9 +309,10 @@ impl EofMarker {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use memchr::memmem::find;
     use proptest::prelude::*;
+
+    use super::*;
 
     const MARK: &[u8; MARK_BYTES] = b"0123456789abcdef0123456789abcdef01234567";
 

@@ -19,9 +19,9 @@
 
 use std::collections::VecDeque;
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
-use ringfort_core::text::number;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
 
 use crate::identity::{PsyncRequest, Replid};
 
@@ -385,8 +385,9 @@ pub fn may_take_over(
 
 #[cfg(test)]
 mod tests {
+    use ringfort_resp::args::OwnedArgs;
+
     use super::*;
-    use ringfort_core::resp::args::OwnedArgs;
 
     fn parse(command: &str) -> Result<Command, Error> {
         let args = OwnedArgs::new(command.split(' ').map(str::as_bytes));

@@ -23,9 +23,9 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
-use ringfort_core::text::number;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
 
 /// A replication ID, which names a history. It has 40 characters, hexadecimal in all known servers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -404,7 +404,7 @@ mod tests {
 
     #[test]
     fn psync_is_parsed_without_validating_the_replid() {
-        use ringfort_core::resp::args::OwnedArgs;
+        use ringfort_resp::args::OwnedArgs;
         let parse = |parts: &[&str]| {
             let args = OwnedArgs::new(parts.iter().map(|part| part.as_bytes()));
             PsyncRequest::parse(&args.args())

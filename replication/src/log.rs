@@ -25,8 +25,9 @@ mod chain;
 #[allow(unsafe_code)]
 mod page;
 mod sync {
-    pub(super) use super::page::{PAGE_BYTES, Page};
     pub(super) use std::sync::atomic::{AtomicU64, Ordering};
+
+    pub(super) use super::page::{PAGE_BYTES, Page};
 }
 
 use std::fmt;
@@ -35,7 +36,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use chain::Chain;
-use ringfort_core::store::garbage::DropSome;
+use ringfort_store::garbage::DropSome;
 
 /// The size of a replication log block in bytes. The log grows and shrinks by whole blocks.
 pub const BLOCK_BYTES: u64 = page::PAGE_BYTES as u64;

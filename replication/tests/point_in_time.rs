@@ -6,30 +6,31 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use ringfort_core::command_table::{Command, Flags, Handler};
-use ringfort_core::commands::context::Cx;
+use ringfort_commands::handlers::context::Cx;
+use ringfort_commands::omission;
+use ringfort_commands::table::{Command, Flags, Handler};
 use ringfort_core::keyspace::digest;
 use ringfort_core::keyspace::flush;
 use ringfort_core::keyspace::guards::StripeGuard;
 use ringfort_core::keyspace::keys::{Caller, Keys};
-use ringfort_core::keyspace::omission;
 use ringfort_core::keyspace::snapshot;
+use ringfort_core::keyspace::view::SharedKeyspace;
 use ringfort_core::keyspace::view::{Keyspace, MaxmemoryPolicy};
 use ringfort_core::maintenance::active_expiry;
 use ringfort_core::maintenance::eviction;
-use ringfort_core::rdb::{Format, StoredValue, crc64, value};
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::resp::{Protocol, Reply};
-use ringfort_core::slot::{STRIPES, slot_of};
-use ringfort_core::store::{Databases, Hasher, OwnedEntry, OwnedStripes, SnapshotPart, Value};
 use ringfort_replication::rdb::{RdbItem, Reader, writer};
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::slot::{STRIPES, slot_of};
+use ringfort_resp::{Protocol, Reply};
+use ringfort_store::rdb::{Format, StoredValue, crc64, value};
+use ringfort_store::{Hasher, OwnedEntry, OwnedStripes, SnapshotPart, Value};
 
 const DATABASES: usize = 3;
 const START_MS: i64 = 1_700_000_000_000;
 
 /// The RDB format of this test: uncompressed, in the version that can represent every collection,
 /// including hash field TTLs.
-const FORMAT: Format = Format { version: ringfort_core::rdb::version::VALKEY_80, compress: false };
+const FORMAT: Format = Format { version: ringfort_store::rdb::version::VALKEY_80, compress: false };
 
 /// Maps (database, key) to the value's digest and expiry time.
 type Contents = BTreeMap<(usize, Vec<u8>), (digest::Digest, Option<i64>)>;
@@ -51,7 +52,7 @@ struct Node {
 
 impl Node {
     fn new(workers: usize) -> Node {
-        let databases = Databases::new(DATABASES);
+        let databases = SharedKeyspace::new(DATABASES);
         let keyspace = |worker| {
             let (hasher, own) =
                 (Hasher::new([1, 2, 3, 4]), OwnedStripes::of_worker(worker, workers));

@@ -38,6 +38,7 @@ pub use connection::id::ConnectionId;
 pub use connection::kind::ConnectionKind;
 pub use connection::peer_handler::{PeerHandler, PendingReplies};
 pub use connection::push::Push;
+pub use connection::session;
 pub use connection::state::{Connection, Unblock, Wait};
 pub use connection::table::Connections;
 pub use event_loop::command_source::CommandSource;

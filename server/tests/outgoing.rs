@@ -8,12 +8,11 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 
-use ringfort_core::resp::Value;
+use common::Tiny;
+use ringfort_resp::Value;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{Handle, Service, Settings};
-
-use common::Tiny;
 
 /// A timeout far longer than a reply takes on a busy machine.
 const PATIENCE_MS: u64 = 60_000;

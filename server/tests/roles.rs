@@ -11,17 +11,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{Command, Spec};
-use ringfort_core::resp::{Batch, ReplyLimits, ReplyParser, Value};
+use common::Tiny;
+use ringfort_commands::table::{Command, Spec};
+use ringfort_resp::{Batch, ReplyLimits, ReplyParser, Value};
 use ringfort_server::launch::{Start, launch};
+use ringfort_server::session::Session;
 use ringfort_server::tasks::{call_on, sleep_ms};
 use ringfort_server::{
     Connection, ConnectionId, Flow, PeerHandler, Server, Service, Settings, Shared, WorkerId,
     reactor,
 };
-
-use common::Tiny;
 
 struct Talk {
     socket: TcpStream,
@@ -64,7 +63,7 @@ impl Talk {
 #[test]
 fn a_role_without_data_serves_clients_on_the_same_loop() {
     let settings =
-        Settings { users: ringfort_core::acl::Users::new(Some(b"secret")), ..Settings::default() };
+        Settings { users: ringfort_acl::Users::new(Some(b"secret")), ..Settings::default() };
     let (port, shared, running) = common::start(2, settings, |_| async {});
     let mut clients = [Talk::new(port), Talk::new(port), Talk::new(port)];
     for client in &mut clients {

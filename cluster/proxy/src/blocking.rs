@@ -1,8 +1,8 @@
 //! The timeout argument of blocking commands such as BLPOP and XREAD BLOCK.
 
-use ringfort_core::command_table::{Command, WaitsFor};
-use ringfort_core::propagation::commands::write_command;
-use ringfort_core::text::number;
+use ringfort_commands::table::{Command, WaitsFor};
+use ringfort_resp::encode::write_command;
+use ringfort_resp::text::number;
 
 /// Returns the blocking command's timeout in milliseconds, or `None` if it blocks forever or its
 /// timeout is invalid.
@@ -60,8 +60,9 @@ fn timeout_position(command: &Command) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_resp::args::OwnedArgs;
+
     use super::*;
-    use ringfort_core::resp::args::OwnedArgs;
 
     #[test]
     fn the_timeout_is_found_and_replaced() {

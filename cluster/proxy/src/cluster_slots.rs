@@ -1,9 +1,9 @@
 //! Parses the slot map of a Redis Cluster from CLUSTER SLOTS replies and from MOVED and ASK
 //! redirections.
 
-use ringfort_core::resp::Value;
-use ringfort_core::slot::SLOTS;
-use ringfort_core::text::plain::is_plain;
+use ringfort_resp::Value;
+use ringfort_resp::slot::SLOTS;
+use ringfort_resp::text::plain::is_plain;
 
 /// The host and port on which a node accepts client connections.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -106,9 +106,10 @@ pub fn redirection(error: &[u8], word: &str, asked: &Address) -> Option<(u16, Ad
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
-    use ringfort_core::resp::{ReplyLimits, ReplyParser};
+    use ringfort_resp::{ReplyLimits, ReplyParser};
+
+    use super::*;
 
     fn asked() -> Address {
         Address { host: "10.0.0.9".to_owned(), port: 7009 }

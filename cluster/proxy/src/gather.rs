@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use ahash::RandomState;
-use ringfort_core::command_table::{Command, Split};
-use ringfort_core::propagation::commands::write_command;
-use ringfort_core::resp::frame::members;
-use ringfort_core::text::number;
+use ringfort_commands::table::{Command, Split};
+use ringfort_resp::encode::write_command;
+use ringfort_resp::frame::members;
+use ringfort_resp::text::number;
 
 /// The RESP encoding of the OK reply.
 const OK: &[u8] = b"+OK\r\n";
@@ -119,8 +119,9 @@ impl Gather {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_resp::args::OwnedArgs;
+
     use super::*;
-    use ringfort_core::resp::args::OwnedArgs;
 
     fn apart(line: &str) -> Option<(Vec<CommandPart<u8>>, Gather)> {
         let owned = OwnedArgs::new(line.split(' ').map(str::as_bytes));

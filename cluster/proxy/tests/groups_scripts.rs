@@ -13,13 +13,12 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ringfort_core::propagation::commands::write_command;
-use ringfort_core::resp::{ReplyLimits, ReplyParser, Value};
 use ringfort_proxy::groups::scripts::{
     self, Changed, Expected, Lease, LeaseRole, Survey, TableVersion,
 };
 use ringfort_proxy::groups::{Epoch, Group, Location, MoveStage, Slot, SlotRecord};
-
+use ringfort_resp::encode::write_command;
+use ringfort_resp::{ReplyLimits, ReplyParser, Value};
 use tables::Tables;
 
 /// A `redis-server` process for a test, with a connection to it. The process is killed on drop.

@@ -4,18 +4,17 @@
 
 use std::net::IpAddr;
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
-use ringfort_core::slot::Slot;
-use ringfort_core::text::number;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::Slot;
+use ringfort_resp::text::number;
 
+use super::election::NO_COPY;
+use super::{Action, Level, Machine};
 use crate::id::NodeId;
 use crate::message::{NodeFlags, Ports};
 use crate::slots::SlotSet;
 use crate::state::ClusterState;
-
-use super::election::NO_COPY;
-use super::{Action, Level, Machine};
 
 /// The facts about the key space that CLUSTER subcommands need: whether it is empty, and whether a
 /// given slot has keys.
@@ -452,7 +451,7 @@ fn parse_ranges(args: &Args<'_>) -> Result<Vec<(Slot, Slot)>, Error> {
 
 #[cfg(test)]
 mod tests {
-    use ringfort_core::resp::args::OwnedArgs;
+    use ringfort_resp::args::OwnedArgs;
 
     use super::*;
     use crate::machine::{Config, DataFacts};

@@ -4,15 +4,14 @@
 //! Each heartbeat carries its sender's role, epochs and slots. A sender that claims a slot with a
 //! lower config epoch than the owner's is sent an UPDATE message about the owner.
 
-use ringfort_core::slot::Slot;
+use ringfort_resp::slot::Slot;
 
+use super::strays::StrayKeys;
+use super::{Action, Level, LinkId, Machine};
 use crate::id::NodeId;
 use crate::message::{Body, Header, NodeFlags};
 use crate::slots::SlotSet;
 use crate::state::{ClusterState, Node};
-
-use super::strays::StrayKeys;
-use super::{Action, Level, LinkId, Machine};
 
 impl Machine {
     /// Makes this cluster node the owner of `slots`, under its current config epoch, and schedules

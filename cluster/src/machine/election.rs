@@ -16,14 +16,13 @@
 
 use std::collections::BTreeSet;
 
-use ringfort_core::slot::Slot;
-
-use crate::id::NodeId;
-use crate::message::{Body, Header, NodeFlags};
-use crate::state::Node;
+use ringfort_resp::slot::Slot;
 
 use super::confirmation::PendingConfirmation;
 use super::{Action, Level, LinkId, Machine};
+use crate::id::NodeId;
+use crate::message::{Body, Header, NodeFlags};
+use crate::state::Node;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Candidacy {

@@ -1,10 +1,9 @@
 //! Whether the cluster can serve clients, as seen by this node: `cluster_state` in CLUSTER INFO.
 
-use ringfort_core::slot::SLOTS;
-
-use crate::state::{FailReason, Health};
+use ringfort_resp::slot::SLOTS;
 
 use super::{Level, Machine};
+use crate::state::{FailReason, Health};
 
 /// Which client commands this node currently serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,10 +5,9 @@
 //! 3. When the replica has reached that offset, it starts an election. Voters grant their vote even
 //!    though the primary has not failed.
 
+use super::{Action, Level, Machine};
 use crate::id::NodeId;
 use crate::message::{Body, Header};
-
-use super::{Action, Level, Machine};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ManualFailover {
@@ -166,7 +165,7 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
-    use ringfort_core::slot::Slot;
+    use ringfort_resp::slot::Slot;
 
     use super::*;
     use crate::machine::{Config, DataFacts};

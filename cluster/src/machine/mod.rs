@@ -52,10 +52,17 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub use action::{Action, Level};
 pub use admin::{KeyspaceInfo, Reply};
+use confirmation::PendingConfirmation;
 pub use confirmation::missed_after_ms;
+use election::{Ballot, Candidacy};
 pub use health::Service;
+use heartbeat::HeartbeatKind;
+use links::Link;
 pub use links::{LinkId, number_of};
+use manual_failover::ManualFailover;
 pub use slot_moves::{MigrationStage, SlotMove};
+use strays::StrayKeys;
+use voters::FailureReports;
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
@@ -63,14 +70,6 @@ use crate::message::{Body, Message, NodeFlags, Ports};
 use crate::random::Random;
 use crate::slots::SlotSet;
 use crate::state::{Announced, ClusterState, FailReason, Health, Node};
-
-use confirmation::PendingConfirmation;
-use election::{Ballot, Candidacy};
-use heartbeat::HeartbeatKind;
-use links::Link;
-use manual_failover::ManualFailover;
-use strays::StrayKeys;
-use voters::FailureReports;
 
 /// The interval between periodic checks of the other nodes, unless something is due earlier.
 const TICK_MS: u64 = 100;
@@ -627,7 +626,7 @@ impl Machine {
 
     /// Whether the slot's recorded owner has stopped claiming it in its heartbeats.
     #[cfg(test)]
-    pub(crate) fn is_disclaimed(&self, slot: ringfort_core::slot::Slot) -> bool {
+    pub(crate) fn is_disclaimed(&self, slot: ringfort_resp::slot::Slot) -> bool {
         self.disclaimed.contains(slot)
     }
 

@@ -27,19 +27,18 @@
 //! Only Ringfort nodes understand these messages. Source of the commands, their messages and the
 //! stage names: Valkey 9.1 `src/cluster_migrateslots.c`.
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
-use ringfort_core::slot::Slot;
-use ringfort_core::text::number;
-
-use crate::id::NodeId;
-use crate::message::Body;
-use crate::slots::SlotSet;
-use crate::state::Node;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::Slot;
+use ringfort_resp::text::number;
 
 use super::admin::{Reply, error, parse_slot, text};
 use super::confirmation::PendingConfirmation;
 use super::{Action, Level, Machine};
+use crate::id::NodeId;
+use crate::message::Body;
+use crate::slots::SlotSet;
+use crate::state::Node;
 
 /// The state of a slot migration, as seen by its source or its target.
 #[derive(Clone, Debug)]

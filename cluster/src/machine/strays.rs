@@ -19,14 +19,13 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::slot::Slot;
-
-use crate::id::NodeId;
-use crate::message::Header;
-use crate::slots::SlotSet;
+use ringfort_resp::slot::Slot;
 
 use super::confirmation::PendingConfirmation;
 use super::{Action, Level, Machine};
+use crate::id::NodeId;
+use crate::message::Header;
+use crate::slots::SlotSet;
 
 #[derive(Debug, Default)]
 pub(super) struct StrayKeys {

@@ -10,13 +10,12 @@
 //!
 //! Source: Valkey `src/cluster_legacy.c`, `clusterCommandSetSlot`.
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
-
-use crate::id::NodeId;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
 
 use super::admin::{error, parse_slot, text};
 use super::{Level, Machine};
+use crate::id::NodeId;
 
 impl Machine {
     /// Applies a CLUSTER SETSLOT or CLUSTER FAILOVER received in the primary's replication stream.
@@ -82,8 +81,8 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
-    use ringfort_core::resp::args::OwnedArgs;
-    use ringfort_core::slot::Slot;
+    use ringfort_resp::args::OwnedArgs;
+    use ringfort_resp::slot::Slot;
 
     use super::*;
     use crate::machine::{Config, DataFacts};

@@ -2,12 +2,12 @@
 //!
 //! Replies and error messages match Valkey 9.1, which matches Redis except for newer subcommands.
 
-use ringfort_core::error::{CommandResult, Error};
-use ringfort_core::resp::Reply;
-use ringfort_core::resp::args::Args;
-use ringfort_core::text::glob::{self, Case};
-use ringfort_core::text::number;
-use ringfort_core::text::plain::is_plain;
+use ringfort_resp::Reply;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::text::glob::{self, Case};
+use ringfort_resp::text::number;
+use ringfort_resp::text::plain::is_plain;
 
 use super::action::{Action, Level};
 use super::address::{Address, is_ip};

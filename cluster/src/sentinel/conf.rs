@@ -5,16 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::text::plain::is_plain;
-
-use crate::id::NodeId;
-use crate::random::Random;
+use ringfort_resp::text::plain::is_plain;
 
 use super::Machine;
 use super::address::{Address, NameCache, is_ip};
 use super::own::{LocalSentinel, Periods, SentinelOptions, SentinelOutput, Tilt};
 use super::primary::{PeerView, Primary};
 use super::scripts::Scripts;
+use crate::id::NodeId;
+use crate::random::Random;
 
 /// An invalid configuration line: its index among the lines given, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 use super::action::Level;
 use super::address::{Address, is_ip};

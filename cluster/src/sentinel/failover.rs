@@ -17,7 +17,7 @@
 
 use std::cmp::Reverse;
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 use super::action::{Action, Level};
 use super::address::Address;

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use ringfort_core::text::plain::is_plain;
+use ringfort_resp::text::plain::is_plain;
 
 /// The Pub/Sub channel for hello messages, on data nodes and on other sentinels.
 pub const CHANNEL: &str = "__sentinel__:hello";
@@ -71,8 +71,9 @@ impl fmt::Display for Hello {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const REAL: &str =
         "127.0.0.1,7340,64986498649864986498649864986498649e8f2d,3,mym,127.0.0.1,7330,2";

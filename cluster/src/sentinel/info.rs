@@ -2,7 +2,7 @@
 //!
 //! Source: the fields of Redis 7.2 and Valkey 9.1. A missing field is treated as unknown.
 
-use ringfort_core::text::plain::is_plain;
+use ringfort_resp::text::plain::is_plain;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -84,8 +84,9 @@ fn replica(value: &str) -> Option<(String, u16)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const PRIMARY: &str = "# Server\r\nrun_id:aaaa\r\n\r\n# Replication\r\nrole:master\r\nconnected_slaves:2\r\n\
         slave0:ip=10.0.0.2,port=6380,state=online,offset=14,lag=0\r\nslave1:ip=::1,port=6381,state=wait_bgsave\r\n\

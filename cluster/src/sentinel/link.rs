@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 use super::action::{Action, ConnectionId};
 use super::hello;

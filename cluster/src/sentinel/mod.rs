@@ -50,21 +50,19 @@ mod watch;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use ringfort_core::resp::Value;
-
 pub use action::{Action, ConnectionId, Level};
 pub use address::is_ip;
 pub use commands::CommandEnv;
 pub use conf::{BadLine, Line, NAMES, current_name};
-pub use hello::CHANNEL;
-pub use own::SentinelOptions;
-pub use scripts::ScriptExit;
-
 use failover::FailoverStep;
+pub use hello::CHANNEL;
 use link::{Login, Request};
+pub use own::SentinelOptions;
 use own::{ConnectionPeer, LocalSentinel};
 use primary::Primary;
 use process::Process;
+use ringfort_resp::Value;
+pub use scripts::ScriptExit;
 
 /// The interval between runs of the sentinel's timers, unless a timeout is due earlier.
 const TICK_MS: u64 = 100;

@@ -1,6 +1,6 @@
 //! A monitored data node, primary or replica, and the commands that a sentinel sends it.
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 use super::address::{self, Address};
 use super::hello::{self, Hello};

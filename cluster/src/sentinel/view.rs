@@ -4,7 +4,7 @@
 
 use std::fmt::Write;
 
-use ringfort_core::resp::{Deferred, Reply};
+use ringfort_resp::{Deferred, Reply};
 
 use super::Machine;
 use super::failover::FailoverKind;

@@ -7,16 +7,15 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::slot::Slot;
-
-use crate::id::NodeId;
-use crate::ip_or_name::IpOrName;
-use crate::machine::{DataFacts, Machine};
-use crate::slots::SlotSet;
+use ringfort_resp::slot::Slot;
 
 use super::slot_moves::{Arriving, Giving};
 use super::writes::{Keys, Write};
 use super::{Event, Host, Process, World};
+use crate::id::NodeId;
+use crate::ip_or_name::IpOrName;
+use crate::machine::{DataFacts, Machine};
+use crate::slots::SlotSet;
 
 #[derive(Debug, Default)]
 pub(super) struct Data {

@@ -1,10 +1,9 @@
 //! Fuzzing: a state machine does not panic, whatever messages arrive and in whatever order links
 //! open and close.
 
+use super::*;
 use crate::message::{Body, Extension, Gossip, GossipNode, Header};
 use crate::slots::SlotSet;
-
-use super::*;
 
 struct InputGenerator {
     random: Random,
@@ -37,7 +36,7 @@ impl InputGenerator {
     fn slots(&mut self) -> SlotSet {
         let numbers =
             (0..self.random.below(4)).map(|_| self.random.below(8) as u16).collect::<Vec<u16>>();
-        numbers.into_iter().filter_map(ringfort_core::slot::Slot::new).collect()
+        numbers.into_iter().filter_map(ringfort_resp::slot::Slot::new).collect()
     }
 
     fn header(&mut self) -> Header {

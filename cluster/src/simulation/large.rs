@@ -5,9 +5,8 @@
 
 use std::time::Instant;
 
-use crate::slots::SlotSet;
-
 use super::*;
+use crate::slots::SlotSet;
 
 impl World {
     /// Starts an already formed simulated cluster of `primaries` primaries that share all slots, in
@@ -52,9 +51,9 @@ impl World {
 }
 
 fn slots_of(host: Host, primaries: usize) -> SlotSet {
-    let slots = ringfort_core::slot::SLOTS;
+    let slots = ringfort_resp::slot::SLOTS;
     let numbers = host * slots / primaries..(host + 1) * slots / primaries;
-    numbers.filter_map(|number| ringfort_core::slot::Slot::new(number as u16)).collect()
+    numbers.filter_map(|number| ringfort_resp::slot::Slot::new(number as u16)).collect()
 }
 
 fn lose_a_third(primaries: usize) -> u64 {

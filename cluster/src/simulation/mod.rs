@@ -26,8 +26,10 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::{Args, OwnedArgs};
+use network::{Network, Wire};
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use rules::{GROUP_SLOTS, Rules};
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
@@ -38,9 +40,6 @@ use crate::message::{Body, Message, NodeFlags, Ports};
 use crate::random::Random;
 use crate::slots::SlotSet;
 use crate::state::{ClusterState, Node};
-
-use network::{Network, Wire};
-use rules::{GROUP_SLOTS, Rules};
 
 /// The index of a simulated cluster node's process, in order of creation.
 type Host = usize;

@@ -3,16 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_core::slot::Slot;
+use ringfort_resp::slot::Slot;
 
+use super::network::Wire;
+use super::{Host, World};
 use crate::id::NodeId;
 use crate::machine::Machine;
 use crate::message::{Body, Message};
 use crate::slots::SlotSet;
 use crate::state::{ClusterState, Health};
-
-use super::network::Wire;
-use super::{Host, World};
 
 #[derive(Default)]
 pub(super) struct Rules {

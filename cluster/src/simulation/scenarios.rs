@@ -1,12 +1,11 @@
 //! Tests of individual behaviours, each starting from a stable cluster. Nodes 0 to 2 are primaries,
 //! and 3 to 5 are their first replicas.
 
-use ringfort_core::slot::Slot;
-
-use crate::machine::Service;
-use crate::state::{FailReason, Health};
+use ringfort_resp::slot::Slot;
 
 use super::*;
+use crate::machine::Service;
+use crate::state::{FailReason, Health};
 
 const NODE_TIMEOUT_MS: u64 = 2000;
 

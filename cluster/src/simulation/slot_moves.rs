@@ -1,13 +1,14 @@
 //! Simulates slots that migrate with their keys while processes die and messages are lost. A write
 //! must survive as long as any process has it, and must end up at its slot's owner.
 
+use ringfort_resp::slot::Slot;
+
 use super::data::Image;
 use super::seeds::{SEEDS, check_found, seeds};
 use super::writes::{Keys, Write};
 use super::*;
 use crate::machine::{MigrationStage, Service};
 use crate::slots::SlotSet;
-use ringfort_core::slot::Slot;
 
 /// The slots and keys that a simulated node has received in a slot migration, and does not own yet.
 #[derive(Clone, Debug, Default)]

@@ -7,7 +7,7 @@
 //! on it may be lost only together with the processes that have it: no node may drop the last copy
 //! because another node told it to.
 
-use ringfort_core::slot::Slot;
+use ringfort_resp::slot::Slot;
 
 /// Identifies a client write in the cluster simulation. The default value means no write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 
 use std::fmt::Write;
 
-use ringfort_core::resp::Reply;
-use ringfort_core::slot::Slot;
+use ringfort_resp::Reply;
+use ringfort_resp::slot::Slot;
 
 use super::View;
 use super::node_line::config_epoch;

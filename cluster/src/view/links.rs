@@ -1,6 +1,6 @@
 //! CLUSTER LINKS: the bus connections to and from known nodes.
 
-use ringfort_core::resp::Reply;
+use ringfort_resp::Reply;
 
 use crate::id::NodeId;
 

@@ -21,8 +21,7 @@ use std::net::IpAddr;
 
 pub use info::{BusStats, info};
 pub use links::{Link, write_links};
-
-use ringfort_core::slot::{STRIPE_SLOTS, Slot};
+use ringfort_resp::slot::{STRIPE_SLOTS, Slot};
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;

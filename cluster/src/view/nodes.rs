@@ -1,7 +1,7 @@
 //! CLUSTER NODES and CLUSTER REPLICAS: one line per node.
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::Reply;
+use ringfort_resp::Reply;
+use ringfort_resp::error::Error;
 
 use super::View;
 use super::node_line::NodeLine;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::resp::Reply;
-use ringfort_core::slot::Slot;
+use ringfort_resp::Reply;
+use ringfort_resp::slot::Slot;
 
 use super::{View, plain_port, tls_port};
 use crate::id::NodeId;

@@ -1,6 +1,6 @@
 //! CLUSTER GETSLOTMIGRATIONS: the slot migrations of this node, newest first.
 
-use ringfort_core::resp::Reply;
+use ringfort_resp::Reply;
 
 use super::View;
 use crate::machine::SlotMove;

@@ -1,6 +1,6 @@
 //! CLUSTER SLOTS: the primary of each range of slots, and the replicas that can serve it.
 
-use ringfort_core::resp::Reply;
+use ringfort_resp::Reply;
 
 use super::{Endpoint, View};
 use crate::state::Node;

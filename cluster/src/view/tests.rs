@@ -1,7 +1,7 @@
 //! Compares replies with those captured from Valkey 9.1.2 and Redis 8.0.6 on loopback, using the
 //! same node's nodes.conf from that moment.
 
-use ringfort_core::resp::{Protocol, Reply};
+use ringfort_resp::{Protocol, Reply};
 
 use super::*;
 use crate::nodes_conf;
@@ -153,7 +153,7 @@ fn endpoints_follow_the_preferred_type() {
 #[test]
 fn redirections_name_the_endpoint_that_the_client_can_reach() {
     let state = state(captured!("valkey9_endpoints.conf"));
-    let node = state.owner(ringfort_core::slot::Slot::new(12_182).unwrap()).unwrap();
+    let node = state.owner(ringfort_resp::slot::Slot::new(12_182).unwrap()).unwrap();
     let slot = Slot::new(1).unwrap();
     let redirect = |endpoint| view(&state, endpoint).address(node).of(slot, Client::default());
     assert_eq!(redirect(Endpoint::Ip), "127.0.0.9:11112");

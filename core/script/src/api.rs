@@ -1,8 +1,8 @@
 //! The Lua table `redis` (alias `server`): `call`, `pcall`, `log`, `register_function` and the
 //! other API functions.
 
-use ringfort_core::keyspace::digest;
-use ringfort_core::resp::Protocol;
+use ringfort_resp::Protocol;
+use ringfort_resp::text::number::hex;
 use sha1::{Digest, Sha1};
 
 use crate::context::ScriptContext;
@@ -123,7 +123,7 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
 /// limit.
 fn read_command(
     stack: &mut Stack,
-    args: &mut ringfort_core::resp::args::OwnedArgs,
+    args: &mut ringfort_resp::args::OwnedArgs,
 ) -> Result<(), &'static str> {
     /// The maximum total size of the arguments of one `redis.call`, the same as for a client's
     /// request. Lua's memory limit is not enough, because a script can pass the same string many
@@ -142,7 +142,7 @@ fn read_command(
         match stack.kind(at) {
             LuaType::String => args.push(stack.bytes(at).unwrap_or_default()),
             LuaType::Number => {
-                args.push(&ringfort_core::text::score::format(
+                args.push(&ringfort_resp::text::score::format(
                     stack.number(at).unwrap_or_default(),
                 ));
             }
@@ -157,7 +157,7 @@ fn sha1hex(stack: &mut Stack) -> Results {
         return Err(refuse(stack, "wrong number of arguments"));
     }
     let sha1 = Sha1::digest(stack.text(1).unwrap_or_default());
-    stack.push_bytes(digest::hex(&sha1.into()).as_bytes());
+    stack.push_bytes(hex(&sha1).as_bytes());
     Ok(1)
 }
 
@@ -224,7 +224,7 @@ fn set_repl(stack: &mut Stack) -> Results {
 }
 
 fn acl_check_cmd(stack: &mut Stack) -> Results {
-    let mut args = ringfort_core::resp::args::OwnedArgs::default();
+    let mut args = ringfort_resp::args::OwnedArgs::default();
     if let Err(text) = read_command(stack, &mut args) {
         return Err(refuse(stack, text));
     }

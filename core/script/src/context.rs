@@ -3,8 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use ringfort_core::resp::Protocol;
-use ringfort_core::resp::args::OwnedArgs;
+use ringfort_resp::Protocol;
+use ringfort_resp::args::OwnedArgs;
 
 use crate::TickAction;
 use crate::api::RegisteredFunction;

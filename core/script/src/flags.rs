@@ -1,7 +1,7 @@
 //! Flags of scripts and functions (`no-writes`, `allow-oom` …), and the parser of a script's
 //! shebang line (`#!lua flags=…`).
 
-use ringfort_core::resp::request::split_words;
+use ringfort_resp::request::split_words;
 
 bitflags::bitflags! {
     /// The flags that a script declares in its shebang line, or a function in

@@ -5,8 +5,8 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 
-use ringfort_core::resp::args::Args;
-use ringfort_core::resp::{Protocol, Reply};
+use ringfort_resp::args::Args;
+use ringfort_resp::{Protocol, Reply};
 
 use crate::Host;
 use crate::api::{self, RegisteredFunction};

@@ -23,13 +23,12 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-use ringfort_core::resp::Protocol;
-use ringfort_core::resp::args::Args;
-
 pub use api::RegisteredFunction;
 pub use flags::{FunctionFlags, Script, is_name, read_library, read_script};
 pub use interpreter::{IdleInterpreter, Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
 pub use lua::Reference;
+use ringfort_resp::Protocol;
+use ringfort_resp::args::Args;
 
 /// The interface through which a running script calls into the node.
 pub trait Host {

@@ -1,8 +1,8 @@
 //! Converts replies to Lua values, and Lua values to replies.
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::{Protocol, Reply};
-use ringfort_core::text::number::parse_integer;
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number::parse_integer;
+use ringfort_resp::{Protocol, Reply};
 
 use crate::lua::{LuaError, LuaType, Stack};
 

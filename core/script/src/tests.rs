@@ -1,7 +1,7 @@
 //! Tests that run scripts against a mock host with a few commands.
 
-use ringfort_core::resp::Protocol;
-use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_resp::Protocol;
+use ringfort_resp::args::{Args, OwnedArgs};
 
 use crate::{
     Host, HostCallStatus, Interpreter, LogLevel, Reference, ScriptInvocation, ScriptName,

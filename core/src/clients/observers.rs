@@ -9,11 +9,12 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use ringfort_resp::slot::{STRIPES, slot_of};
+use ringfort_store::Key;
+use ringfort_store::number_set::NumberSet;
+
 use crate::clients::waiters::{WaitedKey, Waiter, Waiters};
 use crate::clients::watch::{Presence, Watcher, Watches};
-use crate::slot::{STRIPES, slot_of};
-use crate::store::Key;
-use crate::store::number_set::NumberSet;
 
 #[derive(Debug)]
 pub struct KeyObservers {
@@ -151,8 +152,9 @@ impl KeyObservers {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_store::Hasher;
+
     use super::*;
-    use crate::store::Hasher;
 
     #[test]
     fn write_affects_only_watchers_and_waiters_of_its_key() {

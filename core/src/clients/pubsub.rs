@@ -20,9 +20,8 @@
 use std::rc::Rc;
 
 use ahash::{HashMap, HashSet};
-
-use crate::store::number_set::NumberSet;
-use crate::text::glob::{self, Case};
+use ringfort_resp::text::glob::{self, Case};
+use ringfort_store::number_set::NumberSet;
 
 /// The type of a Pub/Sub subscription: to a channel, a pattern or a shard channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -333,8 +332,9 @@ fn hearing(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use SubscriptionKind::*;
+
+    use super::*;
 
     const ANNA: Subscriber = Subscriber(1);
     const BERT: Subscriber = Subscriber(2);

@@ -1,13 +1,15 @@
 //! One worker's part of DEBUG OBJECT, DEBUG POPULATE and MEMORY STATS.
 
-use crate::commands::object::reference_count;
+use std::ops::Range;
+
+use ringfort_resp::slot::Slot;
+use ringfort_store::StringValue;
+use ringfort_store::access_clock::idle_seconds;
+use ringfort_store::rdb::{Format, dump, value};
+use ringfort_store::{EntryRef, Expiry};
+
 use crate::keyspace::keys::{Caller, Keys};
 use crate::keyspace::view::Keyspace;
-use crate::maintenance::eviction;
-use crate::rdb::{Format, dump, value};
-use crate::slot::Slot;
-use crate::store::{EntryRef, Expiry};
-use std::ops::Range;
 
 /// Returns the reply to DEBUG OBJECT, or `None` if the key does not exist. Includes expired keys
 /// that are still stored, and does not update the access time.
@@ -20,7 +22,7 @@ pub fn object_line(keyspace: &Keyspace, database: usize, now: i64, key: &[u8]) -
         entry.encoding().name(),
         serialized_bytes(&entry),
         entry.access(),
-        eviction::idle_seconds(entry.access(), now),
+        idle_seconds(entry.access(), now),
     ))
 }
 
@@ -89,7 +91,7 @@ impl DatabaseMemory {
 
 /// Returns the memory use of this worker's stripes, with one element per database.
 pub fn memory_part(keyspace: &Keyspace) -> Vec<DatabaseMemory> {
-    let of_database = |database: &crate::store::Database| DatabaseMemory {
+    let of_database = |database: &ringfort_store::Database| DatabaseMemory {
         keys: database.len(),
         expiring_keys: database.expiring_len(),
         entry_bytes: database.entry_bytes(),
@@ -98,10 +100,28 @@ pub fn memory_part(keyspace: &Keyspace) -> Vec<DatabaseMemory> {
     keyspace.databases.iter().map(of_database).collect()
 }
 
+/// The reference count that Redis reports for shared objects.
+const SHARED_REFCOUNT: i64 = i32::MAX as i64;
+
+/// Redis shares the integers from 0 up to, but not including, this value.
+const SHARED_INTEGERS: i64 = 10_000;
+
+/// Returns the OBJECT REFCOUNT that Redis would report for the value: `i32::MAX` for the integers
+/// that Redis shares (0 to 9,999), otherwise 1. This server does not share values between keys.
+pub fn reference_count(entry: &EntryRef) -> i64 {
+    match entry.string() {
+        Some(StringValue::Integer(number)) if (0..SHARED_INTEGERS).contains(&number) => {
+            SHARED_REFCOUNT
+        }
+        _ => 1,
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use ringfort_store::Hasher;
+
     use super::*;
-    use crate::store::Hasher;
 
     fn keyspace() -> Keyspace {
         Keyspace::new(Hasher::new([1, 2, 3, 4]), 2, 7)

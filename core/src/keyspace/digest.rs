@@ -15,9 +15,10 @@ mod set;
 mod sorted_set;
 mod stream;
 
-use crate::keyspace::view::Keyspace;
-use crate::store::{EntryRef, Packing, Type, Value};
+use ringfort_store::{EntryRef, Packing, Type, Value};
 use sha1::{Digest as _, Sha1};
+
+use crate::keyspace::view::Keyspace;
 
 /// A SHA-1 hash, or the XOR of several.
 pub type Digest = [u8; 20];
@@ -58,7 +59,7 @@ impl PartialDigest {
 /// Computes one worker's part of DEBUG DIGEST, over the keys that `counts` accepts. Costs a few
 /// SHA-1 hashes per entry, and does not yield.
 pub fn partial(keyspace: &Keyspace, counts: impl Fn(&[u8]) -> bool) -> PartialDigest {
-    let of_database = |database: &crate::store::Database| {
+    let of_database = |database: &ringfort_store::Database| {
         let mut sum = None;
         database.for_each(|entry| {
             if !counts(entry.key()) {
@@ -82,11 +83,6 @@ pub fn of_value(entry: Option<EntryRef>) -> Digest {
         mix_value(&mut digest, &entry);
     }
     digest
-}
-
-/// Formats a digest as 40 lowercase hexadecimal digits.
-pub fn hex(digest: &Digest) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns the number that Redis uses for the value type (its `OBJ_*` constant), which DEBUG DIGEST
@@ -141,8 +137,10 @@ fn sha1(data: &[u8]) -> Digest {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_resp::text::number::hex;
+    use ringfort_store::{Expiry, Hasher};
+
     use super::*;
-    use crate::store::{Expiry, Hasher};
 
     fn keyspaces(count: usize) -> Vec<Keyspace> {
         (0..count).map(|_| Keyspace::new(Hasher::new([1, 2, 3, 4]), 16, 7)).collect()
@@ -194,7 +192,7 @@ mod tests {
     fn digest_of_many_keys_matches_redis() {
         let mut keyspaces = keyspaces(3);
         for (number, keyspace) in keyspaces.iter_mut().enumerate() {
-            let owns = |slot: crate::slot::Slot| slot.worker(3) == number;
+            let owns = |slot: ringfort_resp::slot::Slot| slot.worker(3) == number;
             crate::keyspace::debug::populate(keyspace, 15, 0, 0..5000, b"key", 0, owns);
         }
         assert_eq!(whole(&keyspaces), "d8da89842a4361f0340037f215cf1c6ba29e3f6e");

@@ -3,12 +3,12 @@
 //! The node locks all stripes, lets every worker do its part, and propagates a single command.
 //! Nothing in this module is propagated or emits keyspace events.
 
+use ringfort_store::{Cursor, Database, DetachedTables};
+
 use crate::clients::waiters::WaitedKey;
 use crate::clients::watch::Presence;
 use crate::keyspace::keys::presence;
-use crate::keyspace::omission::may_omit;
 use crate::keyspace::view::Keyspace;
-use crate::store::{Cursor, Database, DetachedTables};
 
 /// Empties this worker's part of a database, for FLUSHDB, and returns its old contents. Dropping
 /// them frees everything at once; [`DetachedTables::drop_some`] frees incrementally. Every removed
@@ -24,7 +24,7 @@ fn empty(keyspace: &mut Keyspace, database: usize, now: i64) -> DetachedTables {
     let change =
         |key: &[u8]| (presence(&databases[database], &hasher.key(key), now), Presence::Absent);
     let waited = notify_followers(keyspace, database, change);
-    let omits = may_omit(keyspace);
+    let omits = keyspace.may_omit();
     let (removed, detached) = keyspace.databases[database].clear_omitting(omits);
     touch(keyspace, waited);
     keyspace.stats.dirty += removed as u64;
@@ -114,11 +114,12 @@ fn touch(keyspace: &mut Keyspace, waited: Vec<WaitedKey>) {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_resp::slot::STRIPES;
+    use ringfort_store::number_set::NumberSet;
+    use ringfort_store::{Expiry, Hasher};
+
     use super::*;
     use crate::clients::watch::Watcher;
-    use crate::slot::STRIPES;
-    use crate::store::number_set::NumberSet;
-    use crate::store::{Expiry, Hasher};
 
     const WATCHER: Watcher = Watcher(1);
 

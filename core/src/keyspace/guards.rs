@@ -10,7 +10,7 @@
 //! A reference into a stripe borrows the key space, so the stripe cannot be unlocked under it:
 //!
 //! ```compile_fail,E0505
-//! # use ringfort_core::keyspace::{guards::StripeGuard, view::Keyspace};
+//! # use crate::keyspace::{guards::StripeGuard, view::Keyspace};
 //! # fn read(keyspace: &mut Keyspace) {
 //! let guard = StripeGuard::new(keyspace);
 //! let entry = guard.databases[0].get(&guard.hasher.key(b"key"));
@@ -19,15 +19,18 @@
 //! # }
 //! ```
 
+#![expect(clippy::disallowed_methods, reason = "these are the guards")]
+
 use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use ringfort_store::number_set::NumberSet;
+use ringfort_store::{Reservations, SavedLockSet};
+
 use super::view::Keyspace;
-use crate::store::number_set::NumberSet;
-use crate::store::{Reservations, SavedLockSet};
 
 /// The owner of a worker's key space, which a guard borrows.
 pub trait LockHolder {
@@ -49,7 +52,7 @@ impl LockHolder for Keyspace {
 pub struct StripeGuard<'a, H: LockHolder>(&'a mut H);
 
 impl<'a, H: LockHolder> StripeGuard<'a, H> {
-    /// Creates a guard to which [`LockSet::try_lock`](crate::store::LockSet::try_lock) adds
+    /// Creates a guard to which [`LockSet::try_lock`](ringfort_store::LockSet::try_lock) adds
     /// stripes. It starts with those that [`StripeGuard::keep`] has left locked.
     #[inline]
     pub fn new(holder: &'a mut H) -> Self {
@@ -232,11 +235,13 @@ impl<H: LockHolder> Drop for LoanInUse<'_, H> {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_store::{Hasher, OwnedStripes};
+
     use super::*;
-    use crate::store::{Databases, Hasher, OwnedStripes};
+    use crate::keyspace::view::SharedKeyspace;
 
     fn workers() -> [Keyspace; 2] {
-        let databases = Databases::new(1);
+        let databases = SharedKeyspace::new(1);
         let own = |id| OwnedStripes::of_worker(id, 2);
         [0, 1].map(|id| Keyspace::of_worker(Hasher::new([1, 2, 3, 4]), &databases, own(id), 1))
     }

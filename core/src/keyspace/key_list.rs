@@ -1,8 +1,9 @@
 //! The keys of a multi-key command, hashed and prefetched in groups so that their cache misses
 //! overlap.
 
+use ringfort_store::Key;
+
 use crate::keyspace::keys::Keys;
-use crate::store::Key;
 
 /// The number of keys that are prefetched together. Their memory fits the first-level cache.
 const GROUP_KEYS: usize = 32;
@@ -50,10 +51,11 @@ impl<'k, I: Iterator<Item = &'k [u8]>> KeyList<'k, I> {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_store::Hasher;
+
     use super::*;
     use crate::keyspace::keys::Caller;
     use crate::keyspace::view::Keyspace;
-    use crate::store::Hasher;
 
     #[test]
     fn every_name_is_yielded_once_and_in_order() {

@@ -5,18 +5,19 @@
 //! [`Keys::changed`] once per key, and propagates the write with [`Keys::propagate_verbatim`] or
 //! [`Keys::propagate`].
 
+use ringfort_collections::Growth;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_store::{
+    Collection, Database, EntryLocation, EntryRef, Expiry, Hasher, Key, LargeValue, OldAccess,
+    OwnedEntry, Packing, PreviousKeyState, StringValue, Type, Value,
+};
+
 use crate::clients::watch::Presence;
-use crate::collections::Growth;
-use crate::error::Error;
 use crate::keyspace::notify::{EventClasses, KeyEvent};
 use crate::keyspace::view::Keyspace;
 use crate::maintenance::eviction;
 use crate::propagation::recreate;
-use crate::resp::args::Args;
-use crate::store::{
-    Collection, Database, EntryLocation, EntryRef, Expiry, Hasher, Key, LargeValue, OldAccess,
-    OwnedEntry, Packing, PreviousKeyState, StringValue, Type, Value,
-};
 use crate::tracking::TrackerId;
 
 /// The properties of the calling client that affect key access.

@@ -7,7 +7,6 @@ pub mod guards;
 pub mod key_list;
 pub mod keys;
 pub mod notify;
-pub mod omission;
 pub mod scan;
 pub mod snapshot;
 pub mod view;

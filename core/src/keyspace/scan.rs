@@ -1,25 +1,27 @@
 //! One worker's part of SCAN, KEYS, RANDOMKEY, DBSIZE, and listing the keys of a slot.
 //!
 //! For SCAN, the node locks one stripe after another and collects its keys ([`scan_part`]) until
-//! the budget is spent. [`Database::scan_cells`](crate::store::Database::scan_cells) defines the
+//! the budget is spent. [`Database::scan_cells`](ringfort_store::Database::scan_cells) defines the
 //! cursor and its guarantees.
 //!
 //! SCAN and KEYS never return expired keys. SCAN and RANDOMKEY delete those they find, except on a
 //! replica.
 
-use crate::clients::watch::Presence;
-use crate::error::Error;
-use crate::keyspace::keys::{Caller, Keys, presence};
-use crate::keyspace::view::Keyspace;
-use crate::resp::args::Args;
-use crate::slot::Slot;
-use crate::store::{Cursor, EntryRef};
-use crate::text::glob::{self, Case};
-use crate::text::number;
 use std::ops::Range;
 
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::Slot;
+use ringfort_resp::text::glob::{self, Case};
+use ringfort_resp::text::number;
+use ringfort_store::{Cursor, EntryRef};
+
+use crate::clients::watch::Presence;
+use crate::keyspace::keys::{Caller, Keys, presence};
+use crate::keyspace::view::Keyspace;
+
 /// The default COUNT of SCAN: the number of keys to examine.
-pub(crate) const COUNT_DEFAULT: usize = 10;
+pub const COUNT_DEFAULT: usize = 10;
 
 /// The arguments of `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,7 +84,7 @@ impl ScanOptions {
 
 /// Parses a SCAN cursor like `strtoul`: a sign is allowed, and an empty string is 0. Rejects spaces
 /// and numbers that do not fit in 64 bits.
-pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
+pub fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] => (false, digits),
@@ -258,12 +260,14 @@ pub fn keys_in_slot(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::resp::args::OwnedArgs;
-    use crate::slot::SLOTS;
-    use crate::store::{Expiry, Hasher};
-    use proptest::prelude::*;
     use std::collections::HashSet;
+
+    use proptest::prelude::*;
+    use ringfort_resp::args::OwnedArgs;
+    use ringfort_resp::slot::SLOTS;
+    use ringfort_store::{Expiry, Hasher};
+
+    use super::*;
 
     fn parse(line: &str) -> Result<ScanOptions, Error> {
         ScanOptions::parse(&OwnedArgs::new(line.split(' ').map(str::as_bytes)).args())
@@ -370,7 +374,8 @@ mod tests {
             assert!(progress.budget == 0 || progress.cursor == Cursor::at_slot(slots.end));
         }
         let found: Vec<_> = progress.found.iter().collect();
-        let inside = |key: &[u8]| slots.contains(&usize::from(crate::slot::slot_of(key).number()));
+        let inside =
+            |key: &[u8]| slots.contains(&usize::from(ringfort_resp::slot::slot_of(key).number()));
         assert!(found.iter().all(|key| inside(key)));
         let expected =
             (0..1000).filter(|number| inside(format!("key:{number}").as_bytes())).count();
@@ -412,10 +417,10 @@ mod tests {
             let key = keyspace.hasher.key(name.as_bytes());
             keyspace.databases[0].set_string(&key, b"v", Expiry::Clear, 0);
         }
-        let slot = crate::slot::slot_of(b"tag");
+        let slot = ringfort_resp::slot::slot_of(b"tag");
         assert_eq!(keys_in_slot(&keyspace, 0, slot, 100).len(), 30);
         assert_eq!(keys_in_slot(&keyspace, 0, slot, 7).len(), 7);
-        assert!(keys_in_slot(&keyspace, 0, crate::slot::slot_of(b"other"), 7).is_empty());
+        assert!(keys_in_slot(&keyspace, 0, ringfort_resp::slot::slot_of(b"other"), 7).is_empty());
     }
 
     proptest! {

@@ -8,19 +8,22 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ringfort_collections::Limits;
+use ringfort_collections::stream::ProducerLimits;
+use ringfort_resp::Insertions;
+use ringfort_resp::slot::Slot;
+use ringfort_store::access_clock::AccessClock;
+use ringfort_store::random::next_random;
+use ringfort_store::rdb::{DecodeContext, Format, NewerVersions, dump};
+use ringfort_store::{Cursor, Database, Databases, EntryRef, Hasher, LockSet, OwnedStripes};
+
 use crate::clients::observers::KeyObservers;
 use crate::clients::waiters::WaitedKey;
-use crate::collections::Limits;
-use crate::collections::stream::ProducerLimits;
 use crate::keyspace::guards::AbandonedStripes;
 use crate::keyspace::notify::{self, KeyEvents};
 use crate::maintenance::defrag::DefragStats;
 use crate::maintenance::eviction::{CountedUses, Evictor};
 use crate::propagation::commands::PropagatedCommands;
-use crate::rdb::{DecodeContext, Format, NewerVersions, dump};
-use crate::resp::Insertions;
-use crate::slot::Slot;
-use crate::store::{Cursor, Database, Databases, EntryRef, Hasher, LockSet, OwnedStripes};
 use crate::tracking::{self, Tracking};
 
 /// The parts of the node's configuration and role that affect the key space.
@@ -36,7 +39,7 @@ pub struct KeyspaceSettings {
     pub notify: notify::EventClasses,
     /// The maximum length of a string value, in bytes.
     pub string_bytes_max: usize,
-    /// The maximum size of one command's reply, in bytes. See [`crate::resp::Reply::limited`].
+    /// The maximum size of one command's reply, in bytes. See [`ringfort_resp::Reply::limited`].
     pub reply_bytes_max: usize,
     /// The size limits of collections: mainly those up to which they keep a compact encoding
     /// (listpack or intset), but also their maximum size and that of stream nodes.
@@ -71,6 +74,18 @@ impl KeyspaceSettings {
     /// Serializes an entry's value as DUMP and MIGRATE do.
     pub fn dump(&self, entry: &EntryRef) -> Vec<u8> {
         dump::dump_for(entry, self.dump_format(), self.dump_newer_versions)
+    }
+
+    /// Returns what the access clocks hold under the eviction policy.
+    pub fn access_clock(&self) -> AccessClock {
+        use MaxmemoryPolicy::*;
+        match self.maxmemory_policy {
+            AllKeysLru | VolatileLru | AllKeysLrm | VolatileLrm => AccessClock::Time,
+            AllKeysLfu | VolatileLfu => {
+                AccessClock::Counter { decay_minutes: self.lfu_decay_minutes }
+            }
+            NoEviction | AllKeysRandom | VolatileRandom | VolatileTtl => AccessClock::Unused,
+        }
     }
 
     /// Whether reads only hide expired keys instead of deleting them: on a replica, while writes
@@ -193,19 +208,21 @@ impl KeyspaceStats {
     }
 }
 
-/// Advances the generator and returns its next number (`xorshift64*`, Vigna 2016). `state` must not
-/// be zero.
-pub fn next_random(state: &mut u64) -> u64 {
-    *state ^= *state >> 12;
-    *state ^= *state << 25;
-    *state ^= *state >> 27;
-    state.wrapping_mul(0x2545_f491_4f6c_dd1d)
+/// The key space that all workers of a node share. Each worker creates its [`Keyspace`] from this.
+pub struct SharedKeyspace {
+    databases: Databases,
+    pub followers: Arc<KeyObservers>,
+    pub tracking: Arc<tracking::SharedTracking>,
 }
 
-/// Maps a uniform random number to one below `bound`.
-#[inline]
-pub(crate) fn below(random: u64, bound: usize) -> usize {
-    ((u128::from(random) * bound as u128) >> u64::BITS) as usize
+impl SharedKeyspace {
+    pub fn new(databases: usize) -> SharedKeyspace {
+        SharedKeyspace {
+            databases: Databases::new(databases),
+            followers: Arc::default(),
+            tracking: Arc::default(),
+        }
+    }
 }
 
 /// One worker's view of the key space: the stripes it owns, and locked access to all others.
@@ -264,8 +281,13 @@ impl Keyspace {
 
     /// Creates one worker's view of the databases that several workers share. `own` is the stripes
     /// that it owns. Call it on that worker's thread.
-    pub fn of_worker(hasher: Hasher, shared: &Databases, own: OwnedStripes, seed: u64) -> Self {
-        let (lock_set, databases) = shared.reach(&hasher, own);
+    pub fn of_worker(
+        hasher: Hasher,
+        shared: &SharedKeyspace,
+        own: OwnedStripes,
+        seed: u64,
+    ) -> Self {
+        let (lock_set, databases) = shared.databases.reach(&hasher, own);
         let (followers, tracking) = (Arc::clone(&shared.followers), Arc::clone(&shared.tracking));
         Keyspace::with(hasher, lock_set, databases, followers, tracking, own, seed)
     }
@@ -326,6 +348,11 @@ impl Keyspace {
     /// Takes the modified keys that have blocked clients, oldest first.
     pub fn take_touched(&mut self) -> Vec<WaitedKey> {
         std::mem::take(&mut self.touched)
+    }
+
+    /// Returns whether the running snapshot may omit a key that this worker removes and logs now.
+    pub fn may_omit(&self) -> bool {
+        self.snapshot_omits && self.propagated.enabled
     }
 
     /// Returns the next number from this worker's random generator.

@@ -5,11 +5,12 @@
 //! not to the size of the dataset. The node calls [`step`] in time slices and decides how often.
 //! This module has no clock.
 
-use crate::commands::hashes::fields_expired;
+use ringfort_store::Key;
+use ringfort_store::{Cursor, OwnedEntry, ValueMut};
+
 use crate::keyspace::keys::{Caller, Keys};
-use crate::keyspace::omission::may_omit;
+use crate::keyspace::notify::EventClasses;
 use crate::keyspace::view::Keyspace;
-use crate::store::{Cursor, OwnedEntry, ValueMut};
 
 /// The maximum number of expired hash fields that active expiry deletes with one propagated HDEL.
 const FIELDS_PER_COMMAND: usize = 128;
@@ -53,7 +54,7 @@ pub fn step(keyspace: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProg
             step.finished_pass = true;
             break;
         }
-        let omits = may_omit(keyspace);
+        let omits = keyspace.may_omit();
         step.looked_at += keyspace.databases[database].expire_step_omitting(
             &mut cursor,
             now,
@@ -153,13 +154,27 @@ fn expire_fields(
     }
 }
 
+/// Records that the expired fields `names` were deleted from the hash at `key`: updates statistics,
+/// invalidates WATCHes and client caches, emits `hexpired` and propagates HDEL. `hash_removed`
+/// means that the hash became empty and was deleted, which also emits `del`.
+pub fn fields_expired(keys: &mut Keys, key: &Key, names: &[&[u8]], hash_removed: bool) {
+    keys.keyspace.stats.expired_fields += names.len() as u64;
+    keys.touch_expired(key);
+    keys.notify(key, EventClasses::HASH, "hexpired");
+    if keys.keyspace.propagated.enabled {
+        keys.propagate(&[&[&b"HDEL"[..], key.bytes], names].concat());
+    }
+    if hash_removed {
+        keys.notify(key, EventClasses::GENERIC, "del");
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::commands::testing::TestKeyspace;
-    use crate::keyspace::notify::EventClasses;
-    use crate::store::{Expiry, Hasher};
     use proptest::prelude::*;
+    use ringfort_store::{Expiry, Hasher};
+
+    use super::*;
 
     fn keyspace(databases: usize) -> Keyspace {
         let mut keyspace = Keyspace::new(Hasher::new([1, 2, 3, 4]), databases, 7);
@@ -199,43 +214,6 @@ mod tests {
             ExpiryProgress { finished_pass: true, ..ExpiryProgress::default() }
         );
         assert_eq!(keyspace.databases[0].len(), 1);
-    }
-
-    /// Regression: a writable replica expires the keys whose TTL its own clients set. The primary
-    /// does not know these keys and never deletes them.
-    #[test]
-    fn replica_expires_keys_written_by_its_own_clients() {
-        let mut test = TestKeyspace { now: 1000, ..TestKeyspace::default() };
-        test.keyspace.settings.is_replica = true;
-        test.caller.is_primary = true;
-        test.run("SET primarys v PX 10");
-        test.run("SET taken-over v");
-        test.caller.is_primary = false;
-        test.run("SET own v PX 10");
-        test.run("SET kept v PX 10");
-        test.run("PERSIST kept");
-        test.run("RPUSH list a");
-        test.run("PEXPIRE list 5");
-        test.run("PEXPIRE taken-over 5");
-        test.caller.is_primary = true;
-        test.run("SET taken-over v PX 5");
-        let done = step(&mut test.keyspace, 1100, 1);
-        assert_eq!((done.expired, done.finished_pass), (1, false));
-        let done = step(&mut test.keyspace, 1100, 100);
-        assert_eq!((done.expired, done.finished_pass), (1, true));
-        test.now = 1100;
-        test.caller.is_primary = true;
-        test.check(&[("EXISTS own list", "0"), ("EXISTS primarys taken-over kept", "3")]);
-    }
-
-    /// Regression: INCR of an expired key on a replica creates a visible key without the old TTL.
-    #[test]
-    fn write_on_replica_treats_expired_key_as_missing() {
-        let mut test = TestKeyspace::default();
-        test.keyspace.settings.is_replica = true;
-        test.run("SET n 5 PX 10");
-        test.now += 20;
-        test.check(&[("GET n", "nil"), ("INCR n", "1"), ("GET n", "\"1\""), ("TTL n", "-1")]);
     }
 
     proptest! {

@@ -8,16 +8,12 @@
 //! Allocations shared with a snapshot or a copy are not moved. Neither are the indexes of field
 //! expiry times and of consumer groups, because the standard library hides their nodes.
 
-mod mover;
-#[cfg(test)]
-mod tests;
-
+use ringfort_collections::defrag::Mover;
 use ringfort_heap::Scope;
+use ringfort_store::{Cursor, epoch};
 
 use crate::keyspace::guards::StripeGuard;
 use crate::keyspace::view::Keyspace;
-use crate::store::{Cursor, epoch};
-pub use mover::{Defragment, Mover};
 
 /// The active defragmentation counters for INFO. A hit is an allocation or key that was moved; a
 /// miss is one that was not.

@@ -1,8 +1,4 @@
-//! Access clocks (LRU seconds, LFU counters) and eviction under `maxmemory`.
-//!
-//! An entry has 21 bits of access clock. LRU: seconds, wrapping after 24 days. LFU: 13 bits of
-//! minutes and an 8-bit logarithmic counter that decays with time. Source of the LFU rules:
-//! redis.io, "Key eviction", "The new LFU mode".
+//! Updates access clocks ([`ringfort_store::access_clock`]), and evicts keys under `maxmemory`.
 //!
 //! The node decides how much to evict, and whether a replica evicts. This module chooses the
 //! victims.
@@ -12,29 +8,21 @@ mod sampler;
 #[cfg(test)]
 mod sampling_tests;
 
-use crate::keyspace::keys::{Caller, Keys};
-use crate::keyspace::notify::EventClasses;
-use crate::keyspace::omission::may_omit;
-use crate::keyspace::view::{Keyspace, KeyspaceSettings, MaxmemoryPolicy, below, next_random};
-use crate::rdb::AccessHint;
-use crate::store::{EntryRef, Key};
 use pool::{Candidate, EvictionPool};
+use ringfort_store::access_clock::{
+    CLOCK_MASK, decayed_counter, idle_seconds, lru_clock, minutes_clock,
+};
+use ringfort_store::random::{below, next_random};
+use ringfort_store::rdb::AccessHint;
+use ringfort_store::{EntryRef, Key};
 use sampler::Sampler;
 
-const CLOCK_BITS: u32 = 21;
-const CLOCK_MASK: u32 = (1 << CLOCK_BITS) - 1;
-const MINUTES_MASK: u32 = (1 << (CLOCK_BITS - 8)) - 1;
+use crate::keyspace::keys::{Caller, Keys};
+use crate::keyspace::notify::EventClasses;
+use crate::keyspace::view::{Keyspace, KeyspaceSettings, MaxmemoryPolicy};
 
 /// The initial LFU counter of a key. It is above zero so that new keys are not evicted first.
 const LFU_FIRST: u32 = 5;
-
-fn lru_clock(now: i64) -> u32 {
-    (now / 1000) as u32 & CLOCK_MASK
-}
-
-fn minutes_clock(now: i64) -> u32 {
-    (now / 60_000) as u32 & MINUTES_MASK
-}
 
 /// Returns the access clock (LRU time or LFU counter) for a key created at `now`.
 #[inline]
@@ -60,22 +48,6 @@ pub fn restored_access(hint: AccessHint, settings: &KeyspaceSettings, now: i64) 
             first.wrapping_sub(seconds) & CLOCK_MASK
         }
         _ => first,
-    }
-}
-
-/// Converts an access clock to the hint stored in an RDB file or sent to a replica: the idle time
-/// under LRU and LRM, the frequency under LFU, otherwise none.
-#[inline]
-pub fn access_hint(access: u32, settings: &KeyspaceSettings, now: i64) -> AccessHint {
-    match settings.maxmemory_policy {
-        MaxmemoryPolicy::AllKeysLru
-        | MaxmemoryPolicy::VolatileLru
-        | MaxmemoryPolicy::AllKeysLrm
-        | MaxmemoryPolicy::VolatileLrm => AccessHint::IdleSeconds(idle_seconds(access, now)),
-        MaxmemoryPolicy::AllKeysLfu | MaxmemoryPolicy::VolatileLfu => {
-            AccessHint::Frequency(frequency(access, settings, now) as u8)
-        }
-        _ => AccessHint::None,
     }
 }
 
@@ -133,17 +105,7 @@ fn increment(counter: u32, log_factor: u32, random: u64) -> u32 {
 /// Returns the LFU counter, decayed to `now` (OBJECT FREQ).
 #[inline]
 pub fn frequency(access: u32, settings: &KeyspaceSettings, now: i64) -> u32 {
-    let counter = access & 0xff;
-    let elapsed = minutes_clock(now).wrapping_sub(access >> 8) & MINUTES_MASK;
-    if elapsed == 0 || settings.lfu_decay_minutes == 0 {
-        return counter;
-    }
-    counter.saturating_sub(elapsed / settings.lfu_decay_minutes)
-}
-
-/// Returns the seconds since the last access (OBJECT IDLETIME).
-pub fn idle_seconds(access: u32, now: i64) -> u64 {
-    u64::from(lru_clock(now).wrapping_sub(access) & CLOCK_MASK)
+    decayed_counter(access, settings.lfu_decay_minutes, now)
 }
 
 /// Returns an entry's eviction score under the current policy: higher for a lower LFU counter, an
@@ -208,7 +170,7 @@ pub fn evict_some(
         let Some(database) = evictor.choose_victim(keyspace, now) else { break };
         let mut keys = Keys { keyspace, database, now, caller: Caller::default(), first: None };
         let key = keys.key(&evictor.key);
-        let omits = may_omit(keys.keyspace);
+        let omits = keys.keyspace.may_omit();
         let database = &mut keys.keyspace.databases[database];
         database.set_omitting(key.slot.stripe(), omits);
         let removed = database.remove(&key);
@@ -295,9 +257,10 @@ fn entry_score(entry: &EntryRef, settings: &KeyspaceSettings, now: i64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::store::{Expiry, Hasher};
     use proptest::prelude::*;
+    use ringfort_store::{Expiry, Hasher};
+
+    use super::*;
 
     #[test]
     fn idle_time_counts_seconds_and_wraps() {
@@ -384,7 +347,7 @@ mod tests {
             let settings =
                 KeyspaceSettings { maxmemory_policy: policy, ..KeyspaceSettings::default() };
             let access = restored_access(hint, &settings, now);
-            assert_eq!(access_hint(access, &settings, now), hint);
+            assert_eq!(settings.access_clock().hint(access, now), hint);
         }
     }
 

@@ -17,8 +17,9 @@
 
 use std::ops::Range;
 
-use crate::resp::args::Args;
-use crate::text::number::parse_integer;
+use ringfort_resp::args::Args;
+use ringfort_resp::encode::{push_argument, push_line, write_command};
+use ringfort_resp::text::number::parse_integer;
 
 /// A worker's buffer of propagated commands that are not in the replication log yet, in order and
 /// encoded as RESP.
@@ -210,47 +211,6 @@ impl PropagatedCommands {
         self.ends.shrink_to_fit();
         self.joined.shrink_to_fit();
         self.optional.shrink_to_fit();
-    }
-}
-
-/// Appends to `out` the command whose name and arguments are `parts`, encoded as a RESP array of
-/// bulk strings.
-#[inline]
-pub fn write_command<'p>(
-    out: &mut Vec<u8>,
-    parts: impl ExactSizeIterator<Item = &'p [u8]> + Clone,
-) {
-    /// The maximum RESP overhead of one argument, in bytes: the length line with its `$`, and both
-    /// CRLFs.
-    const FRAME_BYTES_MAX: usize = 25;
-    let bytes: usize = parts.clone().map(|part| part.len() + FRAME_BYTES_MAX).sum();
-    out.reserve(bytes + FRAME_BYTES_MAX);
-    push_line(out, b'*', parts.len());
-    parts.for_each(|part| push_argument(out, part));
-}
-
-#[inline(always)]
-fn push_argument(out: &mut Vec<u8>, argument: &[u8]) {
-    push_line(out, b'$', argument.len());
-    out.extend_from_slice(argument);
-    out.extend_from_slice(b"\r\n");
-}
-
-/// Appends a RESP header line to `out`: the type byte `kind`, `number` in decimal, and CRLF. Has
-/// fast paths for one and two digits, which cover nearly all numbers.
-#[inline]
-fn push_line(out: &mut Vec<u8>, kind: u8, number: usize) {
-    match number {
-        0..10 => out.extend_from_slice(&[kind, b'0' + number as u8, b'\r', b'\n']),
-        10..100 => {
-            let (tens, ones) = (b'0' + (number / 10) as u8, b'0' + (number % 10) as u8);
-            out.extend_from_slice(&[kind, tens, ones, b'\r', b'\n']);
-        }
-        _ => {
-            out.push(kind);
-            out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-            out.extend_from_slice(b"\r\n");
-        }
     }
 }
 

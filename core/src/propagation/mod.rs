@@ -1,5 +1,4 @@
 //! Turns writes and stored keys into commands for replicas, the AOF and slot migration targets.
 
 pub mod commands;
-pub mod migration;
 pub mod recreate;

@@ -34,22 +34,25 @@ mod sync {
 #[cfg(test)]
 #[allow(clippy::duplicate_mod)]
 mod model;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
+use std::any::Any;
 use std::sync::Arc;
 
-use crate::slot::{Slot, slot_of};
-use crate::store::Key;
 pub use in_flight::InFlightBytes;
 pub use inbox::Inbox;
 pub use notices::{BACKLOG_BYTES_MAX, ConnectionAddress, Notices};
-pub use options::{TrackingMode, TrackingOptions, TrackingRequest, set_caching, write_info};
+pub use options::{TrackingMode, TrackingOptions, TrackingRequest};
 pub use readers::TrackerId;
+use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_store::Key;
 pub use table::parts_of;
 use table::{EvictionCursor, PARTS, TrackingTable};
-pub use trackers::Tracker;
 use trackers::{NoticeSender, Trackers};
+pub use trackers::{ReadPermissions, Tracker};
 
 /// The client-side caching (CLIENT TRACKING) state that all workers of a node share.
 #[derive(Default)]
@@ -132,11 +135,12 @@ impl Tracking {
 
     /// Updates the ACL user of a client with CLIENT TRACKING. If it may have lost access to a key,
     /// it is told to flush its whole cache, because it must no longer be sent that key's name.
-    pub fn set_user(&mut self, id: TrackerId, user: &Arc<crate::acl::User>) {
+    pub fn set_user<U: ReadPermissions>(&mut self, id: TrackerId, user: &Arc<U>) {
         let mut registry = self.shared.trackers.write();
         let Some(tracker) = registry.get_mut(id) else { return };
-        let former = std::mem::replace(&mut tracker.user, Arc::clone(user));
-        if !user.covers_reads_of(&former) {
+        let former = std::mem::replace(&mut tracker.user, user.clone());
+        let former = (&*former as &dyn Any).downcast_ref();
+        if !former.is_some_and(|former| user.covers_reads_of(former)) {
             self.sender.flush(tracker);
         }
     }

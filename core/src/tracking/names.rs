@@ -5,7 +5,8 @@
 //! each name omits the prefix it has in common with the model. A name is stored as the length of
 //! that prefix, the length of the rest (one byte, or [`LONG`] followed by four), and the rest.
 
-use crate::store::{prefetch, same_bytes};
+use ringfort_collections::key::same_bytes;
+use ringfort_store::prefetch;
 
 #[derive(Debug, Default)]
 pub(super) struct NameBuffer {

@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
+use ringfort_collections::key::same_bytes;
+use ringfort_resp::{Protocol, Reply};
+
 use super::in_flight::InFlightBytes;
-use crate::clients::session::Session;
-use crate::resp::{Protocol, Reply};
-use crate::store::same_bytes;
+use super::trackers::ReadPermissions;
 
 /// If more than this many bytes are pending in a CLIENT TRACKING client's queue of invalidations or
 /// in its output, the client is told to flush its whole cache instead of being sent more key names.
@@ -93,17 +94,20 @@ impl Notices {
         self.list.iter().any(|it| it.kind == NoticeKind::RedirectBroken { client })
     }
 
-    /// Encodes pending client-side caching invalidations as messages for a session. A key that the
-    /// session's user may not read is sent as a flush of the whole cache.
-    pub fn write(&self, session: &Session, out: &mut Vec<u8>) {
-        let reply = &mut Reply::new(out, session.protocol);
-        let may_read = |name: &[u8], database| {
-            session.restricted_user().is_none_or(|it| it.may_read(name, database))
-        };
+    /// Encodes pending client-side caching invalidations as messages for a client. A key that its
+    /// `restricted_user` may not read is sent as a flush of the whole cache.
+    pub fn write(
+        &self,
+        reply: &mut Reply,
+        restricted_user: Option<&impl ReadPermissions>,
+        is_subscriber_only: bool,
+    ) {
+        let protocol = reply.protocol();
+        let may_read =
+            |name: &[u8], database| restricted_user.is_none_or(|it| it.may_read(name, database));
         // In RESP2 only a subscriber can tell a push from a reply.
         let is_heard = |notice: &Notice| {
-            session.protocol == Protocol::Resp3
-                || notice.is_redirected && session.is_subscriber_only()
+            protocol == Protocol::Resp3 || notice.is_redirected && is_subscriber_only
         };
         let mut notices = self.iter().filter(is_heard).peekable();
         let mut of_iteration = Vec::new();

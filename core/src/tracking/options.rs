@@ -6,12 +6,11 @@ use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::text::number;
+
 use super::readers::TrackerId;
-use crate::clients::session::Session;
-use crate::error::{CommandResult, Error};
-use crate::resp::Reply;
-use crate::resp::args::Args;
-use crate::text::number;
 
 /// The mode of CLIENT TRACKING, which selects the keys for which the client receives invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,50 +156,4 @@ fn overlapping<'s, T: Borrow<[u8]> + Ord>(all: &'s BTreeSet<T>, prefix: &[u8]) -
     let overlaps =
         |other: &&T| T::borrow(other).iter().zip(prefix).all(|(one, other)| one == other);
     [all.first(), before, after].into_iter().flatten().find(overlaps)
-}
-
-/// Handles `CLIENT CACHING YES | NO`.
-pub fn set_caching(session: &mut Session, args: &Args) -> CommandResult {
-    let mode = session.tracking().map(|options| options.mode).ok_or(Error::new(
-        "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
-    ))?;
-    let (word, needed, name) =
-        [("YES", TrackingMode::OptIn, "OPTIN"), ("NO", TrackingMode::OptOut, "OPTOUT")]
-            .into_iter()
-            .find(|(word, ..)| args[2].eq_ignore_ascii_case(word.as_bytes()))
-            .ok_or(Error::SYNTAX)?;
-    if mode != needed {
-        return Err(Error::text(format!(
-            "ERR CLIENT CACHING {word} is only valid when tracking is enabled in {name} mode."
-        )));
-    }
-    session.set_opted(true);
-    Ok(())
-}
-
-/// Writes the reply to CLIENT TRACKINGINFO.
-pub fn write_info(session: &Session, reply: &mut Reply) {
-    let options = session.tracking();
-    let is = |mode| options.is_some_and(|it| it.mode == mode);
-    let flags = [
-        (options.is_none(), "off"),
-        (options.is_some(), "on"),
-        (is(TrackingMode::Broadcast), "bcast"),
-        (is(TrackingMode::OptIn), "optin"),
-        (is(TrackingMode::OptIn) && session.has_opted(), "caching-yes"),
-        (is(TrackingMode::OptOut), "optout"),
-        (is(TrackingMode::OptOut) && session.has_opted(), "caching-no"),
-        (options.is_some_and(|it| it.no_loop), "noloop"),
-        (options.is_some_and(|it| it.is_redirect_broken), "broken_redirect"),
-    ];
-    let flags = flags.iter().filter(|(is_set, _)| *is_set);
-    reply.map(3);
-    reply.text("flags");
-    reply.set(flags.clone().count());
-    flags.for_each(|(_, name)| reply.text(name));
-    reply.text("redirect");
-    reply.int(session.redirect());
-    reply.text("prefixes");
-    reply.array(options.map_or(0, |it| it.prefixes.len()));
-    options.iter().flat_map(|it| &it.prefixes).for_each(|prefix| reply.bulk(prefix));
 }

@@ -3,10 +3,11 @@
 //! The standard library's table is not used, because pipelines need to prefetch entries. This one
 //! uses linear probing without tombstones (Knuth, volume 3, section 6.4, algorithm R).
 
+use ringfort_store::random::next_random;
+use ringfort_store::{DropSome, Key, prefetch};
+
 use super::names::{NameBuffer, NameBufferFull, NameOffset};
 use super::readers::{Readers, RetiredTrackers, TrackerId};
-use crate::keyspace::view::next_random;
-use crate::store::{DropSome, Key, prefetch};
 
 #[derive(Debug, Default)]
 pub(super) struct TablePartition {

@@ -5,7 +5,7 @@
 
 use std::num::NonZeroU32;
 
-use crate::store::prefetch;
+use ringfort_store::prefetch;
 
 /// The ID of a client that has CLIENT TRACKING enabled. Unlike its CLIENT ID, it is small and is
 /// reused, so that it can index a bitmap.

@@ -9,11 +9,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicIsize, AtomicUsize};
 use std::sync::{Mutex, PoisonError};
 
+use ringfort_resp::slot::STRIPES;
+use ringfort_store::number_set::NumberSet;
+use ringfort_store::{Key, garbage, prefetch_to_write};
+
 use super::partition::{PartitionCell, TablePartition, home, prefetch_run};
 use super::readers::Readers;
-use crate::slot::STRIPES;
-use crate::store::number_set::NumberSet;
-use crate::store::{Key, garbage, prefetch_to_write};
 
 pub(super) const PARTS: usize = STRIPES;
 const PARTS_OF_STRIPE: usize = 16;

@@ -1,47 +1,8 @@
-use super::notices::NoticeKind;
+use ringfort_store::Hasher;
+use ringfort_store::number_set::NumberSet;
+
+use super::testing::Cache;
 use super::*;
-use crate::acl::{DefaultChannels, User};
-use crate::store::Hasher;
-use crate::store::number_set::NumberSet;
-
-/// A simulated CLIENT TRACKING client for tests: its tracker ID, and the inbox that collects its
-/// invalidations.
-pub struct Cache {
-    pub id: TrackerId,
-    inbox: Arc<Inbox>,
-}
-
-impl Cache {
-    pub fn new(tracking: &Tracking) -> Cache {
-        let inbox = Arc::new(Inbox::new(ConnectionAddress { worker: 0, client: 1 }));
-        let (user, redirect) = (user("~* &* +@all"), None);
-        let tracker = Tracker {
-            user,
-            inbox: Arc::clone(&inbox),
-            redirect,
-            no_loop: false,
-            is_broadcast: false,
-        };
-        Cache { id: tracking.register(None, tracker), inbox }
-    }
-
-    /// Returns the names of the keys for which this test client got client-side caching
-    /// invalidations since the last call, with `*` for a flush of its whole cache.
-    pub fn told(&self) -> Vec<String> {
-        let notices = self.inbox.take_all();
-        let names =
-            notices.iter().map(|it| if it.kind == NoticeKind::Flush { b"*" } else { it.name });
-        names.map(|name| name.escape_ascii().to_string()).collect()
-    }
-}
-
-fn user(rules: &str) -> Arc<User> {
-    Arc::new(
-        User::new(b"ann", DefaultChannels::None)
-            .with(rules.split(' ').map(str::as_bytes), DefaultChannels::None)
-            .unwrap(),
-    )
-}
 
 fn key(name: &str) -> Key<'_> {
     Hasher::new([1, 2, 3, 4]).key(name.as_bytes())
@@ -136,30 +97,4 @@ fn overflowing_inbox_collapses_into_a_flush() {
     (0..4).for_each(|_| tracking.invalidate(0, &long, None));
     tracking.invalidate(0, &key("next"), None);
     assert_eq!(cache.told(), ["*", "next"]);
-}
-
-#[test]
-fn cache_is_flushed_when_its_user_loses_read_permissions() {
-    for (before, after, is_flushed) in [
-        ("~* +@all", "~* +@all >password", false),
-        ("~* +@all", "%R~* +@read", false),
-        ("~a* +get db=1", "~b* %R~a* +get +mget db=1,2", false),
-        ("~a* +get", "(~a* +get)", false),
-        ("~* +get|a", "~* +get", false),
-        ("~* +@all", "~a* +@all", true),
-        ("~a* ~b* +@all", "~a* +@all", true),
-        ("~a* +@all", "%W~a* +@all", true),
-        ("%W~a* +@all", "+@all", true),
-        ("~* +@all", "~* +@all -hget", true),
-        ("~* +@all", "~* +@all db=0", true),
-        ("~* +get|a", "~* +get|b", true),
-        ("~a* +get (~b* +get)", "~a* +get", true),
-    ] {
-        let [mut tracking, _] = two_workers();
-        let cache = Cache::new(&tracking);
-        tracking.set_user(cache.id, &user(before));
-        cache.told();
-        tracking.set_user(cache.id, &user(after));
-        assert_eq!(cache.told() == ["*"], is_flushed, "{before} → {after}");
-    }
 }

@@ -3,6 +3,7 @@
 //! Write commands look trackers up under a sharded read-write lock, in which each thread reads its
 //! own part. Read commands do not look trackers up.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,12 +15,26 @@ use super::inbox::{Inbox, PostOutcome};
 use super::notices::{ConnectionAddress, IterationId, Notice, NoticeKind};
 use super::prefixes::Prefixes;
 use super::readers::{RetiredTrackers, TrackerId};
-use crate::acl::User;
+
+/// The keys that a client's ACL user may read, and so may be sent invalidations for.
+pub trait ReadPermissions: Any + Send + Sync {
+    /// Whether the user may read `key` with some command, in `database` or, for `None`, in any
+    /// database.
+    fn may_read(&self, key: &[u8], database: Option<usize>) -> bool;
+
+    /// Whether the user may learn that `key` exists.
+    fn may_name(&self, key: &[u8]) -> bool;
+
+    /// Whether this user can certainly read everything that `other` can.
+    fn covers_reads_of(&self, other: &Self) -> bool
+    where
+        Self: Sized;
+}
 
 /// What all workers know about a client with CLIENT TRACKING enabled: its ACL user, where its
 /// invalidations go, and its NOLOOP and BCAST options.
 pub struct Tracker {
-    pub user: Arc<User>,
+    pub user: Arc<dyn ReadPermissions>,
     /// The queue of pending invalidation messages for a tracking client's own connection.
     pub inbox: Arc<Inbox>,
     /// The invalidation queue of the connection named by CLIENT TRACKING's REDIRECT option, or

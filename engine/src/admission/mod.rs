@@ -14,19 +14,18 @@ mod redirect;
 mod restrictions;
 mod slots;
 
-use ringfort_core::command_table::spec::KeysHandler;
-use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
-use ringfort_core::error::Error;
+pub use restrictions::{Restrictions, restriction};
+use ringfort_commands::table::spec::KeysHandler;
+use ringfort_commands::table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::store::Key;
+use ringfort_resp::error::Error;
 use ringfort_server::pause::PauseBy;
 use ringfort_server::{Flow, Role, abort_exec, discard_transaction, pause};
+use ringfort_store::Key;
 
 use super::execute::Context;
 use super::worker::{Connection, Worker};
 use crate::node::{Node, ReplicationHooks};
-
-pub use restrictions::{Restrictions, restriction};
 
 /// A key command that has passed the checks before execution, such as those for cluster
 /// redirection. The stripes of its keys are locked, unless it is a point read.

@@ -2,10 +2,10 @@
 //!
 //! Only clients that have sent CLIENT CAPA redirect get it. Source: the behaviour of Valkey 9.1.
 
-use ringfort_core::command_table::{Command, Flags};
-use ringfort_core::error::Error;
+use ringfort_commands::table::{Command, Flags};
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::resp::{Protocol, Reply};
+use ringfort_resp::error::Error;
+use ringfort_resp::{Protocol, Reply};
 use ringfort_script::FunctionFlags;
 use ringfort_server::conditions::until;
 use ringfort_server::pause::{self, PauseBy};

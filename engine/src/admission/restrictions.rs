@@ -4,8 +4,8 @@
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{Flags, Spec};
+use ringfort_commands::table::{Flags, Spec};
+use ringfort_server::session::Session;
 
 /// Bit flags for the node states in which some commands are rejected, such as loading or read-only.
 pub mod restriction {

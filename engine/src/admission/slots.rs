@@ -1,12 +1,12 @@
 //! Cluster checks: whether this node serves the slot of a command's keys and still has the keys.
 
-use ringfort_core::command_table::{
+use ringfort_commands::handlers::sort;
+use ringfort_commands::table::{
     Command, Flags, Handler, NodeCommand, OtherDatabase, SessionCommand,
 };
-use ringfort_core::commands::sort;
-use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::slot::{Slot, slot_of};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{Slot, slot_of};
 
 use crate::node::{ClusterHooks, Node, SlotMap};
 use crate::worker::Worker;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfort_core::clients::pubsub::SubscriptionKind;
-use ringfort_core::slot::{owner_of, slot_of};
-use ringfort_core::store::number_set::NumberSet;
+use ringfort_resp::slot::{owner_of, slot_of};
+use ringfort_store::number_set::NumberSet;
 
 /// Returns the home worker of a pub/sub channel or shard channel: the worker that registers its
 /// subscriptions and routes its messages.

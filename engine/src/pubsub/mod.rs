@@ -11,18 +11,17 @@ mod key_events;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+pub use home::{by_home, home_of, homes_of};
+use key_events::StampedEvent;
+use ringfort_commands::table::{Command, NodeCommand};
 use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, SubscriptionKind};
-use ringfort_core::clients::session::ReplyMode;
-use ringfort_core::command_table::{Command, NodeCommand};
 use ringfort_core::keyspace::notify::KeyEvent;
-use ringfort_core::resp::args::Args;
+use ringfort_resp::args::Args;
+use ringfort_server::session::ReplyMode;
 use ringfort_server::{BACKLOG_MESSAGES_MAX, ConnectionId, Flow, Role, Wait, subscribe};
 
 use crate::node::{Node, ReplicationHooks};
 use crate::worker::{Connection, Worker};
-use key_events::StampedEvent;
-
-pub use home::{by_home, home_of, homes_of};
 
 /// One worker's subscription registries and pending keyspace events.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use ringfort_core::error::Error;
+use ringfort_resp::error::Error;
 use ringfort_script::{Interpreter, Reference, ScriptInvocation};
 use ringfort_server::REDIS_VERSION;
 use ringfort_server::facts::Version;

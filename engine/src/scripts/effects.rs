@@ -6,7 +6,7 @@
 //! script is doing. A script that restarts after several slices therefore skips as many effects of
 //! each kind as its first attempt has published.
 
-use ringfort_core::command_table::{Command, OwnedCommand, Spec};
+use ringfort_commands::table::{Command, OwnedCommand, Spec};
 use ringfort_script::LogLevel;
 use ringfort_server::access::{self, Sender};
 use ringfort_server::note_slow_command;

@@ -1,6 +1,6 @@
 //! The reasons why a script or a function library is not accepted.
 
-use ringfort_core::error::Error;
+use ringfort_resp::error::Error;
 
 /// Displayed as in Redis, without the `ERR` prefix.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use ringfort_core::acl::{DenialReason, User};
-use ringfort_core::command_table::{
+use ringfort_acl::{DenialReason, User};
+use ringfort_commands::table::{
     Command, Flags, Handler, NodeCommand, OwnedCommand, ProcessRole, SessionCommand,
 };
-use ringfort_core::error::Error;
 use ringfort_core::keyspace::notify::KeyEvent;
 use ringfort_core::propagation::commands::PropagatedCommands;
-use ringfort_core::resp::args::Args;
-use ringfort_core::resp::{Protocol, Reply};
-use ringfort_core::slot::{Slot, slot_of};
 use ringfort_net::Ticks;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_resp::{Protocol, Reply};
 use ringfort_script::{FunctionFlags, Host, HostCallStatus, LogLevel, TickAction};
 
 use super::effects::Effects;

@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use ringfort_core::rdb::{opcode, string};
 use ringfort_script::{FunctionFlags, is_name};
+use ringfort_store::rdb::{opcode, string};
 use rpds::RedBlackTreeMapSync;
 
 use super::error::SourceError;

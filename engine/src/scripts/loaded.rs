@@ -8,8 +8,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use ringfort_core::resp::Protocol;
-use ringfort_core::resp::args::Args;
+use ringfort_resp::Protocol;
+use ringfort_resp::args::Args;
 use ringfort_script::{
     Host, HostCallStatus, IdleInterpreter, Interpreter, LogLevel, Reference, TickAction,
 };

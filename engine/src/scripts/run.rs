@@ -10,11 +10,11 @@
 //! 4. That task also runs the commands that involve other workers or need the client's connection,
 //!    while the script is suspended.
 
-use ringfort_core::command_table::{Command, Handler, OwnedCommand, ScriptCommand};
-use ringfort_core::store::number_set::NumberSet;
+use ringfort_commands::table::{Command, Handler, OwnedCommand, ScriptCommand};
 use ringfort_net::Ticks;
 use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionId, Flow, Role, Service};
+use ringfort_store::number_set::NumberSet;
 
 use super::effects::EffectCounts;
 use super::host::{DeferredCommand, ScriptState, TURN_NS};

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8};
 
-use ringfort_core::command_table::{Command, Flags, Handler};
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::OwnedArgs;
-use ringfort_core::store::number_set::NumberSet;
+use ringfort_commands::table::{Command, Flags, Handler};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
 use ringfort_server::{Role, lock};
+use ringfort_store::number_set::NumberSet;
 
 use crate::admission::restriction;
 use crate::locks::all_stripes;

@@ -6,18 +6,18 @@
 
 use std::sync::Arc;
 
-use ringfort_core::acl::User;
-use ringfort_core::command_table::{Command, Flags, Handler, ScriptCommand};
-use ringfort_core::error::Error;
+use ringfort_acl::User;
+use ringfort_commands::table::{Command, Flags, Handler, ScriptCommand};
 use ringfort_core::propagation::commands::PropagatedCommands;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::slot::slot_of;
-use ringfort_core::store::number_set::NumberSet;
-use ringfort_core::text::number;
 use ringfort_net::Ticks;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::slot_of;
+use ringfort_resp::text::number;
 use ringfort_script::{FunctionFlags, Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
 use ringfort_server::Role;
 use ringfort_server::facts::Version;
+use ringfort_store::number_set::NumberSet;
 
 use super::cache::{Digest, Source, digest, read_digest};
 use super::effects::Effects;

@@ -7,10 +7,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use ringfort_core::command_table::{Command, Flags, OtherDatabase};
+use ringfort_commands::table::{Command, Flags, OtherDatabase};
 use ringfort_core::keyspace::notify::KeyEvent;
 use ringfort_core::propagation::commands::PropagatedCommands;
-use ringfort_core::store::OwnedEntry;
+use ringfort_store::OwnedEntry;
 
 use super::host::ScriptState;
 use crate::node::{ClusterHooks, Node};

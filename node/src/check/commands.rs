@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::command_table::Command;
-use ringfort_core::commands::dry_run::DryRun;
-use ringfort_core::resp::args::Args;
-use ringfort_core::resp::{Batch, Limits, Parser};
-use ringfort_core::store::garbage;
-use ringfort_core::text::number;
+use ringfort_commands::handlers::dry_run::DryRun;
+use ringfort_commands::table::Command;
+use ringfort_resp::args::Args;
+use ringfort_resp::text::number;
+use ringfort_resp::{Batch, Limits, Parser};
+use ringfort_store::garbage;
 
 use super::report::{Report, listed, quoted};
 use crate::data::{check_stored, validate_stored};

@@ -7,7 +7,7 @@
 use std::io;
 use std::path::Path;
 
-use ringfort_core::acl::{DefaultChannels, Users};
+use ringfort_acl::{DefaultChannels, Users};
 use ringfort_server::os_error_text;
 
 use super::input::failure;

@@ -6,7 +6,7 @@ use std::path::Path;
 use ringfort_cluster::nodes_conf;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::state::{ClusterState, Node};
-use ringfort_core::slot::Slot;
+use ringfort_resp::slot::Slot;
 
 use super::report::{Damage, Report, counted, listed};
 use crate::config::read_file;

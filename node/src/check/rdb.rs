@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 
-use ringfort_core::collections::Limits;
-use ringfort_core::rdb::{DecodeContext, DecodeError, RdbFlavor};
-use ringfort_core::store::Hasher;
-use ringfort_core::text::number::parse_integer;
+use ringfort_collections::Limits;
 use ringfort_net::clock;
 use ringfort_replication::rdb::envelope::{self, Codec, Decompressor, EnvelopeError};
 use ringfort_replication::rdb::error::RdbErrorKind;
 use ringfort_replication::rdb::{Entry, RdbError, RdbItem, Reader};
+use ringfort_resp::text::number::parse_integer;
+use ringfort_store::Hasher;
+use ringfort_store::rdb::{DecodeContext, DecodeError, RdbFlavor};
 
 use super::input::CheckedFile;
 use super::report::{Damage, NAME_BYTES_MAX, Report, counted, listed, moment, quoted};

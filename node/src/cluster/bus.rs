@@ -12,8 +12,8 @@ use ringfort_cluster::machine::LinkId;
 use ringfort_cluster::message::{Body, Message, NodeFlags};
 use ringfort_cluster::view::Link;
 use ringfort_cluster::wire::{Frames, Received, encode};
-use ringfort_core::clients::session::Session;
 use ringfort_net::{Stream, listen};
+use ringfort_server::session::Session;
 use ringfort_server::{Connection, ConnectionId, ConnectionKind, Role, input};
 use ringfort_tls::looks_like_tls;
 

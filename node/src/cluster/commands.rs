@@ -3,10 +3,10 @@
 use ringfort_cluster::machine::{self, Reply as Answer};
 use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::view::{self, Client, View, write_links};
-use ringfort_core::command_table;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::resp::{Protocol, Reply};
+use ringfort_commands::table;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::{Protocol, Reply};
 use ringfort_server::Handle;
 
 use super::{Control, Data};
@@ -107,7 +107,7 @@ impl<D: Data> Control<D> {
                 reply.ok();
             }
             // The machine rejected the number of arguments.
-            _ => return Err(Error::arity(command_table::resolve(args)?.name)),
+            _ => return Err(Error::arity(table::resolve(args)?.name)),
         }
         Ok(())
     }

@@ -5,9 +5,9 @@
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::{LinkId, number_of};
 use ringfort_cluster::wire::Received;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
-use ringfort_core::text::number;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
 
 use super::{Control, Data};
 

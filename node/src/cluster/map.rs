@@ -11,9 +11,9 @@ use ringfort_cluster::machine::{Machine, Service};
 use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::state::Node;
 use ringfort_cluster::view::{Address, Client, View};
-use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::slot::{SLOTS, Slot};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{SLOTS, Slot};
 
 #[derive(Clone, Debug)]
 pub struct SlotMap {

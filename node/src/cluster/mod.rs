@@ -22,24 +22,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ringfort_cluster::id::NodeId;
-use ringfort_cluster::machine::{Action, DataFacts, LinkId, Machine};
-use ringfort_cluster::slots::SlotSet;
-use ringfort_cluster::view::{BusStats, Client, Endpoint, View};
-use ringfort_cluster::wire::Received;
-use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{Command, Spec};
-use ringfort_core::resp::Batch;
-use ringfort_net::Stream;
-use ringfort_server::tasks::Tasks;
-use ringfort_server::{
-    Connection, ConnectionId, Flow, PeerHandler, Server, Service, ServiceEvent, Settings,
-};
-use ringfort_tls::PeerKind;
-
-use crate::config::Config;
 use bus::BusLink;
-
 pub use commands::{KeyCounts, answer};
 use config::{endpoint, machine_config};
 pub use config::{shard_ports, validate_ports};
@@ -48,7 +31,23 @@ pub use faults::FAULTS;
 use faults::Faults;
 pub use map::{SlotMap, client_of};
 pub use member::Member;
+use ringfort_cluster::id::NodeId;
+use ringfort_cluster::machine::{Action, DataFacts, LinkId, Machine};
+use ringfort_cluster::slots::SlotSet;
+use ringfort_cluster::view::{BusStats, Client, Endpoint, View};
+use ringfort_cluster::wire::Received;
+use ringfort_commands::table::{Command, Spec};
+use ringfort_net::Stream;
+use ringfort_resp::Batch;
+use ringfort_server::session::Session;
+use ringfort_server::tasks::Tasks;
+use ringfort_server::{
+    Connection, ConnectionId, Flow, PeerHandler, Server, Service, ServiceEvent, Settings,
+};
+use ringfort_tls::PeerKind;
 pub use state_file::StateFile;
+
+use crate::config::Config;
 
 /// A request from the cluster control worker, which runs the bus, to the data workers. Orders are
 /// carried out one at a time.

@@ -3,7 +3,7 @@
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::error::Error;
+use ringfort_resp::error::Error;
 
 use super::{Control, Data};
 

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use ringfort_core::text::glob::{Case, matches};
+use ringfort_resp::text::glob::{Case, matches};
 
 use super::directive::{DENY_LOADING, HIDDEN, IMMUTABLE, MULTI, PROTECTED, Reason};
 use super::table::{directives, find};

@@ -448,11 +448,12 @@ fn line_count(text: &[u8]) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use ringfort_acl::Users;
+
     use super::*;
     use crate::config::scratch::Scratch;
     use crate::config::{EvictionPolicy, LogLevel};
-    use proptest::prelude::*;
-    use ringfort_core::acl::Users;
 
     fn load(text: &str) -> Result<LoadedConfig, ConfigError> {
         let mut loader = Loader::new();

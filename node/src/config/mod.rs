@@ -27,9 +27,6 @@ mod users;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use ringfort_core::acl::Users;
-use ringfort_core::command_table::Renames;
-
 pub use command_line::{HELP, Invocation, from_args};
 pub use directive::Directive;
 pub use get_set::{ConfigChange, SetContext, SetError};
@@ -37,6 +34,8 @@ pub use load::{
     ConfigError, ConfigLine, ConfigSource, LoadedConfig, Loader, OwnLine, is_first_word, read_file,
 };
 pub use rewrite::{RewriteError, rewrite_sentinel};
+use ringfort_acl::Users;
+use ringfort_commands::table::Renames;
 pub use setting::*;
 
 /// The values of all directives, grouped by topic.
@@ -131,7 +130,7 @@ mod tests {
     fn sensitive_directives_match_the_slow_log_redaction_list() {
         let secret = table::directives().filter(|it| it.is(directive::SENSITIVE));
         let names: Vec<&str> = secret.flat_map(|it| it.names()).collect();
-        assert_eq!(names, ringfort_core::command_table::SECRET_DIRECTIVES);
+        assert_eq!(names, ringfort_commands::table::SECRET_DIRECTIVES);
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //!
 //! Source: the behaviour of Redis 7.2's configuration parser.
 
-pub use ringfort_core::resp::request::split_words as split;
+pub use ringfort_resp::request::split_words as split;
 
 /// Removes leading and trailing spaces, tabs, CR and LF.
 pub fn trim(line: &[u8]) -> &[u8] {
@@ -58,8 +58,9 @@ pub fn join<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[track_caller]
     fn check(line: &str, expected: Option<&[&str]>) {

@@ -281,11 +281,13 @@ fn write_synced(path: &Path, text: &[u8], mode: Option<fs::Permissions>) -> io::
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use ringfort_acl::Users;
+
     use super::*;
     use crate::config::SetContext;
     use crate::config::scratch::Scratch;
-    use ringfort_core::acl::Users;
-    use std::os::unix::fs::PermissionsExt;
 
     /// Applies the name-value `pairs` to the default configuration with CONFIG SET, and returns the
     /// file text `old` after CONFIG REWRITE. Omits the `dir` and `save` lines, which are always

@@ -1,6 +1,6 @@
 //! Converts the configuration into the server settings that all roles share.
 
-use ringfort_core::resp::Limits;
+use ringfort_resp::Limits;
 use ringfort_server::access::UserField;
 use ringfort_server::{CommandLogLimits, LoggedArgumentLimits, Settings, http};
 

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
 
-use ringfort_core::acl::{BadRule, DEFAULT_NAME, DefaultChannels, PasswordHash, User, Users};
+use ringfort_acl::{BadRule, DEFAULT_NAME, DefaultChannels, PasswordHash, User, Users};
 use ringfort_server::os_error_text;
 
 use super::directive::RewriteLine;

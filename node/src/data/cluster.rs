@@ -11,24 +11,24 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_cluster::machine::{DataFacts, missed_after_ms};
 use ringfort_cluster::slots::SlotSet;
+use ringfort_commands::table::{self, Command, Handler};
 use ringfort_core::clients::pubsub::SubscriptionKind;
-use ringfort_core::command_table::{self, Command, Handler};
-use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::scan;
-use ringfort_core::resp::Protocol;
-use ringfort_core::resp::args::OwnedArgs;
-use ringfort_core::slot::{Slot, slot_of};
-use ringfort_core::store::number_set::NumberSet;
-use ringfort_core::text::number;
 use ringfort_core::tracking::parts_of;
 use ringfort_engine::locks::{lock, lock_all, write_with};
 use ringfort_engine::pubsub::home_of;
 use ringfort_engine::{Context, Permit, SlotMap as _, restriction};
+use ringfort_resp::Protocol;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_resp::text::number;
 use ringfort_server::conditions::until;
 use ringfort_server::pause::{self, Pause, PauseBy, PauseMode};
 use ringfort_server::tasks::{next_iteration, on_all_workers, on_worker};
 use ringfort_server::{Message, Role, Service, WorkerId};
+use ringfort_store::number_set::NumberSet;
 
 use crate::cluster::{self, Data, Order, SlotMap};
 use crate::data::commands::leave_channels;
@@ -204,7 +204,7 @@ pub fn publish_on_bus(worker: &mut Worker, kind: SubscriptionKind, channel: &[u8
 pub fn delete(worker: &mut Worker, database: usize, keys: &[impl AsRef<[u8]>]) {
     let mut args = OwnedArgs::new([&b"DEL"[..]]);
     keys.iter().for_each(|key| args.push(key.as_ref()));
-    let spec = command_table::lookup(b"del").expect("DEL is in the command table");
+    let spec = table::lookup(b"del").expect("DEL is in the command table");
     let Handler::Keys(handler) = spec.handler else { unreachable!("DEL is a key command") };
     let caller = Caller { is_primary: true, ..Caller::default() };
     let now = worker.server().now().wall_ms;

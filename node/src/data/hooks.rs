@@ -1,14 +1,14 @@
 //! The calls from the engine and from persistence into the code that is built on them.
 
-use ringfort_core::command_table::{Command, SessionCommand, Spec};
-use ringfort_core::error::Error;
+use ringfort_commands::table::{Command, SessionCommand, Spec};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::resp::args::Args;
 use ringfort_engine::{AccountedMemory, ClusterHooks, Context, Prepared, ReplicationHooks};
 use ringfort_net::Token;
 use ringfort_replication::snapshot::SnapshotOutput;
 use ringfort_replication::synchronous::LogSummary;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
 use ringfort_script::FunctionFlags;
 use ringfort_server::{ConnectionId, Flow};
 

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use ringfort_core::resp::args::Args;
 use ringfort_engine::{PeerHooks, Prepared};
 use ringfort_net::clock::monotonic_us;
 use ringfort_net::{Stream, Token};
 use ringfort_replication::apply::PLAN_BYTES_MAX;
+use ringfort_resp::args::Args;
 use ringfort_server::input::{self, INPUT_PAUSE_BYTES};
 use ringfort_server::{CommandSource, ConnectionId, Flow, Wait, lookup_error};
 

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::{Flags, Handler, SessionCommand, Spec};
-use ringfort_core::error::Error;
+use ringfort_commands::table::{Flags, Handler, SessionCommand, Spec};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::restriction;
+use ringfort_resp::error::Error;
 use ringfort_script::FunctionFlags;
 
 use crate::data::persistence::load::check_loading;

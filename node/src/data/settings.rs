@@ -4,14 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::collections;
 use ringfort_core::keyspace::view::{KeyspaceSettings, MaxmemoryPolicy};
-use ringfort_core::rdb::NewerVersions;
 use ringfort_engine::{DefragSettings, Settings};
 use ringfort_replication::rdb::writer;
 use ringfort_server::facts::{Change, Fact, Version};
 use ringfort_server::tasks::blocking_io;
 use ringfort_server::{Client, OUTPUT_UNLIMITED_BYTES};
+use ringfort_store::rdb::NewerVersions;
 
 use crate::config::{self, Config, Directive, EvictionPolicy, RdbCompat, SetError};
 use crate::data::cluster::configure_cluster;
@@ -190,7 +189,7 @@ fn keyspace_settings(config: &Config) -> KeyspaceSettings {
         string_bytes_max: config.clients.proto_max_bulk_len_bytes as usize,
         reply_bytes_max: reply_bytes_max(&config.clients.client_output_buffer_limit),
         limits: collection_limits(config),
-        producer_limits: collections::stream::ProducerLimits {
+        producer_limits: ringfort_collections::stream::ProducerLimits {
             duration_seconds: config.redis.stream_idmp_duration_seconds.into(),
             records_max: config.redis.stream_idmp_maxsize.into(),
         },
@@ -209,10 +208,10 @@ fn keyspace_settings(config: &Config) -> KeyspaceSettings {
     }
 }
 
-fn collection_limits(config: &Config) -> collections::Limits {
+fn collection_limits(config: &Config) -> ringfort_collections::Limits {
     let encoding = &config.encoding;
-    collections::Limits {
-        collection_bytes_max: collections::Limits::default().collection_bytes_max,
+    ringfort_collections::Limits {
+        collection_bytes_max: ringfort_collections::Limits::default().collection_bytes_max,
         list_max_listpack_size: encoding.list_max_listpack_size,
         hash_max_listpack_entries: encoding.hash_max_listpack_entries as usize,
         hash_max_listpack_value: encoding.hash_max_listpack_value_bytes as usize,

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::resp::args::OwnedArgs;
 use ringfort_engine::locks::{all_stripes, lock_unless_busy};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
 use ringfort_server::calls::Answer;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{call_on, on_all_workers, on_worker};

@@ -134,7 +134,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
 
 /// Fails if `workers` exceeds the supported maximum. Startup and `ringfort check` both call this.
 pub fn validate_workers(workers: usize) -> Result<(), String> {
-    let max = ringfort_core::store::number_set::NUMBERS_MAX;
+    let max = ringfort_store::number_set::NUMBERS_MAX;
     if workers > max { Err(format!("at most {max} workers")) } else { Ok(()) }
 }
 

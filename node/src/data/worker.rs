@@ -4,10 +4,10 @@
 use std::io;
 use std::sync::Arc;
 
+use ringfort_commands::table::NodeCommand;
 use ringfort_core::clients::pubsub::SubscriptionKind;
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
 use ringfort_server::ServiceEvent;
 use ringfort_server::facts::Version;
 use ringfort_server::http::{Description, Observer};

@@ -1,8 +1,8 @@
 //! Passes the nodes' replies to the clients that are waiting for them.
 
-use ringfort_core::command_table::Command;
-use ringfort_core::resp::{Batch, Limits, Parser};
+use ringfort_commands::table::Command;
 use ringfort_proxy::gather::Gather;
+use ringfort_resp::{Batch, Limits, Parser};
 use ringfort_server::note_slow_command;
 
 use super::Proxy;

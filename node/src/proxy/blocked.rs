@@ -4,7 +4,7 @@
 //! - If another node has taken over the keys, the command is sent there with its remaining timeout.
 //! - If no reply has arrived `backend timeout` after the command's own timeout, the command fails.
 
-use ringfort_core::command_table::OwnedCommand;
+use ringfort_commands::table::OwnedCommand;
 use ringfort_proxy::blocking;
 
 use super::Proxy;

@@ -1,10 +1,10 @@
 //! Dispatches a client's command: forwards it, answers it here, or refuses it.
 
-use ringfort_core::clients::session::Transaction;
-use ringfort_core::command_table::{Command, Handler, NodeCommand, OwnedCommand, SessionCommand};
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
-use ringfort_core::text::number;
+use ringfort_commands::table::{Command, Handler, NodeCommand, OwnedCommand, SessionCommand};
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
+use ringfort_server::session::Transaction;
 use ringfort_server::{ConnectionId, Flow, Role, commands, start_task};
 
 use super::{Client, Connection, Proxy, groups, info, scatter_gather};

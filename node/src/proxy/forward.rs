@@ -1,11 +1,11 @@
 //! Forwards commands on keys to the node that has the keys, or splits them across several nodes.
 
-use ringfort_core::clients::session::ReplyMode;
-use ringfort_core::command_table::Command;
-use ringfort_core::error::Error;
-use ringfort_core::propagation::commands::write_command;
-use ringfort_core::resp::args::Args;
+use ringfort_commands::table::Command;
 use ringfort_proxy::gather::take_apart;
+use ringfort_resp::args::Args;
+use ringfort_resp::encode::write_command;
+use ringfort_resp::error::Error;
+use ringfort_server::session::ReplyMode;
 use ringfort_server::{ConnectionId, Flow, OUTPUT_PAUSE_BYTES, Role, Wait};
 
 use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable};

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, HashMap};
 
 use futures_util::future::join_all;
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::resp::{Protocol, ReplyLimits, ReplyParser, Value};
-use ringfort_core::text::number;
+use ringfort_commands::table::NodeCommand;
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_proxy::groups::{Action, Call, Group, GroupsConfig, Machine, Route, RouteMap, Slot};
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
+use ringfort_resp::{Protocol, ReplyLimits, ReplyParser, Value};
 use ringfort_server::Role;
 use ringfort_server::outgoing::{ask, encoded};
 use ringfort_server::tasks::on_worker;

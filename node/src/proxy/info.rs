@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use futures_util::future::join_all;
-use ringfort_core::resp::args::OwnedArgs;
+use ringfort_resp::args::OwnedArgs;
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::{Handle, Steps, tasks_on_all_workers};
 use ringfort_server::{RINGFORT_VERSION, ServerStats, Service, fields};

@@ -33,25 +33,24 @@ use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 
+use backends::Backends;
+pub use backends::{BackendTopology as BackendKind, read as read_backends};
+use reply_order::{DelayedOutput, ReplyOrder};
+use ringfort_commands::table::{self, Command, Flags, ProcessRole, Spec};
 use ringfort_core::clients::pubsub::Subscribers;
-use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{self, Command, Flags, ProcessRole, Spec};
-use ringfort_core::resp::Batch;
+use ringfort_resp::Batch;
 use ringfort_server::facts::{Fact, Version};
 use ringfort_server::http::{Description, Observer};
+use ringfort_server::session::Session;
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, PeerHandler, Server, Service, ServiceEvent};
+use routing::{RoutingTable, TopologyView};
+pub use start::serve;
+use upstream::Upstream;
 
 use crate::config::Config;
 use crate::reconfigure::Reconfigure;
 use crate::startup::Signals;
-use backends::Backends;
-use reply_order::{DelayedOutput, ReplyOrder};
-use routing::{RoutingTable, TopologyView};
-use upstream::Upstream;
-
-pub use backends::{BackendTopology as BackendKind, read as read_backends};
-pub use start::serve;
 
 type Connection = ringfort_server::Connection<Proxy>;
 type Client = ringfort_server::Client<Proxy>;
@@ -172,9 +171,7 @@ impl Service for Proxy {
             let args = batch.args(at, buffer);
             // Try the ordinary command table first, because it is faster and has nearly all
             // commands.
-            command_table::resolve(&args)
-                .or_else(|_| command_table::resolve_for(Self::AUDIENCE, &args))
-                .ok()
+            table::resolve(&args).or_else(|_| table::resolve_for(Self::AUDIENCE, &args)).ok()
         };
         prepared.extend((0..batch.len()).map(resolve));
     }

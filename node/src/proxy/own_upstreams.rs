@@ -8,9 +8,9 @@
 
 use std::collections::HashMap;
 
-use ringfort_core::command_table::{Command, Spec, WaitsFor};
-use ringfort_core::error::Error;
-use ringfort_core::resp::{Protocol, Reply};
+use ringfort_commands::table::{Command, Spec, WaitsFor};
+use ringfort_resp::error::Error;
+use ringfort_resp::{Protocol, Reply};
 use ringfort_server::access::{Context, Sender};
 use ringfort_server::outgoing::encoded;
 use ringfort_server::{ConnectionId, Flow, Role, Unblock, Wait};

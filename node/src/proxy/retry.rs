@@ -5,10 +5,10 @@
 //!   and another node has taken over its keys (see `blocked`).
 //! - All attempts together take no longer than `backend timeout`.
 
-use ringfort_core::command_table::{Handler, NodeCommand};
-use ringfort_core::error::Error;
+use ringfort_commands::table::{Handler, NodeCommand};
 use ringfort_proxy::cluster_slots::redirection;
 use ringfort_proxy::groups::Group;
+use ringfort_resp::error::Error;
 
 use super::Proxy;
 use super::answer::each_command;

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use ringfort_core::command_table::{NodeCommand, OwnedCommand, Split};
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::OwnedArgs;
-use ringfort_core::resp::{Reply, Value};
+use ringfort_commands::table::{NodeCommand, OwnedCommand, Split};
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_proxy::groups;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_resp::{Reply, Value};
 use ringfort_server::outgoing::{Target, ask};
 
 use super::Client;

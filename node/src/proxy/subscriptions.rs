@@ -2,18 +2,18 @@
 
 use std::collections::HashMap;
 
+use ringfort_commands::table::NodeCommand;
 use ringfort_core::clients::pubsub::{Subscribers, SubscriptionKind};
-use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::resp::{Protocol, ReplyLimits, ReplyParser, Value};
-use ringfort_core::store::number_set::NumberSet;
 use ringfort_net::{Stream, Token};
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::{Protocol, ReplyLimits, ReplyParser, Value};
 use ringfort_server::outgoing::encoded;
+use ringfort_server::session::Session;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{ConnectionId, ConnectionKind, Flow, Push, start_task};
+use ringfort_store::number_set::NumberSet;
 
 use super::routing::NodeNumber;
 use super::upstream::UpstreamKind;

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use ringfort_core::resp::Value;
 use ringfort_proxy::cluster_slots::{self, Address, SlotRange};
 use ringfort_proxy::ring::Ring;
+use ringfort_resp::Value;
 use ringfort_server::Role;
 use ringfort_server::conditions::until_or_deadline;
 use ringfort_server::facts::{self, Version};

@@ -4,15 +4,13 @@
 //! together to a shared upstream, so that no other client's command can come between them. Only
 //! WATCH needs an exclusive upstream (see `own_upstreams`).
 
-use ringfort_core::clients::session::{ReplyMode, Transaction};
-use ringfort_core::command_table::{
-    Command, Handler, NodeCommand, OwnedCommand, SessionCommand, Spec,
-};
-use ringfort_core::error::Error;
-use ringfort_core::propagation::commands::write_command;
-use ringfort_core::resp::args::Args;
+use ringfort_commands::table::{Command, Handler, NodeCommand, OwnedCommand, SessionCommand, Spec};
+use ringfort_resp::args::Args;
+use ringfort_resp::encode::write_command;
+use ringfort_resp::error::Error;
 use ringfort_server::access::Context;
 use ringfort_server::outgoing::encoded;
+use ringfort_server::session::{ReplyMode, Transaction};
 use ringfort_server::{ConnectionId, Flow, Role, Wait};
 
 use super::forward::KeySpread;

@@ -2,7 +2,7 @@
 //!
 //! - Pipelining: the commands of all clients are sent together, once per event loop iteration.
 //!   Replies return in the same order.
-//! - Replies are only framed (`ringfort_core::resp::frame`), and are passed on without being
+//! - Replies are only framed (`ringfort_resp::frame`), and are passed on without being
 //!   parsed.
 //! - A command is kept until it is answered, so that it can be retried (see `retry`).
 //! - Backpressure: if too many commands are unanswered, clients wait.
@@ -11,11 +11,11 @@
 
 use std::collections::VecDeque;
 
-use ringfort_core::resp::{Protocol, ReplyError, ReplyFrame};
-use ringfort_core::text::number;
+use ringfort_resp::text::number;
+use ringfort_resp::{Protocol, ReplyError, ReplyFrame};
+use ringfort_server::ConnectionId;
 
 use super::routing::NodeNumber;
-use ringfort_server::ConnectionId;
 
 /// The settings of a proxy's backend connection (upstream). Clients share one only if all of these
 /// match, because the protocol, the database and READONLY are per-connection state at the node.

@@ -1,10 +1,10 @@
 //! A worker's upstreams: choosing one for a command, connecting them, and closing them.
 
-use ringfort_core::clients::session::Session;
-use ringfort_core::resp::Protocol;
 use ringfort_net::Stream;
 use ringfort_proxy::cluster_slots::Address;
+use ringfort_resp::Protocol;
 use ringfort_server::outgoing::{self, Backoff};
+use ringfort_server::session::Session;
 use ringfort_server::{ConnectionKind, Role, Wait, os_error_text};
 
 use super::Proxy;

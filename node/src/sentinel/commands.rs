@@ -5,15 +5,15 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_cluster::sentinel::{CHANNEL, CommandEnv};
+use ringfort_commands::table::{Command, Handler, NodeCommand};
 use ringfort_core::clients::pubsub::SubscriptionKind;
-use ringfort_core::command_table::{Command, Handler, NodeCommand};
-use ringfort_core::error::{CommandResult, Error};
-use ringfort_core::resp::Reply;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::store::number_set::NumberSet;
+use ringfort_resp::Reply;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::{CommandResult, Error};
 use ringfort_server::conditions::until;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::{Client, Connection, ConnectionId, Flow, Role, commands, start_task};
+use ringfort_store::number_set::NumberSet;
 
 use super::{Sentinel, actions, info};
 use crate::config::{NO_SHUTDOWN, ShutdownOn};

@@ -1,6 +1,6 @@
 //! A sentinel's INFO reply.
 
-use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_server::http::Observer;
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::Steps;

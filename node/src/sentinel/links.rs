@@ -5,9 +5,9 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use ringfort_cluster::sentinel::ConnectionId;
-use ringfort_core::clients::session::Session;
-use ringfort_core::resp::{ReplyLimits, ReplyParser};
 use ringfort_net::{Stream, listen};
+use ringfort_resp::{ReplyLimits, ReplyParser};
+use ringfort_server::session::Session;
 use ringfort_server::{Connection, ConnectionKind, Role, outgoing};
 
 use super::Sentinel;

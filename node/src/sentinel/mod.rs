@@ -15,23 +15,22 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
+use links::ReplyStream;
 use ringfort_cluster::sentinel::{Action, ConnectionId, Machine};
+use ringfort_commands::table::{self, Command, ProcessRole, Spec};
 use ringfort_core::clients::pubsub::Subscribers;
-use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{self, Command, ProcessRole, Spec};
-use ringfort_core::resp::{Batch, Value};
 use ringfort_core::tracking::Tracking;
+use ringfort_resp::{Batch, Value};
 use ringfort_server::facts::{Fact, Version};
 use ringfort_server::http::{Description, Observer};
+use ringfort_server::session::Session;
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{Connection, Flow, PeerHandler, Server, Service, ServiceEvent};
+pub use start::{check_file, machine, serve};
 
 use crate::config::Config;
 use crate::reconfigure::Reconfigure;
 use crate::startup::Signals;
-use links::ReplyStream;
-
-pub use start::{check_file, machine, serve};
 
 /// The state of the sentinel's configuration file writes, which run one at a time.
 #[derive(Default)]
@@ -123,7 +122,7 @@ impl Service for Sentinel {
         prepared: &mut Vec<Option<&'static Spec>>,
     ) {
         prepared.clear();
-        let resolve = |at| command_table::resolve_for(Self::AUDIENCE, &batch.args(at, buffer)).ok();
+        let resolve = |at| table::resolve_for(Self::AUDIENCE, &batch.args(at, buffer)).ok();
         prepared.extend((0..batch.len()).map(resolve));
     }
 

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::thread;
 
-use ringfort_core::resp::{ReplyLimits, ReplyParser};
+use ringfort_resp::{ReplyLimits, ReplyParser};
 
 use crate::common::append_only::run_all;
 use crate::common::check::{CheckDirectory, CheckOutput};

@@ -1,11 +1,12 @@
 //! Random DUMP and RESTORE commands get the same replies as from Redis, and payloads are compatible
 //! in both directions.
 
+use ringfort_store::rdb::dump::sealed;
+
 use crate::common::differential::{CONNECTIONS, Script, SequenceStep, compare};
 use crate::common::random::Random;
 use crate::common::words::{Word, cased, far_future, key, spoil, value, words};
 use crate::common::{Node, Reply, Start};
-use ringfort_core::rdb::dump::sealed;
 
 #[test]
 fn restore_matches_redis_with_one_worker() {

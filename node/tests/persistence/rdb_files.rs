@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
 
+use ringfort_collections::Limits;
+use ringfort_replication::rdb::{Entry, RdbItem, Reader, writer};
+use ringfort_store::rdb::entry::{write_entry, write_entry_header};
+use ringfort_store::rdb::{AccessHint, DecodeContext, Format, RdbFlavor, crc64};
+use ringfort_store::{Hasher, StringValue, Value};
+
 use crate::common::node::TemporaryDirectory;
 use crate::common::words::value;
 use crate::common::{Random, Reply, Start};
-use ringfort_core::collections::Limits;
-use ringfort_core::rdb::entry::{write_entry, write_entry_header};
-use ringfort_core::rdb::{AccessHint, DecodeContext, Format, RdbFlavor, crc64};
-use ringfort_core::store::{Hasher, StringValue, Value};
-use ringfort_replication::rdb::{Entry, RdbItem, Reader, writer};
 
 const YEAR_3000_MS: i64 = 32_503_680_000_000;
 const REPLID: &str = "0123456789abcdef0123456789abcdef01234567";

@@ -6,8 +6,8 @@
 //! chunks. Only a line that spans two chunks is copied.
 
 use bytes::Bytes;
-use ringfort_core::propagation::commands::write_command;
-use ringfort_core::resp::request::split_words;
+use ringfort_resp::encode::write_command;
+use ringfort_resp::request::split_words;
 
 use super::scan::header;
 

@@ -13,7 +13,7 @@
 
 use std::fmt;
 
-use ringfort_core::resp::request::split_words;
+use ringfort_resp::request::split_words;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AofFileKind {

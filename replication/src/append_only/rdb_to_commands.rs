@@ -5,9 +5,9 @@
 //!
 //! Source: the files that redis-server 7.0 writes.
 
-use ringfort_core::propagation::commands::write_command;
 use ringfort_core::propagation::recreate::{each_command, select};
-use ringfort_core::rdb::DecodeContext;
+use ringfort_resp::encode::write_command;
+use ringfort_store::rdb::DecodeContext;
 
 use crate::rdb::{Entry, RdbError, RdbItem, Reader};
 
@@ -74,12 +74,13 @@ impl RdbToCommands {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_collections::Limits;
+    use ringfort_store::rdb::entry::write_entry;
+    use ringfort_store::rdb::{AccessHint, Format};
+    use ringfort_store::{Hasher, StringValue, Value};
+
     use super::*;
     use crate::rdb::writer;
-    use ringfort_core::collections::Limits;
-    use ringfort_core::rdb::entry::write_entry;
-    use ringfort_core::rdb::{AccessHint, Format};
-    use ringfort_core::store::{Hasher, StringValue, Value};
 
     fn transcript() -> RdbToCommands {
         RdbToCommands::new(DecodeContext {

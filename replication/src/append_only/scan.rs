@@ -5,7 +5,7 @@
 //! annotations: Redis writes `#TS:` with the time, and Ringfort also writes the file's position in
 //! the replication stream ([`AofPosition`]).
 
-use ringfort_core::text::number::parse_integer;
+use ringfort_resp::text::number::parse_integer;
 
 use crate::identity::Replid;
 

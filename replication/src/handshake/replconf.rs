@@ -7,10 +7,10 @@
 //! Source: replies of Redis 7.0.15; Valkey `src/replication.c` for `version`, `rdb-channel` and
 //! `set-rdb-client-id`, and Redis 8.8's for `rdb-no-compress` and `rdb-no-checksum`.
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
-use ringfort_core::text::number;
-use ringfort_core::text::plain::is_plain;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
+use ringfort_resp::text::plain::is_plain;
 
 use crate::identity::Replid;
 use crate::interleaved::{ResumePoint, Token};
@@ -261,9 +261,10 @@ fn shown(text: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use ReplconfOption::*;
-    use ringfort_core::resp::args::OwnedArgs;
+    use ringfort_resp::args::OwnedArgs;
+
+    use super::*;
 
     fn check(command: &[&str], expected: Result<&[ReplconfOption], &str>) {
         let args = OwnedArgs::new(command.iter().map(|part| part.as_bytes()));

@@ -25,7 +25,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use ringfort_core::text::number::parse_integer;
+use ringfort_resp::text::number::parse_integer;
 
 use super::ReplicaCapabilities;
 use crate::identity::Replid;
@@ -431,10 +431,7 @@ impl Handshake {
 
     fn command(&mut self, command: Command, words: &[impl AsRef<[u8]>]) {
         self.awaited.push_back(command);
-        ringfort_core::propagation::commands::write_command(
-            &mut self.send,
-            words.iter().map(AsRef::as_ref),
-        );
+        ringfort_resp::encode::write_command(&mut self.send, words.iter().map(AsRef::as_ref));
     }
 }
 
@@ -475,8 +472,9 @@ fn parse_outcome(line: &[u8]) -> Option<HandshakeOutcome> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     const ID: &str = "0123456789abcdef0123456789abcdef01234567";
 

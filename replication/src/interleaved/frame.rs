@@ -70,7 +70,7 @@ impl End {
     /// `log_checksum` is the CRC-64 of the bodies of all log frames.
     pub fn new(consistent_at: u64, log_checksum: u64) -> End {
         let checksum =
-            ringfort_core::rdb::crc64::checksum(log_checksum, &consistent_at.to_le_bytes());
+            ringfort_store::rdb::crc64::checksum(log_checksum, &consistent_at.to_le_bytes());
         End { consistent_at, checksum }
     }
 

@@ -1,7 +1,7 @@
 //! The replica's side of an interleaved sync: splits the stream into the RDB and the log, checks
 //! it, and knows where to resume. Input may end at any byte.
 
-use ringfort_core::rdb::crc64;
+use ringfort_store::rdb::crc64;
 
 use super::frame::{END_BYTES, End, FrameKind, HEADER_BYTES, Header};
 use super::{Progress, ResumePoint, Token};

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use ringfort_core::rdb::crc64;
+use ringfort_store::rdb::crc64;
 
 use super::Progress;
 use super::frame::{BODY_BYTES_MAX, END_BYTES, End, FrameKind, Header};

@@ -1,7 +1,8 @@
 //! Errors in an RDB file or stream, with the offset at which they occur.
 
-use ringfort_core::rdb::DecodeError;
 use std::fmt;
+
+use ringfort_store::rdb::DecodeError;
 
 /// The reason why an RDB could not be read to its end. The cause is the sender, the disk or the
 /// link.

@@ -10,16 +10,18 @@
 //!
 //! Items that Ringfort has no use for, and that do not affect the data, are skipped.
 
-use super::error::RdbErrorKind;
-use super::item::{Entry, RdbItem};
-use ringfort_core::rdb::dump::{REDIS_VERSIONS, VALKEY_VERSIONS};
-use ringfort_core::rdb::hash::Templates;
-use ringfort_core::rdb::value::type_byte;
-use ringfort_core::rdb::{
+use std::borrow::Cow;
+
+use ringfort_store::rdb::dump::{REDIS_VERSIONS, VALKEY_VERSIONS};
+use ringfort_store::rdb::hash::Templates;
+use ringfort_store::rdb::value::type_byte;
+use ringfort_store::rdb::{
     AccessHint, DecodeContext, DecodeError, Input, RdbFlavor, StoredValue, ValueDecoder, length,
     module, opcode, string, value,
 };
-use std::borrow::Cow;
+
+use super::error::RdbErrorKind;
+use super::item::{Entry, RdbItem};
 
 /// The first RDB version that ends with a checksum.
 const CHECKSUM_VERSION: u16 = 5;

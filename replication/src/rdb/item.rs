@@ -1,7 +1,8 @@
 //! The items that an RDB reader returns.
 
-use ringfort_core::rdb::{AccessHint, RdbFlavor, StoredValue};
 use std::borrow::Cow;
+
+use ringfort_store::rdb::{AccessHint, RdbFlavor, StoredValue};
 
 /// One item of an RDB.
 #[derive(Clone, Debug, PartialEq, Eq)]

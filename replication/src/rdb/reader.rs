@@ -8,11 +8,13 @@
 //! The buffer is contiguous. Consumed bytes stay at its front until they are at least half of it.
 //! The checksum is computed over consumed bytes, in chunks that are still in the CPU cache.
 
+use std::borrow::Cow;
+
+use ringfort_store::rdb::{DecodeContext, Input, StoredValue, crc64};
+
 use super::error::{RdbError, RdbErrorKind};
 use super::frame::{ParseStop, ParsedStep, RdbParser};
 use super::item::{Entry, RdbItem};
-use ringfort_core::rdb::{DecodeContext, Input, StoredValue, crc64};
-use std::borrow::Cow;
 
 /// The number of RDB bytes parsed between checksum updates. It is less than the L1 cache holds.
 const CHECKSUM_STRIDE_BYTES: usize = 16 << 10;

@@ -1,17 +1,18 @@
 //! Tests that RDBs round-trip, that invalid input is rejected, and that chunk boundaries make no
 //! difference.
 
+use proptest::prelude::*;
+use ringfort_collections::Limits;
+use ringfort_store::rdb::entry::{write_entry, write_entry_header};
+use ringfort_store::rdb::{
+    AccessHint, DecodeContext, Format, RdbFlavor, StoredValue, crc64, length, string, value,
+};
+use ringfort_store::{Collection, Hasher, StringValue, Value};
+
 use super::error::RdbError;
 use super::item::{Entry, RdbItem};
 use super::reader::Reader;
 use super::writer;
-use proptest::prelude::*;
-use ringfort_core::collections::Limits;
-use ringfort_core::rdb::entry::{write_entry, write_entry_header};
-use ringfort_core::rdb::{
-    AccessHint, DecodeContext, Format, RdbFlavor, StoredValue, crc64, length, string, value,
-};
-use ringfort_core::store::{Collection, Hasher, StringValue, Value};
 
 fn builder() -> DecodeContext {
     DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits: Limits::default() }

@@ -3,10 +3,10 @@
 //! All functions append to the caller's buffer. The caller computes the checksum over the bytes
 //! that it sends, in order.
 
-use ringfort_core::rdb::version::VALKEY_80;
-use ringfort_core::rdb::{crc64, length, opcode, string};
+use ringfort_store::rdb::version::VALKEY_80;
+use ringfort_store::rdb::{crc64, length, opcode, string};
 
-/// The default RDB version. See [`ringfort_core::rdb`] for each version's features and the servers
+/// The default RDB version. See [`ringfort_store::rdb`] for each version's features and the servers
 /// that read it.
 pub const VERSION: u16 = 10;
 

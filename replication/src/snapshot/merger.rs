@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use ringfort_core::keyspace::snapshot::DatabaseSize;
-use ringfort_core::rdb::crc64;
-use ringfort_core::store::SnapshotPart;
+use ringfort_store::SnapshotPart;
+use ringfort_store::rdb::crc64;
 
 use super::PATIENCE_MS;
 use crate::interleaved::Progress;
@@ -262,7 +262,7 @@ impl Merger {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use ringfort_core::rdb::pieces::Pieces;
+    use ringfort_store::rdb::pieces::Pieces;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ringfort_core::text::plain::is_plain;
+use ringfort_resp::text::plain::is_plain;
 
 use super::term::MemberId;
 use super::words::{Input, Words, fields_in_order, write_word};

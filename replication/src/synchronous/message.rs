@@ -1,7 +1,7 @@
 //! What members tell each other: requests and replies, the ticket in a replica's handshake, records
 //! in the replication log, and their summary in a snapshot.
 
-use ringfort_core::propagation::commands::write_command;
+use ringfort_resp::encode::write_command;
 
 use super::membership::{Address, Membership};
 use super::term::{MemberId, ShardId, Term};

@@ -3,9 +3,9 @@
 //! A read must wait only for the writes that it can have seen (rule 4). The index is built from the
 //! log when a read needs it, so writes do not pay for it.
 
-use ringfort_core::command_table::{self, Command, Handler};
-use ringfort_core::resp::{Batch, Limits, Parser};
-use ringfort_core::slot::{SLOTS, Slot, slot_of};
+use ringfort_commands::table::{self, Command, Handler};
+use ringfort_resp::slot::{SLOTS, Slot, slot_of};
+use ringfort_resp::{Batch, Limits, Parser};
 
 use crate::log::Log;
 
@@ -66,7 +66,7 @@ impl PendingWrites {
             let Some(last) = batch.len().checked_sub(1) else { return offset };
             for at in 0..=last {
                 let (args, end) = (batch.args(at, bytes), offset + batch.end(at) as u64);
-                match command_table::resolve(&args) {
+                match table::resolve(&args) {
                     Ok(spec) if !spec.uses_data() => {}
                     Ok(spec) if matches!(spec.handler, Handler::Keys(_)) => {
                         let command = Command { spec, args };
@@ -90,7 +90,7 @@ impl PendingWrites {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use ringfort_core::propagation::commands::write_command;
+    use ringfort_resp::encode::write_command;
 
     use super::*;
 

@@ -12,11 +12,14 @@ mod review;
 
 use std::sync::Arc;
 
-use ringfort_core::acl::{CheckContext, Denial, DenialReason, User};
-use ringfort_core::command_table::{Command, Handler, NodeCommand, ProcessRole, SessionCommand};
-use ringfort_core::error::{CommandResult, Error};
-use ringfort_core::resp::args::Args;
-use ringfort_core::text::number;
+pub use refusals::Sender;
+pub use review::review;
+pub(crate) use review::{may_listen, may_run};
+use ringfort_acl::{CheckContext, Denial, DenialReason, User};
+use ringfort_commands::table::{Command, Handler, NodeCommand, ProcessRole, SessionCommand};
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::text::number;
 
 use crate::connection::state::Connection;
 use crate::features::tracking;
@@ -24,13 +27,9 @@ use crate::role::errors::abort_exec;
 use crate::role::operations::Role;
 use crate::role::server::Server;
 use crate::role::service::Flow;
-use crate::stats::acl_log::{Denied, Refusal};
-
 pub use crate::state::settings::UserField;
 pub use crate::stats::acl_log::{Context, Log};
-pub use refusals::Sender;
-pub use review::review;
-pub(crate) use review::{may_listen, may_run};
+use crate::stats::acl_log::{Denied, Refusal};
 
 impl<R: Role> Server<R> {
     /// Checks whether `user` may run `command` in `database`, without logging a denial. Not

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use ringfort_core::acl::CheckContext;
+use ringfort_acl::CheckContext;
+use ringfort_commands::table::{Command, Handler, lookup};
 use ringfort_core::clients::pubsub::SubscriptionKind;
-use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{Command, Handler, lookup};
-use ringfort_core::resp::args::OwnedArgs;
+use ringfort_resp::args::OwnedArgs;
 
 use crate::connection::id::ConnectionId;
+use crate::connection::session::Session;
 use crate::connection::state::{Connection, Unblock};
 use crate::connection::subscription::{Change, word};
 use crate::features::tracking;

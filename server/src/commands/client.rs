@@ -1,11 +1,12 @@
 //! The CLIENT subcommands that concern only the calling client. The replies follow Redis 7.2.
 
-use ringfort_core::command_table::SessionCommand;
-use ringfort_core::error::{CommandResult, Error};
-use ringfort_core::resp::Reply;
-use ringfort_core::resp::args::Args;
-use ringfort_core::tracking;
+use ringfort_commands::table::SessionCommand;
+use ringfort_core::tracking::TrackingMode;
+use ringfort_resp::Reply;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
 
+use crate::connection::session::Session;
 use crate::connection::state::Connection;
 use crate::role::operations::Role;
 use crate::role::server::Server;
@@ -89,7 +90,7 @@ pub fn run<R: Role>(
             connection.reply().ok();
         }
         ClientCaching => {
-            tracking::set_caching(connection.session_mut(), args)?;
+            set_caching(connection.session_mut(), args)?;
             connection.reply().ok();
         }
         ClientGetredir => {
@@ -98,7 +99,7 @@ pub fn run<R: Role>(
         }
         ClientTrackinginfo => {
             let (session, mut info) = (connection.session(), Vec::new());
-            tracking::write_info(session, &mut Reply::new(&mut info, session.protocol));
+            write_tracking_info(session, &mut Reply::new(&mut info, session.protocol));
             connection.reply_buffer().extend(info);
         }
         _ => unreachable!("not a CLIENT subcommand for the calling client"),
@@ -119,4 +120,50 @@ fn set_info<R: Role>(connection: &mut Connection<R>, args: &Args) -> CommandResu
         Error::text(format!("ERR {option} cannot contain spaces, newlines or special characters."))
     })?;
     Ok(())
+}
+
+/// Handles `CLIENT CACHING YES | NO`.
+fn set_caching(session: &mut Session, args: &Args) -> CommandResult {
+    let mode = session.tracking().map(|options| options.mode).ok_or(Error::new(
+        "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
+    ))?;
+    let (word, needed, name) =
+        [("YES", TrackingMode::OptIn, "OPTIN"), ("NO", TrackingMode::OptOut, "OPTOUT")]
+            .into_iter()
+            .find(|(word, ..)| args[2].eq_ignore_ascii_case(word.as_bytes()))
+            .ok_or(Error::SYNTAX)?;
+    if mode != needed {
+        return Err(Error::text(format!(
+            "ERR CLIENT CACHING {word} is only valid when tracking is enabled in {name} mode."
+        )));
+    }
+    session.set_opted(true);
+    Ok(())
+}
+
+/// Writes the reply to CLIENT TRACKINGINFO.
+fn write_tracking_info(session: &Session, reply: &mut Reply) {
+    let options = session.tracking();
+    let is = |mode| options.is_some_and(|it| it.mode == mode);
+    let flags = [
+        (options.is_none(), "off"),
+        (options.is_some(), "on"),
+        (is(TrackingMode::Broadcast), "bcast"),
+        (is(TrackingMode::OptIn), "optin"),
+        (is(TrackingMode::OptIn) && session.has_opted(), "caching-yes"),
+        (is(TrackingMode::OptOut), "optout"),
+        (is(TrackingMode::OptOut) && session.has_opted(), "caching-no"),
+        (options.is_some_and(|it| it.no_loop), "noloop"),
+        (options.is_some_and(|it| it.is_redirect_broken), "broken_redirect"),
+    ];
+    let flags = flags.iter().filter(|(is_set, _)| *is_set);
+    reply.map(3);
+    reply.text("flags");
+    reply.set(flags.clone().count());
+    flags.for_each(|(_, name)| reply.text(name));
+    reply.text("redirect");
+    reply.int(session.redirect());
+    reply.text("prefixes");
+    reply.array(options.map_or(0, |it| it.prefixes.len()));
+    options.iter().flat_map(|it| &it.prefixes).for_each(|prefix| reply.bulk(prefix));
 }

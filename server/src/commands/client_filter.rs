@@ -1,8 +1,8 @@
 //! The filters of CLIENT LIST and CLIENT KILL: those of Redis, and the further ones of Valkey 9.
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
-use ringfort_core::text::number::parse_integer;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number::parse_integer;
 
 use crate::connection::description::{ClientType, flags};
 use crate::connection::peer_handler::PeerHandler;
@@ -218,11 +218,11 @@ fn not_an_integer(name: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use ringfort_core::clients::session::Session;
-    use ringfort_core::resp::args::OwnedArgs;
     use ringfort_net::{ConnectionSlot, Token};
+    use ringfort_resp::args::OwnedArgs;
 
     use super::*;
+    use crate::connection::session::Session;
 
     /// A role without peers, for a connection that needs only the type.
     enum Bare {}

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::text::number;
+use ringfort_commands::table::NodeCommand;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
 
 use crate::commands::client_filter::{ClientFilter, FilterUse};
 use crate::connection::id::ConnectionId;

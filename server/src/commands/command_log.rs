@@ -1,9 +1,9 @@
 //! GET, LEN and RESET of COMMANDLOG and SLOWLOG, over the merged logs of all workers.
 
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::text::number;
+use ringfort_commands::table::NodeCommand;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
 
 use crate::role::client::Client;
 use crate::role::operations::Role;

@@ -3,9 +3,9 @@
 
 use std::fmt::Write;
 
-use ringfort_core::command_table::{self, NodeCommand, rows};
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::OwnedArgs;
+use ringfort_commands::table::{self, NodeCommand, rows};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
 
 use crate::role::client::Client;
 use crate::role::operations::Role;
@@ -174,12 +174,12 @@ async fn histogram<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     let mut stats = CommandStats::new();
     parts.iter().for_each(|part| stats.merge(part));
     let asked = args.args().from(2);
-    let mut specs: Vec<&'static command_table::Spec> = Vec::new();
+    let mut specs: Vec<&'static table::Spec> = Vec::new();
     if asked.is_empty() {
         specs.extend(rows::ALL.iter());
     }
     for name in asked.iter() {
-        match command_table::lookup::lookup_full(R::AUDIENCE, name) {
+        match table::lookup::lookup_full(R::AUDIENCE, name) {
             // A container command expands to all its subcommands.
             Some(spec) if spec.is_container() => specs.extend(spec.subcommands()),
             Some(spec) => specs.push(spec),

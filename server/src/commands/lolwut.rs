@@ -1,9 +1,9 @@
 //! LOLWUT.
 
-use ringfort_core::error::CommandResult;
-use ringfort_core::resp::Reply;
-use ringfort_core::resp::args::Args;
-use ringfort_core::text::number;
+use ringfort_resp::Reply;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::CommandResult;
+use ringfort_resp::text::number;
 
 const FORT: [&str; 5] = [
     "      _   _   _     ",

@@ -9,17 +9,16 @@ mod lolwut;
 mod session;
 pub mod subscribe;
 
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::OwnedArgs;
+use ringfort_commands::table::NodeCommand;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+pub use session::{run as run_session_command, write_time};
 
 use crate::access;
+pub use crate::connection::description::ClientType;
 use crate::features::{monitor, tracking};
 use crate::role::client::Client;
 use crate::role::operations::Role;
-
-pub use crate::connection::description::ClientType;
-pub use session::{run as run_session_command, write_time};
 
 /// Runs a command that concerns the clients of all workers: CLIENT LIST, KILL, PAUSE, UNPAUSE,
 /// UNBLOCK and TRACKING, SLOWLOG, COMMANDLOG, LATENCY or MONITOR. Returns `None` if `which` is not

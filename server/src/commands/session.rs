@@ -1,15 +1,15 @@
 //! Commands that need only their own connection.
 
-use ringfort_core::acl::DEFAULT_NAME;
-use ringfort_core::clients::session::{ReplyMode, Session};
-use ringfort_core::command_table::{Command, SessionCommand, help, introspect};
-use ringfort_core::error::{CommandResult, Error};
-use ringfort_core::resp::args::Args;
-use ringfort_core::resp::{Protocol, Reply};
-use ringfort_core::text::number;
+use ringfort_acl::DEFAULT_NAME;
+use ringfort_commands::table::{Command, SessionCommand, help, introspect};
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::text::number;
+use ringfort_resp::{Protocol, Reply};
 
 use super::{client, lolwut};
 use crate::access::log_in;
+use crate::connection::session::{ReplyMode, Session};
 use crate::connection::state::Connection;
 use crate::role::close::forget_session;
 use crate::role::operations::Role;

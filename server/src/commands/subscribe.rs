@@ -1,18 +1,17 @@
 //! The connection side of pub/sub on one worker: confirming subscriptions and delivering messages.
 
 use ringfort_core::clients::pubsub::{Subscriber, Subscribers, SubscriptionKind};
-use ringfort_core::resp::Reply;
-use ringfort_core::store::number_set::NumberSet;
 use ringfort_net::Token;
+use ringfort_resp::Reply;
+use ringfort_store::number_set::NumberSet;
 
 use crate::access::may_listen;
 use crate::connection::push::Push;
 use crate::connection::state::Connection;
+pub use crate::connection::subscription::Change;
 use crate::connection::subscription::word;
 use crate::role::operations::Role;
 use crate::role::server::Server;
-
-pub use crate::connection::subscription::Change;
 
 /// Subscribes the connection to the channels or patterns in `names`, or unsubscribes it, on this
 /// worker. Returns the encoded confirmations and the names whose subscription actually changed.

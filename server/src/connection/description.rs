@@ -1,9 +1,9 @@
 //! A connection's line in CLIENT LIST. The fields follow Redis 7.2, and later ones come last, so that
 //! no field changes its position.
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::Protocol;
 use ringfort_core::tracking::TrackingMode;
+use ringfort_resp::Protocol;
+use ringfort_resp::error::Error;
 
 use crate::connection::kind::ConnectionKind;
 use crate::connection::peer_handler::{PeerHandler, PendingReplies};

@@ -95,8 +95,9 @@ impl Deref for InputBuffer {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_resp::{Batch, Limits, Parser};
+
     use super::*;
-    use ringfort_core::resp::{Batch, Limits, Parser};
 
     /// Regression: a long argument that arrives in pieces must not grow the input buffer to twice
     /// its size, which would count against `maxmemory-clients`.

@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use ringfort_core::clients::session::ReplyMode;
-use ringfort_core::resp::Protocol;
 use ringfort_core::tracking::{BACKLOG_BYTES_MAX, ConnectionAddress, InFlightBytes, Inbox};
+use ringfort_resp::Protocol;
+use ringfort_resp::Reply;
 
 use crate::connection::peer_handler::PeerHandler;
+use crate::connection::session::ReplyMode;
 use crate::connection::state::{Connection, Wait};
 
 /// The state of client-side caching invalidations for a connection that has enabled CLIENT TRACKING
@@ -98,7 +99,13 @@ impl<R: PeerHandler> Connection<R> {
             notices.collapse();
         }
         let mut messages = Vec::new();
-        notices.write(self.session(), &mut messages);
+        let session = self.session();
+        let user = session.restricted_user().map(Arc::as_ref);
+        notices.write(
+            &mut Reply::new(&mut messages, session.protocol),
+            user,
+            session.is_subscriber_only(),
+        );
         match self.session().protocol {
             // In RESP2 they are channel messages, which must not precede the confirmation of
             // SUBSCRIBE.

@@ -8,6 +8,7 @@ pub mod kind;
 pub mod outgoing_peer;
 pub mod peer_handler;
 pub mod push;
+pub mod session;
 pub mod state;
 pub mod subscription;
 pub mod table;

@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use ringfort_core::propagation::commands::write_command;
-use ringfort_core::resp::{Protocol, ReplyLimits, ReplyParser, Value};
+use ringfort_resp::encode::write_command;
+use ringfort_resp::{Protocol, ReplyLimits, ReplyParser, Value};
 
 /// A server to send commands to, with the credentials and session options to use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ringfort_core::clients::pubsub::SubscriptionKind;
-use ringfort_core::resp::{Protocol, Reply};
+use ringfort_resp::{Protocol, Reply};
 
 pub struct Push<'a> {
     word: &'static str,

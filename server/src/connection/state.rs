@@ -6,19 +6,18 @@
 mod portable;
 
 use bytes::Bytes;
+pub(crate) use portable::PortableClient;
 use ringfort_core::clients::pubsub::Subscriber;
-use ringfort_core::clients::session::{ReplyMode, Session};
-use ringfort_core::resp::{INSERTED_BYTES_MIN, Insertions, Parser, Reply};
 use ringfort_net::{ConnectionSlot, Sockets, Token};
+use ringfort_resp::{INSERTED_BYTES_MIN, Insertions, Parser, Reply};
 
 use crate::connection::id::ConnectionId;
 use crate::connection::input_buffer::InputBuffer;
 use crate::connection::invalidations::Invalidations;
 use crate::connection::kind::ConnectionKind;
 use crate::connection::peer_handler::{PeerHandler, PendingReplies};
+use crate::connection::session::{ReplyMode, Session};
 use crate::support::activity::Activity;
-
-pub(crate) use portable::PortableClient;
 
 /// The length of an incomplete command from which it is cheaper to read its last argument with an
 /// extra system call than to copy it from receive buffers.

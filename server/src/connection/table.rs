@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use ringfort_core::resp::Protocol;
 use ringfort_net::Token;
+use ringfort_resp::Protocol;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::peer_handler::PeerHandler;

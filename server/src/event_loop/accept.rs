@@ -4,12 +4,12 @@
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::clients::session::Session;
 use ringfort_net::{Stream, listen};
 use ringfort_tls::{PeerKind, TlsError};
 
 use crate::connection::id::ConnectionId;
 use crate::connection::kind::ConnectionKind;
+use crate::connection::session::Session;
 use crate::role::operations::Role;
 use crate::role::server::Server;
 use crate::support::message::Message;

@@ -1,7 +1,7 @@
 //! The rules that depend on who sends a connection's commands: a client, or another node.
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::state::Connection;

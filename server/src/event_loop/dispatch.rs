@@ -3,16 +3,14 @@
 
 use std::sync::Arc;
 
-use ringfort_core::acl::User;
-use ringfort_core::clients::session::{ReplyMode, Session};
-use ringfort_core::command_table::{
-    self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec,
-};
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
+use ringfort_acl::User;
+use ringfort_commands::table::{self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::peer_handler::PendingReplies;
+use crate::connection::session::{ReplyMode, Session};
 use crate::connection::state::{Connection, Wait};
 use crate::features::pause;
 use crate::role::errors::{abort_exec, answer_error, lookup_error, reject};
@@ -181,7 +179,7 @@ pub(crate) fn answer_unknown<R: Role>(
     end_caching_exception(connection.session_mut(), "");
     // This applies to unauthenticated clients too: whether a command exists is not secret.
     connection.session_mut().fail_transaction();
-    let Some(spec) = command_table::lookup::find(R::AUDIENCE, args) else {
+    let Some(spec) = table::lookup::find(R::AUDIENCE, args) else {
         return answer_error(role, connection, error);
     };
     role.server_mut().command_stats_mut().rejected(spec);

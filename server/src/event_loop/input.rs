@@ -1,8 +1,8 @@
 //! Turns received bytes into commands: parses a connection's input in batches, lets the role
 //! prepare each batch, and dispatches its commands.
 
-use ringfort_core::command_table::Command;
-use ringfort_core::resp::Limits;
+use ringfort_commands::table::Command;
+use ringfort_resp::Limits;
 use ringfort_tls::looks_like_tls;
 
 use crate::connection::id::ConnectionId;

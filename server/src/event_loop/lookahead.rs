@@ -1,9 +1,9 @@
 //! Lets a command's task take over the commands of the same kind that follow it in the pipeline, so
 //! that they share one round trip to another worker.
 
-use ringfort_core::command_table::{Spec, lookup};
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::resp::{Batch, Parser};
+use ringfort_commands::table::{Spec, lookup};
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::{Batch, Parser};
 
 use crate::connection::state::Connection;
 use crate::role::operations::Role;

@@ -1,9 +1,9 @@
 //! Commands renamed by `rename-command`. They take the path of unknown commands, so that other
 //! commands pay nothing.
 
-use ringfort_core::command_table::{Command, RenameOutcome, Renames, lookup};
-use ringfort_core::resp::args::Args;
-use ringfort_core::resp::{Batch, Limits, Parser};
+use ringfort_commands::table::{Command, RenameOutcome, Renames, lookup};
+use ringfort_resp::args::Args;
+use ringfort_resp::{Batch, Limits, Parser};
 
 use crate::connection::id::ConnectionId;
 use crate::connection::outgoing_peer::encoded;

@@ -8,7 +8,7 @@
 use std::io::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::{Command, Flags, Handler};
+use ringfort_commands::table::{Command, Flags, Handler};
 
 use crate::connection::state::Connection;
 use crate::role::operations::Role;
@@ -209,8 +209,9 @@ fn write_quoted(out: &mut Vec<u8>, text: &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_resp::args::OwnedArgs;
+
     use super::*;
-    use ringfort_core::resp::args::OwnedArgs;
 
     #[track_caller]
     fn check(words: &[&[u8]], expected: &str) {

@@ -12,17 +12,16 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ringfort_core::clients::session::Session;
 use ringfort_net::{Stream, connect};
 
 use crate::connection::kind::ConnectionKind;
 use crate::connection::outgoing_peer::Answered;
+pub use crate::connection::outgoing_peer::{OutgoingError, Peer, Target, encoded};
+use crate::connection::session::Session;
 use crate::role::operations::Role;
 use crate::role::tasks::{Handle, blocking};
-use crate::support::os_error::os_error_text;
-
-pub use crate::connection::outgoing_peer::{OutgoingError, Peer, Target, encoded};
 pub use crate::state::targets::Backoff;
+use crate::support::os_error::os_error_text;
 
 /// Connects to another server on a background thread, because name resolution and the TLS handshake
 /// block. Connecting and the handshake may each take `timeout`. `source` is the local address to

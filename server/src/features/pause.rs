@@ -1,12 +1,11 @@
 //! Starts and ends a worker's pauses of client commands, and tells its role about them.
 
-use ringfort_core::command_table::Command;
+use ringfort_commands::table::Command;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::state::{Connection, Wait};
 use crate::role::operations::Role;
 use crate::role::service::{Flow, ServiceEvent};
-
 pub use crate::state::pauses::{Pause, PauseBy, PauseMode};
 
 /// Pauses commands on this worker until `until_ms` on the monotonic clock.

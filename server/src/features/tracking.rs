@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use ringfort_core::error::{CommandResult, Error};
-use ringfort_core::resp::args::Args;
 use ringfort_core::tracking::{Inbox, Tracker, TrackingMode, TrackingOptions, TrackingRequest};
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
 
 use crate::connection::state::Connection;
 use crate::features::eviction;

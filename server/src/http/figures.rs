@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::{ProcessRole, rows};
+use ringfort_commands::table::{ProcessRole, rows};
 
 use super::HttpClient;
 use crate::role::operations::Role;

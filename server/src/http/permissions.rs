@@ -1,10 +1,10 @@
 //! Authentication and permissions of HTTP clients. A client sees only what the commands that its
 //! user may run would reveal.
 
-use ringfort_core::acl::DEFAULT_NAME;
-use ringfort_core::command_table::Command;
-use ringfort_core::command_table::lookup::{resolve, resolve_for};
-use ringfort_core::resp::args::OwnedArgs;
+use ringfort_acl::DEFAULT_NAME;
+use ringfort_commands::table::Command;
+use ringfort_commands::table::lookup::{resolve, resolve_for};
+use ringfort_resp::args::OwnedArgs;
 use ringfort_web::request::{Credentials, Resource};
 use ringfort_web::response::{Refusal, Status};
 

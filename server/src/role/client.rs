@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use ringfort_core::acl::User;
-use ringfort_core::error::Error;
+use ringfort_acl::User;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::resp::{Protocol, Reply};
+use ringfort_resp::error::Error;
+use ringfort_resp::{Protocol, Reply};
 
 use crate::connection::id::ConnectionId;
 use crate::connection::state::{Connection, Wait};

@@ -4,12 +4,12 @@
 use std::os::fd::AsRawFd;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::clients::session::Session;
-use ringfort_core::resp::Insertions;
 use ringfort_net::{ConnectionSlot, Stream, Token, listen};
+use ringfort_resp::Insertions;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::kind::ConnectionKind;
+use crate::connection::session::Session;
 use crate::connection::state::{Connection, Wait};
 use crate::role::server::Server;
 use crate::role::service::Service;

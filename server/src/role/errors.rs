@@ -1,10 +1,10 @@
 //! Error replies for commands that are rejected, unknown or fail.
 
-use ringfort_core::clients::session::ReplyMode;
-use ringfort_core::command_table::{self, Spec};
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
+use ringfort_commands::table::{self, Spec};
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
 
+use crate::connection::session::ReplyMode;
 use crate::connection::state::Connection;
 use crate::role::operations::Role;
 use crate::role::service::{Flow, ServiceEvent};
@@ -12,8 +12,8 @@ use crate::role::service::{Flow, ServiceEvent};
 /// Returns the error for a command that the role has not found: it is unknown, belongs to another
 /// role, or has the wrong number of arguments.
 pub fn lookup_error<R: Role>(args: &Args) -> Error {
-    let found = command_table::resolve_for(R::AUDIENCE, args);
-    found.err().unwrap_or_else(|| command_table::lookup::unknown_command(args))
+    let found = table::resolve_for(R::AUDIENCE, args);
+    found.err().unwrap_or_else(|| table::lookup::unknown_command(args))
 }
 
 /// Discards the connection's transaction without running it.

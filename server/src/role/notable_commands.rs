@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::{Command, Flags};
+use ringfort_commands::table::{Command, Flags};
 use ringfort_net::clock::wall_clock_us;
 
 use crate::role::operations::Role;

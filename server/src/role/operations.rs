@@ -1,7 +1,7 @@
 //! The operations that the server provides to every role.
 
-use ringfort_core::command_table::{Command, Spec};
-use ringfort_core::error::Error;
+use ringfort_commands::table::{Command, Spec};
+use ringfort_resp::error::Error;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::state::Connection;

@@ -12,9 +12,9 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::Spec;
-use ringfort_core::resp::Batch;
+use ringfort_commands::table::Spec;
 use ringfort_net::{Mailbox, Sockets, Stream, Ticks};
+use ringfort_resp::Batch;
 use ringfort_tls::{PeerKind, TlsError};
 
 use crate::connection::id::ConnectionId;

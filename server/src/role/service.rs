@@ -2,15 +2,15 @@
 
 use std::io;
 
+use ringfort_commands::table::{Command, ProcessRole, Spec};
 use ringfort_core::clients::pubsub::Subscribers;
-use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{Command, ProcessRole, Spec};
-use ringfort_core::error::Error;
-use ringfort_core::resp::Batch;
 use ringfort_core::tracking::Tracking;
+use ringfort_resp::Batch;
+use ringfort_resp::error::Error;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::peer_handler::PeerHandler;
+use crate::connection::session::Session;
 use crate::connection::state::{Connection, Wait};
 use crate::role::client::Client;
 use crate::role::errors::reject;

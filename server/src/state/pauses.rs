@@ -1,7 +1,7 @@
 //! Pauses of clients, by CLIENT PAUSE, a failover, a shutdown and others: which commands wait, and
 //! until when.
 
-use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand};
+use ringfort_commands::table::{Command, Flags, Handler, NodeCommand};
 
 use crate::connection::id::ConnectionId;
 use crate::connection::peer_handler::PeerHandler;

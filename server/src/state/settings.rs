@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use ringfort_core::acl::{DefaultChannels, User, Users};
-use ringfort_core::command_table::{RenameOutcome, Renames};
-use ringfort_core::resp::Limits;
-use ringfort_core::resp::args::Args;
+use ringfort_acl::{DefaultChannels, User, Users};
+use ringfort_commands::table::{RenameOutcome, Renames};
+use ringfort_resp::Limits;
+use ringfort_resp::args::Args;
 
 use crate::connection::peer_handler::PeerHandler;
 use crate::connection::state::Connection;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use ringfort_core::resp::Reply;
+use ringfort_resp::Reply;
 
 /// A repeated denial is counted in its existing ACL LOG entry if that is among this many latest
 /// entries and at most `RECENT_MS` old.

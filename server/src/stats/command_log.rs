@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use ringfort_core::resp::args::Args;
+use ringfort_resp::args::Args;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandLogKind {
@@ -142,8 +142,9 @@ impl LoggedArgumentLimits {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_resp::args::OwnedArgs;
+
     use super::*;
-    use ringfort_core::resp::args::OwnedArgs;
 
     #[test]
     fn long_commands_are_truncated() {

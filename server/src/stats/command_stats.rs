@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::command_table::{Spec, rows};
+use ringfort_commands::table::{Spec, rows};
 
 /// The number of buckets per power of two of nanoseconds in a command's latency histogram. With
 /// four, a percentile is at most 25% off.
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn percentiles_come_from_the_merged_counts() {
-        let spec = ringfort_core::command_table::lookup(b"get").unwrap();
+        let spec = ringfort_commands::table::lookup(b"get").unwrap();
         let (mut a, mut b) = (CommandStats::new(), CommandStats::new());
         for _ in 0..99 {
             a.ran(spec, 1000, false);

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write};
 
-use ringfort_core::resp::args::Args;
+use ringfort_resp::args::Args;
 
 /// Appends `name:value` lines in INFO format to a string.
 #[macro_export]

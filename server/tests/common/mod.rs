@@ -7,11 +7,11 @@ use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringfort_core::clients::session::Session;
-use ringfort_core::command_table::{self, Command, Handler, NodeCommand, Spec};
-use ringfort_core::resp::Batch;
-use ringfort_core::resp::args::OwnedArgs;
+use ringfort_commands::table::{self, Command, Handler, NodeCommand, Spec};
+use ringfort_resp::Batch;
+use ringfort_resp::args::OwnedArgs;
 use ringfort_server::launch::{Running, Start, launch};
+use ringfort_server::session::Session;
 use ringfort_server::{
     Client, Connection, ConnectionId, Flow, Handle, PeerHandler, Role, Server, Service, Settings,
     Shared, commands, reactor, start_task,
@@ -47,8 +47,7 @@ impl Service for Tiny {
             Handler::Keys(_) | Handler::Script(_) | Handler::Container => false,
         };
         prepared.extend(
-            (0..batch.len())
-                .map(|at| command_table::resolve(&batch.args(at, buffer)).ok().filter(own)),
+            (0..batch.len()).map(|at| table::resolve(&batch.args(at, buffer)).ok().filter(own)),
         );
     }
 

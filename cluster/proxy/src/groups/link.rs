@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 #[cfg(test)]
 use super::InjectedBug;

@@ -64,19 +64,17 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_core::resp::Value;
-
 pub use action::{Action, Call};
-pub use map::{Route, RouteMap, UnroutableReason};
-pub use record::{Epoch, Group, Location, MoveStage, SlotRecord};
-pub use requests::MoveError;
-pub use slot::{SLOTS, Slot};
-
 use action::{CallPurpose, GroupsOutput};
 use link::GroupLink;
+pub use map::{Route, RouteMap, UnroutableReason};
 use moves::Mover;
 use record::RecordTable;
+pub use record::{Epoch, Group, Location, MoveStage, SlotRecord};
+pub use requests::MoveError;
 use requests::MoveRequest;
+use ringfort_resp::Value;
+pub use slot::{SLOTS, Slot};
 
 /// The duration of a proxy's lease at a backend group, which is how long a slot move waits for a
 /// silent proxy. All proxies must use the same value.

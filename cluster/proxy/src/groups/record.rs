@@ -184,7 +184,7 @@ impl RecordTable {
 
     /// Builds a table from `words`, a Lua script's reply of alternating slot numbers and ownership
     /// records. Invalid pairs are skipped.
-    pub fn read(words: &[ringfort_core::resp::Value]) -> RecordTable {
+    pub fn read(words: &[ringfort_resp::Value]) -> RecordTable {
         let mut table = RecordTable::default();
         for pair in words.chunks_exact(2) {
             let slot =

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 use super::action::CallPurpose;
 use super::record::{Epoch, Group, Location, MoveStage, SlotRecord};

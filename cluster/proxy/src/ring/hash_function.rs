@@ -12,7 +12,7 @@
 use std::num::Wrapping;
 
 use md5::{Digest, Md5};
-use ringfort_core::slot::crc16;
+use ringfort_resp::slot::crc16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HashFunction {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::IpAddr;
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 use super::network::{Message, Wire};
 use super::{Event, PORT, World};

@@ -19,18 +19,16 @@ mod synchronous;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};
 
-use ringfort_core::resp::args::OwnedArgs;
-use ringfort_core::resp::{Protocol, Reply, ReplyLimits, ReplyParser, Value};
-
-use crate::random::Random;
+use data::Node;
+use network::{Message, Network, Wire};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::{Protocol, Reply, ReplyLimits, ReplyParser, Value};
+use rules::Rules;
 
 use super::election::Vote;
 use super::failover::{FailoverKind, FailoverStep};
 use super::{Action, ConnectionId, InjectedBug, Machine, SentinelOptions};
-
-use data::Node;
-use network::{Message, Network, Wire};
-use rules::Rules;
+use crate::random::Random;
 
 /// The index of a simulated process. Sentinels come first, then data nodes.
 type Host = usize;

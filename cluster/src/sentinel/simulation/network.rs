@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 use super::{ConnectionId, Event, Host, World};
 

@@ -3,15 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use super::{
+    Control, NodeIndex, Orders, Plan, Shard, check_seeds, check_tolerated_faults, count_lost_writes,
+};
 use crate::ip_or_name::IpOrName;
 use crate::machine::Config;
 use crate::random::Random;
 use crate::simulation::rules::GROUP_SLOTS;
 use crate::simulation::{BUS_PORT, Event, Host, World};
-
-use super::{
-    Control, NodeIndex, Orders, Plan, Shard, check_seeds, check_tolerated_faults, count_lost_writes,
-};
 
 const VOTERS: usize = 2;
 
@@ -28,7 +27,7 @@ impl Cluster {
     fn assign(&mut self, host: Host) {
         let machine = self.world.hosts[host].machine.as_ref();
         let machine = machine.filter(|_| !self.world.is_frozen(host));
-        let first_slot = ringfort_core::slot::Slot::new(0).expect("a slot");
+        let first_slot = ringfort_resp::slot::Slot::new(0).expect("a slot");
         let Some(owner) = machine.and_then(|it| it.state().owner(first_slot)) else { return };
         let line = format!("CLUSTER REPLICATE {}", owner.id);
         if self.world.command(host, &line).is_ok() {

@@ -1,8 +1,9 @@
 //! The digest of a hash: the XOR of its fields' digests, because field order does not matter.
 
+use ringfort_store::Value;
+use ringfort_store::values::hash::HashView;
+
 use super::{Digest, mix, xor};
-use crate::store::Value;
-use crate::values::hash::HashView;
 
 /// Mixes a hash value into the digest. As in Redis 7.4 and later, the digest reflects whether a
 /// field has a TTL.

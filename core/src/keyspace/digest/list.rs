@@ -1,8 +1,9 @@
 //! The digest of a list: its elements in order.
 
+use ringfort_store::Value;
+use ringfort_store::values::list::ListRef;
+
 use super::{Digest, mix};
-use crate::store::Value;
-use crate::values::list::ListRef;
 
 /// Mixes the elements of `value`, which must be a list, into the digest.
 pub(super) fn mix_elements(digest: &mut Digest, value: Value) {

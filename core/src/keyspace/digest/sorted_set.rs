@@ -1,9 +1,10 @@
 //! The digest of a sorted set: the XOR of its members' digests. Each member is mixed with its
 //! score, formatted with 17 significant digits.
 
+use ringfort_store::Value;
+use ringfort_store::values::sorted_set::SortedSetView;
+
 use super::{Digest, mix, sha1, xor};
-use crate::store::Value;
-use crate::values::sorted_set::SortedSetView;
 
 /// Mixes the members and scores of `value`, which must be a sorted set, into the digest.
 pub(super) fn mix_members(digest: &mut Digest, value: Value) {
@@ -41,7 +42,6 @@ fn significant_digits(score: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::testing::TestKeyspace;
 
     #[test]
     fn score_formatting_matches_printf() {
@@ -61,20 +61,5 @@ mod tests {
         ] {
             assert_eq!(significant_digits(score), text);
         }
-    }
-
-    /// DEBUG DIGEST-VALUE of a small and of a large sorted set equals that of redis-server 7.0.15.
-    #[test]
-    fn sorted_set_digest_matches_redis() {
-        let mut test = TestKeyspace::default();
-        test.run("ZADD z 1 a 2.5 b 0.1 c -inf d 1e20 7");
-        let key = test.keyspace.hasher.key(b"z");
-        let digest = super::super::of_value(test.keyspace.databases[0].get(&key));
-        assert_eq!(super::super::hex(&digest), "65b3255cacf86c81d4486c669bf7eaa3b4cb325f");
-        for number in 0..200 {
-            test.run(&format!("ZADD z {} member:{number}", f64::from(number) / 4.0));
-        }
-        let digest = super::super::of_value(test.keyspace.databases[0].get(&key));
-        assert_eq!(super::super::hex(&digest), "c600bdc283bdab705efc43242e51db29e47486b5");
     }
 }

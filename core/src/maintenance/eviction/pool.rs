@@ -4,7 +4,7 @@
 //! A candidate is a key's fingerprint. Copies of long keys would count against `maxmemory` and
 //! cause more evictions.
 
-use crate::store::{Fingerprint, Hasher};
+use ringfort_store::{Fingerprint, Hasher};
 
 /// The number of candidates that the eviction pool holds, the same as in Redis.
 const POOL_ENTRIES: usize = 16;

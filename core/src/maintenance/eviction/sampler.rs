@@ -7,8 +7,10 @@
 //! Other workers write the counters that the weights come from, so reading them for each eviction
 //! would be slow. Each worker caches the weights, and refreshes them before much can have changed.
 
-use crate::keyspace::view::{Keyspace, KeyspaceSettings, below};
-use crate::store::EntryRef;
+use ringfort_store::EntryRef;
+use ringfort_store::random::below;
+
+use crate::keyspace::view::{Keyspace, KeyspaceSettings};
 
 /// The maximum age, in milliseconds, of the cached per-stripe key counts that weight the sampling
 /// for eviction.

@@ -2,14 +2,17 @@
 
 use std::collections::HashMap;
 
+use ringfort_resp::slot::slot_of;
+use ringfort_store::number_set::NumberSet;
+use ringfort_store::random::{below, next_random};
+use ringfort_store::{Expiry, Hasher, OwnedStripes};
+
 use super::sampler::Sampler;
 use super::{evict_some, first_access, has_victims};
 use crate::keyspace::guards::StripeGuard;
 use crate::keyspace::keys::{Caller, Keys};
-use crate::keyspace::view::{Keyspace, MaxmemoryPolicy, below, next_random};
-use crate::slot::slot_of;
-use crate::store::number_set::NumberSet;
-use crate::store::{Databases, Expiry, Hasher, OwnedStripes};
+use crate::keyspace::view::SharedKeyspace;
+use crate::keyspace::view::{Keyspace, MaxmemoryPolicy};
 
 fn hasher() -> Hasher {
     Hasher::new([1, 2, 3, 4])
@@ -124,7 +127,7 @@ fn random_eviction_takes_the_same_share_of_each_database() {
 /// keys spread over the stripes. The second worker evicts by LRU. Also returns the index of the
 /// cold keys' stripe.
 fn workers_with_a_cold_tag() -> ([Keyspace; 2], usize) {
-    let databases = Databases::new(2);
+    let databases = SharedKeyspace::new(2);
     let mut workers = [0, 1]
         .map(|id| Keyspace::of_worker(hasher(), &databases, OwnedStripes::of_worker(id, 2), 7));
     workers[1].settings.maxmemory_policy = MaxmemoryPolicy::AllKeysLru;

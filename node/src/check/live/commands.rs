@@ -1,7 +1,7 @@
 //! Reports the commands that the server has run and that the command table lacks.
 
-use ringfort_core::command_table::ProcessRole;
-use ringfort_core::command_table::lookup::lookup_full;
+use ringfort_commands::table::ProcessRole;
+use ringfort_commands::table::lookup::lookup_full;
 
 use super::connection::{Connection, Failure, attribute, text};
 use super::findings::Findings;

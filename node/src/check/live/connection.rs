@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use ringfort_core::propagation::commands::write_command;
-use ringfort_core::resp::{ReplyLimits, ReplyParser, Value};
+use ringfort_resp::encode::write_command;
+use ringfort_resp::{ReplyLimits, ReplyParser, Value};
 
 use super::target::Target;
 use super::transport::Transport;

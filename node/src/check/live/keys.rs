@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::resp::Value;
-use ringfort_core::store::Type;
+use ringfort_resp::Value;
+use ringfort_store::Type;
 
 use super::connection::{Connection, Failure, attribute, error_text, text};
 use super::findings::Findings;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::command_table::SECRET_DIRECTIVES;
+use ringfort_commands::table::SECRET_DIRECTIVES;
 
 use super::connection::{Connection, Failure, text};
 use super::findings::Findings;

@@ -1,6 +1,6 @@
 //! Reports the server's ACL users whose rules Ringfort would reject.
 
-use ringfort_core::acl::{DefaultChannels, Users};
+use ringfort_acl::{DefaultChannels, Users};
 
 use super::connection::{Connection, Failure};
 use super::findings::Findings;

@@ -1,6 +1,6 @@
 //! Enumerated directive values. A variant may have several spellings; CONFIG GET shows the first.
 
-use ringfort_core::rdb::NewerVersions;
+use ringfort_store::rdb::NewerVersions;
 
 use crate::config::directive::{Reason, Setting, ValueSyntax};
 

@@ -1,8 +1,9 @@
 //! `maxmemory-clients`: bytes, or a percentage of `maxmemory`.
 
+use ringfort_resp::text::number::parse_integer;
+
 use super::number::{memory_in_file, parse_memory};
 use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
-use ringfort_core::text::number::parse_integer;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientMemory {

@@ -1,6 +1,6 @@
 //! `maxmemory`: bytes, or a percentage of the memory that is available to the process.
 
-use ringfort_core::text::number::parse_integer;
+use ringfort_resp::text::number::parse_integer;
 
 use super::number::memory_in_file;
 use crate::cgroup;

@@ -1,7 +1,8 @@
 //! Boolean (yes/no) values, and numbers with a range and a unit.
 
+use ringfort_resp::text::number::parse_integer;
+
 use crate::config::directive::{Reason, RewriteLine, Setting, Unit, ValueSyntax};
-use ringfort_core::text::number::parse_integer;
 
 impl Setting for bool {
     fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {

@@ -1,7 +1,8 @@
 //! `latency-tracking-info-percentiles`: which percentiles INFO latencystats shows.
 
+use ringfort_resp::text::number::parse_double;
+
 use crate::config::directive::{Reason, RewriteLine, Setting, ValueSyntax};
-use ringfort_core::text::number::parse_double;
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Percentiles(pub Vec<f64>);

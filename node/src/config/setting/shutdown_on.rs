@@ -1,7 +1,7 @@
 //! `shutdown-on-sigterm`, `shutdown-on-sigint`: how a signal shuts the node down.
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
 
 use super::choice::not_one_of;
 use crate::config::directive::{Reason, Setting, ValueSyntax};

@@ -1,13 +1,13 @@
 //! CLUSTER. Subcommands that access keys are handled here; the rest go to the control thread.
 
-use ringfort_core::error::Error;
 use ringfort_core::keyspace::scan;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::resp::args::OwnedArgs;
-use ringfort_core::slot::{Slot, slot_of};
-use ringfort_core::store::number_set::NumberSet;
-use ringfort_core::text::number;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_resp::text::number;
 use ringfort_server::tasks::{call_on, on_all_workers, task_at};
+use ringfort_store::number_set::NumberSet;
 
 use crate::cluster::{self, KeyCounts};
 use crate::data::cluster::{Control, close_slot, flush_slot, parse_slot, tell_control};

@@ -6,14 +6,14 @@
 
 use std::sync::LazyLock;
 
-use ringfort_core::error::Error;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::scan::{KeyNames, ScanOptions, ScanProgress};
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::slot::{SLOTS, STRIPE_SLOTS, Slot, hash_tag, slot_of};
-use ringfort_core::store::Cursor;
-use ringfort_core::store::number_set::NumberSet;
 use ringfort_engine::SlotMap;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{SLOTS, STRIPE_SLOTS, Slot, hash_tag, slot_of};
+use ringfort_store::Cursor;
+use ringfort_store::number_set::NumberSet;
 
 use crate::data::cluster::parse_slot;
 use crate::data::commands::keyspace::{may_skip_stripe, scan_locked};

@@ -1,14 +1,15 @@
 //! DEBUG: subcommands for tests and introspection.
 
-use ringfort_core::error::Error;
 use ringfort_core::keyspace::{debug, digest};
-use ringfort_core::resp::Protocol;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::slot::{Slot, slot_of};
-use ringfort_core::store::number_set::NumberSet;
-use ringfort_core::text::number;
 use ringfort_engine::locks::all_stripes;
+use ringfort_resp::Protocol;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_resp::text::number;
+use ringfort_resp::text::number::hex;
 use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
+use ringfort_store::number_set::NumberSet;
 
 use crate::cluster;
 use crate::data::cluster::is_gone;
@@ -207,7 +208,7 @@ async fn whole_digest(client: &Client) -> Result<Vec<u8>, Error> {
     client.leave(locked);
     let mut whole = digest::PartialDigest::default();
     parts.iter().for_each(|part| whole.combine(part));
-    Ok(client.reply(|reply| reply.simple(&digest::hex(&whole.finish()))))
+    Ok(client.reply(|reply| reply.simple(&hex(&whole.finish()))))
 }
 
 async fn value_digests(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -217,7 +218,7 @@ async fn value_digests(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Err
     let digests: Vec<String> = locked.with(&client.worker, |worker| {
         let entry =
             |key| worker.keyspace().databases[database].get(&worker.keyspace().hasher.key(key));
-        args.iter().map(|key| digest::hex(&digest::of_value(entry(key)))).collect()
+        args.iter().map(|key| hex(&digest::of_value(entry(key)))).collect()
     });
     client.leave(locked);
     Ok(client.reply(|reply| {
@@ -261,10 +262,10 @@ async fn populate(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
 fn string_match(client: &Client, words: &Args) -> Result<Vec<u8>, Error> {
     let len = usize::try_from(number::integer(&words[2])?).map_err(|_| Error::NOT_AN_INTEGER)?;
     let text = vec![b'a'; len.min(1 << 20)];
-    let matched = ringfort_core::text::glob::matches(
+    let matched = ringfort_resp::text::glob::matches(
         &words[3],
         &text,
-        ringfort_core::text::glob::Case::Sensitive,
+        ringfort_resp::text::glob::Case::Sensitive,
     );
     Ok(client.reply(|reply| reply.int(matched.into())))
 }

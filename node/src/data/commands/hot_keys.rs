@@ -4,12 +4,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
-use ringfort_core::resp::Reply;
-use ringfort_core::resp::args::Args;
-use ringfort_core::slot::{SLOTS, Slot};
-use ringfort_core::text::number;
+use ringfort_commands::table::NodeCommand;
+use ringfort_resp::Reply;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{SLOTS, Slot};
+use ringfort_resp::text::number;
 use ringfort_server::http::KeyRanking;
 use ringfort_server::lock;
 use ringfort_server::tasks::on_all_workers;
@@ -209,8 +209,9 @@ fn write_ranges(reply: &mut Reply, slots: &SlotSet) {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_resp::args::OwnedArgs;
+
     use super::*;
-    use ringfort_core::resp::args::OwnedArgs;
 
     fn parse(options: &str) -> Result<HotKeyOptions, Error> {
         let line = format!("HOTKEYS START {options}");

@@ -2,20 +2,20 @@
 
 use std::ops::Range;
 
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
+use ringfort_commands::table::NodeCommand;
 use ringfort_core::keyspace::flush;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::scan::{self, KeyNames, ScanFilter, ScanProgress};
-use ringfort_core::resp::Reply;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::slot::STRIPE_SLOTS;
-use ringfort_core::store::number_set::NumberSet;
-use ringfort_core::store::{Cursor, DetachedTables};
-use ringfort_core::text::number;
 use ringfort_engine::locks::{TaskGuard, all_stripes};
+use ringfort_resp::Reply;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::STRIPE_SLOTS;
+use ringfort_resp::text::number;
 use ringfort_server::conditions::{until, until_or_deadline};
 use ringfort_server::tasks::{call_on, on_all_workers, tasks_on_all_workers};
+use ringfort_store::number_set::NumberSet;
+use ringfort_store::{Cursor, DetachedTables};
 
 use crate::data::cluster::{count_keys, count_keys_unlocked, is_gone};
 use crate::data::persistence::load::is_data_partial;

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
+use ringfort_commands::table::NodeCommand;
 use ringfort_core::keyspace::debug::{self, DatabaseMemory};
-use ringfort_core::resp::Reply;
+use ringfort_resp::Reply;
+use ringfort_resp::error::Error;
 use ringfort_server::process;
 use ringfort_server::tasks::on_all_workers;
 

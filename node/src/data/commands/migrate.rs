@@ -6,14 +6,14 @@
 //! and failovers wait for the locks, so the deletion cannot fall into a pause.
 
 use futures_util::future::join_all;
-use ringfort_core::command_table::Command;
-use ringfort_core::error::Error;
+use ringfort_commands::table::Command;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_core::resp::Value;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::slot::slot_of;
-use ringfort_core::text::number;
 use ringfort_engine::locks::TaskGuard;
+use ringfort_resp::Value;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::slot_of;
+use ringfort_resp::text::number;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 
 use crate::data::cluster::delete;

@@ -15,11 +15,13 @@ mod replication;
 mod scripts;
 mod slot_stats;
 
-use ringfort_core::command_table::{Command, Handler, NodeCommand};
-use ringfort_core::commands::dry_run::DryRun;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::OwnedArgs;
+pub use keyspace::answer_at_once;
+pub use pubsub::leave_channels;
+use ringfort_commands::handlers::dry_run::DryRun;
+use ringfort_commands::table::{Command, Handler, NodeCommand};
 use ringfort_engine::locks::all_stripes;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
 use ringfort_server::access::changes_users;
 use ringfort_server::commands::run as run_on_clients;
 
@@ -27,9 +29,6 @@ use crate::data::replication::writes_settled;
 use crate::data::shutdown;
 use crate::data::worker::Client;
 use crate::{acl, reconfigure};
-
-pub use keyspace::answer_at_once;
-pub use pubsub::leave_channels;
 
 /// Checks, without a running node, whether a stored command would make an AOF load fail; see
 /// `replication/link/errors.rs`.

@@ -4,13 +4,13 @@ use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_commands::table::{NodeCommand, Spec, lookup};
 use ringfort_core::clients::pubsub::{Subscriber, SubscriptionKind};
-use ringfort_core::command_table::{NodeCommand, Spec, lookup};
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::text::glob::{self, Case};
 use ringfort_engine::pubsub::{by_home, home_of, homes_of, published_kind};
 use ringfort_net::Ticks;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::text::glob::{self, Case};
 use ringfort_server::conditions::until_on;
 use ringfort_server::lookahead::{self, Following};
 use ringfort_server::subscribe::{self, Change};

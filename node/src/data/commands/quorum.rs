@@ -1,9 +1,9 @@
 //! QUORUM FORCE, FORGET and LEAVE: an operator's control over synchronous replication.
 
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
+use ringfort_commands::table::NodeCommand;
 use ringfort_replication::synchronous::{ForgetError, MemberId, Words};
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
 
 use crate::data::replication::synchronous::driver::step;
 use crate::data::worker::Client;

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::NodeCommand;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::OwnedArgs;
-use ringfort_core::text::number;
+use ringfort_commands::table::NodeCommand;
 use ringfort_replication::failover::REPLICAOF_REFUSED;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
 use ringfort_server::{Unblock, lock};
 
 use crate::data::persistence::append_only::replies::await_sync;

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use ringfort_core::command_table::Command;
-use ringfort_core::error::Error;
-use ringfort_core::rdb::input::Input;
-use ringfort_core::rdb::{dump, opcode, string};
-use ringfort_core::resp::Reply;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::text::glob::{self, Case};
+use ringfort_commands::table::Command;
 use ringfort_engine::locks::all_stripes;
 use ringfort_engine::scripts::{
     BUSY_EVAL, Functions, Library, LibraryPolicy, Source, SourceError, check_library, digest,
     read_digest, write_digest,
 };
+use ringfort_resp::Reply;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::text::glob::{self, Case};
 use ringfort_server::tasks::on_all_workers;
 use ringfort_server::{facts, lock};
+use ringfort_store::rdb::input::Input;
+use ringfort_store::rdb::{dump, opcode, string};
 
 use crate::data::persistence::snapshot::rdb_version;
 use crate::data::worker::Client;

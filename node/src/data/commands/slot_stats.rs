@@ -3,11 +3,11 @@
 
 use std::cmp::Reverse;
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::Args;
-use ringfort_core::slot::{SLOTS, Slot};
-use ringfort_core::text::number;
 use ringfort_engine::locks::all_stripes;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{SLOTS, Slot};
+use ringfort_resp::text::number;
 use ringfort_server::tasks::on_all_workers;
 
 use crate::config::SlotMetrics;
@@ -172,8 +172,9 @@ fn parse(args: &Args, metrics: &[SlotMetric]) -> Result<SlotSelection, Error> {
 
 #[cfg(test)]
 mod tests {
+    use ringfort_resp::args::OwnedArgs;
+
     use super::*;
-    use ringfort_core::resp::args::OwnedArgs;
 
     #[track_caller]
     fn check(line: &str, expected: Result<SlotSelection, &str>) {

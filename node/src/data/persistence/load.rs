@@ -15,13 +15,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::Spec;
-use ringfort_core::error::Error;
+use ringfort_commands::table::Spec;
 use ringfort_core::keyspace::flush;
 use ringfort_core::maintenance::eviction;
-use ringfort_core::rdb::value::StoredValue;
-use ringfort_core::slot;
-use ringfort_core::store::{Collection, Database, Key, OwnedEntry};
 use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_engine::scripts::{Functions, LibraryPolicy, check_library};
 use ringfort_heap::Scope;
@@ -30,9 +26,13 @@ use ringfort_replication::identity::Replid;
 use ringfort_replication::rdb::envelope::RdbEnd;
 use ringfort_replication::rdb::{Entry, RdbItem, Reader};
 use ringfort_replication::synchronous::{LogSummary, Words};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot;
 use ringfort_server::calls::Answer;
 use ringfort_server::tasks::{blocking, next_iteration, on_all_workers};
 use ringfort_server::{Role, facts, lock};
+use ringfort_store::rdb::value::StoredValue;
+use ringfort_store::{Collection, Database, Key, OwnedEntry};
 
 use crate::data::persistence::pace::Pace;
 use crate::data::persistence::rdb_source::RdbSource;
@@ -293,7 +293,7 @@ impl Loader {
     }
 
     fn note_aux(&mut self, name: &[u8], value: &[u8]) {
-        let number = || ringfort_core::text::number::parse_integer(value);
+        let number = || ringfort_resp::text::number::parse_integer(value);
         match name {
             b"repl-id" => self.position.replid = Replid::parse(value),
             b"repl-offset" => self.position.offset = number().and_then(|n| u64::try_from(n).ok()),
@@ -603,7 +603,7 @@ pub fn is_data_partial(worker: &Worker) -> bool {
 
 /// Fails with LOADING if the command is not allowed during the current load.
 pub fn check_loading(worker: &Worker, spec: &Spec) -> Result<(), Error> {
-    use ringfort_core::command_table::Flags;
+    use ringfort_commands::table::Flags;
     let refused = match worker.node().shared.persistence.loading.mode.load(Relaxed) {
         Loading::REFUSING => !spec.flags.contains(Flags::LOADING),
         Loading::SERVING => spec.flags.contains(Flags::NO_ASYNC_LOADING),

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::error::Error;
 use ringfort_engine::locks::lock_all;
+use ringfort_resp::error::Error;
 use ringfort_server::tasks::blocking_io;
 
 use crate::data::history::{log_own_writes, resume_replication_at};

@@ -15,13 +15,13 @@
 
 use std::sync::Arc;
 
-use ringfort_core::error::Error;
-use ringfort_core::store::garbage;
 use ringfort_replication::handshake::ReplconfOption;
 use ringfort_replication::identity::{Identity, PsyncDecision, PsyncRequest, Replid};
 use ringfort_replication::log::Reader;
 use ringfort_replication::primary::Feed;
+use ringfort_resp::error::Error;
 use ringfort_server::{Role, lock};
+use ringfort_store::garbage;
 
 use crate::data::persistence::ReplicaAddress;
 use crate::data::replication::Replica;

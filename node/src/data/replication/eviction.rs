@@ -9,7 +9,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::{Command, Flags};
+use ringfort_commands::table::{Command, Flags};
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_engine::Context;

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::OwnedArgs;
 use ringfort_engine::locks::lock_all;
 use ringfort_replication::failover::{Command, FailoverAction, FailoverStage, Replica};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
 use ringfort_server::lock;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::on_all_workers;

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::rdb::NewerVersions;
 use ringfort_replication::primary::{Framing, SyncSettings};
 use ringfort_replication::snapshot::Owner;
 use ringfort_server::tasks::blocking;
 use ringfort_server::{Role, lock};
+use ringfort_store::rdb::NewerVersions;
 
 use crate::data::persistence::load::{self, is_data_partial};
 use crate::data::persistence::snapshot::sinks::Sink;

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::error::Error;
 use ringfort_replication::synchronous::{Address, Join, Ticket};
+use ringfort_resp::error::Error;
 use ringfort_server::tasks::sleep_ms;
 
 use crate::data::replication::link::update_follower;

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ringfort_core::rdb::NewerVersions;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::log::Reader;
 use ringfort_replication::primary::{Framing, PAYLOAD_BYTES_MAX};
 use ringfort_replication::snapshot::SnapshotOutput;
 use ringfort_server::{Role, os_error_text};
+use ringfort_store::rdb::NewerVersions;
 
 use crate::data::persistence::ReplicaAddress;
 use crate::data::persistence::file_source::FileSource;

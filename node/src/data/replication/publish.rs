@@ -8,7 +8,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::propagation::commands::PropagatedCommands;
-use ringfort_core::resp::args::{Args, OwnedArgs};
+use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_server::lock;
 use ringfort_server::tasks::call_on;
 

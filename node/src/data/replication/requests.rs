@@ -6,10 +6,6 @@ use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use ringfort_cluster::id::NodeId;
-use ringfort_core::clients::session::ReplyMode;
-use ringfort_core::error::Error;
-use ringfort_core::rdb::{NewerVersions, crc64};
-use ringfort_core::resp::args::{Args, OwnedArgs};
 use ringfort_replication::failover::{PSYNC_REFUSED, may_take_over};
 use ringfort_replication::handshake::{ReplconfOption, parse_replconf};
 use ringfort_replication::identity::{PsyncDecision, PsyncRequest, Replid};
@@ -18,7 +14,11 @@ use ringfort_replication::log::Reader;
 use ringfort_replication::primary::{Feed, FeedAction, SyncKind};
 use ringfort_replication::rdb::writer;
 use ringfort_replication::synchronous::{Record, Words};
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_server::session::ReplyMode;
 use ringfort_server::{ConnectionId, Flow, Role, lock};
+use ringfort_store::rdb::{NewerVersions, crc64};
 
 use crate::config::RdbCompat;
 use crate::data::cluster::feeds_replicas;

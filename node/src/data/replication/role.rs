@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::resp::args::OwnedArgs;
-use ringfort_core::store::Database;
 use ringfort_engine::locks::lock_all;
 use ringfort_engine::restriction;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::synchronous::{Address, Machine};
+use ringfort_resp::args::OwnedArgs;
 use ringfort_server::conditions::until_on;
 use ringfort_server::facts;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{on_all_workers, on_worker};
+use ringfort_store::Database;
 
 use crate::config::Config;
 use crate::data::persistence::append_only;

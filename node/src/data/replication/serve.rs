@@ -7,10 +7,10 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use ringfort_core::store::garbage;
 use ringfort_replication::primary::{Activity, FeedAction, ReplicaStage, TimerAction};
 use ringfort_replication::throttle::Limits;
 use ringfort_server::{ConnectionId, Role, lock};
+use ringfort_store::garbage;
 
 use crate::data::persistence::ReplicaAddress;
 use crate::data::persistence::snapshot;

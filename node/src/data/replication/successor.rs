@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::propagation::commands::write_command;
+use ringfort_resp::encode::write_command;
 
 use crate::data::replication::ack::request_last_acks;
 use crate::data::replication::publish::append_during_pause;

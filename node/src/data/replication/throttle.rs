@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::Command;
+use ringfort_commands::table::Command;
 use ringfort_replication::throttle::{Pressure, Produced};
 use ringfort_server::conditions::{until, wake_all};
 use ringfort_server::{ConnectionId, Flow, Service, Wait, lock};

@@ -11,8 +11,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use ringfort_core::error::Error;
-use ringfort_core::store::garbage;
 use ringfort_replication::interleaved::{
     Outgoing, PositionError, Progress, ResumePoint, Sender, Token,
 };
@@ -20,7 +18,9 @@ use ringfort_replication::log::Reader;
 use ringfort_replication::primary::{self, CancelReason, OutputLimit, SEND_BYTES_MAX};
 use ringfort_replication::snapshot::SnapshotOutput;
 use ringfort_replication::throttle::Limits;
+use ringfort_resp::error::Error;
 use ringfort_server::{Role, lock};
+use ringfort_store::garbage;
 
 use crate::data::persistence::ReplicaAddress;
 use crate::data::persistence::snapshot::{self, sinks};

@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Waker};
 
-use ringfort_core::store::swap_thread_dataset_bytes;
 use ringfort_core::tracking::InFlightBytes;
 use ringfort_engine::locks::all_stripes;
 use ringfort_net::files::FileExecutor;
@@ -19,6 +18,7 @@ use ringfort_net::{Backend, mesh};
 use ringfort_replication::identity::Replid;
 use ringfort_server::listeners;
 use ringfort_server::reactor::EventLoop;
+use ringfort_store::swap_thread_dataset_bytes;
 
 use super::model::Model;
 use super::random::Random;

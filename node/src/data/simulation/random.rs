@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use ringfort_core::keyspace::view::next_random;
+use ringfort_store::random::next_random;
 
 pub struct Random(u64);
 

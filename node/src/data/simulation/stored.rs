@@ -4,9 +4,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use ringfort_core::propagation::recreate;
-use ringfort_core::rdb::{DecodeContext, StoredValue};
-use ringfort_core::store::{EntryRef, Hasher, OwnedEntry};
 use ringfort_replication::rdb::{RdbItem, Reader};
+use ringfort_store::rdb::{DecodeContext, StoredValue};
+use ringfort_store::{EntryRef, Hasher, OwnedEntry};
 
 use super::history::units_in;
 use super::model::Model;

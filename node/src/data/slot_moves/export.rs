@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use ringfort_core::propagation::migration::SlotExporter;
+use ringfort_commands::migration::SlotExporter;
 use ringfort_server::lock;
 use ringfort_server::outgoing::OutgoingError;
 

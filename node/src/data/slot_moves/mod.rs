@@ -34,18 +34,17 @@ pub mod throttle;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use export::Export;
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::slots::SlotSet;
+use ringfort_commands::migration::SlotExporter;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::propagation::migration::SlotExporter;
-use ringfort_core::slot::Slot;
+use ringfort_resp::slot::Slot;
 use ringfort_server::{ConnectionId, lock};
-
-use crate::data::worker::Worker;
-
-pub use export::Export;
 pub use source::give;
 pub use target::{drop_received, sync_slots};
+
+use crate::data::worker::Worker;
 
 /// Steps before which tests can halt a slot migration (DEBUG SLOTMIGRATION).
 #[derive(Clone, Copy, Debug, Default)]

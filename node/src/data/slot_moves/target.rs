@@ -7,19 +7,19 @@ use std::rc::Rc;
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::command_table;
-use ringfort_core::error::Error;
+use ringfort_commands::migration::SlotImporter;
+use ringfort_commands::table;
 use ringfort_core::keyspace::snapshot;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::propagation::migration::SlotImporter;
-use ringfort_core::resp::args::{Args, OwnedArgs};
-use ringfort_core::slot::Slot;
-use ringfort_core::store::DetachedTables;
-use ringfort_core::store::number_set::NumberSet;
-use ringfort_core::text::number;
 use ringfort_engine::locks::{lock_all, write_importing_slots};
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::Slot;
+use ringfort_resp::text::number;
 use ringfort_server::conditions::until_on;
 use ringfort_server::tasks::{call_on, next_iteration, on_all_workers};
+use ringfort_store::DetachedTables;
+use ringfort_store::number_set::NumberSet;
 
 use crate::cluster::SlotMap;
 use crate::data::cluster::{
@@ -276,7 +276,7 @@ pub fn arriving_keyspaces(worker: &mut Worker) -> impl Iterator<Item = &mut Keys
 }
 
 fn make_room_for_import(worker: &mut Worker) -> Result<(), Error> {
-    let spec = command_table::lookup(b"set").expect("SET is in the command table");
+    let spec = table::lookup(b"set").expect("SET is in the command table");
     let room = worker.check_memory(spec);
     room.map_err(|_| Error::new("ERR Ran out of memory (OOM) during slot import"))
 }

@@ -5,9 +5,9 @@
 //! slots are not delayed, except behind a delayed command on the same connection. A stalled target
 //! delays no client: its export fails at a limit instead ([`export`](super::export)).
 
-use ringfort_core::command_table::{Command, Handler};
-use ringfort_core::propagation::migration::SlotExporter;
-use ringfort_core::slot::{Slot, slot_of};
+use ringfort_commands::migration::SlotExporter;
+use ringfort_commands::table::{Command, Handler};
+use ringfort_resp::slot::{Slot, slot_of};
 use ringfort_server::conditions::wake_all;
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{ConnectionId, Flow, Service, Wait, lock};

@@ -5,9 +5,9 @@
 use std::sync::{Arc, OnceLock};
 
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::command_table::Command;
-use ringfort_core::slot::slot_of;
+use ringfort_commands::table::Command;
 use ringfort_net::clock::{monotonic_us, wall_clock_ms};
+use ringfort_resp::slot::slot_of;
 use ringfort_server::process::{CpuTimes, cpu_times};
 use ringfort_server::tasks::on_all_workers;
 use ringfort_server::{CommandCost, lock};

@@ -7,12 +7,12 @@ pub mod hot_keys;
 pub mod slots;
 mod top_keys;
 
-use ringfort_core::command_table::{Command, Flags};
+use hot_keys::HotKeyCounts;
+use ringfort_commands::table::{Command, Flags};
 use ringfort_server::{CommandCost, lock};
+use slots::SlotUsage;
 
 use crate::data::worker::Worker;
-use hot_keys::HotKeyCounts;
-use slots::SlotUsage;
 
 #[derive(Default)]
 pub struct WorkerUsage {

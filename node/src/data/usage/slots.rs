@@ -1,9 +1,9 @@
 //! One worker's CPU time and network traffic per slot, for CLUSTER SLOT-STATS.
 
-use ringfort_core::command_table::{Command, Handler, NodeCommand};
+use ringfort_commands::table::{Command, Handler, NodeCommand};
 use ringfort_core::propagation::commands::PropagatedCommands;
-use ringfort_core::resp::{Batch, Limits, Parser};
-use ringfort_core::slot::{SLOTS, Slot, slot_of};
+use ringfort_resp::slot::{SLOTS, Slot, slot_of};
+use ringfort_resp::{Batch, Limits, Parser};
 use ringfort_server::CommandCost;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

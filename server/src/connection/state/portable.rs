@@ -1,13 +1,13 @@
 //! The part of a client connection that follows it to another worker.
 
-use ringfort_core::clients::session::Session;
-use ringfort_core::resp::Parser;
 use ringfort_net::{ConnectionSlot, Token};
+use ringfort_resp::Parser;
 
 use super::{Connection, Wait};
 use crate::connection::input_buffer::InputBuffer;
 use crate::connection::kind::ConnectionKind;
 use crate::connection::peer_handler::{PeerHandler, PendingReplies};
+use crate::connection::session::Session;
 
 /// A client between two commands, without its socket.
 pub(crate) struct PortableClient {

@@ -1,14 +1,13 @@
 //! The steps of a slot move: the command that each step sends, and how its reply is handled.
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
+use super::{Batch, Mover, NAME_PREFIX};
 use crate::groups::action::{Action, Call, CallPurpose};
 use crate::groups::record::{Epoch, Group, Location, MoveStage, SlotRecord};
 use crate::groups::scripts::{self, Changed, Expected, PREFIX, Survey};
 use crate::groups::slot::Slot;
 use crate::groups::{LEASE_MS, Machine, RETRY_MS, refusal};
-
-use super::{Batch, Mover, NAME_PREFIX};
 
 /// The COUNT argument of each SCAN that looks for the keys of moving slots.
 const SCAN_KEYS: usize = 1000;

@@ -4,7 +4,7 @@
 //! All state is in three hashes that share a hash tag. A group's only role in the protocol is to
 //! run these scripts.
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 use super::record::{Epoch, SlotRecord};
 use super::slot::Slot;

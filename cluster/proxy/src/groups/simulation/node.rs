@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 use super::tables::Tables;
 use super::{KEYS_OF_TAG, TAGS, World, key};

@@ -4,12 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::resp::Value;
-
-use crate::groups::{Action, Call, Group, Route, RouteMap};
+use ringfort_resp::Value;
 
 use super::wires::{Message, WireId};
 use super::{KEYS_OF_TAG, Machine, Slot, TAGS, World, group, key};
+use crate::groups::{Action, Call, Group, Route, RouteMap};
 
 /// The number of workers per simulated proxy. Also the index of the backend connection that its
 /// resharding state machine uses.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 /// A model of the slot table and leases that a backend node stores for the proxies, with the node's
 /// clock.

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use ringfort_core::resp::Value;
+use ringfort_resp::Value;
 
 use super::shell::{self, Expected};
 use super::{Event, World};

@@ -1,7 +1,6 @@
 //! Collects a summary from each worker for INFO and adds them up.
 
 use ringfort_core::keyspace::view::KeyspaceStats;
-use ringfort_core::store::Database;
 use ringfort_core::tracking;
 use ringfort_engine::WorkerStats;
 use ringfort_engine::pubsub::PubSubFigures;
@@ -9,6 +8,7 @@ use ringfort_heap::thread_bytes;
 use ringfort_server::command_stats::CommandStats;
 use ringfort_server::tasks::{Steps, tasks_on_all_workers};
 use ringfort_server::{METERS, ServerStats};
+use ringfort_store::Database;
 
 use crate::data::worker::{Connection, Worker, WorkerHandle};
 

@@ -9,9 +9,10 @@ mod used_memory;
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::rows;
-use ringfort_core::error::Error;
-use ringfort_core::resp::args::OwnedArgs;
+use gather::Summary;
+use ringfort_commands::table::rows;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::{Steps, call_on};
@@ -20,7 +21,6 @@ use ringfort_server::{RINGFORT_VERSION, Service, fields, lock, process};
 use crate::config::{Config, Percentiles};
 use crate::data::commands::hot_keys;
 use crate::data::worker::{Client, Worker, WorkerHandle};
-use gather::Summary;
 
 /// The sections of a plain INFO, in output order.
 const DEFAULT: [&str; 12] = [

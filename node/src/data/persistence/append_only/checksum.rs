@@ -12,8 +12,8 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use ringfort_core::rdb::crc64;
 use ringfort_replication::rdb::envelope;
+use ringfort_store::rdb::crc64;
 
 /// Reads the checksum stored in the RDB that ends at offset `end`. Returns `None` if it was saved
 /// with `rdbchecksum no`, or is compressed.

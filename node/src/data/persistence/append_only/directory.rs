@@ -11,9 +11,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use ringfort_core::rdb::DecodeContext;
 use ringfort_replication::append_only::{Manifest, ManifestEntry, RdbToCommands, scan};
 use ringfort_server::lock;
+use ringfort_store::rdb::DecodeContext;
 
 use crate::aof::layout::AofLayout;
 use crate::data::persistence::PersistenceError;

@@ -32,24 +32,23 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex};
 
-use ringfort_core::error::Error;
-use ringfort_engine::{Restrictions, restriction};
-use ringfort_replication::append_only::rewrites::{RewriteReport, Rewrites};
-use ringfort_server::lock;
-
-use crate::data::persistence::PersistenceError;
-use crate::data::persistence::append_only::maintenance::configure_appender;
-use crate::data::worker::Worker;
-use output::IncrementWriter;
-
 pub use appender::Appender;
 pub use directory::AofDirectory;
 pub use load::{begin, reload};
 pub use maintenance::{
     end, is_awaiting_base, reconfigure, store_local_writes, sync, wait_for_base,
 };
+use output::IncrementWriter;
 pub use replies::HeldReplies;
 pub use rewrite::begin_with;
+use ringfort_engine::{Restrictions, restriction};
+use ringfort_replication::append_only::rewrites::{RewriteReport, Rewrites};
+use ringfort_resp::error::Error;
+use ringfort_server::lock;
+
+use crate::data::persistence::PersistenceError;
+use crate::data::persistence::append_only::maintenance::configure_appender;
+use crate::data::worker::Worker;
 
 /// The AOF state that all workers share.
 pub struct AppendOnly {

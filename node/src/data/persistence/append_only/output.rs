@@ -7,9 +7,9 @@ use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use ringfort_core::rdb::crc64;
 use ringfort_replication::append_only::{AofFilter, scan};
 use ringfort_replication::log::{Log, Reader};
+use ringfort_store::rdb::crc64;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 
@@ -187,7 +187,7 @@ mod tests {
     use std::os::unix::fs::FileExt;
 
     use proptest::prelude::*;
-    use ringfort_core::propagation::commands::write_command;
+    use ringfort_resp::encode::write_command;
     use rustix::fs::{MemfdFlags, memfd_create};
 
     use super::*;

@@ -11,12 +11,12 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ringfort_core::propagation::commands::write_command;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::rewrites::{GrowthLimit, RewriteOutcome, RewriteReason};
 use ringfort_replication::append_only::{Manifest, ManifestEntry};
 use ringfort_replication::log::Reader;
 use ringfort_replication::snapshot::Owner;
+use ringfort_resp::encode::write_command;
 use ringfort_server::lock;
 use ringfort_server::tasks::{blocking, blocking_io};
 

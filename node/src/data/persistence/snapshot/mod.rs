@@ -35,8 +35,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::rdb::{Format, NewerData, NewerVersions};
-use ringfort_core::store::{DetachedTables, SnapshotPart};
 use ringfort_engine::BackgroundWork;
 use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_engine::scripts::Functions;
@@ -48,6 +46,9 @@ use ringfort_replication::synchronous::{LogSummary, Words};
 use ringfort_server::conditions::{self, until};
 use ringfort_server::tasks::{Reply, ReplyTo, next_iteration, on_all_workers, on_worker};
 use ringfort_server::{Role, lock};
+use ringfort_store::rdb::{Format, NewerData, NewerVersions};
+use ringfort_store::{DetachedTables, SnapshotPart};
+pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
 
 use crate::data::history::log_own_writes;
 use crate::data::persistence::file_sink::{FileResult, FileSink};
@@ -58,8 +59,6 @@ use crate::data::persistence::snapshot::sinks::{
 use crate::data::persistence::snapshot::timeline::{SnapshotPurpose, Timeline};
 use crate::data::persistence::{Dependents, schedule};
 use crate::data::worker::{DataNode, Worker, WorkerHandle};
-
-pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
 
 /// The size of a snapshot chunk in bytes; `CHUNK_ENTRIES` limits the entries examined for one. A
 /// chunk is a worker's snapshot work per iteration, about 10 µs, and clients wait for it and for
@@ -258,7 +257,7 @@ pub struct SnapshotOptions {
     /// one for the AOF.
     readers: usize,
     /// Whether keys that the log overwrites may be left out
-    /// ([`ringfort_core::keyspace::omission`]).
+    /// ([`ringfort_commands::omission`]).
     omits: bool,
 }
 

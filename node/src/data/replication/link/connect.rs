@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use ringfort_core::clients::session::Session;
 use ringfort_net::Stream;
 use ringfort_replication::bulk::BulkReader;
 use ringfort_replication::handshake::{
@@ -16,6 +15,7 @@ use ringfort_replication::interleaved::Receiver;
 use ringfort_replication::replica::LinkRequest;
 use ringfort_replication::synchronous::Ticket;
 use ringfort_server::outgoing;
+use ringfort_server::session::Session;
 use ringfort_server::tasks::call_on;
 use ringfort_server::{ConnectionId, ConnectionKind, Role};
 

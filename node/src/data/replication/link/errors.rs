@@ -15,10 +15,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
-use ringfort_core::commands::dry_run::{DryRun, has_options_or_payload};
-use ringfort_core::error::Error;
+use ringfort_commands::handlers::dry_run::{DryRun, has_options_or_payload};
+use ringfort_commands::table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_engine::Context;
+use ringfort_resp::error::Error;
 
 use crate::config::PropagationError;
 use crate::data::persistence::Loading;

@@ -1,9 +1,9 @@
 //! Passes inputs to the replica's [`Follower`], and performs its actions. Runs on worker 0.
 
-use ringfort_core::resp::Value;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::replica::{Follower, FollowerAction};
+use ringfort_resp::Value;
 use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::tasks::sleep_ms;
 

@@ -31,27 +31,26 @@ pub mod stream;
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::propagation::commands::write_command;
+use connect::{PendingHandshake, advance_handshake};
+pub use errors::StreamErrors;
+use errors::break_link_after_error;
+use follower::tick_follower;
+pub use follower::{target_of, update_follower};
+pub use incoming::{IncomingSync, SyncReport};
+use incoming::{incoming, receive_sync};
+pub use replay::Replay;
+use replay::ReplayState;
 use ringfort_replication::replica::StreamCursor;
+use ringfort_resp::encode::write_command;
 use ringfort_server::conditions::until_on;
 use ringfort_server::tasks::on_worker;
 use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait};
+pub use stream::validate_stored;
 
 use crate::data::persistence::append_only::replies::await_sync;
 use crate::data::replication::publish::log_grew;
 use crate::data::shared::Shared;
 use crate::data::worker::{Connection, Worker, WorkerHandle};
-use connect::{PendingHandshake, advance_handshake};
-use errors::break_link_after_error;
-use follower::tick_follower;
-use incoming::{incoming, receive_sync};
-use replay::ReplayState;
-
-pub use errors::StreamErrors;
-pub use follower::{target_of, update_follower};
-pub use incoming::{IncomingSync, SyncReport};
-pub use replay::Replay;
-pub use stream::validate_stored;
 
 /// Tells a Ringfort primary not to wait for this node to resume its sync.
 const CANCEL: [&str; 3] = ["REPLCONF", "ringfort-cancel", "1"];

@@ -7,7 +7,7 @@
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 
-use ringfort_core::clients::session::Session;
+use ringfort_server::session::Session;
 use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait, input};
 

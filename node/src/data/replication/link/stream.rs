@@ -22,12 +22,10 @@
 //! For commands that run and fail, see [`errors`](super::errors).
 
 use ringfort_cluster::slots::SlotSet;
-use ringfort_core::command_table::{
-    self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec,
-};
-use ringfort_core::resp::args::Args;
-use ringfort_core::slot::Slot;
+use ringfort_commands::table::{self, Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_engine::Prepared;
+use ringfort_resp::args::Args;
+use ringfort_resp::slot::Slot;
 use ringfort_server::{ConnectionId, Flow, Wait};
 
 use crate::data::cluster::{drop_keys, parse_slot};
@@ -111,7 +109,7 @@ fn place_in_stream(worker: &Worker, command: &Command) -> StreamAction {
 /// Returns its table entry, or `None` for a known command of newer servers that has none. The error
 /// says why the load would stop.
 pub fn validate_stored(args: &Args, in_transaction: bool) -> Result<Option<&'static Spec>, String> {
-    let spec = match command_table::resolve(args) {
+    let spec = match table::resolve(args) {
         Ok(spec) => spec,
         Err(_) if IGNORED_COMMANDS.iter().any(|name| args.is(0, name)) => return Ok(None),
         Err(_) if !in_transaction && trimmed_slots(args).is_some() => return Ok(None),

@@ -4,11 +4,11 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use ringfort_core::error::Error;
 use ringfort_replication::log::Log;
 use ringfort_replication::synchronous::{
     INDEXED_BYTES_MAX, LogSummary, Machine, PendingWrites, Record, Ticket,
 };
+use ringfort_resp::error::Error;
 use ringfort_server::lock;
 
 use crate::data::replication::ack::{next_ack, request_acks};

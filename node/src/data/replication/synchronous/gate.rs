@@ -11,11 +11,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::command_table::{Command, Flags, Handler, SessionCommand, Spec};
-use ringfort_core::resp::ReplyFrame;
-use ringfort_core::slot::{Slot, slot_of};
+use ringfort_commands::table::{Command, Flags, Handler, SessionCommand, Spec};
 use ringfort_engine::{Prepared, restriction};
 use ringfort_net::Token;
+use ringfort_resp::ReplyFrame;
+use ringfort_resp::slot::{Slot, slot_of};
 use ringfort_server::{ConnectionId, Role, Unblock, Wait};
 
 use crate::data::persistence::append_only::replies::send_when_stored;
@@ -399,8 +399,7 @@ pub(super) fn open(worker: &mut Worker) {
 
 fn last_command_uses_data(connection: &Connection) -> bool {
     let name = connection.last_command();
-    name == "exec"
-        || ringfort_core::command_table::lookup(name.as_bytes()).is_some_and(Spec::uses_data)
+    name == "exec" || ringfort_commands::table::lookup(name.as_bytes()).is_some_and(Spec::uses_data)
 }
 
 /// Stops holding back replies, and fails those that are not committed. `is_clean` says whether all

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use ringfort_core::error::Error;
-use ringfort_core::resp::Value;
 use ringfort_replication::synchronous::{Address, Ask, Reply, Request, Words};
+use ringfort_resp::Value;
+use ringfort_resp::error::Error;
 use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::{ConnectionId, Flow};
 

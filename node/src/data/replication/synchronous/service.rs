@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::error::Error;
 use ringfort_engine::restriction;
 use ringfort_replication::synchronous::{Service, Status};
+use ringfort_resp::error::Error;
 use ringfort_server::lock;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::on_all_workers;

@@ -1,0 +1,181 @@
+//! Finds syntax and payload errors in a write command without touching the data.
+//!
+//! A replica or an AOF loader must not skip a write that it does not understand, such as one with
+//! an option of a newer Redis. Handlers parse and execute in one function, so the command is run
+//! against an empty database: an error there that does not concern a missing key is caused by the
+//! arguments alone.
+
+use ringfort_core::keyspace::keys::{Caller, Keys};
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_resp::{Protocol, Reply};
+use ringfort_store::Hasher;
+
+use crate::handlers::context::Cx;
+use crate::table::spec::Argument;
+use crate::table::{Command, Flags, Handler};
+
+/// Validates the arguments of commands by running them against an empty key space, which is reused
+/// from one command to the next.
+pub struct DryRun {
+    keyspace: Keyspace,
+    reply: Vec<u8>,
+}
+
+impl Default for DryRun {
+    fn default() -> DryRun {
+        let mut keyspace = Keyspace::new(Hasher::new([1, 2, 3, 4]), 1, 1);
+        // SETRANGE and SETBIT would otherwise allocate up to their offset.
+        keyspace.settings.string_bytes_max = 1 << 12;
+        DryRun { keyspace, reply: Vec::new() }
+    }
+}
+
+impl DryRun {
+    /// Runs a write command against an empty scratch database, and returns its error if the
+    /// arguments alone caused it, so that it would fail on any data. Commands that write no keys
+    /// always pass.
+    pub fn check(&mut self, command: &Command) -> Result<(), Error> {
+        if !command.spec.flags.contains(Flags::WRITE) {
+            return Ok(());
+        }
+        if matches!(command.spec.name, "xclaim" | "xautoclaim" | "xnack" | "xcfgset") {
+            // These look up their stream or consumer group before they parse options.
+            let (key, group) = (command.args.at(1), command.args.get(2).unwrap_or_default());
+            let create = OwnedArgs::new([&b"XGROUP"[..], b"CREATE", key, group, b"0", b"MKSTREAM"]);
+            self.run(&Command::of(create.args())?)?;
+        }
+        let result = self.run(command);
+        for name in command.keys() {
+            let key = self.keyspace.hasher.key(name);
+            self.keyspace.databases[0].remove(&key);
+        }
+        result.or_else(|error| if depends_on_node(&error) { Ok(()) } else { Err(error) })
+    }
+
+    fn run(&mut self, command: &Command) -> Result<(), Error> {
+        let Handler::Keys(handler) = command.spec.handler else { return Ok(()) };
+        let (keyspace, caller) = (&mut self.keyspace, Caller::default());
+        let keys = Keys { keyspace, database: 0, now: 0, caller, first: None };
+        self.reply.clear();
+        handler(&mut Cx::new(keys, Reply::new(&mut self.reply, Protocol::Resp2)), &command.args)
+    }
+}
+
+/// Returns whether an error from running a command against an empty scratch database (a dry run) is
+/// caused by that database's missing keys or its limits, and not by the arguments.
+fn depends_on_node(error: &Error) -> bool {
+    const PREFIXES: [&str; 6] = [
+        // Only a primary may combine it with an explicit ID.
+        "ERR syntax error, IDMP/IDMPAUTO can be used only",
+        // A propagated trim has `=` instead of `~`, and keeps its LIMIT.
+        "ERR syntax error, LIMIT cannot be used without the special ~",
+        "NOGROUP",
+        "ERR The XGROUP subcommand requires the key to exist",
+        "ERR The specified key does not exist",
+        "ERR bit offset is not an integer or out of range",
+    ];
+    [Error::NO_SUCH_KEY, Error::DB_OUT_OF_RANGE, Error::SAME_OBJECT, Error::STRING_TOO_LONG]
+        .contains(error)
+        || PREFIXES.iter().any(|prefix| error.0.starts_with(prefix))
+}
+
+/// Whether a command has keyword options or a payload, which is where newer servers extend
+/// commands. Cheaper than a dry run, and false for the plain forms of the common writes.
+pub fn has_options_or_payload(command: &Command) -> bool {
+    fn has_token(argument: &Argument) -> bool {
+        argument.token.is_some() || argument.children.iter().any(has_token)
+    }
+    let spec = command.spec;
+    let has_optional = command.args.len() > spec.arity.unsigned_abs().into();
+    let is_used = |argument: &&Argument| has_optional || !argument.optional;
+    spec.name.starts_with("restore") || spec.docs.arguments.iter().filter(is_used).any(has_token)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::words;
+
+    fn with_command<T>(line: &str, work: impl FnOnce(&Command) -> T) -> T {
+        let args = OwnedArgs::new(words(line).iter().map(Vec::as_slice));
+        work(&Command::of(args.args()).expect(line))
+    }
+
+    #[test]
+    fn unknown_options_and_payloads_are_found() {
+        let mut dry_run = DryRun::default();
+        for line in [
+            "SET k v NEW",
+            "SET k v IFEQ",
+            "BITOP NEW d a",
+            "ZUNIONSTORE d 1 a AGGREGATE NEW",
+            "ZADD z NEW 1 a",
+            "HSETEX h FIELDS 1 f v NEW",
+            "HPEXPIREAT h 1 FIELDS 1 f NEW",
+            "PEXPIREAT k 1 NEW",
+            "GEOSEARCHSTORE d s BYNEW 1 2 3 4",
+            "RESTORE k 0 payload",
+            "XADD s NEW 1-1 f v",
+            "XTRIM s MAXLEN 1 NEW",
+            "XNACK s g FAIL IDS 1 1-1 NEW",
+            "XCFGSET s NEW 1",
+            "XDELEX s NEW IDS 1 1-1",
+            "MOVE k 1 NEW",
+            "XCLAIM s g c 0 1-1 NEW",
+            "XGROUP CREATE s g 0 NEW",
+            "XSETID s 1-1 NEW 1",
+            "LINSERT l NEW a b",
+            "LMOVE a b LEFT NEW",
+            "COPY a b NEW",
+            "SORT l STORE d NEW",
+            "BITFIELD k NEW u8 0 1",
+        ] {
+            assert!(with_command(line, |command| dry_run.check(command)).is_err(), "{line}");
+            assert!(with_command(line, has_options_or_payload), "{line}");
+        }
+    }
+
+    #[test]
+    fn data_dependent_commands_pass_and_leave_no_keys() {
+        let mut dry_run = DryRun::default();
+        for line in [
+            "SET k v PXAT 5",
+            "LPUSH k a",
+            "RENAME a b",
+            "LSET l 5 v",
+            "MOVE k 0",
+            "COPY a a DB 3 REPLACE",
+            "SETRANGE k 100000000 v",
+            "BITFIELD k SET u8 4000000000000 1",
+            "XADD s MAXLEN = 1 LIMIT 100 1-1 f v",
+            "XTRIM s MINID = 1-1 LIMIT 100",
+            "XADD s 1-1 f v",
+            "XADD s 1-1 f v",
+            "XCLAIM s g c 0 1-1 TIME 5 RETRYCOUNT 1 FORCE JUSTID LASTID 1-1",
+            "XGROUP CREATE s g 0",
+            "XGROUP CREATE s g 0 MKSTREAM",
+            "XGROUP SETID s g 1-1 ENTRIESREAD 1",
+            "XREADGROUP GROUP g c STREAMS s >",
+            "XSETID s 1-1",
+            "XADD s IDMP p i 1-1 f v",
+            "XIDMPRECORD s p i 1-1",
+            "XNACK s g FAIL IDS 1 1-1",
+            "PFDEBUG TODENSE k",
+            "ZRANGESTORE d s 0 -1",
+            "GEORADIUSBYMEMBER g m 1 km STORE d",
+            "BLPOP l 0",
+        ] {
+            assert_eq!(with_command(line, |command| dry_run.check(command)), Ok(()), "{line}");
+            assert!(dry_run.keyspace.is_empty(), "{line}");
+        }
+    }
+
+    #[test]
+    fn plain_writes_have_no_options() {
+        for line in ["SET k v", "DEL a b", "HSET h f v g w", "ZADD z 1 a", "INCR k"] {
+            assert!(!with_command(line, has_options_or_payload), "{line}");
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! LMOVE and RPOPLPUSH, which move an element between lists.
+
+use ringfort_core::keyspace::keys::{EditOutcome, Keys};
+use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
+use ringfort_store::Type;
+use ringfort_store::values::list::{self, End};
+
+use super::ends::push_texts;
+use super::{limit, pop_event, push_event};
+use crate::handlers::context::Cx;
+
+/// Implements `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`.
+pub fn lmove(cx: &mut Cx, args: &Args) -> CommandResult {
+    let (from, to) = (super::end(args, 3)?, super::end(args, 4)?);
+    if moved(cx, args, from, to)? {
+        cx.keys.propagate_verbatim(args);
+    } else {
+        cx.reply.null();
+    }
+    Ok(())
+}
+
+/// Implements `RPOPLPUSH source destination`.
+pub fn rpoplpush(cx: &mut Cx, args: &Args) -> CommandResult {
+    if moved(cx, args, End::Right, End::Left)? {
+        cx.keys.propagate_verbatim(args);
+    } else {
+        cx.reply.null();
+    }
+    Ok(())
+}
+
+/// Pops an element from the source list (argument 1), pushes it onto the destination (argument 2)
+/// and replies with it. Returns `false` and does nothing if the source does not exist.
+pub(super) fn moved(cx: &mut Cx, args: &Args, from: End, to: End) -> Result<bool, Error> {
+    let Cx { keys, reply, .. } = cx;
+    let (source, target) = (keys.key(args.at(1)), keys.key(args.at(2)));
+    let limit = limit(keys);
+    if source.bytes == target.bytes {
+        let edited = keys.edit(&source, Type::List, |entry, _| {
+            let element = list::pop(entry, from, limit, |element| element.to_vec());
+            let element = element.expect("stored lists are never empty");
+            list::push_one(entry, to, &element, limit);
+            reply.bulk(&element);
+        })?;
+        if edited.is_some() {
+            keys.changed_many(&target, EventClasses::LIST, push_event(to), 0);
+            keys.changed(&source, EventClasses::LIST, pop_event(from));
+        }
+        return Ok(edited.is_some());
+    }
+    if keys.write_collection(&source, Type::List)?.is_none() {
+        return Ok(false);
+    }
+    keys.write_collection(&target, Type::List)?;
+    let Some(EditOutcome { result: element, removed }) =
+        keys.edit(&source, Type::List, |entry, _| {
+            list::pop(entry, from, limit, |element| element.to_vec())
+                .expect("stored lists are never empty")
+        })?
+    else {
+        return Ok(false);
+    };
+    push_moved(keys, &target, to, &element)?;
+    reply.bulk(&element);
+    super::popped(keys, &source, from, 1, removed);
+    Ok(true)
+}
+
+/// Pushes the element that LMOVE moves onto the list `target`, creating it if needed, and emits the
+/// push event, which precedes the pop event. Counts no change, because the pop counts one for the
+/// whole move.
+fn push_moved(
+    keys: &mut Keys,
+    target: &ringfort_store::Key,
+    to: End,
+    element: &[u8],
+) -> Result<(), Error> {
+    push_texts(keys, target, to, std::iter::once(element), true)?;
+    keys.changed_many(target, EventClasses::LIST, push_event(to), 0);
+    Ok(())
+}

@@ -1,0 +1,90 @@
+//! LPOS: finds the indices of an element in a list.
+
+use ringfort_collections::listpack::Needle;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::text::number;
+use ringfort_store::Type;
+use ringfort_store::values::list::ListRef;
+
+use crate::handlers::context::Cx;
+
+/// Implements `LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]`.
+pub fn lpos(cx: &mut Cx, args: &Args) -> CommandResult {
+    let options = LposOptions::parse(args)?;
+    let key = cx.keys.key(args.at(1));
+    let value = cx.keys.read_collection(&key, Type::List)?;
+    let found = match value {
+        Some(value) => options.find(ListRef::of(value), args.at(2)),
+        None => Vec::new(),
+    };
+    if options.count.is_some() {
+        cx.reply.array(found.len());
+        found.iter().for_each(|index| cx.reply.int(*index as i64));
+    } else {
+        match found.first() {
+            Some(index) => cx.reply.int(*index as i64),
+            None => cx.reply.null(),
+        }
+    }
+    Ok(())
+}
+
+struct LposOptions {
+    /// The absolute value of LPOS's RANK: the number of the first match to return, counted from 1.
+    rank: u64,
+    /// Whether LPOS searches from the tail of the list, as a negative RANK requests.
+    is_backwards: bool,
+    /// The COUNT of LPOS: the maximum number of matches to return, or 0 for all. With `None`, the
+    /// first match is returned as a single value instead of an array.
+    count: Option<usize>,
+    /// The MAXLEN of LPOS: the maximum number of list elements to examine, or 0 for all.
+    len_max: usize,
+}
+
+impl LposOptions {
+    fn parse(args: &Args) -> Result<LposOptions, Error> {
+        let mut options = LposOptions { rank: 1, is_backwards: false, count: None, len_max: 0 };
+        let natural = |index: usize, error: &'static str| {
+            let number = number::parse_integer(args.at(index));
+            number.and_then(|number| usize::try_from(number).ok()).ok_or(Error::new(error))
+        };
+        let mut at = 3;
+        while at < args.len() {
+            let has_value = at + 1 < args.len();
+            if has_value && args.is(at, "rank") {
+                let rank = number::integer(args.at(at + 1))?;
+                match rank {
+                    0 => return Err(Error::RANK_ZERO),
+                    i64::MIN => return Err(Error::RANK_OUT_OF_RANGE),
+                    _ => (options.rank, options.is_backwards) = (rank.unsigned_abs(), rank < 0),
+                }
+            } else if has_value && args.is(at, "count") {
+                options.count = Some(natural(at + 1, "ERR COUNT can't be negative")?);
+            } else if has_value && args.is(at, "maxlen") {
+                options.len_max = natural(at + 1, "ERR MAXLEN can't be negative")?;
+            } else {
+                return Err(Error::SYNTAX);
+            }
+            at += 2;
+        }
+        Ok(options)
+    }
+
+    /// Returns the indices of the list elements equal to `text`, as LPOS's RANK, COUNT and MAXLEN
+    /// select them.
+    fn find(&self, list: ListRef, text: &[u8]) -> Vec<usize> {
+        let len = list.len();
+        let all = |number: usize| if number == 0 { usize::MAX } else { number };
+        let needle = Needle::new(text);
+        let elements =
+            if self.is_backwards { list.iter_back_from(len - 1) } else { list.iter_from(0) };
+        let matches = elements
+            .take(all(self.len_max))
+            .enumerate()
+            .filter(|(_, element)| needle.is(*element))
+            .map(|(index, _)| if self.is_backwards { len - 1 - index } else { index });
+        let skipped = usize::try_from(self.rank - 1).unwrap_or(usize::MAX);
+        matches.skip(skipped).take(self.count.map_or(1, all)).collect()
+    }
+}

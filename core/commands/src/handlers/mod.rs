@@ -1,0 +1,107 @@
+//! The handlers of the data commands, with one module per command group.
+//!
+//! A handler parses its arguments, accesses keys through `ringfort_core::keyspace::keys::Keys`, writes one
+//! reply, and records the command to propagate. `crate::table::rows` maps commands to their
+//! handlers.
+
+#[cfg(test)]
+mod access_clock_tests;
+#[cfg(test)]
+mod algebra_tests;
+pub mod bitfield;
+pub mod bitop;
+pub mod bits;
+pub mod blocking;
+pub mod context;
+pub mod counters;
+pub mod dry_run;
+pub mod dump;
+pub mod expire;
+pub mod geo;
+pub mod hashes;
+pub mod hyperloglogs;
+pub mod increx;
+pub mod keys;
+pub mod lcs;
+pub mod lists;
+mod multi_pop;
+#[cfg(test)]
+mod newer_command_tests;
+#[cfg(test)]
+mod newer_option_tests;
+pub mod object;
+pub mod set_algebra;
+pub mod sets;
+#[cfg(test)]
+mod size_limit_tests;
+pub mod sort;
+pub mod sorted_sets;
+pub mod streams;
+mod string_options;
+pub mod string_ranges;
+pub mod strings;
+
+use ringfort_core::keyspace::keys::Keys;
+use ringfort_store::Key;
+
+use crate::table::{Command, Flags, OwnedCommand, WaitsFor};
+
+impl Command<'_> {
+    /// Returns whether the command can block on its keys, given these arguments.
+    #[inline]
+    pub fn waits_for_keys(&self) -> bool {
+        match self.spec.waits_for {
+            WaitsFor::Nothing => false,
+            WaitsFor::List | WaitsFor::ListToMove | WaitsFor::SortedSet => true,
+            WaitsFor::Entries | WaitsFor::EntriesForGroup => self.has_block(),
+        }
+    }
+
+    fn has_block(&self) -> bool {
+        (1..self.args.len()).any(|at| self.args.is(at, "block"))
+    }
+
+    /// Returns whether the current value of `key` would let this blocked command reply. Modifies no
+    /// data, except to delete the key if it has expired.
+    pub fn is_ready(&self, keys: &mut Keys, key: &Key) -> bool {
+        match self.spec.waits_for {
+            WaitsFor::Nothing => false,
+            WaitsFor::List | WaitsFor::ListToMove => lists::is_ready(self, keys, key),
+            WaitsFor::SortedSet => sorted_sets::pop::is_ready(keys, key),
+            WaitsFor::Entries | WaitsFor::EntriesForGroup => {
+                streams::read::is_ready(self, keys, key)
+            }
+        }
+    }
+
+    /// Returns whether the blocked command can become ready without any write, as XREADGROUP with
+    /// CLAIM does when a pending entry has been idle for long enough.
+    pub fn becomes_ready_over_time(&self) -> bool {
+        self.spec.waits_for == WaitsFor::EntriesForGroup
+            && streams::read::claims_idle_entries(&self.args)
+    }
+
+    /// Returns the command to store while its client is blocked. Arguments that depend on the
+    /// current state, such as `$` in XREAD, are resolved to their current values.
+    pub fn settled(&self, keys: &mut Keys) -> OwnedCommand {
+        match self.spec.waits_for {
+            WaitsFor::Entries => {
+                let args = streams::read::resolve_last_ids(keys, &self.args);
+                OwnedCommand { spec: self.spec, args }
+            }
+            _ => OwnedCommand::from(*self),
+        }
+    }
+
+    /// Returns whether the command can read keys that are not among its arguments, as SORT does
+    /// through its patterns.
+    #[inline]
+    pub fn has_pattern_keys(&self) -> bool {
+        self.spec.flags.contains(Flags::PATTERN_KEYS) && sort::has_patterns(&self.args)
+    }
+}
+
+#[cfg(test)]
+mod any_worker_tests;
+#[cfg(test)]
+pub mod replay;

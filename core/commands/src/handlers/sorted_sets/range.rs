@@ -1,0 +1,229 @@
+//! The range queries: ZRANGE, its deprecated variants, and ZRANGESTORE.
+
+use std::ops::Range;
+
+use ringfort_resp::Reply;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::text::number;
+use ringfort_store::values::sorted_set::{MemberRange, ScoreRange, ScoredMembers, SortedSetView};
+
+use super::{read, reply_pair, start_pairs, store};
+use crate::handlers::context::Cx;
+
+/// How the bounds of a sorted set range are interpreted: as ranks, as scores or lexicographically.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RangeBy {
+    Rank,
+    Score,
+    Member,
+}
+
+/// The ZRANGE options that a command name implies, such as REV for ZREVRANGE. `None` leaves the
+/// choice to the arguments.
+#[derive(Clone, Copy)]
+struct ImpliedOptions {
+    by: Option<RangeBy>,
+    reverse: Option<bool>,
+    stores: bool,
+}
+
+/// The parsed arguments of a sorted set range command, such as ZRANGE.
+struct RangeQuery<'a> {
+    range: Bounds<'a>,
+    reverse: bool,
+    with_scores: bool,
+    offset: i64,
+    /// The `count` of `LIMIT offset count` in a sorted set range command. A negative count means no
+    /// limit.
+    limit: i64,
+}
+
+enum Bounds<'a> {
+    Ranks(i64, i64),
+    Scores(ScoreRange),
+    Members(MemberRange<'a>),
+}
+
+impl<'a> RangeQuery<'a> {
+    /// Parses the arguments of ZRANGE or one of its variants. `args` starts at the source key.
+    /// `fixed` has the options that the command's name implies.
+    fn parse(args: Args<'a>, fixed: ImpliedOptions) -> Result<RangeQuery<'a>, Error> {
+        let (mut by, mut reverse) = (fixed.by, fixed.reverse);
+        let (mut with_scores, mut limited, mut offset, mut limit) = (false, false, 0, -1);
+        let mut at = 3;
+        while at < args.len() {
+            if !fixed.stores && args.is(at, "withscores") {
+                with_scores = true;
+            } else if args.is(at, "limit") && at + 2 < args.len() {
+                offset = number::integer(args.at(at + 1))?;
+                limit = number::integer(args.at(at + 2))?;
+                limited = limit != -1;
+                at += 2;
+            } else if reverse.is_none() && args.is(at, "rev") {
+                reverse = Some(true);
+            } else if by.is_none() && args.is(at, "bylex") {
+                by = Some(RangeBy::Member);
+            } else if by.is_none() && args.is(at, "byscore") {
+                by = Some(RangeBy::Score);
+            } else {
+                return Err(Error::SYNTAX);
+            }
+            at += 1;
+        }
+        let (by, reverse) = (by.unwrap_or(RangeBy::Rank), reverse.unwrap_or(false));
+        if limited && by == RangeBy::Rank {
+            return Err(Error::new(
+                "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+            ));
+        }
+        if with_scores && by == RangeBy::Member {
+            return Err(Error::new(
+                "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
+            ));
+        }
+        let (first, second) = (args.at(1), args.at(2));
+        let (min, max) = if reverse { (second, first) } else { (first, second) };
+        let range = match by {
+            RangeBy::Rank => Bounds::Ranks(number::integer(first)?, number::integer(second)?),
+            RangeBy::Score => Bounds::Scores(ScoreRange::parse(min, max)?),
+            RangeBy::Member => Bounds::Members(MemberRange::parse(min, max)?),
+        };
+        Ok(RangeQuery { range, reverse, with_scores, offset, limit })
+    }
+
+    /// Returns the range of ranks that a ZRANGE-style query selects in the sorted set `view`, after
+    /// applying LIMIT. Ranks count from the lowest score, even with REV.
+    fn ranks(&self, view: SortedSetView) -> Range<usize> {
+        let ranks = match &self.range {
+            Bounds::Ranks(start, stop) => {
+                let len = view.len();
+                let ranks = ranks(*start, *stop, len);
+                return if self.reverse { len - ranks.end..len - ranks.start } else { ranks };
+            }
+            Bounds::Scores(range) => view.ranks_of_scores(range),
+            Bounds::Members(range) => view.ranks_of_members(range),
+        };
+        // A negative offset skips all members.
+        let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(ranks.len());
+        let rest = ranks.len() - skipped;
+        let count = usize::try_from(self.limit).map_or(rest, |limit| limit.min(rest));
+        if self.reverse {
+            let end = ranks.end - skipped;
+            end - count..end
+        } else {
+            let start = ranks.start + skipped;
+            start..start + count
+        }
+    }
+}
+
+/// Converts the inclusive `start` and `stop` to a rank range clamped to `len`. Negative values
+/// count from the end.
+pub(super) fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
+    let len = len as i64;
+    let from_end = |index: i64| if index < 0 { index + len } else { index };
+    let (start, stop) = (from_end(start).max(0), from_end(stop).min(len - 1));
+    if start > stop || start >= len {
+        return 0..0;
+    }
+    start as usize..stop as usize + 1
+}
+
+const BY_NAME: ImpliedOptions = ImpliedOptions { by: None, reverse: None, stores: false };
+
+/// Implements `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
+pub fn zrange(cx: &mut Cx, args: &Args) -> CommandResult {
+    reply_range(cx, args, BY_NAME)
+}
+
+/// Implements `ZREVRANGE key start stop [WITHSCORES]`.
+pub fn zrevrange(cx: &mut Cx, args: &Args) -> CommandResult {
+    reply_range(
+        cx,
+        args,
+        ImpliedOptions { by: Some(RangeBy::Rank), reverse: Some(true), stores: false },
+    )
+}
+
+/// Implements `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`.
+pub fn zrangebyscore(cx: &mut Cx, args: &Args) -> CommandResult {
+    reply_range(
+        cx,
+        args,
+        ImpliedOptions { by: Some(RangeBy::Score), reverse: Some(false), stores: false },
+    )
+}
+
+/// Implements `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`.
+pub fn zrevrangebyscore(cx: &mut Cx, args: &Args) -> CommandResult {
+    reply_range(
+        cx,
+        args,
+        ImpliedOptions { by: Some(RangeBy::Score), reverse: Some(true), stores: false },
+    )
+}
+
+/// Implements `ZRANGEBYLEX key min max [LIMIT offset count]`.
+pub fn zrangebylex(cx: &mut Cx, args: &Args) -> CommandResult {
+    reply_range(
+        cx,
+        args,
+        ImpliedOptions { by: Some(RangeBy::Member), reverse: Some(false), stores: false },
+    )
+}
+
+/// Implements `ZREVRANGEBYLEX key max min [LIMIT offset count]`.
+pub fn zrevrangebylex(cx: &mut Cx, args: &Args) -> CommandResult {
+    reply_range(
+        cx,
+        args,
+        ImpliedOptions { by: Some(RangeBy::Member), reverse: Some(true), stores: false },
+    )
+}
+
+fn reply_range(cx: &mut Cx, args: &Args, fixed: ImpliedOptions) -> CommandResult {
+    let request = RangeQuery::parse(args.from(1), fixed)?;
+    let key = cx.keys.key(args.at(1));
+    match read(&mut cx.keys, &key)? {
+        Some(view) => {
+            let ranks = request.ranks(view);
+            reply_ranks(&mut cx.reply, view, ranks, request.reverse, request.with_scores);
+        }
+        None => cx.reply.array(0),
+    }
+    Ok(())
+}
+
+/// Replies with the sorted set's members at `ranks`, highest first if `reverse`. With `scores`,
+/// each member is followed by its score, and RESP3 nests each pair in an array.
+fn reply_ranks(
+    reply: &mut Reply,
+    view: SortedSetView,
+    ranks: Range<usize>,
+    reverse: bool,
+    scores: bool,
+) {
+    if !scores {
+        reply.array(ranks.len());
+        return view.walk_members(ranks, reverse, |member| reply.element(member));
+    }
+    start_pairs(reply, ranks.len());
+    view.walk(ranks, reverse, |member, score| reply_pair(reply, member, score));
+}
+
+/// Implements `ZRANGESTORE dst src start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]`.
+pub fn zrangestore(cx: &mut Cx, args: &Args) -> CommandResult {
+    let request = RangeQuery::parse(args.from(2), ImpliedOptions { stores: true, ..BY_NAME })?;
+    let (to, from) = (cx.keys.key(args.at(1)), cx.keys.key(args.at(2)));
+    let mut members = ScoredMembers::default();
+    if let Some(view) = read(&mut cx.keys, &from)? {
+        view.walk(request.ranks(view), false, |member, score| members.push(member, score));
+    }
+    let count = members.len();
+    if store(cx, &to, &members, "zrangestore")? {
+        cx.keys.propagate_verbatim(args);
+    }
+    cx.reply.int(count as i64);
+    Ok(())
+}

@@ -1,0 +1,110 @@
+//! The stream commands.
+//!
+//! The data structure is in `ringfort_collections::stream`. This module handles arguments, replies,
+//! keyspace events and propagation.
+//!
+//! These follow the redis.io command reference, and were checked against redis-server 7.0.15. The
+//! changes in 7.2 were checked against Valkey 9.1: consumers are created on their first attempt,
+//! and XINFO has `inactive` and `active-time`. The additions of Redis 8.2 to 8.8 were checked
+//! against redis-server 8.8.
+
+pub mod add;
+pub mod claim;
+pub mod consumers;
+pub mod delete;
+pub mod group;
+pub mod idempotence;
+mod ids;
+pub mod info;
+pub mod pending;
+mod propagation;
+pub mod range;
+pub mod read;
+mod read_options;
+pub mod release;
+mod reply;
+pub mod set_id;
+#[cfg(test)]
+mod tests;
+pub mod trim;
+mod trim_options;
+
+use ringfort_collections::Stream;
+use ringfort_core::keyspace::keys::{EditOutcome, Keys};
+use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::error::Error;
+use ringfort_store::{Key, OwnedEntry, Type, Value, ValueMut};
+
+const NO_SUCH_KEY_FOR_GROUP: Error = Error::new(
+    "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
+     option to create an empty stream automatically.",
+);
+
+/// Looks up the stream at `key` for reading.
+fn read<'k>(keys: &'k mut Keys, key: &Key) -> Result<Option<&'k Stream>, Error> {
+    Ok(keys.read_collection(key, Type::Stream)?.and_then(stream_of))
+}
+
+/// Looks up the stream at `key` in preparation for a write.
+fn look<'k>(keys: &'k mut Keys, key: &Key) -> Result<Option<&'k Stream>, Error> {
+    Ok(keys.write_collection(key, Type::Stream)?.and_then(stream_of))
+}
+
+/// Calls `f` to modify the stream at `key`. Returns `None` if the key does not exist.
+fn edit<R>(
+    keys: &mut Keys,
+    key: &Key,
+    f: impl FnOnce(&mut Stream) -> R,
+) -> Result<Option<R>, Error> {
+    let edited = keys.edit(key, Type::Stream, |entry, _| with_stream(entry, f))?;
+    Ok(edited.map(|EditOutcome { result, .. }| result))
+}
+
+/// Calls `f` to modify the stream in `entry`. Panics if the entry holds another type.
+#[inline]
+fn with_stream<R>(entry: &mut OwnedEntry, f: impl FnOnce(&mut Stream) -> R) -> R {
+    match entry.value_mut() {
+        ValueMut::Stream(stream) => f(stream),
+        _ => unreachable!("the entry's type was checked"),
+    }
+}
+
+fn stream_of(value: Value<'_>) -> Option<&Stream> {
+    match value {
+        Value::Stream(stream) => Some(stream),
+        _ => None,
+    }
+}
+
+/// Counts `changes` changes to a stream's consumer groups. As in Redis, these do not affect WATCH.
+/// Unlike Redis, this invalidates the key for client-side caching, because clients can cache
+/// XPENDING and XINFO replies.
+fn count_group_changes(keys: &mut Keys, key: &Key, changes: usize) {
+    keys.keyspace.stats.dirty += changes as u64;
+    if changes > 0 {
+        keys.invalidate(key);
+    }
+}
+
+/// Counts one change to a stream's consumer groups, and emits the keyspace event `event`.
+fn group_changed(keys: &mut Keys, key: &Key, event: &'static str) {
+    count_group_changes(keys, key, 1);
+    keys.notify(key, EventClasses::STREAM, event);
+}
+
+/// Lets the clients that are blocked on the stream check it again, without affecting WATCH.
+fn wake_readers(keys: &mut Keys, key: &Key) {
+    if keys.keyspace.followers.are_there() {
+        keys.keyspace.note_touched(keys.database, key.bytes);
+    }
+}
+
+fn no_group(key: &[u8], group: &[u8]) -> Error {
+    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    Error::text(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
+}
+
+fn no_group_of_key(key: &[u8], group: &[u8]) -> Error {
+    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    Error::text(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
+}

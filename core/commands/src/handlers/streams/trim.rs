@@ -1,0 +1,47 @@
+//! XTRIM: removes the oldest entries of a stream.
+
+use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::CommandResult;
+
+use super::trim_options::TrimOptions;
+use super::{edit, look, propagation};
+use crate::handlers::context::Cx;
+
+/// Implements `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT n] [KEEPREF | DELREF | ACKED]`.
+pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {
+    let options = TrimOptions::of_xtrim(args)?;
+    let node_entries = cx.keys.keyspace.settings.limits.stream_node_max_entries;
+    let trim = options.trim(cx.keys.caller.is_primary, node_entries)?;
+    let key = cx.keys.key(args.at(1));
+    let (Some(_), Some(trim)) = (look(&mut cx.keys, &key)?, trim) else {
+        cx.reply.int(0);
+        return Ok(());
+    };
+    let trimmed = edit(&mut cx.keys, &key, |stream| {
+        (stream.trim(&trim, options.references.unwrap_or_default()), options.settle(&stream.log))
+    })?;
+    let (plan, settled) = trimmed.unwrap_or_default();
+    let removed = plan.removed();
+    if removed > 0 {
+        cx.keys.changed_many(&key, EventClasses::STREAM, "xtrim", removed);
+        match settled {
+            _ if options.has_newer_option() => {
+                let first = cx.keys.keyspace.propagated.len();
+                propagation::trim(&mut cx.keys, &key, &plan);
+                cx.keys.keyspace.propagated.join_from(first);
+            }
+            None => cx.keys.propagate_verbatim(args),
+            Some(settled) => {
+                let parts: Vec<&[u8]> = args
+                    .iter()
+                    .enumerate()
+                    .map(|(at, arg)| settled.part(at).unwrap_or(arg))
+                    .collect();
+                cx.keys.propagate(&parts);
+            }
+        }
+    }
+    cx.reply.int(removed as i64);
+    Ok(())
+}

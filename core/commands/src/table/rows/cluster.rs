@@ -1,0 +1,351 @@
+//! The CLUSTER command, and the connection commands for cluster clients.
+
+use crate::table::build::*;
+use crate::table::spec::{KeySpec, NodeCommand, SessionCommand, Spec};
+
+pub const COMMANDS: &[Spec] = &[
+    Spec::new("cluster", -2).subcommands_of(CLUSTER).docs(
+        "3.0.0",
+        "",
+        "Inspects and manages the cluster.",
+    ),
+    Spec::new("clusterscan", -2)
+        .node(NodeCommand::Clusterscan)
+        .flags("readonly")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "not_key")])
+        .arguments(&[
+            string("cursor"),
+            pattern("match-pattern").token("MATCH").optional(),
+            integer("count").token("COUNT").optional(),
+            string("type").token("TYPE").optional(),
+            integer("slot").token("SLOT").optional(),
+        ])
+        .docs(
+            "9.1.0",
+            "O(1) per call, O(N) for a full iteration over N keys",
+            "Iterates incrementally over the keys of the whole cluster.",
+        )
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
+    Spec::new("readonly", 1)
+        .session(SessionCommand::Readonly)
+        .flags("loading stale fast")
+        .acl("connection")
+        .docs(
+            "3.0.0",
+            "O(1)",
+            "Allows this connection to read from a replica without redirections.",
+        ),
+    Spec::new("readwrite", 1)
+        .session(SessionCommand::Readwrite)
+        .flags("loading stale fast")
+        .acl("connection")
+        .docs("3.0.0", "O(1)", "Turns off READONLY mode for this connection."),
+    Spec::new("asking", 1).session(SessionCommand::Asking).flags("fast").acl("connection").docs(
+        "3.0.0",
+        "O(1)",
+        "Lets the next command follow an ASK redirection.",
+    ),
+];
+
+const CLUSTER: &[Spec] = &[
+    Spec::new("cluster|addslots", -3)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .arguments(&[integer("slot").multiple()])
+        .docs(
+            "3.0.0",
+            "O(N), where N is the number of slots",
+            "Assigns unowned slots to this node.",
+        ),
+    Spec::new("cluster|addslotsrange", -4)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .arguments(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()])
+        .docs(
+            "7.0.0",
+            "O(N), where N is the number of slots",
+            "Assigns ranges of unowned slots to this node.",
+        ),
+    Spec::new("cluster|bumpepoch", 2)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .docs("3.0.0", "O(1)", "Raises this node's config epoch above that of all other nodes.")
+        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|cancelslotmigrations", 2)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale all_databases")
+        .docs(
+            "9.0.0",
+            "O(N), where N is the number of migrations",
+            "Cancels all slot migrations from this node.",
+        ),
+    Spec::new("cluster|count-failure-reports", 3)
+        .node(NodeCommand::Cluster)
+        .flags("admin stale")
+        .arguments(&[string("node-id")])
+        .docs(
+            "3.0.0",
+            "O(N), where N is the number of reports",
+            "Counts the active failure reports for a node.",
+        )
+        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|countkeysinslot", 3)
+        .node(NodeCommand::Cluster)
+        .flags("stale")
+        .arguments(&[integer("slot")])
+        .docs("3.0.0", "O(1)", "Counts this node's keys in a slot."),
+    Spec::new("cluster|delslots", -3)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .arguments(&[integer("slot").multiple()])
+        .docs(
+            "3.0.0",
+            "O(N), where N is the number of slots",
+            "Marks slots as unassigned on this node.",
+        ),
+    Spec::new("cluster|delslotsrange", -4)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .arguments(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()])
+        .docs(
+            "7.0.0",
+            "O(N), where N is the number of slots",
+            "Marks ranges of slots as unassigned on this node.",
+        ),
+    Spec::new("cluster|failover", -2)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale streamed")
+        .arguments(&[
+            one_of("options", &[token("force", "FORCE"), token("takeover", "TAKEOVER")]).optional()
+        ])
+        .docs("3.0.0", "O(1)", "Promotes this replica in a manual failover."),
+    Spec::new("cluster|flushslot", -3)
+        .node(NodeCommand::Cluster)
+        .flags("write no_async_loading admin all_databases")
+        .acl("keyspace")
+        .arguments(&[
+            integer("slot"),
+            one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional(),
+        ])
+        .docs("9.0.0", "O(N), where N is the number of keys", "Removes the keys of a slot."),
+    Spec::new("cluster|flushslots", 2)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .docs("3.0.0", "O(1)", "Unassigns all slots of this node, which must be empty."),
+    Spec::new("cluster|forget", 3)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .arguments(&[string("node-id")])
+        .docs("3.0.0", "O(1)", "Removes a node from this node's view of the cluster."),
+    Spec::new("cluster|getkeysinslot", 4)
+        .node(NodeCommand::Cluster)
+        .flags("stale")
+        .arguments(&[integer("slot"), integer("count")])
+        .docs(
+            "3.0.0",
+            "O(N), where N is the number of keys requested",
+            "Lists this node's keys in a slot.",
+        )
+        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|getslotmigrations", 2)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .docs(
+            "9.0.0",
+            "O(N), where N is the number of migrations",
+            "Lists active and finished slot migrations to and from this node.",
+        )
+        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|info", 2)
+        .node(NodeCommand::Cluster)
+        .flags("stale loading")
+        .docs("3.0.0", "O(1)", "Reports the cluster's state as seen by this node.")
+        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|keyslot", 3)
+        .node(NodeCommand::Cluster)
+        .flags("stale")
+        .arguments(&[string("key")])
+        .docs("3.0.0", "O(N), where N is the length of the key", "Computes the slot of a key."),
+    Spec::new("cluster|links", 2)
+        .node(NodeCommand::Cluster)
+        .flags("stale")
+        .docs(
+            "7.0.0",
+            "O(N), where N is the number of nodes",
+            "Lists the connections of this node on the cluster bus.",
+        )
+        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|meet", -4)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .arguments(&[
+            string("ip"),
+            integer("port"),
+            integer("cluster-bus-port").since("4.0.0").optional(),
+        ])
+        .docs("3.0.0", "O(1)", "Joins this node and another node into one cluster.")
+        .history(&[("4.0.0", "Accepts the cluster bus port.")]),
+    Spec::new("cluster|migrateslots", -4)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale all_databases")
+        .arguments(&[block(
+            "migration-group",
+            &[
+                block("range", &[integer("start-slot"), integer("end-slot")])
+                    .token("SLOTSRANGE")
+                    .multiple(),
+                string("node-id").token("NODE"),
+            ],
+        )
+        .multiple()])
+        .docs(
+            "9.0.0",
+            "O(N), where N is the number of slots",
+            "Migrates slots with all their keys to other nodes atomically.",
+        ),
+    Spec::new("cluster|myid", 2).node(NodeCommand::Cluster).flags("stale loading").docs(
+        "3.0.0",
+        "O(1)",
+        "Returns this node's ID.",
+    ),
+    Spec::new("cluster|myshardid", 2)
+        .node(NodeCommand::Cluster)
+        .flags("stale loading")
+        .docs("7.2.0", "O(1)", "Returns the ID of this node's shard.")
+        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|nodes", 2)
+        .node(NodeCommand::Cluster)
+        .flags("stale loading")
+        .docs(
+            "3.0.0",
+            "O(N), where N is the number of nodes",
+            "Lists the nodes and their slots in the format of nodes.conf.",
+        )
+        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|replicas", 3)
+        .node(NodeCommand::Cluster)
+        .flags("admin stale")
+        .arguments(&[string("node-id")])
+        .docs(
+            "5.0.0",
+            "O(N), where N is the number of replicas",
+            "Lists the replicas of a primary.",
+        )
+        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|replicate", -3)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .arguments(&[one_of(
+            "args",
+            &[
+                string("node-id"),
+                block("no-one", &[token("no", "NO"), token("one", "ONE")]).since("9.0.0"),
+            ],
+        )])
+        .docs("3.0.0", "O(1)", "Makes this node a replica of another.")
+        .history(&[("9.0.0", "Accepts `NO ONE`.")]),
+    Spec::new("cluster|reset", -2)
+        .node(NodeCommand::Cluster)
+        .flags("admin stale noscript")
+        .arguments(&[
+            one_of("reset-type", &[token("hard", "HARD"), token("soft", "SOFT")]).optional()
+        ])
+        .docs(
+            "3.0.0",
+            "O(N), where N is the number of nodes; a replica's keys are removed",
+            "Removes this node from its cluster and resets its cluster state.",
+        ),
+    Spec::new("cluster|saveconfig", 2)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .docs("3.0.0", "O(1)", "Writes nodes.conf."),
+    Spec::new("cluster|set-config-epoch", 3)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale")
+        .arguments(&[integer("config-epoch")])
+        .docs("3.0.0", "O(1)", "Sets the configuration epoch of a new node."),
+    Spec::new("cluster|setslot", -4)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale streamed")
+        .arguments(&[
+            integer("slot"),
+            one_of(
+                "subcommand",
+                &[
+                    string("importing").display("node-id").token("IMPORTING"),
+                    string("migrating").display("node-id").token("MIGRATING"),
+                    string("node").display("node-id").token("NODE"),
+                    token("stable", "STABLE"),
+                ],
+            ),
+        ])
+        .docs("3.0.0", "O(1)", "Assigns a slot to a node, or sets its migration state."),
+    Spec::new("cluster|shards", 2)
+        .node(NodeCommand::Cluster)
+        .flags("stale loading")
+        .docs(
+            "7.0.0",
+            "O(N), where N is the number of nodes",
+            "Lists the shards with their slots and nodes.",
+        )
+        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|slaves", 3)
+        .node(NodeCommand::Cluster)
+        .flags("admin stale")
+        .arguments(&[string("node-id")])
+        .docs(
+            "3.0.0",
+            "O(N), where N is the number of replicas",
+            "Lists the replicas of a primary.",
+        )
+        .tips(&["nondeterministic_output"])
+        .deprecated("5.0.0", "`CLUSTER REPLICAS`"),
+    Spec::new("cluster|slot-stats", -4)
+        .node(NodeCommand::Cluster)
+        .flags("stale loading")
+        .arguments(&[one_of(
+            "filter",
+            &[
+                block("slotsrange", &[integer("start-slot"), integer("end-slot")])
+                    .token("SLOTSRANGE"),
+                block(
+                    "orderby",
+                    &[
+                        string("metric"),
+                        integer("limit").token("LIMIT").optional(),
+                        one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional(),
+                    ],
+                )
+                .token("ORDERBY"),
+            ],
+        )])
+        .docs(
+            "8.0.0",
+            "O(N), where N is the number of slots; O(N log N) when ordered",
+            "Returns usage statistics per slot.",
+        )
+        .tips(&["nondeterministic_output", "request_policy:all_shards"]),
+    Spec::new("cluster|slots", 2)
+        .node(NodeCommand::Cluster)
+        .flags("stale loading")
+        .docs(
+            "3.0.0",
+            "O(N), where N is the number of nodes",
+            "Lists which nodes serve which slots.",
+        )
+        .history(&[
+            ("4.0.0", "Includes node IDs."),
+            ("7.0.0", "Includes hostnames and other network metadata."),
+        ])
+        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|syncslots", -3)
+        .node(NodeCommand::Cluster)
+        .flags("no_async_loading admin stale may_replicate streamed all_databases")
+        .docs("9.0.0", "", "Coordinates slot migration between nodes. For internal use."),
+    Spec::new("cluster|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
+        "5.0.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
+];

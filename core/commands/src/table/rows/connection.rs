@@ -1,0 +1,311 @@
+//! The connection commands, including CLIENT.
+
+use crate::table::build::*;
+use crate::table::spec::{Argument, NodeCommand, SessionCommand, Spec};
+
+pub const COMMANDS: &[Spec] = &[
+    Spec::new("ping", -1)
+        .session(SessionCommand::Ping)
+        .flags("fast sentinel")
+        .acl("connection")
+        .arguments(&[string("message").optional()])
+        .docs("1.0.0", "O(1)", "Replies with PONG, or with the given message.")
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+    Spec::new("echo", 2)
+        .session(SessionCommand::Echo)
+        .flags("loading stale fast")
+        .acl("connection")
+        .arguments(&[string("message")])
+        .docs("1.0.0", "O(1)", "Replies with the given message."),
+    Spec::new("quit", -1)
+        .session(SessionCommand::Quit)
+        .flags("noscript loading stale fast no_auth allow_busy sentinel")
+        .acl("connection")
+        .docs("1.0.0", "O(1)", "Closes the connection after sending pending replies.")
+        .deprecated("7.2.0", "just closing the connection"),
+    Spec::new("reset", 1)
+        .session(SessionCommand::Reset)
+        .flags("noscript loading stale fast no_auth allow_busy sentinel")
+        .acl("connection")
+        .docs("6.2.0", "O(1)", "Resets the connection to its initial state."),
+    Spec::new("select", 2)
+        .session(SessionCommand::Select)
+        .flags("loading stale fast")
+        .acl("connection")
+        .arguments(&[integer("index")])
+        .docs("1.0.0", "O(1)", "Switches the connection to another database."),
+    Spec::new("auth", -2)
+        .session(SessionCommand::Auth)
+        .flags("noscript loading stale fast no_auth allow_busy sentinel")
+        .acl("connection")
+        .arguments(&[string("username").since("6.0.0").optional(), string("password")])
+        .docs(
+            "1.0.0",
+            "O(N), where N is the number of the user's passwords",
+            "Authenticates the connection.",
+        )
+        .history(&[("6.0.0", "Accepts a username.")]),
+    Spec::new("hello", -1)
+        .session(SessionCommand::Hello)
+        .flags("noscript loading stale fast no_auth allow_busy sentinel")
+        .acl("connection")
+        .arguments(&[block(
+            "arguments",
+            &[
+                integer("protover"),
+                block("auth", &[string("username"), string("password")]).token("AUTH").optional(),
+                string("clientname").token("SETNAME").optional(),
+            ],
+        )
+        .optional()])
+        .docs(
+            "6.0.0",
+            "O(1)",
+            "Selects the protocol version, and optionally authenticates and names the connection.",
+        )
+        .history(&[("6.2.0", "Without a version, returns the connection's current state.")]),
+    Spec::new("client", -2)
+        .flags("sentinel")
+        .docs("2.4.0", "Depends on the subcommand", "Inspects and controls client connections.")
+        .subcommands_of(CLIENT_SUBCOMMANDS),
+];
+
+const CLIENT_SUBCOMMANDS: &[Spec] = &[
+    Spec::new("client|caching", 3)
+        .session(SessionCommand::ClientCaching)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[one_of("mode", &[token("yes", "YES"), token("no", "NO")])])
+        .docs("6.0.0", "O(1)", "Sets whether the keys of the next command are tracked."),
+    Spec::new("client|capa", -3)
+        .session(SessionCommand::ClientCapa)
+        .flags("noscript loading stale allow_busy")
+        .acl("connection")
+        .arguments(&[string("capability").multiple()])
+        .docs("8.0.0", "O(1)", "Declares what the client supports, such as `redirect`."),
+    Spec::new("client|getname", 2)
+        .session(SessionCommand::ClientGetname)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .docs("2.6.9", "O(1)", "Returns the connection's name."),
+    Spec::new("client|getredir", 2)
+        .session(SessionCommand::ClientGetredir)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .docs(
+            "6.0.0",
+            "O(1)",
+            "Returns the ID of the client that receives this connection's invalidations.",
+        ),
+    Spec::new("client|help", 2)
+        .session(SessionCommand::Help)
+        .flags("loading stale sentinel")
+        .acl("connection")
+        .docs("5.0.0", "O(1)", "Lists the subcommands."),
+    Spec::new("client|id", 2)
+        .session(SessionCommand::ClientId)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .docs("5.0.0", "O(1)", "Returns the connection's ID."),
+    Spec::new("client|import-source", 3)
+        .session(SessionCommand::ClientImportSource)
+        .flags("noscript loading stale")
+        .acl("connection")
+        .arguments(&[ON_OFF])
+        .docs("8.1.0", "O(1)", "Lets the connection see expired keys while import-mode is on."),
+    Spec::new("client|info", 2)
+        .session(SessionCommand::ClientInfo)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .docs("6.2.0", "O(1)", "Describes the connection.")
+        .tips(&["nondeterministic_output"]),
+    Spec::new("client|kill", -3)
+        .node(NodeCommand::ClientKill)
+        .flags("admin noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[one_of(
+            "filter",
+            &[
+                string("old-format").display("ip:port").deprecated("2.8.12"),
+                one_of(
+                    "new-format",
+                    &[
+                        integer("client-id").token("ID").since("2.8.12").optional(),
+                        one_of(
+                            "client-type",
+                            &[
+                                token("normal", "normal"),
+                                token("master", "master").since("3.2.0"),
+                                token("slave", "slave"),
+                                token("replica", "replica").since("5.0.0"),
+                                token("pubsub", "pubsub"),
+                            ],
+                        )
+                        .token("TYPE")
+                        .since("2.8.12")
+                        .optional(),
+                        string("username").token("USER").optional(),
+                        string("addr").token("ADDR").display("ip:port").optional(),
+                        string("laddr").token("LADDR").display("ip:port").since("6.2.0").optional(),
+                        one_of("skipme", &[token("yes", "YES"), token("no", "NO")])
+                            .token("SKIPME")
+                            .optional(),
+                        integer("maxage").token("MAXAGE").since("7.4.0").optional(),
+                    ],
+                )
+                .multiple(),
+            ],
+        )])
+        .docs(
+            "2.4.0",
+            "O(N), where N is the number of connections",
+            "Closes the connections that match.",
+        )
+        .history(&[
+            ("2.8.12", "Filters."),
+            ("2.8.12", "`ID`."),
+            ("3.2.0", "`TYPE` knows `master`."),
+            ("5.0.0", "`TYPE` knows `replica`; `slave` stays."),
+            ("6.2.0", "`LADDR`."),
+            ("7.4.0", "`MAXAGE`."),
+        ]),
+    Spec::new("client|list", -2)
+        .node(NodeCommand::ClientList)
+        .flags("admin noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[
+            one_of(
+                "client-type",
+                &[
+                    token("normal", "normal"),
+                    token("master", "master"),
+                    token("replica", "replica"),
+                    token("pubsub", "pubsub"),
+                ],
+            )
+            .token("TYPE")
+            .since("5.0.0")
+            .optional(),
+            integer("client-id").token("ID").since("6.2.0").optional().multiple(),
+        ])
+        .docs(
+            "2.4.0",
+            "O(N), where N is the number of connections",
+            "Describes the open connections.",
+        )
+        .history(&[
+            ("2.8.12", "Field `id`."),
+            ("5.0.0", "`TYPE`."),
+            ("6.0.0", "Field `user`."),
+            ("6.2.0", "Fields `argv-mem`, `tot-mem`, `laddr` and `redir`; `ID`."),
+            ("7.0.0", "Fields `resp`, `multi-mem`, `rbs` and `rbp`."),
+            ("7.0.3", "Field `ssub`."),
+        ])
+        .tips(&["nondeterministic_output"]),
+    Spec::new("client|no-evict", 3)
+        .session(SessionCommand::ClientNoEvict)
+        .flags("admin noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[ON_OFF])
+        .docs("7.0.0", "O(1)", "Sets whether the connection is exempt from client eviction."),
+    Spec::new("client|no-touch", 3)
+        .session(SessionCommand::ClientNoTouch)
+        .flags("noscript loading stale")
+        .acl("connection")
+        .arguments(&[ON_OFF])
+        .docs(
+            "7.2.0",
+            "O(1)",
+            "Sets whether the connection's commands leave LRU and LFU data unchanged.",
+        ),
+    Spec::new("client|pause", -3)
+        .node(NodeCommand::ClientPause)
+        .flags("admin noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[
+            integer("timeout"),
+            one_of("mode", &[token("write", "WRITE"), token("all", "ALL")])
+                .since("6.2.0")
+                .optional(),
+        ])
+        .docs("3.0.0", "O(1)", "Pauses client commands for a given time.")
+        .history(&[("6.2.0", "Accepts a mode, `WRITE` or `ALL`.")]),
+    Spec::new("client|reply", 3)
+        .session(SessionCommand::ClientReply)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[one_of(
+            "action",
+            &[token("on", "ON"), token("off", "OFF"), token("skip", "SKIP")],
+        )])
+        .docs(
+            "3.2.0",
+            "O(1)",
+            "Turns replies on or off for the connection, or skips the next reply.",
+        ),
+    Spec::new("client|setinfo", 4)
+        .session(SessionCommand::ClientSetinfo)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[one_of(
+            "attr",
+            &[string("libname").token("lib-name"), string("libver").token("lib-ver")],
+        )])
+        .docs("7.2.0", "O(1)", "Records the name or version of the client library.")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    Spec::new("client|setname", 3)
+        .session(SessionCommand::ClientSetname)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[string("connection-name")])
+        .docs("2.6.9", "O(1)", "Sets the connection's name.")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    Spec::new("client|tracking", -3)
+        .node(NodeCommand::ClientTracking)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[
+            one_of("status", &[token("on", "ON"), token("off", "OFF")]),
+            integer("client-id").token("REDIRECT").optional(),
+            string("prefix").token("PREFIX").optional().multiple().multiple_token(),
+            token("bcast", "BCAST").optional(),
+            token("optin", "OPTIN").optional(),
+            token("optout", "OPTOUT").optional(),
+            token("noloop", "NOLOOP").optional(),
+        ])
+        .docs(
+            "6.0.0",
+            "O(N log N) for N prefixes",
+            "Turns key invalidation messages for client-side caching on or off.",
+        ),
+    Spec::new("client|trackinginfo", 2)
+        .session(SessionCommand::ClientTrackinginfo)
+        .flags("noscript loading stale sentinel")
+        .acl("connection")
+        .docs("6.2.0", "O(1)", "Returns the connection's tracking settings."),
+    Spec::new("client|unblock", -3)
+        .node(NodeCommand::ClientUnblock)
+        .flags("admin noscript loading stale sentinel")
+        .acl("connection")
+        .arguments(&[
+            integer("client-id"),
+            one_of("unblock-type", &[token("timeout", "TIMEOUT"), token("error", "ERROR")])
+                .optional(),
+        ])
+        .docs(
+            "5.0.0",
+            "O(log N), where N is the number of connections",
+            "Unblocks a client that is waiting in a blocking command.",
+        ),
+    Spec::new("client|unpause", 2)
+        .node(NodeCommand::ClientUnpause)
+        .flags("admin noscript loading stale sentinel")
+        .acl("connection")
+        .docs(
+            "6.2.0",
+            "O(N), where N is the number of paused connections",
+            "Resumes clients paused by CLIENT PAUSE.",
+        ),
+];
+
+const ON_OFF: Argument = one_of("enabled", &[token("on", "ON"), token("off", "OFF")]);

@@ -1,0 +1,429 @@
+//! The commands that work on keys of any type: deletion, expiry, renaming and iteration.
+
+use ringfort_store::PointRead;
+
+use crate::handlers::{dump, expire, keys, object, sort};
+use crate::table::build::*;
+use crate::table::spec::{
+    Argument, BeginSearch, FindKeys, KeySpec, NodeCommand, OtherDatabase, SessionCommand, Spec,
+    Split,
+};
+
+const SORT_BY: Argument =
+    pattern("by-pattern").display("pattern").key_spec(1).token("BY").optional();
+const SORT_LIMIT: Argument =
+    block("limit", &[integer("offset"), integer("count")]).token("LIMIT").optional();
+const SORT_GET: Argument = pattern("get-pattern")
+    .display("pattern")
+    .key_spec(1)
+    .token("GET")
+    .optional()
+    .multiple()
+    .multiple_token();
+const SORT_ORDER: Argument =
+    one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional();
+const SORT_ALPHA: Argument = token("sorting", "ALPHA").optional();
+const SORT_COST: &str = "O(N+M*log(M)) for N elements and M returned; O(N) if unsorted";
+
+const RESTORE_ARGUMENTS: &[Argument] = &[
+    KEY,
+    integer("ttl"),
+    string("serialized-value"),
+    token("replace", "REPLACE").since("3.0.0").optional(),
+    token("absttl", "ABSTTL").since("5.0.0").optional(),
+    integer("seconds").token("IDLETIME").since("5.0.0").optional(),
+    integer("frequency").token("FREQ").since("5.0.0").optional(),
+];
+
+pub const COMMANDS: &[Spec] = &[
+    Spec::new("del", -2)
+        .run(keys::del)
+        .split(Split::Sum)
+        .flags("write")
+        .acl("keyspace")
+        .keys(&[KeySpec::all_from(1, "RM delete")])
+        .arguments(&[KEY.multiple()])
+        .docs(
+            "1.0.0",
+            "O(N) for N keys, plus the number of elements of each collection",
+            "Removes keys.",
+        )
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
+    Spec::new("unlink", -2)
+        .run(keys::unlink)
+        .split(Split::Sum)
+        .flags("write fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::all_from(1, "RM delete")])
+        .arguments(&[KEY.multiple()])
+        .docs(
+            "4.0.0",
+            "O(1) for each key; its memory is freed later",
+            "Removes keys and frees their memory in the background.",
+        )
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
+    Spec::new("exists", -2)
+        .run(keys::exists)
+        .point_read(PointRead::Key)
+        .split(Split::Sum)
+        .flags("readonly fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::all_from(1, "RO")])
+        .arguments(&[KEY.multiple()])
+        .docs("1.0.0", "O(N), where N is the number of keys", "Counts how many of the keys exist.")
+        .history(&[("3.0.3", "Accepts multiple keys.")])
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
+    Spec::new("touch", -2)
+        .run(keys::touch)
+        .split(Split::Sum)
+        .flags("readonly fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::all_from(1, "RO")])
+        .arguments(&[KEY.multiple()])
+        .docs(
+            "3.2.1",
+            "O(N), where N is the number of keys",
+            "Updates the access time of keys and counts those that exist.",
+        )
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
+    Spec::new("type", 2)
+        .run(keys::key_type)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RO")])
+        .arguments(&[KEY])
+        .docs("1.0.0", "O(1)", "Returns the type of a key's value."),
+    Spec::new("expire", -3)
+        .run(expire::expire)
+        .flags("write fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, integer("seconds"), EXPIRE_CONDITION])
+        .docs("1.0.0", "O(1)", "Sets a key's time to live in seconds.")
+        .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
+    Spec::new("pexpire", -3)
+        .run(expire::pexpire)
+        .flags("write fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, integer("milliseconds"), EXPIRE_CONDITION])
+        .docs("2.6.0", "O(1)", "Sets a key's time to live in milliseconds.")
+        .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
+    Spec::new("expireat", -3)
+        .run(expire::expireat)
+        .flags("write fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, unix_time("unix-time-seconds"), EXPIRE_CONDITION])
+        .docs("1.2.0", "O(1)", "Makes a key expire at a Unix time in seconds.")
+        .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
+    Spec::new("pexpireat", -3)
+        .run(expire::pexpireat)
+        .flags("write fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, unix_time("unix-time-milliseconds"), EXPIRE_CONDITION])
+        .docs("2.6.0", "O(1)", "Makes a key expire at a Unix time in milliseconds.")
+        .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
+    Spec::new("ttl", 2)
+        .run(expire::ttl)
+        .point_read(PointRead::Key)
+        .flags("readonly fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY])
+        .docs("1.0.0", "O(1)", "Returns a key's remaining time to live in seconds.")
+        .history(&[("2.8.0", "Returns -2 for a key that does not exist.")])
+        .tips(&["nondeterministic_output"]),
+    Spec::new("pttl", 2)
+        .run(expire::pttl)
+        .point_read(PointRead::Key)
+        .flags("readonly fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY])
+        .docs("2.6.0", "O(1)", "Returns a key's remaining time to live in milliseconds.")
+        .history(&[("2.8.0", "Returns -2 for a key that does not exist.")])
+        .tips(&["nondeterministic_output"]),
+    Spec::new("expiretime", 2)
+        .run(expire::expiretime)
+        .point_read(PointRead::Key)
+        .flags("readonly fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY])
+        .docs("7.0.0", "O(1)", "Returns the Unix time in seconds at which a key expires."),
+    Spec::new("pexpiretime", 2)
+        .run(expire::pexpiretime)
+        .point_read(PointRead::Key)
+        .flags("readonly fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY])
+        .docs("7.0.0", "O(1)", "Returns the Unix time in milliseconds at which a key expires."),
+    Spec::new("persist", 2)
+        .run(expire::persist)
+        .flags("write fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY])
+        .docs("2.2.0", "O(1)", "Removes a key's time to live."),
+    Spec::new("rename", 3)
+        .run(keys::rename)
+        .flags("write")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RW access delete"), KeySpec::at(2, "OW update")])
+        .arguments(&[KEY, key("newkey").key_spec(1)])
+        .docs("1.0.0", "O(1)", "Renames a key, replacing any key that has the new name."),
+    Spec::new("renamenx", 3)
+        .run(keys::renamenx)
+        .flags("write fast")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RW access delete"), KeySpec::at(2, "OW insert")])
+        .arguments(&[KEY, key("newkey").key_spec(1)])
+        .docs("1.0.0", "O(1)", "Renames a key unless the new name already exists.")
+        .history(&[("3.2.0", "Both names may be the same.")]),
+    Spec::new("copy", -3)
+        .run(keys::copy)
+        .flags("write denyoom")
+        .other_database(OtherDatabase::OfSecondKey)
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RO access"), KeySpec::at(2, "OW update")])
+        .arguments(&[
+            key("source"),
+            key("destination").key_spec(1),
+            integer("destination-db").token("DB").optional(),
+            token("replace", "REPLACE").optional(),
+        ])
+        .docs(
+            "6.2.0",
+            "O(1) for a string, O(N) for a collection of N elements",
+            "Stores a copy of a value under another key.",
+        ),
+    Spec::new("move", -3)
+        .run(keys::move_key)
+        .flags("write fast")
+        .other_database(OtherDatabase::OfKey)
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RW access update")])
+        .arguments(&[KEY, integer("db"), token("replace", "REPLACE").since("9.2.0").optional()])
+        .docs("1.0.0", "O(1)", "Moves a key to another database.")
+        .history(&[("9.2.0", "`REPLACE`.")]),
+    Spec::new("sort", -2)
+        .run(sort::sort)
+        .flags("write denyoom movablekeys pattern_keys")
+        .acl("set sortedset list dangerous")
+        .keys(&[
+            KeySpec::at(1, "RO access"),
+            KeySpec::unknown("RO access", FindKeys::Unknown)
+                .notes("Keys named by the BY and GET patterns, which depend on the elements"),
+            KeySpec::unknown("OW update", FindKeys::SortDestination)
+                .notes("The STORE destination, which can appear anywhere among the options"),
+        ])
+        .arguments(&[
+            KEY,
+            SORT_BY,
+            SORT_LIMIT,
+            SORT_GET,
+            SORT_ORDER,
+            SORT_ALPHA,
+            key("destination").key_spec(2).token("STORE").optional(),
+        ])
+        .docs(
+            "1.0.0",
+            SORT_COST,
+            "Sorts a list, set or sorted set, and returns the result or stores it as a list.",
+        ),
+    Spec::new("sort_ro", -2)
+        .run(sort::sort_ro)
+        .flags("readonly movablekeys pattern_keys")
+        .acl("set sortedset list dangerous")
+        .keys(&[
+            KeySpec::at(1, "RO access"),
+            KeySpec::unknown("RO access", FindKeys::Unknown)
+                .notes("Keys named by the BY and GET patterns, which depend on the elements"),
+        ])
+        .arguments(&[KEY, SORT_BY, SORT_LIMIT, SORT_GET, SORT_ORDER, SORT_ALPHA])
+        .docs("7.0.0", SORT_COST, "Sorts a list, set or sorted set, and returns the result."),
+    Spec::new("dump", 2)
+        .run(dump::dump)
+        .flags("readonly")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY])
+        .docs("2.6.0", "O(N), where N is the size of the value in bytes", "Serializes a key's value for RESTORE.")
+        .tips(&["nondeterministic_output"]),
+    Spec::new("restore", -4)
+        .run(dump::restore)
+        .flags("write denyoom")
+        .acl("keyspace dangerous")
+        .keys(&[KeySpec::at(1, "OW update")])
+        .arguments(RESTORE_ARGUMENTS)
+        .docs("2.6.0", "O(N), where N is the size of the value in bytes", "Creates a key from a DUMP payload.")
+        .history(&[
+            ("3.0.0", "`REPLACE`."),
+            ("5.0.0", "`ABSTTL`."),
+            ("5.0.0", "`IDLETIME` and `FREQ`."),
+        ]),
+    Spec::new("restore-asking", -4)
+        .run(dump::restore)
+        .flags("write denyoom asking")
+        .acl("keyspace dangerous")
+        .keys(&[KeySpec::at(1, "OW update")])
+        .arguments(RESTORE_ARGUMENTS)
+        .docs(
+            "3.0.0",
+            "O(N), where N is the size of the value in bytes",
+            "The variant of RESTORE that cluster nodes send during slot migration.",
+        )
+        .system(),
+    Spec::new("migrate", -6)
+        .node(NodeCommand::Migrate)
+        .flags("write movablekeys")
+        .acl("keyspace dangerous")
+        .keys(&[
+            KeySpec::at(3, "RW access delete incomplete"),
+            KeySpec::new(
+                "RW access delete",
+                BeginSearch::Keyword { word: "KEYS", start_from: -2 },
+                FindKeys::Range { last: -1, step: 1, limit: 0 },
+            ),
+        ])
+        .arguments(&[
+            string("host"),
+            integer("port"),
+            one_of("key-or-empty-string", &[KEY, token("empty-string", "\"\"")]),
+            integer("destination-db"),
+            integer("timeout"),
+            token("copy", "COPY").since("3.0.0").optional(),
+            token("replace", "REPLACE").since("3.0.0").optional(),
+            one_of(
+                "authentication",
+                &[
+                    string("password").token("AUTH").since("4.0.7"),
+                    block("username-password", &[string("username"), string("password")])
+                        .token("AUTH2")
+                        .since("6.0.0"),
+                ],
+            )
+            .optional(),
+            key("key").token("KEYS").since("3.0.6").optional().multiple(),
+        ])
+        .docs(
+            "2.6.0",
+            "O(N), where N is the size of the values in bytes",
+            "Transfers keys to another server, then deletes them from this one.",
+        )
+        .history(&[
+            ("3.0.0", "`COPY` and `REPLACE`."),
+            ("3.0.6", "`KEYS`."),
+            ("4.0.7", "`AUTH`."),
+            ("6.0.0", "`AUTH2`."),
+        ])
+        .tips(&["nondeterministic_output"]),
+    Spec::new("keys", 2)
+        .node(NodeCommand::Keys)
+        .flags("readonly")
+        .acl("keyspace dangerous")
+        .arguments(&[pattern("pattern")])
+        .docs(
+            "1.0.0",
+            "O(N), where N is the number of keys in the database",
+            "Lists all keys whose names match a pattern.",
+        )
+        .tips(&["request_policy:all_shards", "nondeterministic_output_order"]),
+    Spec::new("scan", -2)
+        .node(NodeCommand::Scan)
+        .flags("readonly")
+        .acl("keyspace")
+        .arguments(&[
+            integer("cursor"),
+            pattern("pattern").token("MATCH").optional(),
+            integer("count").token("COUNT").optional(),
+            string("type").token("TYPE").since("6.0.0").optional(),
+        ])
+        .docs(
+            "2.8.0",
+            "O(1) per call, O(N) for a full iteration over N keys",
+            "Iterates incrementally over the keys of the database.",
+        )
+        .history(&[("6.0.0", "`TYPE`.")])
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
+    Spec::new("randomkey", 1)
+        .node(NodeCommand::Randomkey)
+        .flags("readonly")
+        .acl("keyspace")
+        .docs("1.0.0", "O(1)", "Returns a random key from the database.")
+        .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"]),
+    Spec::new("object", -2)
+        .docs("2.2.3", "Depends on the subcommand", "Inspects the internal representation of a key.")
+        .subcommands_of(OBJECT_SUBCOMMANDS),
+    Spec::new("wait", 3)
+        .node(NodeCommand::Wait)
+        .acl("connection")
+        .arguments(&[integer("numreplicas"), integer("timeout")])
+        .docs(
+            "3.0.0",
+            "O(1)",
+            "Waits until enough replicas have acknowledged this connection's writes.",
+        )
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"]),
+    Spec::new("waitaof", 4)
+        .node(NodeCommand::Waitaof)
+        .acl("connection")
+        .arguments(&[integer("numlocal"), integer("numreplicas"), integer("timeout")])
+        .docs(
+            "7.2.0",
+            "O(1)",
+            "Waits until this connection's writes are synced to the AOF locally and on enough replicas.",
+        )
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"]),
+];
+
+const OBJECT_SUBCOMMANDS: &[Spec] = &[
+    Spec::new("object|encoding", 3)
+        .run(object::encoding)
+        .flags("readonly")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(2, "RO")])
+        .arguments(&[KEY])
+        .docs("2.2.3", "O(1)", "Returns the encoding of a key's value.")
+        .tips(&["nondeterministic_output"]),
+    Spec::new("object|freq", 3)
+        .run(object::freq)
+        .flags("readonly")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(2, "RO")])
+        .arguments(&[KEY])
+        .docs("4.0.0", "O(1)", "Returns a key's access frequency counter under an LFU policy.")
+        .tips(&["nondeterministic_output"]),
+    Spec::new("object|help", 2)
+        .session(SessionCommand::Help)
+        .flags("loading stale")
+        .acl("keyspace")
+        .docs("6.2.0", "O(1)", "Lists the subcommands."),
+    Spec::new("object|idletime", 3)
+        .run(object::idletime)
+        .flags("readonly")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(2, "RO")])
+        .arguments(&[KEY])
+        .docs("2.2.3", "O(1)", "Returns the seconds since a key was last accessed.")
+        .tips(&["nondeterministic_output"]),
+    Spec::new("object|refcount", 3)
+        .run(object::refcount)
+        .flags("readonly")
+        .acl("keyspace")
+        .keys(&[KeySpec::at(2, "RO")])
+        .arguments(&[KEY])
+        .docs("2.2.3", "O(1)", "Returns the reference count of a key's value.")
+        .tips(&["nondeterministic_output"]),
+];
+
+const EXPIRE_CONDITION: Argument = one_of(
+    "condition",
+    &[token("nx", "NX"), token("xx", "XX"), token("gt", "GT"), token("lt", "LT")],
+)
+.since("7.0.0")
+.optional();

@@ -1,0 +1,289 @@
+//! The hash commands. The field expiry commands follow Valkey 9, which has all of them.
+
+use ringfort_store::PointRead;
+
+use crate::handlers::hashes::{counters, expiry, get_and_set, random, read, scan, write};
+use crate::table::build::*;
+use crate::table::spec::{Argument, KeySpec, Spec};
+
+const FIELD: Argument = string("field");
+const PAIRS: Argument = block("field_value", &[FIELD, string("value")]).multiple();
+const FIELDS: Argument = block("fields", &[integer("numfields"), FIELD.multiple()]).token("FIELDS");
+const CONDITION: Argument = one_of(
+    "condition",
+    &[token("nx", "NX"), token("xx", "XX"), token("gt", "GT"), token("lt", "LT")],
+)
+.optional();
+const EX: Argument = integer("seconds").token("EX");
+const PX: Argument = integer("milliseconds").token("PX");
+const EXAT: Argument = unix_time("unix-time-seconds").token("EXAT");
+const PXAT: Argument = unix_time("unix-time-milliseconds").token("PXAT");
+
+const O_FIELDS: &str = "O(N), where N is the number of fields given";
+
+pub const COMMANDS: &[Spec] = &[
+    Spec::new("hset", -4)
+        .run(write::hset)
+        .flags("write denyoom fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, PAIRS])
+        .docs("2.0.0", O_FIELDS, "Sets fields of a hash, creating the hash if needed.")
+        .history(&[("4.0.0", "Accepts multiple fields.")]),
+    Spec::new("hsetnx", 4)
+        .run(write::hsetnx)
+        .flags("write denyoom fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW insert")])
+        .arguments(&[KEY, FIELD, string("value")])
+        .docs("2.0.0", "O(1)", "Sets a field of a hash unless it exists."),
+    Spec::new("hmset", -4)
+        .run(write::hmset)
+        .flags("write denyoom fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, PAIRS])
+        .docs("2.0.0", O_FIELDS, "Sets several fields of a hash to values.")
+        .deprecated("4.0.0", "`HSET` with multiple field-value pairs"),
+    Spec::new("hget", 3)
+        .run(read::hget)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, FIELD])
+        .docs("2.0.0", "O(1)", "Reads a field of a hash."),
+    Spec::new("hmget", -3)
+        .run(read::hmget)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, FIELD.multiple()])
+        .docs("2.0.0", O_FIELDS, "Reads several fields of a hash."),
+    Spec::new("hgetall", 2)
+        .run(read::hgetall)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY])
+        .docs(
+            "2.0.0",
+            "O(N), where N is the size of the hash",
+            "Reads all fields and values of a hash.",
+        )
+        .tips(&["nondeterministic_output_order"]),
+    Spec::new("hkeys", 2)
+        .run(read::hkeys)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY])
+        .docs("2.0.0", "O(N), where N is the size of the hash", "Lists the fields of a hash.")
+        .tips(&["nondeterministic_output_order"]),
+    Spec::new("hvals", 2)
+        .run(read::hvals)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY])
+        .docs("2.0.0", "O(N), where N is the size of the hash", "Lists the values of a hash.")
+        .tips(&["nondeterministic_output_order"]),
+    Spec::new("hlen", 2)
+        .run(read::hlen)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO")])
+        .arguments(&[KEY])
+        .docs("2.0.0", "O(1)", "Counts the fields of a hash."),
+    Spec::new("hstrlen", 3)
+        .run(read::hstrlen)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO")])
+        .arguments(&[KEY, FIELD])
+        .docs("3.2.0", "O(1)", "Returns the length of a field's value in bytes."),
+    Spec::new("hexists", 3)
+        .run(read::hexists)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO")])
+        .arguments(&[KEY, FIELD])
+        .docs("2.0.0", "O(1)", "Checks whether a hash has a field."),
+    Spec::new("hdel", -3)
+        .run(write::hdel)
+        .flags("write fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, FIELD.multiple()])
+        .docs(
+            "2.0.0",
+            O_FIELDS,
+            "Removes fields from a hash, and deletes the hash if it becomes empty.",
+        )
+        .history(&[("2.4.0", "Accepts multiple fields.")]),
+    Spec::new("hincrby", 4)
+        .run(counters::hincrby)
+        .flags("write denyoom fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW access update")])
+        .arguments(&[KEY, FIELD, integer("increment")])
+        .docs("2.0.0", "O(1)", "Adds an integer to a field. A missing field counts as 0."),
+    Spec::new("hincrbyfloat", 4)
+        .run(counters::hincrbyfloat)
+        .flags("write denyoom fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW access update")])
+        .arguments(&[KEY, FIELD, double("increment")])
+        .docs(
+            "2.6.0",
+            "O(1)",
+            "Adds a floating-point number to a field. A missing field counts as 0.",
+        ),
+    Spec::new("hrandfield", -2)
+        .run(random::hrandfield)
+        .flags("readonly")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            block("options", &[integer("count"), token("withvalues", "WITHVALUES").optional()])
+                .optional(),
+        ])
+        .docs(
+            "6.2.0",
+            "O(N), where N is the number of fields returned",
+            "Returns random fields of a hash.",
+        )
+        .tips(&["nondeterministic_output"]),
+    Spec::new("hscan", -3)
+        .run(scan::hscan)
+        .flags("readonly")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            integer("cursor"),
+            pattern("pattern").token("MATCH").optional(),
+            integer("count").token("COUNT").optional(),
+            token("novalues", "NOVALUES").optional(),
+        ])
+        .docs(
+            "2.8.0",
+            "O(1) per call, O(N) for a full iteration over N fields",
+            "Iterates incrementally over the fields of a hash.",
+        )
+        .tips(&["nondeterministic_output"]),
+    Spec::new("hexpire", -6)
+        .run(expiry::hexpire)
+        .flags("write fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, integer("seconds"), CONDITION, FIELDS])
+        .docs("9.0.0", O_FIELDS, "Sets the time to live of hash fields in seconds."),
+    Spec::new("hpexpire", -6)
+        .run(expiry::hpexpire)
+        .flags("write fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, integer("milliseconds"), CONDITION, FIELDS])
+        .docs("9.0.0", O_FIELDS, "Sets the time to live of hash fields in milliseconds."),
+    Spec::new("hexpireat", -6)
+        .run(expiry::hexpireat)
+        .flags("write fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, integer("unix-time-seconds"), CONDITION, FIELDS])
+        .docs("9.0.0", O_FIELDS, "Makes hash fields expire at a Unix time in seconds."),
+    Spec::new("hpexpireat", -6)
+        .run(expiry::hpexpireat)
+        .flags("write fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, integer("unix-time-milliseconds"), CONDITION, FIELDS])
+        .docs("9.0.0", O_FIELDS, "Makes hash fields expire at a Unix time in milliseconds."),
+    Spec::new("hpersist", -5)
+        .run(expiry::hpersist)
+        .flags("write fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, FIELDS])
+        .docs("9.0.0", O_FIELDS, "Removes the time to live of hash fields."),
+    Spec::new("httl", -5)
+        .run(expiry::httl)
+        .flags("readonly fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, FIELDS])
+        .docs("9.0.0", O_FIELDS, "Returns the remaining time to live of hash fields in seconds."),
+    Spec::new("hpttl", -5)
+        .run(expiry::hpttl)
+        .flags("readonly fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, FIELDS])
+        .docs(
+            "9.0.0",
+            O_FIELDS,
+            "Returns the remaining time to live of hash fields in milliseconds.",
+        ),
+    Spec::new("hexpiretime", -5)
+        .run(expiry::hexpiretime)
+        .flags("readonly fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, FIELDS])
+        .docs("9.0.0", O_FIELDS, "Returns the Unix time in seconds at which hash fields expire."),
+    Spec::new("hpexpiretime", -5)
+        .run(expiry::hpexpiretime)
+        .flags("readonly fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, FIELDS])
+        .docs(
+            "9.0.0",
+            O_FIELDS,
+            "Returns the Unix time in milliseconds at which hash fields expire.",
+        ),
+    Spec::new("hgetex", -5)
+        .run(get_and_set::hgetex)
+        .flags("write fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW access update")])
+        .arguments(&[
+            KEY,
+            one_of("expiration", &[EX, PX, EXAT, PXAT, token("persist", "PERSIST")]).optional(),
+            FIELDS,
+        ])
+        .docs("9.0.0", O_FIELDS, "Reads hash fields and optionally sets or removes their expiry."),
+    Spec::new("hsetex", -6)
+        .run(get_and_set::hsetex)
+        .flags("write denyoom fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW insert")])
+        .arguments(&[
+            KEY,
+            one_of("key-condition", &[token("nx", "NX"), token("xx", "XX")]).optional(),
+            one_of("fields-condition", &[token("fnx", "FNX"), token("fxx", "FXX")]).optional(),
+            one_of("expiration", &[EX, PX, EXAT, PXAT, token("keepttl", "KEEPTTL")]).optional(),
+            block(
+                "fields",
+                &[integer("numfields"), block("data", &[FIELD, string("value")]).multiple()],
+            )
+            .token("FIELDS"),
+        ])
+        .docs("9.0.0", O_FIELDS, "Sets hash fields and optionally their expiry."),
+    Spec::new("hgetdel", -5)
+        .run(get_and_set::hgetdel)
+        .flags("write fast")
+        .acl("hash")
+        .keys(&[KeySpec::at(1, "RW access delete")])
+        .arguments(&[KEY, FIELDS])
+        .docs("9.1.0", O_FIELDS, "Reads fields of a hash and removes them."),
+];

@@ -1,0 +1,346 @@
+//! The list commands.
+
+use ringfort_store::PointRead;
+
+use crate::handlers::lists;
+use crate::table::build::*;
+use crate::table::spec::{Argument, KeySpec, Spec, WaitsFor};
+
+const POPPED: &str = "RW access delete";
+
+const SOURCE_AND_TARGET: &[KeySpec] = &[KeySpec::at(1, POPPED), KeySpec::at(2, "RW insert")];
+
+const SOURCE: Argument = key("source");
+const TARGET: Argument = key("destination").key_spec(1);
+
+const LEFT_OR_RIGHT: &[Argument] = &[token("left", "LEFT"), token("right", "RIGHT")];
+
+const HOW_MANY: Argument = block(
+    "how-many",
+    &[
+        one_of("selector", &[integer("count").token("COUNT"), integer("exactly").token("EXACTLY")]),
+        one_of("ordering", &[token("obo", "OBO"), token("bulk", "BULK")]),
+    ],
+)
+.optional();
+
+pub const COMMANDS: &[Spec] = &[
+    Spec::new("lpush", -3)
+        .run(lists::lpush)
+        .flags("write denyoom fast")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RW insert")])
+        .arguments(&[KEY, string("element").multiple()])
+        .docs(
+            "1.0.0",
+            "O(N), where N is the number of elements pushed",
+            "Pushes elements onto the head of a list, creating it if needed.",
+        )
+        .history(&[("2.4.0", "Accepts multiple elements.")]),
+    Spec::new("rpush", -3)
+        .run(lists::rpush)
+        .flags("write denyoom fast")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RW insert")])
+        .arguments(&[KEY, string("element").multiple()])
+        .docs(
+            "1.0.0",
+            "O(N), where N is the number of elements pushed",
+            "Pushes elements onto the tail of a list, creating it if needed.",
+        )
+        .history(&[("2.4.0", "Accepts multiple elements.")]),
+    Spec::new("lpushx", -3)
+        .run(lists::lpushx)
+        .flags("write denyoom fast")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RW insert")])
+        .arguments(&[KEY, string("element").multiple()])
+        .docs(
+            "2.2.0",
+            "O(N), where N is the number of elements pushed",
+            "Pushes elements onto the head of an existing list.",
+        )
+        .history(&[("4.0.0", "Accepts multiple elements.")]),
+    Spec::new("rpushx", -3)
+        .run(lists::rpushx)
+        .flags("write denyoom fast")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RW insert")])
+        .arguments(&[KEY, string("element").multiple()])
+        .docs(
+            "2.2.0",
+            "O(N), where N is the number of elements pushed",
+            "Pushes elements onto the tail of an existing list.",
+        )
+        .history(&[("4.0.0", "Accepts multiple elements.")]),
+    Spec::new("lpop", -2)
+        .run(lists::lpop)
+        .flags("write fast")
+        .acl("list")
+        .keys(&[KeySpec::at(1, POPPED)])
+        .arguments(&[KEY, integer("count").since("6.2.0").optional()])
+        .docs(
+            "1.0.0",
+            "O(N), where N is the number of elements popped",
+            "Pops elements from the head of a list.",
+        )
+        .history(&[("6.2.0", "`count`.")]),
+    Spec::new("rpop", -2)
+        .run(lists::rpop)
+        .flags("write fast")
+        .acl("list")
+        .keys(&[KeySpec::at(1, POPPED)])
+        .arguments(&[KEY, integer("count").since("6.2.0").optional()])
+        .docs(
+            "1.0.0",
+            "O(N), where N is the number of elements popped",
+            "Pops elements from the tail of a list.",
+        )
+        .history(&[("6.2.0", "`count`.")]),
+    Spec::new("llen", 2)
+        .run(lists::llen)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RO")])
+        .arguments(&[KEY])
+        .docs("1.0.0", "O(1)", "Counts the elements of a list."),
+    Spec::new("lindex", 3)
+        .run(lists::lindex)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, integer("index")])
+        .docs(
+            "1.0.0",
+            "O(N), where N is the number of elements in one list node",
+            "Reads an element of a list by its index.",
+        ),
+    Spec::new("lrange", 4)
+        .run(lists::lrange)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, integer("start"), integer("stop")])
+        .docs(
+            "1.0.0",
+            "O(N), where N is the number of elements read",
+            "Reads a range of list elements by index.",
+        ),
+    Spec::new("lset", 4)
+        .run(lists::lset)
+        .flags("write denyoom")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, integer("index"), string("element")])
+        .docs(
+            "1.0.0",
+            "O(N), where N is the number of elements in one list node",
+            "Replaces an element of a list by its index.",
+        ),
+    Spec::new("linsert", 5)
+        .run(lists::linsert)
+        .flags("write denyoom")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RW insert")])
+        .arguments(&[
+            KEY,
+            one_of("where", &[token("before", "BEFORE"), token("after", "AFTER")]),
+            string("pivot"),
+            string("element"),
+        ])
+        .docs(
+            "2.2.0",
+            "O(N), where N is the number of elements before the pivot",
+            "Inserts an element before or after a pivot element in a list.",
+        ),
+    Spec::new("ltrim", 4)
+        .run(lists::ltrim)
+        .flags("write")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, integer("start"), integer("stop")])
+        .docs(
+            "1.0.0",
+            "O(N), where N is the number of nodes removed",
+            "Trims a list to a range of indices.",
+        ),
+    Spec::new("lrem", 4)
+        .run(lists::lrem)
+        .flags("write")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, integer("count"), string("element")])
+        .docs(
+            "1.0.0",
+            "O(N), where N is the length of the list",
+            "Removes occurrences of an element from a list.",
+        ),
+    Spec::new("lpos", -3)
+        .run(lists::lpos)
+        .flags("readonly")
+        .acl("list")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            string("element"),
+            integer("rank").token("RANK").optional(),
+            integer("num-matches").token("COUNT").optional(),
+            integer("len").token("MAXLEN").optional(),
+        ])
+        .docs(
+            "6.0.6",
+            "O(N), where N is the number of elements examined",
+            "Finds the indices of an element in a list.",
+        ),
+    Spec::new("lmove", 5)
+        .run(lists::lmove)
+        .flags("write denyoom")
+        .acl("list")
+        .keys(SOURCE_AND_TARGET)
+        .arguments(&[
+            SOURCE,
+            TARGET,
+            one_of("wherefrom", LEFT_OR_RIGHT),
+            one_of("whereto", LEFT_OR_RIGHT),
+        ])
+        .docs("6.2.0", "O(1)", "Pops an element from one list and pushes it onto another."),
+    Spec::new("lmovem", -5)
+        .run(lists::lmovem)
+        .flags("write denyoom")
+        .acl("list")
+        .keys(SOURCE_AND_TARGET)
+        .arguments(&[
+            SOURCE,
+            TARGET,
+            one_of("wherefrom", LEFT_OR_RIGHT),
+            one_of("whereto", LEFT_OR_RIGHT),
+            HOW_MANY,
+        ])
+        .docs(
+            "8.10.0",
+            "O(N), where N is the number of elements moved",
+            "Moves several elements from one list to another.",
+        ),
+    Spec::new("rpoplpush", 3)
+        .run(lists::rpoplpush)
+        .flags("write denyoom")
+        .acl("list")
+        .keys(SOURCE_AND_TARGET)
+        .arguments(&[SOURCE, TARGET])
+        .docs("1.2.0", "O(1)", "Moves the tail element of one list to the head of another.")
+        .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments"),
+    Spec::new("lmpop", -4)
+        .run(lists::lmpop)
+        .flags("write movablekeys")
+        .acl("list")
+        .keys(&[KeySpec::counted(1, POPPED)])
+        .arguments(&[
+            integer("numkeys"),
+            KEY.multiple(),
+            one_of("where", LEFT_OR_RIGHT),
+            integer("count").token("COUNT").optional(),
+        ])
+        .docs(
+            "7.0.0",
+            "O(N+M) for N keys and M elements popped",
+            "Pops elements from the first non-empty list.",
+        ),
+    Spec::new("blpop", -3)
+        .run(lists::blpop)
+        .flags("write blocking")
+        .waits_for(WaitsFor::List)
+        .acl("list")
+        .keys(&[KeySpec::range(1, -2, POPPED)])
+        .arguments(&[KEY.multiple(), double("timeout")])
+        .docs(
+            "2.0.0",
+            "O(N), where N is the number of keys",
+            "Pops the head of the first non-empty list, or blocks until there is one.",
+        )
+        .history(&[("6.0.0", "`timeout` can be fractional.")]),
+    Spec::new("brpop", -3)
+        .run(lists::brpop)
+        .flags("write blocking")
+        .waits_for(WaitsFor::List)
+        .acl("list")
+        .keys(&[KeySpec::range(1, -2, POPPED)])
+        .arguments(&[KEY.multiple(), double("timeout")])
+        .docs(
+            "2.0.0",
+            "O(N), where N is the number of keys",
+            "Pops the tail of the first non-empty list, or blocks until there is one.",
+        )
+        .history(&[("6.0.0", "`timeout` can be fractional.")]),
+    Spec::new("blmpop", -5)
+        .run(lists::blmpop)
+        .flags("write blocking movablekeys")
+        .waits_for(WaitsFor::List)
+        .acl("list")
+        .keys(&[KeySpec::counted(2, POPPED)])
+        .arguments(&[
+            double("timeout"),
+            integer("numkeys"),
+            KEY.multiple(),
+            one_of("where", LEFT_OR_RIGHT),
+            integer("count").token("COUNT").optional(),
+        ])
+        .docs(
+            "7.0.0",
+            "O(N+M) for N keys and M elements popped",
+            "Pops elements from the first non-empty list, or blocks until there is one.",
+        ),
+    Spec::new("blmove", 6)
+        .run(lists::blmove)
+        .flags("write denyoom blocking")
+        .waits_for(WaitsFor::ListToMove)
+        .acl("list")
+        .keys(SOURCE_AND_TARGET)
+        .arguments(&[
+            SOURCE,
+            TARGET,
+            one_of("wherefrom", LEFT_OR_RIGHT),
+            one_of("whereto", LEFT_OR_RIGHT),
+            double("timeout"),
+        ])
+        .docs(
+            "6.2.0",
+            "O(1)",
+            "Moves an element from one list to another, blocking while the source is empty.",
+        ),
+    Spec::new("blmovem", -6)
+        .run(lists::blmovem)
+        .flags("write denyoom blocking")
+        .waits_for(WaitsFor::ListToMove)
+        .acl("list")
+        .keys(SOURCE_AND_TARGET)
+        .arguments(&[
+            SOURCE,
+            TARGET,
+            one_of("wherefrom", LEFT_OR_RIGHT),
+            one_of("whereto", LEFT_OR_RIGHT),
+            double("timeout"),
+            HOW_MANY,
+        ])
+        .docs(
+            "8.10.0",
+            "O(N), where N is the number of elements moved",
+            "Moves several elements to another list, blocking while the source has too few.",
+        ),
+    Spec::new("brpoplpush", 4)
+        .run(lists::brpoplpush)
+        .flags("write denyoom blocking")
+        .waits_for(WaitsFor::ListToMove)
+        .acl("list")
+        .keys(SOURCE_AND_TARGET)
+        .arguments(&[SOURCE, TARGET, double("timeout")])
+        .docs(
+            "2.2.0",
+            "O(1)",
+            "Moves the tail of one list to the head of another, blocking while the source is empty.",
+        )
+        .history(&[("6.0.0", "`timeout` can be fractional.")])
+        .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments"),
+];

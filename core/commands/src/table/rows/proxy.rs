@@ -1,0 +1,43 @@
+//! The PROXY command, which is available only in a proxy.
+
+use crate::table::build::*;
+use crate::table::spec::{NodeCommand, SessionCommand, Spec};
+
+pub const COMMANDS: &[Spec] = &[Spec::new("proxy", -2)
+    .flags("admin only_proxy")
+    .docs(
+        "7.2.0",
+        "Depends on the subcommand",
+        "Shows and changes the assignment of slots to node groups.",
+    )
+    .subcommands_of(SUBCOMMANDS)];
+
+const fn proxy(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
+    Spec::new(name, arity).node(which).flags("admin only_proxy")
+}
+
+const SUBCOMMANDS: &[Spec] = &[
+    Spec::new("proxy|help", 2)
+        .session(SessionCommand::Help)
+        .flags("loading stale only_proxy")
+        .docs("7.2.0", "O(1)", "Lists the subcommands."),
+    proxy("proxy|keep", 4, NodeCommand::ProxyKeep)
+        .arguments(&[integer("first-slot"), integer("last-slot")])
+        .docs(
+            "7.2.0",
+            "O(N), where N is the number of slots",
+            "Cancels the pending migration of slots, unless their keys are already moving.",
+        ),
+    proxy("proxy|move", 5, NodeCommand::ProxyMove)
+        .arguments(&[integer("first-slot"), integer("last-slot"), integer("group")])
+        .docs(
+            "7.2.0",
+            "O(N), where N is the number of keys in the slots",
+            "Starts migrating slots with all their keys to a group.",
+        ),
+    proxy("proxy|slots", 2, NodeCommand::ProxySlots).docs(
+        "7.2.0",
+        "O(N), where N is the number of slots",
+        "Lists the slots of each group and the progress of migrations.",
+    ),
+];

@@ -1,0 +1,571 @@
+//! The sorted set commands.
+
+use ringfort_store::PointRead;
+
+use crate::handlers::sorted_sets::{combine, pop, range, read, write};
+use crate::table::build::*;
+use crate::table::spec::{KeySpec, Spec, WaitsFor};
+
+pub const COMMANDS: &[Spec] = &[
+    Spec::new("zadd", -4)
+        .run(write::zadd)
+        .flags("write denyoom fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[
+            KEY,
+            one_of("condition", &[token("nx", "NX"), token("xx", "XX")]).since("3.0.2").optional(),
+            one_of("comparison", &[token("gt", "GT"), token("lt", "LT")]).since("6.2.0").optional(),
+            token("change", "CH").since("3.0.2").optional(),
+            token("increment", "INCR").since("3.0.2").optional(),
+            block("score_member", &[double("score"), string("member")]).multiple(),
+        ])
+        .docs(
+            "1.2.0",
+            "O(M*log(N)) to add M members to a sorted set of N",
+            "Adds members to a sorted set, or updates their scores.",
+        )
+        .history(&[
+            ("2.4.0", "Accepts multiple members."),
+            ("3.0.2", "`XX`, `NX`, `CH` and `INCR`."),
+            ("6.2.0", "`GT` and `LT`."),
+        ]),
+    Spec::new("zincrby", 4)
+        .run(write::zincrby)
+        .flags("write denyoom fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RW access update")])
+        .arguments(&[KEY, integer("increment"), string("member")])
+        .docs(
+            "1.2.0",
+            "O(log(N)) for N members",
+            "Adds to a member's score. A missing member counts as 0.",
+        ),
+    Spec::new("zrem", -3)
+        .run(write::zrem)
+        .flags("write fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, string("member").multiple()])
+        .docs(
+            "1.2.0",
+            "O(M*log(N)) to remove M of N members",
+            "Removes members from a sorted set, and deletes the set if it becomes empty.",
+        )
+        .history(&[("2.4.0", "Accepts multiple members.")]),
+    Spec::new("zremrangebyscore", 4)
+        .run(write::zremrangebyscore)
+        .flags("write")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, double("min"), double("max")])
+        .docs(
+            "1.2.0",
+            "O(log(N)+M) to remove M of N members",
+            "Removes the members in a range of scores.",
+        ),
+    Spec::new("zremrangebyrank", 4)
+        .run(write::zremrangebyrank)
+        .flags("write")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, integer("start"), integer("stop")])
+        .docs(
+            "2.0.0",
+            "O(log(N)+M) to remove M of N members",
+            "Removes the members in a range of ranks.",
+        ),
+    Spec::new("zremrangebylex", 4)
+        .run(write::zremrangebylex)
+        .flags("write")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, string("min"), string("max")])
+        .docs(
+            "2.8.9",
+            "O(log(N)+M) to remove M of N members",
+            "Removes the members in a lexicographic range. All scores must be equal.",
+        ),
+    Spec::new("zunionstore", -4)
+        .run(combine::zunionstore)
+        .flags("write denyoom")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
+        .arguments(&[
+            key("destination"),
+            integer("numkeys"),
+            key("key").key_spec(1).multiple(),
+            integer("weight").token("WEIGHTS").optional().multiple(),
+            one_of(
+                "aggregate",
+                &[
+                    token("sum", "SUM"),
+                    token("min", "MIN"),
+                    token("max", "MAX"),
+                    token("count", "COUNT").since("8.8.0"),
+                ],
+            )
+            .token("AGGREGATE")
+            .optional(),
+        ])
+        .docs(
+            "2.0.0",
+            "O(N+M*log(M)) for N input members and M result members",
+            "Stores the union of sorted sets under a key.",
+        ),
+    Spec::new("zinterstore", -4)
+        .run(combine::zinterstore)
+        .flags("write denyoom")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
+        .arguments(&[
+            key("destination"),
+            integer("numkeys"),
+            key("key").key_spec(1).multiple(),
+            integer("weight").token("WEIGHTS").optional().multiple(),
+            one_of(
+                "aggregate",
+                &[
+                    token("sum", "SUM"),
+                    token("min", "MIN"),
+                    token("max", "MAX"),
+                    token("count", "COUNT").since("8.8.0"),
+                ],
+            )
+            .token("AGGREGATE")
+            .optional(),
+        ])
+        .docs(
+            "2.0.0",
+            "O(N*K+M*log(M)) for K sets, N members in the smallest and M in the result",
+            "Stores the intersection of sorted sets under a key.",
+        ),
+    Spec::new("zdiffstore", -4)
+        .run(combine::zdiffstore)
+        .flags("write denyoom")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
+        .arguments(&[key("destination"), integer("numkeys"), key("key").key_spec(1).multiple()])
+        .docs(
+            "6.2.0",
+            "O(L+(N-K)*log(N)) for L input members, N in the first set and K in the result",
+            "Stores the members of the first sorted set that are in none of the others.",
+        ),
+    Spec::new("zunion", -3)
+        .run(combine::zunion)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::counted(1, "RO access")])
+        .arguments(&[
+            integer("numkeys"),
+            KEY.multiple(),
+            integer("weight").token("WEIGHTS").optional().multiple(),
+            one_of(
+                "aggregate",
+                &[
+                    token("sum", "SUM"),
+                    token("min", "MIN"),
+                    token("max", "MAX"),
+                    token("count", "COUNT").since("8.8.0"),
+                ],
+            )
+            .token("AGGREGATE")
+            .optional(),
+            token("withscores", "WITHSCORES").optional(),
+        ])
+        .docs(
+            "6.2.0",
+            "O(N+M*log(M)) for N input members and M result members",
+            "Returns the union of sorted sets.",
+        ),
+    Spec::new("zinter", -3)
+        .run(combine::zinter)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::counted(1, "RO access")])
+        .arguments(&[
+            integer("numkeys"),
+            KEY.multiple(),
+            integer("weight").token("WEIGHTS").optional().multiple(),
+            one_of(
+                "aggregate",
+                &[
+                    token("sum", "SUM"),
+                    token("min", "MIN"),
+                    token("max", "MAX"),
+                    token("count", "COUNT").since("8.8.0"),
+                ],
+            )
+            .token("AGGREGATE")
+            .optional(),
+            token("withscores", "WITHSCORES").optional(),
+        ])
+        .docs(
+            "6.2.0",
+            "O(N*K+M*log(M)) for K sets, N members in the smallest and M in the result",
+            "Returns the intersection of sorted sets.",
+        ),
+    Spec::new("zintercard", -3)
+        .run(combine::zintercard)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::counted(1, "RO access")])
+        .arguments(&[
+            integer("numkeys"),
+            KEY.multiple(),
+            integer("limit").token("LIMIT").optional(),
+        ])
+        .docs(
+            "7.0.0",
+            "O(N*K) for K sets and N members in the smallest",
+            "Counts the members of the intersection of sorted sets.",
+        ),
+    Spec::new("zdiff", -3)
+        .run(combine::zdiff)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::counted(1, "RO access")])
+        .arguments(&[
+            integer("numkeys"),
+            KEY.multiple(),
+            token("withscores", "WITHSCORES").optional(),
+        ])
+        .docs(
+            "6.2.0",
+            "O(L+(N-K)*log(N)) for L input members, N in the first set and K in the result",
+            "Returns the members of the first sorted set that are in none of the others.",
+        ),
+    Spec::new("zrange", -4)
+        .run(range::zrange)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            string("start"),
+            string("stop"),
+            one_of("sortby", &[token("byscore", "BYSCORE"), token("bylex", "BYLEX")])
+                .since("6.2.0")
+                .optional(),
+            token("rev", "REV").since("6.2.0").optional(),
+            block("offset_count", &[integer("offset"), integer("count")])
+                .token("LIMIT")
+                .since("6.2.0")
+                .optional(),
+            token("withscores", "WITHSCORES").optional(),
+        ])
+        .docs(
+            "1.2.0",
+            "O(log(N)+M) to return M of N members",
+            "Returns a range of members by rank, score or lexicographic order.",
+        )
+        .history(&[("6.2.0", "`REV`, `BYSCORE`, `BYLEX` and `LIMIT`.")]),
+    Spec::new("zrangestore", -5)
+        .run(range::zrangestore)
+        .flags("write denyoom")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "OW update"), KeySpec::at(2, "RO access")])
+        .arguments(&[
+            key("dst"),
+            key("src").key_spec(1),
+            string("min"),
+            string("max"),
+            one_of("sortby", &[token("byscore", "BYSCORE"), token("bylex", "BYLEX")]).optional(),
+            token("rev", "REV").optional(),
+            block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional(),
+        ])
+        .docs(
+            "6.2.0",
+            "O(log(N)+M) to store M of N members",
+            "Stores the members in a range under another key.",
+        ),
+    Spec::new("zrangebyscore", -4)
+        .run(range::zrangebyscore)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            double("min"),
+            double("max"),
+            token("withscores", "WITHSCORES").since("2.0.0").optional(),
+            block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional(),
+        ])
+        .docs(
+            "1.0.5",
+            "O(log(N)+M) to return M of N members",
+            "Returns the members whose scores are in a range.",
+        )
+        .history(&[("2.0.0", "`WITHSCORES`.")])
+        .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument"),
+    Spec::new("zrevrangebyscore", -4)
+        .run(range::zrevrangebyscore)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            double("max"),
+            double("min"),
+            token("withscores", "WITHSCORES").optional(),
+            block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional(),
+        ])
+        .docs(
+            "2.2.0",
+            "O(log(N)+M) to return M of N members",
+            "Returns the members whose scores are in a range, the highest first.",
+        )
+        .history(&[("2.1.6", "`min` and `max` can be exclusive bounds.")])
+        .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments"),
+    Spec::new("zrangebylex", -4)
+        .run(range::zrangebylex)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            string("min"),
+            string("max"),
+            block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional(),
+        ])
+        .docs(
+            "2.8.9",
+            "O(log(N)+M) to return M of N members",
+            "Returns the members in a lexicographic range. All scores must be equal.",
+        )
+        .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument"),
+    Spec::new("zrevrangebylex", -4)
+        .run(range::zrevrangebylex)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            string("max"),
+            string("min"),
+            block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional(),
+        ])
+        .docs(
+            "2.8.9",
+            "O(log(N)+M) to return M of N members",
+            "Returns the members in a lexicographic range, in reverse. All scores must be equal.",
+        )
+        .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments"),
+    Spec::new("zcount", 4)
+        .run(read::zcount)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, double("min"), double("max")])
+        .docs(
+            "2.0.0",
+            "O(log(N)) for N members",
+            "Counts the members whose scores are in a range.",
+        ),
+    Spec::new("zlexcount", 4)
+        .run(read::zlexcount)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, string("min"), string("max")])
+        .docs(
+            "2.8.9",
+            "O(log(N)) for N members",
+            "Counts the members in a lexicographic range. All scores must be equal.",
+        ),
+    Spec::new("zrevrange", -4)
+        .run(range::zrevrange)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            integer("start"),
+            integer("stop"),
+            token("withscores", "WITHSCORES").optional(),
+        ])
+        .docs(
+            "1.2.0",
+            "O(log(N)+M) to return M of N members",
+            "Returns the members in a range of ranks, counted from the highest score.",
+        )
+        .deprecated("6.2.0", "`ZRANGE` with the `REV` argument"),
+    Spec::new("zcard", 2)
+        .run(read::zcard)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO")])
+        .arguments(&[KEY])
+        .docs("1.2.0", "O(1)", "Counts the members of a sorted set."),
+    Spec::new("zscore", 3)
+        .run(read::zscore)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, string("member")])
+        .docs("1.2.0", "O(1)", "Returns the score of a member."),
+    Spec::new("zmscore", -3)
+        .run(read::zmscore)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, string("member").multiple()])
+        .docs(
+            "6.2.0",
+            "O(N), where N is the number of members requested",
+            "Returns the scores of members.",
+        ),
+    Spec::new("zrank", -3)
+        .run(read::zrank)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, string("member"), token("withscore", "WITHSCORE").optional()])
+        .docs(
+            "2.0.0",
+            "O(log(N)) for N members",
+            "Returns a member's rank, counted from the lowest score.",
+        )
+        .history(&[("7.2.0", "`WITHSCORE`.")]),
+    Spec::new("zrevrank", -3)
+        .run(read::zrevrank)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, string("member"), token("withscore", "WITHSCORE").optional()])
+        .docs(
+            "2.0.0",
+            "O(log(N)) for N members",
+            "Returns a member's rank, counted from the highest score.",
+        )
+        .history(&[("7.2.0", "`WITHSCORE`.")]),
+    Spec::new("zscan", -3)
+        .run(read::zscan)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            integer("cursor"),
+            pattern("pattern").token("MATCH").optional(),
+            integer("count").token("COUNT").optional(),
+            token("noscores", "NOSCORES").optional(),
+        ])
+        .docs(
+            "2.8.0",
+            "O(1) per call, O(N) for a full iteration over N members",
+            "Iterates incrementally over members and their scores.",
+        )
+        .tips(&["nondeterministic_output"]),
+    Spec::new("zpopmin", -2)
+        .run(pop::zpopmin)
+        .flags("write fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RW access delete")])
+        .arguments(&[KEY, integer("count").optional()])
+        .docs(
+            "5.0.0",
+            "O(log(N)*M) to pop M of N members",
+            "Pops the members with the lowest scores.",
+        ),
+    Spec::new("zpopmax", -2)
+        .run(pop::zpopmax)
+        .flags("write fast")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RW access delete")])
+        .arguments(&[KEY, integer("count").optional()])
+        .docs(
+            "5.0.0",
+            "O(log(N)*M) to pop M of N members",
+            "Pops the members with the highest scores.",
+        ),
+    Spec::new("zmpop", -4)
+        .run(pop::zmpop)
+        .flags("write")
+        .acl("sortedset")
+        .keys(&[KeySpec::counted(1, "RW access delete")])
+        .arguments(&[
+            integer("numkeys"),
+            KEY.multiple(),
+            one_of("where", &[token("min", "MIN"), token("max", "MAX")]),
+            integer("count").token("COUNT").optional(),
+        ])
+        .docs(
+            "7.0.0",
+            "O(K)+O(M*log(N)) to check K keys and pop M of N members",
+            "Pops the lowest or highest scoring members from the first non-empty sorted set.",
+        ),
+    Spec::new("bzpopmin", -3)
+        .run(pop::bzpopmin)
+        .flags("write blocking fast")
+        .waits_for(WaitsFor::SortedSet)
+        .acl("sortedset")
+        .keys(&[KeySpec::range(1, -2, "RW access delete")])
+        .arguments(&[KEY.multiple(), double("timeout")])
+        .docs(
+            "5.0.0",
+            "O(log(N)) for N members",
+            "Pops the member with the lowest score, or blocks until there is one.",
+        )
+        .history(&[("6.0.0", "`timeout` can be fractional.")]),
+    Spec::new("bzpopmax", -3)
+        .run(pop::bzpopmax)
+        .flags("write blocking fast")
+        .waits_for(WaitsFor::SortedSet)
+        .acl("sortedset")
+        .keys(&[KeySpec::range(1, -2, "RW access delete")])
+        .arguments(&[KEY.multiple(), double("timeout")])
+        .docs(
+            "5.0.0",
+            "O(log(N)) for N members",
+            "Pops the member with the highest score, or blocks until there is one.",
+        )
+        .history(&[("6.0.0", "`timeout` can be fractional.")]),
+    Spec::new("bzmpop", -5)
+        .run(pop::bzmpop)
+        .flags("write blocking")
+        .waits_for(WaitsFor::SortedSet)
+        .acl("sortedset")
+        .keys(&[KeySpec::counted(2, "RW access delete")])
+        .arguments(&[
+            double("timeout"),
+            integer("numkeys"),
+            KEY.multiple(),
+            one_of("where", &[token("min", "MIN"), token("max", "MAX")]),
+            integer("count").token("COUNT").optional(),
+        ])
+        .docs(
+            "7.0.0",
+            "O(K)+O(M*log(N)) to check K keys and pop M of N members",
+            "Pops members from the first non-empty sorted set, or blocks until there is one.",
+        ),
+    Spec::new("zrandmember", -2)
+        .run(read::zrandmember)
+        .flags("readonly")
+        .acl("sortedset")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            block("options", &[integer("count"), token("withscores", "WITHSCORES").optional()])
+                .optional(),
+        ])
+        .docs(
+            "6.2.0",
+            "O(N), where N is the number of members returned",
+            "Returns members chosen at random.",
+        )
+        .tips(&["nondeterministic_output"]),
+];

@@ -1,0 +1,432 @@
+//! The stream commands.
+
+use crate::handlers::streams::{
+    add, claim, consumers, delete, group, idempotence, info, pending, range, read, release, set_id,
+    trim,
+};
+use crate::table::build::*;
+use crate::table::spec::{
+    Argument, BeginSearch, FindKeys, KeySpec, SessionCommand, Spec, WaitsFor,
+};
+
+/// A key spec for the keys after STREAMS, which are followed by the same number of IDs.
+const fn streams_keys(start_from: i16) -> KeySpec {
+    KeySpec::new(
+        "RO access",
+        BeginSearch::Keyword { word: "STREAMS", start_from },
+        FindKeys::Range { last: -1, step: 1, limit: 2 },
+    )
+}
+
+const TRIM: &[Argument] = &[
+    one_of("strategy", &[token("maxlen", "MAXLEN"), token("minid", "MINID").since("6.2.0")]),
+    one_of("operator", &[token("equal", "="), token("approximately", "~")]).optional(),
+    string("threshold"),
+    integer("count").token("LIMIT").since("6.2.0").optional(),
+];
+
+const REFERENCES: Argument = one_of(
+    "condition",
+    &[token("keepref", "KEEPREF"), token("delref", "DELREF"), token("acked", "ACKED")],
+)
+.optional();
+
+const IDS: Argument = block("ids", &[integer("numids"), string("id").multiple()]).token("IDS");
+
+const STREAMS: Argument =
+    block("streams", &[KEY.multiple(), string("id").multiple()]).token("STREAMS");
+
+const COUNT: Argument = integer("count").token("COUNT").optional();
+
+const BLOCK: Argument = integer("milliseconds").token("BLOCK").optional();
+
+pub const COMMANDS: &[Spec] = &[
+    Spec::new("xadd", -5)
+        .run(add::xadd)
+        .flags("write denyoom fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update")
+            .notes("UPDATE instead of INSERT because of the optional trimming feature")])
+        .arguments(&[
+            KEY,
+            token("nomkstream", "NOMKSTREAM").since("6.2.0").optional(),
+            REFERENCES.since("8.2.0"),
+            one_of(
+                "idmp",
+                &[
+                    string("pid").token("IDMPAUTO"),
+                    block("idmp", &[string("pid"), string("iid")]).token("IDMP"),
+                ],
+            )
+            .since("8.6.0")
+            .optional(),
+            block("trim", TRIM).optional(),
+            one_of("id-selector", &[token("auto-id", "*"), string("id")]),
+            block("data", &[string("field"), string("value")]).multiple(),
+        ])
+        .docs(
+            "5.0.0",
+            "O(1), and O(N) for trimming, where N is the number of entries removed",
+            "Appends an entry to a stream, creating it if needed.",
+        )
+        .history(&[
+            ("6.2.0", "`NOMKSTREAM`, trimming by `MINID`, and `LIMIT`."),
+            ("7.0.0", "IDs of the form `<ms>-*`."),
+            ("8.2.0", "`KEEPREF`, `DELREF` and `ACKED`."),
+            ("8.6.0", "`IDMP` and `IDMPAUTO`."),
+        ])
+        .tips(&["nondeterministic_output"]),
+    Spec::new("xlen", 2)
+        .run(range::xlen)
+        .flags("readonly fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RO")])
+        .arguments(&[KEY])
+        .docs("5.0.0", "O(1)", "Counts the entries of a stream."),
+    Spec::new("xrange", -4)
+        .run(range::xrange)
+        .flags("readonly")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, string("start"), string("end"), COUNT])
+        .docs(
+            "5.0.0",
+            "O(N), where N is the number of entries returned",
+            "Returns the stream entries in a range of IDs, oldest first.",
+        )
+        .history(&[("6.2.0", "Accepts exclusive bounds.")]),
+    Spec::new("xrevrange", -4)
+        .run(range::xrevrange)
+        .flags("readonly")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[KEY, string("end"), string("start"), COUNT])
+        .docs(
+            "5.0.0",
+            "O(N), where N is the number of entries returned",
+            "Returns the stream entries in a range of IDs, newest first.",
+        )
+        .history(&[("6.2.0", "Accepts exclusive bounds.")]),
+    Spec::new("xdel", -3)
+        .run(delete::xdel)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, string("id").multiple()])
+        .docs("5.0.0", "O(1) for each ID", "Deletes stream entries and returns how many were deleted."),
+    Spec::new("xdelex", -5)
+        .run(delete::xdelex)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, REFERENCES, IDS])
+        .docs(
+            "8.2.0",
+            "O(G) for each ID, for G groups",
+            "Deletes stream entries, taking consumer groups into account.",
+        ),
+    Spec::new("xackdel", -6)
+        .run(delete::xackdel)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update delete")])
+        .arguments(&[KEY, string("group"), REFERENCES, IDS])
+        .docs(
+            "8.2.0",
+            "O(G) for each ID, for G groups",
+            "Acknowledges stream entries and deletes them.",
+        ),
+    Spec::new("xnack", -7)
+        .run(release::xnack)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[
+            KEY,
+            string("group"),
+            one_of(
+                "mode",
+                &[token("silent", "SILENT"), token("fail", "FAIL"), token("fatal", "FATAL")],
+            ),
+            IDS,
+            integer("count").token("RETRYCOUNT").optional(),
+            token("force", "FORCE").optional(),
+        ])
+        .docs(
+            "8.8.0",
+            "O(1) for each ID",
+            "Releases pending entries, so that any consumer can claim them.",
+        ),
+    Spec::new("xcfgset", -2)
+        .run(idempotence::xcfgset)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[
+            KEY,
+            integer("idmp-duration").token("IDMP-DURATION").optional(),
+            integer("idmp-maxsize").token("IDMP-MAXSIZE").optional(),
+        ])
+        .docs(
+            "8.6.0",
+            "O(N) for N discarded records",
+            "Sets how long a stream remembers idempotent messages, and how many.",
+        ),
+    Spec::new("xidmprecord", 5)
+        .run(idempotence::xidmprecord)
+        .flags("write denyoom fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, string("pid"), string("iid"), string("stream-id")])
+        .docs(
+            "8.6.2",
+            "O(1)",
+            "Records the idempotent ID of a stream entry. Used for replication.",
+        ),
+    Spec::new("xtrim", -4)
+        .run(trim::xtrim)
+        .flags("write")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, block("trim", TRIM), REFERENCES.since("8.2.0")])
+        .docs(
+            "5.0.0",
+            "O(N) for N entries removed, with a small constant because whole nodes are freed",
+            "Removes the oldest entries of a stream, by maximum length or minimum ID.",
+        )
+        .history(&[
+            ("6.2.0", "Trimming by `MINID`, and `LIMIT`."),
+            ("8.2.0", "`KEEPREF`, `DELREF` and `ACKED`."),
+        ])
+        .tips(&["nondeterministic_output"]),
+    Spec::new("xsetid", -3)
+        .run(set_id::xsetid)
+        .flags("write denyoom fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[
+            KEY,
+            string("last-id"),
+            integer("entries-added").token("ENTRIESADDED").since("7.0.0").optional(),
+            string("max-deleted-id").token("MAXDELETEDID").since("7.0.0").optional(),
+        ])
+        .docs("5.0.0", "O(1)", "Sets a stream's last ID and counters. Used for replication.")
+        .history(&[("7.0.0", "`ENTRIESADDED` and `MAXDELETEDID`.")]),
+    Spec::new("xread", -4)
+        .run(read::xread)
+        .flags("readonly blocking movablekeys")
+        .waits_for(WaitsFor::Entries)
+        .acl("stream")
+        .keys(&[streams_keys(1)])
+        .arguments(&[COUNT, BLOCK, STREAMS])
+        .docs(
+            "5.0.0",
+            "O(N) per stream for N entries returned; M blocked clients add O(M) to XADD",
+            "Returns the stream entries after the given IDs, optionally blocking for new ones.",
+        ),
+    Spec::new("xreadgroup", -7)
+        .run(read::xreadgroup)
+        .flags("write blocking movablekeys")
+        .waits_for(WaitsFor::EntriesForGroup)
+        .acl("stream")
+        .keys(&[streams_keys(4)])
+        .arguments(&[
+            block("group-block", &[string("group"), string("consumer")]).token("GROUP"),
+            COUNT,
+            BLOCK,
+            integer("min-idle-time").token("CLAIM").since("8.4.0").optional(),
+            token("noack", "NOACK").optional(),
+            STREAMS,
+        ])
+        .docs(
+            "5.0.0",
+            "O(N) per stream for N entries returned; M blocked clients add O(M) to XADD",
+            "Delivers new entries to a consumer of a group, or returns its pending entries.",
+        ),
+    Spec::new("xack", -4)
+        .run(pending::xack)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY, string("group"), string("id").multiple()])
+        .docs("5.0.0", "O(1) for each ID", "Acknowledges entries and returns how many were pending."),
+    Spec::new("xpending", -3)
+        .run(pending::xpending)
+        .flags("readonly")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RO access")])
+        .arguments(&[
+            KEY,
+            string("group"),
+            block(
+                "filters",
+                &[
+                    integer("min-idle-time").token("IDLE").since("6.2.0").optional(),
+                    string("start"),
+                    string("end"),
+                    integer("count"),
+                    string("consumer").optional(),
+                ],
+            )
+            .optional(),
+        ])
+        .docs(
+            "5.0.0",
+            "O(N) for N entries returned, or examined with IDLE; the summary is O(C) for C consumers",
+            "Lists the entries delivered to a group's consumers but not yet acknowledged.",
+        )
+        .history(&[("6.2.0", "Accepts `IDLE` and exclusive bounds.")])
+        .tips(&["nondeterministic_output"]),
+    Spec::new("xclaim", -6)
+        .run(claim::xclaim)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[
+            KEY,
+            string("group"),
+            string("consumer"),
+            string("min-idle-time"),
+            string("id").multiple(),
+            integer("ms").token("IDLE").optional(),
+            unix_time("unix-time-milliseconds").token("TIME").optional(),
+            integer("count").token("RETRYCOUNT").optional(),
+            token("force", "FORCE").optional(),
+            token("justid", "JUSTID").optional(),
+            string("lastid").token("LASTID").optional(),
+        ])
+        .docs(
+            "5.0.0",
+            "O(log N) for each ID, where N is the number of the group's pending entries",
+            "Transfers pending entries to another consumer.",
+        )
+        .tips(&["nondeterministic_output"]),
+    Spec::new("xautoclaim", -6)
+        .run(claim::xautoclaim)
+        .flags("write fast")
+        .acl("stream")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[
+            KEY,
+            string("group"),
+            string("consumer"),
+            string("min-idle-time"),
+            string("start"),
+            COUNT,
+            token("justid", "JUSTID").optional(),
+        ])
+        .docs(
+            "6.2.0",
+            "O(1) for a small COUNT",
+            "Transfers pending entries that exceed an idle time to another consumer.",
+        )
+        .history(&[("7.0.0", "The reply lists the pending entries that were found to be deleted.")])
+        .tips(&["nondeterministic_output"]),
+    Spec::new("xgroup", -2)
+        .docs("5.0.0", "Depends on the subcommand", "Creates, changes and removes consumer groups.")
+        .subcommands_of(XGROUP_SUBCOMMANDS),
+    Spec::new("xinfo", -2)
+        .docs("5.0.0", "Depends on the subcommand", "Inspects streams and their consumer groups.")
+        .subcommands_of(XINFO_SUBCOMMANDS),
+];
+
+const GROUP_ID: Argument = one_of("id-selector", &[string("id"), token("new-id", "$")]);
+
+const ENTRIES_READ: Argument =
+    integer("entriesread").display("entries-read").token("ENTRIESREAD").optional();
+
+const XGROUP_SUBCOMMANDS: &[Spec] = &[
+    Spec::new("xgroup|create", -5)
+        .run(group::create)
+        .flags("write denyoom")
+        .acl("stream")
+        .keys(&[KeySpec::at(2, "RW insert")])
+        .arguments(&[
+            KEY,
+            string("group"),
+            GROUP_ID,
+            token("mkstream", "MKSTREAM").optional(),
+            ENTRIES_READ,
+        ])
+        .docs("5.0.0", "O(1)", "Creates a consumer group.")
+        .history(&[("7.0.0", "`ENTRIESREAD`.")]),
+    Spec::new("xgroup|setid", -5)
+        .run(group::set_id)
+        .flags("write")
+        .acl("stream")
+        .keys(&[KeySpec::at(2, "RW update")])
+        .arguments(&[KEY, string("group"), GROUP_ID, ENTRIES_READ])
+        .docs("5.0.0", "O(1)", "Sets a group's last delivered ID.")
+        .history(&[("7.0.0", "`ENTRIESREAD`.")]),
+    Spec::new("xgroup|destroy", 4)
+        .run(group::destroy)
+        .flags("write")
+        .acl("stream")
+        .keys(&[KeySpec::at(2, "RW delete")])
+        .arguments(&[KEY, string("group")])
+        .docs(
+            "5.0.0",
+            "O(N), where N is the number of the group's pending entries",
+            "Removes a group.",
+        ),
+    Spec::new("xgroup|createconsumer", 5)
+        .run(consumers::create)
+        .flags("write denyoom")
+        .acl("stream")
+        .keys(&[KeySpec::at(2, "RW insert")])
+        .arguments(&[KEY, string("group"), string("consumer")])
+        .docs("6.2.0", "O(1)", "Creates a consumer in a group."),
+    Spec::new("xgroup|delconsumer", 5)
+        .run(consumers::remove)
+        .flags("write")
+        .acl("stream")
+        .keys(&[KeySpec::at(2, "RW delete")])
+        .arguments(&[KEY, string("group"), string("consumer")])
+        .docs("5.0.0", "O(1)", "Removes a consumer and its pending entries from a group."),
+    Spec::new("xgroup|help", 2)
+        .session(SessionCommand::Help)
+        .flags("loading stale")
+        .acl("stream")
+        .docs("5.0.0", "O(1)", "Lists the subcommands."),
+];
+
+const XINFO_SUBCOMMANDS: &[Spec] = &[
+    Spec::new("xinfo|stream", -3)
+        .run(info::stream)
+        .flags("readonly")
+        .acl("stream")
+        .keys(&[KeySpec::at(2, "RO access")])
+        .arguments(&[KEY, block("full-block", &[token("full", "FULL"), COUNT]).optional()])
+        .docs("5.0.0", "O(1)", "Describes a stream. FULL includes its entries and groups.")
+        .history(&[
+            ("6.0.0", "`FULL`."),
+            (
+                "7.0.0",
+                "The fields `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, `entries-read` and \
+                 `lag`.",
+            ),
+            ("7.2.0", "The field `active-time`; `seen-time` is the time of the last attempt."),
+        ]),
+    Spec::new("xinfo|groups", 3)
+        .run(info::groups)
+        .flags("readonly")
+        .acl("stream")
+        .keys(&[KeySpec::at(2, "RO access")])
+        .arguments(&[KEY])
+        .docs("5.0.0", "O(1)", "Lists a stream's consumer groups.")
+        .history(&[("7.0.0", "The fields `entries-read` and `lag`.")]),
+    Spec::new("xinfo|consumers", 4)
+        .run(info::consumers)
+        .flags("readonly")
+        .acl("stream")
+        .keys(&[KeySpec::at(2, "RO access")])
+        .arguments(&[KEY, string("group")])
+        .docs("5.0.0", "O(1)", "Lists a group's consumers.")
+        .history(&[("7.2.0", "The field `inactive`; `idle` counts from the last attempt.")])
+        .tips(&["nondeterministic_output"]),
+    Spec::new("xinfo|help", 2)
+        .session(SessionCommand::Help)
+        .flags("loading stale")
+        .acl("stream")
+        .docs("5.0.0", "O(1)", "Lists the subcommands."),
+];

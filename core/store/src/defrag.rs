@@ -1,0 +1,65 @@
+//! The store's part in defragmentation: see [`ringfort_core::maintenance::defrag`].
+
+use ringfort_collections::defrag::Mover;
+use ringfort_resp::slot::STRIPE_SLOTS;
+
+use super::database::Database;
+use super::scan::Cursor;
+use crate::Key;
+
+/// The number of entries that one call of [`Database::defragment_table`] examines.
+const SCANNED_ENTRIES: usize = 64;
+
+impl Database {
+    /// One step of active defragmentation: examines the next few entries of the worker's own
+    /// stripes from the cursor `at`, and reallocates their hash buckets if that reduces
+    /// fragmentation. Calls `report` with each key that may be worth moving with
+    /// [`Self::defragment_entry`]. Returns the cursor to continue from. Skips stripes that another
+    /// worker has locked.
+    pub fn defragment_table(
+        &mut self,
+        at: Cursor,
+        mover: &mut Mover,
+        mut report: impl FnMut(&[u8]),
+    ) -> Cursor {
+        let Some(slot) = at.slot() else { return Cursor::END };
+        let (stripe, number) = (slot.stripe(), usize::from(slot.number()));
+        if !self.stripes.own.has(stripe)
+            || self.stripe_len(stripe, false) == 0
+            || !self.stripes.try_lock(stripe)
+        {
+            let next = self.stripes.own_used().find(|next| *next > stripe);
+            return next.map_or(Cursor::END, |next| Cursor::at_slot(next * STRIPE_SLOTS));
+        }
+        // Here the cursor's slot is an index into the stripe's tables. A compact stripe has only
+        // one.
+        let (data, _) = self.stripes.get_or_create(stripe);
+        let Some(table) = data.stripe.tables.get_mut(slot.place_in_stripe()) else {
+            return Cursor::at_slot((stripe + 1) * STRIPE_SLOTS);
+        };
+        table.defragment_buckets(at.position(), mover);
+        let rest = table.scan(at.position(), SCANNED_ENTRIES, &mut 0, &mut |entry| {
+            mover.count_visit();
+            if entry.may_be_worth_moving() {
+                report(entry.key());
+            }
+        });
+        self.stripes.tell(slot);
+        rest.map_or(Cursor::at_slot(number + 1), |position| Cursor::at(number, position))
+    }
+
+    /// Reallocates the entry of `key` and its value to reduce fragmentation, unless the key is gone
+    /// or its stripe is locked. This is not a change: a snapshot in progress does not need the
+    /// entry first.
+    pub fn defragment_entry(&mut self, key: &Key<'_>, mover: &mut Mover) {
+        if !self.stripes.try_lock(key.slot.stripe()) {
+            return;
+        }
+        if let Some((data, _)) = self.stripes.get_mut(key.slot.stripe())
+            && let Some(place) = data.place_of(key)
+        {
+            let number = data.stripe.table_number(key.slot);
+            data.stripe.tables[number].update(place, |entry| entry.defragment(mover));
+        }
+    }
+}

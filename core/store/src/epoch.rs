@@ -1,0 +1,285 @@
+//! Epoch-based reclamation: defers freeing memory that other workers may still be reading.
+//!
+//! A worker reads stripes that it has not locked, for point reads ([`super::point_read`]) and to
+//! prefetch. The lock holder may meanwhile replace buckets, entries and strings. These are
+//! therefore *retired*, and freed only after every [`EpochGuard`] that existed at that time has
+//! been dropped. A guard is held for one point read, or to prefetch one batch of commands.
+//!
+//! The order of operations makes this safe:
+//!
+//! - A reader publishes its guard, then reads a stripe's version or the address of its buckets.
+//! - A writer changes that version or address, then reads which threads hold guards ([`collect`]).
+//!
+//! Each has a fence between its two steps, so at least one of them sees the other.
+//!
+//! Retired memory counts as freed at once, so `maxmemory` does not evict keys for it. A thread
+//! normally keeps at most [`BATCH_BYTES`], and more only while another thread is preempted with a
+//! guard.
+
+use std::alloc::Layout;
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::ptr::NonNull;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, fence};
+use std::sync::{Arc, LazyLock, PoisonError};
+
+use counter::EpochCounter;
+use crossbeam_utils::sync::ShardedLock;
+use ringfort_heap::Scope;
+
+mod counter;
+mod sync {
+    pub(super) use std::sync::atomic::{AtomicU64, Ordering, fence};
+}
+
+// Includes `counter.rs` a second time, to build it with loom's atomics.
+#[cfg(test)]
+#[allow(clippy::duplicate_mod)]
+mod model;
+
+/// A thread tries to free its retired memory once that has this many bytes, or this many blocks.
+const BATCH_BYTES: usize = 64 << 10;
+const BATCH_BLOCKS: usize = 128;
+
+/// The counters of all threads that have taken a guard.
+static ALL: LazyLock<ShardedLock<Vec<Arc<EpochCounter>>>> = LazyLock::new(ShardedLock::default);
+
+/// Whether the process has databases that several workers share.
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+
+/// Makes [`retire`] defer freeing from now on. Call it before sharing a database.
+pub(super) fn enable() {
+    IS_ENABLED.store(true, Relaxed);
+}
+
+#[inline]
+pub(super) fn is_enabled() -> bool {
+    IS_ENABLED.load(Relaxed)
+}
+
+/// A thread's counter, which is in [`ALL`] from the thread's first guard until it exits.
+struct ThreadEpoch(Arc<EpochCounter>);
+
+impl ThreadEpoch {
+    fn new() -> ThreadEpoch {
+        let counter = Arc::new(EpochCounter::new());
+        ALL.write().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&counter));
+        ThreadEpoch(counter)
+    }
+}
+
+impl Drop for ThreadEpoch {
+    fn drop(&mut self) {
+        let mut all = ALL.write().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|counter| !Arc::ptr_eq(counter, &self.0));
+    }
+}
+
+thread_local! {
+    static OWN: ThreadEpoch = ThreadEpoch::new();
+    static RETIRED: RefCell<RetiredMemory> = const { RefCell::new(RetiredMemory::new()) };
+}
+
+/// Keeps the memory that any thread retires after the guard's creation from being freed. A thread
+/// has at most one guard at a time.
+pub struct EpochGuard {
+    is_published: bool,
+}
+
+impl EpochGuard {
+    #[inline]
+    pub(super) fn begin() -> EpochGuard {
+        OWN.with(|ThreadEpoch(counter)| counter.begin());
+        EpochGuard { is_published: true }
+    }
+
+    /// Creates an epoch guard that protects nothing, for memory that no other thread can replace.
+    #[inline]
+    pub(super) fn alone() -> EpochGuard {
+        EpochGuard { is_published: false }
+    }
+}
+
+impl Drop for EpochGuard {
+    #[inline]
+    fn drop(&mut self) {
+        if self.is_published {
+            OWN.with(|ThreadEpoch(counter)| counter.end());
+        }
+    }
+}
+
+/// A retired allocation, which is freed when this is dropped.
+enum Block {
+    Entry(NonNull<u8>, Layout),
+    Other(#[expect(dead_code, reason = "it is only dropped")] Box<dyn Send>, usize),
+}
+
+impl Block {
+    fn bytes(&self) -> usize {
+        match self {
+            Block::Entry(_, layout) => layout.size(),
+            Block::Other(_, bytes) => *bytes,
+        }
+    }
+}
+
+impl Drop for Block {
+    fn drop(&mut self) {
+        ringfort_heap::adjust_count(self.bytes() as isize);
+        if let Block::Entry(start, layout) = *self {
+            // SAFETY: the caller of `retire_entry` gave up this allocation, and a block is dropped
+            // only after the guards that could reach it.
+            unsafe { ringfort_heap::deallocate(start.as_ptr(), layout) }
+        }
+    }
+}
+
+/// The threads that held a guard when some memory was retired, each with its epoch at that time.
+struct ActiveGuards(Vec<(Arc<EpochCounter>, u64)>);
+
+impl ActiveGuards {
+    fn now() -> ActiveGuards {
+        fence(SeqCst);
+        let all = ALL.read().unwrap_or_else(PoisonError::into_inner);
+        let active =
+            all.iter().filter_map(|it| it.under_way().map(|epoch| (Arc::clone(it), epoch)));
+        ActiveGuards(active.collect())
+    }
+
+    fn have_ended(&self) -> bool {
+        self.0.iter().all(|(counter, epoch)| counter.has_ended(*epoch))
+    }
+
+    fn wait(&self) {
+        while !self.have_ended() {
+            std::thread::yield_now();
+        }
+    }
+}
+
+struct RetiredMemory {
+    batch: Vec<Block>,
+    batch_bytes: usize,
+    /// Earlier batches, oldest first, each with the guards that protect it.
+    waiting: VecDeque<(ActiveGuards, Vec<Block>)>,
+}
+
+impl RetiredMemory {
+    const fn new() -> RetiredMemory {
+        RetiredMemory { batch: Vec::new(), batch_bytes: 0, waiting: VecDeque::new() }
+    }
+
+    fn push(&mut self, block: Block) {
+        self.batch_bytes += block.bytes();
+        self.batch.push(block);
+        if self.batch.len() >= BATCH_BLOCKS || self.batch_bytes >= BATCH_BYTES {
+            self.collect();
+        }
+    }
+
+    fn collect(&mut self) {
+        if !self.batch.is_empty() {
+            let guards = ActiveGuards::now();
+            match guards.have_ended() {
+                true => self.batch.clear(),
+                false => self.waiting.push_back((guards, std::mem::take(&mut self.batch))),
+            }
+            self.batch_bytes = 0;
+        }
+        while self.waiting.front().is_some_and(|(guards, _)| guards.have_ended()) {
+            self.waiting.pop_front();
+        }
+    }
+}
+
+impl Drop for RetiredMemory {
+    fn drop(&mut self) {
+        ActiveGuards::now().wait();
+    }
+}
+
+/// Frees `memory`, which has `bytes` bytes, once no thread can be reading it.
+pub(super) fn retire(memory: impl Send + 'static, bytes: usize) {
+    if is_enabled() {
+        let _scope = Scope::general();
+        defer(Block::Other(Box::new(memory), bytes));
+    }
+}
+
+/// Frees an entry's allocation once no thread can be reading it.
+///
+/// # Safety
+/// As for [`ringfort_heap::deallocate`].
+#[inline]
+pub(super) unsafe fn retire_entry(start: NonNull<u8>, layout: Layout) {
+    if is_enabled() {
+        defer(Block::Entry(start, layout));
+    } else {
+        // SAFETY: guaranteed by the caller, and no other thread reads unshared databases.
+        unsafe { ringfort_heap::deallocate(start.as_ptr(), layout) }
+    }
+}
+
+#[inline(never)]
+fn defer(block: Block) {
+    let _scope = Scope::general();
+    ringfort_heap::adjust_count(-(block.bytes() as isize));
+    let mut block = Some(block);
+    let _ = RETIRED.try_with(|retired| block.take().map(|block| retired.borrow_mut().push(block)));
+    // The thread is exiting, and its list is gone.
+    if block.is_some() {
+        ActiveGuards::now().wait();
+    }
+}
+
+/// Frees this thread's retired memory that no epoch guard protects any more. Call it periodically.
+pub fn collect() {
+    let _scope = Scope::general();
+    RETIRED.with_borrow_mut(RetiredMemory::collect);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+    use std::sync::atomic::AtomicUsize;
+
+    use super::*;
+
+    struct Tells(Arc<AtomicUsize>);
+
+    impl Drop for Tells {
+        fn drop(&mut self) {
+            self.0.fetch_add(1, SeqCst);
+        }
+    }
+
+    #[test]
+    fn retired_memory_is_freed_after_earlier_guards_are_dropped() {
+        let (looking, looked) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
+        let theirs = (Arc::clone(&looking), Arc::clone(&looked));
+        let other = std::thread::spawn(move || {
+            let epoch_guard = EpochGuard::begin();
+            theirs.0.wait();
+            theirs.1.wait();
+            drop(epoch_guard);
+            // A guard taken later does not protect memory that was retired earlier.
+            let _guard = EpochGuard::begin();
+            theirs.0.wait();
+            theirs.1.wait();
+        });
+        let freed = Arc::new(AtomicUsize::new(0));
+        looking.wait();
+        enable();
+        retire(Tells(Arc::clone(&freed)), 0);
+        collect();
+        assert_eq!(freed.load(SeqCst), 0);
+        looked.wait();
+        looking.wait();
+        collect();
+        assert_eq!(freed.load(SeqCst), 1);
+        looked.wait();
+        other.join().unwrap();
+    }
+}

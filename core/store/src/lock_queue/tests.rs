@@ -1,0 +1,160 @@
+//! Simulates workers whose clients lock stripes in a loop. A worker runs a round only when its
+//! queue says so, so a lost wake-up shows as starvation.
+
+use std::sync::Arc;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::locks::StripeLocks;
+
+/// The simulated duration of an event loop iteration.
+const STEP_US: u64 = 500;
+
+/// A client that requests its stripes again as soon as it has released them.
+#[derive(Clone, Debug)]
+struct Client {
+    worker: usize,
+    stripes: NumberSet,
+    /// How many steps it keeps them, as a suspended task.
+    hold_steps: u64,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum State {
+    Idle,
+    Waiting { since: u64 },
+    Holding { until: u64 },
+}
+
+struct Node {
+    workers: Vec<(LockSet, LockQueue<usize>)>,
+    clients: Vec<(Client, State)>,
+    step: u64,
+}
+
+impl Node {
+    fn new(workers: usize, clients: Vec<Client>) -> Node {
+        let locks = Arc::new(StripeLocks::new());
+        let lock_set =
+            || if workers == 1 { LockSet::of_all() } else { LockSet::new(locks.clone()) };
+        Node {
+            workers: (0..workers).map(|_| (lock_set(), LockQueue::default())).collect(),
+            clients: clients.into_iter().map(|client| (client, State::Idle)).collect(),
+            step: 0,
+        }
+    }
+
+    fn try_lock(&mut self, number: usize, priority: Priority) -> bool {
+        let (client, state) = &mut self.clients[number];
+        let locks = &self.workers[client.worker].0;
+        locks.open_guard();
+        let is_locked =
+            locks.try_lock_all(&client.stripes) && locks.is_turn_of(&client.stripes, priority);
+        if is_locked {
+            locks.park(&client.stripes);
+            *state = State::Holding { until: self.step + client.hold_steps };
+        }
+        locks.unlock();
+        locks.close_guard();
+        is_locked
+    }
+
+    fn wake_all(&mut self) {
+        self.workers.iter_mut().for_each(|(_, queue)| queue.wake());
+    }
+
+    /// Runs one step. New requests come before the queues, which is the worst case for fairness.
+    fn advance(&mut self) {
+        self.step += 1;
+        let now_us = self.step * STEP_US;
+        for number in 0..self.clients.len() {
+            let (Client { worker, stripes, .. }, state) = self.clients[number].clone();
+            match state {
+                State::Holding { until } if until <= self.step => {
+                    if self.workers[worker].0.free(&stripes) {
+                        self.wake_all();
+                    }
+                }
+                State::Idle => {}
+                _ => continue,
+            }
+            if !self.try_lock(number, Priority::LAST) {
+                self.clients[number].1 = State::Waiting { since: self.step };
+                let (locks, queue) = &mut self.workers[worker];
+                queue.push(number, stripes, locks, now_us);
+            }
+        }
+        for worker in 0..self.workers.len() {
+            if !self.workers[worker].1.take_due() {
+                continue;
+            }
+            let (mut round, waiting) = self.workers[worker].1.begin_round();
+            for (number, place) in waiting {
+                match self.try_lock(number, round.priority_of(&place)) {
+                    true => round.leave(place),
+                    false => round.keep(number, place, &self.workers[worker].0, now_us),
+                }
+            }
+            if self.workers[worker].1.end_round(round) {
+                self.wake_all();
+            }
+        }
+    }
+
+    fn waited_steps(&self, number: usize) -> u64 {
+        match self.clients[number].1 {
+            State::Waiting { since } => self.step - since,
+            _ => 0,
+        }
+    }
+}
+
+fn nodes() -> impl Strategy<Value = (usize, Vec<Client>)> {
+    let few = prop::collection::vec(0..6usize, 1..3).prop_map(NumberSet::from_iter);
+    let stripes = prop_oneof![4 => few, 1 => Just(NumberSet::all(STRIPES))];
+    (1..5usize).prop_flat_map(move |workers| {
+        let client = (0..workers, stripes.clone(), 1..8u64)
+            .prop_map(|(worker, stripes, hold_steps)| Client { worker, stripes, hold_steps });
+        (Just(workers), prop::collection::vec(client, 2..9))
+    })
+}
+
+proptest! {
+    #[test]
+    fn every_request_gets_its_locks((workers, clients) in nodes()) {
+        // A request may have to reserve the stripes of each other client in turn, and so may the
+        // requests ahead of it.
+        let lap: u64 = clients.iter().map(|client| client.hold_steps + 2).sum();
+        let wait_max = clients.len() as u64 * lap;
+        let mut node = Node::new(workers, clients);
+        for _ in 0..2 * wait_max {
+            node.advance();
+            for number in 0..node.clients.len() {
+                prop_assert!(node.waited_steps(number) <= wait_max, "client {number} starves");
+            }
+        }
+    }
+}
+
+#[test]
+fn requests_for_all_stripes_behind_an_endless_task_delay_nobody_else() {
+    let client = |worker, stripes, hold_steps| Client { worker, stripes, hold_steps };
+    for workers in [1, 3] {
+        let clients = vec![
+            // The others get their tickets while this one holds everything.
+            client(0, NumberSet::all(STRIPES), 5),
+            client(0, NumberSet::of(1), u64::MAX / 2),
+            client(1 % workers, NumberSet::all(STRIPES), 1),
+            client(2 % workers, NumberSet::all(STRIPES), 1),
+        ];
+        let mut node = Node::new(workers, clients);
+        for _ in 0..20 {
+            node.wake_all();
+            node.advance();
+        }
+        let reserved = node.workers[0].0.reservations().ahead_of(&NumberSet::FULL, Priority::LAST);
+        assert_eq!(reserved, NumberSet::of(1));
+        assert!(node.workers.iter().all(|(_, queue)| !queue.is_due()), "the workers may sleep");
+    }
+}

@@ -1,0 +1,353 @@
+//! Stripe locks: each stripe is used by one worker at a time.
+//!
+//! Any worker may lock any stripe. A lock is one atomic word, used as a try-lock: a worker that
+//! fails to get it spins for about a microsecond and then does other work, but never sleeps. A lock
+//! is normally held briefly, to run commands or a step of maintenance.
+//!
+//! A task that needs stripes for longer **parks** them while it is suspended. Other workers then
+//! know that spinning is useless, and can ask to be woken when the stripes are unlocked
+//! ([`LockSet::want`]).
+//!
+//! Requests that fail to lock wait in a [`lock_queue`](super::lock_queue), which makes locking
+//! fair.
+//!
+//! A [`LockSet`] is the set of stripes that one worker has currently locked. Every access to keys
+//! checks it. Only the guards in `ringfort_core::keyspace::guards` release locks, which
+//! `clippy.toml` enforces.
+//!
+//! Each lock has a version, with which point reads do without the lock ([`super::point_read`]).
+
+use std::cell::Cell;
+use std::hint::spin_loop;
+use std::sync::Arc;
+
+pub(super) use lock::{StripeLock, Version};
+use ringfort_resp::slot::STRIPES;
+
+use super::prefetch::{prefetch, prefetch_to_write};
+use super::reservations::{Priority, Reservations};
+use crate::number_set::{NumberCells, NumberSet};
+
+mod lock;
+mod sync {
+    pub(super) use std::sync::atomic::{AtomicU8, AtomicU64, Ordering, fence};
+}
+
+// Includes `lock.rs` a second time, to build it with loom's atomics.
+#[cfg(test)]
+#[allow(clippy::duplicate_mod)]
+mod model;
+
+/// A node's stripe locks, one per stripe.
+pub struct StripeLocks {
+    stripes: Box<[StripeLock]>,
+    reservations: Arc<Reservations>,
+}
+
+impl StripeLocks {
+    pub fn new() -> StripeLocks {
+        let stripes = (0..STRIPES).map(|_| StripeLock::new()).collect();
+        StripeLocks { stripes, reservations: Arc::default() }
+    }
+}
+
+impl Default for StripeLocks {
+    fn default() -> StripeLocks {
+        StripeLocks::new()
+    }
+}
+
+/// The set of stripes that one worker has currently locked.
+pub struct LockSet {
+    /// The node's stripe locks, or `None` if this is the only worker. It then has access to all
+    /// stripes except those that its suspended tasks keep locked (have parked).
+    locks: Option<Arc<StripeLocks>>,
+    reservations: Arc<Reservations>,
+    has: NumberCells,
+    /// Whether this is the only worker and no stripe is parked. Cached, because every command asks.
+    is_unrestricted: Cell<bool>,
+    /// Whether [`LockSet::exclude_point_reads`] has covered all held stripes.
+    has_excluded_reads: Cell<bool>,
+    /// See [`LockSet::take_missed`].
+    missed: NumberCells,
+    /// The number of this worker's nested guards. Only the outermost one unlocks.
+    guards: Cell<u32>,
+}
+
+/// The stripes that a worker held before [`LockSet::enter`], and those that the call added.
+pub struct SavedLockSet {
+    has: NumberSet,
+    entered: NumberSet,
+}
+
+/// The number of attempts to take a busy stripe lock in one burst of spinning, which takes about a
+/// microsecond.
+const SPINS_MAX: u32 = 50;
+
+impl LockSet {
+    /// Creates the lock set for a node's only worker, which has access to all stripes from the
+    /// start and needs no locks.
+    pub fn of_all() -> LockSet {
+        LockSet {
+            locks: None,
+            reservations: Arc::default(),
+            has: NumberCells::new(NumberSet::all(STRIPES)),
+            is_unrestricted: Cell::new(true),
+            has_excluded_reads: Cell::new(false),
+            missed: NumberCells::default(),
+            guards: Cell::new(0),
+        }
+    }
+
+    /// Creates the lock set for one of several workers, with none of the node's stripe `locks` held
+    /// yet.
+    pub fn new(locks: Arc<StripeLocks>) -> LockSet {
+        LockSet {
+            reservations: Arc::clone(&locks.reservations),
+            locks: Some(locks),
+            has: NumberCells::default(),
+            is_unrestricted: Cell::new(false),
+            has_excluded_reads: Cell::new(false),
+            missed: NumberCells::default(),
+            guards: Cell::new(0),
+        }
+    }
+
+    #[inline]
+    pub fn has(&self, stripe: usize) -> bool {
+        self.has.contains(stripe)
+    }
+
+    /// Whether locking can be skipped: this is the only worker, and no stripe is locked by a
+    /// suspended task or reserved.
+    #[inline]
+    pub fn has_everything(&self) -> bool {
+        self.is_unrestricted.get() && self.reservations.is_empty()
+    }
+
+    fn set_held(&self, stripes: NumberSet) {
+        self.has.set(stripes);
+        self.has_excluded_reads.set(false);
+        self.is_unrestricted.set(self.locks.is_none() && stripes == NumberSet::FULL);
+    }
+
+    pub fn held(&self) -> NumberSet {
+        self.has.get()
+    }
+
+    /// Returns a stripe's lock, for its version, or `None` if this is the only worker.
+    #[inline]
+    pub(super) fn lock_of(&self, stripe: usize) -> Option<&StripeLock> {
+        self.locks.as_ref().map(|locks| &locks.stripes[stripe])
+    }
+
+    #[inline]
+    pub fn open_guard(&self) {
+        self.guards.set(self.guards.get() + 1);
+    }
+
+    #[inline]
+    pub fn close_guard(&self) {
+        self.guards.set(self.guards.get() - 1);
+    }
+
+    #[inline]
+    pub fn has_one_guard(&self) -> bool {
+        self.guards.get() == 1
+    }
+
+    /// Records a lock that this worker has just taken.
+    #[inline]
+    fn add(&self, stripe: usize) {
+        debug_assert!(self.guards.get() > 0, "stripe {stripe} is locked outside a guard");
+        self.has.insert(stripe);
+        self.has_excluded_reads.set(false);
+    }
+
+    /// Keeps point reads out of all held stripes, changed or not, until they are unlocked. Call it
+    /// before an unfinished atomic unit tells a client anything, or that client could still read
+    /// the keys that the unit has yet to write.
+    pub fn exclude_point_reads(&self) {
+        if let Some(locks) = &self.locks
+            && !self.has_excluded_reads.replace(true)
+        {
+            self.has.get().iter().for_each(|stripe| locks.stripes[stripe].begin_change());
+        }
+    }
+
+    #[inline]
+    pub fn reservations(&self) -> &Arc<Reservations> {
+        &self.reservations
+    }
+
+    /// Whether a request with `priority` may keep `stripes`, which it has just locked, because none
+    /// is reserved for an earlier request.
+    #[inline]
+    pub fn is_turn_of(&self, stripes: &NumberSet, priority: Priority) -> bool {
+        self.reservations.is_empty() || self.reservations.ahead_of(stripes, priority).is_empty()
+    }
+
+    pub fn has_all(&self, stripes: &NumberSet) -> bool {
+        self.has.get().has_all(stripes)
+    }
+
+    /// Tries once to lock a stripe, without spinning. Returns whether this worker now holds the
+    /// lock.
+    #[inline]
+    pub fn try_lock_once(&self, stripe: usize) -> bool {
+        if self.has(stripe) {
+            return true;
+        }
+        let is_taken = self.locks.as_ref().is_some_and(|locks| locks.stripes[stripe].try_lock());
+        if is_taken {
+            self.add(stripe);
+        }
+        is_taken
+    }
+
+    /// Whether an async task keeps the stripe locked across suspensions (has parked it), so that
+    /// spinning on its lock is useless.
+    pub fn is_parked(&self, stripe: usize) -> bool {
+        !self.has(stripe)
+            && self.locks.as_ref().is_none_or(|locks| locks.stripes[stripe].is_parked())
+    }
+
+    /// Tries to lock a stripe, spinning briefly if another worker holds it. Returns whether this
+    /// worker now holds the lock. It belongs to the worker's current guard.
+    #[inline]
+    pub fn try_lock(&self, stripe: usize) -> bool {
+        if self.has(stripe) {
+            return true;
+        }
+        // With a single worker, a stripe is unavailable only if a task has parked it.
+        let Some(locks) = &self.locks else { return false };
+        if !locks.stripes[stripe].try_lock() && !LockSet::look_again(locks, stripe) {
+            return false;
+        }
+        self.add(stripe);
+        true
+    }
+
+    /// Like [`Self::try_lock`], but leaves a reserved stripe alone. For background work that locks
+    /// stripes continuously, and would otherwise starve a request for all of them.
+    pub fn try_lock_in_background(&self, stripe: usize) -> bool {
+        let is_allowed = self.reservations.allow(stripe, Priority::LAST);
+        let is_locked = self.has(stripe) || is_allowed && self.try_lock(stripe);
+        if !is_locked && (!is_allowed || self.is_parked(stripe)) {
+            self.missed.insert(stripe);
+        }
+        is_locked
+    }
+
+    /// Returns the stripes that background work has found parked or reserved since the last call.
+    /// Tasks can pass those on to each other forever, so the work must queue for them.
+    pub fn take_missed(&self) -> NumberSet {
+        let missed = self.missed.get();
+        self.missed.set(NumberSet::default());
+        missed
+    }
+
+    #[cold]
+    fn look_again(locks: &StripeLocks, stripe: usize) -> bool {
+        let counter = || {
+            (0..SPINS_MAX).any(|_| {
+                spin_loop();
+                locks.stripes[stripe].try_lock()
+            })
+        };
+        if locks.stripes[stripe].is_parked() {
+            return false;
+        }
+        if counter() {
+            return true;
+        }
+        // The lock holder may be waiting for the CPU that this thread runs on.
+        std::thread::yield_now();
+        counter()
+    }
+
+    /// Tries to lock these stripes in ascending order, and returns whether it got them all. If not,
+    /// the caller must drop its guard before it waits, or workers could deadlock.
+    pub fn try_lock_all(&self, stripes: &NumberSet) -> bool {
+        match self.locks {
+            None => self.has_all(stripes),
+            Some(_) => stripes.iter().all(|stripe| self.try_lock(stripe)),
+        }
+    }
+
+    /// Registers this worker as waiting, if a suspended task keeps one of these stripes locked
+    /// (parked): [`LockSet::free`] will then report a waiter. Returns `false` if none is parked, in
+    /// which case the caller should retry soon.
+    pub fn want(&self, stripes: &NumberSet) -> bool {
+        match &self.locks {
+            Some(locks) => stripes.iter().any(|stripe| locks.stripes[stripe].want()),
+            None => !self.has_all(stripes),
+        }
+    }
+
+    /// Unlocks all stripes that this worker has locked. The caller must have no references into
+    /// them.
+    #[inline]
+    pub fn unlock(&self) {
+        if let Some(locks) = &self.locks {
+            self.has.drain(|stripe| locks.stripes[stripe].unlock());
+        }
+    }
+
+    /// Hands stripes that this worker has locked over to an async task (parks them). They stay
+    /// locked while the task is suspended, and even this worker cannot use them outside that task.
+    pub fn park(&self, stripes: &NumberSet) {
+        assert!(self.has_all(stripes) && self.has_one_guard(), "only a holder parks stripes");
+        if let Some(locks) = &self.locks {
+            stripes.iter().for_each(|stripe| locks.stripes[stripe].park());
+        }
+        self.set_held(self.has.get().without(stripes));
+    }
+
+    /// Gives this worker access to the stripes that an async task keeps locked (has parked), until
+    /// [`LockSet::leave`] restores the returned state. Used while the task runs, or when the task
+    /// has lent the stripes to this worker.
+    pub fn enter(&self, stripes: &NumberSet) -> SavedLockSet {
+        let has = self.has.get();
+        self.set_held(has.union(*stripes));
+        self.open_guard();
+        SavedLockSet { has, entered: *stripes }
+    }
+
+    pub fn leave(&self, before: &SavedLockSet) {
+        // Unlock the stripes that were locked since `enter`.
+        let taken = self.has.get().without(&before.has).without(&before.entered);
+        if let Some(locks) = &self.locks {
+            taken.iter().for_each(|stripe| locks.stripes[stripe].unlock());
+        }
+        self.set_held(before.has);
+        self.close_guard();
+    }
+
+    /// Unlocks stripes that an async task kept locked while suspended (had parked). Returns whether
+    /// a worker may be waiting for one.
+    pub fn free(&self, stripes: &NumberSet) -> bool {
+        let Some(locks) = &self.locks else {
+            self.set_held(self.has.get().union(*stripes));
+            return true;
+        };
+        stripes.iter().fold(false, |is_wanted, stripe| locks.stripes[stripe].free() | is_wanted)
+    }
+
+    /// Prefetches the lock of a stripe that will be used soon. A point read leaves the cache line
+    /// shared with the other workers.
+    #[inline]
+    pub(super) fn prefetch(&self, stripe: usize, will_lock: bool) {
+        match self.lock_of(stripe) {
+            Some(lock) if will_lock => prefetch_to_write(lock),
+            Some(lock) => prefetch(lock),
+            None => {}
+        }
+    }
+}
+
+impl Drop for LockSet {
+    fn drop(&mut self) {
+        self.unlock();
+    }
+}

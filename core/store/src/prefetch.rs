@@ -1,0 +1,30 @@
+//! CPU prefetch hints.
+
+/// The size of a cache line, in bytes.
+pub(super) const LINE_BYTES: usize = 64;
+
+/// Like [`prefetch`], for a cache line that is about to be written.
+#[inline]
+pub fn prefetch_to_write<T>(target: *const T) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: a prefetch has no observable effect and never faults, whatever the address.
+    unsafe {
+        use std::arch::x86_64::{_MM_HINT_ET0, _mm_prefetch};
+        _mm_prefetch::<_MM_HINT_ET0>(target.cast());
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = target;
+}
+
+/// Asks the CPU to load the cache line at `target`.
+#[inline]
+pub fn prefetch<T>(target: *const T) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: a prefetch has no observable effect and never faults, whatever the address.
+    unsafe {
+        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+        _mm_prefetch::<_MM_HINT_T0>(target.cast());
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = target;
+}

@@ -1,0 +1,247 @@
+//! Decodes a value incrementally, so that its whole encoded form never has to be in memory.
+//!
+//! A decoder adds one element at a time to the value and then sets a checkpoint in the [`Input`].
+//! When the input runs out, the caller discards the bytes before the checkpoint and calls the
+//! decoder again with the remainder plus new bytes. The decoder then runs from the top and skips
+//! the parts that it has finished ([`Repeat`], [`once`]). An element must therefore be parsed
+//! completely before it changes any state.
+//!
+//! The unit of input is one element, or one listpack, ziplist or intset. Only a string value is
+//! split further ([`LongString`]). Counts in the input are never used to reserve memory.
+
+use super::hash::{HashDecoder, Templates};
+use super::input::{DecodeError, Input};
+use super::length;
+use super::list::ListDecoder;
+use super::long_string::LongString;
+use super::set::SetDecoder;
+use super::sorted_set::SortedSetDecoder;
+use super::stream::StreamDecoder;
+use super::value::{DecodeContext, StoredValue};
+
+/// A decoder for one RDB value that can resume when more input arrives.
+pub struct ValueDecoder {
+    type_byte: u8,
+    /// The position in the RDB input of the value's first byte, for errors about the value as a
+    /// whole.
+    start: usize,
+    partial: PartialValue,
+}
+
+enum PartialValue {
+    String(LongString),
+    List(ListDecoder),
+    Set(SetDecoder),
+    SortedSet(SortedSetDecoder),
+    Hash(HashDecoder),
+    Stream(Box<StreamDecoder>),
+}
+
+impl ValueDecoder {
+    /// Creates a resumable decoder for the next RDB collection in `input`. Fails for a module
+    /// value. `type_byte` must have passed [`check_type`](super::value::check_type).
+    #[inline]
+    pub fn of_collection(type_byte: u8, input: &mut Input) -> Result<ValueDecoder, DecodeError> {
+        let start = input.position();
+        let partial = match type_byte {
+            1 | 10 | 14 | 18 => PartialValue::List(ListDecoder::default()),
+            2 | 11 | 20 => PartialValue::Set(SetDecoder::default()),
+            3 | 5 | 12 | 17 => PartialValue::SortedSet(SortedSetDecoder::default()),
+            4 | 9 | 13 | 16 | 22 | 24 | 25 | 29..=32 => PartialValue::Hash(HashDecoder::new(start)),
+            15 | 19 | 21 | 26 | 27 => PartialValue::Stream(Box::default()),
+            7 => {
+                let module_type = length::parse_plain(input)?;
+                return Err(DecodeError::ModuleValue { at: start, module_type });
+            }
+            _ => return Err(Input::malformed(start, "unknown value type")),
+        };
+        input.set_checkpoint();
+        Ok(ValueDecoder { type_byte, start, partial })
+    }
+
+    /// If the next RDB string is long enough to decode incrementally, consumes its header and
+    /// returns a decoder for it. Otherwise returns `None` and leaves `input` unchanged.
+    #[inline]
+    pub fn of_long_string(input: &mut Input) -> Option<ValueDecoder> {
+        let start = input.position();
+        let partial = PartialValue::String(LongString::begin(input)?);
+        Some(ValueDecoder { type_byte: super::value::STRING, start, partial })
+    }
+
+    /// Continues decoding an RDB value from `input`, which starts at the last checkpoint. Returns
+    /// the complete value, or [`DecodeError::CutShort`] if it needs more input. After any other
+    /// result, the decoder must not be used again.
+    #[inline]
+    pub fn resume(
+        &mut self,
+        input: &mut Input,
+        builder: &DecodeContext,
+        templates: &Templates,
+    ) -> Result<StoredValue<'static>, DecodeError> {
+        let (type_byte, start) = (self.type_byte, self.start);
+        let collection = match &mut self.partial {
+            PartialValue::String(string) => {
+                return string.resume(start, input).map(|bytes| StoredValue::String(bytes.into()));
+            }
+            PartialValue::List(list) => list.resume(type_byte, start, input, builder),
+            PartialValue::Set(set) => set.resume(type_byte, start, input, builder),
+            PartialValue::SortedSet(set) => set.resume(type_byte, start, input, builder),
+            PartialValue::Hash(hash) => hash.resume(type_byte, input, builder, templates),
+            PartialValue::Stream(stream) => stream.resume(type_byte, input),
+        };
+        collection.map(StoredValue::Collection)
+    }
+
+    /// Frees the elements decoded so far, for a caller that only validates the input. The result
+    /// is then not the value, and may be [`DecodeError::Empty`]. Checks that compare a later
+    /// element with a discarded one, such as that for duplicates, are lost.
+    pub fn discard_elements(&mut self) {
+        match &mut self.partial {
+            PartialValue::String(string) => string.discard_elements(),
+            PartialValue::List(list) => list.discard_elements(),
+            PartialValue::Set(set) => set.discard_elements(),
+            PartialValue::SortedSet(set) => set.discard_elements(),
+            PartialValue::Hash(hash) => hash.discard_elements(),
+            PartialValue::Stream(stream) => stream.discard_elements(),
+        }
+    }
+
+    /// The number of input bytes that remain to be read of a long RDB string being decoded, as its
+    /// header declared. Always 0 for a collection.
+    pub fn announced_bytes(&self) -> usize {
+        match &self.partial {
+            PartialValue::String(string) => string.unread_bytes(),
+            _ => 0,
+        }
+    }
+}
+
+impl std::fmt::Debug for ValueDecoder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "value of type {} at position {}", self.type_byte, self.start)
+    }
+}
+
+/// A resumable RDB decoder's progress through a sequence that is encoded as a count and that many
+/// elements.
+#[derive(Default)]
+pub(super) struct Repeat {
+    count: Option<u64>,
+    done: u64,
+}
+
+impl Repeat {
+    /// Reads the element count of an RDB sequence from `input`, or returns the one that an earlier
+    /// call read.
+    #[inline]
+    pub(super) fn count(&mut self, input: &mut Input) -> Result<u64, DecodeError> {
+        once(&mut self.count, input, length::parse_plain).copied()
+    }
+
+    /// Decodes an RDB sequence of a count and that many elements, resuming where an earlier call
+    /// ran out of input. Calls `element` for each unfinished element, and sets a checkpoint after
+    /// each.
+    #[inline]
+    pub(super) fn run<'a>(
+        &mut self,
+        input: &mut Input<'a>,
+        mut element: impl FnMut(&mut Input<'a>) -> Result<(), DecodeError>,
+    ) -> Result<(), DecodeError> {
+        let count = self.count(input)?;
+        while self.done < count {
+            element(input)?;
+            self.done += 1;
+            input.set_checkpoint();
+        }
+        Ok(())
+    }
+}
+
+/// Parses one part of an RDB value and caches it in `slot`, unless an earlier attempt on incomplete
+/// input already did. Returns the part.
+#[inline]
+pub(super) fn once<'s, 'a, T>(
+    slot: &'s mut Option<T>,
+    input: &mut Input<'a>,
+    parse: impl FnOnce(&mut Input<'a>) -> Result<T, DecodeError>,
+) -> Result<&'s mut T, DecodeError> {
+    match slot {
+        Some(parsed) => Ok(parsed),
+        None => {
+            let parsed = parse(input)?;
+            input.set_checkpoint();
+            Ok(slot.insert(parsed))
+        }
+    }
+}
+
+/// Test helpers that decode an RDB value both whole and in pieces, and assert that the results
+/// agree. The tests of every type use them for all input, valid or not.
+#[cfg(test)]
+pub(super) mod testing {
+    use super::*;
+    use crate::Collection;
+    use crate::rdb::value;
+
+    pub fn parse(
+        type_byte: u8,
+        input: &mut Input,
+        builder: &DecodeContext,
+    ) -> Result<Collection, DecodeError> {
+        parse_with(type_byte, input, builder, &Templates::default())
+    }
+
+    pub fn parse_with(
+        type_byte: u8,
+        input: &mut Input,
+        builder: &DecodeContext,
+        templates: &Templates,
+    ) -> Result<Collection, DecodeError> {
+        let front = input.clone();
+        let whole = value::parse(type_byte, input, builder, templates);
+        let splits: &[usize] = match (type_byte, &whole) {
+            // These types occur only in DUMP payloads, which are never split.
+            (
+                value::type_byte::HASH_TEMPLATE_LISTPACK | value::type_byte::HASH_TEMPLATE_ARRAY,
+                _,
+            ) => &[],
+            // Some tests try every prefix of a value, so use fewer splits for truncated input.
+            (_, Err(DecodeError::CutShort { .. })) => &[23],
+            _ => &[1, 23],
+        };
+        for &piece_bytes in splits {
+            let mut decoder = ValueDecoder::of_collection(type_byte, &mut front.clone())?;
+            let (pieces, end) =
+                in_pieces(&front, piece_bytes, |input| decoder.resume(input, builder, templates));
+            assert_eq!(pieces, whole, "in pieces of {piece_bytes} bytes");
+            assert!(whole.is_err() || end == input.position());
+        }
+        match whole? {
+            StoredValue::Collection(collection) => Ok(collection),
+            other => panic!("expected a collection: {other:?}"),
+        }
+    }
+
+    /// Simulates RDB input that arrives in pieces of at least `piece_bytes`: calls `resume` with
+    /// more of `input` until it stops asking for more. Returns its last result and the input
+    /// position reached.
+    pub fn in_pieces<T>(
+        input: &Input,
+        piece_bytes: usize,
+        mut resume: impl FnMut(&mut Input) -> Result<T, DecodeError>,
+    ) -> (Result<T, DecodeError>, usize) {
+        let (bytes, start) = (input.rest(), input.position());
+        let (mut from, mut arrived) = (0, 0);
+        loop {
+            let mut input = Input::at_offset(&bytes[from..arrived], start + from);
+            match resume(&mut input) {
+                Err(DecodeError::CutShort { needs }) if arrived < bytes.len() => {
+                    assert!(needs > start + arrived);
+                    from = input.checkpoint() - start;
+                    arrived = (needs - start).max(arrived + piece_bytes).min(bytes.len());
+                }
+                result => return (result, input.position()),
+            }
+        }
+    }
+}

@@ -1,0 +1,329 @@
+//! The part of a database in one stripe of 64 slots: the slots' tables and the snapshot state.
+//!
+//! The form of the tables depends on the number of keys ([`super::stripe_tables`]). A worker that
+//! has `&mut` access holds the stripe's lock ([`super::locks`]). The stripe's counters are stored
+//! separately, so that all workers can read them ([`super::counters`]).
+
+use ringfort_resp::slot::{STRIPE_SLOTS, Slot};
+
+use super::capture::Capture;
+use super::counters::StripeCounters;
+use super::entry::{EntryRef, OwnedEntry};
+use super::expiry_queue::{self, ExpiryStep};
+use super::stripe_tables::StripeTables;
+use super::table::TableLocation;
+#[cfg(any(test, feature = "testing"))]
+use super::table::{SlotTable, TableCounts};
+use crate::Hasher;
+use crate::Key;
+
+#[derive(Default)]
+pub(super) struct StripeData {
+    pub(super) stripe: StripeTables,
+    pub(super) capture: Option<Box<Capture>>,
+    /// The stripe's snapshot phase bit, which flips when a snapshot starts. An entry with the same
+    /// bit has already been serialized or is newer than the snapshot.
+    pub(super) phase: bool,
+    /// Some entry has a TTL, or had one since active expiry last visited this stripe.
+    pub(super) may_expire: bool,
+}
+
+/// The context needed to modify a stripe: the key hasher and the stripe's counters.
+#[derive(Clone, Copy)]
+pub(super) struct StripeContext<'a> {
+    pub(super) hasher: &'a Hasher,
+    pub(super) sums: &'a StripeCounters,
+}
+
+impl StripeData {
+    #[inline(always)]
+    pub(super) fn find(&self, key: &Key<'_>) -> Option<(TableLocation, EntryRef<'_>)> {
+        let (table, position) = self.stripe.locate(key)?;
+        table.get(position, key.bytes)
+    }
+
+    #[inline]
+    pub(super) fn place_of(&self, key: &Key<'_>) -> Option<TableLocation> {
+        let (table, position) = self.stripe.locate(key)?;
+        table.find(position, key.bytes)
+    }
+
+    /// Returns the entry at a location from [`Self::find`].
+    #[inline]
+    pub(super) fn entry(&self, slot: Slot, place: TableLocation) -> EntryRef<'_> {
+        self.stripe.table(slot).expect("the table of a found entry exists").entry(place)
+    }
+
+    /// Passes the entry's current state to a running snapshot that has not serialized it yet. Call
+    /// it before modifying or removing the entry.
+    #[inline]
+    pub(super) fn hand_over(&mut self, slot: Slot, place: TableLocation) {
+        if self.capture.is_some() {
+            self.capture_before_write(slot, place);
+        }
+    }
+
+    #[cold]
+    fn capture_before_write(&mut self, slot: Slot, place: TableLocation) {
+        let StripeData { stripe, capture: Some(capture), phase, .. } = self else { return };
+        let entry = stripe.table(slot).expect("the table of a found entry exists").entry(place);
+        if entry.phase() != *phase {
+            capture.take(entry, *phase);
+        }
+    }
+
+    /// Calls `f` to modify the entry at `place`, and updates the stripe's counters and expiry
+    /// indexes. A running snapshot first receives the entry's old state. `f` also receives the
+    /// hasher for collection members.
+    #[inline]
+    pub(super) fn update<R>(
+        &mut self,
+        StripeContext { hasher, sums }: StripeContext<'_>,
+        slot: Slot,
+        place: TableLocation,
+        f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
+    ) -> R {
+        self.hand_over(slot, place);
+        let phase = self.phase;
+        let number = self.stripe.table_number(slot);
+        let StripeTables { tables, due_keys, .. } = &mut self.stripe;
+        let (result, before, after, earlier_expiry) = tables[number].update(place, |entry| {
+            let (before, old_expiry) = (entry.get().footprint(), entry.get().expire_at());
+            let next_field = entry.get().next_field_expiry();
+            let was_extended = entry.get().is_extended_stream();
+            let result = f(entry, hasher);
+            sums.extended_streams
+                .change(was_extended.into(), entry.get().is_extended_stream().into());
+            let next_field_now = entry.get().next_field_expiry();
+            if next_field != next_field_now {
+                let field_expiries = &mut due_keys.get_or_insert_default().field_expiries;
+                field_expiries.set(entry.get().key(), next_field_now);
+                sums.field_expiries.set(field_expiries.len());
+            }
+            // `f` may have swapped in an entry from a database with another phase.
+            entry.get().set_phase(phase);
+            let is_earlier = |at: &i64| old_expiry.is_none_or(|old| *at < old);
+            (result, before, entry.get().footprint(), entry.get().expire_at().filter(is_earlier))
+        });
+        if let Some(at) = earlier_expiry {
+            self.may_expire = true;
+            expiry_queue::schedule(&mut self.stripe, sums, number, at, |stripe| {
+                stripe.positions(hasher).of(stripe.tables[number].entry(place).key())
+            });
+        }
+        if before != after {
+            sums.entry_bytes.change(before.bytes(), after.bytes());
+            sums.expiring.change(before.expires().into(), after.expires().into());
+        }
+        result
+    }
+
+    #[inline]
+    pub(super) fn insert_new(
+        &mut self,
+        beside: StripeContext<'_>,
+        key: &Key<'_>,
+        entry: OwnedEntry,
+    ) -> TableLocation {
+        if let Some(count) = self.stripe.tables_to_grow() {
+            self.rebuild(beside, count);
+        }
+        let (stripe, sums) = (&mut self.stripe, beside.sums);
+        let positions = stripe.positions(beside.hasher);
+        let (number, position) = (stripe.table_number(key.slot), positions.of_key(key));
+        entry.get().set_phase(self.phase);
+        sums.entry_bytes.change(0, entry.get().memory_bytes());
+        sums.extended_streams.change(0, entry.get().is_extended_stream().into());
+        if let Some(next) = entry.get().next_field_expiry() {
+            stripe.set_field_expiry(sums, key.bytes, Some(next));
+        }
+        if let Some(at) = entry.get().expire_at() {
+            self.may_expire = true;
+            expiry_queue::schedule(stripe, sums, number, at, |_| position);
+        }
+        stripe.change(sums, number, |table| table.insert(position, entry, positions))
+    }
+
+    /// Moves a stripe's entries into `count` new hash tables: none, one for the whole stripe, or
+    /// one per slot.
+    #[cold]
+    fn rebuild(&mut self, StripeContext { hasher, sums }: StripeContext<'_>, count: usize) {
+        self.stripe.rebuild(hasher, sums, count);
+        if let Some(capture) = &mut self.capture {
+            capture.restart_sweep();
+        }
+    }
+
+    /// Removes a key's entry and returns it.
+    pub(super) fn remove(
+        &mut self,
+        beside: StripeContext<'_>,
+        key: &Key<'_>,
+    ) -> Option<OwnedEntry> {
+        let place = self.place_of(key)?;
+        let (number, positions) =
+            (self.stripe.table_number(key.slot), self.stripe.positions(beside.hasher));
+        let entry = self.stripe.change(beside.sums, number, |table| table.remove(place, positions));
+        self.note_removed(beside.sums, entry.get());
+        self.shrink(beside);
+        Some(entry)
+    }
+
+    /// Accounts for an entry that was removed from a stripe's hash table: passes it to a running
+    /// snapshot that still needs it, subtracts its bytes, and removes its key from the expiry
+    /// indexes.
+    #[inline]
+    fn note_removed(&mut self, sums: &StripeCounters, entry: EntryRef<'_>) {
+        if let Some(capture) = &mut self.capture
+            && entry.phase() != self.phase
+        {
+            capture.take(entry, self.phase);
+        }
+        sums.entry_bytes.change(entry.memory_bytes(), 0);
+        sums.extended_streams.change(entry.is_extended_stream().into(), 0);
+        if let Some(due) = &mut self.stripe.due_keys {
+            due.field_expiries.set(entry.key(), None);
+            sums.field_expiries.set(due.field_expiries.len());
+            due.own_expiries.set(entry.key(), None);
+            sums.own_expiries.set(due.own_expiries.len());
+        }
+    }
+
+    #[inline]
+    fn shrink(&mut self, beside: StripeContext<'_>) {
+        if let Some(count) = self.stripe.tables_to_shrink(beside.sums.len.get()) {
+            self.rebuild(beside, count);
+        }
+    }
+
+    /// Moves in all entries of `other`, the same stripe of another database, replacing those with
+    /// the same key. Whole tables are moved where possible. Entries move one by one only if their
+    /// table is compact or both sides have keys in their slot.
+    ///
+    /// # Panics
+    /// If a snapshot of `other` is in progress, or if the two snapshot phases differ.
+    pub(super) fn absorb(
+        &mut self,
+        beside: StripeContext<'_>,
+        other: StripeData,
+        other_sums: &StripeCounters,
+    ) {
+        assert!(other.capture.is_none(), "cannot merge a stripe during its snapshot");
+        assert_eq!(self.phase, other.phase, "the snapshot phases of the two stripes differ");
+        self.may_expire |= other.may_expire;
+        let sums = beside.sums;
+        if self.stripe.tables.is_empty() {
+            self.stripe = other.stripe;
+            sums.copy_counts_from(other_sums);
+            return;
+        }
+        let is_per_slot = other.stripe.is_per_slot();
+        if is_per_slot && !self.stripe.is_per_slot() {
+            self.rebuild(beside, STRIPE_SLOTS);
+        }
+        // The queue would miss the entries of tables that move as a whole.
+        sums.table_bytes.change(self.stripe.expiry_queue_bytes(), 0);
+        self.stripe.expiry_queue = None;
+        sums.expires_at(other_sums.next_expiry());
+        let mut moved_bytes = other_sums.entry_bytes.get();
+        let mut moved_streams = other_sums.extended_streams.get();
+        for (number, table) in other.stripe.tables.into_iter().enumerate() {
+            if is_per_slot && self.stripe.tables[number].len() == 0 {
+                self.stripe.change(sums, number, |own| *own = table);
+                continue;
+            }
+            for entry in table.into_entries() {
+                moved_bytes -= entry.get().memory_bytes();
+                moved_streams -= usize::from(entry.get().is_extended_stream());
+                let bytes = entry.get().key().to_vec();
+                self.insert(beside, &beside.hasher.key(&bytes), entry);
+            }
+        }
+        sums.entry_bytes.change(0, moved_bytes);
+        sums.extended_streams.change(0, moved_streams);
+        for (key, next) in other.stripe.due_keys.iter().flat_map(|due| due.field_expiries.iter()) {
+            self.stripe.set_field_expiry(sums, key, Some(next));
+        }
+    }
+
+    /// Inserts an entry, and returns the one it replaces, if any.
+    pub(super) fn insert(
+        &mut self,
+        beside: StripeContext<'_>,
+        key: &Key<'_>,
+        entry: OwnedEntry,
+    ) -> Option<OwnedEntry> {
+        match self.place_of(key) {
+            Some(place) => {
+                let replace = |old: &mut OwnedEntry, _: &Hasher| std::mem::replace(old, entry);
+                Some(self.update(beside, key.slot, place, replace))
+            }
+            None => {
+                self.insert_new(beside, key, entry);
+                None
+            }
+        }
+    }
+
+    /// Records, after a write on a replica, whether the replica must delete `key` itself when it
+    /// expires. `is_own` is true if the write came from one of its own clients. See
+    /// [`super::Database::note_own_expiry`].
+    pub(super) fn note_own_expiry(&mut self, sums: &StripeCounters, key: &Key<'_>, is_own: bool) {
+        let expire_at = self.find(key).and_then(|(_, entry)| entry.expire_at()).filter(|_| is_own);
+        if expire_at.is_some() || self.stripe.due_keys.is_some() {
+            let own_expiries = &mut self.stripe.due_keys.get_or_insert_default().own_expiries;
+            own_expiries.set(key.bytes, expire_at);
+            sums.own_expiries.set(own_expiries.len());
+        }
+    }
+
+    /// Removes one stripe's expired keys for a step of active expiry
+    /// ([`super::Database::expire_step`]). `step.removed` must be empty. Returns `false` if the
+    /// step's budget ran out before the stripe was finished.
+    pub(super) fn expire(&mut self, beside: StripeContext<'_>, step: &mut ExpiryStep) -> bool {
+        let StripeContext { hasher, sums } = beside;
+        let is_done = expiry_queue::expire(&mut self.stripe, hasher, sums, step);
+        for entry in &step.removed {
+            self.note_removed(sums, entry.get());
+        }
+        self.may_expire = sums.expiring.get() > 0;
+        self.shrink(beside);
+        is_done
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn check_invariants(&self, StripeContext { hasher, sums }: StripeContext<'_>) {
+        let stripe = &self.stripe;
+        assert_eq!(stripe.tables_to_shrink(sums.len.get()), None);
+        assert!(self.may_expire || sums.expiring.get() == 0);
+        let counts = || stripe.tables.iter().map(SlotTable::counts);
+        let counted = TableCounts {
+            len: counts().map(|counts| counts.len).sum(),
+            expiring: counts().map(|counts| counts.expiring).sum(),
+            table_bytes: stripe.memory_bytes(),
+        };
+        let (len, expiring, table_bytes) =
+            (sums.len.get(), sums.expiring.get(), sums.table_bytes.get());
+        assert_eq!(counted, TableCounts { len, expiring, table_bytes });
+        let (mut entry_bytes, mut with_times, mut first) = (0, 0, None);
+        for table in &stripe.tables {
+            table.check_invariants(stripe.positions(hasher));
+            table.for_each(&mut |entry| {
+                assert!(entry.expire_at().is_none_or(|at| at >= sums.next_expiry()));
+                entry_bytes += entry.memory_bytes();
+                if let Some(next) = entry.next_field_expiry() {
+                    with_times += 1;
+                    first = Some(first.unwrap_or((next, entry.key())).min((next, entry.key())));
+                }
+            });
+        }
+        assert_eq!(entry_bytes, sums.entry_bytes.get());
+        let field_expiries = stripe.due_keys.as_ref().map(|due| &due.field_expiries);
+        assert_eq!(field_expiries.map_or(0, |times| times.len()), with_times);
+        assert_eq!(sums.field_expiries.get(), with_times);
+        assert_eq!(field_expiries.and_then(|times| times.first()), first);
+        if let Some(queue) = &stripe.expiry_queue {
+            queue.check_invariants(stripe, hasher);
+        }
+    }
+}

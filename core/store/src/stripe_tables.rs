@@ -1,0 +1,277 @@
+//! The hash tables of one stripe in one database, with the indexes for active expiry.
+//!
+//! A stripe's tables take one of three forms, so that memory use is proportional to the number of
+//! keys:
+//!
+//! - **Empty**: no tables.
+//! - **Compact**: one table for all 64 slots. A position there starts with the six bits of the
+//!   slot, so the table has the same order as 64 tables, and scan cursors work for both forms.
+//! - **Per slot**: a table for each slot.
+//!
+//! A change of form moves at most about [`COMPACT_LEN_MAX`] entries.
+
+use std::ops::Range;
+
+use ringfort_resp::slot::{STRIPE_SLOTS, Slot, slot_of};
+
+use super::counters::StripeCounters;
+use super::entry::EntryRef;
+use super::expiry_index::ExpiryIndex;
+use super::expiry_queue::ExpiryQueue;
+use super::table::{SlotTable, part_with};
+use crate::Hasher;
+use crate::Key;
+use crate::position::Positions;
+use crate::position::compact_position;
+use crate::position::split_compact_position;
+
+/// A compact stripe, which has one hash table for all its slots, is converted to one table per slot
+/// when it reaches this many entries.
+const COMPACT_LEN_MAX: usize = 512;
+
+/// A stripe with at most this many entries is always compact: it has one hash table for all its
+/// slots. They fit even if they all have the same slot.
+const COMPACT_LEN_ALWAYS: usize = 32;
+
+#[derive(Default)]
+pub(super) struct StripeTables {
+    /// The stripe's hash tables: none if it is empty, one for all its slots if it has few keys, or
+    /// one per slot ([`STRIPE_SLOTS`]).
+    pub(super) tables: Box<[SlotTable]>,
+    pub(super) due_keys: Option<Box<ExpiryIndexes>>,
+    /// The stripe's queue of soon-expiring keys, if active expiry has built one. It refers to
+    /// entries by hash table and position, so it is discarded when the number of tables changes.
+    pub(super) expiry_queue: Option<Box<ExpiryQueue>>,
+}
+
+/// A stripe's two indexes of keys by expiry time: the hashes that have fields with a TTL, and the
+/// keys that a writable replica must expire itself. See [`super::expiry_index`].
+#[derive(Default)]
+pub(super) struct ExpiryIndexes {
+    pub(super) field_expiries: ExpiryIndex,
+    pub(super) own_expiries: ExpiryIndex,
+}
+
+impl StripeTables {
+    #[inline]
+    pub(super) fn is_per_slot(&self) -> bool {
+        self.tables.len() == STRIPE_SLOTS
+    }
+
+    /// Returns the index in `tables` of the table that stores a slot's keys.
+    #[inline]
+    pub(super) fn table_number(&self, slot: Slot) -> usize {
+        if self.is_per_slot() { slot.place_in_stripe() } else { 0 }
+    }
+
+    /// Returns the stripe's hash table that stores a slot's keys, or `None` if the stripe is empty.
+    /// In a compact stripe, that table also stores the keys of all other slots.
+    #[inline]
+    pub(super) fn table(&self, slot: Slot) -> Option<&SlotTable> {
+        if self.is_per_slot() {
+            return Some(&self.tables[slot.place_in_stripe()]);
+        }
+        self.tables.first()
+    }
+
+    #[inline]
+    pub(super) fn table_mut(&mut self, slot: Slot) -> Option<&mut SlotTable> {
+        if self.is_per_slot() {
+            return Some(&mut self.tables[slot.place_in_stripe()]);
+        }
+        self.tables.first_mut()
+    }
+
+    /// Returns the stripe's hash table for a key, and the key's hash position in it. Returns `None`
+    /// if the stripe has no tables.
+    #[inline]
+    pub(super) fn locate(&self, key: &Key<'_>) -> Option<(&SlotTable, u32)> {
+        if self.is_per_slot() {
+            return Some((&self.tables[key.slot.place_in_stripe()], key.position()));
+        }
+        Some((self.tables.first()?, crate::position::compact_position_of(key)))
+    }
+
+    #[inline]
+    pub(super) fn positions<'a>(&self, hasher: &'a Hasher) -> Positions<'a> {
+        Positions { hasher, is_compact: !self.is_per_slot() }
+    }
+
+    /// Calls `f` to modify the stripe's hash table with index `number`, and updates the key counts
+    /// and table bytes in `sums`. The caller must update the counters for entry bytes and expiry
+    /// times.
+    #[inline]
+    pub(super) fn change<R>(
+        &mut self,
+        sums: &StripeCounters,
+        number: usize,
+        f: impl FnOnce(&mut SlotTable) -> R,
+    ) -> R {
+        let table = &mut self.tables[number];
+        let before = table.counts();
+        let result = f(table);
+        let after = table.counts();
+        sums.len.change(before.len, after.len);
+        sums.expiring.change(before.expiring, after.expiring);
+        sums.table_bytes.change(before.table_bytes, after.table_bytes);
+        result
+    }
+
+    /// Returns the number of hash tables that a stripe must be rebuilt with before an insertion
+    /// (one, or one per slot), or `None` if its current tables are sufficient.
+    #[inline]
+    pub(super) fn tables_to_grow(&self) -> Option<usize> {
+        if self.is_per_slot() {
+            return None;
+        }
+        let Some(table) = self.tables.first() else { return Some(1) };
+        let counts = table.counts();
+        // The keys of one hash tag crowd into 1/64 of the positions, which inflates the table. An
+        // ordinary table shrinks before it reaches 40 bytes per entry.
+        let is_crowded = counts.table_bytes > 40 * counts.len + 256;
+        let is_full = counts.len >= COMPACT_LEN_MAX;
+        (is_full || is_crowded && counts.len > COMPACT_LEN_ALWAYS).then_some(STRIPE_SLOTS)
+    }
+
+    /// Returns the smaller number of hash tables (zero or one) to rebuild a stripe of `len` entries
+    /// with, or `None` if it should not shrink.
+    #[inline]
+    pub(super) fn tables_to_shrink(&self, len: usize) -> Option<usize> {
+        let enough = len.min(1);
+        (len <= COMPACT_LEN_ALWAYS && self.tables.len() > enough).then_some(enough)
+    }
+
+    /// Moves all of a stripe's entries into `count` new hash tables: none, one for the whole
+    /// stripe, or one per slot.
+    pub(super) fn rebuild(&mut self, hasher: &Hasher, sums: &StripeCounters, count: usize) {
+        let old =
+            std::mem::replace(&mut self.tables, (0..count).map(|_| SlotTable::new()).collect());
+        let positions = self.positions(hasher);
+        for entry in old.into_iter().flat_map(SlotTable::into_entries) {
+            let key = entry.get().key();
+            let (number, position) = (self.table_number(slot_of(key)), positions.of(key));
+            self.tables[number].insert(position, entry, positions);
+        }
+        self.expiry_queue = None;
+        if count == 0 {
+            self.due_keys = None;
+        }
+        sums.table_bytes.set(self.memory_bytes());
+    }
+
+    /// Returns the bytes used by a stripe's hash tables and its active expiry queue, excluding the
+    /// entries.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let buckets: usize = self.tables.iter().map(|table| table.counts().table_bytes).sum();
+        size_of_val(&*self.tables) + buckets + self.expiry_queue_bytes()
+    }
+
+    pub(super) fn expiry_queue_bytes(&self) -> usize {
+        self.expiry_queue.as_ref().map_or(0, |queue| queue.memory_bytes())
+    }
+
+    /// Records in a stripe's expiry index that the next field of the hash at `key` expires at
+    /// `next`, in Unix milliseconds. `None` removes the hash from the index.
+    pub(super) fn set_field_expiry(
+        &mut self,
+        sums: &StripeCounters,
+        key: &[u8],
+        next: Option<i64>,
+    ) {
+        let field_expiries = &mut self.due_keys.get_or_insert_default().field_expiries;
+        field_expiries.set(key, next);
+        sums.field_expiries.set(field_expiries.len());
+    }
+
+    /// Visits the entries of a range of slots, given as indexes within the stripe, until `visited`
+    /// reaches `limit`. Starts at position `from` in the first slot. Returns the slot index and
+    /// position to continue from, or `None` at the end of the range. The stripe must not be empty.
+    pub(super) fn scan<'a>(
+        &'a self,
+        places: Range<usize>,
+        mut from: u32,
+        limit: usize,
+        visited: &mut usize,
+        f: &mut impl FnMut(EntryRef<'a>),
+    ) -> Option<(usize, u32)> {
+        if !self.is_per_slot() {
+            return self.scan_compact(places, from, limit, visited, f);
+        }
+        for place in places.clone() {
+            if place > places.start && *visited >= limit {
+                return Some((place, 0));
+            }
+            if let Some(position) = self.tables[place].scan(from, limit, visited, f) {
+                return Some((place, position));
+            }
+            from = 0;
+        }
+        None
+    }
+
+    fn scan_compact<'a>(
+        &'a self,
+        places: Range<usize>,
+        from: u32,
+        limit: usize,
+        visited: &mut usize,
+        f: &mut impl FnMut(EntryRef<'a>),
+    ) -> Option<(usize, u32)> {
+        let mut at = compact_position(places.start, from);
+        loop {
+            // One bucket at a time, as it may hold keys of slots outside the range.
+            at = self.tables[0].scan(at, 1, &mut 0, &mut |entry| {
+                if places.contains(&slot_of(entry.key()).place_in_stripe()) {
+                    *visited += 1;
+                    f(entry);
+                }
+            })?;
+            let (place, position) = split_compact_position(at);
+            if place >= places.end {
+                return None;
+            }
+            if *visited >= limit {
+                return Some((place, position));
+            }
+        }
+    }
+
+    /// Returns the number of entries in a slot. The stripe must not be empty.
+    pub(super) fn slot_len(&self, slot: Slot) -> usize {
+        let place = slot.place_in_stripe();
+        if self.is_per_slot() {
+            return self.tables[place].len();
+        }
+        let mut len = 0;
+        self.scan_compact(place..place + 1, 0, usize::MAX, &mut len, &mut |_| {});
+        len
+    }
+
+    /// Samples a stripe: calls `f` for `count` consecutive entries, only those with a TTL if
+    /// `expiring_only`, wrapping around at the end. `index` picks the start and must be below the
+    /// number of eligible entries, which `count` must not exceed. If `index` is uniform, every
+    /// entry is equally likely to be visited: see [`SlotTable::entries_from_random`]. `random` is
+    /// the state of the random generator.
+    pub(super) fn sample<'a>(
+        &'a self,
+        mut index: usize,
+        count: usize,
+        expiring_only: bool,
+        random: &mut u64,
+        f: &mut impl FnMut(EntryRef<'a>),
+    ) {
+        let eligible = self.tables.iter().map(|table| table.eligible(expiring_only));
+        let first = part_with(&mut index, eligible);
+        let others = self.tables[first + 1..].iter().chain(&self.tables);
+        let mut entries = self.tables[first]
+            .entries_from_random(index, expiring_only, random)
+            .chain(others.flat_map(|table| table.entries(expiring_only)))
+            .take(count);
+        // The iterator prefetches each entry, so the cache misses of a batch overlap.
+        const BATCH: usize = 8;
+        for _ in 0..count.div_ceil(BATCH) {
+            let batch: [_; BATCH] = std::array::from_fn(|_| entries.next());
+            batch.into_iter().flatten().for_each(&mut *f);
+        }
+    }
+}

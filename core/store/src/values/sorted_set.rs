@@ -1,0 +1,482 @@
+//! Sorted set operations on either encoding: a listpack, or a large [`SortedSet`].
+//! [`SortedSetView`] reads a sorted set, and the free functions modify one in its entry.
+//!
+//! A sorted set is converted to the large encoding when it gets more or longer members than the
+//! limits allow. It is never converted back. Ranges by score or by member are first converted to
+//! ranges of ranks.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use ringfort_collections::listpack::{self, Element};
+use ringfort_collections::sorted_set::packed::{Packed, PackedMut};
+use ringfort_collections::{Limits, SortedSet};
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number;
+
+use crate::{Collection, Hasher, LargeValue, OwnedEntry, Packing, Value, ValueMut};
+
+/// A read-only view of a sorted set in either encoding.
+#[derive(Clone, Copy, Debug)]
+pub enum SortedSetView<'a> {
+    Packed(Packed<'a>),
+    Large(&'a SortedSet),
+}
+
+/// A range of scores, with inclusive or exclusive bounds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ScoreRange {
+    pub min: f64,
+    pub min_excluded: bool,
+    pub max: f64,
+    pub max_excluded: bool,
+}
+
+/// One bound of a lexicographic range of members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberBound<'a> {
+    /// The lexicographic range bound `-`: before all members of a sorted set.
+    First,
+    /// The lexicographic range bound `+`: after all members of a sorted set.
+    Last,
+    Included(&'a [u8]),
+    Excluded(&'a [u8]),
+}
+
+/// A lexicographic range of members, for a sorted set whose scores are all equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemberRange<'a> {
+    pub min: MemberBound<'a>,
+    pub max: MemberBound<'a>,
+}
+
+impl ScoreRange {
+    /// Parses a command's score bounds: each is a number, prefixed with `(` if it is exclusive.
+    pub fn parse(min: &[u8], max: &[u8]) -> Result<ScoreRange, Error> {
+        let bound = |text: &[u8]| {
+            let (excluded, text) = match text {
+                [b'(', rest @ ..] => (true, rest),
+                _ => (false, text),
+            };
+            Some((parse_bound(text)?, excluded))
+        };
+        let ((min, min_excluded), (max, max_excluded)) =
+            bound(min).zip(bound(max)).ok_or(Error::new("ERR min or max is not a float"))?;
+        Ok(ScoreRange { min, min_excluded, max, max_excluded })
+    }
+
+    fn comes_after(&self, score: f64) -> bool {
+        if self.min_excluded { score <= self.min } else { score < self.min }
+    }
+
+    fn comes_before(&self, score: f64) -> bool {
+        if self.max_excluded { score >= self.max } else { score > self.max }
+    }
+}
+
+/// Parses a score bound as `strtod` does: leading spaces are allowed, overflow gives infinity, and
+/// empty text is zero.
+fn parse_bound(text: &[u8]) -> Option<f64> {
+    let text = text.trim_ascii_start();
+    if text.is_empty() {
+        return Some(0.0);
+    }
+    let too_large =
+        || std::str::from_utf8(text).ok()?.parse().ok().filter(|bound: &f64| !bound.is_nan());
+    number::parse_double(text).or_else(too_large)
+}
+
+impl<'a> MemberRange<'a> {
+    /// Parses a command's lexicographic bounds: `-`, `+`, or a member prefixed with `[` (inclusive)
+    /// or `(` (exclusive).
+    pub fn parse(min: &'a [u8], max: &'a [u8]) -> Result<MemberRange<'a>, Error> {
+        let bound = |text: &'a [u8]| match text {
+            b"-" => Some(MemberBound::First),
+            b"+" => Some(MemberBound::Last),
+            [b'[', member @ ..] => Some(MemberBound::Included(member)),
+            [b'(', member @ ..] => Some(MemberBound::Excluded(member)),
+            _ => None,
+        };
+        let (min, max) = bound(min)
+            .zip(bound(max))
+            .ok_or(Error::new("ERR min or max not valid string range item"))?;
+        Ok(MemberRange { min, max })
+    }
+}
+
+impl<'a> SortedSetView<'a> {
+    /// Creates a view of a sorted set value.
+    ///
+    /// # Panics
+    /// If the value is not a sorted set.
+    #[inline]
+    pub fn of(value: Value<'a>) -> SortedSetView<'a> {
+        match value {
+            Value::Packed(Packing::SortedSet, packed) => SortedSetView::Packed(Packed::new(packed)),
+            Value::SortedSet(set) => SortedSetView::Large(set),
+            _ => panic!("the value is not a sorted set"),
+        }
+    }
+
+    #[inline]
+    pub fn len(self) -> usize {
+        match self {
+            SortedSetView::Packed(packed) => packed.len(),
+            SortedSetView::Large(set) => set.len(),
+        }
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.len() == 0
+    }
+
+    #[inline]
+    pub fn score(self, hasher: &Hasher, member: &[u8]) -> Option<f64> {
+        match self {
+            SortedSetView::Packed(packed) => packed.score(member),
+            SortedSetView::Large(set) => set.score(hasher, member),
+        }
+    }
+
+    /// Returns a member's zero-based rank and its score.
+    #[inline]
+    pub fn rank(self, hasher: &Hasher, member: &[u8]) -> Option<(usize, f64)> {
+        match self {
+            SortedSetView::Packed(packed) => packed.rank(member),
+            SortedSetView::Large(set) => set.rank(hasher, member),
+        }
+    }
+
+    /// Returns the member and score at `rank`.
+    pub fn nth(self, rank: usize) -> Option<(Element<'a>, f64)> {
+        match self {
+            SortedSetView::Packed(packed) => packed.nth(rank).map(|pair| (pair.member, pair.score)),
+            SortedSetView::Large(set) => {
+                set.nth(rank).map(|(member, score)| (Element::Bytes(member), score))
+            }
+        }
+    }
+
+    /// Returns the ranks of the members whose scores are in `range`.
+    pub fn ranks_of_scores(self, range: &ScoreRange) -> Range<usize> {
+        let (start, end) = match self {
+            SortedSetView::Packed(packed) => (
+                packed.count_while(|pair| range.comes_after(pair.score)),
+                packed.count_while(|pair| !range.comes_before(pair.score)),
+            ),
+            SortedSetView::Large(set) => (
+                if range.min_excluded {
+                    set.count_through(range.min)
+                } else {
+                    set.count_below(range.min)
+                },
+                if range.max_excluded {
+                    set.count_below(range.max)
+                } else {
+                    set.count_through(range.max)
+                },
+            ),
+        };
+        start..end.max(start)
+    }
+
+    /// Returns the ranks of the members in the lexicographic `range`.
+    pub fn ranks_of_members(self, range: &MemberRange) -> Range<usize> {
+        let start = match range.min {
+            MemberBound::First => 0,
+            MemberBound::Last => self.len(),
+            MemberBound::Included(member) => self.members_before(member, false),
+            MemberBound::Excluded(member) => self.members_before(member, true),
+        };
+        let end = match range.max {
+            MemberBound::First => 0,
+            MemberBound::Last => self.len(),
+            MemberBound::Included(member) => self.members_before(member, true),
+            MemberBound::Excluded(member) => self.members_before(member, false),
+        };
+        start..end.max(start)
+    }
+
+    /// The number of sorted set members that are lexicographically less than `member`, or also
+    /// equal if `through`. Assumes that all scores are equal.
+    fn members_before(self, member: &[u8], through: bool) -> usize {
+        match self {
+            SortedSetView::Packed(packed) => packed.count_while(|pair| {
+                let order = pair.member.with_bytes(|other| other.cmp(member));
+                order == Ordering::Less || through && order == Ordering::Equal
+            }),
+            SortedSetView::Large(set) if through => set.count_members_through(member),
+            SortedSetView::Large(set) => set.count_members_below(member),
+        }
+    }
+
+    /// Calls `f` with each member and score in `ranks`, in descending order if `reverse`.
+    #[inline]
+    pub fn walk(self, ranks: Range<usize>, reverse: bool, mut f: impl FnMut(Element<'a>, f64)) {
+        if ranks.is_empty() {
+            return;
+        }
+        let (count, last) = (ranks.len(), ranks.end - 1);
+        match (self, reverse) {
+            (SortedSetView::Packed(packed), false) => {
+                packed.from(ranks.start).take(count).for_each(|pair| f(pair.member, pair.score));
+            }
+            (SortedSetView::Packed(packed), true) => {
+                packed.down_from(last).take(count).for_each(|pair| f(pair.member, pair.score));
+            }
+            (SortedSetView::Large(set), false) => {
+                let pairs = set.from(ranks.start).take(count);
+                pairs.for_each(|(member, score)| f(Element::Bytes(member), score));
+            }
+            (SortedSetView::Large(set), true) => {
+                let pairs = set.down_from(last).take(count);
+                pairs.for_each(|(member, score)| f(Element::Bytes(member), score));
+            }
+        }
+    }
+
+    /// Like [`Self::walk`], but without the scores, which a packed sorted set may have to parse.
+    #[inline]
+    pub fn walk_members(self, ranks: Range<usize>, reverse: bool, mut f: impl FnMut(Element<'a>)) {
+        match self {
+            SortedSetView::Packed(packed) if reverse => packed.members(ranks).rev().for_each(f),
+            SortedSetView::Packed(packed) => packed.members(ranks).for_each(f),
+            SortedSetView::Large(_) => self.walk(ranks, reverse, |member, _| f(member)),
+        }
+    }
+
+    /// Calls `f` with each member and score in `ranks`, in ascending order, until it returns
+    /// `false`.
+    #[inline]
+    pub fn each_while(self, ranks: Range<usize>, mut f: impl FnMut(Element<'a>, f64) -> bool) {
+        if ranks.is_empty() {
+            return;
+        }
+        match self {
+            SortedSetView::Packed(packed) => {
+                packed.from(ranks.start).take(ranks.len()).all(|pair| f(pair.member, pair.score))
+            }
+            SortedSetView::Large(set) => {
+                let mut pairs = set.from(ranks.start).take(ranks.len());
+                pairs.all(|(member, score)| f(Element::Bytes(member), score))
+            }
+        };
+    }
+
+    /// Runs one ZSCAN step, calling `f` with each member and score. A packed sorted set is visited
+    /// completely, and a large one for about `limit` members from `cursor`, as in
+    /// [`SortedSet::scan`]. Returns the next cursor, or 0 at the end.
+    pub fn scan(self, cursor: u64, limit: usize, mut f: impl FnMut(&[u8], f64)) -> u64 {
+        match self {
+            SortedSetView::Packed(packed) => {
+                for pair in packed.iter() {
+                    pair.member.with_bytes(|member| f(member, pair.score));
+                }
+                0
+            }
+            SortedSetView::Large(set) => set.scan(cursor, limit, f),
+        }
+    }
+}
+
+/// Whether a packed sorted set of `len` members and `bytes` bytes stays within the listpack limits
+/// when `member` is added.
+fn fits(limits: &Limits, len: usize, bytes: usize, member: &[u8]) -> bool {
+    len < limits.zset_max_listpack_entries
+        && member.len() <= limits.zset_max_listpack_value
+        && bytes + member.len() < listpack::BYTES_MAX
+}
+
+/// Calls `f` with the member's current score, if any, and sets the score that it returns, adding
+/// the member and converting the encoding if necessary. `None` from `f` changes nothing. Returns
+/// the previous score.
+///
+/// # Panics
+/// If the sorted set is full. See [`SortedSet::has_room`].
+#[inline]
+pub fn update(
+    entry: &mut OwnedEntry,
+    hasher: &Hasher,
+    limits: &Limits,
+    member: &[u8],
+    f: impl FnOnce(Option<f64>) -> Option<f64>,
+) -> Option<f64> {
+    match entry.value_mut() {
+        ValueMut::SortedSet(set) => set.update(hasher, member, f),
+        ValueMut::Packed(Packing::SortedSet, mut buffer) => {
+            let mut packed = PackedMut::new(&mut buffer);
+            let view = packed.view();
+            let (len, bytes) = (view.len(), view.listpack().bytes().len());
+            let found = view.find(member).map(|pair| (pair.position, pair.score));
+            let old = found.map(|(_, score)| score);
+            let Some(score) = f(old) else { return old };
+            if let Some((position, old)) = found {
+                if score != old {
+                    packed.rescore(position, member, score);
+                }
+            } else if fits(limits, len, bytes, member) {
+                packed.insert(member, score);
+            } else {
+                enlarge(entry, hasher);
+                if let ValueMut::SortedSet(set) = entry.value_mut() {
+                    set.set(hasher, member, score);
+                }
+            }
+            old
+        }
+        _ => panic!("the value is not a sorted set"),
+    }
+}
+
+fn enlarge(entry: &mut OwnedEntry, hasher: &Hasher) {
+    let large = match entry.get().value() {
+        Value::Packed(Packing::SortedSet, packed) => to_large(Packed::new(packed), hasher),
+        _ => return,
+    };
+    entry.set_collection(Collection::Large(LargeValue::SortedSet(Box::new(large))));
+}
+
+/// Builds a large sorted set from a packed one.
+pub fn to_large(packed: Packed, hasher: &Hasher) -> SortedSet {
+    let mut large = SortedSet::with_capacity(packed.len());
+    for pair in packed.iter() {
+        let is_behind =
+            pair.member.with_bytes(|member| large.push_back(hasher, member, pair.score));
+        debug_assert!(is_behind, "a packed sorted set must be sorted");
+    }
+    large
+}
+
+/// Removes a member and returns its score, or `None` if it was not present.
+#[inline]
+pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, member: &[u8]) -> Option<f64> {
+    match entry.value_mut() {
+        ValueMut::SortedSet(set) => set.remove(hasher, member),
+        ValueMut::Packed(Packing::SortedSet, mut buffer) => {
+            PackedMut::new(&mut buffer).remove(member)
+        }
+        _ => panic!("the value is not a sorted set"),
+    }
+}
+
+/// Removes the members whose ranks are in `ranks`.
+pub fn remove_ranks(entry: &mut OwnedEntry, hasher: &Hasher, ranks: Range<usize>) {
+    match entry.value_mut() {
+        ValueMut::SortedSet(set) => {
+            set.remove_range(hasher, ranks.start, ranks.len(), |_, _| {});
+        }
+        ValueMut::Packed(Packing::SortedSet, mut buffer) => {
+            PackedMut::new(&mut buffer).remove_range(ranks.start, ranks.len());
+        }
+        _ => panic!("the value is not a sorted set"),
+    }
+}
+
+/// The members and scores of a command's result, copied into one buffer so that the result can
+/// replace the keys that it came from.
+#[derive(Default)]
+pub struct ScoredMembers {
+    text: Vec<u8>,
+    /// Where each member ends in `text`, and its score.
+    ends: Vec<(usize, f64)>,
+}
+
+impl ScoredMembers {
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    /// The total length of the members.
+    pub fn text_bytes(&self) -> usize {
+        self.text.len()
+    }
+
+    #[inline]
+    pub fn push(&mut self, member: Element, score: f64) {
+        member.with_bytes(|member| self.text.extend_from_slice(member));
+        self.ends.push((self.text.len(), score));
+    }
+
+    /// Returns the score of the member that was pushed as number `index`, counting from 0.
+    #[inline]
+    pub fn score_mut(&mut self, index: usize) -> &mut f64 {
+        &mut self.ends[index].1
+    }
+
+    /// Returns the members and scores in the order in which they were pushed.
+    pub fn pairs(&self) -> Vec<(&[u8], f64)> {
+        let mut start = 0;
+        let pair = |&(end, score)| (&self.text[std::mem::replace(&mut start, end)..end], score);
+        self.ends.iter().map(pair).collect()
+    }
+}
+
+/// Builds a sorted set from distinct members in any order. It is packed if the limits allow.
+pub fn collect<M: AsRef<[u8]>>(
+    mut members: Vec<(M, f64)>,
+    hasher: &Hasher,
+    limits: &Limits,
+) -> Collection {
+    let is_small = members.len() <= limits.zset_max_listpack_entries
+        && members
+            .iter()
+            .all(|(member, _)| member.as_ref().len() <= limits.zset_max_listpack_value);
+    sort(&mut members);
+    if is_small {
+        let mut packed = listpack::new_empty().to_vec();
+        for (member, score) in &members {
+            PackedMut::new(&mut packed).push_back(member.as_ref(), *score);
+        }
+        return Collection::Packed(Packing::SortedSet, packed);
+    }
+    let mut set = SortedSet::with_capacity(members.len());
+    for (member, score) in &members {
+        set.push_back(hasher, member.as_ref(), *score);
+    }
+    Collection::Large(LargeValue::SortedSet(Box::new(set)))
+}
+
+/// Sorts members by score, then by their bytes.
+pub fn sort<M: AsRef<[u8]>>(members: &mut [(M, f64)]) {
+    // The stable sort merges presorted runs, such as the inputs of a union.
+    members.sort_by(|(one, score), (other, other_score)| {
+        let by_score = score.partial_cmp(other_score).unwrap_or(Ordering::Equal);
+        by_score.then_with(|| one.as_ref().cmp(other.as_ref()))
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounds_are_parsed_as_in_redis() {
+        let range = |min: &str, max: &str| {
+            let range = ScoreRange::parse(min.as_bytes(), max.as_bytes()).ok()?;
+            Some((range.min, range.min_excluded, range.max, range.max_excluded))
+        };
+        assert_eq!(range("1", "(2.5"), Some((1.0, false, 2.5, true)));
+        assert_eq!(range("(-inf", "+inf"), Some((f64::NEG_INFINITY, true, f64::INFINITY, false)));
+        assert_eq!(range("", "("), Some((0.0, false, 0.0, true)));
+        assert_eq!(range(" 3", "1e400"), Some((3.0, false, f64::INFINITY, false)));
+        for text in ["x", "1 ", "nan", "((1", "[1"] {
+            assert_eq!(range(text, "1"), None, "{text:?}");
+        }
+        let range = |min: &'static str, max: &'static str| {
+            let range = MemberRange::parse(min.as_bytes(), max.as_bytes()).ok()?;
+            Some((range.min, range.max))
+        };
+        assert_eq!(range("-", "+"), Some((MemberBound::First, MemberBound::Last)));
+        assert_eq!(
+            range("[a", "("),
+            Some((MemberBound::Included(b"a"), MemberBound::Excluded(b"")))
+        );
+        for text in ["", "a", "-a", "++"] {
+            assert_eq!(range(text, "+"), None, "{text:?}");
+        }
+    }
+}
