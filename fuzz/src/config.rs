@@ -2,7 +2,7 @@
 //! sentinel writes must load with the same values.
 
 use ringfort_cluster::sentinel::{Machine, SentinelOptions};
-use ringfort_node::parse_config;
+use ringfort_config::fuzzing::parse_config;
 use ringfort_resp::request::split_words;
 
 use crate::fixtures;

@@ -1,13 +1,41 @@
-//! The `ringfort` binary.
+//! The `ringfort` program: reads the configuration, then runs a data node, a sentinel, a proxy or a
+//! file check.
 
 mod resolver;
 
 use std::process::ExitCode;
+
+use ringfort_config::Invocation;
 
 #[global_allocator]
 static ALLOCATOR: ringfort_heap::Allocator = ringfort_heap::Allocator;
 
 fn main() -> ExitCode {
     resolver::use_built_in_sources_only();
-    ringfort_node::run()
+    // Abort on panic, so that the other workers do not wait forever for the one that panicked.
+    let say = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        say(panic);
+        std::process::abort();
+    }));
+    if let Some(code) = ringfort_check::run(std::env::args_os()) {
+        return code;
+    }
+    match ringfort_config::from_args(std::env::args_os()) {
+        Err(error) => {
+            eprint!("{error}");
+            ExitCode::FAILURE
+        }
+        Ok(Invocation::Version) => {
+            print!("{}", ringfort_process::version_line());
+            ExitCode::SUCCESS
+        }
+        Ok(Invocation::Help) => {
+            print!("{}", ringfort_config::HELP);
+            ExitCode::SUCCESS
+        }
+        Ok(Invocation::Serve(loaded)) => ringfort_data_role::serve(*loaded),
+        Ok(Invocation::Watch(loaded)) => ringfort_sentinel_role::serve(*loaded),
+        Ok(Invocation::Forward(loaded)) => ringfort_proxy_role::serve(*loaded),
+    }
 }

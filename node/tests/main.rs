@@ -1,7 +1,7 @@
 //! The node's integration tests. They form one binary, because linking dominates the build time of
 //! a separate test file.
 //!
-//! `cargo test --workspace --test node cluster::failover` runs the tests of one file.
+//! `make unit CRATE=node ARGS=cluster::failover` builds `ringfort` and runs the tests of one file.
 
 mod common;
 
@@ -33,7 +33,7 @@ use std::path::Path;
 /// never run.
 #[test]
 fn every_test_file_is_a_module() {
-    check_modules(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests"), "main.rs");
+    check_modules(Path::new(env!("CARGO_MANIFEST_DIR")), "main.rs");
 }
 
 fn check_modules(directory: &Path, root: &str) {

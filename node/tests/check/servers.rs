@@ -1,11 +1,8 @@
 //! `ringfort check redis://…`, against redis-server and against a mock of a newer server.
 
-use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::process::Command;
 use std::thread;
-
-use ringfort_resp::{ReplyLimits, ReplyParser};
 
 use crate::common::append_only::run_all;
 use crate::common::check::{CheckDirectory, CheckOutput};
@@ -13,7 +10,7 @@ use crate::common::client::frame;
 use crate::common::node::ringfort_binary;
 use crate::common::tls::{CertificateDirectory, CertificateSpec, USUAL, showing};
 use crate::common::users::logged_in;
-use crate::common::{Node, Start};
+use crate::common::{Client, Node, Start};
 
 fn check(arguments: &[&str], environment: &[(&str, &str)]) -> CheckOutput {
     let mut command = Command::new(ringfort_binary());
@@ -27,18 +24,11 @@ fn check_mock(script: Vec<(&'static str, Vec<u8>)>) -> CheckOutput {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("redis://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
-        let (mut socket, _) = listener.accept().unwrap();
-        let (mut parser, mut buffer) = (ReplyParser::new(ReplyLimits::default()), [0; 4096]);
-        while let Ok(bytes @ 1..) = socket.read(&mut buffer) {
-            let mut rest = &buffer[..bytes];
-            while let Some(command) = parser.next(&mut rest).unwrap() {
-                let words: Vec<_> = command.members().iter().filter_map(|it| it.bytes()).collect();
-                let line = words.join(&b' ');
-                let Some((_, reply)) = script.iter().find(|(it, _)| it.as_bytes() == line) else {
-                    return;
-                };
-                socket.write_all(reply).unwrap();
-            }
+        let mut checker = Client::over(listener.accept().unwrap().0).unwrap();
+        while let Ok(command) = checker.try_read() {
+            let line = command.texts().join(" ");
+            let Some((_, reply)) = script.iter().find(|(it, _)| *it == line) else { return };
+            checker.send(reply);
         }
     });
     check(&[&url], &[])

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use crate::common::append_only::{LOAD_FUNCTION, run_all};
 use crate::common::check::{CheckDirectory, fixture};
+use crate::common::node::built_binary;
 use crate::common::{Random, Start};
 
 /// Wraps `entries` in an RDB header and trailer, with the checksum disabled.
@@ -137,7 +138,8 @@ fn corrupt_length_does_not_load_the_file_into_memory() {
         file.set_len(400 << 20).unwrap();
         let measure = "import resource, subprocess, sys; status = subprocess.call(sys.argv[1:]); \
                        print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss); sys.exit(status)";
-        let arguments = ["-c", measure, env!("CARGO_BIN_EXE_ringfort"), "check", name];
+        let binary = built_binary();
+        let arguments = ["-c", measure, binary.to_str().unwrap(), "check", name];
         let said = desk.run(Command::new("python3").args(arguments), "");
         let kibibytes: u64 = said.is(1, &["Error"]).text.lines().last().unwrap().parse().unwrap();
         assert!(kibibytes < 100 << 10, "{name}: {kibibytes} KiB");

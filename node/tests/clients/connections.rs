@@ -119,7 +119,7 @@ fn redis_benchmark_runs_all_its_tests() {
 fn redis_py_works() {
     for workers in [1, 4] {
         let node = Node::ringfort(workers);
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python/redis_py.py");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/python/redis_py.py");
         let mut python = Command::new("/usr/bin/python3");
         let output = python.arg(script).arg(node.port().to_string()).output().expect("run python3");
         assert_eq!(printed(&output), "all held\n");
@@ -130,7 +130,7 @@ fn redis_py_works() {
 fn perls_redis_module_works() {
     for workers in [1, 4] {
         let node = Node::ringfort(workers);
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/perl/redis_pm.pl");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/perl/redis_pm.pl");
         let mut perl = Command::new("/usr/bin/perl");
         let output = perl.arg(script).arg(node.port().to_string()).output().expect("run perl");
         assert_eq!(printed(&output), "all held\n");

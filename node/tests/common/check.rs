@@ -18,7 +18,7 @@ pub struct CheckOutput {
 
 /// Returns the path of the fixture `name`, which is relative to `node/tests`.
 pub fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
 }
 
 impl CheckDirectory {

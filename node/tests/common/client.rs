@@ -33,7 +33,11 @@ impl Client {
     }
 
     pub fn try_connect(address: SocketAddr) -> io::Result<Client> {
-        let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+        Client::over(TcpStream::connect_timeout(&address, TIMEOUT)?)
+    }
+
+    /// Speaks RESP on a connected socket. On an accepted one, it reads commands as replies.
+    pub fn over(stream: TcpStream) -> io::Result<Client> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;

@@ -211,7 +211,7 @@ impl Application {
     /// Starts a Python client that keeps writing to the cluster of `node`. A write counts as
     /// confirmed once WAIT reports `copies` replicas, or on its reply if `copies` is 0.
     pub fn start(node: &Node, copies: usize) -> Application {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python/redis_cluster.py");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/python/redis_cluster.py");
         let mut python = Command::new("/usr/bin/python3");
         python.args([script, &node.port().to_string(), &copies.to_string()]);
         let mut application = Application(Process::spawn(python));

@@ -26,8 +26,16 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 /// Returns the path of the server binary under test: `RINGFORT_BIN` if that environment variable is
 /// set, and otherwise the `ringfort` that Cargo built.
 pub fn ringfort_binary() -> PathBuf {
-    std::env::var_os("RINGFORT_BIN")
-        .map_or_else(|| env!("CARGO_BIN_EXE_ringfort").into(), PathBuf::from)
+    std::env::var_os("RINGFORT_BIN").map_or_else(built_binary, PathBuf::from)
+}
+
+/// Returns the `ringfort` that Cargo built with the profile of these tests. A package cannot depend
+/// on another's binary, so the Makefile builds it first.
+pub fn built_binary() -> PathBuf {
+    let tests = std::env::current_exe().unwrap();
+    let binary = tests.ancestors().nth(2).expect("the directory above `deps`").join("ringfort");
+    assert!(binary.exists(), "{binary:?} is not built: run the tests with `make unit`");
+    binary
 }
 
 /// Returns true if `RINGFORT_BIN` points to redis-server instead of Ringfort.

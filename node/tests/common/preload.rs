@@ -15,7 +15,7 @@ pub fn with_preloaded(start: Start, source: &str) -> Start {
 /// Compiles `source`, a C file relative to the tests' directory, unless its output is up to date.
 /// Returns the output's path, which ends in `suffix`.
 pub fn compiled(source: &str, suffix: &str, flags: &[&str]) -> String {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(source);
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(source);
     let name = source.file_stem().unwrap().to_str().unwrap();
     let output = format!("{}/{name}{suffix}", env!("CARGO_TARGET_TMPDIR"));
     let modified = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();

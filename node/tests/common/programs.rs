@@ -7,7 +7,7 @@ use super::Node;
 /// Runs `script` from `tests/` with the interpreter `program`, against a node with one worker and
 /// then four. The script receives the node's port and must print `all held`.
 pub fn check_script(program: &str, script: &str) {
-    let script = format!("{}/tests/{script}", env!("CARGO_MANIFEST_DIR"));
+    let script = format!("{}/{script}", env!("CARGO_MANIFEST_DIR"));
     for workers in [1, 4] {
         let node = Node::ringfort(workers);
         let output = Command::new(program).arg(&script).arg(node.port().to_string()).output();

@@ -12,7 +12,7 @@ use crate::common::{Node, Reply};
 
 fn look(scene: &str, nodes: &[&Node]) {
     let output = Command::new("node")
-        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/javascript/page.js"))
+        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/javascript/page.js"))
         .arg(scene)
         .args(nodes.iter().map(|node| node.port().to_string()))
         .output()

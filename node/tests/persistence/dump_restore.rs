@@ -1,8 +1,6 @@
 //! Random DUMP and RESTORE commands get the same replies as from Redis, and payloads are compatible
 //! in both directions.
 
-use ringfort_store::rdb::dump::sealed;
-
 use crate::common::differential::{CONNECTIONS, Script, SequenceStep, compare};
 use crate::common::random::Random;
 use crate::common::words::{Word, cased, far_future, key, spoil, value, words};
@@ -201,4 +199,15 @@ fn dumped(reply: Reply) -> Vec<u8> {
         Reply::Bulk(payload) => payload,
         other => panic!("expected a payload, got {other}"),
     }
+}
+
+/// Makes a DUMP payload: appends the RDB version and the CRC-64 (Jones, reflected) to `body`.
+fn sealed(mut body: Vec<u8>, version: u16) -> Vec<u8> {
+    body.extend(version.to_le_bytes());
+    let checksum = body.iter().fold(0, |crc, &byte| {
+        (0..8)
+            .fold(crc ^ u64::from(byte), |crc, _| (crc >> 1) ^ ((crc & 1) * 0x95ac_9329_ac4b_c9b5))
+    });
+    body.extend(checksum.to_le_bytes());
+    body
 }

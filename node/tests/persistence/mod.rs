@@ -5,6 +5,5 @@ mod disk_geometry;
 mod dump_restore;
 mod dump_restore_sorted_sets;
 mod foreign_files;
-mod rdb_files;
 mod redis_files;
 mod snapshots;

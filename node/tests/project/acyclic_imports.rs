@@ -90,7 +90,7 @@ fn imports(room: &ModulePath, path: &Path) -> Vec<ModulePath> {
 }
 
 fn sources_of(crate_directory: &str) -> Vec<(ModulePath, PathBuf)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(crate_directory);
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(crate_directory);
     let mut files = Vec::new();
     sources(&root.join("src"), &Vec::new(), &mut files);
     files

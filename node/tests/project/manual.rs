@@ -9,15 +9,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::common::node::TemporaryDirectory;
+use crate::common::node::{TemporaryDirectory, built_binary};
 use crate::common::skip::skip;
 
-/// Commands in the manual's examples that the test skips, because `cargo test` has already built
+/// Commands in the manual's examples that the test skips, because the Makefile has already built
 /// the binary.
 const NOT_HERE: &[&str] = &["cargo install"];
 
 fn check(page: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(page);
     let text = fs::read_to_string(path).unwrap();
     let blocks = text.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     let lines: Vec<String> = blocks.flat_map(str::lines).map(checked).collect();
@@ -25,8 +25,11 @@ fn check(page: &str) {
     let directory = TemporaryDirectory::new();
     let script = directory.path().join("page.sh");
     fs::write(&script, format!("set -e\nip link set lo up\n{}\n", lines.join("\n"))).unwrap();
-    let binary = Path::new(env!("CARGO_BIN_EXE_ringfort")).parent().unwrap();
-    let path = format!("{}:{}", binary.display(), std::env::var("PATH").unwrap());
+    let path = format!(
+        "{}:{}",
+        built_binary().parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
     let output = directory.path().join("output");
     // Root avoids a user namespace, where its rings would count against the locked memory limit.
     let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;

@@ -59,7 +59,7 @@ fn every_released_rdb_version_loads() {
 #[test]
 fn released_aof_loads() {
     let before = Start::ringfort(1).node();
-    let files = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/d7f0f39/appendonlydir");
+    let files = concat!(env!("CARGO_MANIFEST_DIR"), "/released/d7f0f39/appendonlydir");
     let copied = Command::new("cp").args(["-r", files]).arg(before.directory()).status();
     assert!(copied.unwrap().success());
     let node = appending("no").in_directory_of(&before).node();

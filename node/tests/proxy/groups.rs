@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 
-use ringfort_proxy::groups::Slot;
-
 use crate::common::proxy::{proxy_for_groups, wait_until_backend_down};
 use crate::common::replication::{Server, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, Start, eventually, sentinel};
@@ -183,7 +181,7 @@ const TAGS: [&str; 4] = ["t", "u", "v", "w"];
 /// Starts a proxy with `workers` workers and one backend group for each of the two `nodes`. The
 /// first group owns the slots of the hash tags in [`TAGS`], and the second owns none.
 fn proxy_for_tags(nodes: &[Node; 2], workers: usize) -> Node {
-    let slots = TAGS.map(|tag| Slot::of(tag.as_bytes()).to_string()).join(" ");
+    let slots = TAGS.map(|tag| (crc32fast::hash(tag.as_bytes()) % 1024).to_string()).join(" ");
     let lines = [
         format!("group 0 {} {slots}", nodes[0].address()),
         format!("group 1 {}", nodes[1].address()),

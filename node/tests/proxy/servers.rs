@@ -218,7 +218,7 @@ fn client_libraries_and_job_queues_work_through_the_proxy() {
         ("node", "javascript/bullmq.js"),
     ];
     for (program, script) in programs {
-        let script = format!("{}/tests/{script}", env!("CARGO_MANIFEST_DIR"));
+        let script = format!("{}/{script}", env!("CARGO_MANIFEST_DIR"));
         let output =
             Command::new(program).args([&script, &proxy.port().to_string(), "proxy"]).output();
         let output = output.unwrap_or_else(|error| panic!("{program}, see `make tools`: {error}"));

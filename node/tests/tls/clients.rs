@@ -18,7 +18,7 @@ fn verdicts(node: &Node, directory: &CertificateDirectory, names: &[&str]) -> [S
         if said == "PONG\n" { "served\n" } else { "refused\n" }
     });
     let script = |program, file: &str| {
-        let file = format!("{}/tests/{file}", env!("CARGO_MANIFEST_DIR"));
+        let file = format!("{}/{file}", env!("CARGO_MANIFEST_DIR"));
         printed_by(program, |it| it.args([&file, &port, &directory.path("")]).args(names))
     };
     [

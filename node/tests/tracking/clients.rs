@@ -12,7 +12,7 @@ use crate::common::replication::Server;
 use crate::common::tls::{CertificateDirectory, showing};
 use crate::common::{Node, Start};
 
-const SUITES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suites");
+const SUITES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/suites");
 
 #[test]
 fn redis_py_cache_sees_writes_on_all_workers() {

@@ -1,0 +1,34 @@
+//! Reports the server's modules. It uses INFO, because hosted services often deny MODULE LIST.
+
+use super::connection::{Connection, Failure, attribute};
+use super::findings::Findings;
+use crate::report::listed;
+
+/// Parts of Redis 8 and Valkey 9.1 that are listed as modules, and loaded on every such server.
+const BUILT_IN: [&str; 2] = ["vectorset", "lua"];
+
+/// The modules that the packages of Redis and Valkey load whether or not they are used. They act
+/// only through commands and key types, which the other parts of the check report.
+const BUNDLED: [&str; 5] = ["bf", "json", "ReJSON", "search", "timeseries"];
+
+pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Failure> {
+    let info = server.info("modules")?;
+    let modules = info.fields().filter(|(field, _)| *field == "module");
+    let mut names: Vec<&str> = modules.filter_map(|(_, it)| attribute(it, "name")).collect();
+    names.sort_unstable();
+    let shown = |name: &&str| match BUILT_IN.contains(name) {
+        true => format!("{name} (built in)"),
+        false => name.to_string(),
+    };
+    findings.add("modules", listed(names.iter().map(shown)));
+    for name in names.into_iter().filter(|name| !BUILT_IN.contains(name)) {
+        if BUNDLED.contains(&name) {
+            findings.warn(format!(
+                "The module {name} is loaded. If it is unused, remove its 'loadmodule' line."
+            ));
+        } else {
+            findings.block(format!("The module {name} is loaded, and Ringfort has no modules."));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,151 @@
+//! The report about a file, and its terminal output.
+//!
+//! Print all text that comes from a file with [`say`] or [`complain`], which escape control and
+//! invisible characters.
+
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::path::Path;
+
+use ringfort_config::Config;
+
+/// The maximum number of bytes shown of a key or other name from a file.
+pub const NAME_BYTES_MAX: usize = 100;
+
+pub struct Report {
+    title: String,
+    facts: Vec<(String, String)>,
+    pub warnings: Vec<String>,
+    pub damage: Option<Damage>,
+}
+
+#[derive(Clone)]
+pub struct Damage {
+    pub what: String,
+    pub advice: String,
+}
+
+impl Damage {
+    pub fn new(what: impl Into<String>, advice: impl Into<String>) -> Damage {
+        Damage { what: what.into(), advice: advice.into() }
+    }
+}
+
+impl Report {
+    pub fn new(path: &Path, kind: impl Display) -> Report {
+        let title = format!("{}: {kind}", path.display());
+        Report { title, facts: Vec::new(), warnings: Vec::new(), damage: None }
+    }
+
+    pub fn add(&mut self, label: &str, text: impl Display) {
+        self.facts.push((label.to_owned(), text.to_string()));
+    }
+
+    /// Adds one line per text to a file check's report, with the label on the first line only.
+    pub fn add_all(&mut self, label: &str, texts: impl IntoIterator<Item = String>) {
+        for (at, text) in texts.into_iter().enumerate() {
+            self.add(if at == 0 { label } else { "" }, text);
+        }
+    }
+
+    /// Adds a warning to the report if `highest`, the highest database number in the checked file,
+    /// is beyond the default `databases`. That is not damage, because the number of databases is a
+    /// setting.
+    pub fn warn_of_database(&mut self, highest: u32) {
+        if highest as usize >= Config::default().databases() {
+            let needed = u64::from(highest) + 1;
+            self.warnings.push(format!(
+                "The file uses database {highest}: a node needs 'databases {needed}' or more to load it."
+            ));
+        }
+    }
+
+    /// Prints the reports and one overall result. Returns whether all files are valid.
+    pub fn show_all(reports: &[Report]) -> bool {
+        for report in reports {
+            say(&report.title);
+            report.facts.iter().for_each(|(label, text)| say(format!("  {label:<13} {text}")));
+            report.warnings.iter().for_each(|warning| say(format!("  Warning: {warning}")));
+            if let Some(Damage { what, advice }) = &report.damage {
+                say(format!("  Error: {what}"));
+                say(format!("  What to do: {advice}"));
+            }
+        }
+        let is_sound = reports.iter().all(|report| report.damage.is_none());
+        say(if is_sound { "Result: valid" } else { "Result: damaged" });
+        is_sound
+    }
+}
+
+pub fn say(line: impl AsRef<str>) {
+    print(&harmless(line.as_ref()));
+    print("\n");
+}
+
+pub fn complain(line: impl AsRef<str>) {
+    let _ = writeln!(io::stderr(), "{}", harmless(line.as_ref()));
+}
+
+/// Prints trusted text to standard output without escaping. Write errors are ignored so that a
+/// closed pipe does not change the exit status.
+pub fn print(text: &str) {
+    let mut out = io::stdout();
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}
+
+fn harmless(text: &str) -> String {
+    let shown = |letter: char| match letter {
+        '\\' | '\'' | '"' => letter.to_string(),
+        _ => letter.escape_debug().to_string(),
+    };
+    text.chars().map(shown).collect()
+}
+
+/// Quotes and escapes a name in the syntax of redis-cli, truncated to [`NAME_BYTES_MAX`].
+pub fn quoted(name: &[u8]) -> String {
+    let more = if name.len() > NAME_BYTES_MAX { "..." } else { "" };
+    format!("\"{}\"{more}", name[..name.len().min(NAME_BYTES_MAX)].escape_ascii())
+}
+
+/// Formats a count with a singular or plural noun: `1 key`, `2 keys`.
+pub fn counted(count: u64, thing: &str) -> String {
+    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Joins the first 12 items with commas, and appends "and N more" for the rest. Returns "none" if
+/// there are no items.
+pub fn listed(items: impl IntoIterator<Item = String>) -> String {
+    const SHOWN: usize = 12;
+    let mut items = items.into_iter();
+    let shown = items.by_ref().take(SHOWN).collect::<Vec<_>>().join(", ");
+    match items.count() {
+        0 if shown.is_empty() => "none".to_owned(),
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
+
+/// Formats a Unix time in seconds as a UTC date and time, followed in parentheses by the raw
+/// number, which `--truncate-to-timestamp` takes.
+pub fn moment(unix_s: i64) -> String {
+    const YEAR_10000_S: i64 = 253_402_300_800;
+    if !(0..YEAR_10000_S).contains(&unix_s) {
+        return unix_s.to_string();
+    }
+    let (mut days, second) = (unix_s / 86_400, unix_s % 86_400);
+    let (mut year, mut month) = (1970, 1);
+    loop {
+        let length = match month {
+            2 => 28 + i64::from(year % 4 == 0 && year % 100 != 0 || year % 400 == 0),
+            4 | 6 | 9 | 11 => 30,
+            _ => 31,
+        };
+        if days < length {
+            break;
+        }
+        days -= length;
+        (year, month) = (year + month / 12, month % 12 + 1);
+    }
+    let (day, hour, minute, second) = (days + 1, second / 3600, second / 60 % 60, second % 60);
+    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC ({unix_s})")
+}

@@ -1,0 +1,837 @@
+//! Parses configuration text into a [`Config`], or an error with the file, line number and line.
+//!
+//! Sources are read in this order: the file (with includes expanded in place), standard input, the
+//! command line. The last value of a directive wins. Relative paths are resolved against the value
+//! of `dir` at that point.
+
+use std::borrow::Cow;
+use std::ffi::OsStr;
+use std::fs::OpenOptions;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, io};
+
+use ringfort_server::{RINGFORT_VERSION, os_error_text};
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+
+use super::directive::{INERT, MULTI};
+use super::get_set::is_pattern;
+use super::table::{directives, find};
+use super::users::UserLine;
+use super::{Config, Directive, quote};
+
+/// The maximum nesting depth of `include`. It also stops include cycles.
+const INCLUDE_DEPTH_MAX: usize = 16;
+/// The maximum size of a configuration file.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// Obsolete directives that are accepted and ignored.
+const RETIRED: [&str; 3] =
+    ["list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"];
+/// Directives that abort startup because ignoring them would be unsafe, each with its minimum word
+/// count. Modules are unsupported, and `sentinel` is valid only in sentinel mode.
+const GUARDS: [(&str, usize); 2] = [("loadmodule", 2), ("sentinel", 1)];
+
+/// A fully loaded configuration.
+#[derive(Debug)]
+pub struct LoadedConfig {
+    pub config: Config,
+    /// The directives that were set but have no effect, without duplicates.
+    pub unused: Vec<&'static str>,
+    /// Whether the command line had neither a file nor an option.
+    pub all_defaults: bool,
+    /// The configuration lines specific to a sentinel (`sentinel …`) or a proxy (`backend …`),
+    /// without their first word.
+    pub own_lines: Vec<OwnLine>,
+}
+
+#[derive(Debug)]
+pub struct OwnLine {
+    pub place: ConfigLine,
+    pub words: Vec<String>,
+}
+
+impl LoadedConfig {
+    /// Returns the startup warning that lists the directives without effect, if any were set.
+    pub fn unused_warning(&self) -> Option<String> {
+        if self.unused.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "Directives accepted but without effect in Ringfort {RINGFORT_VERSION}: {}",
+            self.unused.join(", ")
+        ))
+    }
+}
+
+/// A configuration line and its location, for error messages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfigLine {
+    pub source: ConfigSource,
+    /// The line number, starting at 1.
+    pub line: usize,
+    pub text: Vec<u8>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ConfigSource {
+    File(PathBuf),
+    StandardInput,
+    CommandLine,
+}
+
+impl fmt::Display for ConfigSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ConfigSource::File(path) => write!(f, "in the file {}", path.display()),
+            ConfigSource::StandardInput => f.write_str("on standard input"),
+            ConfigSource::CommandLine => f.write_str("on the command line"),
+        }
+    }
+}
+
+/// The reason a configuration failed to load. Displays in Redis's format for standard error, which
+/// tools match on.
+#[derive(Debug)]
+pub enum ConfigError {
+    /// A configuration line is invalid or requests an unsupported feature.
+    Line { place: ConfigLine, reason: Cow<'static, str> },
+    /// A configuration file cannot be read; `place` is the `include` line that named it, if any.
+    Unreadable { path: PathBuf, error: io::Error, place: Option<ConfigLine> },
+    /// The `aclfile` is invalid; the string describes the errors.
+    AclFile(String),
+    /// The log file cannot be written.
+    LogFile { path: PathBuf, error: io::Error },
+}
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "\n*** FATAL CONFIG FILE ERROR (Ringfort {RINGFORT_VERSION}) ***")?;
+        let place = match self {
+            ConfigError::Line { place, .. } => Some(place),
+            ConfigError::Unreadable { place, .. } => place.as_ref(),
+            ConfigError::AclFile(_) | ConfigError::LogFile { .. } => None,
+        };
+        if let Some(place) = place {
+            writeln!(f, "Reading the configuration file, at line {}", place.line)?;
+            writeln!(f, ">>> '{}'", String::from_utf8_lossy(&place.text))?;
+        }
+        match self {
+            ConfigError::Line { reason, .. } => writeln!(f, "{reason}")?,
+            ConfigError::Unreadable { path, error, .. } => writeln!(
+                f,
+                "Fatal error, can't open config file '{}': {}",
+                path.display(),
+                os_error_text(error)
+            )?,
+            ConfigError::AclFile(faults) => {
+                writeln!(f, "Aborting startup because of ACL errors: {faults}")?
+            }
+            ConfigError::LogFile { path, error } => {
+                writeln!(f, "Can't open the log file: {}", os_error_text(error))?;
+                writeln!(f, "({})", path.display())?;
+            }
+        }
+        if let Some(place) = place {
+            writeln!(f, "({})", place.source)?;
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for ConfigError {}
+
+/// Builds a configuration by reading its sources in order.
+pub struct Loader {
+    config: Config,
+    /// Every directive set so far, with the line that set it last.
+    given: Vec<(&'static Directive, ConfigLine)>,
+    /// The keyword that starts a sentinel's or proxy's own configuration lines (`sentinel` or
+    /// `backend`), and those lines read so far. `None` for a data node.
+    own: Option<(&'static str, Vec<OwnLine>)>,
+    user_lines: Vec<UserLine>,
+}
+
+impl Loader {
+    pub fn new() -> Loader {
+        Loader { config: Config::default(), given: Vec::new(), own: None, user_lines: Vec::new() }
+    }
+
+    /// Creates a loader with a sentinel's defaults: port 26379, and protected mode off so that
+    /// other sentinels can connect.
+    pub fn for_sentinel() -> Loader {
+        const PORT: u16 = 26379;
+        let mut loader = Loader { own: Some(("sentinel", Vec::new())), ..Loader::new() };
+        loader.config.network.port = PORT;
+        loader.config.access.protected_mode = false;
+        loader
+    }
+
+    /// Creates a loader that accepts a proxy's `backend` lines.
+    pub fn for_proxy() -> Loader {
+        Loader { own: Some(("backend", Vec::new())), ..Loader::new() }
+    }
+
+    /// Reads the main configuration file and applies its directives, including those of included
+    /// files. Remembers its path for CONFIG REWRITE. Returns its number of lines.
+    pub fn read_main_file(&mut self, path: &Path) -> Result<usize, ConfigError> {
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        self.config.file = Some(path.clone());
+        let text = read_file(&path).map_err(|error| ConfigError::Unreadable {
+            path: path.clone(),
+            error,
+            place: None,
+        })?;
+        self.read_text(&text, &ConfigSource::File(path), 1, 0)?;
+        Ok(line_count(&text))
+    }
+
+    /// Applies the directives in the configuration `text`. Error messages name `source`, and number
+    /// the lines from `first_line`. Returns the number of lines.
+    pub fn read_source(
+        &mut self,
+        text: &[u8],
+        source: ConfigSource,
+        first_line: usize,
+    ) -> Result<usize, ConfigError> {
+        self.read_text(text, &source, first_line, 0)?;
+        Ok(line_count(text))
+    }
+
+    /// Finishes loading the configuration: validates the directives against each other, builds the
+    /// ACL users, and checks that the log file can be opened, creating it if necessary.
+    pub fn finish(self) -> Result<LoadedConfig, ConfigError> {
+        self.finish_with(|log| OpenOptions::new().append(true).create(true).open(log).map(drop))
+    }
+
+    /// Finishes loading and validating the configuration like `finish`, but only checks that the
+    /// log file is writable and does not create it. Used by `ringfort check`.
+    pub fn finish_dry_run(self) -> Result<LoadedConfig, ConfigError> {
+        self.finish_with(|log| {
+            if log.is_dir() {
+                return Err(Errno::ISDIR.into());
+            }
+            let allowed = match (access(log, Access::WRITE_OK), log.parent()) {
+                (Err(Errno::NOENT), Some(directory)) => access(directory, Access::WRITE_OK),
+                (allowed, _) => allowed,
+            };
+            Ok(allowed?)
+        })
+    }
+
+    fn finish_with(
+        mut self,
+        try_log: fn(&Path) -> io::Result<()>,
+    ) -> Result<LoadedConfig, ConfigError> {
+        let defaults = Config::default();
+        for (directive, place) in &self.given {
+            let differs = directive.show(&self.config) != directive.show(&defaults);
+            // A cluster node stores its primary in `nodes.conf`, which failovers update.
+            if directive.name == "replicaof" && differs && self.config.cluster.cluster_enabled {
+                let reason = "replicaof directive not allowed in cluster mode".into();
+                return Err(ConfigError::Line { place: place.clone(), reason });
+            }
+        }
+        self.config.users = self.config.declared_users(&self.user_lines)?;
+        self.config.settle();
+        check_log_file(&self.config, try_log)?;
+        let unused = self
+            .given
+            .iter()
+            .filter(|(directive, _)| directive.is(INERT))
+            .map(|(directive, _)| directive.name)
+            .collect();
+        let own_lines = self.own.map(|(_, lines)| lines).unwrap_or_default();
+        Ok(LoadedConfig { config: self.config, unused, all_defaults: false, own_lines })
+    }
+
+    fn read_text(
+        &mut self,
+        text: &[u8],
+        source: &ConfigSource,
+        first_line: usize,
+        depth: usize,
+    ) -> Result<(), ConfigError> {
+        for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
+            let line = quote::trim(line);
+            if line.is_empty() || line[0] == b'#' {
+                continue;
+            }
+            let place = || ConfigLine {
+                source: source.clone(),
+                line: first_line + number,
+                text: line.to_vec(),
+            };
+            self.read_line(line, &place, depth)?;
+        }
+        Ok(())
+    }
+
+    fn read_line(
+        &mut self,
+        line: &[u8],
+        place: &dyn Fn() -> ConfigLine,
+        depth: usize,
+    ) -> Result<(), ConfigError> {
+        let wrong = |reason: Cow<'static, str>| Err(ConfigError::Line { place: place(), reason });
+        let Some(mut words) = quote::split(line) else {
+            return wrong("Unbalanced quotes in configuration line".into());
+        };
+        if words.is_empty() {
+            return Ok(());
+        }
+        let name = words.remove(0).to_ascii_lowercase();
+
+        if let Some(directive) = find(&name) {
+            if directive.is(MULTI) {
+                // One argument may hold all words, as in `--save "900 1"`.
+                match &*words {
+                    [only] if !only.is_empty() => match quote::split(only) {
+                        Some(split) => words = split,
+                        None => return wrong("Unbalanced quotes in configuration line".into()),
+                    },
+                    _ => {}
+                }
+            } else if words.len() != 1 {
+                return wrong("wrong number of arguments".into());
+            }
+            let known = self.given.iter().position(|(given, _)| given.name == directive.name);
+            if let Err(reason) = directive.set(&mut self.config, &words, known.is_some()) {
+                return wrong(reason);
+            }
+            match known {
+                Some(known) => self.given[known].1 = place(),
+                None => self.given.push((directive, place())),
+            }
+            return Ok(());
+        }
+
+        let is = |known: &str| name == known.as_bytes();
+        if is("include") && words.len() == 1 {
+            return self.include(&words[0], place, depth);
+        }
+        if let Some((_, lines)) = self.own.as_mut().filter(|(word, _)| is(word)) {
+            let words = words.into_iter().map(String::from_utf8).collect();
+            let Ok(words) = words else { return wrong("Not UTF-8".into()) };
+            lines.push(OwnLine { place: place(), words });
+            return Ok(());
+        }
+        if RETIRED.into_iter().any(is) && words.len() == 1 {
+            return Ok(());
+        }
+        if is("user") && !words.is_empty() {
+            let name = words.remove(0);
+            self.user_lines.push(UserLine { place: place(), name, rules: words });
+            return Ok(());
+        }
+        if is("rename-command")
+            && let [from, to] = &words[..]
+        {
+            let renames = Arc::make_mut(self.config.renames.get_or_insert_default());
+            return renames.rename(from, to).or_else(|reason| wrong(reason.into()));
+        }
+        if let Some((guard, _)) =
+            GUARDS.iter().find(|(own, min)| is(own) && words.len() + 1 >= *min)
+        {
+            return Err(guard_error(guard, place()));
+        }
+        if name.contains(&b'.') {
+            return wrong("Module directives are not supported: Ringfort has no modules".into());
+        }
+        const UNKNOWN: &str = "Bad directive or wrong number of arguments";
+        match intended_word(&name).filter(|word| !is(word)) {
+            Some(word) => wrong(format!("{UNKNOWN}. Did you mean '{word}'?").into()),
+            None => wrong(UNKNOWN.into()),
+        }
+    }
+
+    fn include(
+        &mut self,
+        pattern: &[u8],
+        place: &dyn Fn() -> ConfigLine,
+        depth: usize,
+    ) -> Result<(), ConfigError> {
+        if depth == INCLUDE_DEPTH_MAX {
+            return Err(ConfigError::Line {
+                place: place(),
+                reason: "Includes are nested too deeply; check for an include cycle".into(),
+            });
+        }
+        let dir = self.config.persistence.dir.as_path();
+        let path = dir.join(OsStr::from_bytes(pattern));
+        // A pattern may match nothing (an empty conf.d); a plain name must exist.
+        let paths = if is_pattern(pattern) {
+            let found = path.to_str().and_then(|path| {
+                let options = glob::MatchOptions {
+                    case_sensitive: true,
+                    require_literal_separator: true,
+                    require_literal_leading_dot: true,
+                };
+                glob::glob_with(path, options).ok()
+            });
+            found.into_iter().flatten().flatten().collect()
+        } else {
+            vec![path]
+        };
+        for path in paths {
+            let text = read_file(&path).map_err(|error| ConfigError::Unreadable {
+                path: path.clone(),
+                error,
+                place: Some(place()),
+            })?;
+            self.read_text(&text, &ConfigSource::File(path), 1, depth + 1)?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether `word` is a directive or keyword that can start a configuration line of a data node,
+/// sentinel or proxy, ignoring case.
+pub fn is_first_word(word: &[u8]) -> bool {
+    first_words().any(|name| name.as_bytes().eq_ignore_ascii_case(word))
+}
+
+fn first_words() -> impl Iterator<Item = &'static str> {
+    let keywords = ["include", "user", "rename-command", "backend"].into_iter().chain(RETIRED);
+    directives().flat_map(Directive::names).chain(keywords).chain(GUARDS.map(|(name, _)| name))
+}
+
+/// Returns the directive or keyword of which the lower-case `word` is probably a misspelling.
+fn intended_word(word: &[u8]) -> Option<&'static str> {
+    const EDITS_MAX: usize = 3;
+    let word = str::from_utf8(word).ok()?.replace('_', "-");
+    // A short word is within a few edits of many unrelated names.
+    let edits_max = (word.len() / 4).min(EDITS_MAX);
+    let candidates = first_words().filter(|name| name.len().abs_diff(word.len()) <= edits_max);
+    let ranked = candidates.map(|name| (strsim::osa_distance(name, &word), name));
+    ranked.min().filter(|(edits, _)| *edits <= edits_max).map(|(_, name)| name)
+}
+
+fn guard_error(what: &str, place: ConfigLine) -> ConfigError {
+    let reason = match what {
+        "sentinel" => "Cannot start with 'sentinel' lines unless --sentinel is given",
+        _ => "Cannot start with 'loadmodule': Ringfort does not support modules",
+    };
+    ConfigError::Line { place, reason: reason.into() }
+}
+
+/// Reads a whole text file. Fails with EFBIG if it exceeds `FILE_BYTES_MAX`.
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    use std::io::Read;
+    let mut text = Vec::new();
+    let file = std::fs::File::open(path)?;
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text)?;
+    if text.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::from_raw_os_error(libc::EFBIG));
+    }
+    Ok(text)
+}
+
+/// Checks with `try_log` that the configured log file, if any, is writable, while errors can still
+/// be reported on standard error.
+fn check_log_file(
+    config: &Config,
+    try_log: fn(&Path) -> io::Result<()>,
+) -> Result<(), ConfigError> {
+    if config.process.logfile.is_empty() {
+        return Ok(());
+    }
+    let path = config.persistence.dir.as_path().join(config.process.logfile.as_path());
+    try_log(&path).map_err(|error| ConfigError::LogFile { path, error })
+}
+
+fn line_count(text: &[u8]) -> usize {
+    text.iter().filter(|byte| **byte == b'\n').count()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use ringfort_acl::Users;
+
+    use super::*;
+    use crate::scratch::Scratch;
+    use crate::{EvictionPolicy, LogLevel};
+
+    fn load(text: &str) -> Result<LoadedConfig, ConfigError> {
+        let mut loader = Loader::new();
+        loader.read_source(text.as_bytes(), ConfigSource::StandardInput, 1)?;
+        loader.finish()
+    }
+
+    fn load_file(path: &Path) -> Result<LoadedConfig, ConfigError> {
+        let mut loader = Loader::new();
+        loader.read_main_file(path)?;
+        loader.finish()
+    }
+
+    /// Asserts that loading the configuration `text` fails with a message that is the FATAL CONFIG
+    /// FILE ERROR heading followed by `expected`.
+    #[track_caller]
+    fn check_error(text: &str, expected: &str) {
+        let error = load(text).expect_err("loading must fail").to_string();
+        let heading = format!("\n*** FATAL CONFIG FILE ERROR (Ringfort {RINGFORT_VERSION}) ***\n");
+        assert_eq!(error.strip_prefix(&heading), Some(expected));
+    }
+
+    #[test]
+    fn errors_show_line_number_and_text() {
+        check_error(
+            "port 7912\n  foo bar \n",
+            "Reading the configuration file, at line 2\n>>> 'foo bar'\n\
+             Bad directive or wrong number of arguments\n(on standard input)\n",
+        );
+        check_error(
+            "\n# comment\nmaxmemory 10zz",
+            "Reading the configuration file, at line 3\n>>> 'maxmemory 10zz'\n\
+             argument must be a memory value\n(on standard input)\n",
+        );
+        check_error(
+            "port 1 2",
+            "Reading the configuration file, at line 1\n>>> 'port 1 2'\n\
+             wrong number of arguments\n(on standard input)\n",
+        );
+        check_error(
+            "cluster-announce-human-nodename \"a b\"",
+            "Reading the configuration file, at line 1\n>>> 'cluster-announce-human-nodename \"a b\"'\n\
+             Announced human node name contained invalid character\n(on standard input)\n",
+        );
+        check_error(
+            "logfile \"abc",
+            "Reading the configuration file, at line 1\n>>> 'logfile \"abc'\n\
+             Unbalanced quotes in configuration line\n(on standard input)\n",
+        );
+    }
+
+    #[test]
+    fn misspelled_directive_gets_a_suggestion() {
+        for (line, suggestion) in [
+            ("requirepas secret", Some("requirepass")),
+            ("prot 1", Some("port")),
+            ("Max_Memory_Policy noeviction", Some("maxmemory-policy")),
+            ("slave-readonly no", Some("slave-read-only")),
+            ("inlcude a.conf", Some("include")),
+            ("include a.conf b.conf", None),
+            ("encrypt-at-rest yes", None),
+        ] {
+            let error = load(line).expect_err(line).to_string();
+            let found = error.split_once("Did you mean '").and_then(|it| it.1.split_once("'?\n"));
+            assert_eq!(found.map(|(word, _)| word), suggestion, "{error}");
+        }
+    }
+
+    /// Each fixture has the lines of one product's stock files, and the values that `CONFIG GET *`
+    /// returns, over all supported releases.
+    #[test]
+    fn stock_files_and_all_listed_directives_of_redis_and_valkey_load() {
+        let redis = load(include_str!("fixtures/redis.conf")).unwrap();
+        assert_eq!(redis.unused.iter().filter(|name| **name == "array-slice-size").count(), 1);
+        let valkey = load(include_str!("fixtures/valkey.conf")).unwrap();
+        assert!(valkey.unused.contains(&"events-per-io-thread"));
+    }
+
+    #[test]
+    fn newer_values_are_accepted_unless_ignoring_them_is_unsafe() {
+        let value = |line: &str| {
+            let name = line.split(' ').next().unwrap();
+            String::from_utf8(load(line).unwrap().config.get(&[name]).remove(0).1).unwrap()
+        };
+        assert_eq!(value("repl-diskless-load flushdb"), "on-empty-db");
+        assert_eq!(value("rdbcompression LZ4"), "yes");
+        assert_eq!(value("cluster-slot-stats-enabled \"net cpu\""), "cpu net");
+        assert_eq!(value("cluster-slot-stats-enabled cpu net mem"), "yes");
+        for line in ["notify-keyspace-events Sh", "search.x 1"] {
+            assert!(load(line).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn repeated_directives_combine_as_in_redis() {
+        let config = load(
+            "SAVE 900 1\nsave \"300 10\"\nclient-output-buffer-limit replica 1mb 1mb 1\n\
+             client-output-buffer-limit \"pubsub 2mb 2mb 2\"\nport 1\nport 2\n\
+             bind 127.0.0.1 -::1\nnotify-keyspace-events 'KEA'\nrequirepass \"a\\x20b\"\n",
+        )
+        .unwrap()
+        .config;
+        let value = |name: &str| config.get(&[name]).remove(0).1;
+        assert_eq!(value("save"), b"900 1 300 10");
+        assert_eq!(
+            value("client-output-buffer-limit"),
+            b"normal 0 0 0 slave 1048576 1048576 1 pubsub 2097152 2097152 2"
+        );
+        assert_eq!(value("bind"), b"127.0.0.1 -::1");
+        assert_eq!(value("notify-keyspace-events"), b"AKE");
+        assert_eq!(config.access.requirepass.as_option(), Some(&b"a b"[..]));
+        assert_eq!(config.network.port, 2);
+    }
+
+    #[test]
+    fn sentinel_and_loadmodule_lines_abort_startup() {
+        for text in ["sentinel myid x", "loadmodule /lib/x.so"] {
+            let error = load(text).expect_err(text).to_string();
+            assert!(error.contains("Cannot start"), "{text}: {error}");
+        }
+    }
+
+    /// A `user default` line, which Redis adds to every file it rewrites, is accepted with or
+    /// without `requirepass`, and its password wins. `HASH` is the SHA-256 of "foo".
+    #[test]
+    fn default_user_line_may_repeat_requirepass() {
+        const HASH: &str = "#2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae";
+        #[track_caller]
+        fn check(lines: &[&str], password: Option<&str>) {
+            let config = load(&lines.join("\n").replace("HASH", HASH)).unwrap().config;
+            assert_eq!(config.users, Users::new(password.map(str::as_bytes)));
+        }
+        check(&["user default on nopass ~* +@all"], None);
+        check(&["user default on nopass sanitize-payload ~* &* +@all"], None);
+        check(&["user default on nopass sanitize-payload resetchannels &* ~* +@all"], None);
+        check(&["requirepass foo", "user default on HASH ~* &* +@all"], Some("foo"));
+        check(
+            &["user default on sanitize-payload HASH ~* &* +@all", "requirepass foo"],
+            Some("foo"),
+        );
+        check(&["user default on >foo allkeys allchannels allcommands"], Some("foo"));
+        check(&["user default on HASH ~* &* +@all"], Some("foo"));
+        check(&["requirepass bar", "user default on HASH ~* &* +@all"], Some("foo"));
+    }
+
+    #[test]
+    fn invalid_users_and_renames_abort_startup() {
+        for (lines, reason) in [
+            (
+                "user default on nopass ~* &* +@all\nrequirepass foo",
+                "allows login without a password",
+            ),
+            ("user ann\nuser ann on", "Duplicate user"),
+            ("user ann >secret +nosuch", "Error in user declaration '+nosuch': Unknown command"),
+            ("user ann #2c26", "exactly 64 characters"),
+            ("user ann (+get", "Unmatched parenthesis"),
+            ("user 'a b'", "Spaces not allowed"),
+            ("user ann\naclfile users.acl", "move this line"),
+            ("aclfile /nosuch/users.acl", "'/nosuch/users.acl': No such file"),
+            ("rename-command nosuch x", "No such command"),
+            ("rename-command get ''\nrename-command get x", "No such command"),
+            ("rename-command get SET", "already exists"),
+        ] {
+            let error = load(lines).expect_err(lines).to_string();
+            assert!(error.contains(reason) && !error.contains("secret"), "{lines}: {error}");
+        }
+    }
+
+    #[test]
+    fn disabled_features_do_not_abort_startup() {
+        assert!(load("aclfile ''\ntls-port 0\ncluster-enabled no\nreplicaof no one").is_ok());
+    }
+
+    #[test]
+    fn replicaof_is_rejected_in_cluster_mode() {
+        check_error(
+            "replicaof 127.0.0.1 7000\ncluster-enabled yes\n",
+            "Reading the configuration file, at line 1\n>>> 'replicaof 127.0.0.1 7000'\n\
+             replicaof directive not allowed in cluster mode\n(on standard input)\n",
+        );
+        assert!(load("cluster-enabled yes\nreplicaof no one").is_ok());
+    }
+
+    #[test]
+    fn directives_without_effect_are_named_once() {
+        let loaded = load("io-threads 4\nactiverehashing no\nio-threads 2\nport 7").unwrap();
+        assert_eq!(loaded.unused, ["io-threads", "activerehashing"]);
+        assert!(loaded.unused_warning().unwrap().ends_with(": io-threads, activerehashing"));
+        assert!(load("port 7").unwrap().unused_warning().is_none());
+    }
+
+    #[test]
+    fn includes_are_expanded_in_place() {
+        let scratch = Scratch::new();
+        scratch.file("b.conf", "port 2\ntimeout 2\n");
+        let main = scratch.file("a.conf", "port 1\ninclude @DIR@/b.conf\ntimeout 3\n");
+        let config = load_file(&main).unwrap().config;
+        assert_eq!((config.network.port, config.clients.timeout_seconds), (2, 3));
+        assert_eq!(config.file, Some(main));
+    }
+
+    #[test]
+    fn include_globs_may_be_empty_and_apply_in_order() {
+        let scratch = Scratch::new();
+        scratch.file("2.inc", "port 2");
+        scratch.file("1.inc", "port 1");
+        let main = scratch.file("a.conf", "dir @DIR@\ninclude *.inc\ninclude none/*.conf\n");
+        assert_eq!(load_file(&main).unwrap().config.network.port, 2);
+    }
+
+    #[test]
+    fn errors_in_included_files_name_that_file() {
+        let scratch = Scratch::new();
+        scratch.file("b.conf", "\nnonsense\n");
+        let main = scratch.file("a.conf", "include @DIR@/b.conf\n");
+        let error = load_file(&main).unwrap_err().to_string();
+        assert!(error.contains("at line 2\n>>> 'nonsense'\n"), "{error}");
+        assert!(error.ends_with("/b.conf)\n"), "{error}");
+    }
+
+    #[test]
+    fn include_cycle_is_an_error() {
+        let scratch = Scratch::new();
+        let main = scratch.file("a.conf", "include @DIR@/a.conf\n");
+        assert!(load_file(&main).unwrap_err().to_string().contains("nested too deeply"));
+    }
+
+    #[test]
+    fn missing_files_are_errors() {
+        let scratch = Scratch::new();
+        let main = scratch.file("a.conf", "include @DIR@/none.conf\n");
+        let error = load_file(&main).unwrap_err().to_string();
+        assert!(error.contains("can't open config file"), "{error}");
+        assert!(error.contains("No such file or directory\n"), "{error}");
+        assert!(load_file(&scratch.path().join("none.conf")).is_err());
+    }
+
+    #[test]
+    fn relative_paths_resolve_against_the_previous_dir() {
+        let scratch = Scratch::new();
+        std::fs::create_dir(scratch.path().join("sub")).unwrap();
+        let main = scratch.file("a.conf", "dir @DIR@\ndir sub\nlogfile x.log\n");
+        let config = load_file(&main).unwrap().config;
+        assert_eq!(config.persistence.dir.as_path(), scratch.path().join("sub"));
+        assert!(scratch.path().join("sub/x.log").exists());
+        let main = scratch.file("a.conf", "logfile @DIR@/none/x.log\n");
+        let error = load_file(&main).unwrap_err().to_string();
+        assert!(error.contains("Can't open the log file: No such file"), "{error}");
+        let main = scratch.file("a.conf", "dir @DIR@/a.conf\n");
+        assert!(load_file(&main).unwrap_err().to_string().contains("Not a directory"));
+    }
+
+    /// Builds a file like those that distributions ship, with long comments and every directive.
+    fn large_sample() -> String {
+        let mut text = String::from("# A sample.\n\n");
+        let other = [
+            ("dir", "/tmp"),
+            ("logfile", "\"\""),
+            ("pidfile", "/tmp/none/ringfort.pid"),
+            ("maxmemory-policy", "allkeys-lru"),
+            ("loglevel", "verbose"),
+            ("workers", "2"),
+        ];
+        for directive in directives() {
+            for line in 0..12 {
+                text.push_str(&format!("# {line}: {} is explained here.\n", directive.name));
+            }
+            let value = other.iter().find(|(name, _)| *name == directive.name);
+            let value = value.map_or(directive.default, |(_, value)| value);
+            let quoted = if value.is_empty() { "\"\"" } else { value };
+            let quoted = if value.contains('{') { format!("\"{value}\"") } else { quoted.into() };
+            text.push_str(&format!("{} {quoted}\n\n", directive.name));
+        }
+        text
+    }
+
+    #[test]
+    fn a_file_with_every_directive_is_read() {
+        let text = large_sample();
+        assert!(text.len() > 100_000);
+        let config = load(&text).unwrap().config;
+        assert_eq!(config.memory.maxmemory_policy, EvictionPolicy::AllkeysLru);
+        assert_eq!(config.process.loglevel, LogLevel::Verbose);
+        assert_eq!(config.threading.workers, 2);
+    }
+
+    /// Debian's stock `/etc/redis/redis.conf` loads, unless this user may not read it. Requires the
+    /// redis-server package, which `make test` installs.
+    #[test]
+    fn the_stock_file_of_debian_is_accepted() {
+        let path = Path::new("/etc/redis/redis.conf");
+        let missing = "is Debian's redis-server installed (`make tools`)?";
+        let directory = std::fs::metadata("/etc/redis").expect(missing);
+        match load_file(path) {
+            Ok(loaded) => {
+                let config = loaded.config;
+                assert!(config.process.daemonize && config.access.protected_mode);
+                assert_eq!(config.network.port, 6379);
+                assert_eq!(config.process.pidfile.as_bytes(), b"/run/redis/redis-server.pid");
+                assert!(loaded.unused.contains(&"aof-rewrite-incremental-fsync"));
+                assert!(!loaded.unused.contains(&"appendfsync"));
+            }
+            // On Debian only root and redis can read the file. Other users must get a permission
+            // error.
+            Err(error) => {
+                assert!(directory.is_dir());
+                assert!(error.to_string().contains("Permission denied"), "{error}");
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn random_bytes_never_panic(text: Vec<u8>) {
+            let mut loader = Loader::new();
+            let _ = loader.read_source(&text, ConfigSource::StandardInput, 1);
+        }
+
+        #[test]
+        fn random_values_for_every_directive_never_panic(
+            values in proptest::collection::vec("[ -~]{0,12}", 0..4),
+            words in proptest::collection::vec(
+                proptest::sample::select(vec![
+                    "0", "-1", "yes", "no", "1gb", "99999999999999999999", "100%", "x", "\"\"",
+                    "normal", "1 2", "''", "0777", "1e300", "{title}", "KEA",
+                ]),
+                0..5,
+            ),
+        ) {
+            for directive in directives() {
+                // Skip `dir`, because parsing it accesses the file system.
+                if directive.name == "dir" {
+                    continue;
+                }
+                for value in [values.join(" "), words.join(" ")] {
+                    let mut loader = Loader::new();
+                    let line = format!("{} {value}", directive.name);
+                    if loader.read_source(line.as_bytes(), ConfigSource::StandardInput, 1).is_ok() {
+                        let _ = directive.show(&loader.config);
+                    }
+                }
+            }
+        }
+
+        /// Every accepted value parses to the same value after CONFIG REWRITE.
+        #[test]
+        fn random_accepted_values_round_trip_through_rewrite(
+            name in proptest::sample::select(
+                directives().map(|directive| directive.name).collect::<Vec<_>>(),
+            ),
+            words in proptest::collection::vec(
+                prop_oneof![
+                    proptest::sample::select(vec![
+                        "yes", "no", "1", "0", "20%", "3gb", "700", "normal", "save", "now", "local",
+                        "everysec", "K", "AKEn", "auto", "",
+                    ]).prop_map(|word: &str| word.as_bytes().to_vec()),
+                    any::<Vec<u8>>(),
+                ],
+                1..5,
+            ),
+        ) {
+            if name == "dir" || name == "logfile" {
+                return Ok(());
+            }
+            let mut line = name.as_bytes().to_vec();
+            for word in &words {
+                line.push(b' ');
+                quote::quote_into(&mut line, word);
+            }
+            let mut loader = Loader::new();
+            if loader.read_source(&line, ConfigSource::StandardInput, 1).is_ok() {
+                let directive = find(name.as_bytes()).unwrap();
+                let mut again = Loader::new();
+                for line in directive.lines(&loader.config, &Config::default()) {
+                    again.read_source(&line.text, ConfigSource::StandardInput, 1).unwrap();
+                }
+                prop_assert_eq!(directive.show(&again.config), directive.show(&loader.config));
+            }
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Text and password values, and validators for text directives.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use crate::directive::{Reason, RewriteLine, Setting, ValueSyntax};
+use crate::quote::quote_into;
+
+/// The value of a text directive. It may hold any bytes, not only UTF-8.
+#[derive(Clone, PartialEq, Eq, Default)]
+pub struct Text(Vec<u8>);
+
+impl Text {
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn as_path(&self) -> &Path {
+        Path::new(OsStr::from_bytes(&self.0))
+    }
+
+    /// Returns the text, or `None` if it is empty.
+    pub fn as_option(&self) -> Option<&[u8]> {
+        (!self.0.is_empty()).then_some(&*self.0)
+    }
+}
+
+impl From<&[u8]> for Text {
+    fn from(bytes: &[u8]) -> Text {
+        Text(bytes.to_vec())
+    }
+}
+
+impl std::fmt::Display for Text {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        String::from_utf8_lossy(&self.0).fmt(f)
+    }
+}
+
+impl std::fmt::Debug for Text {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?}", String::from_utf8_lossy(&self.0))
+    }
+}
+
+impl Setting for Text {
+    fn parse(_: &Self, kind: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+        if let ValueSyntax::Text { check: Some(check), .. } = kind {
+            check(&words[0])?;
+        }
+        Ok(Text(words[0].clone()))
+    }
+
+    fn show(&self, _: &ValueSyntax) -> Vec<u8> {
+        self.0.clone()
+    }
+
+    fn lines(&self, kind: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
+        if self.is_empty() && matches!(kind, ValueSyntax::Text { unset_when_empty: true, .. }) {
+            return Vec::new();
+        }
+        let mut quoted = Vec::new();
+        quote_into(&mut quoted, &self.0);
+        vec![RewriteLine::new(name, &quoted, self != default)]
+    }
+}
+
+/// The value of a password directive. `Debug` output hides it, but CONFIG GET and CONFIG REWRITE do
+/// not.
+#[derive(Clone, PartialEq, Eq, Default)]
+pub struct Secret(Text);
+
+impl Secret {
+    /// The password if one is set.
+    pub fn as_option(&self) -> Option<&[u8]> {
+        self.0.as_option()
+    }
+}
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if self.0.is_empty() { "(none)" } else { "(secret)" })
+    }
+}
+
+impl Setting for Secret {
+    fn parse(
+        current: &Self,
+        kind: &ValueSyntax,
+        words: &[Vec<u8>],
+        append: bool,
+    ) -> Result<Self, Reason> {
+        Text::parse(&current.0, kind, words, append).map(Secret)
+    }
+
+    fn show(&self, kind: &ValueSyntax) -> Vec<u8> {
+        self.0.show(kind)
+    }
+
+    fn lines(&self, kind: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
+        self.0.lines(kind, name, &default.0)
+    }
+}
+
+/// Validators for directives whose text has a restricted format.
+pub mod check {
+    use ringfort_cluster::announce::{HOST_NAME_BYTES_MAX, IP_BYTES_MAX, is_host_name, is_name};
+
+    use super::Reason;
+
+    pub fn db_filename(name: &[u8]) -> Result<(), Reason> {
+        if is_base_name(name) {
+            return Ok(());
+        }
+        Err("dbfilename can't be a path, just a filename".into())
+    }
+
+    pub fn append_filename(name: &[u8]) -> Result<(), Reason> {
+        if name.is_empty() {
+            return Err("appendfilename can't be empty".into());
+        }
+        if is_base_name(name) {
+            return Ok(());
+        }
+        Err("appendfilename can't be a path, just a filename".into())
+    }
+
+    pub fn append_dirname(name: &[u8]) -> Result<(), Reason> {
+        if name.is_empty() {
+            return Err("appenddirname can't be empty".into());
+        }
+        if is_base_name(name) {
+            return Ok(());
+        }
+        Err("appenddirname can't be a path, just a dirname".into())
+    }
+
+    fn is_base_name(name: &[u8]) -> bool {
+        !name.iter().any(|byte| matches!(byte, b'/' | b'\\'))
+    }
+
+    /// Whether `name` is valid UTF-8 and passes `test`.
+    fn passes(name: &[u8], test: fn(&str) -> bool) -> bool {
+        std::str::from_utf8(name).is_ok_and(test)
+    }
+
+    pub fn hostname(name: &[u8]) -> Result<(), Reason> {
+        if name.len() > HOST_NAME_BYTES_MAX {
+            return Err("Hostnames must be less than 256 characters".into());
+        }
+        if passes(name, is_host_name) {
+            return Ok(());
+        }
+        Err("Hostnames may only contain alphanumeric characters, hyphens or dots".into())
+    }
+
+    pub fn node_name(name: &[u8]) -> Result<(), Reason> {
+        if passes(name, is_name) {
+            return Ok(());
+        }
+        Err("Announced human node name contained invalid character".into())
+    }
+
+    /// Validates `cluster-announce-ip`, which may be an address or a host name.
+    pub fn announced_ip(name: &[u8]) -> Result<(), Reason> {
+        if name.len() > IP_BYTES_MAX {
+            return Err("cluster-announce-ip is too long".into());
+        }
+        if passes(name, is_name) {
+            return Ok(());
+        }
+        Err("cluster-announce-ip contains invalid character".into())
+    }
+
+    /// Validates `availability-zone`: rejects characters that would end its field in `nodes.conf`.
+    pub fn availability_zone(name: &[u8]) -> Result<(), Reason> {
+        if std::str::from_utf8(name).is_ok_and(ringfort_cluster::announce::is_name) {
+            return Ok(());
+        }
+        Err("Availability zone contained invalid character".into())
+    }
+
+    pub fn ipv4(address: &[u8]) -> Result<(), Reason> {
+        let address = String::from_utf8_lossy(address);
+        if address.is_empty() || address.parse::<std::net::Ipv4Addr>().is_ok() {
+            return Ok(());
+        }
+        Err("Invalid IPv4 address".into())
+    }
+
+    pub fn ipv6(address: &[u8]) -> Result<(), Reason> {
+        let address = String::from_utf8_lossy(address);
+        if address.is_empty() || address.parse::<std::net::Ipv6Addr>().is_ok() {
+            return Ok(());
+        }
+        Err("Invalid IPv6 address".into())
+    }
+
+    /// Validates `proc-title-template`: braces must be balanced and enclose known variables.
+    pub fn proc_title_template(template: &[u8]) -> Result<(), Reason> {
+        const VARIABLES: [&[u8]; 7] = [
+            b"title",
+            b"listen-addr",
+            b"server-mode",
+            b"port",
+            b"tls-port",
+            b"unixsocket",
+            b"config-file",
+        ];
+        let mut rest = template;
+        while let Some(open) = rest.iter().position(|byte| *byte == b'{') {
+            let inside = &rest[open + 1..];
+            let close = inside.iter().position(|byte| *byte == b'}');
+            match close {
+                Some(close) if VARIABLES.contains(&&inside[..close]) => rest = &inside[close + 1..],
+                _ => return Err("template format is invalid or contains unknown variables".into()),
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directive::{OPTIONAL_TEXT, TEXT};
+
+    #[test]
+    fn an_unset_text_is_left_out_of_the_file() {
+        let unset = Text::default();
+        assert_eq!(unset.lines(&OPTIONAL_TEXT, "pidfile", &unset), []);
+        assert_eq!(
+            unset.lines(&TEXT, "logfile", &unset),
+            [RewriteLine::new("logfile", b"\"\"", false)]
+        );
+    }
+
+    #[test]
+    fn a_secret_is_not_printed() {
+        let secret = Secret(Text::from(&b"hunter2"[..]));
+        assert!(!format!("{secret:?}").contains("hunter2"));
+    }
+
+    #[test]
+    fn process_title_template_accepts_only_known_variables() {
+        assert!(check::proc_title_template(b"{title} {listen-addr} x").is_ok());
+        assert!(check::proc_title_template(b"{foo}").is_err());
+        assert!(check::proc_title_template(b"{title").is_err());
+    }
+
+    #[test]
+    fn file_names_are_not_paths() {
+        assert!(check::db_filename(b"dump.rdb").is_ok());
+        assert!(check::db_filename(b"../dump.rdb").is_err());
+        assert!(check::append_filename(b"").is_err());
+    }
+}

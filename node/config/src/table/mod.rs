@@ -1,0 +1,65 @@
+//! The table of all directives: one file per topic, one row per directive.
+
+pub mod access;
+pub mod clients;
+pub mod cluster;
+pub mod encoding;
+pub mod memory;
+pub mod monitoring;
+pub mod network;
+pub mod persistence;
+pub mod process;
+pub mod redis;
+pub mod replication;
+pub mod threading;
+pub mod tls;
+pub mod valkey;
+
+use super::directive::Directive;
+
+/// Returns each topic's heading in the manual and its directives.
+pub fn topics() -> [(&'static str, &'static [Directive]); 14] {
+    [
+        ("Network", network::DIRECTIVES),
+        ("Access", access::DIRECTIVES),
+        ("Process", process::DIRECTIVES),
+        ("Workers", threading::DIRECTIVES),
+        ("Clients", clients::DIRECTIVES),
+        ("Memory", memory::DIRECTIVES),
+        ("Encodings", encoding::DIRECTIVES),
+        ("Monitoring", monitoring::DIRECTIVES),
+        ("Persistence", persistence::DIRECTIVES),
+        ("Replication", replication::DIRECTIVES),
+        ("Cluster", cluster::DIRECTIVES),
+        ("TLS", tls::DIRECTIVES),
+        ("Redis 8 directives", redis::DIRECTIVES),
+        ("Valkey directives", valkey::DIRECTIVES),
+    ]
+}
+
+/// Iterates over the definitions of all configuration directives, topic by topic.
+pub fn directives() -> impl Iterator<Item = &'static Directive> {
+    topics().into_iter().flat_map(|(_, rows)| rows)
+}
+
+/// Finds a directive by its name or alias, ignoring case.
+pub fn find(name: &[u8]) -> Option<&'static Directive> {
+    directives().find(|directive| directive.is_named(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn names_are_unique_and_lower_case() {
+        let mut seen = HashSet::new();
+        for name in directives().flat_map(Directive::names) {
+            assert!(seen.insert(name), "{name} is declared twice");
+            assert_eq!(name, name.to_ascii_lowercase());
+        }
+        assert!(seen.len() > 200);
+    }
+}

@@ -1,0 +1,510 @@
+//! The data side of a cluster node. Every worker checks commands against the slot map
+//! ([`SlotMap`]). Worker 0 executes the control thread's orders ([`Order`]).
+//!
+//! A command is checked when it runs, not when it arrives, because the map may change while the
+//! command waits. If this node serves the slot, the check tests a single bit.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_cluster::machine::{DataFacts, missed_after_ms};
+use ringfort_cluster::slots::SlotSet;
+use ringfort_commands::table::{self, Command, Handler};
+use ringfort_control::{Data, Order, SlotMap};
+use ringfort_core::clients::pubsub::SubscriptionKind;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::scan;
+use ringfort_core::tracking::parts_of;
+use ringfort_engine::locks::{lock, lock_all, write_with};
+use ringfort_engine::pubsub::home_of;
+use ringfort_engine::{Context, Permit, SlotMap as _, restriction};
+use ringfort_resp::Protocol;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_resp::text::number;
+use ringfort_server::conditions::until;
+use ringfort_server::pause::{self, Pause, PauseBy, PauseMode};
+use ringfort_server::tasks::{next_iteration, on_all_workers, on_worker};
+use ringfort_server::{Message, Role, Service, WorkerId};
+use ringfort_store::number_set::NumberSet;
+
+use crate::commands::leave_channels;
+use crate::persistence::load::is_data_partial;
+use crate::replication::synchronous::driver::step;
+use crate::replication::{Follow, become_primary, follow, forget_data, writes_settled};
+use crate::shared::Shared;
+use crate::slot_moves::source::{begin_export, end_export};
+use crate::slot_moves::target::{
+    announce_export_cancelled, announce_slots_left, forget_moves_at_primary, settle_arrived,
+    slots_arriving, stripes_arrived, tell_replicas_of_arrived,
+};
+use crate::slot_moves::{Export, SlotMoves, drop_received, give};
+use crate::worker::{Worker, WorkerHandle};
+
+pub type Control = ringfort_control::Control<NodeData>;
+
+/// One worker's cluster state.
+pub struct WorkerCluster {
+    pub control: WorkerId<Control>,
+    pub map: Arc<SlotMap>,
+    /// Worker 0 only: pending instructions from the cluster's control thread, such as to install a
+    /// slot map. `is_executing_orders` is set while one is being executed.
+    orders: VecDeque<Order>,
+    is_executing_orders: bool,
+    /// Worker 0 only: the slots whose keys are being deleted, one set per task. A new slot map that
+    /// assigns such a slot to this node is not applied until the deletion ends.
+    removals: Vec<Rc<SlotSet>>,
+    /// This node may have been replaced as primary, so writes are paused until the next slot map
+    /// arrives.
+    is_in_doubt: bool,
+    pub moves: SlotMoves,
+    /// Slots of other nodes that have keys here, either because the keys are being deleted or
+    /// because a replica received them before it serves the slots. They are hidden, so that no key
+    /// is counted on two nodes.
+    gone: SlotSet,
+}
+
+/// The data node's side of the interface to the cluster's control thread. Through it, that thread
+/// reads the replication state and sends instructions and pub/sub messages to the workers.
+pub struct NodeData(pub Arc<Shared>);
+
+impl Data for NodeData {
+    fn facts(&self) -> DataFacts {
+        let shared = &self.0;
+        let in_step_ms = shared.replication.in_step_ms.load(Relaxed);
+        DataFacts {
+            offset: shared.history.log.end(),
+            in_step_ms: (in_step_ms > 0).then_some(in_step_ms),
+            is_whole: shared.history.is_whole.load(Relaxed),
+        }
+    }
+
+    fn order(control: &mut Control, order: Order) {
+        control.send(0, Message::post(move |worker: &mut Worker| take_order(worker, order)));
+    }
+
+    fn deliver(control: &mut Control, channel: Vec<u8>, message: Vec<u8>, is_sharded: bool) {
+        let kind =
+            if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
+        let home = home_of(&channel, control.server().workers());
+        let publish = move |worker: &mut Worker| {
+            worker.publish(kind, &channel, &message);
+        };
+        control.send(home, Message::post(publish));
+    }
+}
+
+impl WorkerCluster {
+    pub fn new(control: WorkerId<Control>, map: Arc<SlotMap>) -> WorkerCluster {
+        WorkerCluster {
+            control,
+            map,
+            orders: VecDeque::new(),
+            is_executing_orders: false,
+            removals: Vec::new(),
+            is_in_doubt: false,
+            moves: SlotMoves::default(),
+            gone: SlotSet::default(),
+        }
+    }
+}
+
+/// Returns whether replicas may sync from this node. Always true outside cluster mode; see
+/// [`SlotMap::feeds_replicas`].
+pub fn feeds_replicas(worker: &Worker) -> bool {
+    worker.node().cluster.as_ref().is_none_or(|cluster| cluster.map.feeds_replicas)
+}
+
+/// Returns whether the cluster has this node as a primary that cannot have been replaced during a
+/// restart. Always true outside cluster mode.
+pub fn is_confirmed_primary(worker: &Worker) -> bool {
+    feeds_replicas(worker) && worker.node().cluster.as_ref().is_none_or(|it| it.map.is_primary)
+}
+
+/// Returns whether this node or its primary owns the slot. False outside cluster mode.
+pub fn holds(worker: &Worker, slot: Slot) -> bool {
+    worker.node().cluster.as_ref().is_some_and(|cluster| !cluster.map.has_left(slot))
+}
+
+/// Returns whether this node owns all of `slots` and no other node may have claimed any of
+/// them.
+pub fn keeps(worker: &Worker, slots: &SlotSet) -> bool {
+    worker.node().cluster.as_ref().is_some_and(|cluster| cluster.map.keeps(slots))
+}
+
+/// Stops this worker from serving a slot that is about to change owner, so that it gets no new
+/// keys before the next slot map arrives.
+pub fn close_slot(worker: &mut Worker, slot: Slot) {
+    if let Some(cluster) =
+        worker.node_mut().cluster.as_mut().filter(|cluster| cluster.map.serves(slot))
+    {
+        Arc::make_mut(&mut cluster.map).withhold(slot);
+    }
+}
+
+pub fn hide_slots(worker: &mut Worker, slots: &SlotSet) {
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.gone = cluster.map.without_held(&cluster.gone.with(slots));
+    }
+}
+
+pub fn show_slots(worker: &mut Worker, slots: &SlotSet) {
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.gone = cluster.gone.without(slots);
+    }
+}
+
+/// Returns whether a key is hidden because its slot belongs to another node.
+pub fn is_gone(worker: &Worker, key: &[u8]) -> bool {
+    let gone = worker.node().cluster.as_ref().map(|cluster| &cluster.gone);
+    gone.is_some_and(|gone| !gone.is_empty() && gone.contains(slot_of(key)))
+}
+
+/// Counts the keys of a database, excluding those in slots that belong to other nodes. All
+/// stripes must be locked.
+pub fn count_keys(worker: &Worker, database: usize) -> usize {
+    let keys = &worker.keyspace().databases[database];
+    let gone = worker.node().cluster.iter().flat_map(|cluster| cluster.gone.iter());
+    keys.total_len() - gone.map(|slot| keys.slot_len(slot)).sum::<usize>()
+}
+
+/// Like [`count_keys`], but without locks. Returns `None` if an atomic unit is changing
+/// keys, or some are in slots that belong to other nodes.
+pub fn count_keys_unlocked(worker: &Worker, database: usize) -> Option<usize> {
+    if worker.keyspace().lock_set().has_everything() {
+        return Some(count_keys(worker, database));
+    }
+    let has_gone_slots =
+        worker.node().cluster.as_ref().is_some_and(|cluster| !cluster.gone.is_empty());
+    worker.keyspace().databases[database].consistent_len().filter(|_| !has_gone_slots)
+}
+
+/// Returns the non-empty slots in the stripes that this worker owns.
+fn slots_with_keys(worker: &mut Worker) -> Vec<Slot> {
+    let own = worker.keyspace().own;
+    Slot::all()
+        .filter(|slot| own.has(slot.stripe()) && worker.keyspace().slot_len(*slot) > 0)
+        .collect()
+}
+
+/// Forwards a message published on this node to the other nodes over the cluster bus.
+pub fn publish_on_bus(worker: &mut Worker, kind: SubscriptionKind, channel: &[u8], message: &[u8]) {
+    let Some(cluster) = &worker.node().cluster else { return };
+    let (control, is_sharded) = (cluster.control.worker, kind == SubscriptionKind::ShardChannel);
+    let (channel, message) = (channel.to_vec(), message.to_vec());
+    let publish = move |control: &mut Control| control.publish(&channel, &message, is_sharded);
+    worker.send(control, Message::post(publish));
+}
+
+/// Deletes keys regardless of slot ownership and propagates the deletion. Their stripes must be
+/// locked.
+pub fn delete(worker: &mut Worker, database: usize, keys: &[impl AsRef<[u8]>]) {
+    let mut args = OwnedArgs::new([&b"DEL"[..]]);
+    keys.iter().for_each(|key| args.push(key.as_ref()));
+    let spec = table::lookup(b"del").expect("DEL is in the command table");
+    let Handler::Keys(handler) = spec.handler else { unreachable!("DEL is a key command") };
+    let caller = Caller { is_primary: true, ..Caller::default() };
+    let now = worker.server().now().wall_ms;
+    let context = Context { database, protocol: Protocol::Resp2, caller, client: 0, now };
+    let command = Command { spec, args: args.args() };
+    worker.run_admitted(&Permit::OF_NODE.admit(command, handler, context), &mut Vec::new());
+}
+
+/// Deletes a batch of keys from a slot whose stripe is locked, and propagates the deletion.
+/// Returns false if the slot was empty.
+fn drop_some_keys(worker: &mut Worker, slot: Slot) -> bool {
+    const KEYS_MAX: usize = 100;
+    let mut parts = (0..worker.settings().databases).map(|database| {
+        (database, scan::keys_in_slot(worker.keyspace(), database, slot, KEYS_MAX))
+    });
+    let Some((database, keys)) = parts.find(|(_, keys)| !keys.is_empty()) else { return false };
+    delete(worker, database, &keys);
+    true
+}
+
+fn take_order(worker: &mut Worker, order: Order) {
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    cluster.orders.push_back(order);
+    if !std::mem::replace(&mut cluster.is_executing_orders, true) {
+        let handle = worker.server().handle();
+        worker.server_mut().spawn(execute_orders(handle));
+    }
+}
+
+fn next_order(worker: &mut Worker) -> Option<Order> {
+    let cluster = worker.node_mut().cluster.as_mut()?;
+    let next = cluster.orders.pop_front();
+    cluster.is_executing_orders = next.is_some();
+    next
+}
+
+/// Starts `remove`, which deletes the keys of `slots`, as a background task, so that later
+/// instructions from the cluster's control thread need not wait for it.
+fn start_removal<F>(worker: &mut Worker, slots: &SlotSet, remove: impl FnOnce(WorkerHandle) -> F)
+where
+    F: Future<Output = ()> + 'static,
+{
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    let slots = Rc::new(slots.clone());
+    cluster.removals.push(Rc::clone(&slots));
+    let handle = worker.server().handle();
+    let removal = remove(Rc::clone(&handle));
+    worker.server_mut().spawn(async move {
+        removal.await;
+        if let Some(cluster) = &mut handle.borrow_mut().node_mut().cluster {
+            cluster.removals.retain(|removed| !Rc::ptr_eq(removed, &slots));
+        }
+    });
+}
+
+/// Returns whether keys are still being deleted from slots that `map` assigns to this node.
+/// Applying the map now would let new keys be deleted too.
+fn removes_from(worker: &Worker, map: &SlotMap) -> bool {
+    let mut removals = worker.node().cluster.iter().flat_map(|cluster| &cluster.removals);
+    removals.any(|slots| map.has_any(slots))
+}
+
+/// Handles a freeze of this worker for `still_ms` (a stopped process or a paused virtual
+/// machine). A primary may have been replaced meanwhile, so after a long freeze writes are
+/// paused until the control thread sends a new map.
+pub fn distrust_map_after_freeze(worker: &mut Worker, still_ms: u64) {
+    let timeout_ms = worker.node().config.cluster.cluster_node_timeout_ms.max(1) as u64;
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    if still_ms < missed_after_ms(timeout_ms) {
+        return;
+    }
+    cluster.is_in_doubt = true;
+    hold_writes_in_doubt(worker);
+    tell_control(worker, Control::confirm_map);
+}
+
+/// Pauses writes on this worker, because this node may have been replaced as primary, until a
+/// slot map allows them. If the cluster is unreachable, a map arrives that rejects them.
+fn hold_writes_in_doubt(worker: &mut Worker) {
+    pause::start(worker, PauseBy::Doubt, u64::MAX, PauseMode::Write);
+}
+
+fn take_map(worker: &mut Worker, map: Arc<SlotMap>) {
+    let node = worker.node_mut();
+    let Some(cluster) = &mut node.cluster else { return };
+    if let Some(slots) = &mut node.usage.slots {
+        // A slot that returns to this shard starts without its earlier statistics.
+        slots.reset_where(|slot| cluster.map.has_left(slot));
+    }
+    cluster.gone = map.without_held(&cluster.gone.with(&cluster.map.lost_to(&map)));
+    cluster.map = Arc::clone(&map);
+    let was_in_doubt = std::mem::replace(&mut cluster.is_in_doubt, map.holds_writes);
+    if map.holds_writes {
+        hold_writes_in_doubt(worker);
+    } else if was_in_doubt {
+        pause::end(worker, PauseBy::Doubt);
+    }
+    worker.redirect_waiters();
+    leave_channels(worker, |channel| map.has_left(slot_of(channel)));
+}
+
+/// Forwards a changed configuration to the cluster's control thread. Does nothing except on
+/// worker 0.
+pub fn configure_cluster(worker: &mut Worker) {
+    if worker.server().id() == 0 {
+        let config = Arc::clone(&worker.node().config);
+        tell_control(worker, move |control| control.configure(&config));
+    }
+}
+
+pub fn tell_control(worker: &mut Worker, tell: impl FnOnce(&mut Control) + Send + 'static) {
+    if let Some(cluster) = &worker.node().cluster {
+        let control = cluster.control.worker;
+        worker.send(control, Message::post(tell));
+    }
+}
+
+/// Executes the pending instructions from the cluster's control thread in sequence, such as
+/// installing a new slot map. Runs on worker 0.
+async fn execute_orders(worker: WorkerHandle) {
+    loop {
+        let next = next_order(&mut worker.borrow_mut());
+        let Some(order) = next else { return };
+        match order {
+            Order::Map(map) => {
+                let number = map.number;
+                let new = Arc::clone(&map);
+                until(&worker, move |worker| !removes_from(worker, &new)).await;
+                tell_replicas_of_arrived(&mut worker.borrow_mut(), &map);
+                // Install the keys of newly assigned slots before any worker serves them.
+                let arrived = stripes_arrived(&worker.borrow_mut(), &map);
+                if !arrived.is_empty() {
+                    let (locked, map) = (lock(&worker, arrived).await, Arc::clone(&map));
+                    locked
+                        .on_all_workers(&worker, move |worker| settle_arrived(worker, &map))
+                        .await;
+                    locked.release(&worker);
+                }
+                let unseen =
+                    worker.borrow().node().cluster.as_ref().map(|it| it.map.unseen_in(&map));
+                on_all_workers(&worker, move |worker| take_map(worker, Arc::clone(&map))).await;
+                let tracks = worker.borrow().keyspace().tracking.is_on();
+                if let Some(slots) = unseen.filter(|slots| tracks && !slots.is_empty()) {
+                    worker
+                        .borrow_mut()
+                        .server_mut()
+                        .spawn(invalidate_slots(Rc::clone(&worker), slots));
+                }
+                tell_control(&mut worker.borrow_mut(), move |control| control.map_in_force(number));
+            }
+            Order::Follow { host, port, changes_shard } => {
+                let how = if changes_shard { Follow::IntoOtherShard } else { Follow::Plain };
+                follow(&worker, host, port, how).await;
+                tell_control(&mut worker.borrow_mut(), Control::follows);
+            }
+            Order::BecomePrimary => {
+                if become_primary(&worker).await {
+                    after_promotion(&worker).await;
+                }
+            }
+            Order::PauseWrites { for_ms } => {
+                let until_ms = ringfort_net::clock::monotonic_us() / 1000 + for_ms;
+                let start = move |worker: &mut Worker| {
+                    pause::start(worker, PauseBy::Failover, until_ms, PauseMode::Write);
+                };
+                on_all_workers(&worker, start).await;
+                writes_settled(&worker).await;
+                let offset = worker.borrow().node().shared.history.log.end();
+                tell_control(&mut worker.borrow_mut(), move |control| {
+                    control.writes_paused(offset)
+                });
+            }
+            Order::ResumeWrites => {
+                on_all_workers(&worker, |worker| pause::end(worker, PauseBy::Failover)).await;
+            }
+            Order::DropKeys(slots) => remove_lost(&worker, slots),
+            Order::DropAllKeys => {
+                step(&worker, |machine, _| machine.handle_leave()).await;
+                become_primary(&worker).await;
+                forget_moves_at_primary(&mut worker.borrow_mut());
+                forget_data(&worker).await;
+            }
+            Order::CopySlots { name, slots, host, port } => {
+                let export = Export::new(worker.borrow().server().workers());
+                on_all_workers(&worker, move |worker| {
+                    begin_export(worker, name, Arc::clone(&export))
+                })
+                .await;
+                let giving = give(Rc::clone(&worker), name, slots, host, port);
+                worker.borrow_mut().server_mut().spawn(giving);
+            }
+            Order::EndCopy(name) => {
+                on_all_workers(&worker, move |worker| end_export(worker, name)).await;
+                announce_export_cancelled(&mut worker.borrow_mut(), name);
+            }
+            Order::DropReceived(name) => {
+                let slots = slots_arriving(&mut worker.borrow_mut(), name);
+                start_removal(&mut worker.borrow_mut(), &slots, |worker| {
+                    drop_received(worker, name)
+                });
+            }
+        }
+    }
+}
+
+/// Cleans up after the slot migrations of the former primary, which may have left keys in other
+/// nodes' slots.
+pub async fn after_promotion(worker: &WorkerHandle) {
+    on_worker(worker, 0, forget_moves_at_primary).await;
+    report_slots_with_keys(worker).await;
+}
+
+/// Tells the cluster's control thread which slots have keys on this node, so that it can decide
+/// what to do with keys in slots that this node does not own.
+pub async fn report_slots_with_keys(worker: &WorkerHandle) {
+    if worker.borrow().node().cluster.is_none() {
+        return;
+    }
+    let locked = lock_all(worker).await;
+    let filled = locked.on_all_workers(worker, slots_with_keys).await;
+    locked.release(worker);
+    let slots: SlotSet = filled.into_iter().flatten().collect();
+    tell_control(&mut worker.borrow_mut(), move |control| control.keys_found(&slots));
+}
+
+pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
+    let slot = number::parse_integer(text).and_then(|slot| Slot::new(u16::try_from(slot).ok()?));
+    slot.ok_or(Error::new("ERR Invalid or out of range slot"))
+}
+
+/// Starts deleting, in the background, this node's keys in `slots`, which another node now owns.
+/// Stops if this node becomes a replica, because its primary then decides what is deleted.
+fn remove_lost(worker: &WorkerHandle, slots: SlotSet) {
+    let removed = slots.clone();
+    start_removal(&mut worker.borrow_mut(), &removed, |worker| async move {
+        // Keys loaded from a file have not been hidden by any map change.
+        let hidden = slots.clone();
+        on_all_workers(&worker, move |worker| hide_slots(worker, &hidden)).await;
+        // Wait for the load to finish. Deletions are not logged during it, so the AOF would restore
+        // the keys.
+        until(&worker, |worker| {
+            !is_data_partial(worker) || worker.node().shared.history.is_replica()
+        })
+        .await;
+        drop_keys_while(&worker, &slots, |worker| !worker.node().shared.history.is_replica()).await;
+        announce_slots_left(&mut worker.borrow_mut(), &slots);
+        on_all_workers(&worker, move |worker| show_slots(worker, &slots)).await;
+    });
+}
+
+/// Deletes the keys of `slots` in batches and propagates the deletions.
+pub async fn drop_keys(worker: &WorkerHandle, slots: &SlotSet) {
+    drop_keys_while(worker, slots, |_| true).await;
+}
+
+/// Performs CLUSTER FLUSHSLOT. It fails if a failover makes this node a synchronous replica, whose
+/// data must match its log.
+pub async fn flush_slot(worker: &WorkerHandle, slot: Slot) -> Result<(), Error> {
+    fn may_write(worker: &Worker) -> bool {
+        !worker.shared().restrictions.has(restriction::MEMBER)
+    }
+    drop_keys_while(worker, &SlotSet::from_iter([slot]), may_write).await;
+    if may_write(&worker.borrow()) {
+        Ok(())
+    } else {
+        Err(Error::new("UNCOMMITTED This node is no longer the primary. Some keys may remain"))
+    }
+}
+
+/// Returns whether `pause` stops the deletion of this node's leftover keys in slots that other
+/// nodes own. Only a failover pause does, because the DELs would go past the offset promised to the
+/// replica. Some other pauses end only with a map that itself waits for the deletion.
+pub fn stops_key_removal(pause: &Pause) -> bool {
+    pause.is_by(PauseBy::Failover)
+}
+
+async fn drop_keys_while(worker: &WorkerHandle, slots: &SlotSet, goes_on: fn(&Worker) -> bool) {
+    for slot in slots.iter() {
+        let stripe = NumberSet::of(slot.stripe());
+        let drop_some = |worker: &mut Worker| goes_on(worker) && drop_some_keys(worker, slot);
+        while write_with(worker, stripe, stops_key_removal, drop_some).await {
+            next_iteration().await;
+        }
+    }
+}
+
+/// Invalidates all tracked keys in `slots`, including keys that did not exist when read, because
+/// another node may change them from now on. All workers must already have the new slot map.
+async fn invalidate_slots(worker: WorkerHandle, slots: SlotSet) {
+    let stripes: NumberSet = slots.iter().map(|slot| slot.stripe()).collect();
+    // A transaction admitted under the previous map may still be reading.
+    lock(&worker, stripes)
+        .await
+        .use_once(&worker, |worker| worker.keyspace_mut().tracking.flush_broadcast_trackers());
+    for part in parts_of(&stripes).iter() {
+        worker
+            .borrow_mut()
+            .keyspace_mut()
+            .tracking
+            .invalidate_slots(part, |slot| slots.contains(slot));
+        next_iteration().await;
+    }
+}

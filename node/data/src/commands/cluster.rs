@@ -1,0 +1,131 @@
+//! CLUSTER. Subcommands that access keys are handled here; the rest go to the control thread.
+
+use ringfort_control::KeyCounts;
+use ringfort_core::keyspace::scan;
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_resp::text::number;
+use ringfort_server::tasks::{call_on, on_all_workers, task_at};
+use ringfort_store::number_set::NumberSet;
+
+use crate::cluster::{Control, close_slot, flush_slot, parse_slot, tell_control};
+use crate::commands::slot_stats;
+use crate::replication::publish::replicate_set_slot;
+use crate::slot_moves::sync_slots;
+use crate::slot_moves::target::arriving_keyspaces;
+use crate::worker::{Client, Worker};
+
+pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let words = args.args();
+    // KEYSLOT is a pure computation, so it also works without cluster mode.
+    if words.is(1, "keyslot") {
+        let slot = slot_of(words.at(2)).number();
+        return Ok(client.reply(|reply| reply.int(slot.into())));
+    }
+    let control = client.worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
+    let worker = &client.worker;
+    if client.caller.is_primary && (control.is_none() || !words.is(1, "syncslots")) {
+        // A replica need not be in its primary's cluster. Do not wait for a new map either: it may
+        // be queued behind an order to follow another primary, which waits for this link to end.
+        if let Some(control) = control {
+            let args = args.clone();
+            call_on(worker, control, move |control| {
+                control.handle_replicated_command(&args.args())
+            })
+            .await?;
+        }
+        return Ok(client.reply(|reply| reply.ok()));
+    }
+    let control = control.ok_or(Error::NO_CLUSTER)?;
+    if words.is(1, "countkeysinslot") {
+        let slot = u16::try_from(number::integer(words.at(2))?).ok().and_then(Slot::new);
+        let slot = slot.ok_or(Error::new("ERR Invalid slot"))?;
+        let database = client.database;
+        let count = |keyspace: &Keyspace| keyspace.databases[database].slot_len(slot);
+        let locked = client.enter(NumberSet::of(slot.stripe())).await?;
+        let keys = locked.with(worker, |worker| count(worker.keyspace()));
+        client.leave(locked);
+        let arriving =
+            on_all_workers(worker, move |worker| keys_arriving(worker, slot, Some(database)));
+        let keys = keys + arriving.await.into_iter().sum::<usize>();
+        return Ok(client.reply(|reply| reply.int(keys as i64)));
+    }
+    if words.is(1, "getkeysinslot") {
+        let (slot, count) = (number::integer(words.at(2))?, number::integer(words.at(3))?);
+        let slot = u16::try_from(slot).ok().and_then(Slot::new).zip(usize::try_from(count).ok());
+        let (slot, count) = slot.ok_or(Error::new("ERR Invalid slot or number of keys"))?;
+        let database = client.database;
+        let locked = client.enter(NumberSet::of(slot.stripe())).await?;
+        let list =
+            |worker: &mut Worker| scan::keys_in_slot(worker.keyspace(), database, slot, count);
+        let keys = locked.with(worker, list);
+        client.leave(locked);
+        return Ok(client.reply(|reply| {
+            reply.array(keys.len());
+            keys.iter().for_each(|key| reply.bulk(key));
+        }));
+    }
+    if words.is(1, "slot-stats") {
+        return slot_stats::run(&client, &words).await;
+    }
+    if words.is(1, "syncslots") {
+        return sync_slots(&client, &words).await;
+    }
+    if words.is(1, "flushslot") {
+        if words.len() > 3 && !words.is(3, "sync") && !words.is(3, "async") {
+            return Err(Error::SYNTAX);
+        }
+        flush_slot(worker, parse_slot(words.at(2))?).await?;
+        return Ok(client.reply(|reply| reply.ok()));
+    }
+    let in_all: usize =
+        on_all_workers(worker, |worker| worker.keyspace().len()).await.into_iter().sum();
+    // This is the only subcommand that depends on whether a specific slot is empty.
+    let gives_slot = words.is(1, "setslot") && words.is(3, "node");
+    let in_slot = match gives_slot.then(|| parse_slot(words.at(2))) {
+        Some(Ok(slot)) => close_if_empty(&client, slot).await?,
+        _ => 0,
+    };
+    let keys = KeyCounts { in_all, in_slot };
+    let (copy, protocol) = (args.clone(), client.protocol);
+    let asker = ringfort_control::client_of(client.caller);
+    let answer = move |control| ringfort_control::answer(control, copy, protocol, asker, keys);
+    let answer = task_at(worker, control, answer).await;
+    if answer.is_ok() && words.is(1, "setslot") {
+        replicate_set_slot(&mut worker.borrow_mut(), &words);
+    }
+    if gives_slot && in_slot == 0 && answer.is_err() {
+        // The slot stays with this node, so resume serving it.
+        tell_control(&mut worker.borrow_mut(), Control::confirm_map);
+    }
+    answer
+}
+
+/// Returns the number of keys in a slot that is about to be reassigned. If there are none, the node
+/// stops serving the slot, so that it stays empty until then.
+async fn close_if_empty(client: &Client, slot: Slot) -> Result<usize, Error> {
+    let worker = &client.worker;
+    let locked = client.enter(NumberSet::of(slot.stripe())).await?;
+    let mut keys = locked.with(worker, |worker| worker.keyspace().slot_len(slot));
+    keys += on_all_workers(worker, move |worker| keys_arriving(worker, slot, None))
+        .await
+        .iter()
+        .sum::<usize>();
+    if keys == 0 {
+        on_all_workers(worker, move |worker| close_slot(worker, slot)).await;
+    }
+    client.leave(locked);
+    Ok(keys)
+}
+
+/// Counts the keys received so far for a slot being imported, in one database or (`None`) in
+/// all.
+fn keys_arriving(worker: &mut Worker, slot: Slot, database: Option<usize>) -> usize {
+    let count = |keyspace: &mut Keyspace| match database {
+        Some(database) => keyspace.databases[database].slot_len(slot),
+        None => keyspace.slot_len(slot),
+    };
+    arriving_keyspaces(worker).map(count).sum()
+}

@@ -1,0 +1,225 @@
+//! CLUSTERSCAN: SCAN over a whole cluster, in slot order. Source: the behaviour of Valkey 9.1.
+//!
+//! A cursor has the form `fingerprint-{tag}-position`. The tag hashes to the slot where the scan
+//! continues, so clients route the cursor like a key. A position within a slot depends on the
+//! process's hash seed. The fingerprint names that process, and any other one restarts the slot.
+
+use std::sync::LazyLock;
+
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::scan::{KeyNames, ScanOptions, ScanProgress};
+use ringfort_engine::SlotMap;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::{SLOTS, STRIPE_SLOTS, Slot, hash_tag, slot_of};
+use ringfort_store::Cursor;
+use ringfort_store::number_set::NumberSet;
+
+use crate::cluster::parse_slot;
+use crate::commands::keyspace::{may_skip_stripe, scan_locked};
+use crate::worker::Client;
+
+const INVALID_CURSOR: Error = Error::new("ERR Invalid cursor");
+
+/// The number of leading digits of the `run_id` that form the fingerprint.
+const FINGERPRINT_DIGITS: usize = 10;
+
+pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
+    if client.worker.borrow().node().cluster.is_none() {
+        return Err(Error::NO_CLUSTER);
+    }
+    let fingerprint =
+        client.worker.borrow().server().shared().run_id[..FINGERPRINT_DIGITS].to_owned();
+    let (options, given_slot) = parse_options(args)?;
+    let resumed = parse_cursor(args.at(1), &fingerprint)?;
+    if let Some((slot, _)) = resumed {
+        check_served(client, slot)?;
+        if given_slot.is_some_and(|given| given != slot) {
+            return Err(Error::new("ERR Cursor slot mismatch with SLOT argument"));
+        }
+    }
+    let only = [given_slot, options.filter.pattern.as_deref().and_then(slot_of_pattern)];
+    let only = only.into_iter().flatten().map(|slot| usize::from(slot.number()));
+    // The range is empty if SLOT and the pattern disagree.
+    let (start, end) = (only.clone().max().unwrap_or(0), only.min().map_or(SLOTS, |last| last + 1));
+    let mut progress = ScanProgress {
+        cursor: Cursor::at_slot(start),
+        budget: options.count,
+        found: KeyNames::default(),
+    };
+    // The first call may reach any node, so it only returns a cursor that clients can route.
+    if let Some((_, cursor)) = resumed.filter(|(_, cursor)| *cursor >= progress.cursor) {
+        progress.cursor = cursor;
+        scan_served(client, end, &options, &mut progress).await?;
+    }
+    let next = progress.cursor.slot().filter(|slot| usize::from(slot.number()) < end);
+    Ok(client.reply(|reply| {
+        reply.array(2);
+        match next {
+            Some(slot) => reply.text(&format_cursor(slot, progress.cursor, &fingerprint)),
+            None => reply.text("0"),
+        }
+        reply.array(progress.found.iter().len());
+        progress.found.iter().for_each(|key| reply.bulk(key));
+    }))
+}
+
+/// Continues a scan until its budget is spent, or it reaches slot number `end` or a slot that this
+/// node does not serve.
+async fn scan_served(
+    client: &Client,
+    end: usize,
+    options: &ScanOptions,
+    progress: &mut ScanProgress,
+) -> Result<(), Error> {
+    while let Some(first) = progress.cursor.slot()
+        && progress.budget > 0
+    {
+        let stripe = first.stripe();
+        let locked = match may_skip_stripe(client, stripe) {
+            true => None,
+            false => Some(client.enter(NumberSet::of(stripe)).await?),
+        };
+        // Check only now: a slot may have been handed over and emptied during the wait.
+        let is_scanned =
+            |slot: &Slot| usize::from(slot.number()) < end && check_served(client, *slot).is_ok();
+        let served = Slot::all_of(stripe).skip(first.place_in_stripe()).take_while(is_scanned);
+        let start = usize::from(first.number());
+        let slots = start..start + served.count();
+        let is_last = slots.end < (stripe + 1) * STRIPE_SLOTS;
+        match &locked {
+            _ if slots.is_empty() => {}
+            Some(locked) => scan_locked(client, locked, slots, &options.filter, progress),
+            None => progress.cursor = Cursor::at_slot(slots.end),
+        }
+        if let Some(locked) = locked {
+            client.leave(locked);
+        }
+        if is_last {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Fails with MOVED or another cluster error unless the client may read `slot` on this node.
+fn check_served(client: &Client, slot: Slot) -> Result<(), Error> {
+    let worker = client.worker.borrow();
+    let map = &worker.node().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.map;
+    // A slot that is being imported has only some of its keys here.
+    map.refusal(slot, false, Caller { asking: false, ..client.caller }).map_or(Ok(()), Err)
+}
+
+/// Parses the options that follow the cursor: those of SCAN, and SLOT.
+fn parse_options(args: &Args) -> Result<(ScanOptions, Option<Slot>), Error> {
+    const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
+    let (mut of_scan, mut slot) = (OwnedArgs::new([&b"scan"[..], b"0"]), None);
+    for at in (2..args.len()).step_by(2) {
+        let value = args.get(at + 1).ok_or(Error::SYNTAX)?;
+        if args.is(at, "type") && !TYPES.iter().any(|name| args.is(at + 1, name)) {
+            let name = String::from_utf8_lossy(value);
+            return Err(Error::text(format!("ERR unknown type name '{name}'")));
+        }
+        if !args.is(at, "slot") {
+            of_scan.push(args.at(at));
+            of_scan.push(value);
+        } else if slot.replace(parse_slot(value)?).is_some() {
+            return Err(Error::new("ERR SLOT option can only be specified once"));
+        }
+    }
+    Ok((ScanOptions::parse(&of_scan.args())?, slot))
+}
+
+/// Returns the slot and position at which a cursor continues, or `None` for the initial cursor.
+fn parse_cursor(text: &[u8], own_fingerprint: &str) -> Result<Option<(Slot, Cursor)>, Error> {
+    if text == b"0" {
+        return Ok(None);
+    }
+    let parts = str::from_utf8(text).ok().and_then(|text| {
+        let (fingerprint, rest) = text.split_once("-{")?;
+        Some((fingerprint, rest.split_once("}-")?.1.parse::<u64>().ok()?))
+    });
+    let (fingerprint, position) = parts.ok_or(INVALID_CURSOR)?;
+    let (slot, cursor) = (slot_of(text), Cursor::from_number(position));
+    let is_own = fingerprint == own_fingerprint && cursor.slot() == Some(slot);
+    Ok(Some((slot, if is_own { cursor } else { Cursor::at_slot(slot.number().into()) })))
+}
+
+fn format_cursor(slot: Slot, cursor: Cursor, fingerprint: &str) -> String {
+    let tag = tag_of(slot);
+    match cursor == Cursor::at_slot(slot.number().into()) {
+        true => format!("0-{{{tag}}}-0"),
+        false => format!("{fingerprint}-{{{tag}}}-{}", cursor.number()),
+    }
+}
+
+/// Returns the slot of all keys that match a glob pattern, if they must share one.
+fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
+    let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
+    let has_tag = hash_tag(literal).len() < literal.len();
+    (has_tag || literal.len() == pattern.len()).then(|| slot_of(literal))
+}
+
+/// Returns the shortest alphanumeric hash tag of a slot. Among several, it is the first in ASCII
+/// order, as in Valkey's cursors.
+fn tag_of(slot: Slot) -> &'static str {
+    const LETTERS: &[u8] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+    /// Three letters reach every slot. Shorter tags are padded with zeros.
+    static TAGS: LazyLock<Vec<[u8; 3]>> = LazyLock::new(|| {
+        let mut tags = vec![[0; 3]; SLOTS];
+        for length in 1..=3 {
+            for mut number in 0..LETTERS.len().pow(length as u32) {
+                let mut tag = [0; 3];
+                for letter in tag[..length].iter_mut().rev() {
+                    *letter = LETTERS[number % LETTERS.len()];
+                    number /= LETTERS.len();
+                }
+                let known = &mut tags[usize::from(slot_of(&tag[..length]).number())];
+                if known[0] == 0 {
+                    *known = tag;
+                }
+            }
+        }
+        tags
+    });
+    let tag = str::from_utf8(&TAGS[usize::from(slot.number())]).expect("tags are ASCII");
+    tag.trim_end_matches('\0')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_of_every_slot_is_routed_to_that_slot() {
+        for slot in Slot::all() {
+            let start = Cursor::at_slot(slot.number().into());
+            let text = format_cursor(slot, start, "own");
+            assert_eq!(parse_cursor(text.as_bytes(), "own"), Ok(Some((slot, start))), "{text}");
+        }
+        assert_eq!([0, 1, 16383].map(|it| tag_of(Slot::new(it).unwrap())), ["06S", "Qi", "6ZJ"]);
+    }
+
+    #[test]
+    fn position_of_another_process_or_slot_restarts_the_slot() {
+        let (slot, start) = (slot_of(b"Qi"), Cursor::at_slot(1));
+        let inside = Cursor::from_number(start.number() + 5);
+        let text = format_cursor(slot, inside, "own");
+        assert_eq!(parse_cursor(text.as_bytes(), "own"), Ok(Some((slot, inside))));
+        assert_eq!(parse_cursor(text.as_bytes(), "other"), Ok(Some((slot, start))));
+        assert_eq!(parse_cursor(b"own-{Qi}-5", "own"), Ok(Some((slot, start))));
+        for text in ["", "1", "0-", "0-{0}", "a-b-c", "0-{Qi}-x"] {
+            assert_eq!(parse_cursor(text.as_bytes(), "own"), Err(INVALID_CURSOR), "{text}");
+        }
+    }
+
+    #[test]
+    fn pattern_selects_a_slot_only_by_a_literal_key_or_tag() {
+        for (pattern, key) in [("abc", "abc"), ("a{b}*", "b"), ("{b}[cd]", "b"), ("{}a", "{}a")] {
+            assert_eq!(slot_of_pattern(pattern.as_bytes()), Some(slot_of(key.as_bytes())));
+        }
+        for pattern in ["a*", "*{b}", "{b*}", "{}{b}*", "\\{b}", "{?}"] {
+            assert_eq!(slot_of_pattern(pattern.as_bytes()), None, "{pattern}");
+        }
+    }
+}

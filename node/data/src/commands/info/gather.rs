@@ -1,0 +1,254 @@
+//! Collects a summary from each worker for INFO and adds them up.
+
+use ringfort_core::keyspace::view::KeyspaceStats;
+use ringfort_core::tracking;
+use ringfort_engine::WorkerStats;
+use ringfort_engine::pubsub::PubSubFigures;
+use ringfort_heap::thread_bytes;
+use ringfort_server::command_stats::CommandStats;
+use ringfort_server::tasks::{Steps, tasks_on_all_workers};
+use ringfort_server::{METERS, ServerStats};
+use ringfort_store::Database;
+
+use crate::worker::{Connection, Worker, WorkerHandle};
+
+/// Key counts of one database, for one worker or for the whole node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DatabaseSummary {
+    pub keys: usize,
+    pub expires: usize,
+    /// The number of hashes that have fields with an expiry time.
+    pub with_field_expiries: usize,
+    /// The sum of the TTLs of all expiring keys, in milliseconds, estimated from a sample.
+    pub ttl_sum_ms: f64,
+}
+
+impl DatabaseSummary {
+    fn of(database: &Database, now: i64) -> Self {
+        let expires = database.expiring_len();
+        DatabaseSummary {
+            keys: database.len(),
+            expires,
+            with_field_expiries: database.field_expiries(),
+            ttl_sum_ms: match expires {
+                0 => 0.0,
+                _ => average_ttl_ms(database, now) * expires as f64,
+            },
+        }
+    }
+
+    pub fn average_ttl_ms(&self) -> u64 {
+        (self.ttl_sum_ms / self.expires.max(1) as f64).round() as u64
+    }
+}
+
+/// Estimates the average TTL in milliseconds by sampling keys at a few positions.
+fn average_ttl_ms(database: &Database, now: i64) -> f64 {
+    const PLACES: u64 = 4;
+    const KEYS_PER_PLACE: usize = 16;
+    let (mut sum, mut count) = (0.0, 0u32);
+    for place in 0..PLACES {
+        let random = u64::MAX / PLACES * place + now as u64 % (u64::MAX / PLACES);
+        database.sample(random, KEYS_PER_PLACE, true, |entry| {
+            if let Some(left_ms @ 1..) = entry.expire_at().map(|at| at.saturating_sub(now)) {
+                sum += left_ms as f64;
+                count += 1;
+            }
+        });
+    }
+    sum / f64::from(count.max(1))
+}
+
+/// One worker's counters, for the `ringfort` section of INFO.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WorkerSummary {
+    pub stats: WorkerStats,
+    pub server: ServerStats,
+    pub enters: u64,
+    pub memory_bytes: i64,
+    pub keys: usize,
+    pub clients: usize,
+    pub error_replies: u64,
+    /// The total execution time of the worker's commands, in nanoseconds.
+    pub commands_ns: u64,
+    pub log_offset: u64,
+}
+
+/// The statistics that INFO reports, for one worker or for the whole node.
+#[derive(Clone, Debug, Default)]
+pub struct Summary {
+    pub workers: Vec<WorkerSummary>,
+    pub keyspace: KeyspaceStats,
+    pub databases: Vec<DatabaseSummary>,
+    pub rates: [f64; METERS],
+    /// Bytes of keys, values and tables.
+    pub dataset_bytes: usize,
+    pub clients: usize,
+    pub clients_bytes: usize,
+    pub pubsub: PubSubFigures,
+    pub blocked_clients: usize,
+    /// Client tracking statistics for the whole node.
+    pub tracking: tracking::TrackingStats,
+    pub watching_clients: usize,
+    pub watched_keys: usize,
+    /// The number of keys that clients are blocked on. `waited_keys_of_groups` counts those with an
+    /// XREADGROUP client.
+    pub waited_keys: usize,
+    pub waited_keys_of_groups: usize,
+    /// The number of keys that a writable replica expires by itself, without a DEL from its primary
+    /// (`slave_expires_tracked_keys`).
+    pub own_expiries: usize,
+    pub input_bytes_max: usize,
+    pub output_bytes_max: usize,
+    pub detached_tables: usize,
+    /// The memory used by the workers' Lua states.
+    pub scripts_bytes: usize,
+    /// The bytes of old values that writes have buffered for the running snapshot and that it has
+    /// not taken yet; see [`ringfort_core::keyspace::snapshot::handed_over_bytes`].
+    pub handed_over_bytes: usize,
+    /// The highest CPU budget, in percent of a worker's time, among the running defragmentation
+    /// passes. `defrag_running_ms` is their longest duration.
+    pub defrag_cpu_percent: u32,
+    pub defrag_running_ms: u64,
+    pub commands: CommandStats,
+}
+
+impl Summary {
+    /// Collects the INFO statistics of the whole node. If `is_by_command` is set,
+    /// [`Summary::commands`] includes per-command counters. `steps` decides whether the work yields
+    /// to the event loop.
+    pub async fn of_node(
+        worker: &WorkerHandle,
+        is_by_command: bool,
+        steps: fn() -> Steps,
+    ) -> Summary {
+        let block = worker.borrow().server().shared().block_moves();
+        let parts = tasks_on_all_workers(worker, move |worker| {
+            Summary::of_worker(worker, is_by_command, steps())
+        })
+        .await;
+        drop(block);
+        let tracking = worker.borrow().keyspace().tracking.figures();
+        let mut steps = steps();
+        let mut whole = Summary { tracking, ..Summary::default() };
+        for part in &parts {
+            whole.add(part);
+            steps.next().await;
+        }
+        whole
+    }
+
+    async fn of_worker(worker: WorkerHandle, is_by_command: bool, mut steps: Steps) -> Summary {
+        let mut summary = Summary::of_counters(&worker.borrow());
+        if is_by_command {
+            summary.commands.merge(worker.borrow().server().command_stats());
+        } else {
+            summary.commands.merge_errors(worker.borrow().server().command_stats());
+        }
+        let databases = worker.borrow().keyspace().databases.len();
+        for number in 0..databases {
+            steps.next().await;
+            // Sampling for the average TTL locks a few stripes.
+            let mut worker = worker.borrow_mut();
+            let worker = worker.guard();
+            summary
+                .add_database(&worker.keyspace().databases[number], worker.server().now().wall_ms);
+        }
+        steps.each_connection(&worker, |connection| summary.add_connection(connection)).await;
+        worker.borrow().publish_memory_use();
+        summary
+    }
+
+    fn of_counters(worker: &Worker) -> Summary {
+        let (is_first, commands) = (worker.server().id() == 0, worker.server().command_stats());
+        Summary {
+            workers: vec![WorkerSummary {
+                stats: *worker.stats(),
+                server: *worker.server().stats(),
+                enters: worker.server().sockets().stats().polls,
+                memory_bytes: thread_bytes() as i64,
+                error_replies: commands.error_replies,
+                commands_ns: commands.commands.iter().map(|command| command.ns).sum(),
+                log_offset: worker.node().replication.log_written_to,
+                ..WorkerSummary::default()
+            }],
+            keyspace: worker.keyspace().stats,
+            rates: worker.server().meter().rates(),
+            // These counts are node-wide, so only the first worker reports them.
+            waited_keys: if is_first { worker.keyspace().followers.waited_keys() } else { 0 },
+            waited_keys_of_groups: if is_first {
+                worker.shared().key_waits.keys_of_groups()
+            } else {
+                0
+            },
+            detached_tables: worker.tables_to_free(),
+            scripts_bytes: worker.scripts().memory_bytes(),
+            clients_bytes: worker.server().shared_buffer_bytes(),
+            handed_over_bytes: ringfort_core::keyspace::snapshot::handed_over_bytes(
+                worker.keyspace(),
+            ),
+            defrag_cpu_percent: worker.defrag().cpu_percent(),
+            defrag_running_ms: worker.defrag().running_ms(worker.server().now().mono_ms()),
+            pubsub: worker.pubsub().figures(),
+            ..Summary::default()
+        }
+    }
+
+    fn add_database(&mut self, database: &Database, now: i64) {
+        let summary = DatabaseSummary::of(database, now);
+        self.databases.push(summary);
+        self.workers[0].keys += summary.keys;
+        self.dataset_bytes += database.memory_bytes();
+        self.own_expiries += database.own_expiries();
+    }
+
+    fn add_connection(&mut self, connection: &Connection) {
+        let (session, purpose) = (connection.session(), connection.kind());
+        self.workers[0].clients += 1;
+        self.clients += usize::from(!purpose.is_replica() && !purpose.is_peer());
+        self.blocked_clients += usize::from(connection.is_blocked());
+        self.watching_clients += usize::from(!session.watched.is_empty());
+        self.watched_keys += session.watched.len();
+        self.input_bytes_max = self.input_bytes_max.max(connection.input().capacity());
+        self.output_bytes_max = self.output_bytes_max.max(connection.output_memory_bytes());
+        self.clients_bytes += connection.memory_bytes();
+    }
+
+    fn add(&mut self, other: &Summary) {
+        self.workers.extend(&other.workers);
+        self.keyspace.add(&other.keyspace);
+        self.databases.resize(self.databases.len().max(other.databases.len()), Default::default());
+        for (own, other) in self.databases.iter_mut().zip(&other.databases) {
+            own.keys += other.keys;
+            own.expires += other.expires;
+            own.with_field_expiries += other.with_field_expiries;
+            own.ttl_sum_ms += other.ttl_sum_ms;
+        }
+        for (own, other) in self.rates.iter_mut().zip(other.rates) {
+            *own += other;
+        }
+        self.dataset_bytes += other.dataset_bytes;
+        self.clients += other.clients;
+        self.clients_bytes += other.clients_bytes;
+        self.pubsub.add(&other.pubsub);
+        self.blocked_clients += other.blocked_clients;
+        self.watching_clients += other.watching_clients;
+        self.watched_keys += other.watched_keys;
+        self.waited_keys += other.waited_keys;
+        self.waited_keys_of_groups += other.waited_keys_of_groups;
+        self.own_expiries += other.own_expiries;
+        self.input_bytes_max = self.input_bytes_max.max(other.input_bytes_max);
+        self.output_bytes_max = self.output_bytes_max.max(other.output_bytes_max);
+        self.detached_tables += other.detached_tables;
+        self.scripts_bytes += other.scripts_bytes;
+        self.handed_over_bytes += other.handed_over_bytes;
+        self.defrag_cpu_percent = self.defrag_cpu_percent.max(other.defrag_cpu_percent);
+        self.defrag_running_ms = self.defrag_running_ms.max(other.defrag_running_ms);
+        self.commands.merge(&other.commands);
+    }
+
+    /// Returns the sum of one counter over all workers.
+    pub fn total(&self, counter: impl Fn(&WorkerSummary) -> u64) -> u64 {
+        self.workers.iter().map(counter).sum()
+    }
+}

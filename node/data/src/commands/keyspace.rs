@@ -1,0 +1,351 @@
+//! Commands on whole databases: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL, SWAPDB.
+
+use std::ops::Range;
+
+use ringfort_commands::table::NodeCommand;
+use ringfort_core::keyspace::flush;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::scan::{self, KeyNames, ScanFilter, ScanProgress};
+use ringfort_engine::locks::{TaskGuard, all_stripes};
+use ringfort_resp::Reply;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::STRIPE_SLOTS;
+use ringfort_resp::text::number;
+use ringfort_server::conditions::{until, until_or_deadline};
+use ringfort_server::tasks::{call_on, on_all_workers, tasks_on_all_workers};
+use ringfort_store::number_set::NumberSet;
+use ringfort_store::{Cursor, DetachedTables};
+
+use crate::cluster::{count_keys, count_keys_unlocked, is_gone};
+use crate::persistence::load::is_data_partial;
+use crate::persistence::snapshot;
+use crate::replication::publish::publish_apart;
+use crate::worker::{Client, Connection, Worker};
+
+pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    match which {
+        NodeCommand::Dbsize => dbsize(&client).await,
+        NodeCommand::Keys => keys(&client, args).await,
+        NodeCommand::Scan => scan(&client, args).await,
+        NodeCommand::Randomkey => random_key(&client).await,
+        NodeCommand::Flushdb => flush(&client, args, Some(client.database)).await,
+        NodeCommand::Flushall => flush(&client, args, None).await,
+        NodeCommand::Swapdb => swap_databases(&client, args).await,
+        _ => unreachable!("not a database command"),
+    }
+}
+
+/// Returns the time against which KEYS, SCAN and RANDOMKEY test expiry. For a caller that sees
+/// expired keys, it precedes every expiry time.
+fn expiry_clock(caller: Caller, now: i64) -> i64 {
+    if caller.sees_expired() { i64::MIN } else { now }
+}
+
+/// Answers DBSIZE or RANDOMKEY if that needs no wait, and returns whether it did.
+pub fn answer_at_once(
+    worker: &mut Worker,
+    connection: &mut Connection,
+    which: NodeCommand,
+) -> bool {
+    let (database, caller) = (connection.session().database, connection.session().caller);
+    let answered = match which {
+        NodeCommand::Dbsize => {
+            count_keys_unlocked(worker, database).map(|keys| connection.reply().int(keys as i64))
+        }
+        NodeCommand::Randomkey => {
+            draw_key_at_once(worker, database, caller).map(|key| connection.reply().bulk(&key))
+        }
+        _ => None,
+    };
+    answered.is_some()
+}
+
+/// DBSIZE must see no partial transaction. If keys are changing, it therefore locks all stripes,
+/// but only to add up their counters.
+async fn dbsize(client: &Client) -> Result<Vec<u8>, Error> {
+    if let Some(keys) = count_keys_unlocked(&client.worker.borrow(), client.database) {
+        return Ok(client.reply(|reply| reply.int(keys as i64)));
+    }
+    let locked = client.enter(all_stripes()).await?;
+    let keys = locked.with(&client.worker, |worker| count_keys(worker, client.database));
+    client.leave(locked);
+    Ok(client.reply(|reply| reply.int(keys as i64)))
+}
+
+async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let (database, now) = (client.database, expiry_clock(client.caller, client.now));
+    let pattern: Box<[u8]> = args.args().at(1).into();
+    let locked = client.enter(all_stripes()).await?;
+    let find = move |worker: &mut Worker| {
+        let mut found: Vec<Box<[u8]>> = Vec::new();
+        scan::keys_part(worker.keyspace(), database, now, &pattern, |key| {
+            if !is_gone(worker, key) {
+                found.push(key.into());
+            }
+        });
+        found
+    };
+    let parts = locked.on_all_workers(&client.worker, find).await;
+    client.leave(locked);
+    Ok(client.reply(|reply| {
+        reply.array(parts.iter().map(Vec::len).sum());
+        parts.iter().flatten().for_each(|key| reply.bulk(key));
+    }))
+}
+
+/// Handles SCAN and returns the encoded reply. Continues from the cursor through the stripes,
+/// locking one at a time, until COUNT is used up.
+async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let options = scan::ScanOptions::parse(&args.args())?;
+    let mut progress = ScanProgress {
+        cursor: Cursor::from_number(options.cursor),
+        budget: options.count,
+        found: KeyNames::default(),
+    };
+    while let Some(slot) = progress.cursor.slot()
+        && progress.budget > 0
+    {
+        let stripe = slot.stripe();
+        let slots = stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS;
+        if may_skip_stripe(client, stripe) {
+            progress.cursor = Cursor::at_slot(slots.end);
+            continue;
+        }
+        let locked = client.enter(NumberSet::of(stripe)).await?;
+        scan_locked(client, &locked, slots, &options.filter, &mut progress);
+        client.leave(locked);
+    }
+    let worker = client.worker.borrow();
+    let found = progress.found.iter().filter(|key| !is_gone(&worker, key));
+    let mut bytes = Vec::with_capacity(64 + found.clone().map(|key| key.len() + 16).sum::<usize>());
+    let mut reply = Reply::new(&mut bytes, client.protocol);
+    reply.array(2);
+    reply.text(&progress.cursor.number().to_string());
+    reply.array(found.clone().count());
+    found.for_each(|key| reply.bulk(key));
+    Ok(bytes)
+}
+
+/// Returns whether a scan can skip a stripe without locking it, because it is empty, as most are in
+/// a small database.
+pub(super) fn may_skip_stripe(client: &Client, stripe: usize) -> bool {
+    client.worker.borrow().keyspace().databases[client.database].is_consistently_empty(stripe)
+}
+
+/// Continues a scan within `slots`, whose stripe is `locked`.
+pub(super) fn scan_locked(
+    client: &Client,
+    locked: &TaskGuard,
+    slots: Range<usize>,
+    filter: &ScanFilter,
+    progress: &mut ScanProgress,
+) {
+    let now = expiry_clock(client.caller, client.now);
+    let propagated = locked.with(&client.worker, |worker| {
+        let keyspace = worker.keyspace_mut();
+        scan::scan_part(keyspace, client.database, now, slots, filter, progress);
+        worker.take_propagated()
+    });
+    if client.inside {
+        client.add_all_propagated(propagated);
+    } else {
+        // Deletions of expired keys need not be propagated as a transaction.
+        publish_apart(&mut client.worker.borrow_mut(), &propagated);
+    }
+}
+
+/// Draws a key for RANDOMKEY with a single lock: picks a stripe, weighted by its number of keys,
+/// then one of its keys. Returns `None` if the lock is taken or that key is not visible.
+fn draw_key_at_once(worker: &mut Worker, database: usize, caller: Caller) -> Option<Vec<u8>> {
+    let random = worker.keyspace_mut().next_random();
+    let now = expiry_clock(caller, worker.server().now().wall_ms);
+    let stripe = worker.keyspace().databases[database].random_stripe(random)?;
+    let mut worker = worker.lock_one(stripe)?;
+    scan::random_key_in(worker.keyspace_mut(), database, stripe, now)
+        .filter(|key| !is_gone(&worker, key))
+}
+
+/// RANDOMKEY with all stripes locked, which deletes the expired keys that it finds: picks a worker,
+/// weighted by its number of keys, then one of its keys.
+async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
+    /// The maximum number of attempts by RANDOMKEY to pick a key that is not in another cluster
+    /// node's slot. After that it replies with null.
+    const DRAWS: usize = 100;
+    let locked = client.enter(all_stripes()).await?;
+    let is_gone = |key: &[u8]| is_gone(&client.worker.borrow(), key);
+    let mut found = None;
+    for _ in 0..DRAWS {
+        found = draw_key(client, &locked).await;
+        if !found.as_deref().is_some_and(is_gone) {
+            break;
+        }
+    }
+    client.leave(locked);
+    let found = found.filter(|key| !is_gone(key));
+    Ok(client.reply(|reply| match &found {
+        Some(key) => reply.bulk(key),
+        None => reply.null(),
+    }))
+}
+
+/// Returns a random key of the client's database, or `None` if it is empty. Expired keys that it
+/// finds are deleted. All stripes must be locked.
+async fn draw_key(client: &Client, locked: &TaskGuard) -> Option<Vec<u8>> {
+    let (database, now) = (client.database, expiry_clock(client.caller, client.now));
+    let sizes =
+        on_all_workers(&client.worker, move |worker| scan::size_part(worker.keyspace(), database))
+            .await;
+    let total: usize = sizes.iter().sum();
+    let mut found = None;
+    if total > 0 {
+        let drawn = client.worker.borrow_mut().keyspace_mut().next_random() as usize % total;
+        let mut behind = drawn;
+        let first = sizes
+            .iter()
+            .position(|size| match behind.checked_sub(*size) {
+                Some(rest) => {
+                    behind = rest;
+                    false
+                }
+                None => true,
+            })
+            .unwrap_or(0);
+        // If all keys of the chosen worker have expired, try the next worker.
+        for step in 0..sizes.len() {
+            let owner = (first + step) % sizes.len();
+            let draw = move |worker: &mut Worker| {
+                let key = scan::random_key_part(worker.keyspace_mut(), database, now);
+                (key, worker.take_propagated())
+            };
+            let (key, propagated) = locked.on_worker(&client.worker, owner, draw).await;
+            if client.inside {
+                client.add_all_propagated(propagated);
+            } else {
+                // Deletions of expired keys need not be propagated as a transaction.
+                publish_apart(&mut client.worker.borrow_mut(), &propagated);
+            }
+            found = key;
+            if found.is_some() {
+                break;
+            }
+        }
+    }
+    found
+}
+
+/// Parses the option of FLUSHDB and FLUSHALL: true for ASYNC, false for SYNC, `None` if absent.
+pub(super) fn is_async_flush(args: &Args) -> Result<Option<bool>, Error> {
+    match args.len() {
+        1 => Ok(None),
+        2 if args.is(1, "async") => Ok(Some(true)),
+        2 if args.is(1, "sync") => Ok(Some(false)),
+        _ => Err(Error::SYNTAX),
+    }
+}
+
+/// Handles FLUSHDB of `database`, or FLUSHALL if it is `None`. The tables are detached immediately
+/// and freed incrementally, so that other clients do not wait. With SYNC, the reply is sent once
+/// they are freed. Slot migrations are cancelled. FLUSHALL also cancels a BGSAVE and, with save
+/// points, saves a new RDB file.
+async fn flush(
+    client: &Client,
+    args: &OwnedArgs,
+    database: Option<usize>,
+) -> Result<Vec<u8>, Error> {
+    let args = args.args();
+    let lazy = is_async_flush(&args)?;
+    let lazy = lazy.unwrap_or(client.worker.borrow().node().config.memory.lazyfree_lazy_user_flush);
+    let now = client.now;
+    let control = client.worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
+    if let Some(control) = control.filter(|_| !client.caller.is_primary) {
+        call_on(&client.worker, control, |control| control.end_moves("Data was flushed")).await;
+    }
+    let locked = client.enter_late(all_stripes()).await?;
+    if let Err(error) = client.check_role(true) {
+        client.leave(locked);
+        return Err(error);
+    }
+    if database.is_none() {
+        snapshot::give_up_background_save(&mut client.worker.borrow_mut());
+    }
+    let is_script = client.caller.is_script;
+    let flush = move |worker: &mut Worker| {
+        // A script's flush may stay out of the log (`redis.set_repl`), so it must omit no keys.
+        let omits = worker.keyspace().snapshot_omits;
+        worker.keyspace_mut().snapshot_omits &= !is_script;
+        let detached: Vec<DetachedTables> = match database {
+            Some(database) => vec![flush::flush_database(worker.keyspace_mut(), database, now)],
+            None => flush::flush_all(worker.keyspace_mut(), now),
+        };
+        worker.keyspace_mut().snapshot_omits = omits;
+        worker.free_later(detached);
+    };
+    locked.on_all_workers(&client.worker, flush).await;
+    note_change(client, &args);
+    client.leave(locked);
+    if !lazy && !client.inside {
+        let freed = async |worker| until(&worker, |it: &mut Worker| it.tables_to_free() == 0).await;
+        tasks_on_all_workers(&client.worker, freed).await;
+    }
+    let saves = {
+        let worker = client.worker.borrow();
+        // FLUSHALL may also come from an AOF that is being loaded; do not save then.
+        !worker.node().config.persistence.save.0.is_empty() && !is_data_partial(&worker)
+    };
+    if database.is_none() && saves {
+        replace_file(client).await;
+    }
+    Ok(client.reply(|reply| reply.ok()))
+}
+
+/// Saves a new RDB file after FLUSHALL, because the old one would restore the flushed keys at the
+/// next startup. A client gets its reply after the save, as in Redis. Transactions and the
+/// primary's link do not wait, because a snapshot can start only after they finish.
+async fn replace_file(client: &Client) {
+    let worker = client.worker.clone();
+    let save = async move {
+        // A full sync that omits the flushed keys is about to end, so it need not be cancelled.
+        let deadline_us = ringfort_net::clock::monotonic_us()
+            + ringfort_replication::snapshot::PATIENCE_MS * 1000;
+        until_or_deadline(&worker, deadline_us, |it| !it.keyspace().snapshot_omits).await;
+        // A failure has already been logged, and the flush itself succeeded.
+        let _ = snapshot::save_before_all(&worker).await;
+    };
+    if client.inside || client.caller.is_primary {
+        client.worker.borrow_mut().server_mut().spawn(save);
+    } else {
+        save.await;
+    }
+}
+
+/// Queues a node-wide write, such as FLUSHALL or SWAPDB, for propagation and counts it as one
+/// change to the dataset, instead of once per worker.
+fn note_change(client: &Client, args: &Args) {
+    client.add_propagated(args);
+    client.worker.borrow_mut().keyspace_mut().stats.dirty += 1;
+}
+
+async fn swap_databases(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let args = args.args();
+    let index =
+        |at: usize, text: &'static str| number::int32(args.at(at)).map_err(|_| Error::new(text));
+    let one = index(1, "ERR invalid first DB index")?;
+    let other = index(2, "ERR invalid second DB index")?;
+    let databases = client.worker.borrow().settings().databases as i32;
+    if !(0..databases).contains(&one) || !(0..databases).contains(&other) {
+        return Err(Error::DB_OUT_OF_RANGE);
+    }
+    let (one, other, now) = (one as usize, other as usize, client.now);
+    let locked = client.enter(all_stripes()).await?;
+    if let Err(error) = client.check_role(true) {
+        client.leave(locked);
+        return Err(error);
+    }
+    let swap =
+        move |worker: &mut Worker| flush::swap_databases(worker.keyspace_mut(), one, other, now);
+    locked.on_all_workers(&client.worker, swap).await;
+    note_change(client, &args);
+    client.leave(locked);
+    Ok(client.reply(|reply| reply.ok()))
+}

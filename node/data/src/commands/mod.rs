@@ -1,0 +1,110 @@
+//! Commands that involve other workers or the node's configuration. Each runs as a task that
+//! produces a reply.
+
+mod cluster;
+mod cluster_scan;
+mod debug;
+mod hot_keys;
+pub mod info;
+mod keyspace;
+mod memory;
+mod migrate;
+mod pubsub;
+mod quorum;
+mod replication;
+mod scripts;
+mod slot_stats;
+
+pub use keyspace::answer_at_once;
+pub use pubsub::leave_channels;
+use ringfort_commands::handlers::dry_run::DryRun;
+use ringfort_commands::table::{Command, Handler, NodeCommand};
+use ringfort_engine::locks::all_stripes;
+use ringfort_process::{acl, reconfigure};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_server::access::changes_users;
+use ringfort_server::commands::run as run_on_clients;
+
+use crate::replication::writes_settled;
+use crate::shutdown;
+use crate::worker::Client;
+
+/// Checks, without a running node, whether a stored command would make an AOF load fail; see
+/// `replication/link/errors.rs`.
+pub fn check_stored(command: &Command, dry_run: &mut DryRun) -> Result<(), Error> {
+    match command.spec.handler {
+        Handler::Node(NodeCommand::Flushall | NodeCommand::Flushdb) => {
+            keyspace::is_async_flush(&command.args).map(drop)
+        }
+        Handler::Node(NodeCommand::Function) => scripts::check_stored_libraries(&command.args),
+        _ => dry_run.check(command),
+    }
+}
+
+/// Dispatches a node-wide command, such as INFO or FLUSHALL, to its handler.
+pub async fn answer(
+    client: Client,
+    which: NodeCommand,
+    args: &OwnedArgs,
+) -> Result<Vec<u8>, Error> {
+    use NodeCommand::*;
+    if let Some(answer) = run_on_clients(&client, which, args).await {
+        // CLIENT PAUSE replies once the running commands have finished. Inside EXEC no other
+        // command is running.
+        if which == ClientPause && answer.is_ok() && !client.inside {
+            writes_settled(&client.worker).await;
+        }
+        return answer;
+    }
+    if let Some(answer) = acl::run(&client, which, args).await {
+        // Scripts and transactions keep the permissions they started with, so the reply waits for
+        // them, except for a script that is already BUSY.
+        if changes_users(which)
+            && let Ok(locked) = client.enter(all_stripes()).await
+        {
+            client.leave(locked);
+        }
+        return answer;
+    }
+    match which {
+        Dbsize | Keys | Scan | Randomkey | Flushdb | Flushall | Swapdb => {
+            keyspace::run(client, which, args).await
+        }
+        ConfigGet | ConfigSet | ConfigResetstat | ConfigRewrite => {
+            reconfigure::run(&client, which, args).await
+        }
+        Cluster => cluster::run(client, args).await,
+        Clusterscan => cluster_scan::run(&client, &args.args()).await,
+        HotkeysStart | HotkeysStop | HotkeysGet | HotkeysReset => {
+            hot_keys::run(&client, which, &args.args()).await
+        }
+        Migrate => migrate::run(client, args).await,
+        Info => info::run(client, args).await,
+        MemoryStats | MemoryDoctor | MemoryMallocStats | MemoryPurge => {
+            memory::run(client, which).await
+        }
+        Shutdown => shutdown::shutdown(&client, args).await,
+        Replicaof | Failover | Wait | Waitaof | Role | Save | Bgsave | Lastsave | Bgrewriteaof => {
+            replication::run(client, which, args).await
+        }
+        QuorumForce | QuorumForget | QuorumLeave => quorum::run(&client, which, &args.args()).await,
+        Debug => debug::run(client, args).await,
+        Script => scripts::script(client, args).await,
+        Function => scripts::function(client, args).await,
+        Subscribe | Unsubscribe | Psubscribe | Punsubscribe | Ssubscribe | Sunsubscribe
+        | Publish | Spublish | PubsubChannels | PubsubNumsub | PubsubNumpat
+        | PubsubShardchannels | PubsubShardnumsub => pubsub::run(client, which, args).await,
+        ClientList | ClientKill | ClientPause | ClientUnpause | ClientUnblock | ClientTracking
+        | SlowlogGet | SlowlogLen | SlowlogReset | CommandlogGet | CommandlogLen
+        | CommandlogReset | LatencyLatest | LatencyHistory | LatencyReset | LatencyGraph
+        | LatencyDoctor | LatencyHistogram | Monitor | AclCat | AclDeluser | AclDryrun
+        | AclGenpass | AclGetuser | AclList | AclLoad | AclLog | AclSave | AclSetuser
+        | AclUsers | AclWhoami => {
+            unreachable!("handled by the code that all roles share")
+        }
+        Sentinel | SentinelFailover | ProxyKeep | ProxyMove | ProxySlots => {
+            unreachable!("not a command of the data role")
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! SCRIPT and FUNCTION: manage cached scripts and function libraries, and kill running scripts.
+
+use std::sync::Arc;
+
+use ringfort_commands::table::Command;
+use ringfort_engine::locks::all_stripes;
+use ringfort_engine::scripts::{
+    BUSY_EVAL, Functions, Library, LibraryPolicy, Source, SourceError, check_library, digest,
+    read_digest, write_digest,
+};
+use ringfort_resp::Reply;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::text::glob::{self, Case};
+use ringfort_server::tasks::on_all_workers;
+use ringfort_server::{facts, lock};
+use ringfort_store::rdb::input::Input;
+use ringfort_store::rdb::{dump, opcode, string};
+
+use crate::persistence::snapshot::rdb_version;
+use crate::worker::Client;
+
+pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let args = args.args();
+    let cache = |digest| client.worker.borrow().shared().scripts.get(&digest);
+    match &args[1].to_ascii_lowercase()[..] {
+        b"exists" => Ok(client.reply(|reply| {
+            reply.array(args.len() - 2);
+            for name in args.from(2).iter() {
+                reply.int(read_digest(name).and_then(cache).is_some().into());
+            }
+        })),
+        b"load" => {
+            let source =
+                Source::new(&args[2]).map_err(|text| Error::text(format!("ERR {text}")))?;
+            let digest = digest(&args[2]);
+            if cache(digest).is_none() {
+                client.worker.borrow_mut().check_script(&source)?;
+            }
+            client.worker.borrow().shared().scripts.add(digest, Arc::new(source), true);
+            Ok(client.reply(|reply| reply.text(&write_digest(&digest))))
+        }
+        b"show" => {
+            let source = read_digest(&args[2]).and_then(cache);
+            let source = source.ok_or(Error::new("NOSCRIPT No matching script."))?;
+            Ok(client.reply(|reply| reply.bulk(&source.text)))
+        }
+        b"flush" => {
+            check_flush_mode(&args, "SCRIPT FLUSH only support SYNC|ASYNC option")?;
+            client.worker.borrow().shared().scripts.clear();
+            on_all_workers(&client.worker, |worker| worker.scripts_mut().forget_all()).await;
+            Ok(client.reply(|reply| reply.ok()))
+        }
+        b"kill" => kill(&client, false),
+        _ => Err(Error::new("ERR Script debugging is not supported by this node")),
+    }
+}
+
+fn check_flush_mode(args: &Args, text: &str) -> Result<(), Error> {
+    let is_mode = args.len() == 2 || args.len() == 3 && (args.is(2, "sync") || args.is(2, "async"));
+    if is_mode { Ok(()) } else { Err(Error::text(format!("ERR {text}"))) }
+}
+
+/// SCRIPT KILL or, if `functions` is set, FUNCTION KILL. Several workers may each be running a long
+/// script; all killable ones are killed.
+fn kill(client: &Client, functions: bool) -> Result<Vec<u8>, Error> {
+    let shared = Arc::clone(&client.worker.borrow().node().shared);
+    let running = lock(&shared.engine.running);
+    let mut result = Err(Error::new("NOTBUSY No scripts in execution right now."));
+    for script in running.iter() {
+        let killed = script.kill(functions);
+        result = if result.is_ok() { result } else { killed };
+    }
+    result.map(|()| client.reply(|reply| reply.ok()))
+}
+
+pub async fn function(mut client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let spec = Command::of(args.args())?.spec;
+    if client.inside || !spec.uses_data() {
+        return run_subcommand(&client, args).await;
+    }
+    // The libraries have no stripe, so only all locks order a change with transactions, snapshot
+    // points and the log.
+    let locked = client.enter_late_if(all_stripes(), |_| spec.may_write()).await?;
+    client.run_inside(&locked);
+    let reply = run_subcommand(&client, args).await;
+    client.leave(locked);
+    reply
+}
+
+async fn run_subcommand(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let all = client.worker.borrow().shared().functions.current();
+    let parts = args.args();
+    let is_new = !client.caller.is_primary;
+    match &parts[1].to_ascii_lowercase()[..] {
+        b"list" => list(client, &parts, &all),
+        b"stats" => stats(client, &all),
+        b"kill" => kill(client, true),
+        b"dump" => {
+            let version = rdb_version(&client.worker.borrow());
+            let mut payload = Vec::new();
+            all.write_rdb(&mut payload, dump::VERSION);
+            Ok(client.reply(|reply| reply.bulk(&dump::sealed(payload, version))))
+        }
+        b"load" => {
+            for option in parts.first(parts.len() - 1).from(2).iter() {
+                if !option.eq_ignore_ascii_case(b"replace") {
+                    let option = String::from_utf8_lossy(option);
+                    return Err(Error::text(format!("ERR Unknown option given: {option}")));
+                }
+            }
+            let policy =
+                if parts.len() > 3 { LibraryPolicy::Replace } else { LibraryPolicy::Append };
+            let source = parts.at(parts.len() - 1);
+            let (name, _) = ringfort_script::read_library(source).map_err(SourceError::Invalid)?;
+            // Check the name before running the library's code too, so that this error takes
+            // precedence.
+            all.check_name(&name, policy)?;
+            let library = match is_new {
+                true => client.worker.borrow_mut().check_new_library(source)?,
+                false => check_library(source, false)?,
+            };
+            let add = |all: &Functions| {
+                all.check_name(&name, policy)?;
+                all.with(vec![library], policy)
+            };
+            change(client, args, add).await?;
+            Ok(client.reply(|reply| reply.text(&name)))
+        }
+        b"delete" => {
+            let name = String::from_utf8_lossy(&parts[2]).into_owned();
+            let remove = |all: &Functions| {
+                let mut all = all.clone();
+                all.remove(&name).then_some(all).ok_or(SourceError::UnknownLibrary)
+            };
+            change(client, args, remove).await?;
+            Ok(client.reply(|reply| reply.ok()))
+        }
+        word @ (b"flush" | b"restore") if parts.len() > 3 + usize::from(word == b"restore") => {
+            Err(Error::subcommand_arity("FUNCTION", parts.at(1)))
+        }
+        b"flush" => {
+            check_flush_mode(&parts, "FUNCTION FLUSH only supports SYNC|ASYNC option")?;
+            change(client, args, |_| Ok(Functions::default())).await?;
+            Ok(client.reply(|reply| reply.ok()))
+        }
+        b"restore" => {
+            let policy = match parts.get(3) {
+                None => LibraryPolicy::Append,
+                Some(word) if word.eq_ignore_ascii_case(b"append") => LibraryPolicy::Append,
+                Some(word) if word.eq_ignore_ascii_case(b"replace") => LibraryPolicy::Replace,
+                Some(word) if word.eq_ignore_ascii_case(b"flush") => LibraryPolicy::Flush,
+                Some(_) => {
+                    return Err(Error::new(
+                        "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+                    ));
+                }
+            };
+            let libraries = libraries_of_dump(&parts[2], is_new)?;
+            change(client, args, |all| all.with(libraries, policy)).await?;
+            Ok(client.reply(|reply| reply.ok()))
+        }
+        _ => unreachable!("the command table has no other FUNCTION subcommand"),
+    }
+}
+
+fn libraries_of_dump(dump: &[u8], is_new: bool) -> Result<Vec<Library>, Error> {
+    let (payload, _) = dump::unsealed(dump).map_err(|_| Error::BAD_PAYLOAD)?;
+    read_libraries(payload, is_new)
+}
+
+/// Checks that the library code in a FUNCTION LOAD or FUNCTION RESTORE read from an AOF would load,
+/// without installing it. Other subcommands pass.
+pub(super) fn check_stored_libraries(args: &Args) -> Result<(), Error> {
+    if args.is(1, "load") {
+        check_library(args.at(args.len() - 1), false)?;
+    } else if args.is(1, "restore") {
+        libraries_of_dump(args.at(2), false)?;
+    }
+    Ok(())
+}
+
+/// Applies a change to the function libraries and propagates it to replicas. All stripes must be
+/// locked.
+async fn change(
+    client: &Client,
+    args: &OwnedArgs,
+    change: impl FnOnce(&Functions) -> Result<Functions, SourceError>,
+) -> Result<(), Error> {
+    let fact = Arc::clone(&client.worker.borrow().shared().functions);
+    let change_of = facts::begin(&fact).await;
+    client.check_role(true)?;
+    let changed = change(&change_of.current())?;
+    // No notification is needed: each worker reads the current libraries when it runs a function.
+    change_of.store(changed);
+    client.worker.borrow_mut().keyspace_mut().stats.dirty += 1;
+    client.add_propagated(&args.args());
+    Ok(())
+}
+
+fn read_libraries(payload: &[u8], is_new: bool) -> Result<Vec<Library>, Error> {
+    let mut input = Input::new(payload);
+    let mut libraries = Vec::new();
+    while input.position() < payload.len() {
+        match input.byte() {
+            Ok(opcode::FUNCTION) => {}
+            Ok(opcode::FUNCTION_PRE_GA) => {
+                return Err(Error::new("ERR Pre-GA function format not supported"));
+            }
+            _ => return Err(Error::new("ERR given type is not a function")),
+        }
+        let source = string::parse_bytes(&mut input);
+        let source =
+            source.map_err(|_| Error::new("ERR failed loading the given functions payload"))?;
+        libraries.push(check_library(&source, is_new)?);
+    }
+    Ok(libraries)
+}
+
+fn list(client: &Client, args: &Args, all: &Functions) -> Result<Vec<u8>, Error> {
+    let (mut with_code, mut pattern) = (false, None);
+    let mut at = 2;
+    while at < args.len() {
+        if !with_code && args.is(at, "withcode") {
+            with_code = true;
+        } else if pattern.is_none() && args.is(at, "libraryname") {
+            at += 1;
+            pattern =
+                Some(args.get(at).ok_or(Error::new("ERR library name argument was not given"))?);
+        } else {
+            let word = String::from_utf8_lossy(&args[at]);
+            return Err(Error::text(format!("ERR Unknown argument {word}")));
+        }
+        at += 1;
+    }
+    let matches = |library: &&Arc<Library>| {
+        pattern.is_none_or(|pattern| {
+            glob::matches(pattern, library.name.as_bytes(), Case::Insensitive)
+        })
+    };
+    let listed: Vec<_> = all.libraries.values().filter(matches).collect();
+    Ok(client.reply(|reply| {
+        reply.array(listed.len());
+        listed.iter().for_each(|library| write_listed(reply, library, with_code));
+    }))
+}
+
+fn write_listed(reply: &mut Reply, library: &Library, with_code: bool) {
+    reply.map(if with_code { 4 } else { 3 });
+    reply.text("library_name");
+    reply.text(&library.name);
+    reply.text("engine");
+    reply.text("LUA");
+    reply.text("functions");
+    reply.array(library.functions.len());
+    for function in &library.functions {
+        reply.map(3);
+        reply.text("name");
+        reply.text(&function.name);
+        reply.text("description");
+        match &function.description {
+            Some(text) => reply.text(text),
+            None => reply.null(),
+        }
+        reply.text("flags");
+        reply.set(function.flags.words().count());
+        function.flags.words().for_each(|word| reply.simple(word));
+    }
+    if with_code {
+        reply.text("library_code");
+        reply.bulk(&library.source);
+    }
+}
+
+fn stats(client: &Client, all: &Functions) -> Result<Vec<u8>, Error> {
+    let (shared, now_ms) = {
+        let worker = client.worker.borrow();
+        (Arc::clone(&worker.node().shared), worker.server().now().mono_us / 1000)
+    };
+    let running = lock(&shared.engine.running).first().map(Arc::clone);
+    if running.as_ref().is_some_and(|running| !running.is_function) {
+        return Err(BUSY_EVAL);
+    }
+    Ok(client.reply(|reply| {
+        reply.map(2);
+        reply.text("running_script");
+        match running {
+            None => reply.null(),
+            Some(running) => {
+                reply.map(3);
+                reply.text("name");
+                reply.text(&running.name);
+                reply.text("command");
+                let command = running.command.args();
+                reply.array(command.len());
+                command.iter().for_each(|part| reply.bulk(part));
+                reply.text("duration_ms");
+                reply.int(now_ms.saturating_sub(running.started_ms) as i64);
+            }
+        }
+        reply.text("engines");
+        reply.map(1);
+        reply.text("LUA");
+        reply.map(2);
+        reply.text("libraries_count");
+        reply.int(all.libraries.size() as i64);
+        reply.text("functions_count");
+        reply.int(all.function_count() as i64);
+    }))
+}

@@ -1,0 +1,213 @@
+//! AOF maintenance: configuration changes, periodic checks, promotion and shutdown.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_config::{AppendFsync, Config};
+use ringfort_net::clock::monotonic_us;
+use ringfort_replication::append_only::AofPosition;
+use ringfort_replication::append_only::writer::SyncPolicy;
+use ringfort_server::conditions::{until, until_or_deadline};
+use ringfort_server::facts::Change;
+use ringfort_server::lock;
+use ringfort_server::tasks::{blocking_io, on_worker};
+
+use crate::persistence::append_only::rewrite::{Rewrite, rewrite_if_due};
+use crate::persistence::load::is_data_partial;
+use crate::persistence::{Dependents, PersistenceError, snapshot};
+use crate::worker::{DataNode, Worker, WorkerHandle};
+
+/// A replica stops applying its primary's stream while its AOF is more than this many bytes behind.
+const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
+
+/// Passes the current fsync and timestamp settings, and whether a snapshot is running, to the
+/// AOF appender. Call this when the configuration changes and when a snapshot starts or ends.
+pub fn configure_appender(worker: &Worker) {
+    let persistence_state = &worker.node().shared.persistence;
+    let Some(appender) = persistence_state.append_only.appender() else { return };
+    // Read the settings under the lock, so that the later of two workers wins.
+    let snapshot = lock(&persistence_state.snapshot);
+    let persistence = &worker.node().shared.config.current().persistence;
+    let is_busy = snapshot.schedule.is_busy();
+    let policy = match persistence.appendfsync {
+        _ if is_busy && persistence.no_appendfsync_on_rewrite => SyncPolicy::Never,
+        AppendFsync::Always => SyncPolicy::Always,
+        AppendFsync::EverySecond => SyncPolicy::EverySecond,
+        AppendFsync::No => SyncPolicy::Never,
+    };
+    appender.configure(policy, persistence.aof_timestamp_enabled, is_busy);
+}
+
+/// Records AOF latencies, and suspends applying the primary's stream while the AOF fails or
+/// lags. Runs periodically on worker 0.
+pub fn watch_append_only(worker: &mut Worker) {
+    let appender = worker.node().shared.persistence.append_only.appender();
+    if let Some(figures) = appender.as_ref().map(|appender| &appender.figures) {
+        worker.server_mut().note_latency("aof-write", figures.slowest_write_us.swap(0, Relaxed));
+        worker
+            .server_mut()
+            .note_latency("aof-fsync-always", figures.slowest_sync_us.swap(0, Relaxed));
+    }
+    // Otherwise the primary's writes would only accumulate in memory.
+    let holds = appender.is_some_and(|appender| match appender.is_failing() {
+        true => !worker.node().config.replication.replica_ignore_disk_write_errors,
+        false => appender.unwritten_bytes() > UNWRITTEN_BYTES_MAX,
+    });
+    match (std::mem::replace(&mut worker.node_mut().persistence.is_held_for_file, holds), holds) {
+        (false, true) => DataNode::begin_link_hold(worker),
+        (true, false) => DataNode::end_link_hold(worker),
+        _ => {}
+    }
+}
+
+/// Starts or stops the AOF after `appendonly` has changed. `inside` means that this runs in a
+/// transaction, which a rewrite has to wait for. `turn` is the lock on configuration changes; it is
+/// released before any wait.
+pub async fn reconfigure(worker: &WorkerHandle, inside: bool, turn: Change<Config>) {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let file = &shared.persistence.append_only;
+    let is_wanted = worker.borrow().node().config.persistence.appendonly;
+    lock(&file.rewrites).schedule(is_wanted && file.appender().is_none());
+    if is_wanted {
+        rewrite_if_due(&mut worker.borrow_mut());
+        if inside || file.rewrite_report().is_scheduled {
+            ringfort_server::notice!(
+                "AOF was enabled. An AOF background was scheduled to start when possible."
+            );
+        }
+        return;
+    }
+    let closed = file.close();
+    DataNode::on_aof_disabled(&mut worker.borrow_mut());
+    let under_way = {
+        // The lock keeps the rewrite from ending, so that no other snapshot is cancelled.
+        let rewrites = lock(&file.rewrites);
+        rewrites.report().since_ms.inspect(|_| {
+            ringfort_server::notice!("Killing running AOF rewrite child: cancelling its snapshot");
+            snapshot::give_up(&mut worker.borrow_mut());
+        })
+    };
+    if inside {
+        return;
+    }
+    // The rewrite needs stripe locks to finish, and a transaction that holds them all may be
+    // waiting to change the configuration.
+    drop(turn);
+    // Flush before replying, because the client may then copy the files. A failure is logged.
+    if let Some(closed) = closed {
+        let _ = blocking_io(worker, move || closed.flush()).await;
+    }
+    if under_way.is_some() {
+        until(worker, move |_| {
+            shared.persistence.append_only.rewrite_report().since_ms != under_way
+        })
+        .await;
+    }
+}
+
+/// Writes the replication log to the AOF, up to its current end, and fsyncs it. Does nothing
+/// without an AOF.
+pub async fn sync(worker: &WorkerHandle) -> Result<(), PersistenceError> {
+    let appender = worker.borrow().node().shared.persistence.append_only.appender();
+    let Some(appender) = appender else { return Ok(()) };
+    Ok(blocking_io(worker, move || appender.flush()).await?)
+}
+
+/// Returns whether the first AOF rewrite is still running after a short wait. Used at shutdown:
+/// exiting now would leave older files for the next startup to load.
+///
+/// After a failed rewrite this instead awaits one more attempt, unless `is_forced` (SHUTDOWN
+/// FORCE). If that fails too, waiting would not help, and the node may exit.
+pub async fn is_awaiting_base(worker: &WorkerHandle, is_forced: bool) -> bool {
+    const PATIENCE_US: u64 = 2_000_000;
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    if !lacks_base(&worker.borrow()) {
+        return false;
+    }
+    let failures = {
+        let mut rewrites = lock(&shared.persistence.append_only.rewrites);
+        if rewrites.report().since_ms.is_none() {
+            rewrites.schedule(true);
+        }
+        rewrites.report().failures_in_a_row
+    };
+    rewrite_if_due(&mut worker.borrow_mut());
+    let has_ended = move |worker: &mut Worker| {
+        !lacks_base(worker)
+            || worker.node().shared.persistence.append_only.rewrite_report().failures_in_a_row
+                > failures
+    };
+    if failures > 0 && !is_forced {
+        until(worker, has_ended).await;
+    } else if !until_or_deadline(worker, monotonic_us() + PATIENCE_US, has_ended).await {
+        return true;
+    }
+    if lacks_base(&worker.borrow()) {
+        ringfort_server::warning!(
+            "The initial AOF cannot be written, so no AOF has the current data."
+        );
+    }
+    false
+}
+
+/// Rewrites the AOF before the promotion of a replica that has evicted keys or accepted writes.
+/// Those changes are not in the log, so only a rewrite can store them. Writes must be paused.
+pub async fn store_local_writes(worker: &WorkerHandle) {
+    if !worker.borrow().node().config.persistence.appendonly {
+        return;
+    }
+    ringfort_server::notice!(
+        "The promotion waits for an AOF rewrite that stores this replica's own changes"
+    );
+    snapshot::interrupt(worker).await;
+    let rewrite = Rewrite::begin(&worker.borrow());
+    if rewrite.run(worker).await.is_err() {
+        // Commands appended to the old files would be replayed on the wrong data. The rewrite is
+        // retried in the background.
+        let borrowed = worker.borrow();
+        let persistence = &borrowed.node().shared.persistence;
+        persistence.append_only.close();
+    }
+}
+
+/// Waits before a promotion until the AOF has a base with the current data; otherwise a crash would
+/// lose acknowledged writes. Stops waiting if the rewrite fails, so that a bad disk cannot block a
+/// failover.
+pub async fn wait_for_base(worker: &WorkerHandle) {
+    let is_coming = |worker: &Worker| {
+        lacks_base(worker)
+            && worker.node().shared.persistence.append_only.rewrite_report().failures_in_a_row == 0
+    };
+    if is_coming(&worker.borrow()) {
+        ringfort_server::notice!("The promotion waits until the AOF has the current data");
+    }
+    until(worker, move |worker| !is_coming(worker)).await;
+}
+
+fn lacks_base(worker: &Worker) -> bool {
+    worker.node().config.persistence.appendonly
+        && !is_data_partial(worker)
+        && worker.node().shared.persistence.append_only.synced().is_none()
+}
+
+/// Flushes the AOF at shutdown and appends the replication position, unless this is a replica whose
+/// data has diverged. Client writes must have stopped.
+pub async fn end(worker: &WorkerHandle) {
+    DataNode::hold_link(worker).await;
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    // Read these on the link's worker, so that a full sync cannot change them halfway.
+    let last = on_worker(worker, 0, move |worker| {
+        let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
+        let database = worker.node().stream_database as u32;
+        // After its own writes or evictions, a replica's data matches no offset in the stream.
+        let is_exact = !shared.history.has_diverged();
+        let line = move |checksum| AofPosition { replid, offset, database, checksum }.line();
+        Some((shared.persistence.append_only.appender()?, is_exact.then_some(line)))
+    });
+    let Some((appender, line)) = last.await else { return };
+    ringfort_server::notice!("Calling fsync() on the AOF file.");
+    let flush = move || line.map_or_else(|| appender.flush(), |line| appender.flush_with(line));
+    if let Err(error) = blocking_io(worker, flush).await {
+        ringfort_server::warning!("Fail to fsync the AOF file: {error}.");
+    }
+}

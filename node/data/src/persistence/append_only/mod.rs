@@ -1,0 +1,155 @@
+//! The append-only file (AOF). It is one more reader of the replication log, like a replica, so no
+//! worker writes a record twice, and replicas and the AOF see the same order.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `directory` | the files and their manifest |
+//! | `checksum` | binds the replication offset in the last file to the content of all files |
+//! | `output` | copies the log to the open file |
+//! | `appender` | the threads and system calls that write and sync |
+//! | `group_commit` | group commit: one sync for many replies |
+//! | `replies` | holds back a worker's replies until their writes are stored |
+//! | `rewrite` | BGREWRITEAOF and the initial base |
+//! | `maintenance` | configuration changes, periodic work and shutdown |
+//! | `load` | startup and DEBUG LOADAOF |
+//!
+//! Any code that changes the data without the log, such as a full sync, must call
+//! [`AppendOnly::close`]. The AOF then starts afresh, from a rewrite or from the received snapshot.
+
+pub mod appender;
+pub mod checksum;
+pub mod directory;
+pub mod group_commit;
+pub mod load;
+pub mod maintenance;
+pub mod output;
+pub mod replies;
+pub mod rewrite;
+
+use std::collections::HashSet;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, Mutex};
+
+pub use appender::Appender;
+pub use directory::AofDirectory;
+pub use load::{begin, reload};
+pub use maintenance::{
+    end, is_awaiting_base, reconfigure, store_local_writes, sync, wait_for_base,
+};
+use output::IncrementWriter;
+pub use replies::HeldReplies;
+pub use rewrite::begin_with;
+use ringfort_engine::{Restrictions, restriction};
+use ringfort_replication::append_only::rewrites::{RewriteReport, Rewrites};
+use ringfort_resp::error::Error;
+use ringfort_server::lock;
+
+use crate::persistence::PersistenceError;
+use crate::persistence::append_only::maintenance::configure_appender;
+use crate::worker::Worker;
+
+/// The AOF state that all workers share.
+pub struct AppendOnly {
+    restrictions: Arc<Restrictions>,
+    appender: Mutex<Option<Arc<Appender>>>,
+    /// A counter incremented, under the lock of `appender`, whenever the AOF appender changes. Each
+    /// worker caches both.
+    generation: AtomicU64,
+    /// The last AOF error because of which writes were refused.
+    failure: Mutex<String>,
+    pub rewrites: Mutex<Rewrites>,
+    /// The absolute paths of the AOF files that this process has loaded or written. A rewrite makes
+    /// only these obsolete: the data of any other file was never in memory.
+    known_files: Arc<Mutex<HashSet<PathBuf>>>,
+}
+
+impl AppendOnly {
+    pub(super) fn new(restrictions: Arc<Restrictions>) -> AppendOnly {
+        AppendOnly {
+            restrictions,
+            appender: Mutex::default(),
+            generation: AtomicU64::new(0),
+            failure: Mutex::default(),
+            rewrites: Mutex::default(),
+            known_files: Arc::default(),
+        }
+    }
+
+    /// Returns the current appender, or `None` if no AOF is being written.
+    pub fn appender(&self) -> Option<Arc<Appender>> {
+        lock(&self.appender).clone()
+    }
+
+    /// Returns the log offset up to which the AOF is synced, or `None` if there is no AOF or it has
+    /// no base yet.
+    pub fn synced(&self) -> Option<u64> {
+        self.appender()?.synced()
+    }
+
+    pub fn rewrite_report(&self) -> RewriteReport {
+        lock(&self.rewrites).report()
+    }
+
+    /// Returns the number of log bytes not yet written to the AOF.
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.appender().map_or(0, |appender| appender.unwritten_bytes())
+    }
+
+    /// Returns the MISCONF error with which writes are rejected while the AOF is failing.
+    pub fn error(&self) -> Error {
+        Error::text(format!("MISCONF Errors writing to the AOF file: {}", lock(&self.failure)))
+    }
+
+    /// Stops the AOF: detaches and returns its appender, if any, and stops rejecting writes for AOF
+    /// errors. The appender still writes the log up to its current end, but replies no longer wait
+    /// for it.
+    pub fn close(&self) -> Option<Arc<Appender>> {
+        let mut appender = lock(&self.appender);
+        self.generation.fetch_add(1, Release);
+        self.restrictions.set(restriction::UNWRITTEN, false);
+        appender.take().inspect(|appender| appender.close())
+    }
+
+    fn generation(&self) -> u64 {
+        self.generation.load(Acquire)
+    }
+
+    /// Rejects or allows client writes, depending on whether the AOF is currently failing.
+    fn update_restriction(&self) {
+        let appender = lock(&self.appender);
+        let failure = appender.as_ref().and_then(|appender| appender.failure());
+        if let Some(failure) = &failure {
+            lock(&self.failure).clone_from(failure);
+        }
+        self.restrictions.set(restriction::UNWRITTEN, failure.is_some());
+    }
+}
+
+/// Starts and installs the AOF appender, which writes the replication log to `output`. Fails if
+/// the AOF was closed since `generation`, its change counter, was read. All stripes must be
+/// locked.
+fn open_append_only(
+    worker: &Worker,
+    output: IncrementWriter,
+    generation: u64,
+) -> Result<Arc<Appender>, PersistenceError> {
+    let shared = Arc::clone(&worker.node().shared);
+    let file = &worker.node().shared.persistence.append_only;
+    let mut current = lock(&file.appender);
+    if file.generation() != generation {
+        return Err(PersistenceError::Cancelled);
+    }
+    let mailbox = worker.server().mailbox();
+    let workers =
+        (0..worker.server().workers()).map(|worker| mailbox.waker_of(worker).clone()).collect();
+    let log = Arc::clone(&shared.history.log);
+    let tell = move || shared.persistence.append_only.update_restriction();
+    let appender = Appender::start(log, output, workers, Box::new(tell))?;
+    *current = Some(Arc::clone(&appender));
+    file.generation.fetch_add(1, Release);
+    drop(current);
+    configure_appender(worker);
+    Ok(appender)
+}

@@ -1,0 +1,195 @@
+//! The primary's side of a full sync over two connections, for Redis 8 and Valkey replicas.
+//!
+//! The *snapshot* connection gets the RDB, like `redis-cli --rdb`. Meanwhile the *main* connection
+//! gets the log from the snapshot point, and the replica buffers it. Its first acknowledgement ends
+//! the sync. The two connections may be on different workers.
+//!
+//! | | Redis 8 | Valkey |
+//! | --- | --- | --- |
+//! | reply to the main PSYNC | `+RDBCHANNELSYNC <main ID>` | `+DUALCHANNELSYNC` |
+//! | the snapshot connection sends | `main-ch-client-id <main ID>`, PSYNC | SYNC |
+//! | and gets, before the RDB | `+FULLRESYNC …` | `$ENDOFF:<offset> <replid> 0 <snapshot ID>` |
+//! | the log starts | at the snapshot point | after `set-rdb-client-id <snapshot ID>`, PSYNC |
+//!
+//! Source: captures of Redis 8.0 and 8.8, and Valkey's `src/replication.c`.
+
+use std::sync::Arc;
+
+use ringfort_replication::handshake::ReplconfOption;
+use ringfort_replication::identity::{Identity, PsyncDecision, PsyncRequest, Replid};
+use ringfort_replication::log::Reader;
+use ringfort_replication::primary::Feed;
+use ringfort_resp::error::Error;
+use ringfort_server::{Role, lock};
+use ringfort_store::garbage;
+
+use crate::persistence::ReplicaAddress;
+use crate::replication::Replica;
+use crate::replication::serve::add_reader;
+use crate::replication::session::{ReplicaSession, session_at};
+use crate::worker::Worker;
+
+/// How long the log is kept for a Valkey replica's main connection, as in Valkey.
+const RESERVATION_MS: u64 = 60_000;
+
+/// What a replica uses a connection for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Channel {
+    #[default]
+    Only,
+    Main,
+    /// Valkey's main connection, before its second PSYNC.
+    Joining {
+        snapshot_id: u64,
+    },
+    /// Only Redis 8 names its main connection.
+    Snapshot {
+        main_id: Option<u64>,
+    },
+}
+
+impl Channel {
+    pub fn is_snapshot(self) -> bool {
+        matches!(self, Channel::Snapshot { .. })
+    }
+}
+
+/// The state by which the two connections of a sync find each other.
+#[derive(Default)]
+pub struct Channels {
+    /// The main connections: Redis 8's by their client ID, Valkey's by that of the other
+    /// connection.
+    mains: Vec<(u64, ReplicaAddress)>,
+    reservations: Vec<Reservation>,
+}
+
+/// The log from the snapshot point, kept for Valkey's main connection.
+struct Reservation {
+    snapshot_id: u64,
+    replid: Replid,
+    reader: Reader,
+    since_ms: u64,
+}
+
+/// Applies a REPLCONF option that concerns the second connection, and ignores any other.
+pub fn announce(
+    worker: &Worker,
+    channel: &mut Channel,
+    option: ReplconfOption,
+) -> Result<(), Error> {
+    let channels = lock(&worker.node().shared.replication.channels);
+    *channel = match option {
+        ReplconfOption::RdbChannel(true) if !channel.is_snapshot() => {
+            Channel::Snapshot { main_id: None }
+        }
+        ReplconfOption::RdbChannel(false) => Channel::Only,
+        ReplconfOption::MainChannelClientId(id) => {
+            let main = channels.mains.iter().find(|(main_id, _)| *main_id as i64 == id);
+            let unknown = || Error::text(format!("ERR Unrecognized RDB client id: {id}"));
+            Channel::Snapshot { main_id: Some(main.ok_or_else(unknown)?.0) }
+        }
+        ReplconfOption::SetRdbClientId(id) => {
+            let reserved = channels.reservations.iter().find(|it| it.snapshot_id as i64 == id);
+            let unknown = || Error::text(format!("ERR Unrecognized RDB client id {id}"));
+            Channel::Joining { snapshot_id: reserved.ok_or_else(unknown)?.snapshot_id }
+        }
+        _ => *channel,
+    };
+    Ok(())
+}
+
+/// Makes the connection at `address` the main one of a Redis 8 replica.
+pub fn await_snapshot_channel(
+    worker: &Worker,
+    replica: &Arc<Replica>,
+    address: ReplicaAddress,
+    session: &mut ReplicaSession,
+) {
+    session.channel = Channel::Main;
+    session.update(Feed::await_log);
+    lock(&worker.node().shared.replication.channels).mains.push((replica.id, address));
+}
+
+/// Passes the log from the snapshot point to the main connection `main_id`. Without one, reserves
+/// it for the connection that names `snapshot_id`.
+pub fn begin_log(
+    worker: &mut Worker,
+    snapshot_id: u64,
+    main_id: Option<u64>,
+    replid: Replid,
+    reader: Reader,
+) {
+    let since_ms = worker.server().now().mono_ms();
+    let mut channels = lock(&worker.node().shared.replication.channels);
+    let Some(main_id) = main_id else {
+        return channels.reservations.push(Reservation { snapshot_id, replid, reader, since_ms });
+    };
+    let Some(&(_, main)) = channels.mains.iter().find(|(id, _)| *id == main_id) else { return };
+    drop(channels);
+    worker.post(main.worker, move |worker| {
+        if session_at(worker, main).is_some_and(|it| it.update(|feed| feed.begin_log(reader))) {
+            add_reader(worker, main.index);
+            worker.server_mut().list_dirty(main.index);
+        }
+    });
+}
+
+/// Takes the log that is reserved for the main connection of `snapshot_id`. That one is at
+/// `address`, and has `asked` for it.
+pub fn join(
+    worker: &Worker,
+    address: ReplicaAddress,
+    snapshot_id: u64,
+    asked: &PsyncRequest,
+) -> Result<(Reader, Replid), Error> {
+    let Channels { mains, reservations } = &mut *lock(&worker.node().shared.replication.channels);
+    let at = reservations.iter().position(|reserved| {
+        let from = reserved.reader.offset();
+        let decision = Identity::new(reserved.replid).decide(asked, Some(from..=from));
+        reserved.snapshot_id == snapshot_id && matches!(decision, PsyncDecision::Continue { .. })
+    });
+    let at = at.ok_or(Error::new("TRYAGAIN The log of that snapshot is no longer available"))?;
+    let Reservation { reader, replid, .. } = reservations.swap_remove(at);
+    mains.push((snapshot_id, address));
+    Ok((reader, replid))
+}
+
+/// Handles the closing of the connection of `session`, which has `address` and the client ID `id`.
+/// Without the whole snapshot, the replica has no use for its main connection.
+pub fn forget(worker: &mut Worker, session: &ReplicaSession, address: ReplicaAddress, id: u64) {
+    let mut channels = lock(&worker.node().shared.replication.channels);
+    channels.mains.retain(|(_, main)| *main != address);
+    let (Channel::Snapshot { main_id }, false) =
+        (session.channel, session.feed().has_sent_snapshot())
+    else {
+        return;
+    };
+    let main = channels.mains.iter().find(|(key, _)| *key == main_id.unwrap_or(id)).copied();
+    drop(channels);
+    drop_reservations_if(worker, |reserved| reserved.snapshot_id == id);
+    main.into_iter().for_each(|(_, main)| main.close(worker));
+}
+
+pub fn has_reservations(worker: &Worker) -> bool {
+    !lock(&worker.node().shared.replication.channels).reservations.is_empty()
+}
+
+/// Frees all reserved logs, because the history has changed.
+pub fn drop_reservations(worker: &Worker) {
+    drop_reservations_if(worker, |_| true);
+}
+
+/// Frees the reserved logs that are too old or too long. Runs periodically on worker 0.
+pub fn watch_channels(worker: &Worker) {
+    let (now_ms, log_end) = (worker.server().now().mono_ms(), worker.shared().log.end());
+    let limit_bytes = worker.server().settings().output_replica.hard_bytes as u64;
+    drop_reservations_if(worker, |reserved| {
+        now_ms.saturating_sub(reserved.since_ms) > RESERVATION_MS
+            || limit_bytes > 0 && reserved.reader.available(log_end) > limit_bytes
+    });
+}
+
+fn drop_reservations_if(worker: &Worker, is_over: impl Fn(&Reservation) -> bool) {
+    let reservations = &mut lock(&worker.node().shared.replication.channels).reservations;
+    reservations.extract_if(.., |it| is_over(it)).for_each(|it| garbage::discard(it.reader));
+}

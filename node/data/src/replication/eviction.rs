@@ -1,0 +1,75 @@
+//! Eviction on a replica (`replica-ignore-maxmemory no`).
+//!
+//! The replica evicts by its own policy. The deletions reach tracking clients and keyspace
+//! notifications, but not the log, which stays identical to the primary's. So they reach neither
+//! sub-replicas nor the AOF, and a promotion treats them like the writes of a writable replica.
+//!
+//! A replicated command can fail because its key was evicted (RENAME, LSET, XCLAIM). That is
+//! expected, so `propagation-error-behavior` does not apply.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_commands::table::{Command, Flags};
+use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_core::keyspace::view::MaxmemoryPolicy;
+use ringfort_engine::Context;
+
+use crate::persistence::Loading;
+use crate::worker::Worker;
+
+/// Whether this node is a replica that may evict now. It may not during a load or a full sync: the
+/// new data counts as used memory, and with `swapdb` it would push out the data that is still
+/// served.
+pub fn may_evict_as_replica(worker: &Worker) -> bool {
+    is_evicting_replica(worker)
+        && worker.node().shared.persistence.loading.mode.load(Relaxed) == Loading::NO
+        && !worker.node().shared.replication.is_syncing.load(Relaxed)
+}
+
+/// Records that this replica has evicted keys. Call this before their stripes are unlocked.
+pub fn note_replica_eviction(worker: &Worker) {
+    let has_evicted = &worker.node().shared.history.has_evicted;
+    if !has_evicted.load(Relaxed) && !has_evicted.swap(true, Relaxed) {
+        ringfort_server::notice!(
+            "This replica is over maxmemory and evicts keys that its primary still has \
+             (replica-ignore-maxmemory no)"
+        );
+    }
+}
+
+/// Whether eviction may have removed keys that the primary has. The configuration counts too,
+/// because an earlier process may have evicted them and then written the RDB or AOF base.
+pub(super) fn may_lack_keys(worker: &Worker) -> bool {
+    is_evicting_replica(worker) || worker.node().shared.history.has_evicted.load(Relaxed)
+}
+
+/// Evicts the keys of a replicated write that has failed, while their stripes are still locked
+/// for it. The write succeeded on the primary, so a key that it should have changed is stale,
+/// like the destination of a RENAME whose source was evicted.
+pub(super) fn drop_keys_of_failed(worker: &mut Worker, command: &Command, context: &Context) {
+    if !command.spec.flags.contains(Flags::WRITE) {
+        return;
+    }
+    let mut has_removed = false;
+    let mut keys = context.keys(worker.keyspace_mut(), None);
+    for name in command.keys() {
+        let key = keys.key(name);
+        if keys.remove(&key) {
+            keys.keyspace.stats.evicted_keys += 1;
+            keys.touch(&key);
+            keys.notify(&key, EventClasses::EVICTED, "evicted");
+            has_removed = true;
+        }
+    }
+    if has_removed {
+        worker.node().shared.history.has_evicted.store(true, Relaxed);
+    }
+}
+
+fn is_evicting_replica(worker: &Worker) -> bool {
+    worker.keyspace().settings.is_replica
+        && !worker.node().config.replication.replica_ignore_maxmemory
+        && !worker.node().shared.synchronous.is_member()
+        && worker.settings().maxmemory > 0
+        && worker.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
+}

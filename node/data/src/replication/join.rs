@@ -1,0 +1,122 @@
+//! A replica's request to join its primary's term, which precedes each handshake in a synchronous
+//! shard, and the primary's check of the resulting ticket.
+//!
+//! A replica with neither a shard nor `min-sync-replicas` sends an ordinary PSYNC. A synchronous
+//! primary answers that with an invitation, so other primaries see nothing new.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_replication::synchronous::{Address, Join, Ticket};
+use ringfort_resp::error::Error;
+use ringfort_server::tasks::sleep_ms;
+
+use crate::replication::link::update_follower;
+use crate::replication::synchronous::driver::step_locked;
+use crate::replication::synchronous::members;
+use crate::replication::{ReplicaSession, failover, role};
+use crate::worker::{Worker, WorkerHandle};
+
+/// The pause before a cluster node asks a primary again that is still a replica.
+const REDIRECTED_MS: u64 = 20;
+
+/// The attempt to connect has failed or is obsolete.
+pub struct NotJoined;
+
+/// Returns the ticket for the follower's `attempt`, or `None` if this node replicates
+/// asynchronously.
+pub async fn obtain_ticket(
+    worker: &WorkerHandle,
+    attempt: u64,
+) -> Result<Option<Ticket>, NotJoined> {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let (synchronous, follower) = (&shared.synchronous, || shared.replication.follower());
+    let is_invited = synchronous.is_invited.swap(false, Relaxed);
+    let fetch_ticket = synchronous.machine().fetch_ticket();
+    let is_configured = worker.borrow().node().config.replication.min_sync_replicas > 0;
+    if fetch_ticket.is_some() || !(is_invited || is_configured || synchronous.is_member()) {
+        return Ok(fetch_ticket);
+    }
+    while follower().is_connecting(attempt) {
+        let (asks_takeover, link) = {
+            let follower = follower();
+            (follower.asks_takeover(), follower.report().clone())
+        };
+        let primary = Address::new(&link.host, link.port);
+        let own = members::own_address(&worker.borrow().node().config);
+        let request = synchronous.machine().join_request(own, asks_takeover);
+        let reply = members::send(worker, &primary, &request.ok_or(NotJoined)?).await;
+        let alone = shared.replication.role_changes.lock().await;
+        if !follower().is_connecting(attempt) {
+            break;
+        }
+        let reply = reply.map_err(|error| give_up(worker, format!("{primary}: {error}")))?;
+        let join = step_locked(worker, |machine, _| machine.handle_join_reply(reply)).await;
+        let join = synchronous.machine().confirm_join(join);
+        let pause_ms = match join {
+            Join::Proceed(ticket) => {
+                if ticket.is_some() && shared.history.has_diverged() {
+                    // Only a full sync makes the data match the log again.
+                    shared.history.identity().replace(ringfort_process::random::replid());
+                }
+                return Ok(ticket);
+            }
+            Join::Retry { after_ms } => after_ms,
+            Join::Redirect(other) if worker.borrow().node().cluster.is_none() && !asks_takeover => {
+                ringfort_server::notice!(
+                    "{primary} is a replica. Following its primary {other} instead"
+                );
+                role::follow_locked(
+                    worker,
+                    other.host().to_owned(),
+                    other.port(),
+                    role::Follow::Plain,
+                )
+                .await;
+                break;
+            }
+            Join::Redirect(_) => REDIRECTED_MS,
+            Join::Refuse(reason) => {
+                if asks_takeover {
+                    failover::answered(&mut worker.borrow_mut(), false);
+                }
+                return Err(give_up(worker, reason));
+            }
+        };
+        drop(alone);
+        sleep_ms(worker, pause_ms).await;
+    }
+    Err(NotJoined)
+}
+
+fn give_up(worker: &WorkerHandle, reason: String) -> NotJoined {
+    ringfort_server::warning!("Cannot join the MASTER's term: {reason}");
+    update_follower(&mut worker.borrow_mut(), |it, _| it.handle_handshake_error(reason));
+    NotJoined
+}
+
+/// Handles the primary's invitation, which has ended a handshake.
+pub fn accept_invitation(worker: &mut Worker) {
+    ringfort_server::notice!("The MASTER replicates synchronously. Joining its shard");
+    worker.node().shared.synchronous.is_invited.store(true, Relaxed);
+    update_follower(worker, |follower, _| follower.reconnect_at_once());
+}
+
+/// Fails if a PSYNC from `session` must not be served, or needs a ticket first.
+pub fn check_ticket(worker: &Worker, session: &ReplicaSession) -> Result<(), Error> {
+    let machine = worker.node().shared.synchronous.machine();
+    match &session.ticket {
+        Some(ticket) if machine.admits(ticket) => {}
+        Some(_) => return Err(Error::new("NOMASTERLINK Can't SYNC in a term that has ended")),
+        None if !machine.invites_replicas() || session.rdb_only => {}
+        None if session.capabilities.quorum => {
+            return Err(Error::new("JOINQUORUM This primary replicates synchronously"));
+        }
+        None => ringfort_server::warning!(
+            "A replica that does not count towards min-sync-replicas is connecting. Promoting it \
+             can lose committed writes: set replica-priority 0 or cluster-replica-no-failover yes \
+             on it"
+        ),
+    }
+    Ok(())
+}

@@ -1,0 +1,351 @@
+//! Connects this replica to its primary: the socket, the handshake, and acting on its outcome.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use ringfort_net::Stream;
+use ringfort_replication::bulk::BulkReader;
+use ringfort_replication::handshake::{
+    Handshake, HandshakeError, HandshakeOutcome, ReplicaCapabilities, ReplicaHandshakeConfig,
+    SyncRequest,
+};
+use ringfort_replication::identity::Replid;
+use ringfort_replication::interleaved::Receiver;
+use ringfort_replication::replica::LinkRequest;
+use ringfort_replication::synchronous::Ticket;
+use ringfort_server::outgoing;
+use ringfort_server::session::Session;
+use ringfort_server::tasks::call_on;
+use ringfort_server::{ConnectionId, ConnectionKind, Role};
+
+use crate::replication::failover;
+use crate::replication::join;
+use crate::replication::link::follower::{primary_address, update_follower};
+use crate::replication::link::incoming::{
+    Framing, begin_sync, incoming, link_resumed, receive_sync, resume_receiving,
+};
+use crate::replication::link::{LinkPhase, PrimaryLink, become_streaming, close_link, main_link};
+use crate::replication::serve::close_replicas;
+use crate::worker::{Connection, Worker, WorkerHandle};
+
+/// The version announced to the primary: the newest release whose RDB format this node reads.
+/// Valkey checks it, and so does Ringfort ([`super::super::requests::READS_FIELD_TIMES`]). Given an
+/// older version, Valkey would abort a snapshot at the first newer type, without telling the
+/// replica why.
+const ANNOUNCED_VERSION: &str = "9.2.0";
+
+/// A handshake, with the start of a reply line whose end has not arrived.
+pub(super) struct PendingHandshake {
+    handshake: Handshake,
+    partial: Vec<u8>,
+    /// The primary has asked for a second connection, and this is one of the two.
+    has_two_channels: bool,
+    /// The snapshot point from which this connection has asked Valkey for the log.
+    joined: Option<(Replid, u64)>,
+}
+
+impl PendingHandshake {
+    /// Returns false if the connection has asked for the log of a snapshot that was not installed.
+    fn is_at_joined_point(&self, worker: &Worker) -> bool {
+        let history = &worker.node().shared.history;
+        self.joined.is_none_or(|point| point == (history.identity().replid(), history.log.end()))
+    }
+
+    /// Returns how many bytes of `data` belong to the handshake.
+    fn receive(&mut self, data: &[u8]) -> Result<usize, HandshakeError> {
+        let end = data.iter().position(|byte| *byte == b'\n').map_or(data.len(), |at| at + 1);
+        self.partial.extend_from_slice(&data[..end]);
+        let used = self.handshake.receive(&self.partial)?;
+        self.partial.drain(..used);
+        Ok(end)
+    }
+}
+
+async fn open_socket(worker: &WorkerHandle) -> Option<Stream> {
+    let config = worker.borrow().node().config.clone();
+    let timeout = Duration::from_secs(config.replication.repl_timeout_seconds.into());
+    let source = config.network.source_ip();
+    let ((host, port), is_tls) = (primary_address(&worker.borrow()), config.tls.tls_replication);
+    let socket = outgoing::open(worker, &host, port, is_tls, source, timeout).await;
+    let text = ringfort_server::os_error_text;
+    socket
+        .map_err(|error| {
+            ringfort_server::warning!("Error condition on socket for SYNC: {}", text(&error))
+        })
+        .ok()
+}
+
+/// Returns the configuration of a handshake that asks for `ask`, and offers nothing optional.
+fn handshake_config(worker: &Worker, ask: SyncRequest) -> ReplicaHandshakeConfig {
+    let config = &worker.node().config;
+    let settings = &config.replication;
+    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    ReplicaHandshakeConfig {
+        user: text(&settings.masteruser.to_string()),
+        password: settings.masterauth.as_option().map(<[u8]>::to_vec),
+        listening_port: match settings.replica_announce_port {
+            0 => config.port_or_other(config.tls.tls_replication),
+            port => port,
+        },
+        announce_ip: text(&settings.replica_announce_ip.to_string()),
+        version: ANNOUNCED_VERSION,
+        cluster_node_id: None,
+        offers: ReplicaCapabilities { rdb_14: true, ..ReplicaCapabilities::default() },
+        ask,
+        failover: false,
+        ticket: None,
+    }
+}
+
+/// Connects to the primary for the follower's `attempt`, and starts the handshake.
+pub(super) async fn connect(worker: WorkerHandle, attempt: u64) {
+    if !worker.borrow().node().shared.replication.follower().is_following() {
+        return;
+    }
+    let (worker, (host, port)) = (&worker, primary_address(&worker.borrow()));
+    ringfort_server::notice!("Connecting to MASTER {host}:{port}");
+    ringfort_server::notice!("MASTER <-> REPLICA sync started");
+    let opened = match join::obtain_ticket(worker, attempt).await {
+        Ok(ticket) => open_socket(worker).await.map(|socket| (socket, ticket)),
+        Err(join::NotJoined) => None,
+    };
+    let Some((socket, ticket)) = opened else {
+        return update_follower(&mut worker.borrow_mut(), |follower, now_ms| {
+            follower.handle_connect_failed(attempt, now_ms);
+        });
+    };
+    let control = worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
+    let cluster_node_id = match control {
+        Some(control) => {
+            Some(call_on(worker, control, |control| control.my_id()).await.to_string())
+        }
+        None => None,
+    };
+    let worker = &mut *worker.borrow_mut();
+    if let Some(request) = update_follower(worker, |follower, _| follower.handle_connected(attempt))
+    {
+        let config =
+            ReplicaHandshakeConfig { cluster_node_id, ..main_config(worker, request, ticket) };
+        worker.node_mut().replication.link_index = Some(attach(worker, socket, config, false));
+    }
+}
+
+/// Returns the configuration of the main connection's handshake.
+fn main_config(
+    worker: &mut Worker,
+    request: LinkRequest,
+    ticket: Option<Ticket>,
+) -> ReplicaHandshakeConfig {
+    let shared = Arc::clone(&worker.node().shared);
+    let suspended = incoming(worker).filter(|_| request.resumes);
+    let ask = match suspended.and_then(|sync| sync.resume_point()) {
+        Some(point) => SyncRequest::Resume(point),
+        None => {
+            let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
+            ringfort_server::notice!(
+                "Trying a partial resynchronization (request {replid}:{}).",
+                offset + 1
+            );
+            SyncRequest::Continue { replid, offset }
+        }
+    };
+    let config = &worker.node().config;
+    let offers = ReplicaCapabilities {
+        interleaved: config.replication.repl_interleaved_sync && request.accepts_omissions,
+        // A ticket covers one connection.
+        rdb_channel_repl: config.replication.repl_rdb_channel && ticket.is_none(),
+        dual_channel: config.valkey.dual_channel_replication && ticket.is_none(),
+        rdb_14: true,
+        quorum: true,
+        ..ReplicaCapabilities::default()
+    };
+    ReplicaHandshakeConfig {
+        offers,
+        // With a ticket, the other node has taken over already.
+        failover: request.asks_takeover && ticket.is_none(),
+        ticket,
+        ..handshake_config(worker, ask)
+    }
+}
+
+/// Opens the connection for the snapshot, on behalf of the main connection `main` with this
+/// `generation`.
+async fn open_channel(worker: WorkerHandle, main: ConnectionId, generation: u32, ask: SyncRequest) {
+    let socket = open_socket(&worker).await;
+    let mut worker = worker.borrow_mut();
+    if worker.server_mut().connection_of(main, generation).is_none() {
+        return;
+    }
+    let Some(socket) = socket else { return close_link(&mut worker) };
+    let config = handshake_config(&worker, ask);
+    let index = attach(&mut worker, socket, config, true);
+    worker.node_mut().replication.channel_index = Some(index);
+}
+
+/// Starts a handshake on `socket`. `is_channel` if it is the second connection.
+fn attach(
+    worker: &mut Worker,
+    socket: Stream,
+    config: ReplicaHandshakeConfig,
+    is_channel: bool,
+) -> ConnectionId {
+    let mut session = Session::own();
+    session.caller.is_primary = true;
+    let is_synchronous = config.ticket.is_some();
+    let mut handshake = Handshake::new(config);
+    let output = handshake.poll_send().unwrap_or_default();
+    let pending = PendingHandshake {
+        handshake,
+        partial: Vec::new(),
+        has_two_channels: is_channel,
+        joined: None,
+    };
+    let (phase, now_ms) =
+        (LinkPhase::Handshake(Box::new(pending)), worker.server().now().mono_ms());
+    let link = PrimaryLink { output, is_synchronous, ..PrimaryLink::new(phase, now_ms) };
+    let server = worker.server_mut();
+    let (index, connection) = server.attach_own(socket, session, ConnectionKind::Link(link.into()));
+    server.insert_connection(index, connection);
+    server.list_dirty(index);
+    index
+}
+
+/// Feeds up to one line of `data` to the handshake, queues its next requests, and acts on its
+/// outcome. Returns the number of bytes consumed, or `None` if the connection must close.
+pub(super) fn advance_handshake(
+    worker: &mut Worker,
+    index: ConnectionId,
+    connection: &mut Connection,
+    data: &[u8],
+) -> Option<usize> {
+    let link = connection.kind_mut().link_mut()?;
+    let LinkPhase::Handshake(pending) = &mut link.phase else { return Some(0) };
+    if pending.handshake.awaits().is_none() {
+        ringfort_server::warning!("The primary has sent a reply that this replica did not ask for");
+        return None;
+    }
+    let used = pending.receive(data).map_err(|error| note_failure(worker, &error)).ok()?;
+    link.output.extend(pending.handshake.poll_send().unwrap_or_default());
+    let Some(outcome) = pending.handshake.poll_outcome() else { return Some(used) };
+    update_follower(worker, |follower, _| follower.handle_accepted());
+    let bulk = || Framing::Bulk(BulkReader::new());
+    link.phase = match outcome {
+        // A small snapshot may have been installed already.
+        HandshakeOutcome::Continue { replid } if incoming(worker).is_some() => {
+            incoming(worker).filter(|sync| replid.is_none_or(|it| it == sync.replid()))?;
+            LinkPhase::Buffering
+        }
+        HandshakeOutcome::Continue { replid } if pending.is_at_joined_point(worker) => {
+            continue_history(worker, replid);
+            become_streaming(worker, index, connection);
+            return Some(used);
+        }
+        // A primary without PSYNC has no replication ID either.
+        HandshakeOutcome::Sync if !pending.has_two_channels => {
+            ringfort_server::notice!("Master does not support PSYNC. Retrying with SYNC...");
+            begin_sync(worker, (ringfort_process::random::replid(), 0), bulk(), false)?;
+            LinkPhase::Snapshot
+        }
+        HandshakeOutcome::FullResync { replid, offset } if !pending.has_two_channels => {
+            begin_sync(worker, (replid, offset), bulk(), false)?;
+            LinkPhase::Snapshot
+        }
+        HandshakeOutcome::Interleaved { replid, offset, token } if !pending.has_two_channels => {
+            let framing = Framing::Interleaved(Receiver::new(token, offset));
+            begin_sync(worker, (replid, offset), framing, true)?;
+            LinkPhase::Interleaved
+        }
+        HandshakeOutcome::Resumed(point) => {
+            // A sync that was installed meanwhile continues with a partial resynchronization.
+            if link_resumed(worker, point).is_none() {
+                update_follower(worker, |follower, _| follower.reconnect_at_once());
+                return None;
+            }
+            LinkPhase::Interleaved
+        }
+        HandshakeOutcome::ResumeRefused => {
+            update_follower(worker, |follower, _| follower.handle_resume_refused());
+            return None;
+        }
+        HandshakeOutcome::SecondChannel(ask) if !pending.has_two_channels => {
+            ringfort_server::notice!(
+                "MASTER <-> REPLICA sync: Opening a second connection for the snapshot"
+            );
+            pending.has_two_channels = true;
+            let (handle, generation) =
+                (worker.server().handle(), worker.server().generation(index));
+            worker.server_mut().spawn(open_channel(handle, index, generation, ask));
+            if ask == SyncRequest::DualChannel {
+                return Some(used);
+            }
+            LinkPhase::Buffering
+        }
+        HandshakeOutcome::FullResync { replid, offset } if is_channel(worker, index) => {
+            begin_sync(worker, (replid, offset), bulk(), true)?;
+            let early = std::mem::take(&mut main_link(worker)?.early_log);
+            receive_sync(worker, true, &early)?;
+            resume_receiving(worker);
+            LinkPhase::Snapshot
+        }
+        HandshakeOutcome::DualChannelSnapshot { replid, offset, client_id } => {
+            begin_sync(worker, (replid, offset), bulk(), true)?;
+            join_main(worker, replid, offset, client_id)?;
+            LinkPhase::Snapshot
+        }
+        _ => {
+            ringfort_server::warning!(
+                "The primary does not continue the log from the snapshot point"
+            );
+            return None;
+        }
+    };
+    Some(used)
+}
+
+fn is_channel(worker: &Worker, index: ConnectionId) -> bool {
+    worker.node().replication.channel_index == Some(index)
+}
+
+fn note_failure(worker: &mut Worker, error: &HandshakeError) {
+    match error {
+        HandshakeError::Invited => return join::accept_invitation(worker),
+        HandshakeError::FailoverRefused(_) => failover::answered(worker, false),
+        _ => {}
+    }
+    ringfort_server::warning!("{error}");
+    update_follower(worker, |follower, _| follower.handle_handshake_error(error.to_string()));
+}
+
+/// Has the main connection of a dual-channel sync ask for the log from the snapshot point.
+fn join_main(worker: &mut Worker, replid: Replid, offset: u64, client_id: u64) -> Option<()> {
+    let index = worker.node().replication.link_index?;
+    let link = main_link(worker)?;
+    let LinkPhase::Handshake(pending) = &mut link.phase else { return None };
+    pending.joined = Some((replid, offset));
+    pending.handshake.join(replid, offset, client_id);
+    link.output.extend(pending.handshake.poll_send()?);
+    worker.server_mut().list_dirty(index);
+    Some(())
+}
+
+/// Handles an accepted partial resynchronization. `replid` is the primary's current ID.
+fn continue_history(worker: &mut Worker, replid: Option<Replid>) {
+    ringfort_server::notice!("Successful partial resynchronization with master.");
+    let shared = Arc::clone(&worker.node().shared);
+    if !shared.history.log.is_active() {
+        shared.history.log.start(shared.history.log.end());
+    }
+    let end = shared.history.log.end();
+    shared.history.is_whole.store(true, Relaxed);
+    if let Some(replid) = replid
+        && shared.history.identity().adopt(replid, end)
+    {
+        ringfort_server::notice!("Master replication ID changed to {replid}");
+        shared.replication.note_new_history();
+        worker.post_all(close_replicas);
+    }
+    ringfort_server::notice!(
+        "MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization."
+    );
+}

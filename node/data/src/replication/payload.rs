@@ -1,0 +1,193 @@
+//! Brings a full sync's RDB to the connection of one replica, on that connection's worker.
+
+use std::fs::File;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ringfort_replication::identity::Replid;
+use ringfort_replication::log::Reader;
+use ringfort_replication::primary::{Framing, PAYLOAD_BYTES_MAX};
+use ringfort_replication::snapshot::SnapshotOutput;
+use ringfort_server::{Role, os_error_text};
+use ringfort_store::rdb::NewerVersions;
+
+use crate::persistence::ReplicaAddress;
+use crate::persistence::file_source::FileSource;
+use crate::persistence::snapshot::sinks::sink_failed;
+use crate::replication::Replica;
+use crate::replication::channels::{self, Channel};
+use crate::replication::serve::add_reader;
+use crate::replication::session::{connection_at, session_at};
+use crate::replication::transfers::{self, Transfer};
+use crate::worker::{Worker, WorkerHandle};
+
+/// A replica that waits for a full sync.
+#[derive(Clone, Debug)]
+pub struct WaitingReplica {
+    pub address: ReplicaAddress,
+    pub replica: Arc<Replica>,
+    pub framing: Framing,
+    pub channel: Channel,
+    /// The newer RDB versions that the replica reads.
+    pub newer_versions: NewerVersions,
+    /// The replica sent SYNC instead of PSYNC, so it expects no FULLRESYNC line.
+    pub by_sync: bool,
+    pub since_ms: u64,
+}
+
+/// The snapshot that a waiting replica gets.
+pub struct PayloadSource {
+    pub replid: Replid,
+    /// The position in the log at the snapshot point.
+    pub reader: Reader,
+    /// The worker that assembles the snapshot.
+    pub streamer: usize,
+}
+
+/// Returns the FULLRESYNC line that starts a full sync.
+pub fn full_resync_line(replid: &Replid, offset: u64) -> String {
+    format!("+FULLRESYNC {replid} {offset}\r\n")
+}
+
+/// Starts the full sync of a waiting replica, if it is still connected.
+pub fn begin_payload(worker: &mut Worker, waiting: &WaitingReplica, source: PayloadSource) {
+    let WaitingReplica { address, replica, framing, .. } = waiting;
+    let PayloadSource { replid, reader, streamer } = source;
+    let (now_ms, offset) = (worker.server().now().mono_ms(), reader.offset());
+    if connection_at(worker, *address).is_none() {
+        return;
+    }
+    let mut first = match waiting.channel {
+        Channel::Snapshot { main_id: None } => {
+            format!("$ENDOFF:{offset} {replid} 0 {}\r\n", replica.id)
+        }
+        _ if waiting.by_sync => String::new(),
+        _ => full_resync_line(&replid, offset),
+    };
+    let (mut own_reader, mut transfer, mut end_mark) = (None, None, None);
+    if *framing == Framing::Interleaved {
+        let begun = Transfer::begin(worker, replica, *address, reader, streamer);
+        first = format!("+INTERLEAVED {replid} {offset} {}\r\n", begun.token);
+        transfer = Some(begun);
+    } else if let Channel::Snapshot { main_id } = waiting.channel {
+        channels::begin_log(worker, replica.id, main_id, replid, reader);
+    } else {
+        own_reader = Some(reader);
+    }
+    if *framing == Framing::EndMark {
+        let mark = ringfort_process::random::hex();
+        first += &format!("$EOF:{mark}\r\n");
+        end_mark = Some(mark.into());
+    }
+    let Some(connection) = worker.server_mut().connection(address.index) else { return };
+    connection.output_mut().extend_from_slice(first.as_bytes());
+    let Some(session) = connection.kind_mut().replica_mut() else { return };
+    (session.transfer, session.streamer) = (transfer, streamer);
+    let is_rdb_only = session.rdb_only;
+    session.update(|feed| {
+        feed.handle_snapshot_point(own_reader, now_ms);
+        match framing {
+            Framing::Length => {}
+            Framing::EndMark => feed.begin_snapshot(end_mark, is_rdb_only, now_ms),
+            Framing::Interleaved => feed.begin_transfer(now_ms),
+        }
+    });
+    add_reader(worker, address.index);
+    worker.server_mut().list_dirty(address.index);
+}
+
+/// Queues part of the snapshot for a replica. Notifies `streamer`, the worker that assembles the
+/// snapshot, if the replica has disconnected.
+pub fn add_payload(
+    worker: &mut Worker,
+    address: ReplicaAddress,
+    output: SnapshotOutput,
+    streamer: usize,
+) {
+    if let Some(transfer) = transfers::of_sink(worker, address) {
+        return transfer.add_snapshot(worker, output);
+    }
+    if !queue_payload(worker, address, output.pieces, output.consistent_at.is_some()) {
+        worker.post(streamer, move |streamer| sink_failed(streamer, Some(address)));
+    }
+}
+
+/// Returns false if the connection has closed, or its transfer was cancelled.
+fn queue_payload(
+    worker: &mut Worker,
+    address: ReplicaAddress,
+    pieces: Vec<Bytes>,
+    is_last: bool,
+) -> bool {
+    let session = session_at(worker, address);
+    let is_queued =
+        session.is_some_and(|it| it.update(|feed| feed.handle_snapshot(pieces, is_last)));
+    if is_queued {
+        worker.server_mut().list_dirty(address.index);
+    }
+    is_queued
+}
+
+/// Disconnects a replica whose snapshot has failed, so that it retries.
+pub fn fail_payload(worker: &mut Worker, address: ReplicaAddress) {
+    match transfers::of_sink(worker, address) {
+        Some(transfer) => transfer.cancel(worker),
+        None => address.close(worker),
+    }
+}
+
+/// Starts sending a finished snapshot file to a replica.
+pub fn send_file(worker: &mut Worker, address: ReplicaAddress, file: Arc<File>) {
+    let now_ms = worker.server().now().mono_ms();
+    let bytes = match file.metadata() {
+        Ok(metadata) => metadata.len(),
+        Err(error) => {
+            let error = os_error_text(&error);
+            ringfort_server::warning!("SYNC failed. Can't open/stat DB after BGSAVE: {error}");
+            return address.close(worker);
+        }
+    };
+    let Some(connection) = connection_at(worker, address) else { return };
+    let Some(session) = connection.kind_mut().replica_mut() else { return };
+    let is_rdb_only = session.rdb_only;
+    session.update(|feed| feed.begin_snapshot(None, is_rdb_only, now_ms));
+    connection.output_mut().extend_from_slice(format!("${bytes}\r\n").as_bytes());
+    worker.server_mut().list_dirty(address.index);
+    let handle = worker.server().handle();
+    worker.server_mut().spawn(async move {
+        if let Err(error) = feed_file(&handle, address, file, bytes).await {
+            ringfort_server::warning!(
+                "Read error sending DB to replica: {}",
+                os_error_text(&error)
+            );
+            address.close(&mut handle.borrow_mut());
+        }
+    });
+}
+
+/// Streams a snapshot file of `left` bytes to a replica, at the rate at which it reads. Stops
+/// without an error if its connection has closed.
+async fn feed_file(
+    worker: &WorkerHandle,
+    address: ReplicaAddress,
+    file: Arc<File>,
+    mut left: u64,
+) -> std::io::Result<()> {
+    let mut source = FileSource::new(file, 0, worker.borrow().server().mailbox().waker().clone());
+    while left > 0 {
+        let read = Bytes::from(source.next().await?);
+        if read.is_empty() {
+            return Err(std::io::ErrorKind::UnexpectedEof.into());
+        }
+        left = left.saturating_sub(read.len() as u64);
+        let pieces = read.chunks(PAYLOAD_BYTES_MAX).map(|it| read.slice_ref(it)).collect();
+        if !queue_payload(&mut worker.borrow_mut(), address, pieces, left == 0) {
+            break;
+        }
+        let (number, taken) = worker.borrow_mut().server_mut().calls_mut().expect();
+        session_at(&mut worker.borrow_mut(), address).expect("it is open").payload_taken =
+            Some(number);
+        taken.await;
+    }
+    Ok(())
+}

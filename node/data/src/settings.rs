@@ -1,0 +1,227 @@
+//! Applies the configuration to the data role's workers.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_config::{Config, Directive, EvictionPolicy, RdbCompat, SetError};
+use ringfort_core::keyspace::view::{KeyspaceSettings, MaxmemoryPolicy};
+use ringfort_engine::{DefragSettings, Settings};
+use ringfort_process::reconfigure::{Reconfigure, could_not_apply};
+use ringfort_replication::rdb::writer;
+use ringfort_server::facts::{Change, Fact, Version};
+use ringfort_server::tasks::blocking_io;
+use ringfort_server::{Client, OUTPUT_UNLIMITED_BYTES};
+use ringfort_store::rdb::NewerVersions;
+
+use crate::cluster::configure_cluster;
+use crate::maxmemory_warnings;
+use crate::persistence::append_only::maintenance::configure_appender;
+use crate::persistence::{Loading, append_only};
+use crate::replication::role::update_restrictions;
+use crate::replication::synchronous::driver::step;
+use crate::usage::update_measuring;
+use crate::worker::Worker;
+
+pub fn engine_settings(config: &Config) -> Settings {
+    let (memory, debug) = (&config.memory, config.access.enable_debug_command);
+    Settings {
+        databases: config.databases(),
+        maxmemory: memory.maxmemory.bytes(),
+        eviction_slice_us: eviction_slice_us(memory.maxmemory_eviction_tenacity),
+        keyspace: keyspace_settings(config),
+        defrag: DefragSettings {
+            is_enabled: memory.activedefrag,
+            threshold_lower: memory.active_defrag_threshold_lower,
+            threshold_upper: memory.active_defrag_threshold_upper,
+            cycle_min: memory.active_defrag_cycle_min,
+            cycle_max: memory.active_defrag_cycle_max,
+            ignore_bytes: memory.active_defrag_ignore_bytes,
+            slice_us: config.valkey.active_defrag_cycle_us,
+        },
+        tracked_keys_max: config.clients.tracking_table_max_keys as usize,
+        backlog_bytes: config.replication.repl_backlog_size_bytes as u64,
+        replica_ignores_maxmemory: config.replication.replica_ignore_maxmemory,
+        busy_threshold_ms: config.clients.busy_reply_threshold_ms as u64,
+        allows_debug_locally: debug.allows(true),
+        allows_debug_remotely: debug.allows(false),
+    }
+}
+
+/// Applies a changed configuration to one worker.
+pub fn configure(worker: &mut Worker, config: Arc<Version<Config>>) {
+    worker.apply_settings(config.server_settings(), engine_settings(&config));
+    worker.node_mut().config = config;
+    configure_cluster(worker);
+    update_measuring(worker);
+}
+
+impl Reconfigure<super::worker::DataNode> for Worker {
+    fn config(&self) -> Arc<Fact<Config>> {
+        Arc::clone(&self.node().shared.config)
+    }
+
+    fn configure(&mut self, config: Arc<Version<Config>>) {
+        configure(self, config);
+    }
+
+    fn reset_statistics(&mut self) {
+        Worker::reset_statistics(self);
+        if let Some(slots) = &mut self.node_mut().usage.slots {
+            slots.reset_where(|_| true);
+        }
+        // These counters are process-wide, so only one worker resets them.
+        if self.server().id() == 0 {
+            self.node().shared.replication.counters.reset();
+            self.node().shared.synchronous.uncommitted_replies.store(0, Relaxed);
+            self.shared().scripts.reset_statistics();
+        }
+    }
+
+    fn is_loading(&self) -> bool {
+        self.node().shared.persistence.loading.mode.load(Relaxed) != Loading::NO
+    }
+
+    async fn validate(
+        client: &Client<Worker>,
+        change: &ringfort_config::ConfigChange,
+    ) -> Result<(), SetError> {
+        if change.touches("maxmemory") {
+            note_low_memory(&client.worker.borrow(), change.config.memory.maxmemory.bytes());
+        }
+        let persistence = &change.config.persistence;
+        if !(change.touches("appendonly") && persistence.appendonly) {
+            return Ok(());
+        }
+        let dir = if change.touches("dir") { persistence.dir.as_path() } else { Path::new(".") };
+        let (directory, dir) =
+            (append_only::AofDirectory::of(&client.worker.borrow()), dir.to_owned());
+        blocking_io(&client.worker, move || directory.probe(&dir)).await.map_err(|error| {
+            ringfort_server::warning!(
+                "Can't turn on the AOF in {}: {error}",
+                persistence.dir.as_path().display()
+            );
+            let reason = "Unable to turn on AOF. Check server logs.";
+            could_not_apply(change, "appendonly", reason.to_owned())
+        })
+    }
+
+    async fn reconfigured(
+        client: &Client<Worker>,
+        change: &[&'static Directive],
+        turn: Change<Config>,
+    ) {
+        let worker = &client.worker;
+        update_restrictions(&worker.borrow());
+        configure_appender(&worker.borrow());
+        let has_changed = |name| change.iter().any(|directive| directive.name == name);
+        if has_changed("maxmemory") {
+            maxmemory_warnings::warn_about_setting(&worker.borrow());
+        }
+        if has_changed("appendonly") {
+            append_only::reconfigure(worker, client.inside, turn).await;
+        } else {
+            drop(turn);
+        }
+        // A step may need the configuration's lock and all stripes, so a transaction leaves the
+        // change to the next periodic one.
+        if has_changed("min-sync-replicas") && !client.inside {
+            step(worker, |_, _| ()).await;
+        }
+    }
+}
+
+/// Logs a warning if a new `maxmemory` is below the current usage. Call it before the workers
+/// get the limit, because they start evicting at once.
+fn note_low_memory(worker: &Worker, limit: u64) {
+    if limit > 0 && worker.counted_memory_bytes() > limit {
+        let used = worker.memory_bytes();
+        ringfort_server::warning!(
+            "The new maxmemory ({limit}) is less than the current usage ({used}): keys will be \
+             evicted or writes refused, according to maxmemory-policy."
+        );
+    }
+}
+
+/// Returns the size in bytes at which a reply is truncated, based on the larger of the normal and
+/// pub/sub hard limits. Only the client's connection knows which limit applies: a reply between the
+/// two is built in full, and the client is disconnected there.
+fn reply_bytes_max(limits: &ringfort_config::OutputLimits) -> usize {
+    /// The maximum size of a reply when no output buffer limit is configured. Redis would continue
+    /// until it runs out of memory.
+    const UNLIMITED_BYTES: u64 = 4 << 30;
+    let hard = [limits.normal, limits.pubsub].map(|limit| match limit.hard_bytes {
+        0 => UNLIMITED_BYTES,
+        bytes => bytes,
+    });
+    hard[0].max(hard[1]) as usize + OUTPUT_UNLIMITED_BYTES
+}
+
+/// Converts `maxmemory-eviction-tenacity` to a time slice in microseconds, as Redis does: linear up
+/// to 500 at 10, then 15 percent more per step, and unlimited at 100.
+fn eviction_slice_us(tenacity: u32) -> u64 {
+    match tenacity {
+        ..=10 => 50 * u64::from(tenacity),
+        11..100 => (500.0 * 1.15f64.powi(tenacity as i32 - 10)) as u64,
+        _ => u64::MAX,
+    }
+}
+
+fn keyspace_settings(config: &Config) -> KeyspaceSettings {
+    let (memory, persistence) = (&config.memory, &config.persistence);
+    KeyspaceSettings {
+        maxmemory_policy: match memory.maxmemory_policy {
+            EvictionPolicy::NoEviction => MaxmemoryPolicy::NoEviction,
+            EvictionPolicy::AllkeysLru => MaxmemoryPolicy::AllKeysLru,
+            EvictionPolicy::AllkeysLrm => MaxmemoryPolicy::AllKeysLrm,
+            EvictionPolicy::VolatileLrm => MaxmemoryPolicy::VolatileLrm,
+            EvictionPolicy::AllkeysLfu => MaxmemoryPolicy::AllKeysLfu,
+            EvictionPolicy::AllkeysRandom => MaxmemoryPolicy::AllKeysRandom,
+            EvictionPolicy::VolatileLru => MaxmemoryPolicy::VolatileLru,
+            EvictionPolicy::VolatileLfu => MaxmemoryPolicy::VolatileLfu,
+            EvictionPolicy::VolatileRandom => MaxmemoryPolicy::VolatileRandom,
+            EvictionPolicy::VolatileTtl => MaxmemoryPolicy::VolatileTtl,
+        },
+        maxmemory_samples: memory.maxmemory_samples as usize,
+        lfu_log_factor: memory.lfu_log_factor,
+        lfu_decay_minutes: memory.lfu_decay_time_minutes,
+        notify: config.monitoring.notify_keyspace_events,
+        string_bytes_max: config.clients.proto_max_bulk_len_bytes as usize,
+        reply_bytes_max: reply_bytes_max(&config.clients.client_output_buffer_limit),
+        limits: collection_limits(config),
+        producer_limits: ringfort_collections::stream::ProducerLimits {
+            duration_seconds: config.redis.stream_idmp_duration_seconds.into(),
+            records_max: config.redis.stream_idmp_maxsize.into(),
+        },
+        dump_version: writer::version(persistence.rdb_compat == RdbCompat::Nine),
+        dump_newer_versions: match persistence.rdb_compat {
+            // An old server then rejects the payload, instead of losing a part of it.
+            RdbCompat::Nine => NewerVersions::all(),
+            other => other.newer_versions(),
+        },
+        dump_compress: persistence.rdbcompression,
+        import_mode: config.valkey.import_mode,
+        lazyfree_lazy_expire: memory.lazyfree_lazy_expire,
+        lazyfree_lazy_eviction: memory.lazyfree_lazy_eviction,
+        lazyfree_lazy_user_del: memory.lazyfree_lazy_user_del,
+        ..KeyspaceSettings::default()
+    }
+}
+
+fn collection_limits(config: &Config) -> ringfort_collections::Limits {
+    let encoding = &config.encoding;
+    ringfort_collections::Limits {
+        collection_bytes_max: ringfort_collections::Limits::default().collection_bytes_max,
+        list_max_listpack_size: encoding.list_max_listpack_size,
+        hash_max_listpack_entries: encoding.hash_max_listpack_entries as usize,
+        hash_max_listpack_value: encoding.hash_max_listpack_value_bytes as usize,
+        set_max_intset_entries: encoding.set_max_intset_entries as usize,
+        set_max_listpack_entries: encoding.set_max_listpack_entries as usize,
+        set_max_listpack_value: encoding.set_max_listpack_value_bytes as usize,
+        zset_max_listpack_entries: encoding.zset_max_listpack_entries as usize,
+        zset_max_listpack_value: encoding.zset_max_listpack_value_bytes as usize,
+        hll_sparse_max_bytes: encoding.hll_sparse_max_bytes as usize,
+        stream_node_max_bytes: encoding.stream_node_max_bytes as usize,
+        stream_node_max_entries: encoding.stream_node_max_entries as usize,
+    }
+}

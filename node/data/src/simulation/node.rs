@@ -1,0 +1,244 @@
+//! The simulated node: its workers, and the scheduler that decides which of them runs.
+//!
+//! Workers take turns by event loop iteration. In addition, a worker that is about to unlock may be
+//! preempted: others then run while it holds its stripes and has not logged its writes.
+
+use std::cell::{Cell, RefCell};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Waker};
+
+use ringfort_config::{ConfigSource, Loader};
+use ringfort_core::tracking::InFlightBytes;
+use ringfort_engine::locks::all_stripes;
+use ringfort_net::files::FileExecutor;
+use ringfort_net::simulation::{self, Network};
+use ringfort_net::{Backend, mesh};
+use ringfort_replication::identity::Replid;
+use ringfort_server::listeners;
+use ringfort_server::reactor::EventLoop;
+use ringfort_store::swap_thread_dataset_bytes;
+
+use super::model::Model;
+use super::random::Random;
+use super::stored;
+use crate::persistence::PersistenceError;
+use crate::persistence::load::is_data_partial;
+use crate::replication::failover::is_failing_over;
+use crate::shared::Shared;
+use crate::start::{create_worker, restrict_until_loaded};
+use crate::worker::{Worker, WorkerHandle};
+
+/// The counters that a worker keeps in thread-local storage.
+#[derive(Clone, Copy, Default)]
+struct ThreadCounters {
+    heap_bytes: isize,
+    dataset_bytes: isize,
+    in_flight_bytes: isize,
+}
+
+impl ThreadCounters {
+    /// Makes these the thread's counters, and returns the previous ones.
+    fn install(self) -> ThreadCounters {
+        let heap_bytes = ringfort_heap::thread_bytes();
+        ringfort_heap::adjust_count(self.heap_bytes - heap_bytes);
+        ThreadCounters {
+            heap_bytes,
+            dataset_bytes: swap_thread_dataset_bytes(self.dataset_bytes),
+            in_flight_bytes: InFlightBytes::swap_thread_bytes(self.in_flight_bytes),
+        }
+    }
+}
+
+/// Runs `work` as if on the thread that has `counters`.
+fn on_thread<T>(counters: &Cell<ThreadCounters>, work: impl FnOnce() -> T) -> T {
+    let before = counters.get().install();
+    let result = work();
+    counters.set(before.install());
+    result
+}
+
+struct SimulatedWorker {
+    handle: WorkerHandle,
+    /// Borrowed while the worker runs or is preempted.
+    event_loop: RefCell<EventLoop<Worker>>,
+    counters: Cell<ThreadCounters>,
+}
+
+pub struct Node {
+    pub network: Network,
+    pub shared: Arc<Shared>,
+    workers: Vec<SimulatedWorker>,
+    /// The work of the thread that writes files.
+    files: RefCell<Pin<Box<dyn Future<Output = ()>>>>,
+    loaded: mpsc::Receiver<Result<(), PersistenceError>>,
+    random: RefCell<Random>,
+    preemption_percent: usize,
+}
+
+impl Node {
+    /// Starts a node with the configuration `text` on this thread, which must be in a simulation.
+    pub fn start(workers: usize, text: &str, mut random: Random) -> Rc<Node> {
+        ringfort_heap::register_worker();
+        let mut loader = Loader::new();
+        loader.read_source(text.as_bytes(), ConfigSource::StandardInput, 1).unwrap();
+        let config = loader.finish().unwrap().config;
+        let (id, seeds) = (ringfort_process::random::hex(), [(); 4].map(|()| random.next()));
+        let server = ringfort_server::Shared::new(workers, Backend::Epoll, id.clone()).unwrap();
+        let (executor, files) = FileExecutor::simulated();
+        let shared =
+            Shared::new(server.into(), workers, config, seeds, &id, Default::default(), executor);
+        let (shared, network) = (Arc::new(shared.unwrap()), Network::default());
+        restrict_until_loaded(&shared);
+        let (loading, loaded) = mpsc::channel();
+        let mut loading = Some(loading);
+        // Small windows, so that backpressure occurs.
+        let mailboxes = mesh(workers, random.pick(&[2, 1024])).unwrap();
+        let workers = mailboxes.into_iter().map(|mailbox| {
+            let (sockets, counters) = (network.add_worker(listeners::PLAIN), Cell::default());
+            let create = || create_worker(shared.clone(), sockets, mailbox, None, loading.take());
+            let handle = on_thread(&counters, create);
+            let event_loop = EventLoop::new(handle.clone()).unwrap().into();
+            SimulatedWorker { handle, event_loop, counters }
+        });
+        let node = Rc::new(Node {
+            workers: workers.collect(),
+            network,
+            shared,
+            files: RefCell::new(Box::pin(files)),
+            loaded,
+            preemption_percent: random.pick(&[0, 5, 30]),
+            random: random.into(),
+        });
+        node.preempt_own_workers();
+        node
+    }
+
+    /// Makes preemption points run the workers of this node, and of no other.
+    pub fn preempt_own_workers(self: &Rc<Node>) {
+        let weak = Rc::downgrade(self);
+        simulation::on_preemption(move || weak.upgrade().expect("the node is running").preempt());
+    }
+
+    /// Returns true once, when the node has loaded its files.
+    pub fn has_loaded(&self) -> bool {
+        self.loaded.try_recv().map(|result| result.expect("the node starts")).is_ok()
+    }
+
+    pub fn has_stopped(&self) -> bool {
+        self.shared.server.shutting_down.load(Relaxed)
+    }
+
+    pub fn is_loading(&self) -> bool {
+        is_data_partial(&self.workers[0].handle.borrow())
+    }
+
+    pub fn is_failing_over(&self) -> bool {
+        is_failing_over(&self.workers[0].handle.borrow())
+    }
+
+    /// Returns the replication ID and offset.
+    pub fn position(&self) -> (Replid, u64) {
+        (self.shared.history.identity().replid(), self.log_end())
+    }
+
+    fn percent(&self, percent: usize) -> bool {
+        self.random.borrow_mut().percent(percent)
+    }
+
+    /// Runs one iteration of a worker, unless it is asleep or preempted.
+    fn run_worker(&self, id: usize) {
+        let worker = &self.workers[id];
+        if self.network.asleep_until_us(id) <= now_us()
+            && !self.has_stopped()
+            && let Ok(mut event_loop) = worker.event_loop.try_borrow_mut()
+        {
+            let flow = on_thread(&worker.counters, || event_loop.iterate()).unwrap();
+            assert!(flow.is_continue() || self.has_stopped());
+        }
+    }
+
+    /// Gives most workers a turn, starting with a random one.
+    pub fn run_workers(&self) {
+        let count = self.workers.len();
+        let first = self.random.borrow_mut().within(0..=count - 1);
+        for id in (first..count).chain(0..first).filter(|_| self.percent(75)) {
+            self.run_worker(id);
+        }
+    }
+
+    fn preempt(&self) {
+        // Each preempted worker stays on the stack.
+        let depth = self.workers.iter().filter(|it| it.event_loop.try_borrow().is_err()).count();
+        if (1..=3).contains(&depth) && self.percent(self.preemption_percent) {
+            self.run_workers();
+        }
+    }
+
+    /// Lets the workers and the disk make some progress, and some time pass. If `may_skip` and all
+    /// workers sleep, that is up to 20 ms.
+    pub fn step(&self, may_skip: bool) {
+        let sleep_us = self.sleep_us();
+        let step_us = self.random.borrow_mut().within(0..=400) as u64;
+        simulation::advance_us(if may_skip { sleep_us.clamp(step_us, 20_000) } else { step_us });
+        self.run_workers();
+        if self.percent(30) {
+            self.on_background_thread(|| self.run_disk());
+        }
+    }
+
+    /// Returns the time until the first worker wakes.
+    pub fn sleep_us(&self) -> u64 {
+        let asleep = (0..self.workers.len()).map(|id| self.network.asleep_until_us(id));
+        asleep.min().unwrap_or(0).saturating_sub(now_us())
+    }
+
+    pub fn on_background_thread(&self, work: impl FnOnce()) {
+        on_thread(&self.workers[0].counters, work);
+    }
+
+    pub fn run_file_jobs(&self) {
+        let _ = self.files.borrow_mut().as_mut().poll(&mut Context::from_waker(Waker::noop()));
+    }
+
+    fn run_disk(&self) {
+        self.run_file_jobs();
+        if let Some(appender) = self.shared.persistence.append_only.appender() {
+            appender.flush().expect("the AOF can be written");
+        }
+    }
+
+    pub fn log_end(&self) -> u64 {
+        self.shared.history.log.end()
+    }
+
+    pub fn dataset_bytes(&self) -> u64 {
+        self.workers.iter().map(|it| it.counters.get().dataset_bytes).sum::<isize>() as u64
+    }
+
+    /// Returns the memory that counts against `maxmemory`.
+    pub fn counted_bytes(&self) -> u64 {
+        let worker = &self.workers[0];
+        on_thread(&worker.counters, || worker.handle.borrow().counted_memory_bytes())
+    }
+
+    /// Returns the node's data, or `None` while a task has locked some of it.
+    pub fn data(&self) -> Option<Model> {
+        let mut worker = self.workers[0].handle.borrow_mut();
+        let (worker, mut model) = (worker.lock(&all_stripes())?, Model::default());
+        for (number, database) in worker.keyspace().databases.iter().enumerate() {
+            for (stripe, _) in database.stripe_lens(false) {
+                database.sample_stripe(stripe, 0, usize::MAX, false, |entry| {
+                    stored::add_entry(&mut model, number, entry);
+                });
+            }
+        }
+        Some(model)
+    }
+}
+
+pub fn now_us() -> u64 {
+    simulation::now_us().expect("the thread is in a simulation")
+}

@@ -1,0 +1,125 @@
+//! A connection from one node to another, which can be slow, stall, or break at any byte.
+
+use ringfort_net::simulation::{Network, PipeId};
+
+use crate::simulation::node::now_us;
+use crate::simulation::random::Random;
+use crate::simulation::resp::{Frame, number};
+
+pub struct End {
+    pub host: usize,
+    network: Network,
+    pipe: PipeId,
+    /// The bytes that this end has sent and the other has not received.
+    in_transit: Vec<u8>,
+    /// Its process has ended.
+    is_dead: bool,
+}
+
+impl End {
+    pub fn new(host: usize, network: &Network, pipe: PipeId) -> End {
+        End { host, network: network.clone(), pipe, in_transit: Vec::new(), is_dead: false }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_dead || self.network.is_closed_by_node(self.pipe)
+    }
+}
+
+pub struct Wire {
+    /// The replica, and its primary.
+    pub ends: [End; 2],
+    /// The size of the socket buffers towards the replica.
+    buffer_bytes: usize,
+    /// The bytes that the replica still gets before the wire breaks.
+    bytes_left: usize,
+    /// Nothing arrives any more, not even the end of the connection.
+    is_broken: bool,
+    pub stalled_until_us: u64,
+    /// The offset of the last REPLCONF ACK that the replica has sent.
+    pub acknowledged: Option<u64>,
+    random: Random,
+}
+
+impl Wire {
+    pub fn new(ends: [End; 2], mut random: Random) -> Wire {
+        Wire {
+            ends,
+            buffer_bytes: random.pick(&[2 << 10, 16 << 10, 256 << 10]),
+            bytes_left: usize::MAX,
+            is_broken: false,
+            stalled_until_us: 0,
+            acknowledged: None,
+            random,
+        }
+    }
+
+    pub fn break_after(&mut self, bytes: usize) {
+        self.bytes_left = bytes;
+    }
+
+    /// Handles the end of the process on `host`. After a power loss the other end is not told.
+    pub fn kill(&mut self, host: usize, loses_power: bool) {
+        for end in self.ends.iter_mut().filter(|end| end.host == host) {
+            end.is_dead = true;
+            self.is_broken |= loses_power;
+        }
+    }
+
+    pub fn is_over(&self) -> bool {
+        self.ends.iter().all(End::is_closed)
+    }
+
+    /// Moves some bytes in both directions. Returns whether any moved.
+    pub fn step(&mut self) -> bool {
+        let [replica, primary] = &mut self.ends;
+        let mut has_moved = false;
+        if !replica.is_dead {
+            let mut sent = Vec::new();
+            has_moved |= replica.network.read(replica.pipe, usize::MAX, &mut sent) > 0;
+            self.acknowledged = last_acknowledgement(&sent);
+            replica.in_transit.extend(sent);
+        }
+        if !primary.is_dead {
+            let room = self.buffer_bytes - primary.in_transit.len();
+            has_moved |= primary.network.read(primary.pipe, room, &mut primary.in_transit) > 0;
+        }
+        if self.is_broken || now_us() < self.stalled_until_us {
+            return has_moved;
+        }
+        let room = self.buffer_bytes.saturating_sub(replica.network.unread_bytes(replica.pipe));
+        let delivered = deliver(primary, replica, room.min(self.bytes_left), &mut self.random);
+        self.bytes_left -= delivered;
+        has_moved |= delivered + deliver(replica, primary, usize::MAX, &mut self.random) > 0;
+        if self.bytes_left == 0 {
+            self.is_broken = true;
+            // An end that is not told must time out, or learn it from a new connection.
+            for (end, percent) in [(replica, 85), (primary, 50)] {
+                if self.random.percent(percent) {
+                    end.network.close(end.pipe);
+                }
+            }
+        }
+        has_moved
+    }
+}
+
+fn deliver(from: &mut End, to: &End, bytes_max: usize, random: &mut Random) -> usize {
+    let piece_bytes = if random.percent(20) { random.within(1..=100) } else { usize::MAX };
+    let bytes = from.in_transit.len().min(bytes_max).min(piece_bytes);
+    to.network.write(to.pipe, &from.in_transit[..bytes]);
+    from.in_transit.drain(..bytes);
+    if from.is_closed() && from.in_transit.is_empty() {
+        to.network.close(to.pipe);
+    }
+    bytes
+}
+
+fn last_acknowledgement(sent: &[u8]) -> Option<u64> {
+    const ACK: &[u8] = b"$3\r\nACK\r\n";
+    let at = sent.windows(ACK.len()).rposition(|window| window == ACK)?;
+    let Some(Frame::Text(offset)) = Frame::parse(&mut &sent[at + ACK.len()..]) else {
+        panic!("an acknowledgement has no offset");
+    };
+    Some(number(&offset) as u64)
+}

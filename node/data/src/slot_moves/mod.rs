@@ -1,0 +1,124 @@
+//! Slot migration (CLUSTER MIGRATESLOTS): copies all keys of some slots to another node while
+//! clients use them. The cluster's state machine decides when that happens and who owns the slots.
+//!
+//! - `source`, the source: every worker sends the keys that it owns, and then the changes to them.
+//! - `export`, `throttle`: how the source bounds the changes that wait to be sent.
+//! - `target`, the target: imported keys are stored separately until a slot map assigns the slots
+//!   to this node, so no client sees half a slot.
+//!
+//! The source sends these `CLUSTER SYNCSLOTS` subcommands to the target's client port:
+//!
+//! - `ESTABLISH SOURCE id NAME name SLOTSRANGE first last …`. The reply is the target's number of
+//!   workers.
+//! - `RUN name worker commands`, repeatedly.
+//! - `SNAPSHOT-EOF name`: all keys have been sent once. Earlier versions neither send nor accept
+//!   it.
+//! - `READY name`: everything has been sent, and writes are paused.
+//!
+//! The target's replicas get the imported keys through its replication stream. So that no key is
+//! counted on two nodes, primaries also announce the start and end of a migration in that stream:
+//!
+//! | | Starts with | Ends with |
+//! | --- | --- | --- |
+//! | at the target, as Valkey does | `ESTABLISH …` | `FINISH NAME name` |
+//! | at the source; Valkey's replicas ignore it | `LEAVE NAME name SLOTSRANGE …` | `LEFT NAME name` |
+//!
+//! A replica that is promoted in between deletes the keys of those slots that it does not own by
+//! then.
+
+pub mod export;
+pub mod source;
+pub mod target;
+pub mod throttle;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub use export::Export;
+use ringfort_cluster::id::NodeId;
+use ringfort_cluster::slots::SlotSet;
+use ringfort_commands::migration::SlotExporter;
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_resp::slot::Slot;
+use ringfort_server::{ConnectionId, lock};
+pub use source::give;
+pub use target::{drop_received, sync_slots};
+
+use crate::worker::Worker;
+
+/// Steps before which tests can halt a slot migration (DEBUG SLOTMIGRATION).
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Halts {
+    pub before_pause: bool,
+    pub before_grant: bool,
+}
+
+/// A slot migration sends values of at least this many bytes in parts.
+const HELD_BYTES_MIN: usize = 64 << 10;
+
+/// One worker's state of an outgoing slot migration.
+struct OutgoingMigration {
+    name: NodeId,
+    export: Arc<Export>,
+    /// Whether client writes are paused for this slot migration.
+    holds_writes: bool,
+}
+
+/// One worker's slot migration state.
+#[derive(Default)]
+pub struct SlotMoves {
+    /// The steps before which DEBUG SLOTMIGRATION halts outgoing slot migrations. Used only on
+    /// worker 0.
+    pub halts: Halts,
+    leaving: Vec<OutgoingMigration>,
+    /// Connections whose next write is delayed until an outgoing slot migration catches up.
+    throttled: Vec<ConnectionId>,
+    /// Whether a timer will retry those connections.
+    has_stall_timer: bool,
+    arriving: Vec<target::IncomingMigration>,
+    /// Worker 0 only: the slots of the outgoing migrations whose end has not been announced to the
+    /// replicas, by migration name.
+    told: BTreeMap<NodeId, SlotSet>,
+    /// Worker 0 of a replica only: the slots of the migrations to and from its primary that were
+    /// announced and have not ended, by migration name.
+    at_primary: BTreeMap<NodeId, SlotSet>,
+}
+
+/// Reports the pending propagated commands to the outgoing slot migrations. Call this before
+/// the commands are moved elsewhere and before their stripes are unlocked.
+#[inline]
+pub fn follow_propagated(worker: &mut Worker) {
+    tell_departures(worker, |departure, keyspace| departure.follow(keyspace, &keyspace.propagated));
+}
+
+fn tell_departures(worker: &Worker, tell: impl Fn(&mut SlotExporter, &Keyspace)) {
+    let leaving = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
+    for OutgoingMigration { export, .. } in leaving {
+        let mut backlog_bytes = 0;
+        for departure in &export.departures {
+            let mut departure = lock(departure);
+            tell(&mut departure, worker.keyspace());
+            backlog_bytes += departure.backlog_bytes();
+        }
+        let limit_bytes = worker.server().settings().output_replica.hard_bytes;
+        if limit_bytes > 0 && backlog_bytes > limit_bytes {
+            export.fail_at_limit("hard", limit_bytes);
+        }
+    }
+}
+
+/// Tells the outgoing slot migrations that a script's writes to this key, which were already
+/// reported to them, have been rolled back.
+pub fn follow_undone(worker: &mut Worker, database: usize, key: &[u8]) {
+    tell_departures(worker, |departure, keyspace| departure.take_back(keyspace, database, key));
+}
+
+#[inline]
+pub fn gives_slots(worker: &Worker) -> bool {
+    worker.node().cluster.as_ref().is_some_and(|cluster| !cluster.moves.leaving.is_empty())
+}
+
+/// Returns the members of `slots` that this worker owns, in ascending order.
+fn own_slots(worker: &Worker, slots: &SlotSet) -> Vec<Slot> {
+    slots.iter().filter(|slot| worker.keyspace().own.has(slot.stripe())).collect()
+}

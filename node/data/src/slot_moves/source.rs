@@ -1,0 +1,419 @@
+//! The source of a slot migration: sends the slots' keys to the target, then pauses writes and
+//! sends the remaining changes.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
+
+use futures_util::future::{join, join_all};
+use ringfort_cluster::id::NodeId;
+use ringfort_cluster::machine::MigrationStage;
+use ringfort_cluster::slots::SlotSet;
+use ringfort_commands::migration::{ExportStep, QueueMark, SlotExporter};
+use ringfort_engine::BackgroundWork;
+use ringfort_resp::Value;
+use ringfort_server::conditions::{until_or_deadline, wake_all};
+use ringfort_server::outgoing::{OutgoingError, Target, ask};
+use ringfort_server::pause::{self, PauseBy, PauseMode};
+use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, sleep_ms, task_at};
+use ringfort_server::{Role, WorkerId, lock};
+
+use super::export::ExportError;
+use crate::cluster::tell_control;
+use crate::persistence::snapshot::begin_log;
+use crate::replication::link::target_of;
+use crate::replication::synchronous::commit;
+use crate::replication::writes_settled;
+use crate::slot_moves::target::tell_replicas_of_leave;
+use crate::slot_moves::throttle::{is_export_behind, retry_throttled};
+use crate::slot_moves::{Export, HELD_BYTES_MIN, Halts, OutgoingMigration, own_slots};
+use crate::worker::{Worker, WorkerHandle};
+
+/// The number of entries that a slot migration scans per event loop iteration, during which clients
+/// wait.
+const ENTRIES_PER_ITERATION: usize = 256;
+
+/// The number of batches of a slot migration that one worker pipelines, so that the target never
+/// waits for the next one.
+const PARTS_IN_FLIGHT: usize = 16;
+
+/// The milliseconds that the target of a slot migration has to receive the remaining changes while
+/// writes are paused. It normally needs only a few.
+const HELD_MS: u64 = 5_000;
+
+/// The milliseconds between checks of whether a halted slot migration may continue.
+const HALT_MS: u64 = 10;
+
+/// How often an outgoing slot migration reports its progress, and is checked against the replicas'
+/// soft output buffer limit.
+const PERIOD_MS: u64 = 100;
+
+#[derive(Clone)]
+struct Destination {
+    name: NodeId,
+    export: Arc<Export>,
+    target: Arc<Target>,
+    timeout_ms: u64,
+}
+
+/// Runs the slot migration `name`: sends the keys of `slots` to the node at `host:port`, and
+/// reports progress to the cluster's control thread.
+pub async fn give(worker: WorkerHandle, name: NodeId, slots: SlotSet, host: String, port: u16) {
+    let Some(export) = export_named(&mut worker.borrow_mut(), name) else { return };
+    let destination = {
+        let worker = worker.borrow();
+        let target = target_of(&worker, host, port);
+        let timeout_ms = worker.node().config.cluster.cluster_node_timeout_ms.max(1_000) as u64;
+        Destination { name, export, target: Arc::new(target), timeout_ms }
+    };
+    let send = async {
+        if let Err(why) = destination.send_all(&worker, slots).await {
+            destination.export.fail(why);
+        }
+    };
+    join(send, destination.watch(&worker)).await;
+}
+
+impl Destination {
+    /// Until an outgoing slot migration ends, enforces the replicas' soft output buffer limit on
+    /// its backlog and reports a failure to the cluster's control thread. The senders cannot do
+    /// that, because they may be waiting for a stalled target.
+    async fn watch(&self, worker: &WorkerHandle) {
+        let name = self.name;
+        let mut over_since_ms = None;
+        while leaving(&mut worker.borrow_mut(), name).is_some() {
+            let (limit, now_ms) = {
+                let borrowed = worker.borrow();
+                let server = borrowed.server();
+                (server.settings().output_replica, server.now().mono_ms())
+            };
+            if limit.soft_bytes == 0 || self.export.backlog_bytes() <= limit.soft_bytes {
+                over_since_ms = None;
+            } else if now_ms - *over_since_ms.get_or_insert(now_ms) > limit.soft_ms {
+                self.export.fail_at_limit("soft", limit.soft_bytes);
+            }
+            if let Err(why) = self.export.check() {
+                tell_control(&mut worker.borrow_mut(), move |control| {
+                    control.copy_failed(name, &why.to_string())
+                });
+                return;
+            }
+            let export = Arc::clone(&self.export);
+            let has_ended = move |worker: &mut Worker| {
+                export.check().is_err() || leaving(worker, name).is_none()
+            };
+            until_or_deadline(worker, (now_ms + PERIOD_MS) * 1000, has_ended).await;
+        }
+    }
+
+    async fn send_all(&self, worker: &WorkerHandle, slots: SlotSet) -> Result<(), ExportError> {
+        let (name, period) = (self.name, commit::period(&worker.borrow()));
+        let queues = self.establish(worker, &slots).await?;
+        // The migration tracks changes through propagated commands, so the log must be active.
+        begin_log(worker).await;
+        tell_replicas_of_leave(&mut worker.borrow_mut(), name, slots.clone());
+        on_all_workers(worker, move |worker| {
+            worker.publish_propagated();
+            let departure = SlotExporter::new(own_slots(worker, &slots), queues, HELD_BYTES_MIN);
+            if let Some(export) = export_named(worker, name) {
+                *lock(&export.departures[worker.server().id()]) = departure;
+            }
+        })
+        .await;
+        self.catch_up(worker).await?;
+        // This only updates the state that the target reports, so errors are ignored.
+        let _ = self.ask(worker, &[b"SNAPSHOT-EOF", name.as_bytes()]).await;
+        self.tell(worker, MigrationStage::Following, self.export.backlog_bytes());
+        self.catch_up(worker).await?;
+        while halts(&worker.borrow()).before_pause || !self.may_hold_writes(worker).await {
+            self.halt(worker, MigrationStage::Following).await?;
+        }
+        let until_ms = ringfort_net::clock::monotonic_us() / 1000 + HELD_MS;
+        on_all_workers(worker, move |worker| hold_writes(worker, name, until_ms)).await;
+        writes_settled(worker).await;
+        self.catch_up(worker).await?;
+        // A primary that has been replaced would hand over outdated keys.
+        commit::confirm(worker, period).await.map_err(|_| ExportError::Uncommitted)?;
+        self.ask(worker, &[b"READY", name.as_bytes()]).await?;
+        while halts(&worker.borrow()).before_grant {
+            self.halt(worker, MigrationStage::Holding).await?;
+        }
+        let held =
+            on_all_workers(worker, move |worker| hold_writes_for_grant(worker, name, until_ms));
+        if held.await.contains(&false) {
+            return Err(ExportError::PauseExpired);
+        }
+        self.export.check()?;
+        tell_control(&mut worker.borrow_mut(), move |control| control.slots_copied(name));
+        Ok(())
+    }
+
+    async fn may_hold_writes(&self, worker: &WorkerHandle) -> bool {
+        let control = worker
+            .borrow()
+            .node()
+            .cluster
+            .as_ref()
+            .expect("slots migrate only in cluster mode")
+            .control;
+        let name = self.name;
+        call_on(worker, control, move |control| control.may_hold_writes(name)).await
+    }
+
+    /// Waits briefly because another slot migration goes first or a test has halted this one. Then
+    /// sends the target the queued changes and a keepalive, and reports `stage` to the control
+    /// thread.
+    async fn halt(&self, worker: &WorkerHandle, stage: MigrationStage) -> Result<(), ExportError> {
+        sleep_ms(worker, HALT_MS).await;
+        self.catch_up(worker).await?;
+        self.ask(worker, &[b"RUN", self.name.as_bytes(), b"0", b""]).await?;
+        self.tell(worker, stage, 0);
+        Ok(())
+    }
+
+    fn tell(&self, worker: &WorkerHandle, stage: MigrationStage, waiting_bytes: usize) {
+        let name = self.name;
+        tell_control(&mut worker.borrow_mut(), move |control| {
+            control.report_copy_progress(name, stage, waiting_bytes as u64);
+        });
+    }
+
+    /// Opens the slot migration on the target node. Returns the target's number of workers.
+    async fn establish(
+        &self,
+        worker: &WorkerHandle,
+        slots: &SlotSet,
+    ) -> Result<usize, ExportError> {
+        let control = worker
+            .borrow()
+            .node()
+            .cluster
+            .as_ref()
+            .expect("slots migrate only in cluster mode")
+            .control;
+        let myself = call_on(worker, control, |control| control.my_id());
+        let myself = myself.await;
+        let ranges = slots.ranges().flat_map(|(first, last)| [first, last]);
+        let ranges: Vec<String> = ranges.map(|slot| slot.number().to_string()).collect();
+        let mut words: Vec<&[u8]> = vec![b"ESTABLISH", b"SOURCE", myself.as_bytes()];
+        words.extend([&b"NAME"[..], self.name.as_bytes(), b"SLOTSRANGE"]);
+        words.extend(ranges.iter().map(String::as_bytes));
+        match self.ask(worker, &words).await? {
+            Value::Integer(queues) if (1..=1024).contains(&queues) => Ok(queues as usize),
+            _ => Err(ExportError::Unsupported),
+        }
+    }
+
+    async fn ask(&self, worker: &WorkerHandle, words: &[&[u8]]) -> Result<Value, ExportError> {
+        let words = [&b"CLUSTER"[..], b"SYNCSLOTS"].into_iter().chain(words.iter().copied());
+        match ask(worker, &self.target, words, self.timeout_ms).await {
+            Ok(Value::Error(text)) => {
+                Err(ExportError::Refused(String::from_utf8_lossy(&text).into_owned()))
+            }
+            Ok(value) => {
+                self.export.note_answer(worker.borrow().server().now().mono_ms());
+                Ok(value)
+            }
+            Err(OutgoingError::Unreachable(reason)) => Err(ExportError::Unreachable(reason)),
+            Err(OutgoingError::TimedOut) => Err(ExportError::Silent),
+            Err(error) => Err(ExportError::Lost(error)),
+        }
+    }
+
+    /// Returns when the target of a slot migration has applied the initial copy of the keys and all
+    /// changes made before the call, and few later changes are queued. While writes are paused for
+    /// the migration, none are queued.
+    async fn catch_up(&self, worker: &WorkerHandle) -> Result<(), ExportError> {
+        let (here, workers) = (worker.borrow().server().id(), worker.borrow().server().workers());
+        let behind = Arc::new(AtomicUsize::new(workers));
+        let sent = (0..workers).map(async |id| {
+            let (destination, behind) = (self.clone(), Arc::clone(&behind));
+            let send = async move |worker: WorkerHandle| {
+                if let Err(why) = destination.send_queues(&worker, &behind).await {
+                    destination.export.fail(why);
+                    wake_all(&mut *worker.borrow_mut());
+                }
+            };
+            if id == here {
+                return send(Rc::clone(worker)).await;
+            }
+            task_at(worker, WorkerId::new(id), send).await
+        });
+        join_all(sent).await;
+        self.export.check()
+    }
+
+    /// Sends one worker's queued slot migration data to the target, in order over its own
+    /// connection.
+    ///
+    /// `behind` counts the workers that have not caught up. Those that have keep sending, or their
+    /// queues would grow meanwhile.
+    async fn send_queues(
+        &self,
+        worker: &WorkerHandle,
+        behind: &Arc<AtomicUsize>,
+    ) -> Result<(), ExportError> {
+        type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, ExportError>> + 'a>>;
+        let mut away: VecDeque<Answer<'_>> = VecDeque::new();
+        let name = self.name;
+        let (mut mark, mut has_caught_up) = (None, false);
+        let (mut told_ms, mut parts_in_a_row) = (0, 0);
+        loop {
+            let (next, is_close) = next_export_part(&mut worker.borrow_mut(), name, &mut mark)?;
+            if is_close && !std::mem::replace(&mut has_caught_up, true) {
+                behind.fetch_sub(1, Relaxed);
+                wake_all(&mut *worker.borrow_mut());
+            }
+            let (is_idle, is_part) =
+                (next == ExportStep::Nothing, matches!(next, ExportStep::Part(..)));
+            if let ExportStep::Part(queue, commands) = next {
+                let mut answer: Answer<'_> = Box::pin(async move {
+                    let queue = queue.to_string();
+                    self.ask(worker, &[b"RUN", name.as_bytes(), queue.as_bytes(), &commands]).await
+                });
+                // The first poll sends the request.
+                let asked = poll_fn(|context| Poll::Ready(answer.as_mut().poll(context))).await;
+                match asked {
+                    Poll::Ready(answered) => drop(answered?),
+                    Poll::Pending => away.push_back(answer),
+                }
+            }
+            let is_done = is_close && behind.load(Relaxed) == 0;
+            while away.len() >= PARTS_IN_FLIGHT || (is_idle || is_done) && !away.is_empty() {
+                away.pop_front().expect("a request is in flight").await?;
+            }
+            if is_done {
+                return Ok(());
+            }
+            let now_ms = worker.borrow().server().now().mono_ms();
+            if now_ms >= told_ms + PERIOD_MS {
+                told_ms = now_ms;
+                self.tell(worker, MigrationStage::Copying, self.export.backlog_bytes());
+            }
+            // Clients can write many parts in one event loop iteration, so one is not enough.
+            parts_in_a_row += 1;
+            if is_part && parts_in_a_row < PARTS_IN_FLIGHT {
+                continue;
+            }
+            parts_in_a_row = 0;
+            next_iteration().await;
+            if is_idle {
+                let (export, behind) = (Arc::clone(&self.export), Arc::clone(behind));
+                let has_work = move |worker: &mut Worker| {
+                    let has_batch =
+                        lock(&export.departures[worker.server().id()]).backlog_bytes() > 0;
+                    has_batch || behind.load(Relaxed) == 0 || export.check().is_err()
+                };
+                until_or_deadline(worker, (now_ms + PERIOD_MS) * 1000, has_work).await;
+            }
+        }
+    }
+}
+
+fn halts(worker: &Worker) -> Halts {
+    worker.node().cluster.as_ref().map(|cluster| cluster.moves.halts).unwrap_or_default()
+}
+
+fn leaving(worker: &mut Worker, name: NodeId) -> Option<&mut OutgoingMigration> {
+    worker
+        .node_mut()
+        .cluster
+        .as_mut()?
+        .moves
+        .leaving
+        .iter_mut()
+        .find(|leaving| leaving.name == name)
+}
+
+fn export_named(worker: &mut Worker, name: NodeId) -> Option<Arc<Export>> {
+    leaving(worker, name).map(|leaving| Arc::clone(&leaving.export))
+}
+
+/// Returns what to send next for slot migration `name`, and whether this worker has caught up
+/// once that is sent. `mark` is the queue position that it must pass to have caught up; the
+/// first call after the initial scan of the keys sets it.
+fn next_export_part(
+    worker: &mut Worker,
+    name: NodeId,
+    mark: &mut Option<QueueMark>,
+) -> Result<(ExportStep, bool), ExportError> {
+    // Report this iteration's changes to the departure before reading from it.
+    worker.publish_propagated();
+    let leaving = leaving(worker, name).ok_or(ExportError::Cancelled)?;
+    let (export, holds_writes) = (Arc::clone(&leaving.export), leaving.holds_writes);
+    let mut departure = lock(&export.departures[worker.server().id()]);
+    if mark.is_none() {
+        *mark = departure.mark();
+    }
+    let was_behind = is_export_behind(worker, &departure);
+    let locked = worker.guard();
+    let next = departure.next(locked.keyspace(), ENTRIES_PER_ITERATION);
+    let is_behind = is_export_behind(&locked, &departure);
+    let is_close = next == ExportStep::Nothing
+        || !holds_writes
+            && mark.as_ref().is_some_and(|mark| departure.has_passed(mark))
+            && !is_behind;
+    // Before the guard, which reports writes to the departure.
+    drop(departure);
+    drop(locked);
+    if was_behind && !is_behind {
+        worker.post_all(retry_throttled);
+    }
+    worker.queue_for_missed_stripes(BackgroundWork::Export, move |worker, loan| {
+        let Some(export) = export_named(worker, name) else { return };
+        worker.background_step(Some(loan), |worker| {
+            let mut departure = lock(&export.departures[worker.server().id()]);
+            departure.sweep(worker.keyspace(), ENTRIES_PER_ITERATION);
+        });
+    });
+    export.check()?;
+    Ok((next, is_close))
+}
+
+/// Registers the outgoing slot migration `name` on this worker. The cluster's control thread
+/// later orders its end, which undoes its effects, so nothing may be done for a migration that
+/// is no longer registered.
+pub fn begin_export(worker: &mut Worker, name: NodeId, export: Arc<Export>) {
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.moves.leaving.push(OutgoingMigration { name, export, holds_writes: false });
+    }
+}
+
+fn hold_writes(worker: &mut Worker, name: NodeId, until_ms: u64) {
+    if let Some(leaving) = leaving(worker, name) {
+        leaving.holds_writes = true;
+        pause::start(worker, PauseBy::SlotMove, until_ms, PauseMode::Write);
+    }
+}
+
+/// Extends the write pause of slot migration `name` until the cluster confirms who owns the
+/// slots, because the target has all data and may own them from now on. Returns false if the
+/// migration has already ended, or the pause did at `until_ms`.
+fn hold_writes_for_grant(worker: &mut Worker, name: NodeId, until_ms: u64) -> bool {
+    if worker.server().now().mono_ms() >= until_ms {
+        return false;
+    }
+    hold_writes(worker, name, u64::MAX);
+    let export = export_named(worker, name);
+    export.map(|export| lock(&export.departures[worker.server().id()]).end()).is_some()
+}
+
+/// Unregisters the outgoing slot migration `name` on this worker: stops sending and resumes the
+/// writes that it paused.
+pub fn end_export(worker: &mut Worker, name: NodeId) {
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    let ended = cluster.moves.leaving.extract_if(.., |leaving| leaving.name == name);
+    let Some(ended) = ended.last() else { return };
+    // A sender that waits for a stalled target keeps the export alive, so free its queues now.
+    ended.export.fail(ExportError::Cancelled);
+    retry_throttled(worker);
+    // End the pause only if this export started it; other exports continue.
+    if ended.holds_writes {
+        pause::end(worker, PauseBy::SlotMove);
+    }
+}

@@ -1,0 +1,421 @@
+//! The target of a slot migration: stores imported keys separately until this node owns their
+//! slots.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ringfort_cluster::id::NodeId;
+use ringfort_cluster::machine::MigrationStage;
+use ringfort_cluster::slots::SlotSet;
+use ringfort_commands::migration::SlotImporter;
+use ringfort_commands::table;
+use ringfort_control::SlotMap;
+use ringfort_core::keyspace::snapshot;
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_engine::locks::{lock_all, write_importing_slots};
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::Slot;
+use ringfort_resp::text::number;
+use ringfort_server::conditions::until_on;
+use ringfort_server::tasks::{call_on, next_iteration, on_all_workers};
+use ringfort_store::DetachedTables;
+use ringfort_store::number_set::NumberSet;
+
+use crate::cluster::{
+    drop_keys, hide_slots, keeps, parse_slot, show_slots, stops_key_removal, tell_control,
+};
+use crate::persistence::append_only;
+use crate::persistence::snapshot::bring;
+use crate::replication::ack::{replicas_at, request_acks};
+use crate::replication::next_ack;
+use crate::replication::publish::{publish_apart, replicate_keyless};
+use crate::replication::synchronous::commit;
+use crate::worker::{Client, Worker, WorkerHandle};
+
+pub struct IncomingMigration {
+    name: NodeId,
+    slots: SlotSet,
+    arrival: SlotImporter,
+    /// When the progress of an incoming slot migration was last reported to the cluster's control
+    /// thread.
+    told_ms: u64,
+    /// The incoming slot migration has failed, and its keys are being deleted.
+    is_over: bool,
+    /// The imported keys are in the log only if this node has been the primary throughout.
+    period: commit::Period,
+}
+
+/// The maximum milliseconds that the target of a slot migration waits for its replicas to
+/// acknowledge the imported keys.
+const REPLICAS_MS: u64 = 500;
+
+/// Handles CLUSTER SYNCSLOTS, from a migration's source or from this node's primary. The parent
+/// module describes the protocol.
+pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
+    let worker = &client.worker;
+    if client.caller.is_primary {
+        let told = if args.is(2, "conf") { parse_task(args) } else { Some(parse_event(args)?) };
+        let Some(MigrationNotice { name, slots, arrives, leaves }) = told else {
+            // Redis primaries send other configuration too, which a replica can ignore.
+            return Ok(client.reply(|reply| reply.ok()));
+        };
+        let known = (arrives || leaves).then(|| slots.clone());
+        let ended = note_at_primary(&mut worker.borrow_mut(), name, known);
+        // Hides keys whose slots another node still owns.
+        let (hidden, shown) = (arrives.then_some(slots), ended.unwrap_or_default());
+        on_all_workers(worker, move |worker| match &hidden {
+            Some(slots) => hide_slots(worker, slots),
+            None => show_slots(worker, &shown),
+        })
+        .await;
+        return Ok(client.reply(|reply| reply.ok()));
+    }
+    if args.is(2, "establish") {
+        let (name, source, slots) = parse_move(&args.from(3))?;
+        let source = source.ok_or(Error::SYNTAX)?;
+        begin(worker, name, source, slots).await?;
+        let workers = worker.borrow().server().workers();
+        return Ok(client.reply(|reply| reply.int(workers as i64)));
+    }
+    let name = args.get(3).and_then(NodeId::parse).ok_or(Error::SYNTAX)?;
+    if args.is(2, "run") && args.len() == 6 {
+        let owner = usize::try_from(number::integer(args.at(4))?).ok();
+        let owner = owner.filter(|owner| *owner < worker.borrow().server().workers());
+        let commands = args.at(5).to_vec();
+        make_room_for_import(&mut worker.borrow_mut())?;
+        let run = move |worker: &mut Worker| run_arriving(worker, name, &commands);
+        write_importing_slots(worker, owner.ok_or(Error::SYNTAX)?, |_| false, run).await?;
+    } else if args.is(2, "snapshot-eof") && args.len() == 4 {
+        tell_control(&mut worker.borrow_mut(), move |it| {
+            it.report_copy_progress(name, MigrationStage::Keeping, 0)
+        });
+    } else if args.is(2, "ready") && args.len() == 4 {
+        finish(worker, name).await?;
+    } else {
+        return Err(Error::SYNTAX);
+    }
+    Ok(client.reply(|reply| reply.ok()))
+}
+
+/// A primary's announcement of a slot migration to its replicas. If neither `arrives` nor `leaves`
+/// is set, the migration has ended.
+struct MigrationNotice {
+    name: NodeId,
+    slots: SlotSet,
+    arrives: bool,
+    leaves: bool,
+}
+
+/// Parses the CLUSTER SYNCSLOTS command with which a Valkey or Ringfort primary announces the start
+/// or end of a slot migration to its replicas.
+fn parse_event(args: &Args<'_>) -> Result<MigrationNotice, Error> {
+    let (name, _, slots) = parse_move(&args.from(3))?;
+    let (arrives, leaves) = (args.is(2, "establish"), args.is(2, "leave"));
+    Ok(MigrationNotice { name, slots, arrives, leaves })
+}
+
+/// Parses the slot migration announcement that a primary with Redis 8.4 or later sends at each
+/// state change: `CONF ASM-TASK name:source:target:import|migrate:state:first-last
+/// …`. Returns `None` for anything else. Source: redis `src/cluster_asm.c`, `asmTaskSerialize`.
+fn parse_task(args: &Args<'_>) -> Option<MigrationNotice> {
+    let task = std::str::from_utf8(args.get(4).filter(|_| args.is(3, "asm-task"))?).ok()?;
+    let parts: Vec<&str> = task.split(':').collect();
+    let &[name, _, _, operation, state, ranges, ..] = &parts[..] else { return None };
+    let slot = |text: &str| parse_slot(text.as_bytes()).ok();
+    let mut slots = SlotSet::default();
+    for range in ranges.split(' ') {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let numbers = slot(first)?.number()..=slot(last)?.number();
+        numbers.filter_map(Slot::new).for_each(|slot| slots.insert(slot));
+    }
+    let goes_on = !["completed", "failed", "canceled"].contains(&state);
+    let (arrives, leaves) = (goes_on && operation == "import", goes_on && operation == "migrate");
+    Some(MigrationNotice { name: NodeId::parse(name.as_bytes())?, slots, arrives, leaves })
+}
+
+/// Parses the options of CLUSTER SYNCSLOTS, `[SOURCE id] NAME name [SLOTSRANGE first last …]`, in
+/// any order, ignoring others. Returns the slot migration's name, source node and slots.
+fn parse_move(args: &Args<'_>) -> Result<(NodeId, Option<NodeId>, SlotSet), Error> {
+    let (mut name, mut source, mut slots) = (None, None, SlotSet::default());
+    let id = |at: usize| args.get(at).and_then(NodeId::parse).ok_or(Error::SYNTAX);
+    let mut at = 0;
+    while at < args.len() {
+        if args.is(at, "slotsrange") {
+            at += 1;
+            while let (Some(first), Some(last)) = (args.get(at), args.get(at + 1))
+                && let (Ok(first), Ok(last)) = (parse_slot(first), parse_slot(last))
+            {
+                let range = (first.number()..=last.number()).filter_map(Slot::new);
+                range.for_each(|slot| slots.insert(slot));
+                at += 2;
+            }
+            continue;
+        }
+        if args.is(at, "name") {
+            name = Some(id(at + 1)?);
+        } else if args.is(at, "source") {
+            source = Some(id(at + 1)?);
+        }
+        at += 2;
+    }
+    Ok((name.ok_or(Error::SYNTAX)?, source, slots))
+}
+
+async fn begin(
+    worker: &WorkerHandle,
+    name: NodeId,
+    source: NodeId,
+    slots: SlotSet,
+) -> Result<(), Error> {
+    let control = worker.borrow().node().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.control;
+    let told = slots.clone();
+    call_on(worker, control, move |control| control.receive_slots(name, source, told)).await?;
+    // Wait until the keys of an earlier attempt are deleted. Replicas could not distinguish them
+    // from the new keys.
+    let wanted = slots.clone();
+    let is_tidy = move |worker: &mut Worker| {
+        let mut arriving = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
+        arriving.all(|earlier| earlier.slots.without(&wanted) == earlier.slots)
+    };
+    let workers = worker.borrow().server().workers();
+    for to in 0..workers {
+        until_on(worker, to, is_tidy.clone()).await;
+    }
+    drop_keys(worker, &slots).await;
+    tell_replicas_of_move(&mut worker.borrow_mut(), b"ESTABLISH", name, &slots);
+    let locked = lock_all(worker).await;
+    let begin = move |worker: &mut Worker| {
+        let arrival = SlotImporter::new(worker.keyspace_mut());
+        let (slots, period) = (slots.clone(), commit::period(worker));
+        let arriving =
+            IncomingMigration { name, slots, arrival, told_ms: 0, is_over: false, period };
+        if let Some(cluster) = &mut worker.node_mut().cluster {
+            cluster.moves.arriving.push(arriving);
+        }
+    };
+    locked.on_all_workers(worker, begin).await;
+    locked.release(worker);
+    // If the migration ended before this, nothing else would delete its keys.
+    if call_on(worker, control, move |control| control.is_moving(name)).await {
+        return Ok(());
+    }
+    drop_received(Rc::clone(worker), name).await;
+    Err(NO_MOVE)
+}
+
+/// Handles CLUSTER SYNCSLOTS READY, with which the source of slot migration `name` says that it has
+/// sent everything. Returns once the AOF has the imported keys, and the replicas too unless they
+/// take more than [`REPLICAS_MS`]. With synchronous replication, it fails unless they are committed.
+async fn finish(worker: &WorkerHandle, name: NodeId) -> Result<(), Error> {
+    let is_here = move |worker: &mut Worker| arriving(worker, name).is_some();
+    if on_all_workers(worker, is_here).await.contains(&false) {
+        return Err(NO_MOVE);
+    }
+    let period = arriving(&mut worker.borrow_mut(), name).ok_or(NO_MOVE)?.period;
+    commit::confirm(worker, period).await?;
+    let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + REPLICAS_MS;
+    let (end, online) = {
+        let mut worker = worker.borrow_mut();
+        worker.publish_propagated();
+        let shared = &worker.node().shared;
+        (shared.history.log.end(), shared.replication.online().len())
+    };
+    let mut has_asked = false;
+    while replicas_at(&worker.borrow(), end) < online {
+        let Some(ack) = next_ack(worker, Some(deadline_ms)) else { break };
+        if !std::mem::replace(&mut has_asked, true) {
+            request_acks(&mut worker.borrow_mut());
+        }
+        ack.arrives().await;
+    }
+    // Sync first, because the source is about to delete keys that are durable there.
+    let synced = append_only::sync(worker).await;
+    synced.map_err(|error| Error::text(format!("ERR Errors writing to the AOF file: {error}")))?;
+    tell_control(&mut worker.borrow_mut(), move |control| control.slots_received(name));
+    Ok(())
+}
+
+const NO_MOVE: Error = Error::new("ERR No such slot migration");
+
+/// Deletes the keys imported by the failed slot migration `name`, and announces its end to the
+/// replicas.
+pub async fn drop_received(worker: WorkerHandle, name: NodeId) {
+    let stop = move |worker: &mut Worker| {
+        if let Some(arriving) = arriving(worker, name) {
+            arriving.is_over = true;
+        }
+    };
+    on_all_workers(&worker, stop).await;
+    // Delete key by key and propagate it, because replicas store these keys with all others.
+    let workers = worker.borrow().server().workers();
+    for owner in 0..workers {
+        let drop_some = move |worker: &mut Worker| drop_some_arrived(worker, name);
+        while write_importing_slots(&worker, owner, stops_key_removal, drop_some).await {
+            next_iteration().await;
+        }
+    }
+    tell_replicas_of_end(&mut worker.borrow_mut(), name, false);
+}
+
+fn arriving(worker: &mut Worker, name: NodeId) -> Option<&mut IncomingMigration> {
+    let arriving = &mut worker.node_mut().cluster.as_mut()?.moves.arriving;
+    arriving.iter_mut().find(|arriving| arriving.name == name)
+}
+
+/// Returns the slots that migration `name` imports, or an empty set if it is not running.
+pub fn slots_arriving(worker: &mut Worker, name: NodeId) -> SlotSet {
+    arriving(worker, name).map(|arriving| arriving.slots.clone()).unwrap_or_default()
+}
+
+/// Returns the separate key spaces that hold the keys imported so far, one per migration.
+pub fn arriving_keyspaces(worker: &mut Worker) -> impl Iterator<Item = &mut Keyspace> {
+    let moves =
+        worker.node_mut().cluster.iter_mut().flat_map(|cluster| &mut cluster.moves.arriving);
+    moves.map(|each| each.arrival.keyspace())
+}
+
+fn make_room_for_import(worker: &mut Worker) -> Result<(), Error> {
+    let spec = table::lookup(b"set").expect("SET is in the command table");
+    let room = worker.check_memory(spec);
+    room.map_err(|_| Error::new("ERR Ran out of memory (OOM) during slot import"))
+}
+
+fn run_arriving(worker: &mut Worker, name: NodeId, commands: &[u8]) -> Result<(), Error> {
+    const TELL_MS: u64 = 100;
+    let (now, now_ms) = (worker.server().now().wall_ms, worker.server().now().mono_ms());
+    let arriving = arriving(worker, name).filter(|arriving| !arriving.is_over).ok_or(NO_MOVE)?;
+    let result = arriving.arrival.run(commands, now);
+    let propagated = arriving.arrival.propagated().take();
+    let is_due = now_ms >= arriving.told_ms + TELL_MS;
+    if is_due {
+        arriving.told_ms = now_ms;
+        tell_control(worker, move |control| {
+            control.report_copy_progress(name, MigrationStage::Receiving, 0)
+        });
+    }
+    publish_apart(worker, &propagated);
+    result
+}
+
+/// Returns the stripes of the slots of those incoming slot migrations that `map` completes by
+/// assigning the slots to this node.
+pub fn stripes_arrived(worker: &Worker, map: &SlotMap) -> NumberSet {
+    let arriving = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
+    let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
+    arrived.flat_map(|arrived| arrived.slots.iter()).map(Slot::stripe).collect()
+}
+
+/// Merges this worker's separately stored keys of incoming slot migrations into the key space,
+/// for the slots that `map` assigns to this node. Their stripes must be locked.
+pub fn settle_arrived(worker: &mut Worker, map: &SlotMap) {
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    let moves = std::mem::take(&mut cluster.moves.arriving).into_iter();
+    let (arrived, arriving): (Vec<_>, _) = moves.partition(|each| map.owns(&each.slots));
+    cluster.moves.arriving = arriving;
+    for mut arrived in arrived {
+        end_capture(worker, &mut arrived.arrival);
+        arrived.arrival.settle(worker.keyspace_mut());
+    }
+}
+
+/// Announces to the replicas the end of the incoming slot migrations that `map` completes. Call
+/// this before any client writes to those slots.
+pub fn tell_replicas_of_arrived(worker: &mut Worker, map: &SlotMap) {
+    let Some(cluster) = &worker.node().cluster else { return };
+    let arriving = cluster.moves.arriving.iter();
+    let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
+    let names: Vec<NodeId> = arrived.map(|arriving| arriving.name).collect();
+    names.into_iter().for_each(|name| tell_replicas_of_end(worker, name, true));
+}
+
+/// Deletes a batch of keys imported by the failed slot migration `name`, and propagates that.
+/// Returns whether more may remain; if not, unregisters the migration on this worker.
+fn drop_some_arrived(worker: &mut Worker, name: NodeId) -> bool {
+    const KEYS_MAX: usize = 500;
+    let Some(arriving) = arriving(worker, name) else { return false };
+    if arriving.arrival.drop_some(KEYS_MAX) {
+        let propagated = arriving.arrival.propagated().take();
+        publish_apart(worker, &propagated);
+        return true;
+    }
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.moves.arriving.retain(|arriving| arriving.name != name);
+    }
+    false
+}
+
+/// Records on a replica the start (`Some`) or end (`None`) of one of its primary's slot
+/// migrations. Returns the slots previously recorded for it.
+fn note_at_primary(worker: &mut Worker, name: NodeId, slots: Option<SlotSet>) -> Option<SlotSet> {
+    let at_primary = &mut worker.node_mut().cluster.as_mut()?.moves.at_primary;
+    match slots {
+        Some(slots) => at_primary.insert(name, slots),
+        None => at_primary.remove(&name),
+    }
+}
+
+/// Forgets the slot migrations that the former primary announced, after this node is promoted.
+pub fn forget_moves_at_primary(worker: &mut Worker) {
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.moves.at_primary.clear();
+    }
+}
+
+/// Announces to the replicas that the outgoing migration `name` of `slots` is starting, and
+/// remembers to announce its end.
+pub fn tell_replicas_of_leave(worker: &mut Worker, name: NodeId, slots: SlotSet) {
+    tell_replicas_of_move(worker, b"LEAVE", name, &slots);
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.moves.told.insert(name, slots);
+    }
+}
+
+/// Announces to the replicas the end of the outgoing slot migrations whose slots are all in
+/// `slots`. Call this once their keys are deleted.
+pub fn announce_slots_left(worker: &mut Worker, slots: &SlotSet) {
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    let told = std::mem::take(&mut cluster.moves.told).into_iter();
+    let (left, others): (BTreeMap<_, _>, _) =
+        told.partition(|(_, told)| told.without(slots).is_empty());
+    cluster.moves.told = others;
+    for name in left.into_keys() {
+        tell_replicas_of_move(worker, b"LEFT", name, &SlotSet::default());
+    }
+}
+
+/// Announces to the replicas the end of the outgoing slot migration `name` if this node keeps
+/// its slots after all.
+pub fn announce_export_cancelled(worker: &mut Worker, name: NodeId) {
+    let told = worker.node().cluster.as_ref().and_then(|it| it.moves.told.get(&name).cloned());
+    if let Some(slots) = told.filter(|slots| keeps(worker, slots)) {
+        announce_slots_left(worker, &slots);
+    }
+}
+
+fn tell_replicas_of_move(worker: &mut Worker, event: &[u8], name: NodeId, slots: &SlotSet) {
+    let ranges = slots.ranges().flat_map(|(first, last)| [first, last]);
+    let ranges: Vec<String> = ranges.map(|slot| slot.number().to_string()).collect();
+    let mut words = vec![&b"CLUSTER"[..], b"SYNCSLOTS", event, b"NAME"];
+    words.extend([name.as_bytes(), &b"SLOTSRANGE"[..]]);
+    words.extend(ranges.iter().map(String::as_bytes));
+    replicate_keyless(worker, &OwnedArgs::new(words).args());
+}
+
+fn tell_replicas_of_end(worker: &mut Worker, name: NodeId, is_success: bool) {
+    let state: &[u8] = if is_success { b"SUCCESS" } else { b"FAILED" };
+    let words = [&b"CLUSTER"[..], b"SYNCSLOTS", b"FINISH", b"STATE", state, b"NAME"];
+    let words = words.into_iter().chain([&name.as_bytes()[..]]);
+    replicate_keyless(worker, &OwnedArgs::new(words).args());
+}
+
+// --- Snapshots -------------------------------------------------------------------------------
+
+/// Adds the remaining keys of the incoming slot migration `arrival` to the running snapshot, if
+/// any, because they are about to be merged into the key space.
+fn end_capture(worker: &mut Worker, arrival: &mut SlotImporter) {
+    let mut freed: Vec<DetachedTables> = Vec::new();
+    while let Some(captured) = snapshot::step(arrival.keyspace(), usize::MAX, &mut freed) {
+        bring(worker, captured);
+    }
+}
