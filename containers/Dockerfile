@@ -6,7 +6,7 @@ FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
 # Keep the symbol table for flame graphs.
-RUN cargo build --locked --release -p ringfort-node && mkdir /out && strip --strip-debug -o /out/ringfort target/release/ringfort
+RUN cargo build --locked --profile dist -p ringfort-node && mkdir /out && strip --strip-debug -o /out/ringfort target/dist/ringfort
 
 FROM debian:bookworm-slim
 # redis-cli is used for health checks and to create clusters.

@@ -39,6 +39,7 @@ pub struct PublishedUse {
 }
 
 impl PublishedUse {
+    #[inline]
     fn store(&self, share: Sample) {
         self.dataset_bytes.store(share.dataset_bytes, Relaxed);
         self.overhead.store(share.overhead_bytes << 1 | i64::from(share.is_retaining), Relaxed);

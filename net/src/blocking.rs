@@ -62,6 +62,11 @@ pub fn run<R: Send + 'static>(
 /// Runs `work` on a detached thread called `name`, which is not pinned to a CPU. Limits on the
 /// name, and errors, are as for [`run`].
 pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
+    spawn_boxed(name, Box::new(work))
+}
+
+/// Not generic, because the standard library generates much code for each type of closure.
+fn spawn_boxed(name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<Thread> {
     let work = || {
         cpu::unpin();
         work();
@@ -173,8 +178,9 @@ impl<R> Future for Pending<R> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::sync::mpsc::channel;
+
+    use super::*;
 
     #[test]
     fn result_wakes_the_awaiting_task() {

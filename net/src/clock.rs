@@ -6,36 +6,42 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// Milliseconds since the Unix epoch.
+#[inline]
 pub fn wall_clock_ms() -> i64 {
     wall_clock_us() / 1000
 }
 
 /// Microseconds since the Unix epoch.
+#[inline]
 pub fn wall_clock_us() -> i64 {
     #[cfg(feature = "simulation")]
     if let Some(now_us) = crate::simulation::read_clock_us() {
         return crate::simulation::wall_clock_us(now_us);
     }
-    match SystemTime::now().duration_since(UNIX_EPOCH) {
-        Ok(since) => since.as_micros() as i64,
-        Err(before) => -(before.duration().as_micros() as i64),
-    }
+    read_us(libc::CLOCK_REALTIME)
 }
 
 /// Returns `CLOCK_MONOTONIC` in microseconds. It never goes backwards, and the drivers' timers use
 /// it too.
+#[inline]
 pub fn monotonic_us() -> u64 {
     #[cfg(feature = "simulation")]
     if let Some(now_us) = crate::simulation::read_clock_us() {
         return now_us;
     }
+    read_us(libc::CLOCK_MONOTONIC) as u64
+}
+
+/// Reads a clock that always exists. The standard library's clocks take twice the instructions.
+#[inline]
+fn read_us(clock: libc::clockid_t) -> i64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is valid for writing. (This clock always exists.)
-    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut time) };
-    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
+    // SAFETY: `time` is valid for writing.
+    unsafe { libc::clock_gettime(clock, &mut time) };
+    time.tv_sec * 1_000_000 + time.tv_nsec / 1000
 }
 
 /// A reading of the tick counter. That is the CPU's time stamp counter if it runs at a constant
@@ -70,6 +76,7 @@ impl Ticks {
     }
 
     /// Returns the tick counter reading `ns` nanoseconds after this one.
+    #[inline]
     pub fn plus_ns(self, ns: u32) -> Ticks {
         Ticks(self.0 + (u64::from(ns) << 32) / scale().ns_per_tick_32.max(1))
     }

@@ -137,8 +137,13 @@ impl<T: Send> Mailbox<T> {
     }
 
     /// Takes the oldest message from another worker, and returns it with its sender's index.
+    #[inline]
     pub fn receive_one(&mut self) -> Option<(usize, T)> {
         let inbox = &self.inboxes[self.worker];
+        // Most iterations get no message, and `pop` takes far longer to find that out.
+        if inbox.queue.is_empty() {
+            return None;
+        }
         let (from, message) = inbox.queue.pop()?;
         let received = &inbox.flows[from].received;
         received.store(received.load(Relaxed).wrapping_add(1), Relaxed);
@@ -183,6 +188,7 @@ impl<T: Send> Mailbox<T> {
 
     /// Whether a message from another worker is waiting, or a flush would lower
     /// [`Mailbox::overflow_len`]. Check this before sleeping.
+    #[inline]
     pub fn has_work(&self) -> bool {
         !self.inboxes[self.worker].queue.is_empty()
             || self.peers.iter().zip(&*self.inboxes).any(|(peer, inbox)| {

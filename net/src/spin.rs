@@ -21,6 +21,7 @@ impl Spin {
 
     /// Polls `has_work` and returns `true` as soon as it does. Returns `false` if the time is up or
     /// this spin is skipped, in which case the caller should sleep.
+    #[inline]
     pub fn spin(&mut self, mut has_work: impl FnMut() -> bool) -> bool {
         if self.limit_ns == 0 {
             return false;
@@ -49,6 +50,7 @@ impl Spin {
 
     /// Reports that the thread has woken from a sleep. If work arrived so soon that busy polling
     /// would have caught it, polling is re-enabled.
+    #[inline]
     pub fn woke(&mut self) {
         if let Some(started) = self.started.take()
             && Ticks::now().since_ns(started) < self.limit_ns
@@ -61,8 +63,9 @@ impl Spin {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::cell::Cell;
+
+    use super::*;
 
     #[test]
     fn fruitless_spins_become_rare() {

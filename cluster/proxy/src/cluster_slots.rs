@@ -4,6 +4,7 @@
 use ringfort_resp::Value;
 use ringfort_resp::slot::SLOTS;
 use ringfort_resp::text::plain::is_plain;
+use ringfort_sort::ColdSort;
 
 /// The host and port on which a node accepts client connections.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -46,7 +47,7 @@ pub fn read(reply: &Value, asked: &Address) -> Option<Vec<SlotRange>> {
     let Value::Array(ranges) = reply else { return None };
     let mut read: Vec<SlotRange> =
         ranges.iter().map(|it| range(it, asked)).collect::<Option<_>>()?;
-    read.sort_by_key(|range| range.first);
+    read.cold_sort_by_key(|range| range.first);
     Some(read)
 }
 

@@ -17,7 +17,7 @@
 //! - Its gossip about other nodes is ignored. Its heartbeats repeat that gossip once it is a
 //!   member.
 //! - There are limits on its links (`links`), on handshakes in progress (below), and, in
-//!   `node/src/cluster`, on buffered bytes (`bus`) and on connections being opened (`connecting`).
+//!   `node/control`, on buffered bytes (`bus`) and on connections being opened (`connecting`).
 //!   Log lines about such senders are rate-limited too.
 
 use std::net::IpAddr;

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use ringfort_resp::text::plain::is_plain;
+use ringfort_sort::ColdSort;
 
 use super::Machine;
 use super::address::{Address, NameCache, is_ip};
@@ -146,7 +147,7 @@ impl Machine {
         let mut machine = Machine { own, primaries: BTreeMap::new() };
         let mut order: Vec<usize> = (0..lines.len()).collect();
         let name_of = |at: usize| lines[at].first().map_or(String::new(), |it| it.to_lowercase());
-        order.sort_by_key(|at| rank(&name_of(*at)));
+        order.cold_sort_by_key(|at| rank(&name_of(*at)));
         for at in order {
             let words: Vec<&str> = lines[at].iter().map(String::as_str).collect();
             let read = machine.read_line(&name_of(at), &words, is_executable);

@@ -6,6 +6,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use ringfort_sort::ColdSort;
+
 use crate::ip_or_name::IpOrName;
 use crate::message::NodeFlags;
 use crate::state::{ClusterState, Node};
@@ -89,7 +91,7 @@ fn write_open_slots(out: &mut Formatter, state: &ClusterState) -> fmt::Result {
     let coming = state.importing.iter().map(|(slot, id)| (slot, '<', id));
     let mut open: Vec<_> =
         going.chain(coming.filter(|(slot, ..)| !state.migrating.contains_key(slot))).collect();
-    open.sort_unstable_by_key(|(slot, ..)| **slot);
+    open.cold_sort_by_key(|(slot, ..)| **slot);
     for (slot, direction, id) in open {
         write!(out, " [{}-{direction}-{id}]", slot.number())?;
     }

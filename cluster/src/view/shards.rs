@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use ringfort_resp::Reply;
 use ringfort_resp::slot::Slot;
+use ringfort_sort::ColdSort;
 
 use super::{View, plain_port, tls_port};
 use crate::id::NodeId;
@@ -20,7 +21,7 @@ impl View<'_> {
         let groups: Vec<_> = groups
             .into_iter()
             .map(|(id, mut nodes)| {
-                nodes.sort_by_key(|node| (node.is_replica(), node.id));
+                nodes.cold_sort_by_key(|node| (node.is_replica(), node.id));
                 let owner = nodes.iter().copied().find(|node| node.slots_len() > 0);
                 let parts = owner.map_or_else(|| vec![Vec::new()], |owner| self.by_port(owner));
                 (id, owner, nodes, parts)

@@ -1,6 +1,7 @@
 //! CLUSTER SLOTS: the primary of each range of slots, and the replicas that can serve it.
 
 use ringfort_resp::Reply;
+use ringfort_sort::ColdSort;
 
 use super::{Endpoint, View};
 use crate::state::Node;
@@ -15,7 +16,7 @@ impl View<'_> {
                 self.stretches(node).into_iter().map(move |(first, last)| (first, last, node))
             })
             .collect();
-        stretches.sort_unstable_by_key(|(first, ..)| *first);
+        stretches.cold_sort_by_key(|(first, ..)| *first);
         reply.array(stretches.len());
         for (first, last, primary) in stretches {
             let replicas = replicas.get(&primary.id).map_or(&[][..], Vec::as_slice);

@@ -55,7 +55,8 @@ impl Hasher {
         Hasher { state: ahash::RandomState::with_seeds(seed[0], seed[1], seed[2], seed[3]) }
     }
 
-    #[inline]
+    // Inlined into an unoptimised crate, hashing would dominate the time of the tests.
+    #[cfg_attr(not(debug_assertions), inline)]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
         #[cfg(debug_assertions)]
         LOOKED_UP.with_borrow_mut(|all| all.iter_mut().for_each(|all| all.push(bytes.to_vec())));
@@ -64,7 +65,7 @@ impl Hasher {
 
     /// Hashes arbitrary bytes. The result is the same on all workers, so tables built with it can
     /// move between them.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
     pub fn hash(&self, bytes: &[u8]) -> u64 {
         let mut hasher = self.state.build_hasher();
         hasher.write(bytes);

@@ -67,6 +67,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Returns the text of the last error written (`ERR …`), without the line ending.
+    #[inline]
     pub fn last_error(&self) -> Option<&[u8]> {
         let text = &self.out[self.error_at?..];
         Some(&text[..memchr::memchr(b'\r', text).unwrap_or(text.len())])

@@ -97,6 +97,7 @@ impl Batch {
         self.commands.is_empty()
     }
 
+    #[inline]
     pub fn clear(&mut self) {
         self.ranges.clear();
         self.commands.clear();
@@ -186,6 +187,7 @@ impl Parser {
 
     /// The minimum buffer length needed to continue the incomplete command at its start, or 0 if
     /// unknown.
+    #[inline]
     pub fn wanted(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| partial.wanted)
     }

@@ -66,7 +66,8 @@ impl Slot {
 }
 
 /// Returns the slot of a key, using its hash tag if it has one.
-#[inline]
+// Inlined into an unoptimised crate, this would dominate the time of the tests.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn slot_of(key: &[u8]) -> Slot {
     // Few keys have a brace, so one pass looks for it and computes the checksum of the whole key.
     let (crc, braces) = fold_words(key, (0, 0), |(crc, braces), word| {

@@ -10,7 +10,7 @@
 //! A reference into a stripe borrows the key space, so the stripe cannot be unlocked under it:
 //!
 //! ```compile_fail,E0505
-//! # use crate::keyspace::{guards::StripeGuard, view::Keyspace};
+//! # use ringfort_core::keyspace::{guards::StripeGuard, view::Keyspace};
 //! # fn read(keyspace: &mut Keyspace) {
 //! let guard = StripeGuard::new(keyspace);
 //! let entry = guard.databases[0].get(&guard.hasher.key(b"key"));

@@ -251,8 +251,8 @@ pub struct Keyspace {
     /// The keys whose access the running command has already counted for LFU. Cleared at the start
     /// of each command.
     pub counted_uses: CountedUses,
-    /// The running snapshot may omit keys that the log overwrites ([`super::omission`]). It must be
-    /// set on all workers from the snapshot point until all have finished their scans.
+    /// The running snapshot may omit keys that the log overwrites (`ringfort_commands::omission`).
+    /// It must be set on all workers from the snapshot point until all have finished their scans.
     pub snapshot_omits: bool,
     /// Whether the running command's reply goes straight to a connection's output, so that it may
     /// leave long strings in `insertions` instead of copying them.

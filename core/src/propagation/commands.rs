@@ -12,7 +12,7 @@
 //!   [optional](PropagatedCommands::optional) commands.
 //! - A command that changed nothing is not propagated.
 //!
-//! The tests in `commands/replay.rs` run random commands on one key space and their propagated
+//! The tests in `handlers/replay.rs` run random commands on one key space and their propagated
 //! commands on another, and compare the two.
 
 use std::ops::Range;

@@ -19,6 +19,7 @@ pub struct InFlightBytes(usize);
 impl InFlightBytes {
     /// Returns the bytes of unsent client-side caching invalidations that this thread has added,
     /// minus those it has removed. Only the sum over all workers is meaningful.
+    #[inline]
     pub fn thread_bytes() -> isize {
         BYTES.get()
     }

@@ -1,4 +1,4 @@
-//! The store's part in defragmentation: see [`ringfort_core::maintenance::defrag`].
+//! The store's part in defragmentation: see `ringfort_core::maintenance::defrag`.
 
 use ringfort_collections::defrag::Mover;
 use ringfort_resp::slot::STRIPE_SLOTS;

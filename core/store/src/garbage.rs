@@ -38,12 +38,14 @@ pub fn discard(mut value: impl DropSome + 'static) {
 
 /// Returns the number of values in this thread's lazy-free queue, which are waiting to be freed
 /// incrementally.
+#[inline]
 pub fn pending() -> usize {
     GARBAGE.with_borrow(Vec::len)
 }
 
 /// Frees about `budget` allocations of the last value in this thread's lazy-free queue. Returns
 /// whether the queue still has anything to free.
+#[inline]
 pub fn free_some(budget: usize) -> bool {
     GARBAGE.with_borrow_mut(|garbage| {
         if garbage.last_mut().is_some_and(|value| !value.drop_some(budget)) {

@@ -16,6 +16,8 @@
 //! Not in this module: a clock (expiry times are compared with a `now` that is passed in), command
 //! semantics, and eviction policy. An expired entry stays visible here until it is removed.
 
+#![expect(clippy::disallowed_methods, reason = "the locks are defined and tested here")]
+
 pub mod access_clock;
 mod buckets;
 mod capture;

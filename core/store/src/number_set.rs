@@ -74,8 +74,11 @@ impl NumberSet {
     }
 
     /// Creates the set `0..count`.
+    #[inline]
     pub fn all(count: usize) -> Self {
-        (0..count).collect()
+        assert!(count <= NUMBERS_MAX);
+        let bits_in = |word: usize| count.saturating_sub(word * 64).min(64);
+        NumberSet(std::array::from_fn(|word| ((1u128 << bits_in(word)) - 1) as u64))
     }
 
     #[inline]
@@ -158,7 +161,7 @@ mod tests {
         let set: NumberSet = [200, 3, 70, 3].into_iter().collect();
         assert_eq!((set.len(), set.is_empty()), (3, false));
         assert_eq!(set.iter().collect::<Vec<_>>(), [3, 70, 200]);
-        assert_eq!(NumberSet::all(1), NumberSet::of(0));
+        assert!((0..=NUMBERS_MAX).all(|count| NumberSet::all(count) == (0..count).collect()));
         assert!(NumberSet::all(256).has_all(&set) && !set.has_all(&NumberSet::all(256)));
         assert!(set.meets(&[70].into_iter().collect()) && !set.meets(&[71].into_iter().collect()));
     }

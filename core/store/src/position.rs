@@ -13,8 +13,8 @@ pub(super) fn compact_position(place: usize, position: u32) -> u32 {
     (place as u32) << (u32::BITS - PLACE_BITS) | position >> PLACE_BITS
 }
 
-/// Returns the key's hash position for a compact stripe, which stores all of its 64 slots in a single
-/// hash table.
+/// Returns the key's hash position for a compact stripe, which stores all of its 64 slots in a
+/// single hash table.
 #[inline]
 pub(crate) fn compact_position_of(key: &Key<'_>) -> u32 {
     compact_position(key.slot.place_in_stripe(), key.position())

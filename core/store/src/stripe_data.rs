@@ -78,20 +78,35 @@ impl StripeData {
     #[inline]
     pub(super) fn update<R>(
         &mut self,
-        StripeContext { hasher, sums }: StripeContext<'_>,
+        beside: StripeContext<'_>,
         slot: Slot,
         place: TableLocation,
         f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
     ) -> R {
+        let (mut f, mut result) = (Some(f), None);
+        self.update_with(beside, slot, place, &mut |entry, hasher| {
+            result = f.take().map(|f| f(entry, hasher));
+        });
+        result.expect("the entry is updated once")
+    }
+
+    /// Not generic, or each write command would have its own copies of this and of `f`.
+    fn update_with(
+        &mut self,
+        StripeContext { hasher, sums }: StripeContext<'_>,
+        slot: Slot,
+        place: TableLocation,
+        f: &mut dyn FnMut(&mut OwnedEntry, &Hasher),
+    ) {
         self.hand_over(slot, place);
         let phase = self.phase;
         let number = self.stripe.table_number(slot);
         let StripeTables { tables, due_keys, .. } = &mut self.stripe;
-        let (result, before, after, earlier_expiry) = tables[number].update(place, |entry| {
+        let (before, after, earlier_expiry) = tables[number].update(place, |entry| {
             let (before, old_expiry) = (entry.get().footprint(), entry.get().expire_at());
             let next_field = entry.get().next_field_expiry();
             let was_extended = entry.get().is_extended_stream();
-            let result = f(entry, hasher);
+            f(entry, hasher);
             sums.extended_streams
                 .change(was_extended.into(), entry.get().is_extended_stream().into());
             let next_field_now = entry.get().next_field_expiry();
@@ -103,7 +118,7 @@ impl StripeData {
             // `f` may have swapped in an entry from a database with another phase.
             entry.get().set_phase(phase);
             let is_earlier = |at: &i64| old_expiry.is_none_or(|old| *at < old);
-            (result, before, entry.get().footprint(), entry.get().expire_at().filter(is_earlier))
+            (before, entry.get().footprint(), entry.get().expire_at().filter(is_earlier))
         });
         if let Some(at) = earlier_expiry {
             self.may_expire = true;
@@ -115,7 +130,6 @@ impl StripeData {
             sums.entry_bytes.change(before.bytes(), after.bytes());
             sums.expiring.change(before.expires().into(), after.expires().into());
         }
-        result
     }
 
     #[inline]

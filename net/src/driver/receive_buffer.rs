@@ -45,12 +45,14 @@ impl ReceiveBuffer {
 impl Deref for ReceiveBuffer {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         &self.memory[self.range.clone()]
     }
 }
 
 impl Drop for ReceiveBuffer {
+    #[inline]
     fn drop(&mut self) {
         if let Some((lender, id)) = &self.origin {
             lender.take_back(*id, std::mem::take(&mut self.memory));

@@ -19,6 +19,7 @@ impl Parked {
 
     /// Sets the flag that says this thread is about to sleep. Afterwards the thread sees the work
     /// published by every waking thread that missed the flag.
+    #[inline]
     pub(crate) fn prepare(&self) {
         self.0.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);

@@ -20,6 +20,9 @@ use std::net::Shutdown;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use bytes::Bytes;
+use encrypted::{Encrypted, NextStep};
+pub use event::{EndReason, Event, Token};
+use listeners::Listeners;
 use rustix::net::{RecvFlags, recv};
 use socket2::SockRef;
 
@@ -28,10 +31,6 @@ use crate::driver::{
 };
 use crate::park::Waker;
 use crate::stream::{Stream, send_best_effort};
-use encrypted::{Encrypted, NextStep};
-use listeners::Listeners;
-
-pub use event::{EndReason, Event, Token};
 
 /// A handle (index and generation) to an attached connection. After [`Sockets::close`] it is stale,
 /// and using it has no effect.
@@ -213,6 +212,7 @@ impl Sockets {
         self.connections.get(slot.index as usize).filter(|it| it.generation == slot.generation)
     }
 
+    #[inline]
     fn connection_mut(&mut self, slot: ConnectionSlot) -> Option<&mut Connection> {
         self.connections.get_mut(slot.index as usize).filter(|it| it.generation == slot.generation)
     }

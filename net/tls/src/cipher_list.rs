@@ -4,6 +4,7 @@
 //!
 //! Source: openssl-ciphers(1), "CIPHER LIST FORMAT" and "CIPHER STRINGS".
 
+use ringfort_sort::ColdSort;
 use rustls::crypto::aws_lc_rs::cipher_suite::*;
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
@@ -82,18 +83,18 @@ fn chosen_by(list: &str) -> Vec<&'static str> {
         let is_meant = |name: &str| words.split('+').all(|word| stands_for(word, name));
         match rule.bytes().next() {
             Some(b'!') => suites.retain(|(name, _)| !is_meant(name)),
-            Some(b'+') => suites.sort_by_key(|(name, is_on)| *is_on && is_meant(name)),
+            Some(b'+') => suites.cold_sort_by_key(|(name, is_on)| *is_on && is_meant(name)),
             Some(b'-') => {
-                suites.sort_by_key(|(name, is_on)| !(*is_on && is_meant(name)));
+                suites.cold_sort_by_key(|(name, is_on)| !(*is_on && is_meant(name)));
                 suites.iter_mut().for_each(|(name, is_on)| *is_on &= !is_meant(name));
             }
             _ => {
-                suites.sort_by_key(|(name, is_on)| !*is_on && is_meant(name));
+                suites.cold_sort_by_key(|(name, is_on)| !*is_on && is_meant(name));
                 suites.iter_mut().for_each(|(name, is_on)| *is_on |= is_meant(name));
             }
         }
         if commands.contains("STRENGTH") {
-            suites.sort_by_key(|(name, is_on)| is_on.then(|| name.contains("AES128")));
+            suites.cold_sort_by_key(|(name, is_on)| is_on.then(|| name.contains("AES128")));
         }
     }
     suites.into_iter().filter_map(|(name, is_on)| is_on.then_some(name)).collect()

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use ringfort_sort::ColdSort;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -113,7 +114,7 @@ fn hashed_files(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(directory)?.flatten();
     let hashed = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_hashed));
     let mut files: Vec<_> = hashed.map(|entry| entry.path()).collect();
-    files.sort();
+    files.cold_sort();
     Ok(files)
 }
 

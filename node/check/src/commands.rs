@@ -9,6 +9,7 @@ use ringfort_data_role::{check_stored, validate_stored};
 use ringfort_resp::args::Args;
 use ringfort_resp::text::number;
 use ringfort_resp::{Batch, Limits, Parser};
+use ringfort_sort::ColdSort;
 use ringfort_store::garbage;
 
 use super::report::{Report, listed, quoted};
@@ -119,7 +120,7 @@ impl Commands {
 
     pub fn describe(&self, report: &mut Report, is_damaged: bool) {
         let mut names: Vec<_> = self.by_name.iter().collect();
-        names.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
+        names.cold_sort_by_key(|(_, count)| std::cmp::Reverse(**count));
         let names = listed(names.iter().map(|(name, count)| format!("{count} {name}")));
         let all = if self.count == 0 { names } else { format!("{}: {names}", self.count) };
         report.add("commands", all);

@@ -144,6 +144,7 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 /// Builds a configuration by reading its sources in order.
+#[derive(Default)]
 pub struct Loader {
     config: Config,
     /// Every directive set so far, with the line that set it last.
@@ -156,7 +157,7 @@ pub struct Loader {
 
 impl Loader {
     pub fn new() -> Loader {
-        Loader { config: Config::default(), given: Vec::new(), own: None, user_lines: Vec::new() }
+        Loader::default()
     }
 
     /// Creates a loader with a sentinel's defaults: port 26379, and protected mode off so that

@@ -3,6 +3,7 @@
 use ringfort_resp::Limits;
 use ringfort_server::access::UserField;
 use ringfort_server::{CommandLogLimits, LoggedArgumentLimits, Settings, http};
+use ringfort_sort::ColdSort;
 
 use super::{Config, HttpEnabled, OutputLimit, TlsUserField};
 
@@ -22,7 +23,7 @@ impl Config {
             }
         }
         let mut latency_percentiles = monitoring.latency_tracking_info_percentiles.0.clone();
-        latency_percentiles.sort_by(f64::total_cmp);
+        latency_percentiles.cold_sort_by(f64::total_cmp);
         latency_percentiles.dedup();
         Settings {
             maxclients: clients.maxclients as usize,

@@ -15,6 +15,7 @@ use ringfort_cluster::wire::{Frames, Received, encode};
 use ringfort_net::{Stream, listen};
 use ringfort_server::session::Session;
 use ringfort_server::{Connection, ConnectionId, ConnectionKind, Role, input};
+use ringfort_sort::ColdSort;
 use ringfort_tls::looks_like_tls;
 
 use super::{Control, Data};
@@ -246,7 +247,7 @@ impl<D: Data> Control<D> {
         });
         let mut reports: Vec<Link> = reports.collect();
         // List the two links of each node together.
-        reports.sort_by_key(|link| (link.node, link.is_inbound));
+        reports.cold_sort_by_key(|link| (link.node, link.is_inbound));
         reports
     }
 }

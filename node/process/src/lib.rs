@@ -1,5 +1,5 @@
-//! What all roles of the process share: setup before the workers start, cleanup after they stop, and
-//! changes of the configuration ([`reconfigure`]) and of the users ([`acl`]) in between.
+//! What all roles of the process share: setup before the workers start, cleanup after they stop,
+//! and changes of the configuration ([`reconfigure`]) and of the users ([`acl`]) in between.
 //!
 //! [`begin`] may fork, so it must run while the process has one thread and no io_uring instance. It
 //! enters `dir`, configures the log, writes the pid file, installs signal handlers and raises the

@@ -14,8 +14,8 @@ use ringfort_tls::Context;
 
 /// A role whose configuration can change at runtime.
 ///
-/// `State` is the type that holds the role's own state. It lets the data role implement this trait for
-/// the engine's worker, although neither is defined in its crate.
+/// `State` is the type that holds the role's own state. It lets the data role implement this trait
+/// for the engine's worker, although neither is defined in its crate.
 #[expect(async_fn_in_trait, reason = "tasks stay on their worker")]
 pub trait Reconfigure<State = Self>: Role {
     /// Returns the process-wide configuration.

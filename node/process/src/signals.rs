@@ -78,6 +78,7 @@ impl Signals {
     }
 
     /// Takes the pending shutdown signal, if any. Costs one atomic load when there is none.
+    #[inline]
     pub fn take(&self) -> Option<ShutdownSignal> {
         if self.shared.news.load(Ordering::Acquire) == 0 {
             return None;

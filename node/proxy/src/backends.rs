@@ -6,6 +6,7 @@ use ringfort_config::OwnLine;
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_proxy::groups::{Group, SLOTS};
 use ringfort_proxy::ring::{Distribution, HashFunction, RingOptions, Server};
+use ringfort_sort::ColdSort;
 
 /// The nodes behind a proxy, and how to connect to them.
 #[derive(Clone, Debug)]
@@ -172,7 +173,7 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
     };
     if let BackendTopology::Ring { servers, .. } = &backends.kind {
         let mut names: Vec<String> = servers.iter().map(Server::ring_name).collect();
-        names.sort();
+        names.cold_sort();
         if let Some(twice) = names.windows(2).find(|pair| pair[0] == pair[1]) {
             let reason = format!(
                 "Duplicate server name '{}': names determine key placement and must be unique",

@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use futures_util::future::join_all;
 use ringfort_commands::table::NodeCommand;
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_proxy::groups::{Action, Call, Group, GroupsConfig, Machine, Route, RouteMap, Slot};
@@ -17,6 +16,7 @@ use ringfort_resp::text::number;
 use ringfort_resp::{Protocol, ReplyLimits, ReplyParser, Value};
 use ringfort_server::Role;
 use ringfort_server::outgoing::{ask, encoded};
+use ringfort_server::tasks::join_all;
 use ringfort_server::tasks::on_worker;
 
 use super::backends::GroupLine;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use futures_util::future::join_all;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_server::info::{self, ProcessInfo};
+use ringfort_server::tasks::join_all;
 use ringfort_server::tasks::{Handle, Steps, tasks_on_all_workers};
 use ringfort_server::{RINGFORT_VERSION, ServerStats, Service, fields};
 

@@ -6,6 +6,7 @@ use ringfort_proxy::cluster_slots::{Address, SlotRange};
 use ringfort_proxy::groups::{self, Route, RouteMap};
 use ringfort_proxy::ring::Ring;
 use ringfort_resp::slot::{SLOTS, slot_of};
+use ringfort_sort::ColdSort;
 
 use super::backends::Reads;
 
@@ -133,7 +134,7 @@ impl RoutingTable {
             RoutingTable::Groups(_, nodes) => nodes.clone(),
         };
         nodes.retain(|node| *node != NOBODY);
-        nodes.sort_unstable();
+        nodes.cold_sort();
         nodes.dedup();
         nodes
     }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
 use ringfort_commands::table::{NodeCommand, OwnedCommand, Split};
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_proxy::groups;
@@ -11,6 +10,8 @@ use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::{Reply, Value};
 use ringfort_server::outgoing::{Target, ask};
+use ringfort_server::tasks::join_all;
+use ringfort_sort::ColdSort;
 
 use super::Client;
 
@@ -56,7 +57,7 @@ pub async fn run(
         }
         PubsubChannels | PubsubShardchannels => {
             let mut names: Vec<Value> = values.into_iter().flat_map(into_members).collect();
-            names.sort_by(|one, other| one.bytes().cmp(&other.bytes()));
+            names.cold_sort_by(|one, other| one.bytes().cmp(&other.bytes()));
             names.dedup();
             Value::Array(names)
         }
@@ -100,7 +101,7 @@ pub fn nodes(client: &Client) -> Result<Vec<Address>, Error> {
     let numbers = proxy.places.nodes().into_iter();
     let mut nodes: Vec<Address> =
         numbers.map(|number| proxy.nodes[usize::from(number)].address.clone()).collect();
-    nodes.sort();
+    nodes.cold_sort();
     if nodes.is_empty() {
         return Err(Error::new("ERR none of the nodes behind this proxy can be reached"));
     }

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use ringfort_proxy::cluster_slots::{self, Address, SlotRange};
 use ringfort_proxy::ring::Ring;
 use ringfort_resp::Value;
@@ -12,7 +11,9 @@ use ringfort_server::Role;
 use ringfort_server::conditions::until_or_deadline;
 use ringfort_server::facts::{self, Version};
 use ringfort_server::outgoing::{Target, ask};
+use ringfort_server::tasks::join_all;
 use ringfort_server::tasks::sleep_ms;
+use ringfort_sort::ColdSort;
 
 use super::backends::{BackendTopology, Backends, Primary, Reads};
 use super::routing::{NodeNumber, RoutingTable, TopologyView};
@@ -254,7 +255,7 @@ fn addresses(ranges: &[SlotRange]) -> Vec<Address> {
     let nodes =
         ranges.iter().flat_map(|range| std::iter::once(&range.primary).chain(&range.replicas));
     let mut nodes: Vec<Address> = nodes.cloned().collect();
-    nodes.sort();
+    nodes.cold_sort();
     nodes.dedup();
     nodes
 }

@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use ringfort_sort::ColdSort;
+
 use super::action::Facts;
 use super::membership::{Address, Member, MemberSet, Membership};
 use super::message::Record;
@@ -340,7 +342,7 @@ impl Leadership {
             false => peer.has(Progress::CaughtUp),
         };
         let mut peers: Vec<_> = self.peers.iter().filter(is_wanted).collect();
-        peers.sort_by_key(|(_, peer)| std::cmp::Reverse(peer.seen_ms));
+        peers.cold_sort_by_key(|(_, peer)| std::cmp::Reverse(peer.seen_ms));
         while peers.len() > 2 * facts.k
             && peers.last().is_some_and(|(_, peer)| facts.now_ms > peer.seen_ms + ABSENT_MS)
         {

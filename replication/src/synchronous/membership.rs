@@ -3,6 +3,7 @@
 use std::fmt;
 
 use ringfort_resp::text::plain::is_plain;
+use ringfort_sort::ColdSort;
 
 use super::term::MemberId;
 use super::words::{Input, Words, fields_in_order, write_word};
@@ -76,7 +77,7 @@ pub struct MemberSet {
 impl MemberSet {
     /// Returns `None` if there are too few distinct members for `k`.
     pub fn new(k: usize, mut members: Vec<Member>) -> Option<MemberSet> {
-        members.sort_by_key(|member| member.id);
+        members.cold_sort_by_key(|member| member.id);
         members.dedup_by_key(|member| member.id);
         (members.len() > k).then_some(MemberSet { k, members })
     }
@@ -107,7 +108,7 @@ impl MemberSet {
 
     fn committed(&self, acknowledged: impl Fn(MemberId) -> u64) -> u64 {
         let mut offsets: Vec<_> = self.members.iter().map(|it| acknowledged(it.id)).collect();
-        offsets.sort_unstable();
+        offsets.cold_sort();
         offsets[offsets.len() - 1 - self.k]
     }
 }

@@ -92,7 +92,7 @@ mod tests {
             let lines = lines.iter().filter(|line| line.contains(part));
             lines.map(|line| line.trim().rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
         };
-        let whole = samples_with("::outer_work;crate::tests::inner_work");
+        let whole = samples_with("::outer_work;ringfort_profile::tests::inner_work");
         assert!(whole * 10 > samples_with("worker") * 8, "{lines:?}");
     }
 }

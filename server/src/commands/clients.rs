@@ -6,6 +6,7 @@ use ringfort_commands::table::NodeCommand;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
+use ringfort_sort::ColdSort;
 
 use crate::commands::client_filter::{ClientFilter, FilterUse};
 use crate::connection::id::ConnectionId;
@@ -63,7 +64,7 @@ async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
     })
     .await;
     let mut lines: Vec<(u64, String)> = parts.into_iter().flatten().collect();
-    lines.sort();
+    lines.cold_sort();
     let mut text = String::new();
     let mut add = |line: &str| {
         text.push_str(line);

@@ -4,6 +4,7 @@ use ringfort_commands::table::NodeCommand;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
+use ringfort_sort::ColdSort;
 
 use crate::role::client::Client;
 use crate::role::operations::Role;
@@ -94,7 +95,7 @@ async fn entries<R: Role>(client: &Client<R>, kind: CommandLogKind) -> Vec<Comma
     let copy = move |worker: &mut R| worker.server().command_logs().entries(kind).clone();
     let logs = on_all_workers(&client.worker, copy).await;
     let mut entries: Vec<CommandLogEntry> = logs.into_iter().flatten().collect();
-    entries.sort_by_key(|entry| std::cmp::Reverse(entry.id));
+    entries.cold_sort_by_key(|entry| std::cmp::Reverse(entry.id));
     entries.truncate(max);
     // The address of a client on another worker is added to its entry a few microseconds later.
     // Look up those still missing.

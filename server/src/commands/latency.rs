@@ -6,6 +6,7 @@ use std::fmt::Write;
 use ringfort_commands::table::{self, NodeCommand, rows};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
+use ringfort_sort::ColdSort;
 
 use crate::role::client::Client;
 use crate::role::operations::Role;
@@ -82,7 +83,7 @@ async fn reset<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     })
     .await;
     let mut names: Vec<&str> = gone.into_iter().flatten().collect();
-    names.sort_unstable();
+    names.cold_sort();
     names.dedup();
     client.reply(|reply| reply.int(names.len() as i64))
 }

@@ -88,6 +88,7 @@ impl InputBuffer {
 impl Deref for InputBuffer {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         &self.bytes[self.ran..]
     }

@@ -177,6 +177,7 @@ impl Session {
     }
 
     /// Heap bytes of the commands queued since MULTI.
+    #[inline]
     pub fn queued_bytes(&self) -> usize {
         self.transaction.as_ref().map_or(0, Transaction::memory_bytes)
     }

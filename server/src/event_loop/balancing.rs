@@ -1,6 +1,8 @@
 //! A worker's part in balancing connections: it publishes its load, and moves clients when told to.
 //! Worker 0 also runs the [`Balancer`].
 
+use ringfort_sort::ColdSort;
+
 use crate::connection::id::ConnectionId;
 use crate::role::operations::Role;
 use crate::role::server::Server;
@@ -61,7 +63,7 @@ fn move_clients<R: Role>(server: &mut Server<R>, shares: &[(usize, f64)], active
     // The cost of a client is unknown. If two demanding ones move together, a different choice
     // separates them the next time.
     let salt = server.now().mono_us;
-    clients.sort_unstable_by_key(|(_, id)| (id ^ salt).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    clients.cold_sort_by_key(|(_, id)| (id ^ salt).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let counts = client_counts(shares, clients.len());
     let targets = shares.iter().zip(counts).flat_map(|((to, _), n)| std::iter::repeat_n(*to, n));
     clients.into_iter().zip(targets).for_each(|((index, _), to)| server.begin_move(index, to));

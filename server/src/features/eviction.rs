@@ -9,6 +9,8 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
+use ringfort_sort::ColdSort;
+
 use crate::connection::id::ConnectionId;
 use crate::connection::state::Connection;
 use crate::role::operations::Role;
@@ -55,7 +57,7 @@ fn evict_own_clients<R: Role>(role: &mut R) -> Option<usize> {
     if !is_over(own_bytes) {
         return None;
     }
-    clients.sort_unstable_by_key(|client| Reverse(*client));
+    clients.cold_sort_by_key(|client| Reverse(*client));
     let mut candidates = clients.into_iter().peekable();
     while is_over(own_bytes)
         && let Some((bytes, index)) =

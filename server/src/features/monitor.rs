@@ -157,7 +157,7 @@ async fn settle<R: Role>(worker: &Handle<R>, workers: impl Iterator<Item = usize
             }
         }
     }
-    futures_util::future::join_all(arrivals).await;
+    crate::role::tasks::join_all(arrivals).await;
 }
 
 fn label<R: Role>(connection: &Connection<R>) -> Box<str> {

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_commands::table::{ProcessRole, rows};
+use ringfort_sort::ColdSort;
 
 use super::HttpClient;
 use crate::role::operations::Role;
@@ -99,7 +100,7 @@ impl MonitoringData {
         self.slow_length = self.slow_length.map(|length| (length + log.len()).min(length_max));
         if let Some(slow) = &mut self.slow {
             slow.extend(log.iter().take(slow_entries).cloned());
-            slow.sort_by_key(|entry| Reverse(entry.id));
+            slow.cold_sort_by_key(|entry| Reverse(entry.id));
             slow.truncate(slow_entries.min(length_max));
         }
         self

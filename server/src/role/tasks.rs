@@ -4,7 +4,11 @@
 //! A task reaches its worker through a [`Handle`], which it borrows between awaits, never across
 //! one. Calls to other workers ([`on_worker`], [`on_workers`]) are messages, whose futures complete
 //! when the result arrives.
+//!
+//! There are hundreds of such calls. Their jobs and results are boxed at once, so that the code
+//! that sends and joins them is generated per role, not per call.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::future::Future;
 use std::pin::Pin;
@@ -12,16 +16,15 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use futures_channel::oneshot;
-use futures_util::future::join_all;
+use futures_util::future::{FutureExt, JoinAll, LocalBoxFuture};
 use ringfort_net::Ticks;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::state::Connection;
 use crate::role::operations::Role;
+pub use crate::support::executor::{Tasks, next_iteration};
 use crate::support::message::{Message, WorkerId};
 use crate::support::os_error::OsError;
-
-pub use crate::support::executor::{Tasks, next_iteration};
 
 /// A handle to the worker that a task runs on.
 pub type Handle<R> = Rc<RefCell<R>>;
@@ -157,16 +160,39 @@ impl<T> Future for Reply<T> {
     }
 }
 
+/// A job's result, of a type that only the job's caller knows.
+type AnyResult = Box<dyn Any + Send>;
+type AnyJob<R> = Box<dyn FnOnce(&mut R) -> AnyResult + Send>;
+type AnyTask<R> = Box<dyn FnOnce(Handle<R>) -> LocalBoxFuture<'static, AnyResult> + Send>;
+
+fn any_job<R, T: Send + 'static>(job: impl FnOnce(&mut R) -> T + Send + 'static) -> AnyJob<R> {
+    Box::new(move |role| Box::new(job(role)))
+}
+
+fn any_task<R, T: Send + 'static, F: Future<Output = T> + 'static>(
+    task: impl FnOnce(Handle<R>) -> F + Send + 'static,
+) -> AnyTask<R> {
+    Box::new(move |handle| Box::pin(task(handle).map(|result| Box::new(result) as AnyResult)))
+}
+
+fn typed<T: 'static>(result: AnyResult) -> T {
+    *result.downcast().expect("the type that the job returns")
+}
+
 /// Runs `job` on worker `to` and returns its result. If that is this worker, it runs immediately.
 pub async fn on_worker<R: Role, T: Send + 'static>(
     worker: &Handle<R>,
     to: usize,
     job: impl FnOnce(&mut R) -> T + Send + 'static,
 ) -> T {
+    typed(run_job(worker, to, any_job(job)).await)
+}
+
+async fn run_job<R: Role>(worker: &Handle<R>, to: usize, job: AnyJob<R>) -> AnyResult {
     if worker.borrow().server().id() == to {
         return job(&mut worker.borrow_mut());
     }
-    call_on(worker, WorkerId::new(to), job).await
+    send_job(worker, WorkerId::new(to), job).await
 }
 
 /// Runs `job` on another worker, which may have a different role, and returns its result.
@@ -175,13 +201,21 @@ pub async fn call_on<R: Role, P: Role, T: Send + 'static>(
     place: WorkerId<P>,
     job: impl FnOnce(&mut P) -> T + Send + 'static,
 ) -> T {
+    typed(send_job(worker, place, any_job(job)).await)
+}
+
+fn send_job<R: Role, P: Role>(
+    worker: &Handle<R>,
+    place: WorkerId<P>,
+    job: AnyJob<P>,
+) -> Reply<AnyResult> {
     let (reply_to, answer) = ReplyTo::new(worker.borrow().server().id());
     let run = move |role: &mut P| {
         let result = job(role);
         reply_to.send(role, result);
     };
     worker.borrow_mut().send(place.worker, Message::post(run));
-    answer.await
+    answer
 }
 
 /// Runs a task on another worker, which may have a different role, and returns its result.
@@ -193,6 +227,14 @@ pub async fn task_at<R: Role, P: Role, T: Send + 'static, F>(
 where
     F: Future<Output = T> + 'static,
 {
+    typed(send_task(worker, place, any_task(task)).await)
+}
+
+fn send_task<R: Role, P: Role>(
+    worker: &Handle<R>,
+    place: WorkerId<P>,
+    task: AnyTask<P>,
+) -> Reply<AnyResult> {
     let (reply_to, answer) = ReplyTo::new(worker.borrow().server().id());
     let start = move |role: &mut P| {
         let handle = role.server().handle();
@@ -203,7 +245,7 @@ where
         });
     };
     worker.borrow_mut().send(place.worker, Message::post(start));
-    answer.await
+    answer
 }
 
 /// Runs `task` on worker `to` and returns its result. If that is this worker, it runs as part of
@@ -213,10 +255,14 @@ pub async fn task_on_worker<R: Role, T: Send + 'static, F: Future<Output = T> + 
     to: usize,
     task: impl FnOnce(Handle<R>) -> F + Send + 'static,
 ) -> T {
+    typed(run_task(worker, to, any_task(task)).await)
+}
+
+async fn run_task<R: Role>(worker: &Handle<R>, to: usize, task: AnyTask<R>) -> AnyResult {
     let is_here = worker.borrow().server().id() == to;
     match is_here {
         true => task(Rc::clone(worker)).await,
-        false => task_at(worker, WorkerId::new(to), task).await,
+        false => send_task(worker, WorkerId::new(to), task).await,
     }
 }
 
@@ -226,7 +272,8 @@ pub async fn on_workers<R: Role, T: Send + 'static>(
     workers: impl IntoIterator<Item = usize>,
     job: impl Fn(&mut R) -> T + Send + Clone + 'static,
 ) -> Vec<T> {
-    join_all(workers.into_iter().map(|to| on_worker(worker, to, job.clone()))).await
+    let jobs = workers.into_iter().map(|to| run_job(worker, to, any_job(job.clone())));
+    join_all(jobs).await.into_iter().map(typed).collect()
 }
 
 /// Runs `job` concurrently on every worker that serves clients, and returns the results in worker
@@ -251,7 +298,17 @@ pub async fn tasks_on_all_workers<R: Role, T: Send + 'static, F: Future<Output =
     task: impl FnOnce(Handle<R>) -> F + Send + Copy + 'static,
 ) -> Vec<T> {
     let workers = worker.borrow().server().workers();
-    join_all((0..workers).map(|to| task_on_worker(worker, to, task))).await
+    let tasks = (0..workers).map(|to| run_task(worker, to, any_task(task)));
+    join_all(tasks).await.into_iter().map(typed).collect()
+}
+
+/// Runs `futures` concurrently, and returns their results in order. They are boxed, so that the
+/// code that joins them is generated once per type of result.
+pub fn join_all<'a, T>(
+    futures: impl IntoIterator<Item = impl Future<Output = T> + 'a>,
+) -> JoinAll<LocalBoxFuture<'a, T>> {
+    let boxed: Vec<_> = futures.into_iter().map(FutureExt::boxed_local).collect();
+    futures_util::future::join_all(boxed)
 }
 
 #[cfg(test)]

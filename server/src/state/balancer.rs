@@ -6,6 +6,8 @@
 //! to workers with spare capacity, which undoes a merge, and also separates demanding clients that
 //! happen to share a worker.
 
+use ringfort_sort::ColdSort;
+
 use crate::stats::counters::ServerStats;
 
 /// The time over which a load is measured.
@@ -105,7 +107,7 @@ impl Balancer {
         let oldest_us = self.settled_us.max(now_us.saturating_sub(2 * PERIOD_US));
         let mut workers: Vec<(usize, Load)> =
             loads.iter().copied().enumerate().filter(|(_, load)| load.at_us >= oldest_us).collect();
-        workers.sort_by(|(_, left), (_, right)| left.busy.total_cmp(&right.busy));
+        workers.cold_sort_by(|(_, left), (_, right)| left.busy.total_cmp(&right.busy));
         let orders = match workers.iter().any(|(_, load)| load.is_saturated()) {
             true => self.spread(workers, now_us),
             false => self.merge(workers, now_us),

@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ringfort_sort::ColdSort;
+
 /// The number of samples that the latency monitor keeps per event.
 const SAMPLES_MAX: usize = 160;
 
@@ -29,7 +31,7 @@ impl LatencyMonitor {
             }
             let own = self.events.entry(name).or_default();
             own.worst_ms = own.worst_ms.max(event.worst_ms);
-            own.samples.make_contiguous().sort_unstable();
+            own.samples.make_contiguous().cold_sort();
         }
     }
 

@@ -49,6 +49,7 @@ impl Activity {
 
     /// Returns whether only a few connections were active in the current and the previous time
     /// window, so that spinning before sleeping pays off.
+    #[inline]
     pub fn is_low(&self) -> bool {
         self.last.max(self.counted) <= Self::FEW
     }

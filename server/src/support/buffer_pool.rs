@@ -23,6 +23,7 @@ impl BufferPool {
     const BYTES_MAX: usize = 1 << 16;
     const TOTAL_BYTES_MAX: usize = 1 << 20;
 
+    #[inline]
     pub fn take(&mut self) -> Vec<u8> {
         let Some(buffer) = self.spare.pop() else {
             return Vec::with_capacity(Self::BYTES);
@@ -31,6 +32,7 @@ impl BufferPool {
         buffer
     }
 
+    #[inline]
     pub fn reuse(&mut self, mut buffer: Vec<u8>) {
         let bytes = buffer.capacity();
         if (Self::BYTES..=Self::BYTES_MAX).contains(&bytes)

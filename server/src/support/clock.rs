@@ -64,6 +64,7 @@ impl Clock {
     }
 
     #[cold]
+    #[inline]
     fn read_wall_clock(&mut self, now: Ticks) {
         const AGE_NS_MAX: u32 = 250_000;
         self.now.wall_ms = ringfort_net::clock::wall_clock_ms();

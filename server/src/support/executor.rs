@@ -61,6 +61,7 @@ impl Tasks {
         ended
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.running.is_empty()
     }

@@ -14,6 +14,7 @@ mod known_answers;
 use std::num::NonZeroU32;
 
 pub use hash_function::HashFunction;
+use ringfort_sort::ColdSort;
 
 /// How a ring hashes and distributes keys. The defaults are nutcracker's: `fnv1a_64`, `ketama`, no
 /// hash tag.
@@ -120,7 +121,7 @@ impl Ring {
             })
             .collect();
         // Configuration order is irrelevant: nutcracker sorts the servers by name, shortest first.
-        members.sort_by(|one, other| {
+        members.cold_sort_by(|one, other| {
             (one.name.len(), &one.name).cmp(&(other.name.len(), &other.name))
         });
         let (modulus, points) = match options.distribution {
@@ -191,7 +192,7 @@ fn ketama(members: &[Member]) -> Vec<Point> {
         }
     }
     // If two points have the same position, the first gets the keys, so the sort must be stable.
-    points.sort_by_key(|point| point.place);
+    points.cold_sort_by_key(|point| point.place);
     points
 }
 

@@ -34,6 +34,7 @@ pub enum TimeoutReply {
 }
 
 impl<'a> Cx<'a> {
+    #[inline]
     pub fn new(keys: Keys<'a>, reply: Reply<'a>) -> Cx<'a> {
         /// The maximum size of a command's reply to a script, in bytes. A larger reply would exceed
         /// the Lua memory limit.

@@ -2,7 +2,8 @@
 //! PEXPIRETIME and PERSIST.
 //!
 //! Source: redis.io, "Commands", group generic. Expired keys are deleted on access by
-//! `ringfort_core::keyspace::keys`, and in the background by `ringfort_core::maintenance::active_expiry`.
+//! `ringfort_core::keyspace::keys`, and in the background by
+//! `ringfort_core::maintenance::active_expiry`.
 
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::args::Args;

@@ -1,8 +1,8 @@
 //! The handlers of the data commands, with one module per command group.
 //!
-//! A handler parses its arguments, accesses keys through `ringfort_core::keyspace::keys::Keys`, writes one
-//! reply, and records the command to propagate. `crate::table::rows` maps commands to their
-//! handlers.
+//! A handler parses its arguments, accesses keys through `ringfort_core::keyspace::keys::Keys`,
+//! writes one reply, and records the command to propagate. `crate::table::rows` maps commands to
+//! their handlers.
 
 #[cfg(test)]
 mod access_clock_tests;

@@ -10,6 +10,7 @@ use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
+use ringfort_sort::ColdSort;
 use ringfort_store::values::algebra::{Operand, Probe, each_in_difference};
 use ringfort_store::values::member_map::MemberMap;
 use ringfort_store::values::set::{MemberLookup, SetBuilder, SetView};
@@ -86,7 +87,7 @@ fn count(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResult {
         (Operation::Union, _) => {
             // The largest set is probed, so only the other members need to be remembered.
             let mut sets: Vec<_> = sets.iter().flatten().copied().collect();
-            sets.sort_by_key(|set| set.len());
+            sets.cold_sort_by_key(|set| set.len());
             let largest = sets.pop();
             found = largest.map_or(0, |set| set.len());
             let mut largest = Probe::each(largest.map(Operand::Set));
@@ -289,7 +290,7 @@ fn each_in_all<'a>(
     mut f: impl FnMut(Element<'a>) -> bool,
 ) {
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<SetView>>>() else { return };
-    sets.sort_by_key(|set| set.len());
+    sets.cold_sort_by_key(|set| set.len());
     let Some((smallest, others)) = sets.split_first() else { return };
     let mut others = Probe::each(others.iter().copied().map(Operand::Set));
     smallest.each_while(|member| {

@@ -1,6 +1,7 @@
 //! The HELP reply of container commands, generated from the command table.
 
 use ringfort_resp::Reply;
+use ringfort_sort::ColdSort;
 
 use super::rows::commands;
 use super::spec::{Argument, ArgumentKind, Spec};
@@ -27,7 +28,7 @@ fn lines(container: &Spec) -> Vec<String> {
     }
     // HELP itself comes last.
     let mut subcommands: Vec<&Spec> = container.subcommands().iter().collect();
-    subcommands.sort_by_key(|sub| sub.last_name() == "help");
+    subcommands.cold_sort_by_key(|sub| sub.last_name() == "help");
     for sub in subcommands {
         let mut line = sub.last_name().to_ascii_uppercase();
         write_all(&mut line, sub.docs.arguments, " ", true);

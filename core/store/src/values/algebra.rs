@@ -3,6 +3,7 @@
 //! Deliberately absent: weights, and the encoding of results.
 
 use ringfort_collections::listpack::Element;
+use ringfort_sort::ColdSort;
 
 use super::member_map::MemberMap;
 use super::set::{MemberLookup, SetView};
@@ -133,7 +134,7 @@ pub fn each_in_difference<'a>(
 ) {
     const PROBED_SMALLER_MAX: usize = 4;
     // The largest come first, because they are the most likely to contain a member.
-    others.sort_by_key(|other| std::cmp::Reverse(other.len()));
+    others.cold_sort_by_key(|other| std::cmp::Reverse(other.len()));
     let len = first.len();
     let larger = others.partition_point(|other| other.len() > len);
     if others.len() - larger <= PROBED_SMALLER_MAX {

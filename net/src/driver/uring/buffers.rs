@@ -225,6 +225,7 @@ impl BufferRing {
         self.offered.borrow_mut()[usize::from(id)].take().expect("the buffer was in the ring")
     }
 
+    #[inline]
     fn offer(&self, id: u16, mut memory: Vec<u8>) {
         memory.clear();
         let tail = self.tail.get();

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use ringfort_sort::ColdSort;
 use sha1::{Digest, Sha1};
 
 use crate::asn1::{self, BIT_STRING, IA5_STRING, OID, Reader, SEQUENCE, SET, UTF8_STRING};
@@ -39,7 +40,7 @@ impl Name {
             let members = input.enter(SET)?.all(Attribute::read)?;
             let (members, mut encoded): (Vec<_>, Vec<_>) = members.into_iter().unzip();
             attributes.extend(members);
-            encoded.sort();
+            encoded.cold_sort();
             Some(asn1::encode(SET, &encoded.concat()))
         })?;
         Some(Name { attributes, canonical: relative_names.concat() })

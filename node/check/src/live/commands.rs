@@ -2,6 +2,7 @@
 
 use ringfort_commands::table::ProcessRole;
 use ringfort_commands::table::lookup::lookup_full;
+use ringfort_sort::ColdSort;
 
 use super::connection::{Connection, Failure, attribute, text};
 use super::findings::Findings;
@@ -15,7 +16,7 @@ pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Fai
         (calls > 0).then_some((field.strip_prefix("cmdstat_")?.to_lowercase(), calls))
     };
     let mut used: Vec<(String, u64)> = info.fields().filter_map(calls_of).collect();
-    used.sort();
+    used.cold_sort();
     let is_lacking = |name: &str| lookup_full(ProcessRole::OfData, name.as_bytes()).is_none();
     let lacking: Vec<_> = used.iter().filter(|(name, _)| is_lacking(name)).collect();
     findings.add("commands", format!("{} in use, {} unsupported", used.len(), lacking.len()));

@@ -1,5 +1,7 @@
 //! Reports the server's modules. It uses INFO, because hosted services often deny MODULE LIST.
 
+use ringfort_sort::ColdSort;
+
 use super::connection::{Connection, Failure, attribute};
 use super::findings::Findings;
 use crate::report::listed;
@@ -15,7 +17,7 @@ pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Fai
     let info = server.info("modules")?;
     let modules = info.fields().filter(|(field, _)| *field == "module");
     let mut names: Vec<&str> = modules.filter_map(|(_, it)| attribute(it, "name")).collect();
-    names.sort_unstable();
+    names.cold_sort();
     let shown = |name: &&str| match BUILT_IN.contains(name) {
         true => format!("{name} (built in)"),
         false => name.to_string(),

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ringfort_replication::append_only::{AofFileKind, Manifest, ManifestEntry};
 use ringfort_server::os_error_text;
+use ringfort_sort::ColdSort;
 
 #[derive(Clone, Debug)]
 pub struct AofLayout {
@@ -150,7 +151,7 @@ pub fn file_names(directory: &Path) -> io::Result<Vec<String>> {
     };
     let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     let mut names = names.collect::<io::Result<Vec<String>>>()?;
-    names.sort();
+    names.cold_sort();
     Ok(names)
 }
 

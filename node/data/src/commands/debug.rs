@@ -185,7 +185,7 @@ async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     // Message the other workers first, because a job for this worker runs immediately.
     let workers = client.worker.borrow().server().workers();
     let others = (0..workers).filter(|worker| *worker != home);
-    let elsewhere = futures_util::future::join_all(others.map(|worker| {
+    let elsewhere = ringfort_server::tasks::join_all(others.map(|worker| {
         Box::pin(on_worker(&client.worker, worker, move |_: &mut Worker| {
             std::thread::sleep(duration)
         }))

@@ -5,7 +5,6 @@
 //! in transit, so a copy is sent once and never revoked. Other stripes stay available. CLIENT PAUSE
 //! and failovers wait for the locks, so the deletion cannot fall into a pause.
 
-use futures_util::future::join_all;
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::locks::TaskGuard;
@@ -15,6 +14,7 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
+use ringfort_server::tasks::join_all;
 
 use crate::cluster::delete;
 use crate::replication::synchronous::commit;

@@ -73,7 +73,7 @@ async fn change(
     let told = homes
         .into_iter()
         .map(|(home, names)| tell_home(&client.worker, home, subscriber, kind, change, names));
-    futures_util::future::join_all(told).await;
+    ringfort_server::tasks::join_all(told).await;
     if client.inside {
         return confirmation;
     }

@@ -10,6 +10,7 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::{SLOTS, Slot};
 use ringfort_resp::text::number;
 use ringfort_server::tasks::on_all_workers;
+use ringfort_sort::ColdSort;
 
 use crate::cluster::{holds, parse_slot};
 use crate::usage::slots::{SlotCounters, SlotUsage};
@@ -45,8 +46,8 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
         SlotSelection::Range(first, last) => slots.retain(|it| (first..=last).contains(&it.slot)),
         SlotSelection::Most { metric, limit, ascending } => {
             match ascending {
-                true => slots.sort_by_key(|stats| metric.of(stats)),
-                false => slots.sort_by_key(|stats| Reverse(metric.of(stats))),
+                true => slots.cold_sort_by_key(|stats| metric.of(stats)),
+                false => slots.cold_sort_by_key(|stats| Reverse(metric.of(stats))),
             }
             slots.truncate(limit);
         }
@@ -80,7 +81,7 @@ async fn gather(client: &Client) -> Result<Vec<SlotStats>, Error> {
     let parts = locked.on_all_workers(&client.worker, count).await;
     client.leave(locked);
     let mut slots: Vec<SlotStats> = parts.into_iter().flatten().collect();
-    slots.sort_unstable_by_key(|stats| stats.slot);
+    slots.cold_sort_by_key(|stats| stats.slot);
     let copy = |worker: &mut Worker| {
         worker.node().usage.slots.iter().flat_map(SlotUsage::used).collect::<Vec<_>>()
     };

@@ -46,6 +46,7 @@ pub fn has_log_to_send(worker: &Worker) -> bool {
 
 /// Schedules a send to this worker's replicas if the log has grown. Runs at the end of each
 /// event loop iteration.
+#[inline]
 pub fn list_readers(worker: &mut Worker) {
     if !has_log_to_send(worker) {
         return;

@@ -173,7 +173,7 @@ fn a_slow_replica_evicts_no_keys_after_its_snapshot() {
 #[test]
 fn a_seed_gives_the_same_run_each_time() {
     // In the last three, evictions change if Lua's garbage counts against `maxmemory`.
-    for seed in (0..12).chain([25, 26, 35]) {
+    for seed in (0..number_in("SEEDS").map_or(12, |seeds| seeds.div_ceil(8))).chain([25, 26, 35]) {
         let trace = || run_in_child(Kind::Node, seed, true).unwrap();
         assert!(trace() == trace(), "seed {seed}");
         // The nodes' log lines have random IDs, so compare only the time of each line.

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::SlotSet;
@@ -20,6 +20,7 @@ use ringfort_resp::Value;
 use ringfort_server::conditions::{until_or_deadline, wake_all};
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
+use ringfort_server::tasks::join_all;
 use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, sleep_ms, task_at};
 use ringfort_server::{Role, WorkerId, lock};
 

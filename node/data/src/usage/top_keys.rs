@@ -8,6 +8,8 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
+use ringfort_sort::ColdSort;
+
 const KEYS_MAX: usize = 1024;
 /// Longer keys are counted under a prefix of this length, to bound the memory.
 const NAME_BYTES_MAX: usize = 1024;
@@ -68,7 +70,7 @@ pub fn merge<'a>(
 
 fn ranked<'a>(keys: impl Iterator<Item = (&'a [u8], u64)>, limit: usize) -> Vec<(Box<[u8]>, u64)> {
     let mut keys: Vec<_> = keys.collect();
-    keys.sort_unstable_by_key(|(name, weight)| (Reverse(*weight), *name));
+    keys.cold_sort_by_key(|(name, weight)| (Reverse(*weight), *name));
     keys.into_iter().take(limit).map(|(name, weight)| (name.into(), weight)).collect()
 }
 

@@ -9,6 +9,7 @@ use ringfort_core::keyspace::keys::Keys;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
+use ringfort_sort::ColdSort;
 use ringfort_store::values::algebra::{Operand, Probe, each_in_difference};
 use ringfort_store::values::member_map::MemberMap;
 use ringfort_store::values::set::MemberLookup;
@@ -266,7 +267,7 @@ fn combine(
 ) -> ScoredMembers {
     if operation != Operation::Difference {
         // Scores are summed in this order, which affects floating-point rounding.
-        sources.sort_by_key(Source::len);
+        sources.cold_sort_by_key(Source::len);
     }
     let mut members = ScoredMembers::default();
     match operation {
@@ -382,7 +383,7 @@ pub fn zintercard(cx: &mut Cx, args: &Args) -> CommandResult {
     let takes = AcceptedOptions { weights: false, scores: false, limit: true };
     let request = CombineRequest::parse(names, args.from(2 + names.len()), takes)?;
     let mut sources = sources(&cx.keys, &request, &are_there);
-    sources.sort_by_key(Source::len);
+    sources.cold_sort_by_key(Source::len);
     let mut count = 0;
     intersect(&sources, Aggregate::Sum, &cx.keys.keyspace.hasher, |_, _| {
         count += 1;

@@ -1,4 +1,5 @@
-//! List operations on either encoding: one listpack, or a large [`List`](ringfort_collections::List).
+//! List operations on either encoding: one listpack, or a large
+//! [`List`](ringfort_collections::List).
 //!
 //! A list is converted to the large encoding when a change might exceed its [`Limit`], and back to
 //! a listpack when it has shrunk to half of that.
