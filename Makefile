@@ -3,8 +3,13 @@
 CARGO ?= cargo
 PORT ?= 6379
 ARGS ?=
+# The directory of the one crate that `make unit` tests. `node` means the integration tests.
+CRATE ?=
+# Any value gives `make unit` the numbers of seeds and cases in the tests' source, and repeats a
+# share of the integration tests on epoll.
+FULL ?=
 # The extent of `make fuzz`: the cases of each property test, and the seeds of each comparison with
-# Redis. `make test` runs the same tests with smaller numbers.
+# Redis.
 CASES ?= 20000
 SEEDS ?= 100
 # The seed of the one simulation that `make sim` traces. If empty, it runs SEEDS simulations.
@@ -26,13 +31,22 @@ export PATH := $(PATH):$(CURDIR)/.tools/bin
 
 # Most integration tests wait for other processes, so more of them run at once than there are CPUs.
 export NEXTEST_TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
-NEXTEST = $(CARGO) nextest run --workspace --tests
+# The extent of `make unit` without FULL. The environment can override both numbers.
+SHORT = RINGFORT_SHORT=1 SEEDS=$${SEEDS:-16} PROPTEST_CASES=$${PROPTEST_CASES:-24}
+# The searches of `make test`: the protocol with each kind of fault, and a flaw for each property.
+SHORT_SEARCHES = crash_and_wipe grow_and_crash installs commit_alone read_uncommitted keep_own_log_order
+
+# Cargo unifies features over the selected packages. Selecting them all lets targets share their builds.
+INTEGRATION = --workspace --test node
+CRATE_NAME = $(or $(shell sed -n '2s/^name = "\(.*\)"/\1/p' $(CRATE)/Cargo.toml),$(error CRATE=$(CRATE) is not the directory of a crate))
+TESTS = $(if $(CRATE),$(if $(filter node node/tests,$(CRATE:/=)),$(INTEGRATION),--package $(CRATE_NAME) --tests),--workspace --tests)
+NEXTEST = $(CARGO) nextest run
 AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner = "sudo --preserve-env"')
 
 # Cargo uses all CPUs already.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build package test tools lint unit audit test-shipping loom model sim sim-fleets \
+.PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-shipping test-valkey loom model sim sim-fleets \
 	sim-sentinels sim-large sim-node sim-replication sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare \
 	instructions flamegraph clean
 
@@ -49,29 +63,45 @@ cluster: build ## build and start a cluster of six nodes on PORT (7001) and up, 
 build: ## build the optimised binary, target/release/ringfort
 	$(CARGO) build --release -p ringfort-node
 
+dist: ## build the binary of packages and benchmarks, with link-time optimisation: target/dist/ringfort
+	$(CARGO) build --profile dist -p ringfort-node
+
 package: ## build a static binary as an archive and a .deb, in target/package
 	CARGO="$(CARGO)" packaging/build "$(TARGET_DIRECTORY)"
 
-test: tools lint unit model ## install missing tools, then run the lints and all tests that need no root
+test: SEARCHES = $(SHORT_SEARCHES)
+test: tools lint unit model ## install missing tools, then run the lints and a short form of every kind of test
+
+test-full: FULL = yes
+test-full: SEARCHES = all
+test-full: tools lint unit model test-shipping test-valkey ## the same with all seeds and searches, epoll, the packages and Valkey's suite
 
 tools: ## install the tests' dependencies: Redis, client libraries, other projects' test suites
 	scripts/install-test-tools
 	scripts/fetch-test-suites
 
-lint: ## check the formatting, and run clippy and ShellCheck with warnings denied
+lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	shellcheck replication/model/check perf/durability-instructions.sh
+	ruff check --quiet --no-cache node/tests/valkey
+	ruff format --quiet --no-cache --check --line-length 100 node/tests/valkey
+	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" node/tests/valkey
 
 # The benchmarks also run once, so that they keep working and their results are checked.
 unit: export RINGFORT_SKIP_LOG = $(TARGET_DIRECTORY)/tmp/skipped-tests
-unit: ## run the unit, property, model and integration tests; ARGS='filter'
+unit: ## run the unit, property, model and integration tests; CRATE=directory ARGS='filter' FULL=yes
 	@rm -f "$$RINGFORT_SKIP_LOG"
-	$(NEXTEST) $(ARGS)
-	$(if $(ARGS)$(RINGFORT_IO_BACKEND),,RINGFORT_IO_BACKEND=epoll $(NEXTEST) --profile epoll)
-	$(if $(ARGS),,$(CARGO) test --workspace --bench '*')
-	$(if $(ARGS),,$(CARGO) test --workspace --doc)
+	$(if $(filter --package,$(TESTS)),,$(CARGO) build $(TESTS) --bin ringfort)
+	$(if $(FULL),,$(SHORT)) $(NEXTEST) $(TESTS) $(ARGS)
+	$(if $(CRATE)$(ARGS)$(RINGFORT_IO_BACKEND),,$(if $(FULL),RINGFORT_IO_BACKEND=epoll $(NEXTEST) $(INTEGRATION) --profile epoll))
+	$(if $(CRATE)$(ARGS),,$(CARGO) test --workspace --bench '*')
+	$(if $(CRATE)$(ARGS),,$(CARGO) test --workspace --doc)
 	@cat "$$RINGFORT_SKIP_LOG" 2>/dev/null || true
+
+# The integration tests run this binary, but Cargo has no way to make them depend on it.
+debug-binary:
+	$(CARGO) build $(INTEGRATION) --bin ringfort
 
 # The crates are internal, so their documentation includes private items and may link to them.
 audit: ## check the API documentation, the dependencies and the GitHub workflow
@@ -80,13 +110,16 @@ audit: ## check the API documentation, the dependencies and the GitHub workflow
 	$(CARGO) deny --all-features check bans licenses sources
 	actionlint
 
-test-shipping: tools package ## run the tests that need root: cgroups, the package, the containers; ARGS='-k name'
+test-shipping: tools package debug-binary ## run the tests that need root: cgroups, the package, the containers; ARGS='-k name'
 	scripts/install-test-tools shipping
-	$(if $(ARGS),,$(NEXTEST) $(AS_ROOT) --run-ignored only -E 'binary(node)')
+	$(if $(ARGS),,$(NEXTEST) $(INTEGRATION) $(AS_ROOT) --run-ignored only)
 	packaging/tests/run "$(TARGET_DIRECTORY)/package" $(ARGS)
 
+test-valkey: tools build ## run Valkey's test suite, and compare it with the known differences; ARGS='file'
+	node/tests/valkey/run.py "$(TARGET_DIRECTORY)/release/ringfort" $(ARGS)
+
 loom: ## run only the model-checked tests of shared memory (also part of `make unit`)
-	$(CARGO) test -p ringfort-core -p ringfort-net -p ringfort-replication --lib model
+	$(CARGO) test -p ringfort-core -p ringfort-store -p ringfort-net -p ringfort-replication --lib model
 
 model: ## model-check the design of synchronous replication with Spin; SEARCHES=all adds the large ones
 	command -v spin >/dev/null || scripts/install-packages spin
@@ -102,19 +135,19 @@ sim-sentinels: ## the same for groups of sentinels
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib a_thousand_sentinels -- --nocapture
 
 sim-large: ## simulate 1,000 nodes that lose a third of their primaries (minutes, 6 GB); PRIMARIES=500
-	PRIMARIES=$(PRIMARIES) $(CARGO) test --release -p ringfort-cluster --lib a_thousand_nodes -- --ignored --nocapture --test-threads 1
+	PRIMARIES=$(PRIMARIES) $(CARGO) test --profile dist -p ringfort-cluster --lib a_thousand_nodes -- --ignored --nocapture --test-threads 1
 
 sim-node: ## run SEEDS simulations of a whole node, or trace one with SEED=…
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --lib every_seed_passes -- --nocapture
+	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_seed_passes -- --nocapture
 
 sim-replication: ## the same for real primaries and replicas, with broken links, restarts and failing disks
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --lib every_replica_set_passes -- --nocapture
+	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_replica_set_passes -- --nocapture
 
 sim-synchronous: ## the same for synchronous replication, in a cluster and under sentinels
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib ::synchronous_shard -- --nocapture --test-threads 1
 
-soak: ## check synchronous replication with real processes under random faults; DURATION=3600 SEED=…
-	RINGFORT_SOAK_SECONDS=$(DURATION) RINGFORT_SOAK_SEED=$(or $(SEED),$$(date +%s)) $(CARGO) test --workspace --test node -- \
+soak: debug-binary ## check synchronous replication with real processes under random faults; DURATION=3600 SEED=…
+	RINGFORT_SOAK_SECONDS=$(DURATION) RINGFORT_SOAK_SEED=$(or $(SEED),$$(date +%s)) $(CARGO) test $(INTEGRATION) -- \
 		durability::no_acknowledged_write --nocapture --test-threads 2
 
 # Sanitizers are not yet stable, but the stable toolchain has their runtimes.
@@ -122,9 +155,9 @@ sanitize: ## race lock-free reads against a writer under AddressSanitizer
 	RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address ROUNDS=$${ROUNDS:-20} $(CARGO) test -p ringfort-core --test point_reads \
 		--features ringfort-heap/sanitize --target "$$(rustc --print host-tuple)" --target-dir "$(TARGET_DIRECTORY)/sanitize"
 
-fuzz: tools ## run the property tests with CASES cases and the comparisons with Redis with SEEDS seeds
+fuzz: tools debug-binary ## run the property tests with CASES cases and the comparisons with Redis with SEEDS seeds
 	PROPTEST_CASES=$(CASES) $(CARGO) test --workspace --lib
-	RINGFORT_SEEDS=$(SEEDS) $(CARGO) test -p ringfort-node --test node -- differential:: dump_restore any_command
+	RINGFORT_SEEDS=$(SEEDS) $(CARGO) test $(INTEGRATION) -- differential:: dump_restore any_command
 
 fuzz-parsers: ## fuzz one parser with cargo-fuzz (fuzz/README.md); TARGET=resp SECONDS=180
 	scripts/install-test-tools fuzz
@@ -132,16 +165,16 @@ fuzz-parsers: ## fuzz one parser with cargo-fuzz (fuzz/README.md); TARGET=resp S
 		$(TARGET) -- -max_total_time=$(SECONDS) -rss_limit_mb=2048 -timeout=10 -max_len=4096
 
 manual: ## regenerate the manual's tables of commands and directives
-	RINGFORT_WRITE_MANUAL=1 $(CARGO) test --workspace --tests the_manual_has
+	RINGFORT_WRITE_MANUAL=1 $(CARGO) test -p ringfort-config the_manual_has
 
 bench: ## run the criterion microbenchmarks; ARGS='filter'
-	$(CARGO) bench -p ringfort-bench -- $(ARGS)
+	$(CARGO) bench --profile dist -p ringfort-bench -- $(ARGS)
 
-compare: build ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
-	$(CARGO) run --release -p ringfort-perf -- compare $(WHAT) $(ARGS)
+compare: dist ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
+	$(CARGO) run --profile dist -p ringfort-perf -- compare $(WHAT) $(ARGS)
 
-compare-%: build
-	$(CARGO) run --release -p ringfort-perf -- compare $* $(ARGS)
+compare-%: dist
+	$(CARGO) run --profile dist -p ringfort-perf -- compare $* $(ARGS)
 
 # These lines only list the scenarios in `make help`. They must not be .PHONY, or make skips the pattern rule.
 compare-basic: ## WHAT=basic: GET and SET throughput, latency, memory per key
@@ -160,13 +193,13 @@ compare-tls: ## WHAT=tls: GETs, handshakes and a full sync over TLS
 compare-tracking: ## WHAT=tracking: client-side caching
 compare-metrics: ## WHAT=metrics: command latency while metrics are scraped
 
-instructions: build ## count the instructions of a GET under different ACL rules; ARGS='OTHER_BINARY'
-	perf/instructions.sh target/release/ringfort $(ARGS)
+instructions: dist ## count the instructions of a GET under different ACL rules; ARGS='OTHER_BINARY'
+	perf/instructions.sh target/dist/ringfort $(ARGS)
 
 # Frame pointers cost a register, so the profiler gets a separate build.
 flamegraph: ## profile a node under load into perf/flamegraph-*.svg; ARGS='--verb set --pipeline 1'
-	RUSTFLAGS="$(RUSTFLAGS) -C force-frame-pointers=yes" $(CARGO) build --release -p ringfort-node --target-dir "$(TARGET_DIRECTORY)/flamegraph"
-	$(CARGO) run --release -p ringfort-perf -- flamegraph --ringfort "$(TARGET_DIRECTORY)/flamegraph/release/ringfort" $(ARGS)
+	RUSTFLAGS="$(RUSTFLAGS) -C force-frame-pointers=yes" $(CARGO) build --profile dist -p ringfort-node --target-dir "$(TARGET_DIRECTORY)/flamegraph"
+	$(CARGO) run --profile dist -p ringfort-perf -- flamegraph --ringfort "$(TARGET_DIRECTORY)/flamegraph/dist/ringfort" $(ARGS)
 
 clean: ## remove the build output
 	$(CARGO) clean

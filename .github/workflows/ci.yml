@@ -1,10 +1,12 @@
-# Runs the same make targets as .ci/run, each in its own job.
+# Runs the same make targets as .ci/run, each in its own job, and `make test-full` every night.
 name: CI
 
 on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: '17 2 * * *'
 
 permissions:
   contents: read
@@ -15,9 +17,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, audit, test-shipping]
+        target: ${{ fromJSON(github.event_name == 'schedule' && '["test-full"]' || '["test", "audit"]') }}
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: ${{ matrix.target == 'test-full' && 240 || 45 }}
     container:
       # The tests compare Ringfort with Debian's Redis. io_uring, namespaces and cgroups need privileges.
       image: rust:1-bookworm
@@ -31,6 +33,12 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest,cargo-deny
+      # For the newer Redis and Valkey.
+      - uses: mamba-org/setup-micromamba@v2
+        if: matrix.target != 'audit'
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - uses: actions/setup-go@v5
         if: matrix.target == 'audit'
         with:

@@ -14,7 +14,7 @@ use crate::common::append_only::{aof_directory, appending, files, kill};
 use crate::common::client::frame;
 use crate::common::disk::{lose_unsynced, on_faulty_disk};
 use crate::common::node::testing_redis;
-use crate::common::{Client, Node, Random, Reply, eventually};
+use crate::common::{Client, Node, Random, Reply, eventually, scaled};
 
 const ROUNDS: usize = 100;
 const CLIENTS: usize = 4;
@@ -68,7 +68,7 @@ fn kill_often(appendfsync: &str, crash: Crash, seed: u64) {
         (0..CLIENTS).map(|number| Writer::new(number, random.next())).collect();
     let mut before = 0;
     let mut rewrites_cut_short = 0;
-    for round in 0..ROUNDS {
+    for round in 0..scaled(ROUNDS) {
         let mut written = write_and_kill(&mut node, &mut writers, &mut random, round % 2 == 1);
         rewrites_cut_short += usize::from(files(&aof_directory(&node)).len() > 2);
         let is_cut = crash == Crash::PowerCut && lose_unsynced(&node, Some(&mut random)) > 0;

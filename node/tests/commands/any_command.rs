@@ -9,6 +9,7 @@ use crate::common::cluster::{cluster, id};
 use crate::common::replication::{
     Server, assert_same_data, config_set, info_number_with, number, replica_of,
 };
+use crate::common::scaled;
 use crate::common::{Client, Node, Random, Reply};
 
 /// The commands that the random command test never sends, because they stop the node, close the
@@ -149,12 +150,12 @@ fn try_commands_with(nodes: &[&Node], before_step: &mut dyn FnMut()) {
 }
 
 fn try_seed(nodes: &[&Node], seed: u64, before_step: &mut dyn FnMut()) {
-    const STEPS: usize = 3000;
+    let steps = scaled(3000);
     let random = &mut Random::new(seed);
     let mut clients: Vec<Client> = nodes.iter().map(|node| node.connect()).collect();
     let known = known_commands(&mut clients[0]);
     let mut served = 0;
-    for step in 0..STEPS {
+    for step in 0..steps {
         let client = random.below(clients.len());
         let client = &mut clients[client];
         before_step();
@@ -180,7 +181,7 @@ fn try_seed(nodes: &[&Node], seed: u64, before_step: &mut dyn FnMut()) {
             _ => run(command(random, &known)),
         }
     }
-    assert!(served > STEPS / 2, "only {served} commands succeeded");
+    assert!(served > steps / 2, "only {served} commands succeeded");
     for node in nodes {
         assert_eq!(node.connect().run("PING"), Reply::Simple("PONG".into()));
     }

@@ -76,7 +76,7 @@ pub fn compare_with_peer(
         |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let range = match (number("RINGFORT_SEED"), number("RINGFORT_SEEDS")) {
         (Some(seed), _) => seed..seed + 1,
-        (None, count) => 1..1 + count.unwrap_or(seeds),
+        (None, count) => 1..1 + count.unwrap_or(super::scaled(seeds as usize) as u64),
     };
     for seed in range {
         let sequence = generator(&mut Random::new(seed), steps);

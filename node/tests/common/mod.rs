@@ -1,8 +1,8 @@
 //! Shared code of the integration tests: starting Ringfort and Debian's redis-server, a small RESP
 //! client, seeded randomness, and differential testing.
 //!
-//! The tests drive a built binary over real sockets, and use its crates only to create
-//! certificates. The binary is this package's `ringfort`, or the one named by the environment
+//! The tests drive a built binary over real sockets, and use only its TLS crate, as their TLS
+//! client. The binary is the `ringfort` that Cargo built, or the one named by the environment
 //! variable `RINGFORT_BIN`. With `RINGFORT_BIN=/usr/bin/redis-server` the same tests run against
 //! Redis, which verifies their expectations. `RINGFORT_IO_BACKEND=epoll` selects the other driver.
 //! Helpers never sleep to wait for an event: they wait for a log line, a reply or a process exit,
@@ -18,6 +18,7 @@ pub mod client;
 pub mod cluster;
 pub mod differential;
 pub mod disk;
+pub mod extent;
 pub mod fake_primary;
 pub mod geo_commands;
 pub mod hash_commands;
@@ -50,6 +51,7 @@ pub mod words;
 
 pub use barrier::TimedBarrier;
 pub use client::{Client, transcript};
+pub use extent::scaled;
 pub use node::{Node, Start, eventually, field_in};
 pub use random::Random;
 pub use reply::Reply;

@@ -1,17 +1,17 @@
-//! Finds the current releases of Redis and Valkey, which Debian does not ship, so tests against
-//! them are optional even in CI.
+//! Finds the current releases of Redis and Valkey, which Debian does not ship. `make tools`
+//! installs them into `.tools` if micromamba is available.
 
 use std::env;
 use std::process::Command;
 
 use super::Start;
-use super::skip::report_skipped;
+use super::skip::skip;
 
 #[derive(Clone, Copy, Debug)]
 pub enum NewerPeer {
-    /// Redis 8.8 or later: `RINGFORT_NEWER_REDIS`, or `redis-server` in the `PATH`.
+    /// Redis 8.8 or later: `RINGFORT_NEWER_REDIS`, or `redis-server` in `.tools` or the `PATH`.
     Redis,
-    /// Valkey 9.1 or later: `RINGFORT_NEWER_VALKEY`, or `valkey-server` in the `PATH`.
+    /// Valkey 9.1 or later: `RINGFORT_NEWER_VALKEY`, or `valkey-server` in `.tools` or the `PATH`.
     Valkey,
 }
 
@@ -24,13 +24,18 @@ impl NewerPeer {
             NewerPeer::Valkey => ("RINGFORT_NEWER_VALKEY", "valkey-server", [9, 1]),
         };
         let chosen = env::var(variable).ok();
-        let binary = chosen.as_deref().unwrap_or(name);
-        if version_of(binary).is_some_and(|version| version >= oldest) {
+        let directory = name.trim_end_matches("-server");
+        let installed =
+            format!("{}/../../.tools/{directory}/bin/{name}", env!("CARGO_MANIFEST_DIR"));
+        let candidates =
+            chosen.as_deref().map_or(vec![installed.as_str(), name], |chosen| vec![chosen]);
+        let is_new_enough = |binary: &&str| version_of(binary).is_some_and(|it| it >= oldest);
+        if let Some(binary) = candidates.into_iter().find(is_new_enough) {
             return Some(Start::peer(binary.into()).option("--repl-diskless-sync-delay", "0"));
         }
         let reason = format!("{variable} must name a {name} {}.{} or later", oldest[0], oldest[1]);
         assert!(chosen.is_none(), "{reason}");
-        report_skipped(&reason);
+        skip(&reason);
         None
     }
 }

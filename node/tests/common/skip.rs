@@ -16,11 +16,6 @@ use std::{env, thread};
 #[track_caller]
 pub fn skip(reason: &str) {
     assert!(env::var_os("CI").is_none(), "a test must not be skipped in CI: {reason}");
-    report_skipped(reason);
-}
-
-/// Reports that the current test is skipped, like [`skip`], for a precondition that CI lacks too.
-pub fn report_skipped(reason: &str) {
     let line = format!("SKIPPED {}: {reason}\n", thread::current().name().unwrap_or_default());
     // The test harness would capture `eprint!`.
     io::stderr().write_all(line.as_bytes()).unwrap();

@@ -31,13 +31,14 @@ mod schedule;
 
 use std::time::Duration;
 
+use crate::common::scaled;
 use checker::Anomaly;
 use deployment::Topology;
 use run::Run;
 use schedule::{FaultKind, Round, Schedule};
 
 /// A run starts no further round after this time, unless the environment says otherwise.
-const SHORT_RUN_SECONDS: u64 = 15;
+const SHORT_RUN_SECONDS: usize = 15;
 
 #[test]
 fn no_acknowledged_write_is_lost_under_sentinel() {
@@ -61,7 +62,7 @@ fn asynchronous_replication_loses_a_write_in_a_cluster() {
 
 fn assert_durable(topology: Topology) {
     let seed = setting("RINGFORT_SOAK_SEED").unwrap_or(1);
-    let seconds = setting("RINGFORT_SOAK_SECONDS").unwrap_or(SHORT_RUN_SECONDS);
+    let seconds = setting("RINGFORT_SOAK_SECONDS").unwrap_or(scaled(SHORT_RUN_SECONDS) as u64);
     let mut run = Run::start(topology, 1, seed);
     for round in Schedule::new(seed) {
         if let Err(violation) = run.play(&round) {

@@ -98,7 +98,9 @@ fn sources_of(crate_directory: &str) -> Vec<(ModulePath, PathBuf)> {
 
 #[test]
 fn directories_of_the_node_are_acyclic() {
-    assert_acyclic(sources_of("node"));
+    let crates = ["check", "config", "control", "data", "process", "proxy", "sentinel"];
+    let importers = crates.map(|name| assert_acyclic(sources_of(&format!("node/{name}"))));
+    assert!(importers.iter().sum::<usize>() > 3, "the imports were not found");
 }
 
 #[test]
@@ -115,10 +117,11 @@ fn directories_of_the_server_are_acyclic() {
             assert!(is_of_root || rooms.contains(first), "{file:?} imports {import:?}");
         }
     }
-    assert_acyclic(files);
+    assert!(assert_acyclic(files) > 3, "the imports were not found");
 }
 
-fn assert_acyclic(files: Vec<(ModulePath, PathBuf)>) {
+/// Returns the number of directories that import a sibling.
+fn assert_acyclic(files: Vec<(ModulePath, PathBuf)>) -> usize {
     let rooms: BTreeSet<ModulePath> = files.iter().map(|(room, _)| room.clone()).collect();
     // Maps each directory to the sibling directories that it imports, each with an example file.
     let mut below: BTreeMap<ModulePath, BTreeMap<ModulePath, PathBuf>> = BTreeMap::new();
@@ -133,7 +136,6 @@ fn assert_acyclic(files: Vec<(ModulePath, PathBuf)>) {
             }
         }
     }
-    assert!(below.len() > 3, "the imports of {} files were not found", files.len());
     for room in below.keys() {
         let mut seen = BTreeSet::new();
         let mut next: Vec<&ModulePath> = vec![room];
@@ -146,4 +148,5 @@ fn assert_acyclic(files: Vec<(ModulePath, PathBuf)>) {
             }
         }
     }
+    below.len()
 }

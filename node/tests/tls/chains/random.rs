@@ -4,6 +4,7 @@
 use super::comparison::{Comparison, Side, VERSIONS};
 use super::hierarchy::{FUTURE, Location, PAST, Spec, ca, leaf, root};
 use crate::common::random::Random;
+use crate::common::scaled;
 
 const EXTENSIONS: &[&str] = &[
     "extendedKeyUsage = clientAuth",
@@ -71,7 +72,8 @@ const TRUST: &[&str] = &[
 
 #[test]
 fn random_hierarchies_get_the_same_verdicts() {
-    let seeds = std::env::var("RINGFORT_SEEDS").map_or(100, |it| it.parse().expect("a number"));
+    let seeds = std::env::var("RINGFORT_SEEDS")
+        .map_or(scaled(100) as u64, |it| it.parse().expect("a number"));
     let mut both = Comparison::start();
     let mut accepted = 0;
     for seed in 0..seeds {
