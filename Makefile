@@ -152,7 +152,7 @@ soak: debug-binary ## check synchronous replication with real processes under ra
 
 # Sanitizers are not yet stable, but the stable toolchain has their runtimes.
 sanitize: ## race lock-free reads against a writer under AddressSanitizer
-	RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address ROUNDS=$${ROUNDS:-20} $(CARGO) test -p ringfort-core --test point_reads \
+	RUSTC_BOOTSTRAP=1 CARGO_PROFILE_DEV_DEBUG=1 RUSTFLAGS=-Zsanitizer=address ROUNDS=$${ROUNDS:-20} $(CARGO) test -p ringfort-core --test point_reads \
 		--features ringfort-heap/sanitize --target "$$(rustc --print host-tuple)" --target-dir "$(TARGET_DIRECTORY)/sanitize"
 
 fuzz: tools debug-binary ## run the property tests with CASES cases and the comparisons with Redis with SEEDS seeds
@@ -161,7 +161,7 @@ fuzz: tools debug-binary ## run the property tests with CASES cases and the comp
 
 fuzz-parsers: ## fuzz one parser with cargo-fuzz (fuzz/README.md); TARGET=resp SECONDS=180
 	scripts/install-test-tools fuzz
-	CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_LTO=off $(CARGO) fuzz run --dev --sanitizer none --features libfuzzer \
+	CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_DEBUG=1 $(CARGO) fuzz run --dev --sanitizer none --features libfuzzer \
 		$(TARGET) -- -max_total_time=$(SECONDS) -rss_limit_mb=2048 -timeout=10 -max_len=4096
 
 manual: ## regenerate the manual's tables of commands and directives
@@ -193,8 +193,8 @@ compare-tls: ## WHAT=tls: GETs, handshakes and a full sync over TLS
 compare-tracking: ## WHAT=tracking: client-side caching
 compare-metrics: ## WHAT=metrics: command latency while metrics are scraped
 
-instructions: dist ## count the instructions of a GET under different ACL rules; ARGS='OTHER_BINARY'
-	perf/instructions.sh target/dist/ringfort $(ARGS)
+instructions: build ## count the instructions of a GET under different ACL rules; ARGS='OTHER_BINARY'
+	perf/instructions.sh target/release/ringfort $(ARGS)
 
 # Frame pointers cost a register, so the profiler gets a separate build.
 flamegraph: ## profile a node under load into perf/flamegraph-*.svg; ARGS='--verb set --pipeline 1'

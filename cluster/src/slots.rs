@@ -38,6 +38,7 @@ impl SlotSet {
         Arc::make_mut(&mut self.0)[usize::from(slot.number() / 8)] &= !(1 << (slot.number() % 8));
     }
 
+    #[inline]
     pub fn contains(&self, slot: Slot) -> bool {
         self.0[usize::from(slot.number() / 8)] & 1 << (slot.number() % 8) != 0
     }

@@ -1,7 +1,7 @@
 //! Adds inlined functions to recorded stacks.
 //!
 //! An optimized node consists of a few large functions, and Debian's `perf script` names only
-//! those. The line tables of the release profile record what was inlined where.
+//! those. The line tables of the `dist` profile record what was inlined where.
 
 use std::fs;
 use std::io::{self, BufRead, Write};

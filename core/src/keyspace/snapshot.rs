@@ -8,8 +8,8 @@
 //! A large collection spans several parts. While [`SnapshotPart::is_open`] is set, the next part
 //! must follow directly.
 //!
-//! Not in this module: how old versions are preserved (`store::capture`), where the bytes go, their
-//! framing, and how often to step.
+//! Not in this module: how old versions are preserved (`ringfort_store::capture`), where the bytes
+//! go, their framing, and how often to step.
 
 pub use ringfort_store::CaptureOptions as Options;
 use ringfort_store::{DetachedTables, SnapshotPart};

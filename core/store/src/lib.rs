@@ -13,7 +13,7 @@
 //! inside a stripe therefore need no further locks and almost no atomics. The exception is a point
 //! read, which copies a few entries without the lock ([`point_read`]).
 //!
-//! Not in this module: a clock (expiry times are compared with a `now` that is passed in), command
+//! Not in this crate: a clock (expiry times are compared with a `now` that is passed in), command
 //! semantics, and eviction policy. An expired entry stays visible here until it is removed.
 
 #![expect(clippy::disallowed_methods, reason = "the locks are defined and tested here")]

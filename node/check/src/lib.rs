@@ -2,7 +2,7 @@
 //! under the names of Redis's check tools ([`redis_tools`]). Given a URL, it reports what would
 //! not migrate from a running server ([`live`]).
 //!
-//! Every result comes from the parsers that a node uses at startup; this module implements no file
+//! Every result comes from the parsers that a node uses at startup; this crate implements no file
 //! format itself. It uses no workers, io_uring or clients, and only [`repair`] modifies files.
 
 mod append_only;

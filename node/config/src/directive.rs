@@ -222,7 +222,7 @@ macro_rules! directives {
             $( $(#[doc = $doc])* pub $field: $type, )*
         }
 
-        pub(in crate) static DIRECTIVES: &[Directive] = &[
+        pub(crate) static DIRECTIVES: &[Directive] = &[
             $(
                 Directive {
                     name: $name,

@@ -2,7 +2,7 @@
 //!
 //! [`Config`] is plain data. The worker that handles CONFIG SET builds a modified copy and sends it
 //! to the other workers. Each directive is a row in `table/`, and its value type in `setting/`
-//! parses and formats it. This module does not apply values (such as opening ports or entering
+//! parses and formats it. This crate does not apply values (such as opening ports or entering
 //! `dir`) and runs nothing after startup.
 //!
 //! Source: the behaviour of Redis 7.2.

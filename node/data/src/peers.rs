@@ -9,7 +9,6 @@ use ringfort_replication::apply::PLAN_BYTES_MAX;
 use ringfort_resp::args::Args;
 use ringfort_server::input::{self, INPUT_PAUSE_BYTES};
 use ringfort_server::{CommandSource, ConnectionId, Flow, Wait, lookup_error};
-use ringfort_sort::ColdSort;
 
 use crate::persistence::append_only::replies::store_log;
 use crate::replication::buffer_limits::snapshot_bytes_for;
@@ -93,7 +92,7 @@ impl PeerHooks<DataNode> for Peers {
     fn order_output(worker: &Worker, dirty: &mut [ConnectionId]) {
         let readers = &worker.node().replication.readers;
         if !readers.is_empty() {
-            dirty.cold_sort_by_key(|index| readers.contains(index));
+            dirty.sort_by_key(|index| readers.contains(index));
         }
     }
 

@@ -41,7 +41,7 @@ pub fn detach() -> io::Result<ParentPipe> {
     let (reader, pipe) = io::pipe()?;
     let null = File::options().read(true).write(true).open("/dev/null")?;
     // SAFETY: the child can continue normally only if no other thread holds a lock during the fork.
-    // `startup::begin` runs before any thread is spawned.
+    // `crate::begin` runs before any thread is spawned.
     match unsafe { libc::fork() } {
         -1 => return Err(io::Error::last_os_error()),
         0 => {}

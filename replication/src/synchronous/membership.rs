@@ -108,7 +108,7 @@ impl MemberSet {
 
     fn committed(&self, acknowledged: impl Fn(MemberId) -> u64) -> u64 {
         let mut offsets: Vec<_> = self.members.iter().map(|it| acknowledged(it.id)).collect();
-        offsets.cold_sort();
+        offsets.sort_unstable();
         offsets[offsets.len() - 1 - self.k]
     }
 }

@@ -185,7 +185,11 @@ pub async fn on_worker<R: Role, T: Send + 'static>(
     to: usize,
     job: impl FnOnce(&mut R) -> T + Send + 'static,
 ) -> T {
-    typed(run_job(worker, to, any_job(job)).await)
+    // PUBLISH often takes this path, which should not allocate.
+    if worker.borrow().server().id() == to {
+        return job(&mut worker.borrow_mut());
+    }
+    call_on(worker, WorkerId::new(to), job).await
 }
 
 async fn run_job<R: Role>(worker: &Handle<R>, to: usize, job: AnyJob<R>) -> AnyResult {

@@ -6,7 +6,7 @@
 //! | SCRIPT LOAD and FLUSH, FUNCTION, PUBLISH | run |
 //! | TRIMSLOTS | delete the keys of the slots that have moved away |
 //! | CLUSTER SETSLOT, FAILOVER | pass to the cluster's state machine (`machine/streamed`) |
-//! | CLUSTER SYNCSLOTS | record which slots are being imported or exported (`data/slot_moves`) |
+//! | CLUSTER SYNCSLOTS | record which slots are being imported or exported (`slot_moves`) |
 //! | any other command that changes no data | skip |
 //! | a write that cannot run as it did on the primary, or SELECT of a missing database | break the link |
 //! | an unknown command or invalid RESP | break the link |
