@@ -247,13 +247,16 @@ fn wants_snapshot(worker: &Worker, how: ShutdownOn) -> bool {
 
 /// Returns whether the shutdown may continue.
 async fn save_snapshot(worker: &WorkerHandle, how: ShutdownOn) -> bool {
+    if !wants_snapshot(&worker.borrow(), how) {
+        return true;
+    }
+    // Later writes would not be in any file. That includes those after a load that is about to end.
+    hold_writes(worker).await;
     // A partially loaded dataset must not overwrite the RDB file.
-    if !wants_snapshot(&worker.borrow(), how) || is_data_partial(&worker.borrow()) {
+    if is_data_partial(&worker.borrow()) {
         return true;
     }
     ringfort_server::notice!("Saving the final RDB snapshot before exiting.");
-    // Later writes would not be in any file.
-    hold_writes(worker).await;
     let Err(error) = snapshot::save_before_all(worker).await else { return true };
     if how.force {
         ringfort_server::warning!("Error trying to save the DB. Exit anyway.");

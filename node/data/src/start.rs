@@ -17,15 +17,15 @@ use ringfort_server::listeners::{self, CannotListen, Listen, Listeners};
 use ringfort_server::{Message, Role, Server, Settings, WorkerId, reactor};
 
 use crate::cluster::{Control, NodeData, WorkerCluster, report_slots_with_keys};
-use crate::persistence::{Loading, PersistenceError, stored};
-use crate::replication::role::{begin_as_replica, update_restrictions};
+use crate::maxmemory_warnings;
+use crate::persistence::{PersistenceError, stored};
+use crate::replication::role::{begin_as_replica, follow_configured_primary, update_restrictions};
 use crate::replication::synchronous::driver::step;
 use crate::replication::synchronous::service::restrict_at_start;
 use crate::settings::engine_settings;
 use crate::shared::Shared;
 use crate::usage::update_measuring;
 use crate::worker::{DataNode, Worker, WorkerHandle};
-use crate::{maxmemory_warnings, replication};
 
 /// The listener ID of the port that each worker has for itself with `cluster-shard-ports`.
 pub const OWN_PORT: usize = usize::MAX;
@@ -91,7 +91,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         Ok(shared) => Arc::new(shared),
         Err(error) => return fail(format_args!("{error}")),
     };
-    restrict_until_loaded(&shared);
+    set_initial_role(&shared);
     let (loading, loaded_all) = mpsc::channel();
     let mut listeners = Some(listeners);
     let map = member.as_ref().map(ringfort_control::Member::map);
@@ -156,18 +156,13 @@ fn start(
     })
 }
 
-/// Sets the node's role and loading state. Call it before any worker runs, or a rewrite or a client
-/// of a worker's own port would see an empty node.
-pub(super) fn restrict_until_loaded(shared: &Shared) {
+/// Sets the node's role. Call it before any worker runs.
+pub(super) fn set_initial_role(shared: &Shared) {
     let config = shared.config.current();
     if let Some((host, port)) = &config.replication.replicaof.0 {
         begin_as_replica(shared, host.to_string(), *port);
     }
     restrict_at_start(shared);
-    if config.persistence.appendonly {
-        shared.persistence.loading.begin(Loading::REFUSING, 0, shared.server.started_ms / 1000);
-        shared.persistence.update_loading();
-    }
 }
 
 /// Creates a worker on the current thread. With `loaded`, it loads the saved data and sends the
@@ -225,10 +220,7 @@ async fn begin(worker: WorkerHandle, loaded: mpsc::Sender<Result<(), Persistence
     } else {
         report_slots_with_keys(&worker).await;
         step(&worker, |machine, facts| machine.handle_loaded(facts)).await;
-        let primary = worker.borrow().node().config.replication.replicaof.0.clone();
-        if let Some((host, port)) = primary {
-            replication::follow(&worker, host.to_string(), port, replication::Follow::Plain).await;
-        }
+        follow_configured_primary(&worker).await;
         maxmemory_warnings::warn_at_startup(&worker).await;
     }
     // The receiver is gone if the node is shutting down.

@@ -34,6 +34,9 @@ pub fn run<R: Role>(handle: &Handle<R>) -> std::io::Result<()> {
     let mut event_loop = EventLoop::new(Rc::clone(handle))?;
     let shared = Arc::clone(handle.borrow().server().shared());
     let running = shared.running_loops.read();
+    // Startup tasks begin before the first client is accepted, so a node with nothing to load does
+    // not answer LOADING.
+    run_tasks(handle, &mut event_loop.tasks);
     while event_loop.iterate()?.is_continue() {}
     drop(running);
     // Keep the tasks until every loop has ended. Another worker may still run a job that depends
@@ -143,6 +146,7 @@ fn sleep_if_idle<R: Role>(
 
 /// Polls the tasks and runs the input of resumed connections, repeating while that spawns new
 /// tasks.
+#[inline(always)]
 fn run_tasks<R: Role>(handle: &Handle<R>, tasks: &mut Tasks) {
     let mut repeating_since = None;
     loop {

@@ -46,11 +46,15 @@ pub struct Persistence {
 }
 
 impl Persistence {
+    /// Returns the state of a node that has yet to load its files, and refuses commands until then.
     pub fn new(restrictions: &Arc<Restrictions>, now_s: i64) -> Persistence {
+        let loading = Loading::default();
+        loading.begin(Loading::REFUSING, 0, now_s);
+        restrictions.set(restriction::LOADING, true);
         Persistence {
             append_only: AppendOnly::new(Arc::clone(restrictions)),
             snapshot: Mutex::new(SnapshotState::new(now_s)),
-            loading: Loading::default(),
+            loading,
             restrictions: Arc::clone(restrictions),
         }
     }

@@ -128,10 +128,7 @@ pub async fn load_snapshot(
     let at_fault = |error: PersistenceError| PersistenceError::in_file(&path, error);
     let started = std::time::Instant::now();
     ringfort_server::notice!("Loading RDB file {}, {} bytes", path.display(), metadata.len());
-    let now_s = worker.borrow().server().now().wall_ms / 1000;
-    // Do this before the first await, so that no client sees an empty node or starts another load.
-    shared.persistence.loading.begin(Loading::REFUSING, metadata.len(), now_s);
-    shared.persistence.update_loading();
+    shared.persistence.loading.total_bytes.store(metadata.len(), Relaxed);
     let file = open(worker, &path).await.map_err(at_fault)?;
     let (position, end) =
         read_file(worker, &file, load_guard, !follows, false).await.map_err(at_fault)?;

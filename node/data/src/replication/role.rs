@@ -225,6 +225,17 @@ pub async fn follow(worker: &WorkerHandle, host: String, port: u16, how: Follow)
     follow_locked(worker, host, port, how).await;
 }
 
+/// Follows the primary that `replicaof` names at startup, if any. The directive is read under the
+/// lock on role changes, so that this does not undo an early client's REPLICAOF.
+pub async fn follow_configured_primary(worker: &WorkerHandle) {
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    let _alone = shared.replication.role_changes.lock().await;
+    let primary = shared.config.current().replication.replicaof.0.clone();
+    if let Some((host, port)) = primary {
+        follow_locked(worker, host.to_string(), port, Follow::Plain).await;
+    }
+}
+
 /// Like [`follow`], for a caller that holds the lock on role changes.
 pub(super) async fn follow_locked(worker: &WorkerHandle, host: String, port: u16, how: Follow) {
     let shared = Arc::clone(&worker.borrow().node().shared);

@@ -53,9 +53,13 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn connect(node: &Node, database: usize, mut random: Random) -> Client {
+    pub fn connect(node: &Node, database: usize, random: Random) -> Client {
+        Client::over(node.network.connect(), database, random)
+    }
+
+    pub fn over(pipe: PipeId, database: usize, mut random: Random) -> Client {
         Client {
-            pipe: node.network.connect(),
+            pipe,
             database,
             depth: random.pick(&[1, 1, 3, 12]),
             random,

@@ -10,7 +10,8 @@
 //! - The final data, every snapshot and the AOF must equal the model at their points ([`stored`]).
 //!
 //! During the run, memory must stay within its limit, a full cache must stay full, and every
-//! command must finish. [`replica_set`] simulates several nodes with faults. Neither has a cluster.
+//! command must finish. [`replica_set`] simulates several nodes with faults, and [`restarts`]
+//! startup and shutdown. None has a cluster.
 //!
 //! `make sim-node` and `make sim-replication` take `SEEDS=…` to run more seeds, and `SEED=…` to trace
 //! one.
@@ -24,11 +25,14 @@ mod random;
 mod replica;
 mod replica_set;
 mod resp;
+mod restarts;
 mod scenario;
 mod stored;
 mod workload;
 
 use std::process::Command;
+
+use rlimit::Resource;
 
 /// The number of tests that share the seeds.
 const PARTS: u64 = 4;
@@ -44,6 +48,11 @@ enum Kind {
     Node,
     ReplicaSet,
     Synchronous,
+    Restarts,
+}
+
+impl Kind {
+    const ALL: &[Kind] = &[Kind::Node, Kind::ReplicaSet, Kind::Synchronous, Kind::Restarts];
 }
 
 fn number_in(variable: &str) -> Option<u64> {
@@ -75,11 +84,16 @@ fn child_process() {
     let numbers: Vec<u64> = text.split(' ').map(|word| word.parse().unwrap()).collect();
     let [seed, kind, is_traced] = numbers[..] else { panic!("{text} is not three numbers") };
     let (directory, random) = (directory::Directory::enter(), random::Random::new(seed));
+    // Killed nodes keep their files open.
+    let (_, files_max) = Resource::NOFILE.get().unwrap();
+    Resource::NOFILE.set(files_max, files_max).unwrap();
     ringfort_net::simulation::begin();
     eprintln!("seed {seed}");
-    match kind == Kind::Node as u64 {
-        true => scenario::run(seed, random, &directory.0, is_traced == 1),
-        false => replica_set::run(random, kind == Kind::Synchronous as u64),
+    match Kind::ALL[kind as usize] {
+        Kind::Node => scenario::run(seed, random, &directory.0, is_traced == 1),
+        Kind::ReplicaSet => replica_set::run(random, false),
+        Kind::Synchronous => replica_set::run(random, true),
+        Kind::Restarts => restarts::run(random),
     }
     eprintln!("{PASSED}");
 }
@@ -87,6 +101,7 @@ fn child_process() {
 fn run_part(kind: Kind, part: u64) {
     let (target, count) = match kind {
         Kind::Node => ("sim-node", 320),
+        Kind::Restarts => ("sim-node", 100),
         Kind::ReplicaSet => ("sim-replication", 240),
         Kind::Synchronous => ("sim-replication", 40),
     };
@@ -121,6 +136,13 @@ fn every_seed_passes_2() {
 #[test]
 fn every_seed_passes_3() {
     run_part(Kind::Node, 3);
+}
+
+/// Regression: a node serves no data before it has loaded its files, and acknowledges no write that
+/// its shutdown does not save.
+#[test]
+fn every_seed_passes_with_restarts() {
+    (0..PARTS).for_each(|part| run_part(Kind::Restarts, part));
 }
 
 #[test]

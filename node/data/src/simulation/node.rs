@@ -14,7 +14,7 @@ use ringfort_config::{ConfigSource, Loader};
 use ringfort_core::tracking::InFlightBytes;
 use ringfort_engine::locks::all_stripes;
 use ringfort_net::files::FileExecutor;
-use ringfort_net::simulation::{self, Network};
+use ringfort_net::simulation::{self, Network, PipeId};
 use ringfort_net::{Backend, mesh};
 use ringfort_replication::identity::Replid;
 use ringfort_server::listeners;
@@ -28,7 +28,7 @@ use crate::persistence::PersistenceError;
 use crate::persistence::load::is_data_partial;
 use crate::replication::failover::is_failing_over;
 use crate::shared::Shared;
-use crate::start::{create_worker, restrict_until_loaded};
+use crate::start::{create_worker, set_initial_role};
 use crate::worker::{Worker, WorkerHandle};
 
 /// The counters that a worker keeps in thread-local storage.
@@ -91,7 +91,7 @@ impl Node {
         let shared =
             Shared::new(server.into(), workers, config, seeds, &id, Default::default(), executor);
         let (shared, network) = (Arc::new(shared.unwrap()), Network::default());
-        restrict_until_loaded(&shared);
+        set_initial_role(&shared);
         let (loading, loaded) = mpsc::channel();
         let mut loading = Some(loading);
         // Small windows, so that backpressure occurs.
@@ -120,6 +120,16 @@ impl Node {
     pub fn preempt_own_workers(self: &Rc<Node>) {
         let weak = Rc::downgrade(self);
         simulation::on_preemption(move || weak.upgrade().expect("the node is running").preempt());
+    }
+
+    /// Connects to a random worker directly, as through `cluster-shard-ports`. That worker may then
+    /// run a command before worker 0 has finished an iteration.
+    pub fn connect_to_any_worker(&self) -> PipeId {
+        let worker = &self.workers[self.random.borrow_mut().within(0..=self.workers.len() - 1)];
+        let (pipe, socket) = self.network.dial();
+        let admit = || worker.handle.borrow_mut().server_mut().keep_connection(socket.into());
+        on_thread(&worker.counters, admit);
+        pipe
     }
 
     /// Returns true once, when the node has loaded its files.

@@ -18,7 +18,7 @@
 
 mod faults;
 mod histories;
-mod host;
+pub mod host;
 mod ledger;
 mod wire;
 mod writer;
@@ -35,7 +35,6 @@ use ringfort_config::AppendFsync;
 use ringfort_net::simulation;
 use ringfort_replication::identity::Replid;
 use ringfort_server::lock;
-use rlimit::Resource;
 use wire::{End, Wire};
 use writer::Writer;
 
@@ -54,9 +53,6 @@ const FORMING_US_MAX: u64 = 100_000_000;
 pub fn run(mut random: Random, is_synchronous: bool) {
     // A write beyond the size limit of a full disk then fails, instead of ending the process.
     signal_hook::flag::register(libc::SIGXFSZ, Arc::default()).unwrap();
-    // Killed nodes keep their files open.
-    let (_, files_max) = Resource::NOFILE.get().unwrap();
-    Resource::NOFILE.set(files_max, files_max).unwrap();
     let mut run = Run::new(random.fork(), is_synchronous);
     while run.ledger.as_ref().is_some_and(|it| !it.has_entries() || !run.survives_crash()) {
         assert!(now_us() < run.began_us + FORMING_US_MAX, "the shard does not form");
