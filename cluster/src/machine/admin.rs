@@ -258,6 +258,7 @@ impl Machine {
     }
 
     pub(super) fn give_slot(&mut self, slot: Slot, owner: Option<NodeId>) {
+        self.keep_keys_if_open(slot);
         self.state.assign(slot, owner);
         if self.disclaimed.contains(slot) {
             self.disclaimed.remove(slot);
@@ -310,8 +311,12 @@ impl Machine {
                 let moves =
                     if is_mine { &mut self.state.migrating } else { &mut self.state.importing };
                 moves.insert(slot, other);
+                if !is_mine {
+                    self.import_sources.insert(slot, other);
+                }
             }
             (b"stable", _) => {
+                self.keep_keys_if_open(slot);
                 self.state.migrating.remove(&slot);
                 self.state.importing.remove(&slot);
             }
@@ -323,6 +328,9 @@ impl Machine {
                         "Can't assign hashslot {} to a different node while I still hold keys for this hash slot.",
                         slot.number()
                     ));
+                }
+                if owner == self.my_id() || !(data.has_keys_in)(slot) {
+                    self.state.migrating.remove(&slot);
                 }
                 self.end_slot_move(slot, owner, is_mine);
             }
@@ -343,9 +351,8 @@ impl Machine {
     }
 
     fn end_slot_move(&mut self, slot: Slot, owner: NodeId, was_mine: bool) {
-        self.state.migrating.remove(&slot);
         self.give_slot(slot, Some(owner));
-        if was_mine && self.myself().slots_len() == 0 && self.config.allow_replica_migration {
+        if was_mine && self.myself().slots_len() == 0 && self.may_leave_shard() {
             self.follow(owner);
         }
         if owner == self.my_id() && self.state.importing.remove(&slot).is_some() {

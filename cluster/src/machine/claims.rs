@@ -283,19 +283,19 @@ impl Machine {
         let shard_id = self.state.node(&sender).expect("a member").shard_id;
         if ours.slots_len() > 0 || ours.id == sender {
             self.heir = None;
-        } else if self.config.allow_replica_migration || shard_id == myself.shard_id {
+        } else if self.may_leave_shard() || shard_id == myself.shard_id {
             self.follow(sender);
         }
     }
 
     /// Updates manual migrations (SETSLOT MIGRATING and IMPORTING) after `owner` has claimed
-    /// `slots`. They end, unless this was a failover within a shard, which only changes the node at
-    /// the other end.
+    /// `slots`. An import ends, unless this was a failover within a shard, which only changes the
+    /// node at the other end. A migrating slot stays open until it is [drained](super::draining).
     fn end_moves(&mut self, slots: &SlotSet, owner: NodeId) {
         let group_of = |state: &ClusterState, id: &NodeId| state.node(id).map(|node| node.shard_id);
         let new_group = group_of(&self.state, &owner);
         if new_group != Some(self.myself().shard_id) {
-            self.state.migrating.retain(|slot, _| !slots.contains(*slot));
+            self.reopen_imported(slots, owner);
         }
         let mut migrating = std::mem::take(&mut self.state.migrating);
         for to in migrating.values_mut().filter(|to| group_of(&self.state, to) == new_group) {

@@ -34,6 +34,7 @@ mod admin;
 mod claims;
 mod confirmation;
 mod copy;
+mod draining;
 mod election;
 mod failure;
 mod gossip;
@@ -60,6 +61,7 @@ use heartbeat::HeartbeatKind;
 use links::Link;
 pub use links::{LinkId, number_of};
 use manual_failover::ManualFailover;
+use ringfort_resp::slot::Slot;
 pub use slot_moves::{MigrationStage, SlotMove};
 use strays::StrayKeys;
 use voters::FailureReports;
@@ -101,6 +103,8 @@ pub struct Machine {
     /// to it until another node claims them, but UPDATE messages omit these slots.
     disclaimed: SlotSet,
     strays: StrayKeys,
+    /// The node from which each slot was last imported key by key.
+    import_sources: BTreeMap<Slot, NodeId>,
     /// The node that took the last slots of this node's shard, and whose replica this node may
     /// become. `None` if there is none.
     heir: Option<NodeId>,
@@ -334,6 +338,7 @@ impl Machine {
             suspects_len: 0,
             disclaimed: SlotSet::default(),
             strays: StrayKeys::default(),
+            import_sources: BTreeMap::new(),
             heir: None,
             candidacy: Candidacy::None,
             voted_for_own_replica_ms: None,

@@ -115,7 +115,7 @@ impl MigrationStage {
 
     /// Whether the source of a slot migration has allowed the target to claim the slots, so that
     /// the target may already own them.
-    fn is_given(self) -> bool {
+    pub(super) fn is_given(self) -> bool {
         matches!(self, MigrationStage::Granted | MigrationStage::Claimed)
     }
 

@@ -7,7 +7,7 @@
 //!
 //! The keys are deleted when the owner itself reports that it owns the slots and that a majority
 //! has confirmed this. Until then the owner may fail or be replaced, and this node may have the
-//! only copy.
+//! only copy. The keys of a migrating or importing slot are [kept](super::draining).
 //!
 //! If no node claims the slots, this node claims them under its existing config epoch, so that a
 //! node that knows a newer owner can object. It accepts no writes until a majority has answered
@@ -94,6 +94,7 @@ impl Machine {
         let (unowned, others): (Vec<Slot>, Vec<Slot>) = strange
             .iter()
             .filter(|slot| !self.state.importing.contains_key(slot))
+            .filter(|slot| !self.is_open(*slot) || self.state.owner(*slot).is_none())
             .partition(|slot| self.state.owner(*slot).is_none());
         if !unowned.is_empty() {
             self.log(
@@ -149,9 +150,10 @@ impl Machine {
         if self.myself().is_replica() {
             return;
         }
-        if !settled.is_empty() {
-            self.push(Action::DropKeys(settled));
-            self.todo.moves = true;
+        self.todo.moves |= !settled.is_empty();
+        let obsolete: SlotSet = settled.iter().filter(|slot| !self.is_open(*slot)).collect();
+        if !obsolete.is_empty() {
+            self.push(Action::DropKeys(obsolete));
         }
         let now_ms = self.now_ms;
         // Ignore replicas, which repeat their primary's former slots until another node claims

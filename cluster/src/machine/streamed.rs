@@ -52,8 +52,9 @@ impl Machine {
             } else if args.is(3, "importing") {
                 self.state.importing.insert(slot, other);
             } else {
-                self.state.migrating.remove(&slot);
+                // A slot that goes to another shard stays open until it is drained.
                 if other == primary {
+                    self.state.migrating.remove(&slot);
                     self.state.importing.remove(&slot);
                 }
                 self.give_slot(slot, Some(other));
@@ -123,6 +124,7 @@ mod tests {
         for line in lines {
             assert_eq!(hear(&mut machine, line), Ok(()), "{line}");
         }
+        machine.slots_drained(1, &Slot::all().collect());
         let state = machine.state();
         let leaving = state.migrating.iter().map(|(slot, to)| (slot.number(), true, *to));
         let coming = state.importing.iter().map(|(slot, from)| (slot.number(), false, *from));

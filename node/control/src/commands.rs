@@ -145,6 +145,12 @@ impl<D: Data> Control<D> {
         self.carry_out();
     }
 
+    pub fn slots_drained(&mut self, slots: &SlotSet) {
+        let now_ms = self.now_ms();
+        self.machine.slots_drained(now_ms, slots);
+        self.carry_out();
+    }
+
     /// Returns a CLUSTER SETSLOT command for each migrating or importing slot, to send to replicas
     /// that do not know of it.
     pub fn open_slots(&self) -> Vec<[String; 5]> {

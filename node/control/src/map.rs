@@ -119,6 +119,12 @@ impl SlotMap {
         slots.without(&self.own.without(&self.withheld)).is_empty()
     }
 
+    /// Returns the migrating slots that this node's shard no longer owns. They stay open until they
+    /// have no keys here.
+    pub fn draining(&self) -> SlotSet {
+        self.leaving.keys().copied().filter(|slot| self.has_left(*slot)).collect()
+    }
+
     /// Returns the slots that this node owns in this map but not in `next`.
     pub fn lost_to(&self, next: &SlotMap) -> SlotSet {
         self.own.without(&next.own)
@@ -198,6 +204,7 @@ impl ringfort_engine::SlotMap for SlotMap {
         if self.own.contains(slot)
             || caller.reads_copies && !writes && self.copied.contains(slot)
             || caller.asking && self.coming.contains(slot)
+            || caller.asking && self.is_primary && self.leaving.contains_key(&slot)
         {
             return None;
         }

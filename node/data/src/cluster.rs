@@ -214,15 +214,15 @@ pub fn delete(worker: &mut Worker, database: usize, keys: &[impl AsRef<[u8]>]) {
 }
 
 /// Deletes a batch of keys from a slot whose stripe is locked, and propagates the deletion.
-/// Returns false if the slot was empty.
-fn drop_some_keys(worker: &mut Worker, slot: Slot) -> bool {
+/// Returns their number.
+fn drop_some_keys(worker: &mut Worker, slot: Slot) -> usize {
     const KEYS_MAX: usize = 100;
     let mut parts = (0..worker.settings().databases).map(|database| {
         (database, scan::keys_in_slot(worker.keyspace(), database, slot, KEYS_MAX))
     });
-    let Some((database, keys)) = parts.find(|(_, keys)| !keys.is_empty()) else { return false };
+    let Some((database, keys)) = parts.find(|(_, keys)| !keys.is_empty()) else { return 0 };
     delete(worker, database, &keys);
-    true
+    keys.len()
 }
 
 fn take_order(worker: &mut Worker, order: Order) {
@@ -294,7 +294,8 @@ fn take_map(worker: &mut Worker, map: Arc<SlotMap>) {
         // A slot that returns to this shard starts without its earlier statistics.
         slots.reset_where(|slot| cluster.map.has_left(slot));
     }
-    cluster.gone = map.without_held(&cluster.gone.with(&cluster.map.lost_to(&map)));
+    let lost = cluster.map.lost_to(&map).without(&map.draining());
+    cluster.gone = map.without_held(&cluster.gone.with(&lost));
     cluster.map = Arc::clone(&map);
     let was_in_doubt = std::mem::replace(&mut cluster.is_in_doubt, map.holds_writes);
     if map.holds_writes {
@@ -327,7 +328,7 @@ pub fn tell_control(worker: &mut Worker, tell: impl FnOnce(&mut Control) + Send 
 async fn execute_orders(worker: WorkerHandle) {
     loop {
         let next = next_order(&mut worker.borrow_mut());
-        let Some(order) = next else { return };
+        let Some(order) = next else { return report_drained_slots(&mut worker.borrow_mut()) };
         match order {
             Order::Map(map) => {
                 let number = map.number;
@@ -356,6 +357,9 @@ async fn execute_orders(worker: WorkerHandle) {
                 tell_control(&mut worker.borrow_mut(), move |control| control.map_in_force(number));
             }
             Order::Follow { host, port, changes_shard } => {
+                if changes_shard {
+                    log_replaced_keys(&worker).await;
+                }
                 let how = if changes_shard { Follow::IntoOtherShard } else { Follow::Plain };
                 follow(&worker, host, port, how).await;
                 tell_control(&mut worker.borrow_mut(), Control::follows);
@@ -430,6 +434,22 @@ pub async fn report_slots_with_keys(worker: &WorkerHandle) {
     tell_control(&mut worker.borrow_mut(), move |control| control.keys_found(&slots));
 }
 
+/// Tells the control thread which [draining](SlotMap::draining) slots have no keys left. Runs on
+/// worker 0, periodically and after the control thread's orders.
+pub fn report_drained_slots(worker: &mut Worker) {
+    // Other workers may still use an earlier map, and add keys under it.
+    let cluster = worker.node().cluster.as_ref().filter(|it| !it.is_executing_orders);
+    let Some(draining) = cluster.map(|cluster| cluster.map.draining()) else { return };
+    let is_drained = |slot: &Slot| {
+        let locked = worker.lock(&NumberSet::of(slot.stripe()));
+        locked.is_some_and(|it| it.keyspace().slot_len(*slot) == 0 && !is_data_partial(&it))
+    };
+    let drained: SlotSet = draining.iter().filter(is_drained).collect();
+    if !drained.is_empty() {
+        tell_control(worker, move |control| control.slots_drained(&drained));
+    }
+}
+
 pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
     let slot = number::parse_integer(text).and_then(|slot| Slot::new(u16::try_from(slot).ok()?));
     slot.ok_or(Error::new("ERR Invalid or out of range slot"))
@@ -481,13 +501,32 @@ pub fn stops_key_removal(pause: &Pause) -> bool {
     pause.is_by(PauseBy::Failover)
 }
 
-async fn drop_keys_while(worker: &WorkerHandle, slots: &SlotSet, goes_on: fn(&Worker) -> bool) {
+async fn drop_keys_while(worker: &WorkerHandle, slots: &SlotSet, may_delete: fn(&Worker) -> bool) {
+    let mut deleted = 0;
     for slot in slots.iter() {
         let stripe = NumberSet::of(slot.stripe());
-        let drop_some = |worker: &mut Worker| goes_on(worker) && drop_some_keys(worker, slot);
-        while write_with(worker, stripe, stops_key_removal, drop_some).await {
+        let drop_some =
+            |worker: &mut Worker| if may_delete(worker) { drop_some_keys(worker, slot) } else { 0 };
+        while let count @ 1.. = write_with(worker, stripe, stops_key_removal, drop_some).await {
+            deleted += count;
             next_iteration().await;
         }
+    }
+    if deleted > 0 {
+        let ranges =
+            slots.ranges().map(|(first, last)| format!("{}-{}", first.number(), last.number()));
+        let ranges = ranges.collect::<Vec<_>>().join(" ");
+        ringfort_server::warning!("Deleted {deleted} keys of the slots {ranges}");
+    }
+}
+
+/// Logs the keys of a primary that is about to follow a node of another shard.
+async fn log_replaced_keys(worker: &WorkerHandle) {
+    let keys: usize = on_all_workers(worker, |worker| worker.keyspace().len()).await.iter().sum();
+    if keys > 0 && !worker.borrow().node().shared.history.is_replica() {
+        ringfort_server::warning!(
+            "This node has no slots left. A full sync will delete its {keys} keys"
+        );
     }
 }
 

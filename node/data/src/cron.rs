@@ -3,6 +3,7 @@
 
 use ringfort_server::lock;
 
+use crate::cluster::report_drained_slots;
 use crate::persistence::append_only::maintenance::watch_append_only;
 use crate::persistence::append_only::rewrite::rewrite_if_due;
 use crate::persistence::pace::run_pace_cron;
@@ -32,6 +33,7 @@ pub fn run_periodic_work(worker: &mut Worker) {
     throttle_link_load(worker, worker.node().config.persistence.key_load_delay);
     if worker.server().id() == 0 {
         watch_link(worker);
+        report_drained_slots(worker);
         driver::tick_if_enabled(worker);
         expire_transfers(worker);
         watch_channels(worker);

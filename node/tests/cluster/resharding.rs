@@ -9,7 +9,7 @@ use crate::common::cluster::{
     Application, OURS, address, cluster, id, meet, member, redis_cli_cluster, slots,
     wait_until_primary, wait_until_settled,
 };
-use crate::common::replication::Server;
+use crate::common::replication::{Server, wait_for_link};
 use crate::common::{Client, Node, Reply, eventually};
 
 #[test]
@@ -260,4 +260,76 @@ fn replica_promoted_during_a_migration_knows_the_open_slots() {
         let known = late.connect().run("CLUSTER NODES").text();
         known.contains(&format!("[3300->-{}]", id(other_heir))).then_some(())
     });
+}
+
+fn keys_in_slot_of_b(node: &Node) -> i64 {
+    node.connect().run("CLUSTER COUNTKEYSINSLOT 3300").integer()
+}
+
+/// Stores 100 keys in the slot of `{b}`, and migrates `moved` of them.
+fn interrupt_reshard(source: &Node, target: &Node, moved: usize) {
+    let keys: Vec<_> = (0..100).map(|number| format!("{{b}}{number}")).collect();
+    let migrate = format!("MIGRATE 127.0.0.1 {} \"\" 0 60000 KEYS", target.port());
+    for (node, line) in [
+        (source, format!("MSET {} v", keys.join(" v "))),
+        (target, format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(source))),
+        (source, format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(target))),
+        (source, format!("{migrate} {}", keys[..moved].join(" "))),
+    ] {
+        assert_eq!(node.connect().run(&line), Reply::ok(), "{line}");
+    }
+}
+
+/// Makes `target` claim the slot of `{b}`, and waits until `source` has heard of that.
+fn claim_slot_of_b(source: &Node, target: &Node) {
+    eventually("the source redirects to the new owner", || {
+        target.connect().run(&format!("CLUSTER SETSLOT 3300 NODE {}", id(target)));
+        target.connect().run("CLUSTER BUMPEPOCH");
+        source.connect().run("GET {b}99").to_string().contains("MOVED").then_some(())
+    });
+}
+
+/// Regression: `redis-cli --cluster fix` completes an interrupted reshard with all keys, whichever
+/// node has more of them, and also if the source has already heard of a new owner.
+#[test]
+fn fixing_an_interrupted_reshard_loses_no_key() {
+    for (moved, is_claimed) in [(60, false), (60, true), (40, true)] {
+        let nodes = cluster(&[Server::Ours(4), OURS, OURS], &[]);
+        let (source, target) = (&nodes[0], &nodes[1]);
+        interrupt_reshard(source, target, moved);
+        if is_claimed {
+            claim_slot_of_b(source, target);
+            wait_until_settled(&nodes.iter().collect::<Vec<_>>());
+        }
+        redis_cli_cluster(&["fix", &address(&nodes[2]), "--cluster-yes"]);
+        let expected = if moved > 50 { [0, 100] } else { [100, 0] };
+        assert_eq!([source, target].map(keys_in_slot_of_b), expected, "{moved} {is_claimed}");
+    }
+}
+
+#[test]
+fn a_lost_slot_stays_open_until_its_keys_have_moved_even_after_a_failover() {
+    let nodes = cluster(&[OURS, OURS, OURS], &[(Server::Ours(4), 0)]);
+    let (source, target, replica) = (&nodes[0], &nodes[1], &nodes[3]);
+    let is_open = |node: &Node| node.connect().run("CLUSTER NODES").text().contains("[3300->-");
+    wait_for_link(replica);
+    interrupt_reshard(source, target, 99);
+    claim_slot_of_b(source, target);
+    wait_until_settled(&nodes.iter().collect::<Vec<_>>());
+    assert_eq!(replica.connect().run("CLUSTER FAILOVER"), Reply::ok());
+    wait_until_primary(replica);
+    wait_until_settled(&nodes.iter().collect::<Vec<_>>());
+    assert!(is_open(replica));
+    let migrate = format!("MIGRATE 127.0.0.1 {} {{b}}99 0 60000", target.port());
+    assert_eq!(replica.connect().run(&migrate), Reply::ok());
+    eventually("the slot closes", || (!is_open(replica) && !is_open(source)).then_some(()));
+    assert_eq!(keys_in_slot_of_b(target), 100);
+}
+
+#[test]
+fn the_deletion_of_a_lost_slot_is_logged_with_its_count() {
+    let mut nodes = cluster(&[OURS, OURS], &[]);
+    assert_eq!(nodes[0].connect().run("MSET {b}1 v {b}2 v"), Reply::ok());
+    claim_slot_of_b(&nodes[0], &nodes[1]);
+    assert!(nodes[0].wait_for_log("Deleted 2 keys of the slots 3300-3300"));
 }

@@ -1,0 +1,158 @@
+//! Keeps the keys of a slot that changes owner in the middle of a key-by-key migration.
+//!
+//! `redis-cli --cluster fix` first gives an open slot to the node with the most keys, and then moves
+//! the other keys there. The previous owner may hear of that claim at any step. Its slot is then
+//! *draining*: it stays MIGRATING, also in nodes.conf, until it has no keys. Clients go to the new
+//! owner, MIGRATE still works, and `redis-cli --cluster check` reports the slot as open.
+//!
+//! Source for the order of the commands: Valkey `src/valkey-cli.c`, `clusterManagerFixOpenSlot`.
+
+use ringfort_resp::slot::Slot;
+
+use super::Machine;
+use crate::id::NodeId;
+use crate::slots::SlotSet;
+
+impl Machine {
+    /// Tells the state machine that this node has no keys in `slots`. Those that were draining are
+    /// no longer open.
+    pub fn slots_drained(&mut self, now_ms: u64, slots: &SlotSet) {
+        self.advance_to(now_ms);
+        let primary = self.myself().primary.unwrap_or(self.my_id());
+        for slot in slots.iter() {
+            let has_left = self.state.owner(slot).is_some_and(|owner| owner.id != primary);
+            if has_left && self.state.migrating.remove(&slot).is_some() {
+                self.todo.write = true;
+                self.todo.slots_changed = true;
+            }
+        }
+        self.settle();
+    }
+
+    pub(super) fn is_open(&self, slot: Slot) -> bool {
+        self.state.migrating.contains_key(&slot) || self.state.importing.contains_key(&slot)
+    }
+
+    /// Leaves an open slot to the operator who is reassigning or closing it: its keys are not
+    /// deleted, it is not reclaimed while it has no owner, and this primary stays one.
+    pub(super) fn keep_keys_if_open(&mut self, slot: Slot) {
+        if self.is_open(slot) {
+            self.strays.remove(&SlotSet::from_iter([slot]));
+            let is_primary = self.myself().is_primary();
+            self.heir.take_if(|_| is_primary);
+        }
+    }
+
+    /// Opens those of `slots` that `claimant` takes back after this node has imported keys from it.
+    /// A second repair does that if the claimant still has most of the keys.
+    pub(super) fn reopen_imported(&mut self, slots: &SlotSet, claimant: NodeId) {
+        for slot in slots.iter() {
+            if self.myself().slots().contains(slot)
+                && self.import_sources.remove(&slot) == Some(claimant)
+                && !self.slot_moves.iter().any(|it| it.stage.is_given() && it.slots.contains(slot))
+            {
+                self.state.migrating.insert(slot, claimant);
+            }
+        }
+    }
+
+    /// Returns whether this node may follow another shard once its own has no slots. That replaces
+    /// its keys, including those of open slots.
+    pub(super) fn may_leave_shard(&self) -> bool {
+        self.config.allow_replica_migration
+            && self.state.migrating.is_empty()
+            && self.state.importing.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringfort_resp::args::OwnedArgs;
+
+    use super::*;
+    use crate::machine::{Action, Config, DataFacts, KeyspaceInfo};
+    use crate::message::{Body, Gossip, Header, Message, NodeFlags};
+    use crate::state::{ClusterState, Node};
+
+    fn node(number: u8) -> Node {
+        Node::new(NodeId::from_random([number; 20]), NodeFlags::PRIMARY)
+    }
+
+    fn slot_0() -> SlotSet {
+        Slot::new(0).into_iter().collect()
+    }
+
+    fn start(state: ClusterState) -> Machine {
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        machine.keys_found(1, &slot_0());
+        machine
+    }
+
+    /// Returns node 1, which has keys in its only slot, and is migrating that to node 2.
+    fn source() -> Machine {
+        let mut state = ClusterState::new(node(1));
+        state.insert(node(2));
+        state.assign_all(&slot_0(), Some(node(1).id));
+        let mut machine = start(state);
+        run(&mut machine, "SETSLOT 0 MIGRATING OTHER");
+        machine
+    }
+
+    fn run(machine: &mut Machine, line: &str) {
+        let line = format!("CLUSTER {line}").replace("OTHER", node(2).id.as_str());
+        let words = OwnedArgs::new(line.split(' ').map(str::as_bytes));
+        let data = KeyspaceInfo { is_empty: false, has_keys_in: &|_| true };
+        machine.command(1, &words.args(), &data).unwrap().expect(&line);
+    }
+
+    fn hear_claim(machine: &mut Machine, is_unconfirmed: bool) {
+        let header = start(ClusterState::new(node(2))).header();
+        let header = Header { config_epoch: 9, current_epoch: 9, is_unconfirmed, ..header };
+        let link = machine.accept(1, [127, 0, 0, 1].into(), [127, 0, 0, 1].into());
+        machine.handle_message(1, link, Message { header, body: Body::Ping(Gossip::default()) });
+        assert_eq!(*machine.state.node(&node(2).id).unwrap().slots(), slot_0());
+    }
+
+    fn keeps_keys(machine: &mut Machine) -> bool {
+        machine.myself().is_primary()
+            && !std::iter::from_fn(|| machine.poll_action())
+                .any(|it| matches!(it, Action::DropKeys(_)))
+    }
+
+    /// Regression: the source keeps its keys, at whichever steps of a repair it hears the new
+    /// owner's claim and its confirmation.
+    #[test]
+    fn a_repair_deletes_no_keys_in_any_order() {
+        let steps = ["DELSLOTS 0", "SETSLOT 0 NODE OTHER", "SETSLOT 0 IMPORTING OTHER"];
+        for (claimed, confirmed) in (0..=3).flat_map(|at| (at..=3).map(move |later| (at, later))) {
+            let mut machine = source();
+            for at in 0..=steps.len() {
+                if at >= claimed {
+                    hear_claim(&mut machine, at < confirmed);
+                }
+                steps.get(at).into_iter().for_each(|line| run(&mut machine, line));
+            }
+            assert!(keeps_keys(&mut machine), "claimed at {claimed}, confirmed at {confirmed}");
+        }
+    }
+
+    #[test]
+    fn a_draining_slot_survives_a_restart() {
+        let mut machine = source();
+        hear_claim(&mut machine, false);
+        let mut machine = start(machine.state.clone());
+        hear_claim(&mut machine, false);
+        assert!(keeps_keys(&mut machine));
+    }
+
+    #[test]
+    fn a_source_follows_the_owner_of_its_last_slot_once_that_is_drained() {
+        let mut machine = source();
+        machine.slots_drained(1, &slot_0());
+        hear_claim(&mut machine, false);
+        assert!(keeps_keys(&mut machine));
+        machine.slots_drained(1, &slot_0());
+        hear_claim(&mut machine, false);
+        assert_eq!(machine.myself().primary, Some(node(2).id));
+    }
+}
