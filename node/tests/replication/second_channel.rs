@@ -2,9 +2,10 @@
 //! ends here, and transcripts fix the bytes that those servers expect.
 
 use crate::common::append_only::wait_for_info;
+use crate::common::newer_peers::NewerPeer;
 use crate::common::replication::{
     Server, Writer, assert_same_data, config_set, fill, follow, follow_port, number, offset, syncs,
-    wait_for_link, write_bytes,
+    wait_for_link, wait_until_caught_up, write_bytes,
 };
 use crate::common::throttled_relay::ThrottledRelay;
 use crate::common::{Client, Node, Reply, Start, eventually};
@@ -169,4 +170,58 @@ fn the_primary_answers_like_valkey() {
     assert_eq!(main.run(&format!("REPLCONF set-rdb-client-id {id}")), Reply::ok());
     assert_eq!(main.run(&format!("PSYNC {replid} 1")).text(), format!("CONTINUE {replid}"));
     assert_streams(&primary, &mut main);
+}
+
+/// Starts a sync like a Valkey that announces its `version` only on the main connection. Returns
+/// that connection and the snapshot's.
+fn request_like_valkey(primary: &Node, port: u16, version: &str) -> [Client; 2] {
+    let (mut main, mut channel) = (primary.connect(), primary.connect());
+    main.run(&format!("REPLCONF listening-port {port} version {version}"));
+    main.run("REPLCONF capa eof capa psync2 capa dual-channel");
+    assert_eq!(main.run("PSYNC ? -1").text(), "DUALCHANNELSYNC");
+    channel.run(&format!("REPLCONF capa eof rdb-only 1 rdb-channel 1 listening-port {port}"));
+    channel.send(b"SYNC\r\n");
+    [main, channel]
+}
+
+/// Regression: Valkey 9.0 gets the format with hash field TTLs, although its snapshot connection
+/// announces no version, and although an older replica waits for a snapshot too.
+#[test]
+fn each_replica_gets_the_format_that_its_main_connection_announces() {
+    let primary = start(4, &VALKEY).node();
+    config_set(&primary, "repl-diskless-sync-delay", "1000");
+    primary.connect().run("HSETEX h EX 1000 FIELDS 1 f v");
+    let replicas = [(1, "8.1.0", "REDIS0010"), (2, "9.0.0", "VALKEY080")]
+        .map(|(port, version, magic)| (request_like_valkey(&primary, port, version), magic));
+    eventually("both wait", || (primary.log().matches("Delay next").count() == 2).then_some(()));
+    config_set(&primary, "repl-diskless-sync-delay", "0");
+    for ([_main, mut channel], magic) in replicas {
+        while !read_line(&mut channel).starts_with("$EOF:") {}
+        assert_eq!(String::from_utf8_lossy(&channel.read_to_close()[..9]), magic);
+    }
+}
+
+/// Regression: a replica tells its own replicas which database the stream has selected, because no
+/// SELECT follows the snapshot.
+#[test]
+fn a_chain_continues_in_the_selected_database() {
+    let (primary, middle) = (start(1, &VALKEY).node(), start(4, &VALKEY).node());
+    follow(&middle, &primary);
+    wait_for_link(&middle);
+    let mut writer = primary.connect();
+    writer.run("SELECT 5");
+    for peer in
+        [NewerPeer::Valkey.start().map(|it| it.words(&VALKEY[4..])), NewerPeer::Redis.start()]
+    {
+        let Some(last) = peer.map(Start::node) else { continue };
+        writer.run("SET k before");
+        wait_until_caught_up(&primary, &middle);
+        follow(&last, &middle);
+        wait_for_link(&last);
+        writer.run("SET k after");
+        wait_until_caught_up(&primary, &last);
+        let mut reader = last.connect();
+        reader.run("SELECT 5");
+        assert_eq!(reader.run("GET k"), Reply::bulk("after"));
+    }
 }

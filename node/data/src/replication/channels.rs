@@ -8,7 +8,7 @@
 //! | --- | --- | --- |
 //! | reply to the main PSYNC | `+RDBCHANNELSYNC <main ID>` | `+DUALCHANNELSYNC` |
 //! | the snapshot connection sends | `main-ch-client-id <main ID>`, PSYNC | SYNC |
-//! | and gets, before the RDB | `+FULLRESYNC …` | `$ENDOFF:<offset> <replid> 0 <snapshot ID>` |
+//! | and gets, before the RDB | `+FULLRESYNC …` | `$ENDOFF:<offset> <replid> <database> <snapshot ID>` |
 //! | the log starts | at the snapshot point | after `set-rdb-client-id <snapshot ID>`, PSYNC |
 //!
 //! Source: captures of Redis 8.0 and 8.8, and Valkey's `src/replication.c`.
@@ -22,6 +22,7 @@ use ringfort_replication::primary::Feed;
 use ringfort_resp::error::Error;
 use ringfort_server::{Role, lock};
 use ringfort_store::garbage;
+use ringfort_store::rdb::NewerVersions;
 
 use crate::persistence::ReplicaAddress;
 use crate::replication::Replica;
@@ -61,6 +62,16 @@ pub struct Channels {
     /// connection.
     mains: Vec<(u64, ReplicaAddress)>,
     reservations: Vec<Reservation>,
+    offers: Vec<Offer>,
+}
+
+/// A main connection that was told to open a snapshot connection. A replica may announce its version
+/// only on the former, as Valkey 9.0 does.
+pub struct Offer {
+    pub main_id: u64,
+    pub host: String,
+    pub listening_port: u16,
+    pub versions: NewerVersions,
 }
 
 /// The log from the snapshot point, kept for Valkey's main connection.
@@ -96,6 +107,33 @@ pub fn announce(
         _ => *channel,
     };
     Ok(())
+}
+
+pub fn add_offer(worker: &Worker, offer: Offer) {
+    lock(&worker.node().shared.replication.channels).offers.push(offer);
+}
+
+pub fn remove_offer(worker: &Worker, main_id: u64) {
+    lock(&worker.node().shared.replication.channels).offers.retain(|it| it.main_id != main_id);
+}
+
+/// Returns the RDB versions that the main connection has announced, if `session` is a snapshot
+/// connection from `host`. Valkey does not name its main connection, so the result suits every
+/// replica that it may belong to.
+pub fn versions_of_main(
+    worker: &Worker,
+    session: &ReplicaSession,
+    host: &str,
+) -> Option<NewerVersions> {
+    let Channel::Snapshot { main_id } = session.channel else { return None };
+    let offers = &lock(&worker.node().shared.replication.channels).offers;
+    let candidates = offers
+        .iter()
+        .filter(|it| main_id.map_or(it.listening_port == session.port, |id| it.main_id == id));
+    // Address translation can give the two connections different hosts.
+    let is_host_known = candidates.clone().any(|it| it.host == host);
+    let candidates = candidates.filter(|it| !is_host_known || it.host == host);
+    candidates.map(|it| it.versions).reduce(NewerVersions::intersection)
 }
 
 /// Makes the connection at `address` the main one of a Redis 8 replica.
@@ -142,7 +180,8 @@ pub fn join(
     snapshot_id: u64,
     asked: &PsyncRequest,
 ) -> Result<(Reader, Replid), Error> {
-    let Channels { mains, reservations } = &mut *lock(&worker.node().shared.replication.channels);
+    let Channels { mains, reservations, .. } =
+        &mut *lock(&worker.node().shared.replication.channels);
     let at = reservations.iter().position(|reserved| {
         let from = reserved.reader.offset();
         let decision = Identity::new(reserved.replid).decide(asked, Some(from..=from));

@@ -1,5 +1,5 @@
-//! The primary's side of a full sync: collects the replicas that need one, and sends them all the
-//! same snapshot.
+//! The primary's side of a full sync: collects the replicas that need one, and sends the same
+//! snapshot to all that read the same RDB versions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,7 +9,6 @@ use ringfort_replication::primary::{Framing, SyncSettings};
 use ringfort_replication::snapshot::Owner;
 use ringfort_server::tasks::blocking;
 use ringfort_server::{Role, lock};
-use ringfort_store::rdb::NewerVersions;
 
 use crate::persistence::load::{self, is_data_partial};
 use crate::persistence::snapshot::sinks::Sink;
@@ -44,11 +43,15 @@ pub fn start_sync_if_due(worker: &mut Worker) {
         let is_urgent = waiting.iter().any(|waiting| waiting.replica.ticket.is_some());
         let is_due =
             (is_urgent || settings.is_due(waiting.len(), waited)) && !is_data_partial(worker);
-        let ids = || waiting.iter().map(|waiting| waiting.replica.id).collect();
+        // The format that different servers have in common may lack data that each could read.
+        let versions = first.newer_versions;
+        let joins = |waiting: &WaitingReplica| waiting.newer_versions == versions;
+        let ids =
+            || waiting.iter().filter(|it| joins(it)).map(|waiting| waiting.replica.id).collect();
         if !is_due || !try_reserve(worker, Owner::Replicas(ids())) {
             return;
         }
-        std::mem::take(&mut *waiting)
+        waiting.extract_if(.., |it| joins(it)).collect::<Vec<_>>()
     };
     // The first replica's worker is the streamer, which saves one message per chunk.
     let streamer = waiters[0].address.worker;
@@ -64,7 +67,7 @@ async fn sync(worker: WorkerHandle, mut waiters: Vec<WaitingReplica>, diskless: 
     for waiting in waiters.iter_mut().filter(|_| !diskless) {
         waiting.framing = Framing::Length;
     }
-    let versions = waiters.iter().fold(NewerVersions::all(), |all, it| all & it.newer_versions);
+    let versions = waiters[0].newer_versions;
     let omits = waiters.iter().all(|waiting| waiting.framing == Framing::Interleaved);
     let options = SnapshotOptions::for_replicas(&worker.borrow(), waiters.len(), versions, omits);
     let (filed, streamed): (Vec<_>, Vec<_>) =
@@ -74,9 +77,10 @@ async fn sync(worker: WorkerHandle, mut waiters: Vec<WaitingReplica>, diskless: 
     let mut cut = cut(&worker, options).await;
     let shared = Arc::clone(&worker.borrow().node().shared);
     let streamer = worker.borrow().server().id();
+    let (replid, database) = (cut.replid, cut.database.unwrap_or(0));
     for (waiting, reader) in streamed.iter().chain(&filed).cloned().zip(cut.readers.drain(..)) {
         shared.replication.counters.sync_full.fetch_add(1, Relaxed);
-        let source = reader.map(|reader| PayloadSource { replid: cut.replid, reader, streamer });
+        let source = reader.map(|reader| PayloadSource { replid, reader, database, streamer });
         worker.borrow_mut().post(waiting.address.worker, move |worker| match source {
             Some(source) => begin_payload(worker, &waiting, source),
             None => fail_payload(worker, waiting.address),

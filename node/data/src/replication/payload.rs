@@ -40,6 +40,8 @@ pub struct PayloadSource {
     pub replid: Replid,
     /// The position in the log at the snapshot point.
     pub reader: Reader,
+    /// The database that the stream has selected there.
+    pub database: u32,
     /// The worker that assembles the snapshot.
     pub streamer: usize,
 }
@@ -52,14 +54,14 @@ pub fn full_resync_line(replid: &Replid, offset: u64) -> String {
 /// Starts the full sync of a waiting replica, if it is still connected.
 pub fn begin_payload(worker: &mut Worker, waiting: &WaitingReplica, source: PayloadSource) {
     let WaitingReplica { address, replica, framing, .. } = waiting;
-    let PayloadSource { replid, reader, streamer } = source;
+    let PayloadSource { replid, reader, database, streamer } = source;
     let (now_ms, offset) = (worker.server().now().mono_ms(), reader.offset());
     if connection_at(worker, *address).is_none() {
         return;
     }
     let mut first = match waiting.channel {
         Channel::Snapshot { main_id: None } => {
-            format!("$ENDOFF:{offset} {replid} 0 {}\r\n", replica.id)
+            format!("$ENDOFF:{offset} {replid} {database} {}\r\n", replica.id)
         }
         _ if waiting.by_sync => String::new(),
         _ => full_resync_line(&replid, offset),

@@ -24,7 +24,7 @@ use ringfort_store::rdb::{NewerVersions, crc64};
 use crate::cluster::feeds_replicas;
 use crate::persistence::snapshot::rdb_version;
 use crate::replication::ack::wake_ack_waiters;
-use crate::replication::channels::{self, Channel};
+use crate::replication::channels::{self, Channel, Offer};
 use crate::replication::failover::is_failing_over;
 use crate::replication::full_sync::{start_sync_if_due, sync_settings};
 use crate::replication::join::check_ticket;
@@ -212,6 +212,8 @@ fn synchronize(
     asked: Option<PsyncRequest>,
 ) -> Result<(), Error> {
     let Some(replica) = describe_replica(worker, connection) else { return Ok(()) };
+    channels::remove_offer(worker, replica.id);
+    let host = host_of(connection).to_owned();
     let Some(session) = connection.kind_mut().announced() else { return Ok(()) };
     let (name, channel) = (replica.name(), session.channel);
     ringfort_server::notice!("Replica {name} asks for synchronization");
@@ -233,15 +235,19 @@ fn synchronize(
         return Ok(());
     }
     let is_negotiable = asked.is_some() && !session.rdb_only && channel == Channel::Only;
+    let versions = newer_versions_of(worker, session, &host);
+    let offer = Offer { main_id: replica.id, host, listening_port: session.port, versions };
     let framing = match sync_settings(worker).choose(session.capabilities, is_negotiable) {
         SyncKind::Direct(framing) => framing,
         SyncKind::RdbChannel => {
+            channels::add_offer(worker, offer);
             let line = format!("+RDBCHANNELSYNC {}\r\n", replica.id);
             channels::await_snapshot_channel(worker, &replica, address_of(worker, index), session);
             attach(worker, connection, replica, true, &line);
             return Ok(());
         }
         SyncKind::DualChannel => {
+            channels::add_offer(worker, offer);
             connection.reply().simple("DUALCHANNELSYNC");
             return Ok(());
         }
@@ -252,7 +258,7 @@ fn synchronize(
         replica: Arc::clone(&replica),
         framing,
         channel,
-        newer_versions: newer_versions_of(worker, session),
+        newer_versions: versions,
         by_sync: asked.is_none(),
         since_ms: worker.server().now().mono_ms(),
     };
@@ -263,16 +269,19 @@ fn synchronize(
 
 /// Returns the RDB versions after 10 that a replica is known to read. Redis does not announce its
 /// version, so `rdb-compat` can supply it.
-fn newer_versions_of(worker: &Worker, session: &ReplicaSession) -> NewerVersions {
-    let is_redis_8 = session.capabilities.rdb_channel_repl
-        || matches!(session.channel, Channel::Snapshot { main_id: Some(_) });
+fn newer_versions_of(worker: &Worker, session: &ReplicaSession, host: &str) -> NewerVersions {
+    if session.version == [0; 3]
+        && let Some(versions) = channels::versions_of_main(worker, session, host)
+    {
+        return versions;
+    }
     match worker.node().config.persistence.rdb_compat {
         RdbCompat::Nine => NewerVersions::empty(),
         _ if session.capabilities.rdb_14 => NewerVersions::all(),
         _ if session.version >= READS_FIELD_TIMES => NewerVersions::VALKEY_80,
         // Only Valkey announces a version, and it reads none of Redis's newer formats.
         _ if session.version != [0; 3] => NewerVersions::empty(),
-        RdbCompat::Auto if is_redis_8 => NewerVersions::REDIS_12,
+        RdbCompat::Auto if session.capabilities.rdb_channel_repl => NewerVersions::REDIS_12,
         RdbCompat::Auto => NewerVersions::empty(),
         configured => configured.newer_versions(),
     }

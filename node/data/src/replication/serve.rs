@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use ringfort_replication::primary::{Activity, FeedAction, ReplicaStage, TimerAction};
 use ringfort_replication::throttle::Limits;
+use ringfort_server::ConnectionKind;
 use ringfort_server::{ConnectionId, Role, lock};
 use ringfort_store::garbage;
 
@@ -218,6 +219,9 @@ fn watch_transfers(worker: &Worker, is_throttling: bool) -> bool {
 
 /// Unregisters a replica whose connection is closing. Its interleaved sync is only suspended.
 pub fn forget_replica(worker: &mut Worker, index: ConnectionId, connection: &mut Connection) {
+    if matches!(connection.kind(), ConnectionKind::Announced(_) | ConnectionKind::Replica(_)) {
+        channels::remove_offer(worker, connection.id());
+    }
     let Some(mut session) = connection.kind_mut().take_replica() else { return };
     if let Some(call) = session.payload_taken {
         worker.server_mut().calls_mut().finish(call, ());

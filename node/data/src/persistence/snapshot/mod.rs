@@ -156,7 +156,7 @@ pub struct SnapshotPoint {
     pub replid: Replid,
     /// The database selected in a replica's stream at the snapshot point. `None` on a primary,
     /// which emits SELECT afterwards.
-    database: Option<u32>,
+    pub database: Option<u32>,
     /// Whether the RDB may include the replication offset, so that a restart from it can resume
     /// replication there.
     is_resumable: bool,
