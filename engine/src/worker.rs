@@ -124,7 +124,7 @@ impl<N: Node> Worker<N> {
     /// Returns whether the running code is part of an unfinished atomic unit, such as a transaction
     /// or script.
     #[inline]
-    pub(crate) fn is_inside(&self) -> bool {
+    pub fn is_inside(&self) -> bool {
         self.is_inside
     }
 

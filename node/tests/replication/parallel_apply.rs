@@ -106,23 +106,35 @@ fn an_unknown_option_stops_a_lagging_replica_right_before_it() {
     assert!(!replica.log().contains("A full sync is required"));
 }
 
-/// Returns a replica that has failed on a write of its primary, if that write was part of a batch.
-/// That depends on how the stream arrives.
-fn replica_with_failed_batch() -> Option<Node> {
+/// Returns a replica whose primary has sent a failing write between `before` and `after`, if it has
+/// applied later writes. For a batch, that depends on how the stream arrives.
+fn replica_with_failed_write(before: &[u8], after: &[u8]) -> Option<Node> {
     let mut first = Some(MockPsyncReply::KeepOpen(counted(&snapshot())));
     let primary =
         FakePrimary::start(move |_, _| first.take().unwrap_or(MockPsyncReply::ThenClose(vec![])));
     let replica = linked(&primary);
-    let writes: Vec<u8> =
-        (0..50_000).flat_map(|key| frame(&["SET", &key.to_string(), "x"])).collect();
-    primary.send(&[writes, frame(&["INCRBY", "a", "one"]), frame(&["SET", "b", "x"])].concat());
+    let (failing, later) = (frame(&["INCRBY", "a", "one"]), frame(&["SET", "b", "x"]));
+    primary.send(&[before, &failing, &later, after].concat());
     primary.wait_for_psync(2);
     replica.log().contains("A full sync is required").then_some(replica)
 }
 
 #[test]
 fn a_batch_that_fails_halfway_is_neither_served_nor_saved_nor_promoted() {
-    let replica = (0..20).find_map(|_| replica_with_failed_batch()).expect("a batch fails");
+    let writes: Vec<u8> =
+        (0..50_000).flat_map(|key| frame(&["SET", &key.to_string(), "x"])).collect();
+    let replica = (0..20).find_map(|_| replica_with_failed_write(&writes, &[]));
+    assert_refuses_until_a_full_sync(replica.expect("a batch fails"));
+}
+
+/// Regression: a transaction that fails halfway is treated like such a batch.
+#[test]
+fn a_transaction_that_fails_halfway_is_neither_served_nor_saved_nor_promoted() {
+    let replica = replica_with_failed_write(&frame(&["MULTI"]), &frame(&["EXEC"]));
+    assert_refuses_until_a_full_sync(replica.expect("the transaction fails"));
+}
+
+fn assert_refuses_until_a_full_sync(replica: Node) {
     assert_eq!(number(&replica, "slave_priority"), 0);
     let mut client = replica.connect();
     for line in ["GET 1", "DBSIZE", "REPLICAOF NO ONE"] {

@@ -13,6 +13,7 @@ use ringfort_store::number_set::NumberSet;
 use crate::cluster::{Control, close_slot, flush_slot, parse_slot, tell_control};
 use crate::commands::slot_stats;
 use crate::replication::publish::replicate_set_slot;
+use crate::restrictions::INCONSISTENT;
 use crate::slot_moves::sync_slots;
 use crate::slot_moves::target::arriving_keyspaces;
 use crate::worker::{Client, Worker};
@@ -39,6 +40,9 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         return Ok(client.reply(|reply| reply.ok()));
     }
     let control = control.ok_or(Error::NO_CLUSTER)?;
+    if words.is(1, "failover") && worker.borrow().node().shared.history.is_inconsistent() {
+        return Err(INCONSISTENT);
+    }
     if words.is(1, "countkeysinslot") {
         let slot = u16::try_from(number::integer(words.at(2))?).ok().and_then(Slot::new);
         let slot = slot.ok_or(Error::new("ERR Invalid slot"))?;

@@ -10,8 +10,8 @@
 //! The offset never includes a command that broke the link, so the write is never acknowledged.
 //! Commands of a transaction that have options are validated when they are queued. If a
 //! transaction, or a batch on several workers, still fails halfway, the data matches no offset, and
-//! the replica discards its replication ID so that the next link makes a full sync. After such a
-//! batch, it also refuses reads and promotion until then.
+//! the replica discards its replication ID so that the next link makes a full sync. It also
+//! refuses reads and promotion until then.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -53,10 +53,6 @@ pub(super) struct FatalError {
 pub(super) fn note_failed_plan(worker: &mut Worker, error: FatalError, commands: u64) {
     let reason = format!("{}. It is one of the next {commands} writes", error.reason);
     let error = FatalError { reason, is_in_plan: true, ..error };
-    // The plan's stripes are still locked, so no client has seen its writes.
-    if !error.is_file {
-        worker.node().shared.history.set_inconsistent(true);
-    }
     worker.node_mut().replication.errors.pending = Some(error);
 }
 
@@ -123,6 +119,10 @@ fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupp
     let is_required =
         !is_file && shared.synchronous.is_member() && spec.flags.contains(Flags::WRITE);
     if is_unsupported || is_required {
+        // The transaction's or plan's stripes are still locked, so no client has seen its writes.
+        if !is_file && worker.is_inside() {
+            shared.history.set_inconsistent(true);
+        }
         let reason = unsupported(spec, &text);
         worker.node_mut().replication.errors.pending.get_or_insert(FatalError {
             reason,

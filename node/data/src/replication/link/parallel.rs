@@ -158,6 +158,8 @@ async fn run_plan(client: Client, plan: Arc<Plan>) -> Vec<u8> {
         futures_util::future::join(on_all_workers(&client.worker, apply), planning).await;
     if let Some(failure) = failures.into_iter().flatten().next() {
         note_failed_plan(&mut client.worker.borrow_mut(), failure, commands);
+        // Wait for the reads that were admitted before the failure, and have yet to find the locks.
+        on_all_workers(&client.worker, |_| ()).await;
     }
     locked.release(&client.worker);
     Vec::new()
