@@ -5,7 +5,7 @@
 //! observe a write that is not in the log. A node with one worker logs once per event loop
 //! iteration. The writes of a transaction or script are logged together, atomically.
 
-use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_core::propagation::commands::{PropagatedCommands, Targets};
 
 use crate::node::{ClusterHooks, Node, ReplicationHooks};
 use crate::worker::Worker;
@@ -54,7 +54,15 @@ impl<N: Node> Worker<N> {
             return;
         }
         propagated.guard_optional();
-        self.shared().log.append_transaction(propagated.len(), propagated.runs());
+        let log = &self.shared().log;
+        if propagated.is_restricted() {
+            log.append_split(
+                &propagated.only_for(Targets::REPLICAS),
+                &propagated.only_for(Targets::AOF),
+            );
+        } else {
+            log.append_transaction(propagated.len(), propagated.runs());
+        }
         propagated.clear();
         N::Replication::on_log_grown(self);
     }

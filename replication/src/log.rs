@@ -24,6 +24,7 @@
 mod chain;
 #[allow(unsafe_code)]
 mod page;
+mod substitutes;
 mod sync {
     pub(super) use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -32,16 +33,18 @@ mod sync {
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
 use chain::Chain;
 use ringfort_store::garbage::DropSome;
+pub use substitutes::{Substitute, Substitutes};
 
 /// The size of a replication log block in bytes. The log grows and shrinks by whole blocks.
 pub const BLOCK_BYTES: u64 = page::PAGE_BYTES as u64;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
+const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
 /// A node's in-memory replication log, which is both the backlog and the output buffer of all
@@ -64,12 +67,13 @@ struct LogState {
     /// The database that the replication stream last selected, or `None` if a reader may have any
     /// database selected.
     database: Option<u32>,
+    substitutes: Weak<Substitutes>,
 }
 
 impl Log {
     pub fn new() -> Log {
         Log {
-            state: Mutex::new(LogState { chain: None, database: None }),
+            state: Mutex::new(LogState { chain: None, database: None, substitutes: Weak::new() }),
             end: AtomicU64::new(0),
             first: AtomicU64::new(0),
             active: AtomicBool::new(false),
@@ -158,24 +162,43 @@ impl Log {
         commands: usize,
         runs: impl Iterator<Item = (usize, &'b [u8])>,
     ) -> u64 {
+        self.append(Contents::Any, |piece| piece.transaction(commands, runs))
+    }
+
+    /// Like [`Log::append_transaction`], for a script that has chosen different commands for the
+    /// replicas and the AOF. The log gets the former, and the latter become its [`Substitute`].
+    pub fn append_split(&self, replicas: &[(usize, &[u8])], aof: &[(usize, &[u8])]) {
+        let substitutes = self.lock().substitutes.upgrade().filter(|_| replicas != aof);
+        let Some(substitutes) = substitutes else {
+            self.append_transaction(replicas.len(), replicas.iter().copied());
+            return;
+        };
+        let mut bytes = Vec::new();
+        Encoder { output: &mut bytes, database: None }.transaction(aof.len(), aof.iter().copied());
         self.append(Contents::Any, |piece| {
-            if commands <= 1 {
-                return piece.propagate_all(runs);
+            match replicas.len() {
+                // Replies wait for the AOF by offset, so the offset must advance.
+                0 => piece.output.write(PING),
+                commands => piece.transaction(commands, replicas.iter().copied()),
             }
-            let mut runs = runs.peekable();
-            let Some(&(database, _)) = runs.peek() else { return };
-            piece.select(database);
-            piece.chain.write(MULTI);
-            piece.propagate_all(runs);
-            piece.chain.write(EXEC);
-        })
+            // The two forms may end in different databases.
+            piece.database = None;
+            substitutes.push(Substitute { range: self.end()..piece.output.written(), bytes });
+        });
+    }
+
+    /// Returns the queue that receives the AOF's substitutes from now on, for as long as it exists.
+    pub fn record_substitutes(&self) -> Arc<Substitutes> {
+        let substitutes = Arc::default();
+        self.lock().substitutes = Arc::downgrade(&substitutes);
+        substitutes
     }
 
     /// Appends bytes from the primary to the replication log unchanged, and returns the new end
     /// offset. The caller must report the selected database with [`Log::set_database`] before this
     /// node appends commands of its own.
     pub fn append_raw(&self, bytes: &[u8]) -> u64 {
-        self.append(Contents::Any, |piece| piece.chain.write(bytes))
+        self.append(Contents::Any, |piece| piece.output.write(bytes))
     }
 
     /// Appends a command that needs no database (PING, REPLCONF GETACK) to the replication log,
@@ -228,17 +251,17 @@ impl Log {
         Some(Reader { inner: self.lock().chain.as_ref()?.reader_at(offset)? })
     }
 
-    fn append(&self, contents: Contents, write: impl FnOnce(&mut AtomicAppend<'_>)) -> u64 {
+    fn append(&self, contents: Contents, write: impl FnOnce(&mut Encoder<'_, Chain>)) -> u64 {
         // Check before locking, so that a node without replicas pays only one load.
         if !self.is_active() {
             return self.end();
         }
         let mut state = self.lock();
-        let LogState { chain, database } = &mut *state;
+        let LogState { chain, database, .. } = &mut *state;
         let Some(chain) = chain else { return self.end() };
         // Discard any partial write from an append that panicked.
         chain.abandon();
-        let mut piece = AtomicAppend { chain, database: *database };
+        let mut piece = Encoder { output: &mut *chain, database: *database };
         write(&mut piece);
         *database = piece.database;
         let end = chain.commit();
@@ -279,18 +302,46 @@ enum Contents {
     Any,
 }
 
-/// The writer for one atomic append to the replication log. Readers see none of its bytes until it
-/// is committed.
-struct AtomicAppend<'c> {
-    chain: &'c mut Chain,
+trait Output {
+    fn write(&mut self, bytes: &[u8]);
+}
+
+impl Output for Chain {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) {
+        Chain::write(self, bytes);
+    }
+}
+
+impl Output for Vec<u8> {
+    fn write(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+}
+
+/// Writes the commands of one append, with the SELECT, MULTI and EXEC that they need.
+struct Encoder<'o, O> {
+    output: &'o mut O,
     database: Option<u32>,
 }
 
-impl AtomicAppend<'_> {
+impl<O: Output> Encoder<'_, O> {
+    fn transaction<'b>(&mut self, commands: usize, runs: impl Iterator<Item = (usize, &'b [u8])>) {
+        if commands <= 1 {
+            return self.propagate_all(runs);
+        }
+        let mut runs = runs.peekable();
+        let Some(&(database, _)) = runs.peek() else { return };
+        self.select(database);
+        self.output.write(MULTI);
+        self.propagate_all(runs);
+        self.output.write(EXEC);
+    }
+
     fn propagate_all<'b>(&mut self, runs: impl Iterator<Item = (usize, &'b [u8])>) {
         for (database, bytes) in runs {
             self.select(database);
-            self.chain.write(bytes);
+            self.output.write(bytes);
         }
     }
 
@@ -302,11 +353,11 @@ impl AtomicAppend<'_> {
         self.database = Some(number);
         let (mut digits, mut length) = (itoa::Buffer::new(), itoa::Buffer::new());
         let digits = digits.format(number);
-        self.chain.write(b"*2\r\n$6\r\nSELECT\r\n$");
-        self.chain.write(length.format(digits.len()).as_bytes());
-        self.chain.write(b"\r\n");
-        self.chain.write(digits.as_bytes());
-        self.chain.write(b"\r\n");
+        self.output.write(b"*2\r\n$6\r\nSELECT\r\n$");
+        self.output.write(length.format(digits.len()).as_bytes());
+        self.output.write(b"\r\n");
+        self.output.write(digits.as_bytes());
+        self.output.write(b"\r\n");
     }
 }
 

@@ -211,9 +211,7 @@ fn set_repl(stack: &mut Stack) -> Results {
         return Err(refuse(stack, "redis.set_repl() requires one argument."));
     }
     match stack.number(1).unwrap_or_default() as i64 {
-        whom @ 0..=3 => {
-            ScriptContext::of(stack).stage.ask(|host| host.set_replicated(whom & 2 != 0))
-        }
+        flags @ 0..=3 => ScriptContext::of(stack).stage.ask(|host| host.set_targets(flags as u8)),
         _ => {
             let text =
                 "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.";

@@ -44,8 +44,8 @@ pub trait Host {
     /// while Lua code runs.
     fn tick(&mut self) -> TickAction;
 
-    /// Sets whether the script's subsequent writes are propagated (`redis.set_repl`).
-    fn set_replicated(&mut self, is_replicated: bool);
+    /// Sets where the script's subsequent writes are propagated, as the flags of `redis.set_repl`.
+    fn set_targets(&mut self, flags: u8);
 
     /// Returns whether the client has permission to run the command, or `None` if the command does
     /// not exist.

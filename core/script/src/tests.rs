@@ -55,7 +55,7 @@ impl Host for Echo {
         }
     }
 
-    fn set_replicated(&mut self, _: bool) {}
+    fn set_targets(&mut self, _: u8) {}
 
     fn allows(&self, _: &Args) -> Option<bool> {
         Some(true)

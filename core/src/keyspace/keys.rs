@@ -672,7 +672,7 @@ impl<'a> Keys<'a> {
 
     /// Propagates the removal of `key`: as UNLINK if `lazy` is set, otherwise as DEL.
     pub fn propagate_removal(&mut self, key: &Key, lazy: bool) {
-        self.propagate(&[if lazy { b"UNLINK" } else { b"DEL" }, key.bytes]);
+        self.propagate(&removal(key, lazy));
     }
 
     /// Returns whether `key` is absent, expired or live.
@@ -727,8 +727,13 @@ impl<'a> Keys<'a> {
         self.keyspace.stats.expired_keys += 1;
         self.touch_expired(key);
         self.notify(key, EventClasses::EXPIRED, "expired");
-        self.propagate_removal(key, self.keyspace.settings.lazyfree_lazy_expire);
+        let lazy = self.keyspace.settings.lazyfree_lazy_expire;
+        self.keyspace.propagated.expiry(self.database, &removal(key, lazy));
     }
+}
+
+fn removal<'k>(key: &Key<'k>, lazy: bool) -> [&'k [u8]; 2] {
+    [if lazy { b"UNLINK" } else { b"DEL" }, key.bytes]
 }
 
 /// Whether the entry has expired for this caller. A key lives through the millisecond of its expiry

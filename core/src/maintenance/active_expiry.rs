@@ -162,7 +162,9 @@ pub fn fields_expired(keys: &mut Keys, key: &Key, names: &[&[u8]], hash_removed:
     keys.touch_expired(key);
     keys.notify(key, EventClasses::HASH, "hexpired");
     if keys.keyspace.propagated.enabled {
-        keys.propagate(&[&[&b"HDEL"[..], key.bytes], names].concat());
+        keys.keyspace
+            .propagated
+            .expiry(keys.database, &[&[&b"HDEL"[..], key.bytes], names].concat());
     }
     if hash_removed {
         keys.notify(key, EventClasses::GENERIC, "del");

@@ -21,14 +21,27 @@ use ringfort_resp::args::Args;
 use ringfort_resp::encode::{push_argument, push_line, write_command};
 use ringfort_resp::text::number::parse_integer;
 
+bitflags::bitflags! {
+    /// Where a propagated command goes. The first two bits are those of `redis.set_repl`.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Targets: u8 {
+        const AOF = 1;
+        const REPLICAS = 2;
+        const BOTH = 3;
+        /// The command goes to both, whatever a script has chosen.
+        const FORCED = 7;
+    }
+}
+
 /// A worker's buffer of propagated commands that are not in the replication log yet, in order and
 /// encoded as RESP.
 #[derive(Debug, Default)]
 pub struct PropagatedCommands {
     pub enabled: bool,
     bytes: Vec<u8>,
-    /// For each command buffered for replication: its database, and its end offset in `bytes`.
-    ends: Vec<(u32, usize)>,
+    /// For each command buffered for replication: its database, its targets, and its end offset in
+    /// `bytes`.
+    ends: Vec<(u32, Targets, usize)>,
     /// The index ranges of buffered propagated commands that a replica must apply atomically,
     /// because one client command produced them. A transaction is atomic as a whole, so its ranges
     /// are not needed and are dropped.
@@ -69,6 +82,34 @@ impl PropagatedCommands {
         }
     }
 
+    /// Like [`PropagatedCommands::command`], for the deletion of expired data. A script cannot hold
+    /// it back, because later writes would then find the old value on a replica.
+    pub fn expiry(&mut self, db: usize, parts: &[&[u8]]) {
+        if self.enabled {
+            write_command(&mut self.bytes, parts.iter().copied());
+            self.ends.push((db as u32, Targets::FORCED, self.bytes.len()));
+        }
+    }
+
+    /// Sends the commands from index `first` onward only to `targets`, except for expiries.
+    #[inline]
+    pub fn restrict_from(&mut self, first: usize, targets: Targets) {
+        for (_, own, _) in self.ends[first..].iter_mut().filter(|it| it.1 != Targets::FORCED) {
+            *own = targets;
+        }
+    }
+
+    /// Returns whether any command does not go to both the AOF and the replicas.
+    pub fn is_restricted(&self) -> bool {
+        self.ends.iter().any(|(_, targets, _)| !targets.contains(Targets::BOTH))
+    }
+
+    /// Returns the commands that go to `target`, like [`PropagatedCommands::iter`].
+    pub fn only_for(&self, target: Targets) -> Vec<(usize, &[u8])> {
+        let all = self.iter().zip(&self.ends);
+        all.filter(|(_, (_, targets, _))| targets.contains(target)).map(|it| it.0).collect()
+    }
+
     /// Wraps each optional command in a script that ignores its failure. Call this for the commands
     /// of a transaction, because an unknown one would make a server discard them all.
     pub fn guard_optional(&mut self) {
@@ -88,12 +129,13 @@ impl PropagatedCommands {
             SCRIPT.iter().for_each(|part| push_argument(&mut self.bytes, part));
             self.append_frame(database, &command[line_end + 2..]);
         }
+        self.ends.iter_mut().zip(unguarded.ends).for_each(|(new, old)| new.1 = old.1);
     }
 
     #[inline(never)]
     fn append_frame(&mut self, db: usize, frame: &[u8]) {
         self.bytes.extend_from_slice(frame);
-        self.ends.push((db as u32, self.bytes.len()));
+        self.ends.push((db as u32, Targets::BOTH, self.bytes.len()));
     }
 
     /// Encodes a command and appends it to the buffer of propagated commands. Not inlined, so that
@@ -101,13 +143,13 @@ impl PropagatedCommands {
     #[inline(never)]
     fn append<'p>(&mut self, db: usize, parts: impl ExactSizeIterator<Item = &'p [u8]> + Clone) {
         write_command(&mut self.bytes, parts);
-        self.ends.push((db as u32, self.bytes.len()));
+        self.ends.push((db as u32, Targets::BOTH, self.bytes.len()));
     }
 
     /// Discards all but the first `count` of the buffered propagated commands.
     pub fn truncate(&mut self, count: usize) {
         self.ends.truncate(count);
-        self.bytes.truncate(self.ends.last().map_or(0, |(_, end)| *end));
+        self.bytes.truncate(self.ends.last().map_or(0, |(.., end)| *end));
         self.joined.retain(|joined| joined.end <= count);
         self.optional.retain(|index| *index < count);
     }
@@ -130,7 +172,7 @@ impl PropagatedCommands {
     /// and RESP encoding.
     pub fn iter(&self) -> impl Iterator<Item = (usize, &[u8])> {
         let mut start = 0;
-        self.ends.iter().map(move |&(db, end)| {
+        self.ends.iter().map(move |&(db, _, end)| {
             let command = &self.bytes[start..end];
             start = end;
             (db as usize, command)
@@ -147,9 +189,9 @@ impl PropagatedCommands {
     /// [`PropagatedCommands::runs`], it yields each database with the RESP encoding of its
     /// consecutive commands.
     pub fn runs_in(&self, numbers: Range<usize>) -> impl Iterator<Item = (usize, &[u8])> {
-        let mut start = numbers.start.checked_sub(1).map_or(0, |before| self.ends[before].1);
-        self.ends[numbers].chunk_by(|(one, _), (next, _)| one == next).map(move |run| {
-            let (database, end) = run[run.len() - 1];
+        let mut start = numbers.start.checked_sub(1).map_or(0, |before| self.ends[before].2);
+        self.ends[numbers].chunk_by(|(one, ..), (next, ..)| one == next).map(move |run| {
+            let (database, _, end) = run[run.len() - 1];
             let commands = &self.bytes[start..end];
             start = end;
             (database as usize, commands)
@@ -190,7 +232,7 @@ impl PropagatedCommands {
         }
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&later.bytes);
-        self.ends.extend(later.ends.iter().map(|&(database, end)| (database, start + end)));
+        self.ends.extend(later.ends.iter().map(|&(db, targets, end)| (db, targets, start + end)));
     }
 
     pub fn is_empty(&self) -> bool {

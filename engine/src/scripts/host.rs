@@ -8,7 +8,7 @@ use ringfort_commands::table::{
     Command, Flags, Handler, NodeCommand, OwnedCommand, ProcessRole, SessionCommand,
 };
 use ringfort_core::keyspace::notify::KeyEvent;
-use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_core::propagation::commands::{PropagatedCommands, Targets};
 use ringfort_net::Ticks;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
@@ -41,7 +41,8 @@ pub struct ScriptState {
     pub flags: Option<FunctionFlags>,
     pub reads_only: bool,
     pub has_written: bool,
-    pub is_replicated: bool,
+    /// Where the script's next writes go (`redis.set_repl`).
+    pub targets: Targets,
     /// `maxmemory` was exceeded when the script started, so commands that may allocate are
     /// rejected.
     pub out_of_memory: bool,
@@ -202,9 +203,7 @@ impl<N: Node> ScriptHost<'_, N> {
                 let propagated = worker.keyspace().propagated.len();
                 let admitted = permit.admit(*command, handler, context);
                 worker.run_for_script(&admitted, reply, &mut progress.effects);
-                if !progress.is_replicated {
-                    worker.keyspace_mut().propagated.truncate(propagated);
-                }
+                worker.keyspace_mut().propagated.restrict_from(propagated, progress.targets);
                 return true;
             }
             Handler::Session(SessionCommand::Select) => {
@@ -231,7 +230,7 @@ impl<N: Node> ScriptHost<'_, N> {
             {
                 worker.keyspace().lock_set().exclude_point_reads();
                 let receivers = worker.publish(published_kind(which), &args[1], &args[2]);
-                if progress.is_replicated {
+                if progress.targets.contains(Targets::REPLICAS) {
                     worker.keyspace_mut().propagated.verbatim(context.database, args);
                 }
                 Reply::new(reply, protocol).int(receivers as i64);
@@ -305,10 +304,12 @@ impl<N: Node> Host for ScriptHost<'_, N> {
         }
     }
 
-    fn set_replicated(&mut self, is_replicated: bool) {
-        // A failover would take back a write that is not replicated.
-        self.progress.is_replicated =
-            is_replicated || N::Replication::is_synchronous_primary(self.worker);
+    fn set_targets(&mut self, flags: u8) {
+        // A failover or a restart would take back a write that is not propagated.
+        self.progress.targets = match N::Replication::is_synchronous_primary(self.worker) {
+            true => Targets::BOTH,
+            false => Targets::from_bits_retain(flags),
+        };
     }
 
     fn allows(&self, args: &Args) -> Option<bool> {

@@ -218,7 +218,7 @@ impl Host for LibraryLoadHost {
         }
     }
 
-    fn set_replicated(&mut self, _: bool) {}
+    fn set_targets(&mut self, _: u8) {}
 
     fn allows(&self, _: &Args) -> Option<bool> {
         None

@@ -293,9 +293,7 @@ async fn answer<N: Node>(
     client.run_inside(locked);
     client.caller.is_script = true;
     (client.database, client.protocol, client.now) = (context.database, protocol, context.now);
-    if !run.progress.is_replicated {
-        client.propagated = Default::default();
-    }
+    let first = client.propagated.borrow().len();
     let reply = match command.spec.handler {
         Handler::Session(which) => {
             let set = |database, protocol| {
@@ -318,6 +316,7 @@ async fn answer<N: Node>(
             unreachable!("this command runs synchronously, restarts the script, or is not allowed")
         }
     };
+    client.propagated.borrow_mut().restrict_from(first, run.progress.targets);
     // The client may have disconnected meanwhile.
     if reply.is_empty() { client.reply(|reply| reply.null()) } else { reply }
 }

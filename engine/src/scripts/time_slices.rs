@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ringfort_acl::User;
 use ringfort_commands::table::{Command, Flags, Handler, ScriptCommand};
-use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_core::propagation::commands::{PropagatedCommands, Targets};
 use ringfort_net::Ticks;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -182,7 +182,7 @@ impl<N: Node> Worker<N> {
             flags,
             reads_only: reads_only || has(FunctionFlags::NO_WRITES),
             has_written: false,
-            is_replicated: true,
+            targets: Targets::BOTH,
             out_of_memory,
             slot,
             turn_began: started,

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
-use crate::common::append_only::{kill, wait_for_info};
+use crate::common::append_only::{kill, run_all, wait_for_info, wait_for_rewrite};
 use crate::common::replication::{
     PAIRS, Server, assert_same_data, follow, replica_of, wait_for_link, wait_until_caught_up,
 };
@@ -327,4 +327,75 @@ fn commands_of_scripts_that_use_no_keys_are_counted_too() {
     for line in ["cmdstat_time:calls=1,", "cmdstat_select:calls=1,", "errorstat_ERR:count=1\r"] {
         assert!(info.contains(line), "{line}: {info}");
     }
+}
+
+/// Returns the keys of databases 0 and 1 with their values.
+fn strings_of(node: &Node) -> Vec<String> {
+    let (mut client, mut all) = (node.connect(), Vec::new());
+    for database in 0..2 {
+        client.run(&format!("SELECT {database}"));
+        for key in client.run("KEYS *").texts() {
+            all.push(format!("{database} {key} {}", client.call(&["GET", &key]).text()));
+        }
+    }
+    all.sort();
+    all
+}
+
+/// Runs random scripts that use `redis.set_repl`. Returns the data of the primary and its replica,
+/// and then that of their AOFs.
+fn data_after_selective_scripts(kind: Server, seed: u64) -> [[Vec<String>; 2]; 2] {
+    let nodes = [(); 2].map(|()| kind.start().option("--appendonly", "yes").node());
+    follow(&nodes[1], &nodes[0]);
+    wait_for_link(&nodes[1]);
+    wait_for_rewrite(&mut nodes[1].connect());
+    let (mut client, mut random) = (nodes[0].connect(), Random::new(seed));
+    client.run("DEBUG SET-ACTIVE-EXPIRE 0");
+    for round in 0..200 {
+        let key = format!("expired{round}");
+        client.run(&format!("SET {key} 41 PXAT 1"));
+        let mut script = String::new();
+        for _ in 0..=random.below(4) {
+            let call = match random.below(6) {
+                0 => format!("'SELECT', {}", random.below(2)),
+                1 => "'GET', KEYS[1]".to_owned(),
+                2 => "'SCAN', 0, 'COUNT', 10000".to_owned(),
+                _ => format!("'APPEND', 'k{}', '{round},'", random.below(3)),
+            };
+            script += &format!("redis.set_repl({}) redis.call({call}) ", random.below(4));
+        }
+        assert!(!client.call(&["EVAL", &script, "2", &key, "k0"]).is_error(), "{script}");
+        assert_eq!(client.call(&["INCR", &key]), Reply::Integer(1));
+    }
+    wait_until_caught_up(&nodes[0], &nodes[1]);
+    let live = nodes.each_ref().map(strings_of);
+    nodes.iter().rev().for_each(|it| assert_eq!(it.connect().run("DEBUG LOADAOF"), Reply::ok()));
+    [live, nodes.each_ref().map(strings_of)]
+}
+
+/// Regression: each flag of `redis.set_repl` works as in Redis, and none drops the deletion of an
+/// expired key.
+#[test]
+fn selective_propagation_matches_redis() {
+    for workers in [1, 4] {
+        let data = |kind| data_after_selective_scripts(kind, workers as u64);
+        assert_eq!(data(Server::Ours(workers)), data(Server::Redis));
+    }
+}
+
+/// Regression: `REPL_NONE` does not drop the deletion of an expired hash field.
+#[test]
+fn an_unreplicated_script_propagates_expired_fields() {
+    let primary = Server::Ours(4).node();
+    let (replica, mut client) = (replica_of(&primary, Server::Ours(1)), primary.connect());
+    run_all(
+        &mut client,
+        &["DEBUG SET-ACTIVE-EXPIRE 0", "HSET h g 1", "HSETEX h PX 1 FIELDS 1 f 41"],
+    );
+    eventually("the field expires", || client.run("HGET h f").is_nothing().then_some(()));
+    let script = "redis.set_repl(redis.REPL_NONE) return redis.call('HDEL', 'h', 'f')";
+    assert_eq!(client.call(&["EVAL", script, "1", "h"]), Reply::Integer(0));
+    client.run("HINCRBY h f 1");
+    wait_until_caught_up(&primary, &replica);
+    assert_eq!(replica.connect().run("HGET h f"), Reply::bulk("1"));
 }

@@ -85,6 +85,11 @@ impl Chain {
         self.committed.load(Ordering::Relaxed)
     }
 
+    #[cfg_attr(test, allow(dead_code, reason = "the loom model does not use it"))]
+    pub(super) fn written(&self) -> u64 {
+        self.written
+    }
+
     pub(super) fn first(&self) -> u64 {
         self.blocks[0].start
     }

@@ -17,7 +17,7 @@ use ringfort_net::{Waker, blocking};
 use ringfort_replication::append_only::writer::{
     AofWriter, Route, SyncPolicy, SyncerStep, WriterAction, WriterStatus, WriterStep,
 };
-use ringfort_replication::log::Log;
+use ringfort_replication::log::{Log, Substitutes};
 use ringfort_server::{lock, os_error_text};
 
 use crate::persistence::append_only::group_commit::GroupCommit;
@@ -32,6 +32,7 @@ const SPIN_US: u64 = 20;
 
 pub struct Appender {
     log: Arc<Log>,
+    substitutes: Arc<Substitutes>,
     /// The open incremental AOF file, locked during a write. `None` once the appender has finished.
     output: Mutex<Option<IncrementWriter>>,
     /// Incremental AOF files started by rewrites. Each becomes the current file at its own
@@ -151,6 +152,7 @@ impl Appender {
         tell: Box<dyn Fn() + Send + Sync>,
     ) -> io::Result<Arc<Appender>> {
         let appender = Arc::new(Appender {
+            substitutes: log.record_substitutes(),
             log,
             machine: Mutex::new(AofWriter::new(output.offset(), now_ms())),
             status: PublishedStatus::default(),
@@ -371,7 +373,7 @@ impl Appender {
             // next file repeats them.
             let cut = lock(&self.next).front().map(IncrementWriter::offset);
             let bytes_before = output.file_bytes;
-            let written = output.write(&self.log, cut.unwrap_or(end), now_s);
+            let written = output.write(&self.log, &self.substitutes, cut.unwrap_or(end), now_s);
             self.figures.open_bytes.store(output.file_bytes, Relaxed);
             let mut unsynced = lock(&self.unsynced);
             let is_known = unsynced.last().is_some_and(|last| Arc::ptr_eq(last, &output.file));

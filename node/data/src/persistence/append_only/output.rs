@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use ringfort_replication::append_only::{AofFilter, scan};
-use ringfort_replication::log::{Log, Reader};
+use ringfort_replication::log::{Log, Reader, Substitutes};
 use ringfort_store::rdb::crc64;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
@@ -94,9 +94,15 @@ impl IncrementWriter {
     /// Writes the replication log to the AOF up to offset `end`, which must be a record boundary.
     /// `now_s` is the timestamp to annotate, if any. After an error, the next call continues with
     /// the unwritten data.
-    pub fn write(&mut self, log: &Log, end: u64, now_s: Option<i64>) -> io::Result<()> {
+    pub fn write(
+        &mut self,
+        log: &Log,
+        substitutes: &Substitutes,
+        end: u64,
+        now_s: Option<i64>,
+    ) -> io::Result<()> {
         loop {
-            self.read(log, end, now_s);
+            self.read(log, substitutes, end, now_s);
             if self.rest.is_empty() {
                 self.is_whole = true;
                 return Ok(());
@@ -127,15 +133,9 @@ impl IncrementWriter {
         let _ = self.file.metadata().and_then(|metadata| self.file.set_len(metadata.len()));
     }
 
-    fn read(&mut self, log: &Log, end: u64, now_s: Option<i64>) {
-        while self.rest.len() < WRITE_PIECES_MAX {
-            // The filter parses every command. It can be bypassed only from one boundary to another.
-            if self.reader.offset() >= self.part_end {
-                self.part_end = end;
-                self.is_filtered = self.reader.offset() < log.only_writes_from();
-            }
-            let available = self.reader.available(self.part_end.min(end));
-            let Some(piece) = self.reader.read(available as usize) else { return };
+    fn read(&mut self, log: &Log, substitutes: &Substitutes, end: u64, now_s: Option<i64>) {
+        while self.rest.len() < WRITE_PIECES_MAX && self.reader.offset() < end {
+            let Some(piece) = self.next_piece(log, substitutes, end) else { return };
             let mut keep = |data| {
                 if std::mem::take(&mut self.is_whole) && self.stamped_s != now_s {
                     self.stamped_s = now_s;
@@ -145,6 +145,25 @@ impl IncrementWriter {
             };
             if self.is_filtered { self.sieve.sift(piece, &mut keep) } else { keep(piece) }
         }
+    }
+
+    fn next_piece(&mut self, log: &Log, substitutes: &Substitutes, end: u64) -> Option<Bytes> {
+        let offset = self.reader.offset();
+        // The filter parses every command. It can be bypassed only from one boundary to another.
+        if offset >= self.part_end {
+            (self.part_end, self.is_filtered) = (end, offset < log.only_writes_from());
+            if self.is_filtered {
+                if let Some(substitute) = substitutes.take_at(offset) {
+                    self.part_end = substitute.range.end;
+                    while self.reader.read(self.reader.available(self.part_end) as usize).is_some()
+                    {
+                    }
+                    return Some(substitute.bytes.into());
+                }
+                self.part_end = substitutes.next_offset().map_or(end, |next| next.min(end));
+            }
+        }
+        self.reader.read(self.reader.available(self.part_end.min(end)) as usize)
     }
 
     fn advance(&mut self, mut bytes: usize) {
@@ -201,30 +220,36 @@ mod tests {
     proptest! {
         #[test]
         fn the_file_has_only_the_writes_however_they_are_batched(
-            steps in prop::collection::vec((0..4, 0..200_000usize, any::<bool>()), 1..12),
+            steps in prop::collection::vec((0..6, 0..200_000usize, any::<bool>()), 1..12),
         ) {
             let log = Log::new();
             log.start(0);
             log.set_database(0);
             let file = File::from(memfd_create("aof", MemfdFlags::CLOEXEC).unwrap());
             let mut writer = IncrementWriter::new(file, 0, log.reader_at(0).unwrap());
-            let mut expected = Vec::new();
+            let (mut expected, substitutes) = (Vec::new(), log.record_substitutes());
             for (kind, bytes, writes_now) in steps {
                 let (before, value) = (log.end(), vec![b'v'; bytes]);
                 let [set, publish] = [&b"SET"[..], b"PUBLISH"].map(|it| command(&[it, b"k", &value]));
                 match kind {
                     0 => _ = log.append_keyless(&publish),
                     1 => _ = log.append_transaction(1, [(0, &publish[..])].into_iter()),
+                    2 => log.append_split(&[(0, &set)], &[]),
+                    3 => {
+                        log.append_split(&[], &[(0, &set)]);
+                        expected.extend([command(&[b"SELECT", b"0"]), set].concat());
+                    }
                     _ => {
                         log.append_propagated([(0, &set[..])].into_iter());
                         expected.extend(set);
                     }
                 }
+                log.set_database(0);
                 if writes_now {
-                    writer.write(&log, before, None).unwrap();
+                    writer.write(&log, &substitutes, before, None).unwrap();
                 }
             }
-            writer.write(&log, log.end(), None).unwrap();
+            writer.write(&log, &substitutes, log.end(), None).unwrap();
             let mut written = vec![0; writer.file_bytes as usize];
             writer.file.read_exact_at(&mut written, 0).unwrap();
             prop_assert!(written == expected);
