@@ -2,7 +2,6 @@
 
 use ringfort_commands::handlers::context::{Cx, Wait};
 use ringfort_commands::omission;
-use ringfort_commands::table::Flags;
 use ringfort_core::keyspace::keys::{Caller, Keys};
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_heap::Scope;
@@ -116,7 +115,7 @@ impl<N: Node> Worker<N> {
     ) -> Option<Wait> {
         let Admitted { command, handler, context, first, .. } = admitted;
         let (_, server, keyspace) = self.parts();
-        let writes = command.spec.flags.contains(Flags::WRITE);
+        let writes = command.spec.may_write();
         let may_omit = writes && keyspace.snapshot_omits;
         if may_omit {
             omission::begin_write(keyspace, context.database, command, context.caller);

@@ -7,7 +7,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use ringfort_commands::table::{Command, Flags, OtherDatabase};
+use ringfort_commands::table::{Command, OtherDatabase};
 use ringfort_core::keyspace::notify::KeyEvent;
 use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_store::OwnedEntry;
@@ -50,7 +50,7 @@ impl Undo {
         command: &Command,
     ) -> bool {
         let (propagated, events, database, now) = progress;
-        let writes = command.spec.flags.contains(Flags::WRITE);
+        let writes = command.spec.may_write();
         if !writes && self.first_write.is_none() {
             return true;
         }

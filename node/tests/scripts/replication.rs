@@ -399,3 +399,28 @@ fn an_unreplicated_script_propagates_expired_fields() {
     wait_until_caught_up(&primary, &replica);
     assert_eq!(replica.connect().run("HGET h f"), Reply::bulk("1"));
 }
+
+/// Regression: the estimate that PFCOUNT caches reaches a replica during its full sync, during its
+/// CLIENT PAUSE, and from a script that restarts.
+#[test]
+fn pfcount_leaves_the_same_bytes_on_a_replica() {
+    let (primary, replica) = (Server::Ours(4).node(), Server::Ours(4).node());
+    let mut client = primary.connect();
+    run_all(&mut client, &["DEBUG POPULATE 1000", "CONFIG SET rdb-key-save-delay 100000000"]);
+    follow(&replica, &primary);
+    wait_for_info(&replica, "master_sync_in_progress", "1");
+    // The flush makes the snapshot omit keys, so the replica applies the log as part of its load.
+    run_all(&mut client, &["FLUSHDB", "PFADD h a", "PFCOUNT h"]);
+    client.run("CONFIG SET rdb-key-save-delay 0");
+    wait_for_link(&replica);
+    assert_same_data(&[&primary, &replica]);
+
+    let script = "redis.call('INCR', '{h}n') redis.call('PFCOUNT', 'h') redis.call('DBSIZE')";
+    client.run("PFADD h b");
+    client.call(&["EVAL", script, "1", "h"]);
+    assert_same_data(&[&primary, &replica]);
+
+    replica.connect().run("CLIENT PAUSE 1000000 WRITE");
+    run_all(&mut client, &["PFADD h c", "PFCOUNT h"]);
+    assert_same_data(&[&primary, &replica]);
+}

@@ -123,7 +123,7 @@ pub fn pfcount(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let estimate = log.estimate().map_err(corrupt)?;
     let settings = &cx.keys.keyspace.settings;
-    if !settings.writes_held && (!settings.is_replica || cx.keys.caller.is_primary) {
+    if cx.keys.caller.is_primary || !settings.writes_held && !settings.is_replica {
         hyperloglog::store_estimate(cx.keys.string_mut(&key, len), estimate);
         cx.keys.touch(&key);
         cx.keys.keyspace.stats.dirty += 1;
