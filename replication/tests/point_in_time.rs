@@ -430,7 +430,7 @@ fn take_step(node: &mut Node, step: &Step, stream: &mut Option<Stream>) {
             let Some(stream) = stream else { return };
             let worker = worker % workers;
             let mut locked = StripeGuard::new(&mut node.keyspaces[worker]);
-            let part = snapshot::step(&mut locked, *entries, &mut Vec::new());
+            let part = snapshot::step(&mut locked, *entries);
             if let Some(captured) = part {
                 stream.part(worker, captured);
             }
@@ -460,7 +460,7 @@ fn cut(node: &mut Node, reference_bytes_min: usize, part_bytes: usize, compress:
 fn finish(node: &mut Node, mut stream: Stream) -> Vec<u8> {
     for (number, keyspace) in node.keyspaces.iter_mut().enumerate() {
         let keyspace = &mut *StripeGuard::new(keyspace);
-        while let Some(captured) = snapshot::step(keyspace, 50, &mut Vec::new()) {
+        while let Some(captured) = snapshot::step(keyspace, 50) {
             stream.part(number, captured);
         }
         assert!(!snapshot::is_under_way(keyspace));
@@ -608,7 +608,7 @@ fn aborted_snapshot_does_not_affect_the_next_one() {
     node.keyspaces.iter_mut().for_each(snapshot::give_up);
     for keyspace in &mut node.keyspaces {
         let keyspace = &mut *StripeGuard::new(keyspace);
-        while let Some(rest) = snapshot::step(keyspace, 50, &mut Vec::new()) {
+        while let Some(rest) = snapshot::step(keyspace, 50) {
             assert!(rest.bytes.is_empty(), "an aborted snapshot returns no data");
         }
     }
@@ -625,8 +625,7 @@ fn value_sent_by_reference_is_unaffected_by_later_writes() {
     node.run(0, &set.args(), Caller::default());
     let at_snapshot_point = node.contents();
     let mut stream = cut(&mut node, 100, 1, false);
-    let captured =
-        snapshot::step(&mut StripeGuard::new(&mut node.keyspaces[0]), 1, &mut Vec::new()).unwrap();
+    let captured = snapshot::step(&mut StripeGuard::new(&mut node.keyspaces[0]), 1).unwrap();
     // The part still refers to the value's bytes when SETRANGE modifies the value.
     let append = OwnedArgs::new([b"SETRANGE".as_slice(), b"big", b"0", b"zzzz"]);
     node.run(0, &append.args(), Caller::default());

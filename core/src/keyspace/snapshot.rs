@@ -12,7 +12,7 @@
 //! go, their framing, and how often to step.
 
 pub use ringfort_store::CaptureOptions as Options;
-use ringfort_store::{DetachedTables, SnapshotPart};
+use ringfort_store::SnapshotPart;
 
 use crate::keyspace::view::Keyspace;
 
@@ -53,13 +53,8 @@ pub fn handed_over_bytes(keyspace: &Keyspace) -> usize {
 
 /// Returns the next part of the snapshot, from one database, after examining at most about
 /// `entries_max` entries. A part may be empty. Returns `None` when the snapshot is complete.
-/// Flushed tables that the snapshot no longer needs are added to `freed`, for the caller to free.
-pub fn step(
-    keyspace: &mut Keyspace,
-    entries_max: usize,
-    freed: &mut Vec<DetachedTables>,
-) -> Option<SnapshotPart> {
-    step_scaled(keyspace, entries_max, 1, freed)
+pub fn step(keyspace: &mut Keyspace, entries_max: usize) -> Option<SnapshotPart> {
+    step_scaled(keyspace, entries_max, 1)
 }
 
 /// Like [`step`], but does `scale` times as much.
@@ -67,11 +62,10 @@ pub fn step_scaled(
     keyspace: &mut Keyspace,
     entries_max: usize,
     scale: usize,
-    freed: &mut Vec<DetachedTables>,
 ) -> Option<SnapshotPart> {
     while let Some(next) = next_database(keyspace) {
         let entries_max = entries_max.saturating_mul(scale);
-        let captured = keyspace.databases[next].capture_scaled(entries_max, scale, freed);
+        let captured = keyspace.databases[next].capture_scaled(entries_max, scale);
         if captured.is_some() {
             return captured;
         }

@@ -23,7 +23,7 @@
 //! A snapshot for Ringfort replicas may *omit* an entry in step 3, if
 //! the log overwrites it.
 //!
-//! After a FLUSHALL during a snapshot, the removed tables are kept until they have been swept.
+//! After a FLUSHALL during a snapshot, only the entries that are not yet serialized are kept.
 //! SWAPDB swaps the captures along with the databases; each capture remembers its database number
 //! at the snapshot point.
 //!
@@ -36,7 +36,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use super::database::Database;
-use super::detached::DetachedTables;
+use super::detached::CapturedTables;
 use super::entry::EntryRef;
 use super::garbage;
 use super::stripe_data::StripeData;
@@ -98,9 +98,8 @@ pub(super) struct Capture {
     /// The index of the stripe's hash table in which the snapshot's scan continues, at `position`.
     table: usize,
     position: u32,
-    /// Hash tables that were flushed since the snapshot started and must still be serialized, each
-    /// with the position at which its scan continues.
-    emptied: Vec<FlushedTables>,
+    /// The stripe's hash tables at its first flush since the snapshot point.
+    flushed: Option<CapturedTables>,
     /// Buffers of complete RDB-encoded entries for the snapshot. The last one is being filled; the
     /// others are full.
     parts: VecDeque<CapturePart>,
@@ -123,12 +122,6 @@ enum Omission {
     On,
     /// Off until the snapshot ends.
     Forbidden,
-}
-
-struct FlushedTables {
-    stripe: StripeTables,
-    table: usize,
-    position: u32,
 }
 
 /// A buffer of RDB-encoded keys and values that forms one part of a snapshot's output, with their
@@ -300,16 +293,17 @@ impl Capture {
         SnapshotPart { database: self.number, entries, omitted, bytes, is_open: self.is_open() }
     }
 
-    /// Takes over the hash tables that a flush removed from a stripe, and keeps them until the
-    /// running snapshot has serialized their entries. Returns them if it `omits` those instead.
-    pub(super) fn keep(&mut self, stripe: StripeTables, omits: bool) -> Option<StripeTables> {
-        if omits && self.omission != Omission::Forbidden && self.emptied.is_empty() {
-            self.omitted += std::mem::take(&mut self.left);
-            return Some(stripe);
+    /// Handles a flush of the stripe. Calls `share` for the removed tables if they have entries to
+    /// serialize, unless it `omits` those.
+    pub(super) fn handle_flush(&mut self, omits: bool, share: impl FnOnce() -> CapturedTables) {
+        if self.flushed.is_some() || self.left == 0 || self.progress.is_aborted.load(Relaxed) {
+            return;
         }
-        // Entries before the sweep's position are already serialized.
-        self.emptied.push(FlushedTables { stripe, table: self.table, position: self.position });
-        None
+        if omits && self.omission != Omission::Forbidden {
+            self.omitted += std::mem::take(&mut self.left);
+        } else {
+            self.flushed = Some(share());
+        }
     }
 
     /// Restarts a snapshot's scan of a stripe after its entries moved to new hash tables. The scan
@@ -353,7 +347,7 @@ impl StripeData {
             clock,
             table: 0,
             position: 0,
-            emptied: Vec::new(),
+            flushed: None,
             parts: VecDeque::new(),
             full_bytes: 0,
             progress: Arc::clone(&progress),
@@ -368,11 +362,7 @@ impl StripeData {
     /// Returns the next part of one stripe's snapshot, after scanning up to about `entries_max`
     /// entries: see [`Database::capture_some`]. Leaves `self.capture` as `None` once the stripe is
     /// finished.
-    fn capture_some(
-        &mut self,
-        entries_max: usize,
-        freed: &mut Vec<DetachedTables>,
-    ) -> Option<SnapshotPart> {
+    fn capture_some(&mut self, entries_max: usize) -> Option<SnapshotPart> {
         let mut capture = self.capture.take()?;
         let phase = self.phase;
         if capture.progress.is_aborted.load(Relaxed) {
@@ -398,15 +388,13 @@ impl StripeData {
                     capture.take(entry, phase);
                 }
             };
-            if let Some(mut emptied) = capture.emptied.pop() {
-                let FlushedTables { stripe, table, position } = &mut emptied;
-                if sweep(stripe, table, position, STEP_ENTRIES, |entry| take(entry, &mut capture)) {
-                    let len = emptied.stripe.tables.iter().map(|table| table.len()).sum();
-                    let mut detached = DetachedTables::default();
-                    detached.add(emptied.stripe, len, 0);
-                    freed.push(detached);
-                } else {
-                    capture.emptied.push(emptied);
+            if let Some(flushed) = &capture.flushed {
+                match flushed.take_some(STEP_ENTRIES) {
+                    Some((entries, examined)) => {
+                        looked_at += examined;
+                        entries.iter().for_each(|entry| capture.take(entry.get(), phase));
+                    }
+                    None => capture.flushed = None,
                 }
                 continue;
             }
@@ -423,7 +411,7 @@ impl StripeData {
         let is_over = through
             && capture.held.is_empty()
             && capture.parts.is_empty()
-            && capture.emptied.is_empty();
+            && capture.flushed.is_none();
         if !is_over {
             self.capture = Some(capture);
         }
@@ -505,22 +493,13 @@ impl Database {
     /// Returns the next part of the snapshot: buffered old entries first, otherwise the result of
     /// sweeping up to about `entries_max` entries. The part is empty while other workers have
     /// locked the remaining stripes. Returns `None` if the capture is complete or none is in
-    /// progress. Flushed tables are added to `freed` once they have been swept.
-    pub fn capture_some(
-        &mut self,
-        entries_max: usize,
-        freed: &mut Vec<DetachedTables>,
-    ) -> Option<SnapshotPart> {
-        self.capture_scaled(entries_max, 1, freed)
+    /// progress.
+    pub fn capture_some(&mut self, entries_max: usize) -> Option<SnapshotPart> {
+        self.capture_scaled(entries_max, 1)
     }
 
     /// Like [`Self::capture_some`], but the part may be `scale` times the usual size.
-    pub fn capture_scaled(
-        &mut self,
-        entries_max: usize,
-        scale: usize,
-        freed: &mut Vec<DetachedTables>,
-    ) -> Option<SnapshotPart> {
+    pub fn capture_scaled(&mut self, entries_max: usize, scale: usize) -> Option<SnapshotPart> {
         loop {
             // Prefer the stripe with the most buffered bytes, because only those cost extra memory.
             let fullest = |captured: &&mut CapturedStripe| {
@@ -542,7 +521,7 @@ impl Database {
             let data = stripes.get_for_snapshot(next.stripe).expect("a captured stripe exists");
             // Writers keep the usual size, because every stripe may have a buffer of theirs.
             data.capture.iter_mut().for_each(|it| it.options.part_bytes *= scale);
-            let part = data.capture_some(entries_max, freed);
+            let part = data.capture_some(entries_max);
             data.capture.iter_mut().for_each(|it| it.options.part_bytes /= scale);
             next.is_open = part.as_ref().is_some_and(|part| part.is_open);
             let (stripe, is_over) = (next.stripe, data.capture.is_none());

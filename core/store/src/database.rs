@@ -576,14 +576,11 @@ impl Database {
                 continue;
             }
             all += len;
-            let stripe = std::mem::take(&mut data.stripe);
-            let unneeded = match &mut data.capture {
-                Some(capture) => capture.keep(stripe, omits),
-                None => Some(stripe),
-            };
-            if let Some(stripe) = unneeded {
-                detached.add(stripe, len, sums.memory_bytes());
+            let mut stripe = std::mem::take(&mut data.stripe);
+            if let Some(capture) = &mut data.capture {
+                capture.handle_flush(omits, || detached.share(&mut stripe, data.phase));
             }
+            detached.add(stripe, sums.memory_bytes());
             sums.copy_counts_from(&StripeCounters::default());
             self.stripes.publish_stripe_buckets(number);
         }

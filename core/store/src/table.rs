@@ -414,23 +414,18 @@ impl SlotTable {
         next
     }
 
-    /// Frees whole segments of a discarded hash table, until at least `limit` entries are freed or
-    /// none are left. Returns the number of entries freed.
-    pub(super) fn drop_some(&mut self, limit: usize) -> usize {
-        let mut dropped = 0;
-        if let TableForm::Split(directory) = &mut self.0 {
-            while dropped < limit {
-                let Some(part) = directory.parts.pop() else { break };
-                dropped += part.segment.len();
+    /// Removes a segment from a discarded hash table, or returns `None` if that has no entries.
+    pub(super) fn pop_segment(&mut self) -> Option<Segment> {
+        match &mut self.0 {
+            TableForm::Single(segment) => {
+                (segment.len() > 0).then(|| std::mem::replace(segment, Segment::new()))
             }
-            directory.len -= dropped;
-            if directory.len > 0 {
-                return dropped;
+            TableForm::Split(directory) => {
+                let segment = directory.parts.pop()?.segment;
+                directory.len -= segment.len();
+                Some(segment)
             }
         }
-        dropped += if let TableForm::Single(segment) = &self.0 { segment.len() } else { 0 };
-        *self = SlotTable::new();
-        dropped
     }
 
     /// Returns the address of the bucket array of the hash table segment that covers the key hash

@@ -1,6 +1,7 @@
 //! Memory use, eviction and expiry.
 
 mod big_key_load;
+mod bounds;
 mod cache;
 mod cache_memory;
 mod expiry_and_eviction;

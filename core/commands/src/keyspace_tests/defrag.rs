@@ -116,7 +116,7 @@ fn a_pass_during_a_snapshot_neither_copies_nor_loses_entries() {
     };
     snapshot::begin(&mut test.keyspace, options);
     let (mut entries, mut pass) = (0, DefragPass::default());
-    while let Some(part) = snapshot::step(&mut test.keyspace, 16, &mut Vec::new()) {
+    while let Some(part) = snapshot::step(&mut test.keyspace, 16) {
         entries += part.entries;
         let handed_over = snapshot::handed_over_bytes(&test.keyspace);
         Scope::compacting(|| pass.step(&mut test.keyspace, 50));

@@ -23,7 +23,7 @@ fn snapshot_stores_decayed_lfu_counters() {
         now: later,
     };
     begin(&mut test.keyspace, options);
-    let captured = step(&mut test.keyspace, 100, &mut Vec::new()).expect("one key");
+    let captured = step(&mut test.keyspace, 100).expect("one key");
     let bytes = captured.bytes.into_list().concat();
     test.now = later;
     let counter = test.run("OBJECT FREQ a");
@@ -52,7 +52,7 @@ fn overwritten_entries_are_split_into_bounded_parts() {
     }
     assert!(handed_over_bytes(&test.keyspace) > 100 * 100);
     let (mut entries, mut parts) = (0, 0);
-    while let Some(captured) = step(&mut test.keyspace, 100, &mut Vec::new()) {
+    while let Some(captured) = step(&mut test.keyspace, 100) {
         assert!(captured.bytes.len() < 1000 + 150, "{}", captured.bytes.len());
         entries += captured.entries;
         parts += 1;

@@ -19,7 +19,6 @@ use ringfort_resp::slot::Slot;
 use ringfort_resp::text::number;
 use ringfort_server::conditions::until_on;
 use ringfort_server::tasks::{call_on, next_iteration, on_all_workers};
-use ringfort_store::DetachedTables;
 use ringfort_store::number_set::NumberSet;
 
 use crate::cluster::{
@@ -414,8 +413,7 @@ fn tell_replicas_of_end(worker: &mut Worker, name: NodeId, is_success: bool) {
 /// Adds the remaining keys of the incoming slot migration `arrival` to the running snapshot, if
 /// any, because they are about to be merged into the key space.
 fn end_capture(worker: &mut Worker, arrival: &mut SlotImporter) {
-    let mut freed: Vec<DetachedTables> = Vec::new();
-    while let Some(captured) = snapshot::step(arrival.keyspace(), usize::MAX, &mut freed) {
+    while let Some(captured) = snapshot::step(arrival.keyspace(), usize::MAX) {
         bring(worker, captured);
     }
 }

@@ -46,8 +46,8 @@ use ringfort_replication::synchronous::{LogSummary, Words};
 use ringfort_server::conditions::{self, until};
 use ringfort_server::tasks::{Reply, ReplyTo, next_iteration, on_all_workers, on_worker};
 use ringfort_server::{Role, lock};
+use ringfort_store::SnapshotPart;
 use ringfort_store::rdb::{Format, NewerData, NewerVersions};
-use ringfort_store::{DetachedTables, SnapshotPart};
 pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
 
 use crate::history::log_own_writes;
@@ -560,7 +560,6 @@ pub fn produce_chunk(worker: &mut Worker) {
 }
 
 fn produce_chunk_with(worker: &mut Worker, loan: Option<&Loan>) {
-    let mut freed: Vec<DetachedTables> = Vec::new();
     let (node, server, keyspace) = worker.parts();
     let uses = keyspace.stats.keyspace_hits + keyspace.stats.keyspace_misses + keyspace.stats.dirty;
     // `rdb-key-save-delay` is checked between chunks.
@@ -568,13 +567,12 @@ fn produce_chunk_with(worker: &mut Worker, loan: Option<&Loan>) {
     let producer = node.persistence.snapshot.producer.as_mut().filter(|_| !is_paced);
     let scale = producer.map_or(1, |producer| producer.scale(uses, server.now().mono_ms()));
     let arriving = captured_arrival(worker);
-    let arriving = arriving.and_then(|it| snapshot::step(it, CHUNK_ENTRIES, &mut freed));
+    let arriving = arriving.and_then(|it| snapshot::step(it, CHUNK_ENTRIES));
     let captured = arriving.or_else(|| {
         worker.background_step(loan, |worker| {
-            snapshot::step_scaled(worker.keyspace_mut(), CHUNK_ENTRIES, scale, &mut freed)
+            snapshot::step_scaled(worker.keyspace_mut(), CHUNK_ENTRIES, scale)
         })
     });
-    worker.free_later(freed);
     let published = &worker.shared().workers[worker.server().id()].handed_over_bytes;
     if scale == 1 || published.load(Relaxed) > 0 {
         publish_handed_over_bytes(worker);

@@ -1,0 +1,29 @@
+//! Queues and temporary copies stay within their bounds.
+
+use crate::common::append_only::{run_all, wait_for_info};
+use crate::common::replication::{config_set, digest, number};
+use crate::common::{Node, Reply, eventually};
+
+const MB: u64 = 1 << 20;
+
+/// Regression: a flush frees the keys that a stalled snapshot does not need, and the snapshot still
+/// has the others.
+#[test]
+fn a_flush_during_a_snapshot_frees_newer_keys() {
+    let node = Node::ringfort(4);
+    let mut client = node.connect();
+    client.run("DEBUG POPULATE 20000 old");
+    let (saved, before) = (digest(&node), number(&node, "used_memory") as u64);
+    run_all(&mut client, &["CONFIG SET rdb-key-save-delay 100000000", "BGSAVE"]);
+    wait_for_info(&node, "current_save_keys_total", "20000");
+    for _ in 0..3 {
+        run_all(&mut client, &["DEBUG POPULATE 5000 new 10000", "FLUSHDB"]);
+        let is_freed = || (number(&node, "used_memory") as u64) < before + 10 * MB;
+        eventually("the new keys are freed", || is_freed().then_some(()));
+    }
+    assert_eq!(node.info("rdb_bgsave_in_progress"), "1");
+    config_set(&node, "rdb-key-save-delay", "0");
+    wait_for_info(&node, "rdb_bgsave_in_progress", "0");
+    assert_eq!(client.run("DEBUG RELOAD NOSAVE"), Reply::ok());
+    assert_eq!(digest(&node), saved);
+}
