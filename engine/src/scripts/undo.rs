@@ -20,6 +20,8 @@ use crate::worker::Worker;
 #[derive(Default)]
 pub struct Undo {
     entries: Vec<UndoEntry>,
+    /// The approximate memory of `entries` and `known`.
+    bytes: usize,
     /// The keys already saved in the script's undo log (`entries`), by database.
     known: HashMap<usize, HashSet<Box<[u8]>>>,
     /// The numbers of propagated commands and of keyspace events before the script's first write,
@@ -37,6 +39,9 @@ struct UndoEntry {
 /// Entries of more than this many bytes are not copied to a script's undo log. A script that would
 /// change one restarts with all stripes locked, and then needs no undo log.
 const COPIED_BYTES_MAX: usize = 64 << 10;
+
+/// A script whose undo log would exceed this size restarts in the same way.
+const LOG_BYTES_MAX: usize = 4 << 20;
 
 impl Undo {
     /// Saves the entries that a script's key command may change in the undo log. `progress` holds
@@ -75,8 +80,11 @@ impl Undo {
             if !writes && !entry.is_some_and(|entry| entry.expire_at().is_some_and(may_go)) {
                 continue;
             }
+            let copied_bytes = entry.map_or(0, |entry| entry.memory_bytes());
+            self.bytes += copied_bytes + 2 * (size_of::<UndoEntry>() + bytes.len());
             // A rollback would not restore a WATCH that the write has invalidated.
-            if entry.is_some_and(|entry| entry.memory_bytes() > COPIED_BYTES_MAX)
+            if copied_bytes > COPIED_BYTES_MAX
+                || self.bytes > LOG_BYTES_MAX
                 || worker.keyspace().followers.is_watched(database, bytes)
             {
                 return false;

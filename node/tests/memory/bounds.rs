@@ -27,3 +27,24 @@ fn a_flush_during_a_snapshot_frees_newer_keys() {
     assert_eq!(client.run("DEBUG RELOAD NOSAVE"), Reply::ok());
     assert_eq!(digest(&node), saved);
 }
+
+/// Asserts that `work` raises the node's peak resident memory by less than `megabytes`.
+#[track_caller]
+fn assert_peak_grows_below(node: &Node, megabytes: u64, work: impl FnOnce()) {
+    let before = node.status_bytes("VmHWM");
+    work();
+    let growth = node.status_bytes("VmHWM").saturating_sub(before) / MB;
+    assert!(growth < megabytes, "the peak has grown by {growth} MB");
+}
+
+/// Regression: a script does not copy all the values that it changes.
+#[test]
+fn the_undo_log_of_a_script_is_bounded() {
+    let node = Node::ringfort(4);
+    let mut client = node.connect();
+    client.run("DEBUG POPULATE 2000 {t} 40000");
+    let script =
+        "for i = 0, 1999 do redis.call('SETRANGE', '{t}:' .. i, 0, redis.call('INCR', 't')) end";
+    assert_peak_grows_below(&node, 25, || drop(client.call(&["EVAL", script, "1", "t"])));
+    assert_eq!(client.run("GETRANGE {t}:1999 0 3"), Reply::bulk("2000"));
+}
