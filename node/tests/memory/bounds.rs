@@ -1,6 +1,7 @@
 //! Queues and temporary copies stay within their bounds.
 
 use crate::common::append_only::{run_all, wait_for_info};
+use crate::common::client::frame;
 use crate::common::replication::{config_set, digest, number};
 use crate::common::{Node, Reply, eventually};
 
@@ -47,4 +48,22 @@ fn the_undo_log_of_a_script_is_bounded() {
         "for i = 0, 1999 do redis.call('SETRANGE', '{t}:' .. i, 0, redis.call('INCR', 't')) end";
     assert_peak_grows_below(&node, 25, || drop(client.call(&["EVAL", script, "1", "t"])));
     assert_eq!(client.run("GETRANGE {t}:1999 0 3"), Reply::bulk("2000"));
+}
+
+/// Regression: the input of a client that does not read is bounded by its output limit. A pipeline
+/// of any length still works if its replies fit.
+#[test]
+fn input_does_not_pile_up_behind_unread_replies() {
+    let node = Node::ringfort(4);
+    config_set(&node, "maxmemory", "1gb");
+    config_set(&node, "client-output-buffer-limit", "normal 16mb 0 0");
+    let (mut client, value) = (node.connect(), "x".repeat(1000));
+    let [sets, gets] =
+        [&["SET", "k", &value][..], &["GET", "k"]].map(|it| frame(it).repeat(10_000));
+    assert_peak_grows_below(&node, 100, || {
+        [&sets, &gets].into_iter().chain([&sets; 12]).for_each(|part| client.send(part));
+        assert!((0..140_000).all(|_| !client.read().is_error()));
+        assert!((0..1000).any(|_| client.try_send(&gets).is_err()), "the client is disconnected");
+    });
+    assert_eq!(node.info("client_output_buffer_limit_disconnections"), "1");
 }

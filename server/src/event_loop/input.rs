@@ -279,7 +279,9 @@ fn run_input<R: Role, S: CommandSource<R>>(
             let flow = if let Some(flow) = S::intercept(role, index, connection, &args(), prepared)
             {
                 flow
-            } else if !S::IS_TRUSTED && role.server_mut().must_pause_for_output(connection) {
+            } else if !S::IS_TRUSTED
+                && role.server_mut().must_pause_for_output(connection, rest.len())
+            {
                 Flow::Wait(Wait::Output)
             } else if let Some(spec) = prepared.spec() {
                 dispatch(role, index, connection, &Command { spec, args: args() }, prepared)

@@ -488,8 +488,12 @@ impl<R: Service> Server<R> {
 
     /// Returns whether a connection has too much unsent output to run another command.
     #[inline]
-    pub(crate) fn must_pause_for_output(&mut self, connection: &Connection<R>) -> bool {
-        self.stalled.must_pause(connection, &self.settings)
+    pub(crate) fn must_pause_for_output(
+        &mut self,
+        connection: &Connection<R>,
+        input_bytes: usize,
+    ) -> bool {
+        self.stalled.must_pause(connection, input_bytes, &self.settings)
     }
 
     /// Lets a client that has stopped reading continue with a larger limit on unsent output, if it

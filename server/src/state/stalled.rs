@@ -5,6 +5,10 @@
 //! read. If its socket makes no progress for a while, it may therefore have 16 MiB, or
 //! `maxmemory-clients` if that is more. Only one client per worker gets this allowance at a time,
 //! and none if `maxmemory` is set, where it would cause evictions.
+//!
+//! A paused client's input is still received, because it may not read before it has written its whole
+//! pipeline. That input must not escape `client-output-buffer-limit`. Beyond half of that limit the
+//! commands therefore run, as in Redis, and their replies count against it.
 
 use ringfort_net::Sockets;
 
@@ -45,14 +49,16 @@ struct WatchedSend {
 
 impl StalledClients {
     /// Returns whether a connection has too much unsent output to run another command. If so,
-    /// remembers it as a candidate for the larger limit.
+    /// remembers it as a candidate for the larger limit. `input_bytes` have yet to run.
     #[inline]
     pub(crate) fn must_pause<R: PeerHandler>(
         &mut self,
         connection: &Connection<R>,
+        input_bytes: usize,
         settings: &Settings,
     ) -> bool {
         connection.waiting_output_bytes() > OUTPUT_PAUSE_BYTES
+            && input_bytes <= paused_input_bytes_max(connection, settings)
             && self.is_over_allowance(connection, settings)
     }
 
@@ -87,7 +93,7 @@ impl StalledClients {
 
     /// Ends the wait of a client that is paused for unsent output and has stopped reading, with a
     /// larger limit, unless another client on this worker has that limit or `maxmemory` is set.
-    /// Returns whether it did.
+    /// Also ends the wait of a client with too much input. Returns whether the wait has ended.
     #[cold]
     pub(crate) fn favor<R: PeerHandler>(
         &mut self,
@@ -96,6 +102,10 @@ impl StalledClients {
         sockets: &mut Sockets,
         now_ms: u64,
     ) -> bool {
+        if connection.input().len() > paused_input_bytes_max(connection, settings) {
+            connection.set_wait(Wait::None);
+            return true;
+        }
         // Without a send in progress the replies wait for the AOF, not for the client.
         if self.last_paused != Some(connection.index())
             || self.favored.is_some()
@@ -114,4 +124,14 @@ impl StalledClients {
         connection.set_wait(Wait::None);
         true
     }
+}
+
+#[cold]
+fn paused_input_bytes_max<R: PeerHandler>(
+    connection: &Connection<R>,
+    settings: &Settings,
+) -> usize {
+    let limit = settings.output_limit(connection);
+    let lowest = [limit.hard_bytes, limit.soft_bytes].into_iter().filter(|it| *it > 0).min();
+    lowest.map_or(usize::MAX, |bytes| (bytes / 2).max(OUTPUT_PAUSE_BYTES))
 }
