@@ -41,6 +41,8 @@ pub struct Caller {
     /// Whether the command is called by a script, so that its reply goes to the script and not to a
     /// client.
     pub is_script: bool,
+    /// The client has subscriptions, so the `pubsub` output limit applies to its replies.
+    pub is_subscriber: bool,
     /// The client is connected with TLS, so cluster redirections name TLS ports.
     pub is_tls: bool,
     /// The client is connected over IPv6, so cluster redirections name announced IPv6 addresses.

@@ -41,6 +41,8 @@ pub struct KeyspaceSettings {
     pub string_bytes_max: usize,
     /// The maximum size of one command's reply, in bytes. See [`ringfort_resp::Reply::limited`].
     pub reply_bytes_max: usize,
+    /// The same for a client with subscriptions.
+    pub subscriber_reply_bytes_max: usize,
     /// The size limits of collections: mainly those up to which they keep a compact encoding
     /// (listpack or intset), but also their maximum size and that of stream nodes.
     pub limits: Limits,
@@ -94,6 +96,12 @@ impl KeyspaceSettings {
     pub fn keeps_expired(&self) -> bool {
         self.is_replica || self.writes_held || self.import_mode
     }
+
+    /// Returns the size at which a reply to a client of this class is truncated.
+    #[inline]
+    pub fn reply_limit(&self, is_subscriber: bool) -> usize {
+        if is_subscriber { self.subscriber_reply_bytes_max } else { self.reply_bytes_max }
+    }
 }
 
 impl Default for KeyspaceSettings {
@@ -106,6 +114,7 @@ impl Default for KeyspaceSettings {
             notify: notify::EventClasses::empty(),
             string_bytes_max: 512 << 20,
             reply_bytes_max: usize::MAX,
+            subscriber_reply_bytes_max: usize::MAX,
             limits: Limits::default(),
             producer_limits: ProducerLimits::DEFAULT,
             dump_version: dump::VERSION,

@@ -217,7 +217,7 @@ impl<N: Node> Worker<N> {
         }
         self.shared().subscriptions.fetch_sub(session.subscriptions, Relaxed);
         (session.subscriptions, session.shard_subscriptions, session.patterns) = (0, 0, 0);
-        session.subscription_bytes = 0;
+        (session.subscription_bytes, session.caller.is_subscriber) = (0, false);
         for (kind, names) in self.pubsub_mut().subscribers.forget(connection.subscriber()) {
             let names: Vec<Box<[u8]>> = names.iter().map(|name| (**name).into()).collect();
             let from = self.server().id();

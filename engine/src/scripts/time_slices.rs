@@ -158,7 +158,7 @@ impl<N: Node> Worker<N> {
             keys,
             args: rest,
             protocol: context.protocol,
-            reply_bytes_max: self.keyspace().settings.reply_bytes_max,
+            reply_bytes_max: self.keyspace().settings.reply_limit(context.caller.is_subscriber),
         };
         let (machine, borrowed) = match (&name, functions) {
             (ScriptName::Function(name), Some(all)) if is_stateful => {

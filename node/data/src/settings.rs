@@ -143,18 +143,12 @@ fn note_low_memory(worker: &Worker, limit: u64) {
     }
 }
 
-/// Returns the size in bytes at which a reply is truncated, based on the larger of the normal and
-/// pub/sub hard limits. Only the client's connection knows which limit applies: a reply between the
-/// two is built in full, and the client is disconnected there.
-fn reply_bytes_max(limits: &ringfort_config::OutputLimits) -> usize {
+/// Returns the size at which a reply is truncated under the hard output limit `hard_bytes`.
+fn reply_bytes_max(hard_bytes: u64) -> usize {
     /// The maximum size of a reply when no output buffer limit is configured. Redis would continue
     /// until it runs out of memory.
     const UNLIMITED_BYTES: u64 = 4 << 30;
-    let hard = [limits.normal, limits.pubsub].map(|limit| match limit.hard_bytes {
-        0 => UNLIMITED_BYTES,
-        bytes => bytes,
-    });
-    hard[0].max(hard[1]) as usize + OUTPUT_UNLIMITED_BYTES
+    (if hard_bytes == 0 { UNLIMITED_BYTES } else { hard_bytes }) as usize + OUTPUT_UNLIMITED_BYTES
 }
 
 /// Converts `maxmemory-eviction-tenacity` to a time slice in microseconds, as Redis does: linear up
@@ -187,7 +181,12 @@ fn keyspace_settings(config: &Config) -> KeyspaceSettings {
         lfu_decay_minutes: memory.lfu_decay_time_minutes,
         notify: config.monitoring.notify_keyspace_events,
         string_bytes_max: config.clients.proto_max_bulk_len_bytes as usize,
-        reply_bytes_max: reply_bytes_max(&config.clients.client_output_buffer_limit),
+        reply_bytes_max: reply_bytes_max(
+            config.clients.client_output_buffer_limit.normal.hard_bytes,
+        ),
+        subscriber_reply_bytes_max: reply_bytes_max(
+            config.clients.client_output_buffer_limit.pubsub.hard_bytes,
+        ),
         limits: collection_limits(config),
         producer_limits: ringfort_collections::stream::ProducerLimits {
             duration_seconds: config.redis.stream_idmp_duration_seconds.into(),

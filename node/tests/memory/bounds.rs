@@ -67,3 +67,22 @@ fn input_does_not_pile_up_behind_unread_replies() {
     });
     assert_eq!(node.info("client_output_buffer_limit_disconnections"), "1");
 }
+
+/// Regression: a reply stops at the limit of its client's own class, and at no other.
+#[test]
+fn a_reply_stops_at_the_limit_of_its_class() {
+    let node = Node::ringfort(4);
+    node.connect().call(&["SADD", "k", &"x".repeat(1000)]);
+    for (limited, limits) in
+        ["normal 1mb 0 0 pubsub 0 0 0", "normal 0 0 0 pubsub 1mb 0 0"].into_iter().enumerate()
+    {
+        config_set(&node, "client-output-buffer-limit", limits);
+        let mut clients = [node.connect(), node.connect_resp3()];
+        clients[1].run("SUBSCRIBE c");
+        assert_eq!(clients[1 - limited].run("SRANDMEMBER k -3000").members().len(), 3000);
+        assert_peak_grows_below(&node, 25, || {
+            clients[limited].send_command(&["SRANDMEMBER", "k", "-200000"]);
+            assert_eq!(clients[limited].read_to_close(), b"");
+        });
+    }
+}

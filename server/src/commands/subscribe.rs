@@ -104,6 +104,7 @@ fn count<R: Role>(
             apply(&mut session.patterns);
         }
     }
+    session.caller.is_subscriber = session.subscriptions + session.shard_subscriptions > 0;
 }
 
 /// Delivers a pub/sub message, routed by worker `home`, to this worker's subscribers of the channel

@@ -41,7 +41,7 @@ impl<'a> Cx<'a> {
         const SCRIPT_REPLY_BYTES_MAX: usize = 1 << 30;
         let bytes_max = match keys.caller.is_script {
             true => SCRIPT_REPLY_BYTES_MAX,
-            false => keys.keyspace.settings.reply_bytes_max,
+            false => keys.keyspace.settings.reply_limit(keys.caller.is_subscriber),
         };
         keys.keyspace.counted_uses = CountedUses::default();
         Cx { keys, reply: reply.limited(bytes_max), wait: None }
