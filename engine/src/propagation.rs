@@ -5,7 +5,10 @@
 //! observe a write that is not in the log. A node with one worker logs once per event loop
 //! iteration. The writes of a transaction or script are logged together, atomically.
 
-use ringfort_core::propagation::commands::{PropagatedCommands, Targets};
+use std::ops::Range;
+
+use ringfort_core::propagation::commands::{LONG_BYTES_MIN, PropagatedCommands, Targets};
+use ringfort_replication::log::Log;
 
 use crate::node::{ClusterHooks, Node, ReplicationHooks};
 use crate::worker::Worker;
@@ -24,13 +27,13 @@ impl<N: Node> Worker<N> {
     fn publish_pending(&mut self) {
         N::Cluster::on_propagated(self);
         let (log, propagated) = (&self.shared().log, &self.keyspace().propagated);
-        let mut next = 0;
-        for joined in propagated.joined() {
-            log.append_propagated(propagated.runs_in(next..joined.start));
-            log.append_transaction(joined.len(), propagated.runs_in(joined.clone()));
-            next = joined.end;
+        if propagated.bytes_len() < LONG_BYTES_MIN {
+            append(log, propagated, |numbers| propagated.runs_in(numbers));
+        } else {
+            // The log has pages of its own, and cannot reuse those of the command's input.
+            ringfort_heap::purge_now(propagated.bytes_len());
+            append(log, propagated, |numbers| propagated.pieces_in(numbers));
         }
-        log.append_propagated(propagated.runs_in(next..propagated.len()));
         self.keyspace_mut().propagated.clear();
         self.note_appended();
         // Copying a large value can take a long time.
@@ -73,4 +76,20 @@ impl<N: Node> Worker<N> {
         N::Cluster::on_propagated(self);
         self.keyspace_mut().propagated.take()
     }
+}
+
+/// Appends `propagated` to the log. `bytes_of` returns the encoding of a range of its commands.
+#[inline]
+fn append<'p, I: Iterator<Item = (usize, &'p [u8])>>(
+    log: &Log,
+    propagated: &PropagatedCommands,
+    bytes_of: impl Fn(Range<usize>) -> I,
+) {
+    let mut next = 0;
+    for joined in propagated.joined() {
+        log.append_propagated(bytes_of(next..joined.start));
+        log.append_transaction(joined.len(), bytes_of(joined.clone()));
+        next = joined.end;
+    }
+    log.append_propagated(bytes_of(next..propagated.len()));
 }

@@ -193,7 +193,7 @@ impl<P: Pages> Extents<P> {
     /// Releases the end of the longest free, resident range to the kernel; best-fit allocation
     /// would use it last. Returns the bytes released, or `None` if the longest ranges contain no
     /// whole page.
-    fn purge_longest(&mut self) -> Option<usize> {
+    pub(crate) fn purge_longest(&mut self) -> Option<usize> {
         const TRIES: usize = 32;
         let page_bytes = self.pages.page_bytes();
         let mut longest = self.dirty.at_least(page_bytes).rev().take(TRIES);

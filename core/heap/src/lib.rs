@@ -92,6 +92,14 @@ pub fn schedule_all_pages() {
     extents::lock().schedule_all_pages();
 }
 
+/// Returns about `bytes` of free pages to the kernel, if there are that many.
+pub fn purge_now(mut bytes: usize) {
+    while bytes > 0 {
+        let Some(purged) = extents::lock().purge_longest() else { return };
+        bytes = bytes.saturating_sub(purged);
+    }
+}
+
 /// Returns a few megabytes of scheduled pages to the kernel. Returns whether more are scheduled.
 pub fn purge_step() -> bool {
     extents::lock().purge_step()

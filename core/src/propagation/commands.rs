@@ -17,6 +17,7 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use ringfort_resp::args::Args;
 use ringfort_resp::encode::{push_argument, push_line, write_command};
 use ringfort_resp::text::number::parse_integer;
@@ -33,6 +34,9 @@ bitflags::bitflags! {
     }
 }
 
+/// The size from which a temporary copy of a value is worth avoiding.
+pub const LONG_BYTES_MIN: usize = 16 << 20;
+
 /// A worker's buffer of propagated commands that are not in the replication log yet, in order and
 /// encoded as RESP.
 #[derive(Debug, Default)]
@@ -48,6 +52,9 @@ pub struct PropagatedCommands {
     joined: Vec<Range<usize>>,
     /// The indexes of the [optional](PropagatedCommands::optional) commands, in ascending order.
     optional: Vec<usize>,
+    /// A stored string that `bytes` leaves out, with its offset there; see
+    /// [`PropagatedCommands::set_by_reference`].
+    reference: Option<(usize, Bytes)>,
 }
 
 impl PropagatedCommands {
@@ -80,6 +87,43 @@ impl PropagatedCommands {
             self.optional.push(self.len());
             self.append(db, parts.iter().copied());
         }
+    }
+
+    /// Buffers `SET key value options…` without copying `value`. Until
+    /// [`PropagatedCommands::copy_reference`], only [`PropagatedCommands::pieces_in`] may read the
+    /// buffer.
+    pub fn set_by_reference(&mut self, db: usize, key: &[u8], value: Bytes, options: &[&[u8]]) {
+        self.copy_reference();
+        push_line(&mut self.bytes, b'*', 3 + options.len());
+        [b"SET", key].iter().for_each(|part| push_argument(&mut self.bytes, part));
+        push_line(&mut self.bytes, b'$', value.len());
+        self.reference = Some((self.bytes.len(), value));
+        self.bytes.extend_from_slice(b"\r\n");
+        options.iter().for_each(|part| push_argument(&mut self.bytes, part));
+        self.ends.push((db as u32, Targets::BOTH, self.bytes.len()));
+    }
+
+    /// Copies the string that the buffer refers to, if any, into its command.
+    pub fn copy_reference(&mut self) {
+        let Some((at, value)) = self.reference.take() else { return };
+        self.bytes = [&self.bytes[..at], &value, &self.bytes[at..]].concat();
+        self.ends.iter_mut().filter(|it| it.2 > at).for_each(|it| it.2 += value.len());
+    }
+
+    /// Like [`PropagatedCommands::runs_in`], but a piece may end within a command.
+    pub fn pieces_in(&self, numbers: Range<usize>) -> impl Iterator<Item = (usize, &[u8])> {
+        let mut end = numbers.start.checked_sub(1).map_or(0, |before| self.ends[before].2);
+        self.runs_in(numbers).flat_map(move |(database, run)| {
+            let start = end;
+            end += run.len();
+            let pieces: [&[u8]; 3] = match &self.reference {
+                Some((at, value)) if (start..end).contains(at) => {
+                    [&run[..at - start], value, &run[at - start..]]
+                }
+                _ => [run, &[], &[]],
+            };
+            pieces.map(|piece| (database, piece))
+        })
     }
 
     /// Like [`PropagatedCommands::command`], for the deletion of expired data. A script cannot hold
@@ -148,6 +192,7 @@ impl PropagatedCommands {
 
     /// Discards all but the first `count` of the buffered propagated commands.
     pub fn truncate(&mut self, count: usize) {
+        self.copy_reference();
         self.ends.truncate(count);
         self.bytes.truncate(self.ends.last().map_or(0, |(.., end)| *end));
         self.joined.retain(|joined| joined.end <= count);
@@ -171,6 +216,7 @@ impl PropagatedCommands {
     /// Iterates over the buffered propagated commands, oldest first, yielding each one's database
     /// and RESP encoding.
     pub fn iter(&self) -> impl Iterator<Item = (usize, &[u8])> {
+        assert!(self.reference.is_none(), "a command lacks its value");
         let mut start = 0;
         self.ends.iter().map(move |&(db, _, end)| {
             let command = &self.bytes[start..end];
@@ -206,13 +252,15 @@ impl PropagatedCommands {
     /// Returns the total size of the buffered propagated commands, in bytes.
     #[inline]
     pub fn bytes_len(&self) -> usize {
-        self.bytes.len()
+        self.bytes.len() + self.reference.as_ref().map_or(0, |(_, value)| value.len())
     }
 
     /// Takes all propagated commands out of the buffer. Does not change whether propagation is
     /// enabled.
     pub fn take(&mut self) -> PropagatedCommands {
+        self.copy_reference();
         PropagatedCommands {
+            reference: None,
             enabled: self.enabled,
             bytes: std::mem::take(&mut self.bytes),
             ends: std::mem::take(&mut self.ends),
@@ -240,6 +288,7 @@ impl PropagatedCommands {
     }
 
     pub fn clear(&mut self) {
+        self.reference = None;
         self.bytes.clear();
         self.ends.clear();
         self.joined.clear();
@@ -293,5 +342,23 @@ mod tests {
         propagated.command(3, &[b"PING"]);
         let runs: Vec<_> = propagated.runs().map(|(db, bytes)| (db, bytes.len())).collect();
         assert_eq!((runs, propagated.len()), (vec![(0, 20), (3, 28)], 3));
+    }
+
+    #[test]
+    fn a_referenced_value_reads_like_a_copied_one() {
+        let enabled = || PropagatedCommands { enabled: true, ..Default::default() };
+        let (mut propagated, mut expected) = (enabled(), enabled());
+        for database in [0, 0, 3] {
+            propagated.set_by_reference(database, b"k", "value".into(), &[b"KEEPTTL"]);
+            expected.command(database, &[b"SET", b"k", b"value", b"KEEPTTL"]);
+            for buffer in [&mut propagated, &mut expected] {
+                buffer.command(0, &[b"DEL", b"a"]);
+            }
+            for first in 0..expected.len() {
+                let pieces = propagated.pieces_in(first..expected.len()).flat_map(|it| it.1);
+                assert!(pieces.eq(expected.iter().skip(first).flat_map(|it| it.1)));
+            }
+        }
+        assert!(propagated.take().iter().eq(expected.iter()));
     }
 }

@@ -160,6 +160,9 @@ impl ClusterHooks<DataNode> for WorkerCluster {
 
     #[inline]
     fn on_propagated(worker: &mut Worker) {
+        if gives_slots(worker) || worker.node().usage.slots.is_some() {
+            worker.keyspace_mut().propagated.copy_reference();
+        }
         follow_propagated(worker);
         count_propagated(worker);
     }

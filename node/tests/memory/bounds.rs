@@ -1,9 +1,9 @@
 //! Queues and temporary copies stay within their bounds.
 
-use crate::common::append_only::{run_all, wait_for_info};
+use crate::common::append_only::{assert_survives_a_kill, run_all, wait_for_info};
 use crate::common::client::frame;
 use crate::common::replication::{config_set, digest, number};
-use crate::common::{Node, Reply, eventually};
+use crate::common::{Node, Reply, Start, eventually};
 
 const MB: u64 = 1 << 20;
 
@@ -84,5 +84,17 @@ fn a_reply_stops_at_the_limit_of_its_class() {
             clients[limited].send_command(&["SRANDMEMBER", "k", "-200000"]);
             assert_eq!(clients[limited].read_to_close(), b"");
         });
+    }
+}
+
+/// Regression: a logged SET needs at most two copies of its value at a time.
+#[test]
+fn a_long_logged_value_exists_twice_at_most() {
+    let value = "x".repeat(60 << 20);
+    for (workers, options) in [(1, &[][..]), (4, &[]), (4, &["EX", "1000"])] {
+        let mut node = Start::ringfort(workers).option("--appendonly", "yes").node();
+        let set = [&["SET", "k", &value], options].concat();
+        assert_peak_grows_below(&node, 150, || assert_eq!(node.connect().call(&set), Reply::ok()));
+        assert_survives_a_kill(&mut node);
     }
 }

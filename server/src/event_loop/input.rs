@@ -2,6 +2,7 @@
 //! prepare each batch, and dispatches its commands.
 
 use ringfort_commands::table::Command;
+use ringfort_core::propagation::commands::LONG_BYTES_MIN;
 use ringfort_resp::Limits;
 use ringfort_tls::looks_like_tls;
 
@@ -126,6 +127,7 @@ pub fn run_received<R: Role, S: CommandSource<R>>(
     data: &[u8],
 ) {
     let used = run_input::<R, S>(role, index, connection, data);
+    role.handle(ServiceEvent::InputRan);
     S::on_consumed(role, connection, &data[..used]);
     if used < data.len() {
         // Take the buffer from the pool, because it is returned there once its commands have run.
@@ -156,11 +158,13 @@ pub fn run_kept<R: Role, S: CommandSource<R>>(
     if input.is_empty() {
         role.server_mut().buffers_mut().reuse(input.into_buffer());
     } else {
-        if used > 0 && connection.wait() == Wait::None {
+        if used > 0 && connection.wait() == Wait::None || used >= LONG_BYTES_MIN {
             input.shrink_to_incomplete_command(connection.parser().wanted());
         }
         *connection.input_mut() = input;
     }
+    // This logs the last writes. A long command's input has been freed by now.
+    role.handle(ServiceEvent::InputRan);
 }
 
 /// Finishes processing a link's input, and returns it to the connection table. The query buffer
@@ -327,7 +331,6 @@ fn run_input<R: Role, S: CommandSource<R>>(
             break;
         }
     }
-    role.handle(ServiceEvent::InputRan);
     role.server_mut().put_batch(batch, prepared);
     used
 }

@@ -5,6 +5,7 @@
 
 use ringfort_core::keyspace::key_list::KeyList;
 use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_core::propagation::commands::LONG_BYTES_MIN;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number::parse_integer;
@@ -32,7 +33,9 @@ pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
     if args.len() == 3 {
         cx.keys.set(&key, args.at(2), Expiry::Clear);
         cx.keys.changed(&key, EventClasses::STRING, "set");
-        cx.keys.propagate_verbatim(args);
+        if !propagate_long(cx, &key, args.at(2), &[]) {
+            cx.keys.propagate_verbatim(args);
+        }
         cx.reply.ok();
         return Ok(());
     }
@@ -73,7 +76,9 @@ fn set_until(cx: &mut Cx, key: &Key, value: &[u8], expire_at: Option<i64>, keep_
         None if keep_ttl => {
             cx.keys.set(key, value, Expiry::Keep);
             cx.keys.changed(key, EventClasses::STRING, "set");
-            cx.keys.propagate(&[b"SET", key.bytes, value, b"KEEPTTL"]);
+            if !propagate_long(cx, key, value, &[b"KEEPTTL"]) {
+                cx.keys.propagate(&[b"SET", key.bytes, value, b"KEEPTTL"]);
+            }
         }
         None => set_plain(cx, key, value),
     }
@@ -84,7 +89,9 @@ fn set_until(cx: &mut Cx, key: &Key, value: &[u8], expire_at: Option<i64>, keep_
 fn set_plain(cx: &mut Cx, key: &Key, value: &[u8]) {
     cx.keys.set(key, value, Expiry::Clear);
     cx.keys.changed(key, EventClasses::STRING, "set");
-    cx.keys.propagate(&[b"SET", key.bytes, value]);
+    if !propagate_long(cx, key, value, &[]) {
+        cx.keys.propagate(&[b"SET", key.bytes, value]);
+    }
 }
 
 /// Stores the string `value` at `key` to expire at `expire_at`, in Unix milliseconds. Emits `set`
@@ -96,7 +103,27 @@ fn set_expiring(cx: &mut Cx, key: &Key, value: &[u8], expire_at: i64) {
     cx.keys.notify(key, EventClasses::GENERIC, "expire");
     let mut digits = itoa::Buffer::new();
     let digits = digits.format(expire_at).as_bytes();
-    cx.keys.propagate(&[b"SET", key.bytes, value, b"PXAT", digits]);
+    if !propagate_long(cx, key, value, &[b"PXAT", digits]) {
+        cx.keys.propagate(&[b"SET", key.bytes, value, b"PXAT", digits]);
+    }
+}
+
+/// Propagates the SET of a long `value` by a reference to the stored string. Returns false if the
+/// caller must propagate a copy.
+#[inline]
+fn propagate_long(cx: &mut Cx, key: &Key, value: &[u8], options: &[&[u8]]) -> bool {
+    #[cold]
+    fn refer(cx: &mut Cx, key: &Key, options: &[&[u8]]) -> Option<()> {
+        let (database, keyspace) = (cx.keys.database, &mut *cx.keys.keyspace);
+        // A transaction or script would copy it anyway.
+        let entry = keyspace.databases[database].get(key).filter(|_| keyspace.allows_insertions);
+        let stored = entry?.share_large_from(LONG_BYTES_MIN)?;
+        keyspace.propagated.set_by_reference(database, key.bytes, stored, options);
+        Some(())
+    }
+    cx.keys.keyspace.propagated.enabled
+        && value.len() >= LONG_BYTES_MIN
+        && refer(cx, key, options).is_some()
 }
 
 /// Implements `SETNX key value`.

@@ -179,7 +179,8 @@ impl SlotExporter {
         let mut parsed = std::mem::take(&mut self.parsed);
         for (database, bytes) in propagated.iter() {
             parsed.clear();
-            let _ = Parser::default().parse(bytes, &Limits::default(), 1, &mut parsed);
+            let limits = Limits { bulk_bytes_max: usize::MAX, ..Limits::default() };
+            let _ = Parser::default().parse(bytes, &limits, 1, &mut parsed);
             let Ok(command) = Command::of(parsed.args(0, bytes)) else { continue };
             let other = command.other_database().filter(|other| *other != database);
             let (args, own) = (command.args, command.key_positions());
