@@ -39,6 +39,27 @@ fn a_blocked_claim_is_served_by_a_release_or_by_time() {
     assert_eq!(client.run("XPENDING s g").to_string(), r#"[:1, "1-0", "1-0", [["e", "1"]]]"#);
 }
 
+/// Regression: a blocked XREAD with `+` gets the last entry that remains after a transaction, also
+/// if it lists the stream with another ID first.
+#[test]
+fn a_blocked_xread_gets_the_last_remaining_entry() {
+    let node = Node::ringfort(4);
+    let mut client = node.connect();
+    client.run("XADD emptied MAXLEN 0 1 f v");
+    for (key, streams) in
+        [("absent", "absent +"), ("emptied", "emptied +"), ("twice", "twice twice 9 +")]
+    {
+        let mut waiting = block(&node, &format!("XREAD BLOCK 0 STREAMS {streams}"));
+        client.run("MULTI");
+        for id in 2..=4 {
+            client.run(&format!("XADD {key} {id} f v"));
+        }
+        client.run(&format!("XDEL {key} 4"));
+        client.run("EXEC");
+        assert_eq!(waiting.read().to_string(), format!(r#"[["{key}", [["3-0", ["f", "v"]]]]]"#));
+    }
+}
+
 #[test]
 fn sort_patterns_in_a_cluster_must_stay_in_the_slot() {
     let node = member(OURS).node();

@@ -57,6 +57,21 @@ const STREAM_SETUP: &[&str] = &[
     "XADD once IDMP p 0 * f v",
 ];
 
+/// XREAD with `+`, on streams that are often empty or missing. `full` always has an entry, so that
+/// BLOCK never waits.
+const LAST_ENTRY_READS: &[&str] = &[
+    "XADD a|b 0-1|1|2|3|4|5 f v",
+    "XADD a|b 1-*|2-*|3-*|4-*|5-* f v",
+    "XTRIM a|b MAXLEN 0|1|3",
+    "DEL a|b|none",
+    "XREAD |COUNT_1|COUNT_3 STREAMS a|b +",
+    "XREAD |COUNT_2 STREAMS a|b a|b +|$|2 +",
+    "XREAD BLOCK 0 STREAMS a|b full + +",
+];
+
+/// Writes that can leave a stream's last ID without an entry. Valkey 9.1's `+` then finds nothing.
+const LAST_ID_CHANGES: &[&str] = &["XDEL a|b 1|2|3 4|5|5-1", "XSETID a|b 6"];
+
 /// Commands of Valkey 9.1.
 const VALKEY: &[&str] = &[
     "SET a|b 1|abc|foobar |IFEQ_1|IFEQ_abc |GET",
@@ -79,6 +94,18 @@ pub fn valkey_commands(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
     sequence(random, steps, &[], VALKEY)
 }
 
+pub fn redis_last_entries(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
+    last_entries(random, steps, &[LAST_ENTRY_READS, LAST_ID_CHANGES].concat())
+}
+
+pub fn valkey_last_entries(random: &mut Random, steps: usize) -> Vec<SequenceStep> {
+    last_entries(random, steps, LAST_ENTRY_READS)
+}
+
+fn last_entries(random: &mut Random, steps: usize, templates: &[&str]) -> Vec<SequenceStep> {
+    sequence(random, steps, &["CONFIG SET stream-node-max-entries 2", "XADD full 1 f v"], templates)
+}
+
 fn sequence(
     random: &mut Random,
     steps: usize,
@@ -91,7 +118,8 @@ fn sequence(
         let template = *random.pick(templates);
         newest += i64::from(template.contains("#-*"));
         let words = fill(random, template, newest);
-        script.push(0, spoil(random, words));
+        // Redis 8.8 has reworded XREAD's error for an unbalanced list of streams.
+        script.push(0, if template.starts_with("XREAD ") { words } else { spoil(random, words) });
     }
     script.finish()
 }

@@ -3,7 +3,9 @@
 
 use crate::common::Node;
 use crate::common::differential::{Generator, SystemUnderTest, compare_with_peer};
-use crate::common::newer_commands::{redis_streams, redis_strings, valkey_commands};
+use crate::common::newer_commands::{
+    redis_last_entries, redis_streams, redis_strings, valkey_commands, valkey_last_entries,
+};
 use crate::common::newer_peers::NewerPeer;
 
 fn compare(peer: NewerPeer, generator: Generator) {
@@ -35,6 +37,12 @@ fn stream_commands_match_redis_8() {
 #[test]
 fn commands_match_valkey_9() {
     compare(NewerPeer::Valkey, valkey_commands);
+}
+
+#[test]
+fn xread_of_the_last_entry_matches_redis_8_and_valkey_9() {
+    compare(NewerPeer::Redis, redis_last_entries);
+    compare(NewerPeer::Valkey, valkey_last_entries);
 }
 
 #[test]

@@ -346,9 +346,8 @@ impl Reader<'_> {
 pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
     let is_group = command.spec.waits_for == WaitsFor::EntriesForGroup;
     let Ok(options) = XreadOptions::parse(&command.args, is_group, keys.now) else { return true };
-    let Some((_, text)) = options.streams().find(|(name, _)| *name == key.bytes) else {
-        return false;
-    };
+    // A stream may be listed several times, with different IDs.
+    let mut ids = options.streams().filter(|(name, _)| *name == key.bytes).map(|(_, text)| text);
     let claim_until = options.claim.map(|min_idle| keys.now.saturating_sub(min_idle));
     // The stream may have been replaced since the client blocked.
     if let (Some(_), Some((group, _))) = (claim_until, options.group)
@@ -359,7 +358,7 @@ pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
     let entry = keys.peek(key);
     let has_other_type = entry.is_some_and(|entry| entry.value_type() != Type::Stream);
     let stream = entry.and_then(|entry| stream_of(entry.value()));
-    match options.group {
+    ids.any(|text| match options.group {
         None => {
             !has_other_type
                 && stream.is_some_and(|stream| {
@@ -374,7 +373,7 @@ pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
                 wanted.map_or(true, |wanted| is_served(log, group, wanted, claim_until))
             })
         }
-    }
+    })
 }
 
 /// Returns whether the XREADGROUP `args` has the CLAIM option.

@@ -109,11 +109,11 @@ pub(super) enum GroupReadStart {
 /// Resolves an ID argument of XREAD, which may be `$` or `+`, to the ID after which entries are
 /// returned. `log` holds the stream's entries, and is `None` if the stream does not exist.
 pub(super) fn of_xread(text: &[u8], log: Option<&EntryLog>) -> Result<StreamId, Error> {
-    let last = log.map_or(StreamId::MIN, |log| log.last_id);
     match text {
-        b"$" => Ok(last),
-        // `+` requests the last entry, so start just before it.
-        b"+" => Ok(last.previous().unwrap_or(StreamId::MIN)),
+        b"$" => Ok(log.map_or(StreamId::MIN, |log| log.last_id)),
+        // `+` requests the last entry, so start just before it. After XDEL or XSETID, that entry's
+        // ID is less than the stream's last ID.
+        b"+" => Ok(log.and_then(|log| log.last_live_id()?.previous()).unwrap_or(StreamId::MIN)),
         b">" => Err(NEW_IN_XREAD),
         _ => ids::strict(text),
     }

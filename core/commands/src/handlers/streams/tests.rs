@@ -143,6 +143,20 @@ fn reading_past_the_end_returns_null() {
     test.check(&[("XREAD STREAMS s 2", r#"{"s" [["3-0" ["f" "v3"]]]}"#)]);
 }
 
+/// Regression: `+` returns the last entry that still exists, as in Redis 8.8.
+#[test]
+fn plus_reads_the_last_remaining_entry() {
+    let second = r#"[["s" [["2-0" ["f" "v2"]]]]]"#;
+    with_entries(3).check(&[
+        ("XDEL s 3", "1"),
+        ("XREAD STREAMS s +", second),
+        ("XSETID s 9", "OK"),
+        ("XREAD COUNT 5 BLOCK 0 STREAMS absent s + +", second),
+        ("XDEL s 1 2", "2"),
+        ("XREAD STREAMS s +", "nil"),
+    ]);
+}
+
 #[test]
 fn group_delivers_each_entry_once_unless_history_is_read() {
     let mut test = with_entries(3);
