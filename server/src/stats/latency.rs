@@ -26,12 +26,15 @@ impl LatencyMonitor {
     /// Adds the latency events of another worker.
     pub fn merge(&mut self, other: &LatencyMonitor) {
         for (name, event) in &other.events {
-            for (at_s, ms) in &event.samples {
-                self.note(name, *at_s, *ms);
-            }
             let own = self.events.entry(name).or_default();
             own.worst_ms = own.worst_ms.max(event.worst_ms);
-            own.samples.make_contiguous().cold_sort();
+            let mut samples = std::mem::take(&mut own.samples);
+            samples.extend(&event.samples);
+            // `note` needs them in order to combine those of one second and to drop the oldest.
+            samples.make_contiguous().cold_sort();
+            for (at_s, ms) in samples {
+                self.note(name, at_s, ms);
+            }
         }
     }
 
@@ -66,5 +69,19 @@ mod tests {
         let event = &monitor.events["command"];
         assert_eq!(event.samples, [(5, 30), (6, 1)]);
         assert_eq!(event.worst_ms, 30);
+    }
+
+    /// Regression: the merged history has the newest samples of all workers, one per second.
+    #[test]
+    fn merging_keeps_the_newest_samples() {
+        let mut whole = LatencyMonitor::default();
+        for (seconds, ms) in [(500..502, 7), (500..502, 9), (0..200, 1)] {
+            let mut part = LatencyMonitor::default();
+            seconds.for_each(|at_s| part.note("command", at_s, ms));
+            whole.merge(&part);
+        }
+        let expected: Vec<(i64, u64)> =
+            (42..200).map(|at_s| (at_s, 1)).chain([(500, 9), (501, 9)]).collect();
+        assert_eq!(whole.events["command"].samples, expected);
     }
 }
