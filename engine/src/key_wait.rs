@@ -35,6 +35,7 @@ use ringfort_commands::table::{Command, OwnedCommand, WaitsFor};
 use ringfort_core::clients::waiters::Waiter;
 use ringfort_core::clients::watch::Presence;
 use ringfort_core::tracking::Inbox;
+use ringfort_net::clock::monotonic_us;
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
@@ -158,8 +159,7 @@ async fn wait<N: Node>(client: Client<N>, parked: Parked) -> Vec<u8> {
     let Parked { blocked, wait, ended_call, mut served, ended } = parked;
     if let Some(deadline) = wait.deadline {
         let left_ms = (deadline - ringfort_net::clock::wall_clock_ms()).max(0) as u64;
-        let limit_us =
-            ringfort_net::clock::monotonic_us().saturating_add(left_ms.saturating_mul(1000));
+        let limit_us = monotonic_us().saturating_add(left_ms.saturating_mul(1000));
         client.worker.borrow_mut().server_mut().calls_mut().limit(ended_call, limit_us);
     }
     client.close_if_ended();
@@ -284,6 +284,7 @@ impl<N: Node> Worker<N> {
 
     #[cold]
     fn serve_touched(&mut self) {
+        let started_us = (self.server().settings().latency_ms > 0).then(monotonic_us);
         let (mut left, mut needed) = (Vec::new(), NumberSet::default());
         while self.keyspace().has_touched() {
             for (database, name) in self.keyspace_mut().take_touched() {
@@ -298,6 +299,9 @@ impl<N: Node> Worker<N> {
             self.keyspace_mut().note_touched(database, &name);
         }
         self.reserve_for_blocked_clients(needed);
+        if let Some(started_us) = started_us {
+            self.server_mut().note_latency("command-unblocking", monotonic_us() - started_us);
+        }
     }
 
     /// Serves the clients blocked on one key, in order. If a lock is unavailable, such as that of

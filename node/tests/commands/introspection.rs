@@ -1,6 +1,7 @@
 //! Introspection commands: INFO and its counters, MONITOR, SLOWLOG, LATENCY, MEMORY and DEBUG.
 
 use std::collections::BTreeSet;
+use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -261,6 +262,55 @@ fn latency_events_are_recorded() {
     assert!(client.run("LATENCY GRAPH command").text().contains("command - high"));
     assert!(client.run("LATENCY RESET command nosuch").integer() == 1);
     assert_eq!(client.run("LATENCY HISTORY command"), Reply::Array(vec![]));
+}
+
+fn has_latency_event(client: &mut Client, event: &str) -> Option<()> {
+    (!client.call(&["LATENCY", "HISTORY", event]).members().is_empty()).then_some(())
+}
+
+/// Regression: the pause for a snapshot point is the latency event `fork`.
+#[test]
+fn a_slow_snapshot_point_is_a_latency_event() {
+    let node = Start::ringfort(4).option("--latency-monitor-threshold", "1").node();
+    let (mut client, mut migrating) = (node.connect(), node.connect());
+    client.run("SET key value");
+    eventually("a snapshot point waits for the lock of a MIGRATE", || {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = silent.local_addr().unwrap().port().to_string();
+        migrating.send_command(&["MIGRATE", "127.0.0.1", &port, "key", "0", "200"]);
+        let _link = silent.accept().unwrap();
+        assert_eq!(client.run("SAVE"), Reply::ok());
+        assert!(migrating.read().is_error());
+        has_latency_event(&mut client, "fork")
+    });
+}
+
+/// Regression: serving blocked clients is the latency event `command-unblocking`.
+#[test]
+fn slow_unblocking_is_a_latency_event() {
+    let node = Start::ringfort(4).option("--latency-monitor-threshold", "1").node();
+    let (mut client, mut waiting) = (node.connect(), node.connect());
+    waiting.send_command(&["BLPOP", "list", "0"]);
+    eventually("the client blocks", || (node.info("blocked_clients") == "1").then_some(()));
+    client.call(&["RPUSH", "list", &"x".repeat(32 << 20)]);
+    eventually("the event is recorded", || has_latency_event(&mut client, "command-unblocking"));
+}
+
+/// Regression: a slow AOF write is also recorded under an event that says what else used the disk.
+#[test]
+fn slow_aof_writes_are_latency_events() {
+    let node = Start::ringfort(4).words(&["--appendonly", "yes", "--appendfsync", "no"]).node();
+    let mut client = node.connect();
+    client.run("CONFIG SET latency-monitor-threshold 1 rdb-key-save-delay 100000000");
+    let value = "x".repeat(24 << 20);
+    client.run("MSET {key}a 1 {key}b 1");
+    client.call(&["SET", "key", &value]);
+    for event in ["aof-write", "aof-write-alone"] {
+        eventually(event, || has_latency_event(&mut client, event));
+    }
+    assert!(!client.run("BGSAVE").is_error());
+    client.call(&["SET", "other", &value]);
+    eventually("a write is slow", || has_latency_event(&mut client, "aof-write-active-child"));
 }
 
 #[test]

@@ -66,10 +66,40 @@ pub struct AppenderStats {
     /// The total size of the AOF's base file and its earlier incremental files.
     pub closed_bytes: AtomicU64,
     pub delayed_syncs: AtomicU64,
-    /// The duration of the slowest AOF write since the value was last read. `slowest_sync_us`
-    /// counts only fsyncs that replies waited for.
-    pub slowest_write_us: AtomicU64,
-    pub slowest_sync_us: AtomicU64,
+    /// The durations of the slowest AOF writes since they were last taken: of those that began
+    /// during an fsync, during a snapshot, and during neither.
+    slowest_write_in_sync_us: AtomicU64,
+    slowest_write_in_snapshot_us: AtomicU64,
+    slowest_write_alone_us: AtomicU64,
+    /// The same for the fsyncs that replies waited for.
+    slowest_sync_us: AtomicU64,
+    is_in_sync: AtomicBool,
+    is_in_snapshot: AtomicBool,
+}
+
+impl AppenderStats {
+    /// Returns each latency event with its longest duration since the last call, in microseconds.
+    pub(super) fn take_latencies(&self) -> [(&'static str, u64); 5] {
+        let in_sync_us = self.slowest_write_in_sync_us.swap(0, Relaxed);
+        let in_snapshot_us = self.slowest_write_in_snapshot_us.swap(0, Relaxed);
+        let alone_us = self.slowest_write_alone_us.swap(0, Relaxed);
+        [
+            ("aof-write", in_sync_us.max(in_snapshot_us).max(alone_us)),
+            ("aof-write-pending-fsync", in_sync_us),
+            ("aof-write-active-child", in_snapshot_us),
+            ("aof-write-alone", alone_us),
+            ("aof-fsync-always", self.slowest_sync_us.swap(0, Relaxed)),
+        ]
+    }
+
+    /// Returns the maximum that a write counts towards if it begins now.
+    fn slowest_write_us(&self) -> &AtomicU64 {
+        match (self.is_in_sync.load(Relaxed), self.is_in_snapshot.load(Relaxed)) {
+            (true, _) => &self.slowest_write_in_sync_us,
+            (false, true) => &self.slowest_write_in_snapshot_us,
+            (false, false) => &self.slowest_write_alone_us,
+        }
+    }
 }
 
 /// A copy of the [`WriterStatus`] that workers read without a lock. `u64::MAX` stands for `None`.
@@ -226,6 +256,7 @@ impl Appender {
     /// that a snapshot is being written, which may stall writes.
     pub(super) fn configure(&self, policy: SyncPolicy, is_stamped: bool, is_disk_busy: bool) {
         self.is_stamped.store(is_stamped, Relaxed);
+        self.figures.is_in_snapshot.store(is_disk_busy, Relaxed);
         self.update(|machine| machine.configure(policy, is_disk_busy));
     }
 
@@ -348,14 +379,14 @@ impl Appender {
     /// may append faster than this can write.
     fn write(&self, output: &mut Option<IncrementWriter>) -> io::Result<()> {
         let Some(output) = output else { return Ok(()) };
-        let began_us = monotonic_us();
+        let (began_us, slowest_us) = (monotonic_us(), self.figures.slowest_write_us());
         let end = self.log.end().min(self.status.closed_at.load(SeqCst));
         let mut reached = 0;
         let written = self.write_increments(output, end, &mut reached);
         self.update(|machine| machine.handle_written(reached, described(&written)));
         let reserved = output.keep_room();
         self.update(|machine| machine.handle_reserved(described(&reserved)));
-        self.figures.slowest_write_us.fetch_max(monotonic_us() - began_us, Relaxed);
+        slowest_us.fetch_max(monotonic_us() - began_us, Relaxed);
         written
     }
 
@@ -448,7 +479,9 @@ impl Appender {
         self.update(AofWriter::begin_sync);
         let files = std::mem::take(&mut *lock(&self.unsynced));
         let began_us = monotonic_us();
+        self.figures.is_in_sync.store(true, Relaxed);
         let synced = files.iter().try_for_each(|file| sync_data(file));
+        self.figures.is_in_sync.store(false, Relaxed);
         if monotonic_us() - began_us > DELAYED_US {
             self.figures.delayed_syncs.fetch_add(1, Relaxed);
             ringfort_server::notice!("Asynchronous AOF fsync is taking too long (disk is busy?).");

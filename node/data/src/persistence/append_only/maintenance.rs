@@ -1,7 +1,6 @@
 //! AOF maintenance: configuration changes, periodic checks, promotion and shutdown.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_config::{AppendFsync, Config};
 use ringfort_net::clock::monotonic_us;
@@ -42,11 +41,8 @@ pub fn configure_appender(worker: &Worker) {
 /// lags. Runs periodically on worker 0.
 pub fn watch_append_only(worker: &mut Worker) {
     let appender = worker.node().shared.persistence.append_only.appender();
-    if let Some(figures) = appender.as_ref().map(|appender| &appender.figures) {
-        worker.server_mut().note_latency("aof-write", figures.slowest_write_us.swap(0, Relaxed));
-        worker
-            .server_mut()
-            .note_latency("aof-fsync-always", figures.slowest_sync_us.swap(0, Relaxed));
+    for (event, took_us) in appender.iter().flat_map(|it| it.figures.take_latencies()) {
+        worker.server_mut().note_latency(event, took_us);
     }
     // Otherwise the primary's writes would only accumulate in memory.
     let holds = appender.is_some_and(|appender| match appender.is_failing() {

@@ -351,6 +351,8 @@ async fn snapshot_frozen(
     // Create the readers now, before the log can be trimmed past this offset.
     let readers = (0..readers).map(|_| shared.history.log.reader_at(offset)).collect();
     let cut_us = ringfort_net::clock::monotonic_us() - still.since_us;
+    // Monitoring tools know the pause at the start of a snapshot by Redis's name.
+    worker.borrow_mut().server_mut().note_latency("fork", cut_us);
     let mut sizes = vec![DatabaseSize::default(); parts[0].0.len()];
     let (mut dirty, mut lacks_keys) = (0, shared.history.has_evicted.load(Relaxed));
     for (part, changes, lacks_imports) in parts {
