@@ -1,4 +1,4 @@
-//! One worker's part of DEBUG OBJECT, DEBUG POPULATE and MEMORY STATS.
+//! One worker's part of DEBUG OBJECT and DEBUG POPULATE.
 
 use std::ops::Range;
 
@@ -68,38 +68,6 @@ pub fn populate(
     }
 }
 
-/// Memory use of one worker's part of a database, for MEMORY STATS. The node sums all workers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DatabaseMemory {
-    pub keys: usize,
-    /// Number of keys with a TTL.
-    pub expiring_keys: usize,
-    /// Bytes used by entries: keys, values and their metadata.
-    pub entry_bytes: usize,
-    /// Bytes used by the hash tables that index a database's keys, for MEMORY STATS.
-    pub table_bytes: usize,
-}
-
-impl DatabaseMemory {
-    pub fn add(&mut self, other: &DatabaseMemory) {
-        self.keys += other.keys;
-        self.expiring_keys += other.expiring_keys;
-        self.entry_bytes += other.entry_bytes;
-        self.table_bytes += other.table_bytes;
-    }
-}
-
-/// Returns the memory use of this worker's stripes, with one element per database.
-pub fn memory_part(keyspace: &Keyspace) -> Vec<DatabaseMemory> {
-    let of_database = |database: &ringfort_store::Database| DatabaseMemory {
-        keys: database.len(),
-        expiring_keys: database.expiring_len(),
-        entry_bytes: database.entry_bytes(),
-        table_bytes: database.table_bytes(),
-    };
-    keyspace.databases.iter().map(of_database).collect()
-}
-
 /// The reference count that Redis reports for shared objects.
 const SHARED_REFCOUNT: i64 = i32::MAX as i64;
 
@@ -146,7 +114,6 @@ mod tests {
         populate(&mut keyspace, 1, 0, 0..100, b"q", 0, |slot| slot.number() % 2 == 0);
         let created = keyspace.databases[1].len() - before;
         assert!((1..100).contains(&created), "{created}");
-        assert_eq!(memory_part(&keyspace)[1].keys, before + created);
     }
 
     #[test]

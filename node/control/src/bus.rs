@@ -230,6 +230,11 @@ impl<D: Data> Control<D> {
         self.server.list_dirty(index);
     }
 
+    /// Returns the bytes that wait to be sent on all links, as CLUSTER LINKS reports them.
+    pub fn queued_bytes(&mut self) -> u64 {
+        self.link_reports().iter().map(|link| link.waiting_bytes).sum()
+    }
+
     /// Returns the description of each link, for CLUSTER LINKS.
     pub(super) fn link_reports(&mut self) -> Vec<Link> {
         let links: Vec<_> = self.machine.links().collect();

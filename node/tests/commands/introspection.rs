@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::common::cluster::{OURS, cluster};
 use crate::common::node::info_field;
+use crate::common::replication::{Stopped, info_number_with, replica_of, write_bytes};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 /// Returns the field names and section headers in INFO output.
@@ -384,6 +386,56 @@ fn memory_is_accounted_for() {
     assert!(
         info_field(&mut client, "used_memory_peak").parse::<i64>().unwrap() > before + 5_000_000
     );
+}
+
+/// Waits until `field` of MEMORY STATS is positive and equals `info_name` of INFO. Buffers may
+/// change between the two commands.
+fn wait_until_stats_match_info(client: &mut Client, field: &str, info_name: &str) {
+    eventually(&format!("{field} is positive and equals {info_name}"), || {
+        let bytes = client.run("MEMORY STATS").field(field).integer();
+        (bytes > 0 && bytes == info_number_with(client, info_name)).then_some(())
+    });
+}
+
+/// Regression: MEMORY STATS reports the replication log, scripts, functions and the dataset as INFO
+/// does.
+#[test]
+fn memory_stats_match_info() {
+    let start = Start::ringfort(4).option("--repl-diskless-sync-delay", "0");
+    let node = start.option("--repl-backlog-size", "1mb").node();
+    let mut client = node.connect();
+    assert_eq!(client.run("MEMORY STATS").field("keys.bytes-per-key"), Reply::Integer(0));
+    client.call(&["SCRIPT", "LOAD", "return 1"]);
+    let library = "#!lua name=l\nredis.register_function('f', function() end)";
+    client.call(&["FUNCTION", "LOAD", library]);
+    let replica = replica_of(&node, OURS);
+    let _stopped = Stopped::stop(&replica);
+    write_bytes(&node, 24 << 20);
+    for (field, info_name) in [
+        ("startup.allocated", "used_memory_startup"),
+        ("replication.backlog", "mem_replication_backlog"),
+        ("clients.slaves", "mem_clients_slaves"),
+        ("lua.caches", "used_memory_scripts_eval"),
+        ("functions.caches", "used_memory_functions"),
+        ("dataset.bytes", "used_memory_dataset"),
+    ] {
+        wait_until_stats_match_info(&mut client, field, info_name);
+    }
+}
+
+/// Regression: MEMORY STATS and INFO report the bytes that are queued on cluster bus links.
+#[test]
+fn memory_stats_include_cluster_links() {
+    let nodes = cluster(&[OURS, OURS], &[]);
+    let mut client = nodes[0].connect();
+    // A link that times out is closed, which drops its queue.
+    assert_eq!(client.run("CONFIG SET cluster-node-timeout 600000"), Reply::ok());
+    let _stopped = Stopped::stop(&nodes[1]);
+    let message = "x".repeat(1 << 20);
+    for _ in 0..24 {
+        client.call(&["PUBLISH", "channel", &message]);
+    }
+    wait_until_stats_match_info(&mut client, "cluster.links", "mem_cluster_links");
 }
 
 #[test]

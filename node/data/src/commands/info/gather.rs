@@ -6,7 +6,7 @@ use ringfort_engine::WorkerStats;
 use ringfort_engine::pubsub::PubSubFigures;
 use ringfort_heap::thread_bytes;
 use ringfort_server::command_stats::CommandStats;
-use ringfort_server::tasks::{Steps, tasks_on_all_workers};
+use ringfort_server::tasks::{Steps, call_on, tasks_on_all_workers};
 use ringfort_server::{METERS, ServerStats};
 use ringfort_store::Database;
 
@@ -21,6 +21,8 @@ pub struct DatabaseSummary {
     pub with_field_expiries: usize,
     /// The sum of the TTLs of all expiring keys, in milliseconds, estimated from a sample.
     pub ttl_sum_ms: f64,
+    /// Bytes of the hash tables and the active expiry queues.
+    pub table_bytes: usize,
 }
 
 impl DatabaseSummary {
@@ -30,6 +32,7 @@ impl DatabaseSummary {
             keys: database.len(),
             expires,
             with_field_expiries: database.field_expiries(),
+            table_bytes: database.table_bytes(),
             ttl_sum_ms: match expires {
                 0 => 0.0,
                 _ => average_ttl_ms(database, now) * expires as f64,
@@ -85,6 +88,8 @@ pub struct Summary {
     pub dataset_bytes: usize,
     pub clients: usize,
     pub clients_bytes: usize,
+    /// The bytes queued on cluster bus links. 0 without [`Summary::add_cluster_links`].
+    pub cluster_links_bytes: u64,
     pub pubsub: PubSubFigures,
     pub blocked_clients: usize,
     /// Client tracking statistics for the whole node.
@@ -136,6 +141,14 @@ impl Summary {
             steps.next().await;
         }
         whole
+    }
+
+    /// Asks a cluster node's control thread for the bytes queued on its links.
+    pub async fn add_cluster_links(&mut self, worker: &WorkerHandle) {
+        let control = worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
+        if let Some(control) = control {
+            self.cluster_links_bytes = call_on(worker, control, |it| it.queued_bytes()).await;
+        }
     }
 
     async fn of_worker(worker: WorkerHandle, is_by_command: bool, mut steps: Steps) -> Summary {
@@ -198,7 +211,7 @@ impl Summary {
         let summary = DatabaseSummary::of(database, now);
         self.databases.push(summary);
         self.workers[0].keys += summary.keys;
-        self.dataset_bytes += database.memory_bytes();
+        self.dataset_bytes += database.entry_bytes() + summary.table_bytes;
         self.own_expiries += database.own_expiries();
     }
 
@@ -223,6 +236,7 @@ impl Summary {
             own.expires += other.expires;
             own.with_field_expiries += other.with_field_expiries;
             own.ttl_sum_ms += other.ttl_sum_ms;
+            own.table_bytes += other.table_bytes;
         }
         for (own, other) in self.rates.iter_mut().zip(other.rates) {
             *own += other;

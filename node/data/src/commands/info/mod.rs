@@ -4,12 +4,14 @@
 //! microseconds apart.
 
 mod gather;
+pub mod memory;
 mod used_memory;
 
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use gather::Summary;
+use memory::MemoryFigures;
 use ringfort_commands::table::rows;
 use ringfort_config::{Config, Percentiles};
 use ringfort_resp::args::OwnedArgs;
@@ -115,7 +117,10 @@ async fn text(
     steps: fn() -> Steps,
 ) -> String {
     let is_by_command = wanted.contains(&"commandstats") || wanted.contains(&"latencystats");
-    let summary = Summary::of_node(worker, is_by_command, steps).await;
+    let mut summary = Summary::of_node(worker, is_by_command, steps).await;
+    if wanted.contains(&"memory") {
+        summary.add_cluster_links(worker).await;
+    }
     let (mut text, mut steps) = (String::with_capacity(8 << 10), steps());
     for section in ALL.iter().filter(|section| wanted.contains(section)) {
         if !text.is_empty() {
@@ -234,27 +239,16 @@ impl Info<'_> {
     fn memory(&self, text: &mut String) {
         let shared = &self.worker.node().shared;
         let used = self.used_bytes;
-        let peak =
-            shared.engine.peak_memory_bytes.fetch_max(used as i64, Relaxed).max(used as i64) as u64;
-        let resident = process::resident_bytes();
+        let MemoryFigures { peak, resident, active, backlog, replicas } =
+            MemoryFigures::of(self.worker, used);
         let startup = shared.server.startup_bytes();
         let dataset = self.summary.dataset_bytes as u64;
         let overhead = used.saturating_sub(dataset);
         let system = process::system_memory_bytes();
         let container = ringfort_config::cgroup::memory_limit().unwrap_or(0);
         let limit = self.config.memory.maxmemory.bytes();
-        // Replicas and the backlog share the log's memory. Anything beyond the backlog size is
-        // retained for lagging replicas.
-        let log = &shared.history.log;
-        let log_bytes = log.memory_bytes();
-        let backlog = if shared.replication.replicas().is_empty() {
-            log_bytes
-        } else {
-            log_bytes.min(self.config.replication.repl_backlog_size_bytes as u64)
-        };
         let ratio = if used > 0 { resident as f64 / used as f64 } else { 0.0 };
         let excess = resident as i64 - used as i64;
-        let active = used + ringfort_heap::usage().wasted_bytes() as u64;
         // Scripts and functions run in the same Lua states.
         let machines =
             self.summary.scripts_bytes + self.worker.shared().stateful_libraries.memory_bytes();
@@ -307,10 +301,10 @@ impl Info<'_> {
             "mem_fragmentation_bytes": excess,
             "mem_not_counted_for_evict": used_memory::not_counted_bytes(self.worker, used),
             "mem_replication_backlog": backlog,
-            "mem_total_replication_buffers": log_bytes,
-            "mem_clients_slaves": log_bytes.saturating_sub(backlog),
+            "mem_total_replication_buffers": backlog + replicas,
+            "mem_clients_slaves": replicas,
             "mem_clients_normal": self.summary.clients_bytes,
-            "mem_cluster_links": 0,
+            "mem_cluster_links": self.summary.cluster_links_bytes,
             "mem_aof_buffer": shared.persistence.append_only.unwritten_bytes(),
             "mem_allocator": "mimalloc",
             "active_defrag_running": self.summary.defrag_cpu_percent,
