@@ -50,7 +50,12 @@ pub async fn run<N: Node>(client: Client<N>, which: NodeCommand, command: OwnedC
         }
     };
     let mut worker = worker.borrow_mut();
-    worker.server_mut().clock_mut().time_since(started);
+    let clock = worker.server_mut().clock_mut();
+    match which {
+        // As for BLPOP, the time for which the client was blocked is not execution time.
+        NodeCommand::Wait | NodeCommand::Waitaof => clock.start_timing(),
+        _ => clock.time_since(started),
+    }
     worker.count_answered(&command.get(), id, failed, reply.len());
     reply
 }

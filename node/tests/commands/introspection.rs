@@ -298,6 +298,17 @@ fn slow_unblocking_is_a_latency_event() {
     eventually("the event is recorded", || has_latency_event(&mut client, "command-unblocking"));
 }
 
+/// Regression: the time for which WAIT and WAITAOF block is not a latency event.
+#[test]
+fn waiting_for_replicas_is_not_a_latency_event() {
+    let node = Start::ringfort(2).option("--latency-monitor-threshold", "250").node();
+    let mut client = node.connect();
+    for line in ["WAIT 1 300", "WAITAOF 0 1 300"] {
+        assert!(!client.run(line).is_error());
+    }
+    assert_eq!(has_latency_event(&mut client, "command"), None);
+}
+
 /// Regression: a slow AOF write is also recorded under an event that says what else used the disk.
 #[test]
 fn slow_aof_writes_are_latency_events() {
