@@ -16,6 +16,7 @@ use crate::certificate::{Certificate, Expiry};
 use crate::error::TlsError;
 use crate::files::{self, FileStamps, LoadError};
 use crate::handshake::{Handshake, Side};
+use crate::p521::P521;
 use crate::tickets::Tickets;
 use crate::trust::{ClientVerifier, Store, Trust};
 use crate::{cipher_list, private_key, sni};
@@ -274,7 +275,10 @@ impl CommonConfig {
     }
 
     fn client(&self, identity: Option<Arc<SingleCertAndKey>>) -> ClientConfig {
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider));
+        // Only as a client: a rustls server would prefer this slow group to X25519.
+        let mut provider = CryptoProvider::clone(&self.provider);
+        provider.kx_groups.push(&P521);
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider));
         let builder = builder
             .with_protocol_versions(&self.versions)
             .expect("every version has a cipher suite");

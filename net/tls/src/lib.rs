@@ -2,7 +2,7 @@
 //!
 //! [`TlsOptions`] name the files from which a [`Context`] is loaded. A context starts a
 //! [`Handshake`] for each connection. That results in a [`Cipher`], which encrypts and decrypts
-//! records. rustls provides all cryptography.
+//! records. rustls and AWS-LC provide all cryptography.
 //!
 //! This crate has no sockets or threads. A handshake is given a reader and writer, and a cipher is
 //! given bytes.
@@ -16,6 +16,7 @@ mod context;
 mod error;
 mod files;
 mod handshake;
+mod p521;
 mod private_key;
 mod record;
 mod sni;

@@ -115,3 +115,19 @@ fn a_client_with_a_short_rsa_key_is_rejected() {
         assert!(node.wait_for_log(reason));
     }
 }
+
+/// Regression: a replica connects to a Redis primary that has a P-521 key, also with TLS 1.2.
+#[test]
+fn a_primary_may_have_a_p521_key() {
+    let directory = CertificateDirectory::create();
+    let key = "ec -pkeyopt ec_paramgen_curve:P-521";
+    directory.issue("node", CertificateSpec { key, ..USUAL });
+    let primary =
+        Start::redis().with_tls(&directory).option("--repl-diskless-sync-delay", "0").node();
+    for version in comparison::VERSIONS {
+        let replica =
+            Start::ringfort(1).with_tls(&directory).option("--tls-protocols", version).node();
+        follow(&replica, &primary);
+        wait_for_link(&replica);
+    }
+}
