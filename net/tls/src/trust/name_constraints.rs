@@ -105,7 +105,9 @@ fn contains(base: &GeneralName, name: &GeneralName) -> Option<bool> {
                 Some((wanted, base)) => {
                     (wanted.is_empty() || wanted == local) && host.eq_ignore_ascii_case(base)
                 }
-                None => contains_host(base, host),
+                // Unlike in a URI, OpenSSL requires no label before the dot.
+                None if base.starts_with(b".") => strip_suffix(host, base).is_some(),
+                None => host.eq_ignore_ascii_case(base),
             })
         }
         (Uri(base), Uri(name)) => Some(contains_host(base, host_of(name)?.as_bytes())),
@@ -118,8 +120,8 @@ fn contains(base: &GeneralName, name: &GeneralName) -> Option<bool> {
     }
 }
 
-/// Whether `host`, from an email address or URI, matches the X.509 name constraint `base`. A base
-/// is one host, or all its subdomains if it starts with a dot.
+/// Whether the `host` of a URI matches the X.509 name constraint `base`. A base is one host, or all
+/// its subdomains if it starts with a dot.
 fn contains_host(base: &[u8], host: &[u8]) -> bool {
     strip_suffix(host, base).is_some_and(|labels| labels.is_empty() != base.starts_with(b"."))
 }
